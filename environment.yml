@@ -11,7 +11,7 @@ dependencies:
   - python>=3.11
   - numpy>=1.26
   - pytorch-cpu>=2.7
-  - h5py>=3.15
+  - h5py>=3.16
   - tqdm>=4.66
   # MPI; for MPICH use mpich>=5.0 instead of openmpi
   - mpi4py>=4.1
@@ -22,4 +22,5 @@ dependencies:
   - xarray>=2024.1
   - h5netcdf>=1.3
   - networkx>=3.2
+  - scipy>=1.11.2
   - pip

@@ -11,17 +11,19 @@ import dataclasses
 import functools
 import hashlib
 import json
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from healmpi import earlier
 from healmpi.algorithms.averaging import Average
+from healmpi.algorithms.codecs import BF16, INT8, NONE, TOPK
 from healmpi.algorithms.participation import OPTION as PARTICIPATION
+from healmpi.algorithms.robust import ignores_sparse_changes
 from healmpi.catalogue import (
     AUTO,
-    AVERAGED,
+    AVERAGES,
     CUSTOM,
     DATASETS,
     LEARNERS,
@@ -29,25 +31,30 @@ from healmpi.catalogue import (
     PARTITIONS,
     PRESETS,
     RULES,
+    TASKS,
     TOPOLOGIES,
     Choice,
     Chosen,
-    choose_averages,
     name_of,
-    naming_options,
-    no_options,
     own,
-    own_model,
-    settings_table,
 )
 from healmpi.extension import beside, file_source
 from healmpi.faults import plan
 from healmpi.identity import Identity, text_of
 from healmpi.learning.data import Data, located, path_of
-from healmpi.messages import Kind
+from healmpi.learning.datasets.csv_file import Csv
+from healmpi.learning.datasets.npz_file import Npz
+from healmpi.learning.datasets.text import Text
+from healmpi.learning.model import CustomModel, Model
+from healmpi.learning.models.files import Start
+from healmpi.learning.partition import Partition
+from healmpi.learning.task import KINDS, TOKENS, Task
+from healmpi.learning.task import check as check_task
+from healmpi.learning.user_files import user_files
+from healmpi.messages import GROUP_REDUCTION, Kind
 from healmpi.node import Rule
 from healmpi.overlay.topology import Topology
-from healmpi.sections import DEFAULT_DATASET, EFFECT, LOCKSTEP, REALTIME, SECTIONS, TIMED
+from healmpi.sections import DEFAULT_DATASET, EFFECT, LOCKSTEP, REALTIME, SECTIONS, TIMED, UNSCALED
 from healmpi.settings import (
     NoSettings,
     Section,
@@ -62,15 +69,29 @@ from healmpi.settings import (
     table_of,
     toml_lines,
 )
-from healmpi.worlds import network
-from healmpi.worlds.machines import ABSENCES
+from healmpi.simulated import network
+from healmpi.simulated.machines import ABSENCES
 
 if not TYPE_CHECKING:
     __getattr__ = earlier.attributes_of(__name__)
 
 DEFAULT_NODES = 8
 
-Value = TypeVar("Value")
+AVERAGE, USUAL_AVERAGE = "average", "mean"
+"""The general option for an averaging rule, and its default, which fits every learning rule."""
+
+AVERAGED = (AVERAGE, "hub_average", "client_average")
+"""The options of the section `rule` that name an averaging rule."""
+
+MOST_AVERAGED = 10_000
+"""Largest number of models for which averaging rules are checked.
+
+With this many, a rule tolerates any share of Byzantine models that it can tolerate at all.
+"""
+
+
+_OWNERS: dict[str, int] = {}
+"""Numbers of owners that are known, since a suite needs the same one for each experiment."""
 
 
 def hash_of(text: str) -> str:
@@ -124,7 +145,7 @@ class Config:
                 )
             if not isinstance(value, dict):
                 known = ", ".join(item.name for item in dataclasses.fields(SECTIONS[key]))
-                raise UsageError(key, value, f"a table of {known}")
+                raise UsageError(key, value, f"expected a table of {known}")
             sections[key] = from_table(SECTIONS[key], value, key)
         return Config(sections, _folder=folder)
 
@@ -172,13 +193,10 @@ class Config:
         Suites use it: their common options apply to algorithms that need different numbers of
         nodes.
         """
-        run, evaluation = self.run, self.evaluation
-        evaluation = dataclasses.replace(evaluation, nodes=min(evaluation.nodes, nodes))
-        sections = self.sections | {
-            "run": dataclasses.replace(run, nodes=nodes),
-            "evaluation": evaluation,
-        }
-        return Config(sections, _folder=self._folder)
+        run = dataclasses.replace(self.run, nodes=nodes)
+        evaluated = min(self.evaluation.nodes, nodes)
+        evaluation = dataclasses.replace(self.evaluation, nodes=evaluated)
+        return Config(self.sections | {"run": run, "evaluation": evaluation}, _folder=self._folder)
 
     @property
     def learns(self) -> bool:
@@ -209,7 +227,7 @@ class Config:
 
     def to_table(self) -> dict[str, Any]:
         """The configuration as nested dictionaries that JSON and TOML can represent."""
-        return table_of(self.sections)
+        return {title: table_of(section) for title, section in self.sections.items()}
 
     def to_json(self) -> str:
         """Canonical JSON: sorted keys, no white space."""
@@ -227,7 +245,7 @@ class Config:
 
         Reads the custom files and data files, if they exist.
         """
-        return Identity(self.to_table(), self.chosen.sources() | self.chosen.data_sources())
+        return Identity(self.to_table(), self.chosen.sources() | self.chosen.file_sources())
 
     def to_toml(self) -> str:
         """The configuration as a TOML file that `Config.load` can read.
@@ -244,10 +262,11 @@ class Config:
         if self._chosen is None:
             return {}
         places = {place: ("rule", f"{place}_options") for place in AVERAGED}
+        places["partition"] = "data", "partition_options"
         found = {}
         for what, choice in self._chosen.choices.items():
             section, name = places.get(what, (what, "options"))
-            if choice.own and section == title and settings_table(choice.settings):
+            if choice.own and section == title and dataclasses.fields(choice.settings):
                 found[name] = choice.settings
         return found
 
@@ -285,12 +304,18 @@ class _Resolution:
         topology = self._topology(choice, nodes)
         rule, rule_settings = self._rule(topology)
         average = self._average(topology, rule, rule_settings)
-        self._set_algorithm()
+        if self._choices["topology"].own or self._choices["rule"].own:
+            self._set("run", algorithm=CUSTOM)
         data = self._data()
-        model, partition, learner = self._model(data), self._partition(), self._learner()
-        chosen = Chosen(
-            topology, rule, rule_settings, average, data, partition, model, learner, self._choices
-        )
+        task = self._task(data)
+        model, partition, learner = self._model(data), self._partition(), self._learner(task)
+        with self._choices["rule"].called("check_learner"):
+            rule.check_learner(rule_settings, learner.plain_rate(task))
+        reads_tokens = model.reads_tokens or (data.unscaled and isinstance(model, CustomModel))
+        data.keeps_tokens = task.targets == TOKENS or reads_tokens
+        model.start = self._start()
+        parts = topology, rule, rule_settings, average, data, partition, model, learner, task
+        chosen = Chosen(*parts, self._choices)
         self._check(nodes, chosen)
         return Config(self._sections, chosen)
 
@@ -300,367 +325,461 @@ class _Resolution:
     def _nodes(self, topology: Choice) -> int:
         given, fixed = self._sections["run"].nodes, topology.chosen.fixed_nodes
         if fixed and given not in (0, fixed):
-            raise UsageError(
-                "run.nodes",
-                given,
-                f"{fixed}, or 0 for the same, with the topology {topology.label!r}",
-            )
-        nodes = fixed or given or max(self._ranks, DEFAULT_NODES)
+            allowed = f"expected {fixed}, or 0 for the same, with the topology {topology.label!r}"
+            raise UsageError("run.nodes", given, allowed)
+        nodes = fixed or given
+        if not nodes:
+            partition = PARTITIONS.get(self._sections["data"].partition)
+            nodes = self._owners() if partition is not None and partition.needs_owners else 0
+        nodes = nodes or max(self._ranks, DEFAULT_NODES)
         if nodes < 2 and not fixed:
             raise UsageError("run.nodes", nodes, "at least 2 (0: one per rank, at least 8)")
         if self._ranks > nodes:
-            raise UsageError(
-                "run.nodes", nodes, f"at least one node per rank; this job has {self._ranks} ranks"
-            )
+            allowed = f"at least one node per rank; this job has {self._ranks} ranks"
+            raise UsageError("run.nodes", nodes, allowed)
         return nodes
 
     # Find what a section names.
 
     def _choose(
         self,
-        what: str,
+        title: str,
         catalogue: Mapping[str, Any],
         base: type | None,
         name: str,
-        field_name: str = "name",
+        named_by: str = "name",
     ) -> Choice:
-        """The class that the section `what` names: custom, or the shipped one called `name`."""
-        section = self._sections[what]
+        """The class that a section names: custom, or the shipped one called `name`.
+
+        - named_by: the option that names shipped classes
+        """
+        section, factory, options = self._sections[title], f"{title}.factory", f"{title}.options"
         if section.factory:
-            if getattr(section, field_name) not in (AUTO, CUSTOM):
-                raise UsageError(
-                    f"{what}.factory",
-                    section.factory,
-                    f"empty unless {what}.{field_name} is 'auto' or 'custom'",
-                )
-            choice = own(
-                f"{what}.factory", section.factory, base, section.options, f"{what}.options"
-            )
-            self._check_not_elsewhere(what, choice)
+            if getattr(section, named_by) not in (AUTO, CUSTOM):
+                allowed = f"expected empty unless {title}.{named_by} is 'auto' or 'custom'"
+                raise UsageError(factory, section.factory, allowed)
+            choice = own(factory, section.factory, base, section.options, options)
+            self._check_place(title, choice)
             return choice
         if name == CUSTOM:
             raise UsageError(
-                f"{what}.factory", "", f"'module:Name' when {what}.{field_name} is 'custom'"
+                factory, "", f"expected 'module:Name' when {title}.{named_by} is 'custom'"
             )
-        no_options(f"{what}.options", section.options, f"{what}.factory")
+        if section.options:
+            allowed = f"expected empty unless {factory} names a custom class"
+            raise UsageError(options, section.options, allowed)
+        return self._named(f"{title}.{named_by}", name, {}, catalogue)
+
+    def _named(
+        self,
+        option: str,
+        name: str,
+        table: dict[str, Any],
+        catalogue: Mapping[str, Any],
+        base: type | None = None,
+    ) -> Choice:
+        """The shipped class with this name, or the custom one with the name "module:Class".
+
+        - option: the option that names it
+        - table: the value of the option with the options of custom classes
+        """
+        if ":" in name:
+            return own(option, name, base, table, f"{option}_options")
+        if name not in catalogue:
+            allowed = f"expected one of {', '.join(catalogue)}, or 'module:Class' of a custom one"
+            raise UsageError(option, name, allowed)
+        if table:
+            allowed = f"expected empty unless {option} names a custom class"
+            raise UsageError(f"{option}_options", table, allowed)
         kind = catalogue[name]
-        return Choice(name, kind, pick(kind.Settings, self._sections), False)
+        return Choice(option, name, kind, pick(kind.Settings, self._sections))
 
-    def _check_not_elsewhere(self, what: str, choice: Choice) -> None:
-        """Raise UsageError if an option of a custom class is set in the wrong place.
+    def _check_place(self, title: str, choice: Choice) -> None:
+        """Raise UsageError if an option of a custom class is set in a section of the configuration.
 
-        The wrong place is the shipped option of the same name.
+        This can happen if a shipped class has an option with the same name.
         """
         kind = type(choice.settings)
         for item in dataclasses.fields(kind):
-            title = full_name(kind, item).rpartition(".")[0]
-            value = getattr(self._sections.get(title), item.name, item.default)
-            if value != item.default:
-                allowed = (
-                    f"{item.default!r}, since {choice.label} is custom and its options "
-                    f"belong in {what}.options"
-                )
-                raise UsageError(f"{title}.{item.name}", value, allowed)
+            section = self._sections.get(full_name(kind, item).rpartition(".")[0])
+            if hasattr(section, item.name):
+                why = f"since {choice.label} is custom and its options belong in {title}.options"
+                _refuse_changed(section, item.name, f", {why}")
 
-    def _asked(self, what: str, choice: Choice, call: str, work: Callable[[], Value]) -> Value:
-        """Return `work()`. An exception in custom code becomes a UsageError.
-
-        - call: name of the called function, for the message
-        """
-        if not choice.own:
-            return work()
-        try:
-            with naming_options(type(choice.settings), f"{what}.options"):
-                return work()
-        except UsageError:
-            raise
-        except Exception as error:
-            allowed = f"its {call} must not fail ({type(error).__name__}: {error})"
-            raise UsageError(f"{what}.factory", choice.label, allowed) from error
-
-    def _resolved(self, what: str, choice: Choice, work: Callable[[], Any]) -> Any:
-        """The result of the class's `resolve`, which must be settings of the same type."""
-        settings = self._asked(what, choice, "resolve", work)
-        if type(settings) is not type(choice.settings):
-            allowed = f"its resolve must return its Settings, not {type(settings).__name__}"
-            raise UsageError(f"{what}.factory", choice.label, allowed)
-        return settings
-
-    def _check_kinds(self, what: str, choice: Choice) -> None:
-        kinds = choice.chosen.kinds
-        if not (isinstance(kinds, tuple) and all(isinstance(kind, Kind) for kind in kinds)):
-            raise UsageError(
-                f"{what}.factory",
-                choice.label,
-                "its `kinds` must be a tuple of healmpi.messages.kind(...)",
-            )
-
-    def _settle(self, what: str, choice: Choice, settings: Any, field_name: str = "name") -> None:
+    def _settle(self, title: str, choice: Choice, settings: Any, named_by: str = "name") -> None:
         """Store a choice and write its resolved options back to the sections."""
-        self._choices[what] = dataclasses.replace(choice, settings=settings)
+        if type(settings) is not type(choice.settings):
+            found = type(settings).__name__
+            raise choice.refusal(f"its resolve must return its Settings, not {found}")
+        self._choices[title] = dataclasses.replace(choice, settings=settings)
         if choice.own:
-            self._set(what, options=settings_table(settings))
+            self._set(title, options=table_of(settings))
         else:
             put_back(settings, self._sections)
-        self._set(what, **{field_name: CUSTOM if choice.own else choice.label})
+        self._set(title, **{named_by: CUSTOM if choice.own else choice.label})
 
-    def _meant(self, what: str, names: Sequence[str]) -> str:
+    def _name_of(self, title: str, names: Sequence[str]) -> str:
         """The name of the topology or rule.
 
         The algorithm determines it. If the algorithm is 'custom', the section names it.
         """
-        algorithm, section = self._sections["run"].algorithm, self._sections[what]
+        algorithm, section = self._sections["run"].algorithm, self._sections[title]
         if section.factory:
             return CUSTOM
         if algorithm == CUSTOM:
             if section.name == AUTO:
-                raise UsageError(
-                    f"{what}.name",
-                    section.name,
-                    f"one of {', '.join(names)} with run.algorithm = {CUSTOM!r}",
-                )
+                allowed = f"expected one of {', '.join(names)} with run.algorithm = {CUSTOM!r}"
+                raise UsageError(f"{title}.name", section.name, allowed)
             return section.name
-        meant = getattr(PRESETS[algorithm], what)
+        preset = getattr(PRESETS[algorithm], title)
+        if section.name in (AUTO, preset):
+            return preset
         # If one half is custom, the preset no longer applies, and the other half can be any.
-        if (
-            self._sections["rule" if what == "topology" else "topology"].factory
-            and section.name != AUTO
-        ):
+        if self._sections["rule" if title == "topology" else "topology"].factory:
             return section.name
-        if section.name not in (AUTO, meant):
-            other = f"for another combination set run.algorithm = {CUSTOM!r} and both names"
-            raise UsageError(
-                f"{what}.name",
-                section.name,
-                f"{meant!r} or 'auto' with run.algorithm = {algorithm!r}; {other}",
-            )
-        return meant
+        allowed = f"expected {preset!r} or 'auto' with run.algorithm = {algorithm!r}"
+        other = f"for another combination set run.algorithm = {CUSTOM!r} and both names"
+        raise UsageError(f"{title}.name", section.name, f"{allowed}; {other}")
 
     # Resolve each section.
 
     def topology_choice(self) -> Choice:
         """The class of the topology. The number of nodes is not known yet."""
-        choice = self._choose(
-            "topology", TOPOLOGIES, Topology, self._meant("topology", list(TOPOLOGIES))
-        )
-        self._check_kinds("topology", choice)
+        name = self._name_of("topology", list(TOPOLOGIES))
+        choice = self._choose("topology", TOPOLOGIES, Topology, name)
+        _check_kinds(choice)
         fixed = choice.chosen.fixed_nodes
         if type(fixed) is not int or fixed < 0:
-            raise UsageError(
-                "topology.factory",
-                choice.label,
-                f"its `fixed_nodes` must be a whole number of at least 0, not {fixed!r}",
-            )
+            allowed = f"its `fixed_nodes` must be a whole number of at least 0, not {fixed!r}"
+            raise choice.refusal(allowed)
         return choice
 
     def _topology(self, choice: Choice, nodes: int) -> Topology:
-        settings = self._resolved(
-            "topology", choice, lambda: choice.chosen.resolve(choice.settings, nodes)
-        )
+        kind, seed = choice.chosen, self._sections["run"].seed
+        with choice.called("resolve"):
+            settings = kind.resolve(choice.settings, nodes)
         self._settle("topology", choice, settings)
-        seed = self._sections["run"].seed
-        made = f"{choice.chosen.__name__}(settings, nodes, seed)"
-        return self._asked("topology", choice, made, lambda: choice.chosen(settings, nodes, seed))
+        with choice.called(f"{kind.__name__}(settings, nodes, seed)"):
+            return kind(settings, nodes, seed)
 
     def _rule(self, topology: Topology) -> tuple[type[Rule], Any]:
-        choice = self._choose("rule", RULES, Rule, self._meant("rule", list(RULES)))
-        rule, named = choice.chosen, self._choices["topology"].label
+        choice = self._choose("rule", RULES, Rule, self._name_of("rule", list(RULES)))
+        rule = choice.chosen
         if rule.needs not in topology.serves:
-            allowed = ", ".join(
-                name for name, one in TOPOLOGIES.items() if rule.needs in one.serves
-            )
-            fitting = ", ".join(name for name, one in RULES.items() if one.needs in topology.serves)
-            field_name = "topology.factory" if self._choices["topology"].own else "topology.name"
-            needed = f"one of {allowed} with rule.name = {choice.label!r}, which needs {rule.needs}"
-            raise UsageError(
-                field_name, named, f"{needed}; for this topology set rule.name to one of {fitting}"
+            topologies = [name for name, one in TOPOLOGIES.items() if rule.needs in one.serves]
+            rules = [name for name, one in RULES.items() if one.needs in topology.serves]
+            raise self._choices["topology"].refusal(
+                f"expected one of {', '.join(topologies)} with rule.name = {choice.label!r}, which needs "
+                f"{rule.needs}; for this topology set rule.name to one of {', '.join(rules)}"
             )
         self._check_participation(choice)
-        self._check_kinds("rule", choice)
-        settings = self._resolved("rule", choice, lambda: rule.resolve(choice.settings, topology))
-        self._asked(
-            "rule",
-            choice,
-            "check_learner",
-            lambda: rule.check_learner(settings, self._learner().plain_rate()),
-        )
-        self._asked("rule", choice, "round_ticks", lambda: rule.round_ticks(settings))
+        _check_kinds(choice)
+        with choice.called("resolve"):
+            settings = rule.resolve(choice.settings, topology)
         self._settle("rule", choice, settings)
+        with choice.called("round_ticks"):
+            rule.round_ticks(settings)
+        self._check_codec(choice, settings)
         return rule, settings
+
+    def _check_codec(self, choice: Choice, settings: Any) -> None:
+        """Raise UsageError if the rule sends nothing that `rule.codec` can pack."""
+        section, rule = self._sections["rule"], choice.chosen
+        label = f"rule.name = {choice.label!r}"
+        if section.codec == NONE:
+            return
+        if not any(one.carries_model and one != GROUP_REDUCTION for one in rule.kinds):
+            raise section.refusal("codec", f"expected {NONE!r} with {label}, which sends no models")
+        if section.codec != TOPK:
+            return
+        others = f"{NONE!r}, {BF16!r} or {INT8!r}"
+        if not rule.common_model:
+            why = "whose nodes do not continue from a common model"
+            raise section.refusal("codec", f"expected {others} with {label}, {why}")
+        with choice.called("vector_size"):
+            alone = rule.vector_size(settings, 1) == 1
+        if not alone:
+            why = "which sends more than the model, such as control variates"
+            raise section.refusal(
+                "codec", f"expected {others} with {label} and these options, {why}"
+            )
 
     def _check_participation(self, rule: Choice) -> None:
         """Raise UsageError if `participation` is set for a rule in which all nodes take part."""
-        given = getattr(self._sections["rule"], PARTICIPATION)
-        if given != 1.0 and PARTICIPATION not in field_names(type(rule.settings)):
-            others = ", ".join(
-                name for name, one in RULES.items() if PARTICIPATION in field_names(one.Settings)
-            )
-            allowed = (
-                f"1.0 with rule.name = {rule.label!r}, in which all nodes take part; rules "
-                f"with partial participation are {others}"
-            )
-            raise UsageError(f"rule.{PARTICIPATION}", given, allowed)
+        if PARTICIPATION in field_names(type(rule.settings)):
+            return
+        others = [name for name, one in RULES.items() if PARTICIPATION in field_names(one.Settings)]
+        why = f" with rule.name = {rule.label!r}, in which all nodes take part"
+        instead = f"rules with partial participation are {', '.join(others)}"
+        _refuse_changed(self._sections["rule"], PARTICIPATION, f"{why}; {instead}")
 
     def _average(self, topology: Topology, rule: type[Rule], settings: Any) -> Average:
-        choices = self._choices
+        """The averaging rules of hubs, of clients and of all others, combined."""
+        topology_choice, rule_choice = self._choices["topology"], self._choices["rule"]
 
         @functools.cache
-        def most() -> dict[str, int]:
-            # Both can be custom classes that fail.
-            senders = self._asked("topology", choices["topology"], "links", topology.most_senders)
-            return self._asked(
-                "rule",
-                choices["rule"],
-                "most_averaged",
-                lambda: rule.most_averaged(settings, topology, senders),
+        def most_averaged() -> Mapping[str, int]:
+            """For each option in AVERAGED, the largest number of models that a node averages."""
+            with topology_choice.called("links"):
+                senders = topology.most_senders()
+            with rule_choice.called("most_averaged"):
+                return rule.most_averaged(settings, topology, senders)
+
+        found: dict[str, Average] = {}
+        for place in AVERAGED:
+            choice = self._average_choice(place)
+            if choice is None:
+                continue
+            self._choices[place] = choice
+            try:
+                found[place] = choice.chosen(choice.settings)
+            except Exception as error:
+                call = f"{choice.chosen.__name__}(settings)"
+                reason = f"{call} must not fail ({type(error).__name__}: {error})"
+                raise choice.refusal(reason) from error
+            if (place, choice.label) != (AVERAGE, USUAL_AVERAGE):
+                knows_own = rule.centres and place == AVERAGE
+                self._check_average(choice, found[place], most_averaged().get(place), knows_own)
+        for place in found:
+            if self._choices[place].own:
+                self._set("rule", **{f"{place}_options": table_of(self._choices[place].settings)})
+        general, *special = (found.get(place) for place in AVERAGED)
+        assert general is not None
+        if self._sections["rule"].codec == TOPK and ignores_sparse_changes(general):
+            why = "for each weight most clients send no change, so nothing would be learnt"
+            raise self._choices[AVERAGE].refusal(
+                f"expected another average, or rule.before = 'nnm', with rule.codec = {TOPK!r}: {why}"
             )
+        return general.elsewhere(*special) if any(special) else general
 
-        average, found = choose_averages(self._sections, most, rule.centres, choices["rule"].label)
-        choices.update(found)
-        self._set(
-            "rule",
-            **{
-                f"{place}_options": settings_table(choice.settings)
-                for place, choice in found.items()
-                if choice.own
-            },
-        )
-        return average
+    def _average_choice(self, place: str) -> Choice | None:
+        """The averaging rule that an option names; None: the same as `rule.average`."""
+        section, option = self._sections["rule"], f"rule.{place}"
+        name, table = getattr(section, place), getattr(section, f"{place}_options")
+        if not name and place != AVERAGE:
+            if not table:
+                return None
+            name, table = section.average, section.average_options | table
+        if place == AVERAGE or ":" in name or not table:
+            return self._named(option, name, table, AVERAGES, Average)
+        # Options that are not given are taken from the general ones.
+        choice = self._named(option, name, {}, AVERAGES)
+        table = dataclasses.asdict(choice.settings) | table
+        settings = from_table(choice.chosen.Settings, table, f"{option}_options")
+        return dataclasses.replace(choice, settings=settings)
 
-    def _set_algorithm(self) -> None:
-        """With a custom topology or rule, the algorithm is no longer the one that was named."""
-        if self._choices["topology"].own or self._choices["rule"].own:
-            self._set("run", algorithm=CUSTOM)
+    def _check_average(
+        self, choice: Choice, average: Average, most: int | None, knows_own: bool
+    ) -> None:
+        """Raise UsageError if an averaging rule has no effect or never tolerates enough models.
+
+        - most: largest number of models that a node averages; None: it averages none
+        - knows_own: whether the node's own model is marked among them
+        """
+        if most is None:
+            usual = USUAL_AVERAGE if choice.option == f"rule.{AVERAGE}" else ""
+            rule = self._choices["rule"].label
+            raise choice.refusal(
+                f"expected {usual!r} with rule.name = {rule!r}, which averages no models there"
+            )
+        if average.centred and not knows_own:
+            why = "which is not marked among the models that are averaged there"
+            raise choice.refusal(
+                f"expected an averaging rule that does not start from the node's own model, {why}"
+            )
+        if all(average.falls_short(count) for count in range(1, min(most, MOST_AVERAGED) + 1)):
+            models = f"{most} model{'s' if most != 1 else ''}"
+            tolerated = f"f = {average.expected_byzantine(most)} Byzantine models"
+            raise choice.refusal(
+                f"expected an averaging rule that tolerates {tolerated} where a node averages at most "
+                f"{models}, or a smaller f"
+            )
 
     def _data(self) -> Data:
         section = self._sections["data"]
-        name = (
-            section.dataset
-            if section.dataset != AUTO
-            else _kind_of(section.file)
-            if section.file
-            else DEFAULT_DATASET
-        )
+        name = section.dataset
+        if name == AUTO:
+            name = self._usual_data()
         choice = self._choose("data", DATASETS, Data, name, "dataset")
         self._settle("data", choice, choice.settings, "dataset")
-        return self._asked(
-            "data",
-            choice,
-            f"{choice.chosen.__name__}(settings)",
-            lambda: choice.chosen(located(choice.settings)),
-        )
+        with choice.called(f"{choice.chosen.__name__}(settings)"):
+            data: Data = choice.chosen(located(choice.settings))
+        data.unscaled = section.scaling == UNSCALED
+        return data
 
-    def _model(self, data: Data) -> Any:
-        name = self._sections["model"].name
-        if name == AUTO and data.model not in MODELS:
-            allowed = (
-                f"a data set whose `model` is one of {', '.join(MODELS)}; its is {data.model!r}"
+    def _usual_data(self) -> str:
+        """The data set that reads `data.file` or `data.folder`, else the default one."""
+        section, task = self._sections["data"], TASKS.get(self._sections["task"].name)
+        file, is_text = section.file, task is not None and task.targets == TOKENS
+        if section.folder and not file:
+            try:
+                found = user_files(section, (".npz", ".csv", ".tsv", ".txt", ".json"))
+            except UsageError:
+                return DEFAULT_DATASET
+            file = found.files[0].path.name
+            is_text |= not found.left and ".txt" in file.lower()
+        if not file:
+            return DEFAULT_DATASET
+        kind = _kind_of(file)
+        return Text.name if is_text and kind == Csv.name else kind
+
+    def _task(self, data: Data) -> Task:
+        name = self._sections["task"].name
+        choice = self._choose("task", TASKS, Task, data.task if name == AUTO else name)
+        if choice.own:
+            check_task(choice.chosen, choice.refusal)
+        self._settle("task", choice, choice.settings)
+        with choice.called(f"{choice.chosen.__name__}(settings)"):
+            task = choice.chosen(choice.settings)
+        if not task.targets and isinstance(data, (Csv, Npz)):
+            how = f"how to read those in the file: one of {', '.join(map(repr, KINDS))}"
+            raise choice.refusal(f"its `targets` must say {how}")
+        data.wanted, task.factory = task.targets, choice.label if choice.own else ""
+        return task
+
+    def _model(self, data: Data) -> Model:
+        name, dataset = self._sections["model"].name, self._choices["data"]
+        if name == AUTO and not self._sections["model"].factory and data.model not in MODELS:
+            raise dataset.refusal(
+                f"expected a data set whose `model` is one of {', '.join(MODELS)}; its is {data.model!r}"
             )
-            raise UsageError("data.factory", self._choices["data"].label, allowed)
         choice = self._choose("model", MODELS, None, data.model if name == AUTO else name)
         self._settle("model", choice, choice.settings)
         if choice.own:
-            return own_model(choice)
-        # The shape of a custom data set's samples is not known before it is loaded.
-        if choice.chosen.needs_images and not data.images and not self._choices["data"].own:
-            others = ", ".join(repr(one) for one, kind in MODELS.items() if not kind.needs_images)
-            dataset = self._choices["data"].label
-            raise UsageError(
-                "model.name",
-                choice.label,
-                f"{others} or 'custom' with data.dataset = {dataset!r}, since "
-                f"{choice.label} needs images of 28 x 28 pixels",
+            has_settings = not isinstance(choice.settings, NoSettings)
+            return CustomModel(
+                choice.label, choice.chosen, choice.settings if has_settings else None
             )
-        return choice.chosen(choice.settings)
+        # The shape of a custom data set's samples is not known before it is loaded.
+        if choice.chosen.needs_images and not data.images and not dataset.own:
+            others = ", ".join(repr(one) for one, kind in MODELS.items() if not kind.needs_images)
+            raise choice.refusal(
+                f"expected {others} or 'custom' with data.dataset = {dataset.label!r}, since "
+                f"{choice.label} needs images of 28 x 28 pixels"
+            )
+        return choice.chosen(located(choice.settings))
 
-    def _partition(self) -> Any:
-        kind = PARTITIONS[self._sections["data"].partition]
-        return kind(pick(kind.Settings, self._sections))
+    def _start(self) -> Start | None:
+        """The file from which the models start. It decides about the results, like custom files."""
+        section = self._sections["model"]
+        if not section.start:
+            return None
+        path = path_of(section.start)
+        if not path.is_file():
+            hint = "; model.pretrained takes a folder" if path.is_dir() else ""
+            raise section.refusal("start", f"expected an existing file{hint}")
+        if section.initial != "common":
+            raise section.refusal("initial", "expected 'common' if model.start names a file")
+        source = file_source(path)
+        self._choices["start"] = Choice(
+            Start.OPTION, section.start, None, NoSettings(), True, source
+        )
+        return Start(path)
 
-    def _learner(self) -> Any:
+    def _partition(self) -> Partition:
+        name, table = self._sections["data"].partition, self._sections["data"].partition_options
+        choice = self._named("data.partition", name, table, PARTITIONS, Partition)
+        if choice.own:
+            self._set("data", partition_options=table_of(choice.settings))
+        self._choices["partition"] = choice
+        with choice.called(f"{choice.chosen.__name__}(settings)"):
+            partition: Partition = choice.chosen(choice.settings)
+        return partition
+
+    def _owners(self) -> int:
+        """Number of owners of the samples."""
+        other = _Resolution(self._sections, self._ranks)
+        data = other._data()
+        other._task(data)
+        choice, seed = other._choices["data"], self._sections["run"].seed
+        with choice.called(f"load({seed})", OSError, MemoryError):
+            files = [file_source(path).sha256 for path in map(Path, data.files())]
+            mark = repr((type(data), data.settings, data.wanted, files))
+            if mark not in _OWNERS or not files:
+                _OWNERS[mark] = len(data.load(seed).owner_names)
+        return _OWNERS[mark]
+
+    def _learner(self, task: Task) -> Any:
         kind = LEARNERS[self._sections["learner"].kind]
-        settings = pick(kind.Settings, self._sections)
+        settings: Any = pick(kind.Settings, self._sections)
         kind.check(settings)
+        settings = settings.of_task(task)
+        put_back(settings, self._sections)
         return kind(settings)
 
     # Check the combination.
 
     def _check(self, nodes: int, chosen: Chosen) -> None:
         run, evaluation = self._sections["run"], self._sections["evaluation"]
-        regions = self._check_clock()
+        self._check_clock()
+        regions = self._check_network()
         most, rule = (plan.ANY_NUMBER, None) if chosen.topology.spared else (nodes, chosen.rule)
         plan.check(self._sections["faults"], most, rule, run.cycles, regions)
         plan.check_needs(self._sections["faults"], self._sections)
         ticks = chosen.overlay_ticks + 1 + chosen.round_ticks
         if (run.cycles + run.warmup_cycles) * ticks >= 2**31:
-            raise UsageError(
-                "run.cycles",
-                run.cycles,
-                f"a smaller number: a run has less than 2^31 ticks, and a cycle has up to {ticks}",
+            allowed = (
+                "expected a smaller number: a run has less than 2^31 ticks, and a cycle has up to"
             )
+            raise run.refusal("cycles", f"{allowed} {ticks}")
         if evaluation.nodes > nodes:
-            raise UsageError(
-                "evaluation.nodes", evaluation.nodes, f"at most run.nodes, {nodes} (0: all)"
-            )
+            raise evaluation.refusal("nodes", f"at most run.nodes, {nodes} (0: all)")
 
-    def _check_effect(self) -> None:
-        """Raise UsageError if an option of the network or machines is set but has no effect."""
+    def _check_clock(self) -> None:
+        """Raise UsageError for options without effect, or classes that need another clock."""
+        kind, timed = self._sections["clock"].kind, f"clock.kind is {' or '.join(map(repr, TIMED))}"
+        no_time = f" unless {timed}; lockstep does not simulate time"
+        if kind == LOCKSTEP:
+            for title in ("clock", "network", "compute"):
+                for name in field_names(SECTIONS[title]):
+                    if name != "kind":
+                        _refuse_changed(self._sections[title], name, no_time)
         for (title, name), (by, values) in EFFECT.items():
             section = self._sections[title]
-            default = next(
-                item.default for item in dataclasses.fields(section) if item.name == name
-            )
-            if getattr(section, name) != default and getattr(section, by) not in values:
-                allowed = f"{default!r} unless {title}.{by} is {' or '.join(map(repr, values))}"
-                raise section.refusal(name, allowed)
+            if getattr(section, by) not in values:
+                unless = f" unless {title}.{by} is {' or '.join(map(repr, values))}"
+                _refuse_changed(section, name, unless)
+        faults = self._sections["faults"]
+        if faults.real and kind != REALTIME:
+            why = "with other clocks all ranks wait for each other"
+            raise faults.refusal("real", f"expected false unless clock.kind is {REALTIME!r}; {why}")
+        if kind == LOCKSTEP and any(event.mtbf_s for event in plan.events_of(faults)):
+            name = "crash_mtbf_s" if faults.crash_mtbf_s else "plan.mtbf_s"
+            raise UsageError(f"faults.{name}", "above 0", f"expected 0{no_time}")
+        if self._sections["evaluation"].every_s and kind == LOCKSTEP:
+            raise self._sections["evaluation"].refusal("every_s", f"expected 0{no_time}")
+        for title in ("topology", "rule"):
+            if kind in TIMED and not self._choices[title].chosen.asynchronous:
+                allowed = "expected a class with `asynchronous = True` (docs/extending.md) if clock.kind is"
+                raise self._choices[title].refusal(f"{allowed} {kind!r}")
 
-    def _check_clock(self) -> Sequence[str]:
-        """Check the options of clock, network and machines. Returns the regions of the network.
-
-        In lockstep these options have no effect. With the other clocks, topology and rule must
-        support asynchronous operation.
-        """
-        kind, timed = self._sections["clock"].kind, f"clock.kind is {' or '.join(map(repr, TIMED))}"
-        for title in () if kind in TIMED else ("clock", "network", "compute"):
-            for item in dataclasses.fields(self._sections[title]):
-                value = getattr(self._sections[title], item.name)
-                if value != item.default and item.name != "kind":
-                    raise UsageError(
-                        f"{title}.{item.name}",
-                        value,
-                        f"{item.default!r} unless {timed}; lockstep does not simulate time",
-                    )
-        self._check_effect()
-        found = network.chosen(
-            self._sections["network"], path_of(self._sections["network"].profile)
-        )
-        for what, text in (
-            ("network", self._sections["network"].profile),
-            ("absences", self._sections["compute"].availability),
+    def _check_network(self) -> Sequence[str]:
+        """Check the files of network and machines. Returns the regions of the network."""
+        profile = self._sections["network"].profile
+        availability = self._sections["compute"].availability
+        found = network.chosen(self._sections["network"], path_of(profile))
+        for name, option, text, known in (
+            ("network", "network.profile", profile, network.NAMES),
+            ("absences", "compute.availability", availability, ABSENCES),
         ):
-            if path_of(text).is_file() and text not in (*network.NAMES, *ABSENCES):
+            if text not in known and path_of(text).is_file():
                 # The contents of this file affect the results, like those of a custom class.
-                self._choices[what] = Choice(
-                    text, None, NoSettings(), True, file_source(path_of(text))
-                )
-        if self._sections["faults"].real and kind != REALTIME:
-            raise UsageError(
-                "faults.real",
-                True,
-                f"false unless clock.kind is {REALTIME!r}; with other clocks all ranks "
-                "wait for each other",
-            )
-        every_s = self._sections["evaluation"].every_s
-        if every_s and kind == LOCKSTEP:
-            raise UsageError(
-                "evaluation.every_s", every_s, f"0 unless {timed}; lockstep does not simulate time"
-            )
-        for what in ("topology", "rule"):
-            choice = self._choices[what]
-            if kind in TIMED and not choice.chosen.asynchronous:
-                allowed = (
-                    "a class with `asynchronous = True` (docs/extending.md) if clock.kind "
-                    f"is {kind!r}"
-                )
-                raise UsageError(f"{what}.factory", choice.label, allowed)
+                source = file_source(path_of(text))
+                self._choices[name] = Choice(option, text, None, NoSettings(), True, source)
         return () if found is None else found.regions
+
+
+def _refuse_changed(section: Any, name: str, why: str) -> None:
+    """Raise UsageError if an option is not at its default.
+
+    - why: end of the message, after the default
+    """
+    default = next(item.default for item in dataclasses.fields(section) if item.name == name)
+    if getattr(section, name) != default:
+        raise section.refusal(name, f"expected {default!r}{why}")
+
+
+def _check_kinds(choice: Choice) -> None:
+    kinds = choice.chosen.kinds
+    if not (isinstance(kinds, tuple) and all(isinstance(kind, Kind) for kind in kinds)):
+        raise choice.refusal("its `kinds` must be a tuple of healmpi.messages.kind(...)")

@@ -15,10 +15,28 @@ if TYPE_CHECKING:
     from types import ModuleType
     from typing import Any
 
+GRAPHS = "chord complete dumbbell fedlay multi_star random_regular ring single star"
+
+ROBUST_AVERAGES = (
+    "centred_clipping clipped_gossip cs_plus geometric_median krum mda median nna trimmed_mean"
+)
+
 MODULES = {
     "healmpi.cli": "healmpi.launch.cli",
-    "healmpi.run": "healmpi.launch.run",
+    "healmpi.run": "healmpi.launch.run_one",
+    "healmpi.launch.arguments": "healmpi.launch.cli",
+    "healmpi.launch.input_checks": "healmpi.launch.preparation",
+    "healmpi.launch.run": "healmpi.launch.run_one",
     "healmpi.suite": "healmpi.launch.suite",
+    **{f"healmpi.overlay.{name}": "healmpi.overlay.static" for name in GRAPHS.split()},
+    **{
+        f"healmpi.algorithms.averages.{name}": "healmpi.algorithms.averages.robust"
+        for name in ROBUST_AVERAGES.split()
+    },
+    "healmpi.learning.datasets.idx": "healmpi.learning.datasets.mnist",
+    "healmpi.learning.datasets.mnist10k": "healmpi.learning.datasets.mnist",
+    "healmpi.algorithms.fedasync": "healmpi.algorithms.asynchronous_server",
+    "healmpi.algorithms.fedbuff": "healmpi.algorithms.asynchronous_server",
 }
 
 ATTRIBUTES = {
@@ -45,11 +63,8 @@ EXPERIMENTS = {
 WITHOUT_SUCCESSOR = {
     "S": (
         r"mnist10k-.*",
-        (
-            "the experiments 'mnist10k-*' of earlier versions (IID digits, LeNet5, 5 "
-            "cycles) have no equivalent; 'skewed-*' uses the digits with two of the ten "
-            "classes per node"
-        ),
+        "the experiments 'mnist10k-*' of earlier versions (IID digits, LeNet5, 5 cycles) have no "
+        "equivalent; 'skewed-*' uses the digits with two of the ten classes per node",
     ),
 }
 """For each shipped suite: a pattern for removed experiments, and a sentence about alternatives."""

@@ -104,46 +104,34 @@ def find(field: str, text: str, base: type | None = None) -> Any:
     """
     module_name, colon, name = text.rpartition(":")
     if not (colon and module_name and name):
-        raise UsageError(field, text, "'module:Name' or 'file.py:Name'")
+        raise UsageError(field, text, "expected 'module:Name' or 'file.py:Name'")
     module = _module(field, text, module_name)
     found = getattr(module, name, None)
     where = getattr(module, "__file__", None) or module_name
     if base is not None and not (isinstance(found, type) and issubclass(found, base)):
-        raise UsageError(
-            field,
-            text,
-            f"{where} must have a class {name} derived from {base.__module__}.{base.__qualname__}",
-        )
+        derived = f"derived from {base.__module__}.{base.__qualname__}"
+        raise UsageError(field, text, f"{where} must have a class {name} {derived}")
     if not callable(found):
         raise UsageError(field, text, f"{where} must have a function or class {name}")
     return found
 
 
 def _module(field: str, text: str, name: str) -> ModuleType:
-    path = _file(name)
-    if (
-        path is None
-        and _is_missing(name)
-        and (other := path_of(f"{name.replace('.', '/')}.py")).is_file()
-    ):
+    path, relative = _file(name), f"{name.replace('.', '/')}.py"
+    if path is None and _is_missing(name) and (other := path_of(relative)).is_file():
         name, path = str(other), other.absolute()
+    if path is not None and not path.is_file():
+        raise UsageError(field, text, f"expected an existing file; there is no {path}")
+    file = path or Path.cwd() / relative
+    where = f"{path} must be importable"
     if path is None:
-        path = Path.cwd() / f"{name.replace('.', '/')}.py"
-        where, load = (
-            f"module {name!r} must be importable; there is no {path}",
-            functools.partial(importlib.import_module, name),
-        )
-    elif not path.is_file():
-        raise UsageError(field, text, f"an existing file; there is no {path}")
-    else:
-        where, load = f"{path} must be importable", functools.partial(_loaded, name, path)
+        where = f"module {name!r} must be importable; there is no {file}"
     try:
         with importable_here(), randomness.while_imported():
-            return load()
+            return _loaded(name, path) if path else importlib.import_module(name)
     except (Exception, SystemExit) as error:
-        raise UsageError(
-            field, text, f"{where} ({type(error).__name__}: {error}{_line(error, path)})"
-        ) from error
+        what = f"{type(error).__name__}: {error}{_line(error, file)}"
+        raise UsageError(field, text, f"{where} ({what})") from error
 
 
 def _file(name: str) -> Path | None:
@@ -178,23 +166,14 @@ def _hidden_file(name: str) -> Path | None:
     if spec is None or str(folder) in (spec.submodule_search_locations or ()):
         return None
     place = folder.joinpath(*inner)
-    return next(
-        (
-            path
-            for path in (place / "__init__.py", place.with_name(f"{place.name}.py"))
-            if path.is_file()
-        ),
-        None,
-    )
+    files = (place / "__init__.py", place.with_name(f"{place.name}.py"))
+    return next(filter(Path.is_file, files), None)
 
 
 def _line(error: BaseException, path: Path) -> str:
     """Return the line of the file in which an error occurred."""
-    lines = [
-        frame.lineno
-        for frame in traceback.extract_tb(error.__traceback__)
-        if frame.filename == str(path)
-    ]
+    frames = traceback.extract_tb(error.__traceback__)
+    lines = [frame.lineno for frame in frames if frame.filename == str(path)]
     return f", line {lines[-1]}" if lines else ""
 
 
@@ -250,17 +229,17 @@ def search_here() -> None:
             sys.path.append(folder)
 
 
-class importable_here:
+@contextlib.contextmanager
+def importable_here() -> Iterator[None]:
     """Context manager: files in the current folder can be imported, with the lowest precedence."""
-
-    def __enter__(self) -> None:
-        self._folder = str(Path.cwd())
-        sys.path.append(self._folder)
-        importlib.invalidate_caches()
-
-    def __exit__(self, *error: object) -> None:
+    folder = str(Path.cwd())
+    sys.path.append(folder)
+    importlib.invalidate_caches()
+    try:
+        yield
+    finally:
         sys.path.reverse()
-        sys.path.remove(self._folder)
+        sys.path.remove(folder)
         sys.path.reverse()
 
 
@@ -270,30 +249,18 @@ def check_settings(field: str, text: str, kind: Any) -> None:
 
     field, text: the option that names the class, and its value.
     """
-    how = "derived from healmpi.settings.Section, with @dataclass(frozen=True, slots=True) above it"
-    if not (
-        isinstance(kind, type)
-        and issubclass(kind, Section)
-        and "__dataclass_fields__" in vars(kind)
-    ):
-        raise UsageError(field, text, f"its Settings must be a class {how}")
-    plain = [item.name for item in fields(kind) if "doc" not in item.metadata]
-    if plain:
-        raise UsageError(
-            field,
-            text,
-            "each option of its Settings must be made with healmpi.settings.option; "
-            f"{plain[0]} is not",
-        )
-    hints = hints_of(kind)
-    strange = [item.name for item in fields(kind) if not can_be_option(hints[item.name])]
-    if strange:
-        allowed = "int, float, str, bool, a tuple of one of these (tuple[int, ...]), or dict"
-        raise UsageError(
-            field,
-            text,
-            f"each option of its Settings must be {allowed}; {strange[0]} has another type",
-        )
+    is_section = isinstance(kind, type) and issubclass(kind, Section)
+    if not is_section or "__dataclass_fields__" not in vars(kind):
+        how = "its Settings must be a class derived from healmpi.settings.Section"
+        raise UsageError(field, text, f"{how}, with @dataclass(frozen=True, slots=True) above it")
+    for item in fields(kind):
+        if "doc" not in item.metadata:
+            how = "each option of its Settings must be made with healmpi.settings.option"
+            raise UsageError(field, text, f"{how}; {item.name} is not")
+        if not can_be_option(hints_of(kind)[item.name]):
+            types = "int, float, str, bool, a tuple of one of these (tuple[int, ...]), or dict"
+            how = f"each option of its Settings must be {types}"
+            raise UsageError(field, text, f"{how}; {item.name} has another type")
 
 
 def source_of(chosen: Callable[..., Any]) -> Source:

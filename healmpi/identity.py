@@ -33,17 +33,17 @@ MAY_CHANGE = (NOTHING, RECORD, LENGTH)
 
 _FILES = {
     "samples": "the data file",
+    "pretrained": "the file of model.pretrained",
     "network": "the file of network.profile",
     "absences": "the file of compute.availability",
+    "start": "the file of model.start",
 }
 
 
 def changed(config: Table) -> dict[str, dict[str, Any]]:
     """The fields of a resolved configuration of any version that differ from today's default."""
-    found = {
-        title: _changed(SECTIONS.get(title), values)
-        for title, values in _in_todays_words(config).items()
-    }
+    used = _without_unused(config).items()
+    found = {title: _changed(SECTIONS.get(title), values) for title, values in used}
     return {title: values for title, values in found.items() if values}
 
 
@@ -59,7 +59,7 @@ def _changed(kind: type[Section] | None, values: Mapping[str, Any]) -> dict[str,
     """
     if kind is None:
         return dict(values)
-    defaults, found = defaults_of(kind), {}
+    defaults, usual, found = defaults_of(kind), _usual(kind), {}
     for name, value in values.items():
         inner = [
             one
@@ -67,22 +67,23 @@ def _changed(kind: type[Section] | None, values: Mapping[str, Any]) -> dict[str,
             if isinstance(one, type) and issubclass(one, Section)
         ]
         plain = [_changed(inner[0], one) for one in value] if inner else value
-        if name not in defaults or plain != defaults[name]:
+        if name not in defaults or plain not in (defaults[name], usual.get(name, defaults[name])):
             found[name] = plain
     return found
 
 
-_ONCE_FILLED_IN = (
-    "topology.view_size",
-    "topology.degree",
-    "topology.servers",
-    "rule.fanout",
-    "rule.group_attempts",
-    "elevator.hub_count",
-)
+def _usual(kind: type[Section]) -> dict[str, Any]:
+    """Values that mean the same as the default."""
+    return {item.name: item.metadata["usual"] for item in fields(kind) if "usual" in item.metadata}
 
 
-def _in_todays_words(config: Table) -> Table:
+_FILLED_IN_UNTIL_1_1 = {
+    *("topology.view_size", "topology.degree", "topology.servers"),
+    *("rule.fanout", "rule.group_attempts", "elevator.hub_count"),
+}
+
+
+def _without_unused(config: Table) -> Table:
     """The configuration without options that its topology and rule do not have.
 
     Up to schema 1.1 these options were filled in for all topologies and rules.
@@ -91,13 +92,9 @@ def _in_todays_words(config: Table) -> Table:
     if not topology or "factory" in topology:
         return config
     chosen = [TOPOLOGIES.get(topology.get("name", "")), RULES.get(rule.get("name", ""))]
-    used = {
-        full_name(one.Settings, item)
-        for one in chosen
-        if one is not None
-        for item in fields(one.Settings)
-    }
-    unused = {*_ONCE_FILLED_IN} - used
+    kinds = [one.Settings for one in chosen if one is not None]
+    used = {full_name(kind, item) for kind in kinds for item in fields(kind)}
+    unused = _FILLED_IN_UNTIL_1_1 - used
     return {
         title: {name: one for name, one in values.items() if f"{title}.{name}" not in unused}
         for title, values in config.items()
@@ -133,31 +130,45 @@ class Identity:
     def _differences(self, there: Identity, passed_over: Collection[str]) -> Iterator[str]:
         mine, theirs = changed(self.config), changed(there.config)
         for title in dict.fromkeys([*self.config, *theirs]):
-            kind, here, before = SECTIONS.get(title), mine.get(title, {}), theirs.get(title, {})
+            here, before = mine.get(title, {}), theirs.get(title, {})
+            kind = SECTIONS.get(title)
+            defaults = defaults_of(kind) | _usual(kind) if kind else {}
             for name in dict.fromkeys([*self.config.get(title, {}), *before]):
-                values = [
-                    side.get(name, defaults_of(kind).get(name) if kind else None)
-                    for side in (before, here)
-                ]
-                if values[0] != values[1] and decides(title, name) not in passed_over:
-                    yield f"{title}.{name} is {values[0]!r} there and {values[1]!r} here"
+                there_is, here_is = (one.get(name, defaults.get(name)) for one in (before, here))
+                if there_is == here_is:
+                    continue
+                effect = decides(title, name)
+                why = _planned_by_length(self.config) if effect == LENGTH else ""
+                if why or effect not in passed_over:
+                    yield f"{title}.{name} is {there_is!r} there and {here_is!r} here{why}"
         for name, digest in self.sources.items():
-            if (
-                name.endswith(DIGEST)
-                and digest
-                and there.sources.get(name, digest) not in (digest, "")
-            ):
+            known = there.sources.get(name)
+            if name.endswith(DIGEST) and digest and known not in (digest, "", None):
                 what = name.removesuffix(DIGEST)
-                path = self.sources.get(f"{what}_file", "")
-                yield (
-                    f"{_FILES.get(what, f'the file of your {what}')}{path and f', {path},'} "
-                    "has changed since"
-                )
+                file = _FILES.get(what, f"the file of your {what}")
+                path = _first_changed(self.sources.get(f"{what}_file", ""), digest, known)
+                yield f"{file}{f', {path},' if path else ''} has changed since"
+
+
+def _first_changed(files: str, digests: str, before: str) -> str:
+    """The first of several files whose digest has changed; all files if others were read before."""
+    names, now, then = files.split(", "), digests.split(), before.split()
+    if not len(names) == len(now) == len(then):
+        return files
+    return next(name for name, one, other in zip(names, now, then, strict=True) if one != other)
+
+
+def _planned_by_length(config: Table) -> str:
+    """Why the first cycles of a run depend on its length, as the end of a sentence; '' if not."""
+    learner = config.get("learner", {})
+    if learner.get("schedule", "constant") != "constant":
+        return f", and learner.schedule = {learner['schedule']!r} depends on it"
+    if 0 < learner.get("warmup", 0) < 1:
+        return f", and learner.warmup = {learner['warmup']} is a share of all steps"
+    return ""
 
 
 def decides(title: str, name: str) -> str:
     """What a field affects, as declared in `settings.option`. The default is: the results."""
-    declared = (
-        [item for item in fields(SECTIONS[title]) if item.name == name] if title in SECTIONS else []
-    )
-    return declared[0].metadata.get("decides", RESULTS) if declared else RESULTS
+    declared = {item.name: item for item in fields(SECTIONS[title])} if title in SECTIONS else {}
+    return declared[name].metadata.get("decides", RESULTS) if name in declared else RESULTS

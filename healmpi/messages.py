@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
 HEADER_BYTES = 32
-"""Size in bytes of the header of a message between ranks (worlds/wire.py)."""
+"""Size in bytes of the header of a message between ranks (transport/wire.py)."""
 
 MOST_KINDS = 255
 """Largest number of kinds. A message has one byte for the kind, and 255 has a special meaning."""
@@ -49,18 +49,18 @@ class Kind(int):
     """A kind of message: an integer with a name.
 
     - carries_model: the payload is a model
-    - pledges: the sender promises to take part in a hub group
+    - promises: the sender promises to take part in a hub group
     - commitment: returns the group that the receiver of a message must enter; None: there is none
-    - tells: VIEW or ASKERS if the ids in the payload have this meaning, otherwise ''
+    - ids_mean: VIEW or ASKERS if the ids in the payload have this meaning, otherwise ''
     - serves: CLIENTS or HUBS if it is a model of a hub or server for them, otherwise ''
     - weighs: a positive `number` is the weight of the sender's average among hubs
     """
 
     name: str
     carries_model: bool
-    pledges: bool
+    promises: bool
     commitment: Callable[[Message], Commitment] | None
-    tells: str
+    ids_mean: str
     serves: str
     weighs: bool
 
@@ -80,9 +80,9 @@ def kind(
     name: str,
     *,
     carries_model: bool = False,
-    pledges: bool = False,
+    promises: bool = False,
     commitment: Callable[[Message], Commitment] | None = None,
-    tells: str = "",
+    ids_mean: str = "",
     serves: str = "",
     weighs: bool = False,
 ) -> Kind:
@@ -93,9 +93,9 @@ def kind(
     known = _DECLARED.get(name)
     meaning = {
         "carries_model": carries_model,
-        "pledges": pledges,
+        "promises": promises,
         "commitment": commitment,
-        "tells": tells,
+        "ids_mean": ids_mean,
         "serves": serves,
         "weighs": weighs,
     }

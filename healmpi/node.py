@@ -176,12 +176,16 @@ class Overlay(Stateful):
         """
         return False
 
-    def lie(self, lies: bool) -> None:
-        """Called when a Byzantine behaviour begins (`lies`) or stops to alter the node's messages.
+    def set_byzantine(self, byzantine: bool) -> None:
+        """Called when a behaviour begins (`byzantine`) or stops to alter the node's messages.
 
         The node continues to run the protocol, but without steps that only honest nodes take,
         such as Lift.
         """
+        self.lie(byzantine)
+
+    def lie(self, lies: bool) -> None:
+        """The earlier name of `set_byzantine`; custom overlays may define it."""
 
     def hubs(self) -> tuple[int, ...]:
         """Return the ids that the node considers hubs or servers, its own included if it is one."""
@@ -218,6 +222,10 @@ class Setup(NamedTuple):
     - rate: see `Rule.check_learner`; 0.0 if that gets None
     - pace: how long messages and trainings take
     - draw: algorithms.participation.Draw, which nodes take part in a round; None: all
+    - shared: whether all nodes have begun the run with this model
+    - joins: whether the node joins a run that has begun before
+    - buffers: how many of a model's last values are not trained, see learning.learner.Learner
+    - seed: of the run, for random numbers that all nodes have in common (streams.py)
     """
 
     node: int
@@ -231,6 +239,10 @@ class Setup(NamedTuple):
     rate: float = 0.0
     pace: Pace = LOCKSTEP
     draw: Any = None
+    shared: bool = False
+    joins: bool = False
+    buffers: int = 0
+    seed: int = 0
 
 
 class Rule(Stateful):
@@ -245,9 +257,10 @@ class Rule(Stateful):
     - kinds: kinds of all messages that it sends
     - ticks: length of a round, unless options decide it (`round_ticks`)
     - asynchronous: it also works if messages take any time and nodes begin cycles at any time
-    - meets: it can enter hub groups
     - sends_updates: it sends updates instead of whole models
+    - sends_entries: it sends only some entries of its model, others in each cycle
     - centres: it passes its own model to averages
+    - common_model: its nodes continue from a common global model, so `rule.codec` can be 'topk'
     - keeps_record: it has a `record`; otherwise each average is audited when it is computed
 
     Attributes:
@@ -266,11 +279,12 @@ class Rule(Stateful):
     kinds: ClassVar[tuple[Kind, ...]] = (MODEL,)
     ticks: ClassVar[int] = 1
     asynchronous: ClassVar[bool] = False
-    meets: ClassVar[bool] = True
     sends_updates: ClassVar[bool] = False
+    sends_entries: ClassVar[bool] = False
     centres: ClassVar[bool] = False
+    common_model: ClassVar[bool] = False
     keeps_record: ClassVar[bool] = True
-    fleeting: ClassVar[frozenset[str]] = frozenset(("overlay", "pace", "record", "taken"))
+    fleeting: ClassVar[frozenset[str]] = frozenset(("overlay", "pace", "record", "model_ages"))
     borrowed: ClassVar[frozenset[str]] = fleeting
     model: np.ndarray
     wake: int = NEVER
@@ -282,17 +296,15 @@ class Rule(Stateful):
     _cycle: int = 0
 
     def __init__(self, setup: Setup):
-        self.node, self.settings, self.overlay, self.model = (
-            setup.node,
-            setup.settings,
-            setup.overlay,
-            setup.model,
-        )
+        self.node = setup.node
+        self.settings = setup.settings
+        self.overlay = setup.overlay
+        self.model = setup.model
         self.rng, self.average, self.pace = setup.rng, setup.average, setup.pace
         if setup.draw is not None:
             self._participants = setup.draw
         # For each used model, its age in ticks and in cycles. Emptied by `Node.take_ages`.
-        self.taken: list[tuple[int, int]] = []
+        self.model_ages: list[tuple[int, int]] = []
 
     @classmethod
     def resolve(cls, settings: Any, topology: Any) -> Any:
@@ -340,6 +352,15 @@ class Rule(Stateful):
         """
         return 0
 
+    @classmethod
+    def least_period(cls, pace: Pace, peers: int) -> int:
+        """Return how many ticks a round needs before the next one should begin.
+
+        It is part of the default of `clock.period_s`. 0: the next round need not wait for this one.
+        peers: largest number of nodes that a node sends to.
+        """
+        return 0
+
     def begin(self, tick: int, cycle: int) -> list[Action]:
         """Start a round."""
         raise NotImplementedError
@@ -370,25 +391,25 @@ class Rule(Stateful):
         The result has no meaning for hubs and servers.
         """
         return self._participants is None or self._participants.takes_part(
-            self.node, cycle, self.no_clients()
+            self.node, cycle, self.known_hubs()
         )
 
-    def no_clients(self) -> Sequence[int]:
+    def known_hubs(self) -> Sequence[int]:
         """Return the hubs or servers that the node knows, if the rule uses any."""
         return self.overlay.hubs() if self.needs == HUBS else ()
 
-    def is_of_now(self, message: Message) -> bool:
+    def is_current(self, message: Message) -> bool:
         """Whether a message counts in this cycle. Without common cycles all messages do."""
         return self.pace.free or message[3] == self._cycle
 
-    def take_in(self, tick: int, cycle: int, messages: Iterable[Message]) -> None:
+    def record_update(self, tick: int, cycle: int, messages: Iterable[Message]) -> None:
         """Record that the own model now contains models of others.
 
         messages: those that brought them.
         """
         self.updated_in = cycle
         if self.pace.free:
-            self.taken += [(tick - one.tick, cycle - one.cycle) for one in messages]
+            self.model_ages += [(tick - one.tick, cycle - one.cycle) for one in messages]
 
 
 class Node(Stateful):
@@ -463,27 +484,6 @@ class Node(Stateful):
         """Whether the node has nothing to do until its next cycle or message."""
         return self.wake == NEVER and not self.training
 
-    def learns_next(self) -> int:
-        """Return the cycle in which the node will probably train its current model; 0: unknown.
-
-        With hubs, only a hub's answer can replace the model before that.
-        """
-        if not self._learns or self.training or self.is_hub or self.rule.wake != NEVER:  # type: ignore
-            return 0
-        cycle = (
-            self._cycle
-            if self._step_at != NEVER
-            else self._cycle + 1
-            if self._round == NEVER and self.overlay.hubs()
-            else 0
-        )
-        return cycle if cycle and self.rule.takes_part(cycle) else 0  # type: ignore
-
-    def skip_to_round(self, cycle: int) -> Any:
-        """Begin a cycle and return the rule. The caller then runs the round itself."""
-        self._cycle = cycle
-        return self.rule
-
     def take_ages(self) -> list[tuple[int, int]]:
         """Return the ages, in ticks and cycles, of the models used since the last call.
 
@@ -491,10 +491,10 @@ class Node(Stateful):
         """
         ages: list[tuple[int, int]] = []
         if self.rule is not None and self._pace.free:
-            ages, self.rule.taken = self.rule.taken, ages
+            ages, self.rule.model_ages = self.rule.model_ages, ages
         return ages
 
-    def hear(self, tick: int, messages: Sequence[Message]) -> list[Action]:
+    def receive(self, tick: int, messages: Sequence[Message]) -> list[Action]:
         """Handle messages that arrive before `wake`.
 
         The result is that of `handle` with a `Step`. A single message, the usual case, takes
@@ -504,7 +504,7 @@ class Node(Stateful):
             return self._step(Step(tick, messages))
         if messages[0][0] in self.overlay.kinds:
             actions: list[Action] = [*self.overlay.receive(tick, messages)]
-            return actions if actions or not self._can_go_on() else self._step(Step(tick, ()))
+            return actions if actions or not self._can_continue() else self._step(Step(tick, ()))
         actions = self.rule.receive(tick, messages)
         self._set_wake()
         return actions + self._step(Step(tick, ())) if self.wake <= tick else actions
@@ -553,11 +553,11 @@ class Node(Stateful):
 
         # Then handle what is due: the overlay's next step, the start of the round,
         # the rule's deadlines.
-        if tick >= self._step_at or (self._step_at != NEVER and self._can_go_on()):
+        if tick >= self._step_at or (self._step_at != NEVER and self._can_continue()):
             actions += self._advance_overlay(tick)
         if rule is not None:
             if self._pace.free:
-                actions += self._drive(rule, tick)
+                actions += self._run_rule(rule, tick)
             elif tick == self._round:
                 self._round = NEVER
                 actions += rule.begin(tick, self._cycle)
@@ -566,7 +566,7 @@ class Node(Stateful):
         self._set_wake()
         return actions
 
-    def _drive(self, rule: Rule, tick: int) -> list[Action]:
+    def _run_rule(self, rule: Rule, tick: int) -> list[Action]:
         """Handle what is due for the rule if a round can last longer than a cycle.
 
         The next round is then skipped.
@@ -585,7 +585,7 @@ class Node(Stateful):
             return actions
         return actions + rule.begin(tick, self._cycle)
 
-    def _can_go_on(self) -> bool:
+    def _can_continue(self) -> bool:
         """Whether the overlay can take its next step early, because it waits for nothing.
 
         Never in lockstep.
@@ -600,13 +600,14 @@ class Node(Stateful):
         self._offset += 1
         if self._offset < len(offsets):
             self._step_at = tick + (offsets[self._offset] - offsets[now]) * hop
-            return actions + self._advance_overlay(tick) if self._can_go_on() else actions
+            return actions + self._advance_overlay(tick) if self._can_continue() else actions
         self._step_at = NEVER
         if self._learns:
             self._round = tick + (overlay.ticks - offsets[now]) * hop
         return actions
 
     def _set_wake(self) -> None:
-        self.wake = min(
-            self._step_at, self._round, self.rule.wake if self.rule is not None else NEVER
-        )
+        wake = self._step_at if self._step_at < self._round else self._round
+        if self.rule is not None and self.rule.wake < wake:
+            wake = self.rule.wake
+        self.wake = wake

@@ -1,4 +1,8 @@
-"""How long messages and trainings take in a run. Nodes derive their deadlines from it."""
+"""How long messages and trainings take in a run. Nodes derive their deadlines from it.
+
+For example, `Central.collecting_time` is how long a hub waits for its clients. For simulated and
+real time, `launch/clocks.py:clock_of` computes the durations.
+"""
 
 from __future__ import annotations
 
@@ -14,6 +18,7 @@ class Pace(NamedTuple):
     - scatter: the same for all models that a hub sends in a round
     - work: time allowed for the training of other nodes
     - apart: how much later other nodes may reach the same point
+    - spread: how much later other nodes may begin the same round
     - free: there are no common cycles; a message can arrive in a later cycle than it was sent in
     """
 
@@ -24,6 +29,7 @@ class Pace(NamedTuple):
     work: int = 0
     apart: int = 0
     free: bool = False
+    spread: int = 0
 
 
 LOCKSTEP = Pace()

@@ -7,10 +7,12 @@ has no null.
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Mapping
 from dataclasses import dataclass, fields
 from typing import Any, ClassVar
 
+from healmpi.algorithms.codecs import TOPK, codec_option, share_option
 from healmpi.catalogue import (
     AUTO,
     AVERAGES,
@@ -20,11 +22,13 @@ from healmpi.catalogue import (
     PARTITIONS,
     PRESETS,
     RULES,
+    TASKS,
     TOPOLOGIES,
 )
 from healmpi.faults import plan
+from healmpi.learning.tasks.classification import Classification
 from healmpi.settings import LENGTH, NOTHING, RECORD, Section, assemble, field_names, option
-from healmpi.worlds import machines, network
+from healmpi.simulated import machines, network
 
 DEFAULT_DATASET = "mnist10k"
 
@@ -37,6 +41,9 @@ COMMON, RANDOM = "common", "random"
 
 
 OWN = "a custom one, which `factory` names"
+
+UNSCALED = "none"
+"""Value of `data.scaling` for features that stay as they are."""
 
 
 def _choices(catalogue: Mapping[str, Any], **more: str) -> dict[str, Any]:
@@ -63,7 +70,11 @@ class RunSection(Section):
         **_choices(PRESETS, custom="the combination of topology.name and rule.name"),
     )
     nodes: int = option(
-        0, "Number of nodes. 0: one per MPI rank, but at least 8.", low=0, high=1_000_000
+        0,
+        "Number of nodes. 0: one per MPI rank, but at least 8; with data.partition = 'natural', one "
+        "per owner of samples.",
+        low=0,
+        high=1_000_000,
     )
     cycles: int = option(
         30,
@@ -83,7 +94,7 @@ class RunSection(Section):
 
 
 @dataclass(frozen=True, slots=True)
-class DataOwn(Section):
+class DataSection(Section):
     """The data set, and how it is partitioned among the nodes."""
 
     title: ClassVar[str] = "data"
@@ -93,20 +104,63 @@ class DataOwn(Section):
         **_choices(
             DATASETS,
             custom=OWN,
-            auto=f"the one that `factory` names, or that reads `file`; else {DEFAULT_DATASET}",
+            auto=f"the one that `factory` names, or that reads `file` or `folder`; else {DEFAULT_DATASET}",
         ),
     )
     factory: str = option("", "'module:Class' of a custom data set, see docs/extending.md.")
     options: dict[str, Any] = option({}, "Options of the custom data set.")
     partition: str = option(
         "iid",
-        "How training samples are distributed to nodes.",
-        **_choices(PARTITIONS),
+        "How training samples are distributed to nodes, or 'module:Class' of a custom partition, see "
+        "docs/extending.md.",
+        meanings=_choices(PARTITIONS)["meanings"],
+    )
+    partition_options: dict[str, Any] = option({}, "Options of the custom partition.")
+    validation_fraction: float = option(
+        0.0,
+        "To choose hyperparameters: share of the training samples that nobody trains on, and that "
+        "gives all scores in the place of the test part. 0: scores are those of the test part.",
+        low=0.0,
+        high=0.9,
+    )
+    scaling: str = option(
+        "standard",
+        "How features are scaled.",
+        choices=("standard", UNSCALED),
+        meanings={
+            "standard": "to mean 0 and standard deviation 1 on the training samples",
+            UNSCALED: "not at all. Whole numbers in npz files stay whole for custom models, as tokens",
+        },
     )
 
 
 @dataclass(frozen=True, slots=True)
-class ModelOwn(Section):
+class TaskSection(Section):
+    """What the models learn, and how they are scored."""
+
+    title: ClassVar[str] = "task"
+    name: str = option(
+        AUTO,
+        "The task.",
+        **_choices(
+            TASKS,
+            custom=OWN,
+            auto="the one that `factory` names, or the usual one for the data set",
+        ),
+        usual=Classification.name,
+    )
+    factory: str = option("", "'module:Class' of a custom task, see docs/extending.md.")
+    options: dict[str, Any] = option({}, "Options of the custom task.")
+    goals: tuple[float, ...] = option(
+        (),
+        "Values of the main score. The results contain when each is reached. Accuracy has the goals "
+        "0.85, 0.90 and 0.95 in any case.",
+        decides=RECORD,
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class ModelSection(Section):
     """The model that the nodes train."""
 
     title: ClassVar[str] = "model"
@@ -130,10 +184,17 @@ class ModelOwn(Section):
         "Initial models: 'common', the same for all nodes; 'independent', a random one for each.",
         choices=("common", "independent"),
     )
+    start: str = option(
+        "",
+        "File of an exported or other network from which all nodes start: .safetensors, or .pt with "
+        "a state_dict. Names and shapes must be those of this run's network. Only its last layer "
+        "may have another number of outputs; it then starts with random values. Empty: random "
+        "values.",
+    )
 
 
 @dataclass(frozen=True, slots=True)
-class LearnerOwn(Section):
+class LearnerSection(Section):
     """How a node trains on its shard."""
 
     title: ClassVar[str] = "learner"
@@ -145,7 +206,7 @@ class LearnerOwn(Section):
 
 
 @dataclass(frozen=True, slots=True)
-class TopologyOwn(Section):
+class TopologySection(Section):
     """Which nodes know each other."""
 
     title: ClassVar[str] = "topology"
@@ -161,7 +222,7 @@ class TopologyOwn(Section):
 
 
 @dataclass(frozen=True, slots=True)
-class RuleOwn(Section):
+class RuleSection(Section):
     """The learning round: which nodes train, and which models are averaged."""
 
     title: ClassVar[str] = "rule"
@@ -193,6 +254,8 @@ class RuleOwn(Section):
         "same as `average`.",
     )
     client_average_options: dict[str, Any] = option({}, "Options of `client_average`.")
+    codec: str = codec_option()
+    codec_share: float = share_option()
 
 
 @dataclass(frozen=True, slots=True)
@@ -251,9 +314,8 @@ class NetworkSection(Section):
     title: ClassVar[str] = "network"
     profile: str = option(
         "none",
-        "'none': one microsecond per message; 'uniform': all links are equal, with the "
-        f"values below; {', '.join(map(repr, network.shipped()))}; or a TOML file, see "
-        "docs/clocks.md.",
+        "'none': one microsecond per message; 'uniform': all links are equal, with the values "
+        f"below; {', '.join(map(repr, network.shipped()))}; or a TOML file, see docs/clocks.md.",
     )
     latency_ms: float = option(10.0, "'uniform': one-way latency.", low=0.0, high=1e6)
     jitter_ms: float = option(
@@ -308,10 +370,9 @@ class ComputeSection(Section):
     )
     availability: str = option(
         machines.ALWAYS,
-        "When nodes are available: 'always'; 'markov', alternately available and "
-        "absent; or a csv file of absences with the columns node, from and to, in "
-        "seconds. A node that is absent at the start of a cycle skips it and returns "
-        "with its old state.",
+        "When nodes are available: 'always'; 'markov', alternately available and absent; or a csv "
+        "file of absences with the columns node, from and to, in seconds. A node that is absent "
+        "at the start of a cycle skips it and returns with its old state.",
     )
     on_s: float = option(
         600.0, "'markov': mean time for which a node is available.", above=0.0, high=1e9
@@ -319,41 +380,38 @@ class ComputeSection(Section):
     off_s: float = option(60.0, "'markov': mean time for which it is absent.", above=0.0, high=1e9)
 
 
-def _takers() -> dict[tuple[str, str], tuple[str, tuple[str, ...]]]:
+def _options_of_files() -> dict[tuple[str, str], tuple[str, tuple[str, ...]]]:
     """Options about data files, and the data sets that use them.
 
     `test_fraction` and the options of 'synthetic' are left out. Their descriptions say when they
     apply.
     """
-    options = {name: set(field_names(kind.Settings)) for name, kind in DATASETS.items()}
-    reading = [
-        name
+    options = {
+        name: field_names(kind.Settings)
         for name, kind in DATASETS.items()
         if any("path" in item.metadata for item in fields(kind.Settings))
-    ]
-    names = sorted(set().union(*(options[name] for name in reading)) - {"test_fraction"})
+    }
     return {
-        ("data", name): ("dataset", tuple(one for one in reading if name in options[one]))
-        for name in names
+        ("data", name): ("dataset", tuple(one for one in options if name in options[one]))
+        for name in sorted({*itertools.chain(*options.values())} - {"test_fraction"})
     }
 
 
 EFFECT: dict[tuple[str, str], tuple[str, tuple[str, ...]]] = {
-    **_takers(),
-    **{
-        ("network", name): ("profile", (network.UNIFORM,))
-        for name in ("latency_ms", "jitter_ms", "rate_mbit")
-    },
+    **_options_of_files(),
+    ("network", "latency_ms"): ("profile", (network.UNIFORM,)),
+    ("network", "jitter_ms"): ("profile", (network.UNIFORM,)),
+    ("network", "rate_mbit"): ("profile", (network.UNIFORM,)),
     ("clock", "slack_ms"): ("kind", (REALTIME,)),
+    ("rule", "codec_share"): ("codec", (TOPK,)),
     ("compute", "sample_ms"): (
         "profile",
         tuple(name for name in machines.PROFILES if name != machines.NONE),
     ),
-    **{
-        ("compute", name): ("profile", (machines.STRAGGLERS,))
-        for name in ("straggler_share", "straggler_factor")
-    },
-    **{("compute", name): ("availability", (machines.MARKOV,)) for name in ("on_s", "off_s")},
+    ("compute", "straggler_share"): ("profile", (machines.STRAGGLERS,)),
+    ("compute", "straggler_factor"): ("profile", (machines.STRAGGLERS,)),
+    ("compute", "on_s"): ("availability", (machines.MARKOV,)),
+    ("compute", "off_s"): ("availability", (machines.MARKOV,)),
 }
 """Options that have an effect only with certain values of another option of their section.
 
@@ -405,6 +463,15 @@ class ResultsSection(Section):
     save_models: bool = option(
         False, "Whether to store the final model of each node.", decides=RECORD
     )
+    trackers: tuple[str, ...] = option(
+        (),
+        "Programs that show the scores during the run, except in real time, where they are not known "
+        "before its end. TensorBoard reads the folder `runs` beside the "
+        "results file. W&B is offline, with its files in `wandb`, and MLflow writes `mlflow.db`, "
+        "unless environment variables such as WANDB_MODE or MLFLOW_TRACKING_URI name a server.",
+        choices=("tensorboard", "wandb", "mlflow"),
+        decides=NOTHING,
+    )
     audit: str = option(
         "auto",
         "Serial recomputation of all averages: 'auto', on small runs; 'on'; 'off'.",
@@ -439,34 +506,27 @@ class LimitsSection(Section):
     )
 
 
-def _settings(*catalogues: Mapping[str, Any]) -> list[type[Section]]:
-    return [kind.Settings for catalogue in catalogues for kind in catalogue.values()]
-
-
 def _sections() -> dict[str, type[Section]]:
     """All sections by title, in the order in which they are written.
 
     They contain the general options above and the declared ones.
     """
-    declared = _settings(DATASETS, PARTITIONS, MODELS, LEARNERS, TOPOLOGIES, RULES, AVERAGES)
-    owned: list[type[Section]] = [RunSection, DataOwn, ModelOwn, LearnerOwn, TopologyOwn, RuleOwn]
+    shipped: list[Any] = [*DATASETS.values(), *PARTITIONS.values(), *TASKS.values()]
+    shipped += [*MODELS.values(), *LEARNERS.values()]
+    shipped += [*TOPOLOGIES.values(), *RULES.values(), *AVERAGES.values()]
+    declared = [kind.Settings for kind in shipped]
+    general: list[type[Section]] = [RunSection, DataSection, TaskSection, ModelSection]
+    general += [LearnerSection, TopologySection, RuleSection]
     found: dict[str, Any] = {
-        kind.title: assemble(kind.title, kind.__doc__ or "", kind, declared) for kind in owned
+        kind.title: assemble(kind.title, kind.__doc__ or "", kind, declared) for kind in general
     }
     # A topology can declare a section with its own name.
     for name, topology in TOPOLOGIES.items():
         if topology.Settings.title == name:
             found[name] = assemble(name, topology.Settings.__doc__ or "", None, [topology.Settings])
     found["faults"] = plan.FaultsSection
-    plain: tuple[type[Section], ...] = (
-        ClockSection,
-        NetworkSection,
-        ComputeSection,
-        EvaluationSection,
-        ResultsSection,
-        LimitsSection,
-    )
-    return found | {kind.title: kind for kind in plain}
+    plain = (ClockSection, NetworkSection, ComputeSection, EvaluationSection, ResultsSection)
+    return found | {kind.title: kind for kind in (*plain, LimitsSection)}
 
 
 SECTIONS = _sections()

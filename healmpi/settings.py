@@ -19,6 +19,7 @@ import dataclasses
 import functools
 import json
 import math
+import operator
 import re
 import textwrap
 import tomllib
@@ -49,7 +50,11 @@ _LIST = "a list in brackets"
 
 
 class UsageError(ValueError):
-    """A value from the user that cannot be used: name of the option, value, what is allowed."""
+    """A value from the user that cannot be used: name of the option, value, what is allowed.
+
+    The last one follows "is not allowed:". Unless it is a limit or a sentence, it begins with
+    "expected", so that nobody takes it for the reason.
+    """
 
     def __init__(self, name: str, value: Any, allowed: str):
         super().__init__(name, value, allowed)
@@ -63,11 +68,16 @@ def _quotes_missing(value: Any, allowed: str) -> str:
     """A hint if the value is a text that was probably meant as a list of texts, such as `[age]`."""
     if not isinstance(value, str) or not re.fullmatch(r"\[[^\[\]{}\"']+\]", value):
         return ""
-    if allowed.startswith((_LIST, "one of")):
+    if allowed.startswith((f"expected {_LIST}", "expected one of")):
         return ""
     texts = [text.strip() for text in value[1:-1].split(",") if text.strip()]
     listed = [text if text.isdecimal() else json.dumps(text, ensure_ascii=False) for text in texts]
     return f". In a list, texts need quotation marks: [{', '.join(listed)}]"
+
+
+def installing(extra: str) -> str:
+    """How to install an extra of pyproject.toml, for the end of a message."""
+    return f"`pip install -e '.[{extra}]'` in the folder of healmpi's source installs it"
 
 
 class Misuse(ValueError):
@@ -85,6 +95,7 @@ def option(default: Any, doc: str, **limits: Any) -> Any:
 
     - meanings: choice -> short explanation
     - section: title of another section that the option belongs to
+    - usual: a value that means the same as the default: it does not count as a change (identity.py)
     - decides: RECORD, LENGTH or NOTHING if the results do not depend on the option; it may then
       differ when a run is resumed (identity.py)
     """
@@ -132,9 +143,14 @@ class NoSettings(Section):
     """A section without options."""
 
 
+def title_of(kind: type[Section], item: dataclasses.Field) -> str:
+    """The section of the configuration that contains an option of `kind`."""
+    return item.metadata.get("section", kind.title)
+
+
 def full_name(kind: type[Section], item: dataclasses.Field) -> str:
     """The option as the user writes it: 'section.field'."""
-    title = item.metadata.get("section", kind.title)
+    title = title_of(kind, item)
     return f"{title}.{item.name}" if title else item.name
 
 
@@ -154,32 +170,28 @@ def hints_of(kind: type) -> dict[str, Any]:
     return _HINTS[kind]
 
 
-_DEFAULTS: dict[type, dict[str, Any]] = {}
-
-
 def defaults_of(kind: type) -> dict[str, Any]:
     """The default of each option, by name, as JSON represents it."""
-    if kind not in _DEFAULTS:
-        known: dict[str, Any] = {
-            item.name: {} if item.default is dataclasses.MISSING else item.default
-            for item in fields(kind)
-        }
-        _DEFAULTS[kind] = json.loads(json.dumps(known))
-    return _DEFAULTS[kind]
+    defaults = {item.name: item.default for item in fields(kind)}
+    return json.loads(json.dumps(defaults, default=lambda missing: {}))
 
 
 # Check a value.
 
 
+_PLAIN = (int, float, str, bool)
+
+
 def can_be_option(hint: Any) -> bool:
     """Whether options can have this type."""
+    hint = dict if typing.get_origin(hint) is dict else hint
     if typing.get_origin(hint) is tuple:
         inner = typing.get_args(hint)
         return len(inner) == 2 and inner[1] is Ellipsis and can_be_option(inner[0])
     if isinstance(hint, types.UnionType):
-        return all(one in (int, float, str, bool) for one in typing.get_args(hint))
-    plain = typing.get_origin(hint) is dict or hint in (int, float, str, bool, dict)
-    return plain or (isinstance(hint, type) and issubclass(hint, Section))
+        inner = typing.get_args(hint)
+        return all(one in _PLAIN or typing.get_origin(one) is tuple for one in inner)
+    return hint in (*_PLAIN, dict) or (isinstance(hint, type) and issubclass(hint, Section))
 
 
 def _coerced(name: str, value: Any, hint: Any) -> Any:
@@ -192,43 +204,40 @@ def _coerced(name: str, value: Any, hint: Any) -> Any:
         if isinstance(inner, (type, types.UnionType)) and isinstance(value, inner):
             value = (value,)  # as users write it after --set
         if not isinstance(value, (list, tuple)):
-            raise UsageError(
-                name,
-                value,
-                f"{_LIST}, separated by commas; each entry must be {_type_name(inner)}",
+            allowed = (
+                f"expected {_LIST}, separated by commas; each entry must be {_type_name(inner)}"
             )
+            raise UsageError(name, value, allowed)
         return tuple(_coerced(f"{name}[{i}]", one, inner) for i, one in enumerate(value))
     if typing.get_origin(hint) is dict:
         hint = dict
+    plain = hint
+    if isinstance(hint, types.UnionType):
+        lists = [one for one in typing.get_args(hint) if typing.get_origin(one) is tuple]
+        if lists and isinstance(value, (list, tuple)):
+            return _coerced(name, value, lists[0])
+        plain = tuple(one for one in typing.get_args(hint) if one not in lists)
     if isinstance(hint, type) and issubclass(hint, Section):
         if isinstance(value, hint):
             return value
         if not isinstance(value, dict):
-            raise UsageError(name, value, f"a table of {', '.join(field_names(hint))}")
+            raise UsageError(name, value, f"expected a table of {', '.join(field_names(hint))}")
         return from_table(hint, value, name)
     if hint is float and isinstance(value, int) and not isinstance(value, bool):
         try:
             return float(value)
         except OverflowError:
-            raise UsageError(name, value, "a number that fits into a float") from None
-    if not isinstance(value, hint) or (isinstance(value, bool) and hint is not bool):
-        quoted = (
-            "; a value in quotes is a text"
-            if hint is str and isinstance(value, (int, float))
-            else ""
-        )
-        raise UsageError(
-            name, value, f"{_type_name(hint)} is needed, not {_type_name(type(value))}{quoted}"
-        )
+            raise UsageError(name, value, "expected a number that fits into a float") from None
+    if not isinstance(value, plain) or (isinstance(value, bool) and hint is not bool):
+        allowed = f"{_type_name(hint)} is needed, not {_type_name(type(value))}"
+        if hint is str and isinstance(value, (int, float)):
+            allowed += "; a value in quotes is a text"
+        raise UsageError(name, value, allowed)
     if hint is float and not math.isfinite(value):
         raise UsageError(name, value, "a finite number is needed")
     if isinstance(value, str) and not _is_unicode(value):
-        raise UsageError(
-            name,
-            value,
-            "text in UTF-8, since it is stored with the results; rename the file if "
-            "its name is not UTF-8",
-        )
+        allowed = "expected text in UTF-8, since it is stored with the results"
+        raise UsageError(name, value, f"{allowed}; rename the file if its name is not UTF-8")
     return value
 
 
@@ -252,29 +261,29 @@ def _type_name(kind: Any) -> str:
     }
     if isinstance(kind, types.UnionType):
         return " or ".join(_type_name(one) for one in typing.get_args(kind))
+    if typing.get_origin(kind) is tuple:
+        return plain[list]
     return plain.get(kind, getattr(kind, "__name__", str(kind)))
 
 
+_RANGES = {
+    "low": ("at least", operator.ge),
+    "above": ("more than", operator.gt),
+    "high": ("at most", operator.le),
+}
+"""Limits of numbers: how they are worded and compared."""
+
+
 def _check_limits(name: str, value: Any, limits: types.MappingProxyType) -> None:
+    ranges = [(*how, limits[one]) for one, how in _RANGES.items() if limits.get(one) is not None]
     for one in value if isinstance(value, tuple) else (value,):
         if "choices" in limits and one not in limits["choices"]:
-            raise UsageError(name, one, "one of " + ", ".join(repr(c) for c in limits["choices"]))
-        low, high, above = limits.get("low"), limits.get("high"), limits.get("above")
-        if (
-            (low is not None and one < low)
-            or (high is not None and one > high)
-            or (above is not None and one <= above)
-        ):
-            raise UsageError(name, one, _range_text(low, high, above))
-
-
-def _range_text(low: Any, high: Any, above: Any) -> str:
-    parts = [
-        f"at least {low}" if low is not None else "",
-        f"more than {above}" if above is not None else "",
-        f"at most {high}" if high is not None else "",
-    ]
-    return " and ".join(part for part in parts if part)
+            raise UsageError(
+                name, one, "expected one of " + ", ".join(map(repr, limits["choices"]))
+            )
+        if not all(holds(one, limit) for _, holds, limit in ranges):
+            allowed = " and ".join(f"{word} {limit}" for word, _, limit in ranges)
+            raise UsageError(name, one, allowed)
 
 
 def from_table(kind: type[SectionType], table: Mapping[str, Any], title: str) -> SectionType:
@@ -286,12 +295,8 @@ def from_table(kind: type[SectionType], table: Mapping[str, Any], title: str) ->
     """
     for key in table:
         if key not in field_names(kind):
-            known = ", ".join(field_names(kind)) or "none"
-            raise UsageError(
-                f"{title}.{key}" if title else key,
-                table[key],
-                f"unknown key; known keys are {known}",
-            )
+            allowed = f"unknown key; known keys are {', '.join(field_names(kind)) or 'none'}"
+            raise UsageError(f"{title}.{key}" if title else key, table[key], allowed)
     return kind(**table)
 
 
@@ -314,62 +319,46 @@ def assemble(
 
     Raises TypeError if two sections declare an option differently.
     """
-    found: dict[str, tuple[str, Any, dataclasses.Field]] = {}
+    found: dict[str, tuple[str, Any, Any]] = {}
     for kind in [*([own] if own else []), *declared]:
-        hints = hints_of(kind)
         for item in fields(kind):
-            if item.metadata.get("section", kind.title) != title:
+            if title_of(kind, item) != title:
                 continue
-            known = found.setdefault(item.name, (item.name, hints[item.name], item))
-            if (known[1], known[2].default, dict(known[2].metadata)) != (
-                hints[item.name],
-                item.default,
-                dict(item.metadata),
-            ):
+            # A Field object belongs to the dataclass that it was created for.
+            copied = field(
+                default=item.default, default_factory=item.default_factory, metadata=item.metadata
+            )
+            hint = hints_of(kind)[item.name]
+            _, known_hint, known = found.setdefault(item.name, (item.name, hint, copied))
+            if (known_hint, known.default, known.metadata) != (hint, item.default, item.metadata):
                 raise TypeError(
                     f"{title}.{item.name} is declared in two different ways: share one option"
                 )
-    columns = [(name, hint, _copy(item)) for name, hint, item in found.values()]
-    body = {"title": title, "__doc__": doc, "__post_init__": checked_by}
-    name = "".join(part.title() for part in title.split(".")) + "Section"
-    made = dataclasses.make_dataclass(
-        name, columns, bases=(Section,), frozen=True, slots=True, namespace=body
+    return dataclasses.make_dataclass(
+        "".join(part.title() for part in title.split(".")) + "Section",
+        found.values(),
+        bases=(Section,),
+        frozen=True,
+        slots=True,
+        namespace={"title": title, "__doc__": doc, "__post_init__": checked_by},
     )
-    _HINTS[made] = {name: hint for name, hint, _ in columns}
-    return made
-
-
-def _copy(item: dataclasses.Field) -> Any:
-    # A Field object belongs to the dataclass that it was created for.
-    if item.default_factory is not dataclasses.MISSING:
-        return field(default_factory=item.default_factory, metadata=item.metadata)
-    return field(default=item.default, metadata=item.metadata)
-
-
-def titles(kind: type[Section]) -> list[str]:
-    """The sections of the configuration that contain options of `kind`."""
-    return list(dict.fromkeys(item.metadata.get("section", kind.title) for item in fields(kind)))
 
 
 def pick(kind: type[SectionType], sections: Mapping[str, Any]) -> SectionType:
     """Create a declared section from the sections of the configuration, given by title."""
     return kind(
-        **{
-            item.name: getattr(sections[item.metadata.get("section", kind.title)], item.name)
-            for item in fields(kind)
-        }
+        **{item.name: getattr(sections[title_of(kind, item)], item.name) for item in fields(kind)}
     )
 
 
 def put_back(settings: Section, sections: dict[str, Any]) -> None:
     """Write the values of a declared section back to the sections of the configuration."""
-    for title in titles(type(settings)):
-        values = {
-            item.name: getattr(settings, item.name)
-            for item in fields(settings)
-            if item.metadata.get("section", type(settings).title) == title
-        }
-        sections[title] = dataclasses.replace(sections[title], **values)
+    values: dict[str, dict[str, Any]] = {}
+    for item in fields(settings):
+        title = title_of(type(settings), item)
+        values.setdefault(title, {})[item.name] = getattr(settings, item.name)
+    for title, changed in values.items():
+        sections[title] = dataclasses.replace(sections[title], **changed)
 
 
 # Read and write TOML.
@@ -389,30 +378,19 @@ def override(table: dict[str, Any], text: str, sections: Mapping[str, type[Secti
     Raises UsageError.
     """
     if not _is_unicode(text):
-        raise UsageError(
-            "--set",
-            text,
-            "text in UTF-8, since the configuration is stored with the results; rename "
-            "the file or use a link",
-        )
+        allowed = "expected text in UTF-8, since the configuration is stored with the results"
+        raise UsageError("--set", text, f"{allowed}; rename the file or use a link")
     path, equals, raw = text.partition("=")
     section, *names = path.strip().split(".")
     if not equals or not section or not names or not all(names):
-        raise UsageError(
-            "--set", text, "section.field=value, for example faults.crash_fraction=0.2"
-        )
-    is_text = (
-        len(names) == 1 and section in sections and hints_of(sections[section]).get(names[0]) is str
-    )
+        allowed = "expected section.field=value, for example faults.crash_fraction=0.2"
+        raise UsageError("--set", text, allowed)
+    is_text = section in sections and hints_of(sections[section]).get(".".join(names)) is str
+    is_number = re.fullmatch(r"\s*[+-]?(\.\d+|\d+\.)\s*", raw)  # as .5 or 5., which TOML refuses
     try:
-        # TOML accepts 0.5, but neither .5 nor 5.
-        read = (
-            {"value": float(raw)}
-            if re.fullmatch(r"\s*[+-]?(\.\d+|\d+\.)\s*", raw)
-            else tomllib.loads(f"value = {raw}")
-        )
+        read = {"value": float(raw)} if is_number else tomllib.loads(f"value = {raw}")
         if list(read) != ["value"]:
-            raise UsageError("--set", text, "one field per --set")
+            raise UsageError("--set", text, "expected one field per --set")
         value = read["value"]
         # No option is a date.
         if isinstance(value, (date, time)) or (is_text and isinstance(value, (int, float))):
@@ -423,7 +401,7 @@ def override(table: dict[str, Any], text: str, sections: Mapping[str, type[Secti
     for place, name in enumerate((section, *names[:-1]), 1):
         inner = inner.setdefault(name, {})
         if not isinstance(inner, dict):
-            raise UsageError(".".join((section, *names)[:place]), inner, "a table")
+            raise UsageError(".".join((section, *names)[:place]), inner, "expected a table")
     inner[names[-1]] = value
 
 
@@ -453,11 +431,8 @@ def _broken(text: str, first: str = "", others: str = "") -> tuple[str, ...]:
 
 def _option_lines(item: dataclasses.Field, value: Any) -> list[str]:
     """An option as TOML. Its explanation follows on the same line if it fits, else precedes it."""
-    line, doc, meanings = (
-        f"{item.name} = {toml_value(value)}",
-        item.metadata["doc"],
-        item.metadata.get("meanings", {}),
-    )
+    line, doc = f"{item.name} = {toml_value(value)}", item.metadata["doc"]
+    meanings = item.metadata.get("meanings", {})
     if not meanings and len(line) + len(doc) + 4 <= COLUMNS:
         return [f"{line}  # {doc}"]
     lines = [*_broken(doc)]
@@ -480,49 +455,31 @@ def _said_of(section: Section) -> list[str]:
 def wrapped(line: str) -> str:
     """Wrap a line for people. Paths are never broken."""
     inside = " " * (len(line) - len(line.lstrip()) + 4)
-    return (
-        textwrap.fill(
-            line, COLUMNS, subsequent_indent=inside, break_long_words=False, break_on_hyphens=False
-        )
-        if line
-        else ""
+    return textwrap.fill(
+        line, COLUMNS, subsequent_indent=inside, break_long_words=False, break_on_hyphens=False
     )
 
 
 def toml_value(value: Any) -> str:
     """A value as TOML."""
     if isinstance(value, Section):
-        changed = {
-            item.name: getattr(value, item.name)
-            for item in fields(value)
-            if getattr(value, item.name) != item.default
-        }
-        return toml_value(changed)
+        every = ((item, getattr(value, item.name)) for item in fields(value))
+        value = {item.name: one for item, one in every if one != item.default}
     if isinstance(value, dict):
-        return (
-            "{"
-            + ", ".join(f"{_toml_key(name)} = {toml_value(one)}" for name, one in value.items())
-            + "}"
-        )
+        pairs = (f"{_toml_key(name)} = {toml_value(one)}" for name, one in value.items())
+        return f"{{{', '.join(pairs)}}}"
     if isinstance(value, (tuple, list)):
         return "[" + ", ".join(toml_value(one) for one in value) + "]"
     return json.dumps(value, ensure_ascii=False)
 
 
 def _toml_key(name: str) -> str:
-    return (
-        name
-        if name
-        and all((letter.isalnum() and letter.isascii()) or letter in "_-" for letter in name)
-        else json.dumps(name)
-    )
+    return name if re.fullmatch("[A-Za-z0-9_-]+", name) else json.dumps(name)
 
 
-def table_of(sections: Mapping[str, Section]) -> dict[str, Any]:
-    """The sections as nested dictionaries that JSON and TOML can represent."""
-    return json.loads(
-        json.dumps({title: dataclasses.asdict(section) for title, section in sections.items()})
-    )
+def table_of(section: Section) -> dict[str, Any]:
+    """The section as a dictionary that JSON and TOML can represent."""
+    return json.loads(json.dumps(dataclasses.asdict(section)))
 
 
 def as_text(data: bytes) -> str:

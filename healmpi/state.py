@@ -50,14 +50,7 @@ WORDS = 625
 PYTHON_GENERATORS: dict[str, type[random.Random]] = {"random": random.Random, "picker": Picker}
 
 BIT_GENERATORS = {
-    one.__name__: one
-    for one in (
-        np.random.PCG64,
-        np.random.PCG64DXSM,
-        np.random.MT19937,
-        np.random.Philox,
-        np.random.SFC64,
-    )
+    name: getattr(np.random, name) for name in ("PCG64", "PCG64DXSM", "MT19937", "Philox", "SFC64")
 }
 
 
@@ -113,10 +106,8 @@ class Stateful:
             raise Misuse(f"a state of {state['class']} does not fit {name}")
         for part in parts:
             if not is_stateful(getattr(self, part, None)):
-                raise Misuse(
-                    f"{name}.{part} has a state, but a new {name} has no such attribute: "
-                    "create it in __init__"
-                )
+                what = f"a new {name} has no such attribute: create it in __init__"
+                raise Misuse(f"{name}.{part} has a state, but {what}")
         for attribute in _attributes(self).keys() - own.keys() - parts.keys():
             delattr(self, attribute)
         for attribute, value in own.items():
@@ -155,14 +146,10 @@ def _attributes(one: Stateful) -> dict[str, Any]:
     fleeting: frozenset[str] = frozenset().union(
         *(vars(kind).get(left_out, ()) for kind in type(one).__mro__)
     )
-    every = {
-        name: value
-        for table in tables
-        for name, value in (table or {}).items()
-        if name not in fleeting
-    }
     return {
-        name: value for name, value in every.items() if not isinstance(value, Configured | Section)
+        name: value
+        for name, value in chain.from_iterable((table or {}).items() for table in tables)
+        if name not in fleeting and not isinstance(value, Configured | Section)
     }
 
 
@@ -186,15 +173,10 @@ class NotPlain(TypeError):
         where = ".".join(filter(None, (self.owner, *map(str, path))))
         (value,) = self.args
         kind = type(value)
-        name = (
-            kind.__qualname__
-            if kind.__module__ == "builtins"
-            else f"{kind.__module__}.{kind.__qualname__}"
-        )
-        return (
-            f"{where} is "
-            f"{f'an array of {value.dtype}' if kind is np.ndarray else f'of type {name}'}"
-        )
+        if kind is np.ndarray:
+            return f"{where} is an array of {value.dtype}"
+        module = "" if kind.__module__ == "builtins" else f"{kind.__module__}."
+        return f"{where} is of type {module}{kind.__qualname__}"
 
 
 def encode(value: Any) -> tuple[Any, list[np.ndarray]]:
@@ -232,11 +214,8 @@ class _Encoder:
             return value
         if kind is str:
             # JSON would merge two surrogates into one character.
-            return (
-                value
-                if value.isprintable() or value.isascii()
-                else ["text", value.encode("utf-8", "surrogatepass").hex()]
-            )
+            is_plain = value.isprintable() or value.isascii()
+            return value if is_plain else ["text", value.encode("utf-8", "surrogatepass").hex()]
         if kind is int:
             return value if -LARGEST < value < LARGEST else ["int", hex(value)]
         if kind is float:
@@ -265,10 +244,8 @@ class _Encoder:
             return flat
         try:
             for place in range(0, len(flat), 2):
-                flat[place : place + 2] = (
-                    self(flat[place]),
-                    self._named(flat[place], flat[place + 1]),
-                )
+                key, one = flat[place : place + 2]
+                flat[place : place + 2] = self(key), self._named(key, one)
             return flat
         except NotPlain as error:
             error.owner = error.owner or (table["class"] if type(table.get("class")) is str else "")
@@ -292,11 +269,8 @@ class _Encoder:
     def _python_generator(self, generator: random.Random) -> list[Any]:
         version, words, gauss = generator.getstate()
         self.arrays.append(np.array(words, "<u4"))
-        return [
-            next(name for name, kind in PYTHON_GENERATORS.items() if kind is type(generator)),
-            version,
-            self(gauss),
-        ]
+        names = {kind: name for name, kind in PYTHON_GENERATORS.items()}
+        return [names[type(generator)], version, self(gauss)]
 
     def _numpy_generator(self, generator: np.random.Generator) -> list[Any]:
         kind = type(generator.bit_generator)
@@ -396,7 +370,7 @@ class _Decoder:
 
     def _array(self, kind: str, shape: list[int], order: str, writeable: bool) -> np.ndarray:
         if order not in ("C", "F") or not all(type(size) is int and size >= 0 for size in shape):
-            raise ValueError(f"no array has order {order!r} and shape {shape!r}")
+            raise ValueError(f"a saved array has the invalid order {order!r} or shape {shape!r}")
         array = self._take(_array_type(kind), tuple(shape), order)
         array.flags.writeable = bool(writeable)
         return self._keep(array)

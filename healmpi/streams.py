@@ -67,11 +67,8 @@ class Picker(random.Random):
             return super().sample(population, k, counts=counts)
         if k == 1:
             return [self.choice(population)]
-        return (
-            self._of_few(population, size, k)
-            if size <= _few(k)
-            else self._of_many(population, size, k)
-        )
+        choose = self._of_few if size <= _few(k) else self._of_many
+        return choose(population, size, k)
 
     def _of_few(self, population: Any, size: int, k: int) -> list[Any]:
         """Take elements out of a copy; the last one fills each gap. For small populations."""
@@ -156,9 +153,7 @@ def keys(seed: int, purpose: str, rows: Sequence[Sequence[int]]) -> np.ndarray:
     rows: numbers as for `generator`, all rows of the same length.
     """
     found = np.full(len(rows), whole(seed, purpose), np.uint64)
-    for column in (
-        np.array([number for row in rows for number in row], np.uint64).reshape(len(rows), -1).T
-    ):
+    for column in np.array(rows, np.uint64).reshape(len(rows), -1).T:
         found = _mixed((found ^ column) + _STRIDE)
     return found
 

@@ -19,7 +19,7 @@ import zlib
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 Stream = io.BufferedReader | gzip.GzipFile
 
@@ -30,28 +30,29 @@ LONGEST_LINE = 2**26
 
 _HEAD_LINES, _HEAD_CHARACTERS = 200, 2**20  # used to detect separator and decimal mark
 
+_JSON = "a JSON file; save it as csv, for example with pandas' to_csv(index=False)"
+_HTML = "a web page; download the data file itself"
+_SHEET = "open it and save the sheet as csv"
+
 _NO_TEXT = {
-    b"PK\x03\x04": (
-        "an Excel or OpenDocument workbook, or another zip archive; open it and save the "
-        "sheet as csv"
-    ),
-    b"\xd0\xcf\x11\xe0": "an Excel workbook; open it and save the sheet as csv",
+    b"PK\x03\x04": f"an Excel or OpenDocument workbook, or another zip archive; {_SHEET}",
+    b"\xd0\xcf\x11\xe0": f"an Excel workbook; {_SHEET}",
     b"PAR1": "a Parquet file; save it as csv, for example with pandas' to_csv(index=False)",
     b"\x89HDF": "an HDF5 file; save its table as csv, or its arrays as npz",
     b"\x93NUMPY": "a numpy array; save samples and labels with numpy.savez, or as csv",
     b"BZh": "compressed with bzip2; decompress it, or use gzip",
     b"\xfd7zXZ": "compressed with xz; decompress it, or use gzip",
-    b"<!doctype html": "a web page; download the data file itself",
-    b'{"': "a JSON file; save it as csv, for example with pandas' to_csv(index=False)",
-    b"[{": "a JSON file; save it as csv, for example with pandas' to_csv(index=False)",
-    b"<html": "a web page; download the data file itself",
+    b"<!doctype html": _HTML,
+    b"<html": _HTML,
+    b'{"': _JSON,
+    b"[{": _JSON,
     b"version https://git-lfs": "a pointer of Git LFS; 'git lfs pull' downloads the file itself",
 }
 
 _NO_TABLE = {
-    re.compile(
-        r"@relation\s", re.IGNORECASE
-    ): "an ARFF file; save it as csv, or remove all lines up to @data",
+    re.compile(r"@relation\s", re.IGNORECASE): (
+        "an ARFF file; save it as csv, or remove all lines up to @data"
+    ),
     re.compile(r"[+-]?[\d.]+( \d+:[^\s:]+)+\s*$"): (
         "in the format of libsvm; save it as npz, for example with scikit-learn's "
         "load_svmlight_file"
@@ -79,78 +80,21 @@ _GROUPED = {
 """For each decimal mark: the pattern of a number with a thousands separator."""
 
 _MARKED = re.compile(r"[+-]?[\d \u00a0\u2009\u202f'’]*(?:[.,]\d+)+(?:[eE][+-]?\d+)?")
-_DOUBTFUL = re.compile(
-    r"[+-]?[1-9]\d{0,2}[.,]\d{3}"
-)  # 1.234 can mean 1234 or a number between 1 and 2
-
+_DOUBTFUL = re.compile(r"[+-]?[1-9]\d{0,2}[.,]\d{3}")
+"""Numbers with two meanings: 1.234 can be 1234, or a number between 1 and 2."""
 
 _UNITS = (
-    *(
-        "%",
-        "‰",
-        "°",
-        "°C",
-        "°F",
-        "kg",
-        "mg",
-        "µg",
-        "lb",
-        "oz",
-        "km",
-        "cm",
-        "mm",
-        "µm",
-        "nm",
-        "mi",
-        "ft",
-        "in",
-        "ml",
-        "cl",
-    ),
-    *(
-        "year",
-        "yr",
-        "month",
-        "week",
-        "day",
-        "hour",
-        "hr",
-        "minute",
-        "min",
-        "second",
-        "sec",
-        "ms",
-        "µs",
-        "ns",
-    ),
-    *(
-        "Hz",
-        "kHz",
-        "MHz",
-        "GHz",
-        "kB",
-        "MB",
-        "GB",
-        "TB",
-        "kW",
-        "MW",
-        "kWh",
-        "mV",
-        "mA",
-        "km/h",
-        "mph",
-        "m/s",
-        "mg/dl",
-        "mmol/l",
-    ),
-    *("bpm", "mmHg", "hPa", "bar", "kcal", "€", "USD", "EUR", "GBP"),
+    "% ‰ ° °C °F kg mg µg lb oz km cm mm µm nm mi ft in ml cl "
+    "year yr month week day hour hr minute min second sec ms µs ns "
+    "Hz kHz MHz GHz kB MB GB TB kW MW kWh mV mA km/h mph m/s mg/dl mmol/l "
+    "bpm mmHg hPa bar kcal € USD EUR GBP"
 )
 _LETTERS = "gmlLhs"
 """Units with a single letter. Others, as in 1B and 2B, are more often parts of a code."""
 
 _QUANTITY = re.compile(
     r"(?P<sign>[+−-]?)(?P<before>[$€£¥]|[<>]=?|[≤≥])?\s*(?P<number>[+−-]?[\d.,][\d.,'’ \u00a0\u2009\u202f]*(?:[eE][+-]?\d+)?)"
-    rf"\s*(?:(?P<unit>(?i:{'|'.join(map(re.escape, sorted(_UNITS, key=len, reverse=True)))})|[{_LETTERS}])s?)?"
+    rf"\s*(?:(?P<unit>(?i:{'|'.join(map(re.escape, sorted(_UNITS.split(), key=len, reverse=True)))})|[{_LETTERS}])s?)?"
 )
 _FRACTION = re.compile(r"\d+ ?/ ?\d+")
 
@@ -166,10 +110,11 @@ class DoubtfulNumbers(TableError):
 class Line(NamedTuple):
     """A line of a table.
 
-    - number: its number in the file, from 1
+    - number: its number in the file, from 1; if the table has several files, a text with the number
+      and the file's name
     """
 
-    number: int
+    number: Any
     cells: list[str]
 
 
@@ -257,11 +202,8 @@ def opened(path: Path, decimal: str = "") -> Iterator[Table]:
             if not decimal:
                 decimal = _decimal(head, separator)
             first = head[0].number if head else 1
-            lines = (
-                line
-                for line in _split(itertools.chain(start, text), separator, strict=True)
-                if line.number >= first
-            )
+            every = _split(itertools.chain(start, text), separator, strict=True)
+            lines = (line for line in every if line.number >= first)
             yield Table(separator, decimal, tuple(head), lines)
     except UnicodeDecodeError as error:
         raise TableError(f"a text in UTF-8, UTF-16 or Windows-1252 ({error.reason})") from error
@@ -363,9 +305,9 @@ def _separator(start: Sequence[str]) -> str:
     With the right one, most cells are numbers and the fewest contain another separator. Among
     equally good ones, the first in SEPARATORS is used.
     """
-    told = re.fullmatch(r'"?sep=(.)"?\s*', start[0].lstrip("\ufeff")) if start else None
-    if told and told[1] in SEPARATORS:
-        return told[1]
+    declared = re.fullmatch(r'"?sep=(.)"?\s*', start[0].lstrip("\ufeff")) if start else None
+    if declared and declared[1] in SEPARATORS:
+        return declared[1]
 
     def share(separator: str) -> float:
         try:
@@ -376,23 +318,17 @@ def _separator(start: Sequence[str]) -> str:
         if width < 2:
             return -1.0
         cells = [cell for line in lines if len(line) == width for cell in line]
-        numbers = [
-            is_number(cell, ".") or is_number(cell, ",")
-            for cell in (quantity(cell)[0] for cell in cells)
-        ]
+        plain = [quantity(cell)[0] for cell in cells]
+        numbers = [is_number(cell, ".") or is_number(cell, ",") for cell in plain]
         others = SEPARATORS.keys() - {separator, " "}
-        unsplit = [
-            not known and not others.isdisjoint(cell)
-            for cell, known in zip(cells, numbers, strict=True)
-        ]
+        pairs = zip(cells, numbers, strict=True)
+        unsplit = sum(not known and not others.isdisjoint(cell) for cell, known in pairs)
         if separator == " ":
             # Do not count 5 and kg, which belong to one cell.
-            unsplit += 2 * [
-                not cell[:1].isdecimal() and quantity(f"1{cell}")[1] != "" for cell in cells
-            ]
-        return (sum(numbers) - sum(unsplit)) / sum(
-            bool(cell.strip()) for line in lines for cell in line
-        )
+            units = (not cell[:1].isdecimal() and quantity(f"1{cell}")[1] != "" for cell in cells)
+            unsplit += 2 * sum(units)
+        filled = sum(bool(cell.strip()) for line in lines for cell in line)
+        return (sum(numbers) - unsplit) / filled
 
     shares = {separator: share(separator) for separator in SEPARATORS}
     return max(shares, key=lambda one: shares[one])
@@ -413,25 +349,18 @@ def _without_titles(head: list[Line]) -> list[Line]:
         and len(head[0].cells) != width + (head[0].cells[0] == "#")
     ):
         head = head[1:]
-    titled = width > 1 and any(
-        len(line.cells) == width and sum(map(bool, map(str.strip, line.cells))) > 1 for line in head
+    filled = [sum(map(bool, map(str.strip, line.cells))) > 1 for line in head]  # several cells
+    is_table = width > 1 and any(
+        several and len(line.cells) == width for several, line in zip(filled, head, strict=True)
     )
-    first = (
-        next(
-            (at for at, line in enumerate(head) if sum(map(bool, map(str.strip, line.cells))) > 1),
-            0,
-        )
-        if titled
-        else 0
-    )
-    return head[first:]
+    return head[filled.index(True) :] if is_table else head
 
 
 def _decimal(head: Sequence[Line], separator: str) -> str:
     """Detect the decimal mark. Raises TableError if it is ambiguous."""
     marks: set[str] = set()
     doubtful: dict[str, str] = {}
-    for cell in {quantity(cell)[0].strip() for line in head for cell in line.cells}:
+    for cell in dict.fromkeys(quantity(cell)[0].strip() for line in head for cell in line.cells):
         if not _MARKED.fullmatch(cell):
             continue
         found = re.findall("[.,]", cell)

@@ -22,6 +22,8 @@ Takes about 15 minutes on 2 cores. Leave them idle meanwhile.
   MPICH.
 - crowds: Elevator alone, with a thousand to a million nodes in one process: duration of a cycle and
   memory. Small sizes are also computed node by node.
+- codecs: time to pack a model of 1.2 million parameters for a message, and to unpack it (rule.codec),
+  compared with a copy of the vector. The fastest of 50 turns of each round, in processor time.
 """
 
 from __future__ import annotations
@@ -135,6 +137,7 @@ def main() -> None:
         },
         "messaging": lambda: _messaging(options.rounds),
         "crowds": lambda: {nodes: _crowd(nodes) for nodes in CROWDS},
+        "codecs": lambda: {name: _codec(name, options.rounds) for name in ("bf16", "int8", "topk")},
     }
     for part, measure in parts.items():
         report[part] = measure() if options.only in (None, part) else {}
@@ -150,7 +153,7 @@ def _options() -> argparse.Namespace:
     parser.add_argument("--rounds", type=int, default=3, help="measurements of each kind")
     parser.add_argument(
         "--only",
-        choices=("floor", "scaling", "presets", "clock", "messaging", "crowds"),
+        choices=("floor", "scaling", "presets", "clock", "messaging", "crowds", "codecs"),
         help="only this part",
     )
     parser.add_argument("--json", type=Path, help="also write the numbers to this file")
@@ -166,13 +169,13 @@ def _machine() -> str:
 
 def _floor(name: str, rounds: int) -> dict:
     from healmpi.config import Config
-    from healmpi.launch import run
+    from healmpi.launch import run_one
 
     model, cycles, further = FLOORS[name]
     config = Config.load(
         None, [*COMMON, *MODELS[model][0], *further, f"run.cycles={cycles}"]
     ).resolve()
-    prepared = run.prepare(config, run.Ranks())
+    prepared = run_one.prepare(config, run_one.Ranks())
     bare, direct = _BareLoop(config, prepared), "message" not in name
     ours, floor = [], []
     _host_rate(config, prepared, direct)
@@ -189,8 +192,7 @@ def _host_rate(config, prepared, direct) -> float:
 
     direct: whether overlays may compute their steps without messages.
     """
-    from healmpi.hosting.host import Host
-    from healmpi.worlds.local import LocalWorld
+    from healmpi.launch.clocks import host_of, transport_of
 
     rates, ended = [0.0], [0.0]
 
@@ -198,8 +200,17 @@ def _host_rate(config, prepared, direct) -> float:
         ended.append(time.perf_counter())
         rates.append(int(rows.trained.sum()) / (ended[-1] - ended[-2]))
 
-    world = LocalWorld(prepared.vector_size, config.chosen.average, direct, prepared.clock)
-    Host(config, world, prepared.nodes, prepared.learner, sink, lambda progress: None).run()
+    transport = transport_of(
+        prepared.clock,
+        None,
+        config.run.nodes,
+        prepared.vector_size,
+        config.chosen.average,
+        60.0,
+        direct=direct,
+    )
+    host = host_of(prepared.clock)
+    host(config, transport, prepared.nodes, prepared.learner, sink, lambda progress: None).run()
     return max(rates)
 
 
@@ -446,9 +457,9 @@ def _cycles_of(nodes: int, cycles: int, together: bool) -> dict:
     """
     from healmpi.config import Config
     from healmpi.hosting.host import Host
-    from healmpi.hosting.masses import MassHost
-    from healmpi.launch import run
-    from healmpi.worlds.local import LocalWorld
+    from healmpi.hosting.overlay_only import OverlayOnlyHost
+    from healmpi.launch import run_one
+    from healmpi.transport.local import LocalTransport
 
     overrides = [
         "run.algorithm=elevator",
@@ -458,15 +469,15 @@ def _cycles_of(nodes: int, cycles: int, together: bool) -> dict:
         "results.views_every=0",
     ]
     config = Config.load(None, overrides).resolve()
-    prepared = run.prepare(config, run.Ranks())
-    world = LocalWorld(prepared.vector_size, config.chosen.average, False, prepared.clock)
+    prepared = run_one.prepare(config, run_one.Ranks())
+    world = LocalTransport(prepared.vector_size, config.chosen.average, False)
     ended = []
 
     def sink(rows, groups, faults) -> None:
         ended.append(time.perf_counter())
 
     if together:
-        host = MassHost(config, world, prepared.nodes, sink, lambda progress: None)
+        host = OverlayOnlyHost(config, world, prepared.nodes, sink, lambda progress: None)
     else:
         host = Host(config, world, prepared.nodes, prepared.learner, sink, lambda progress: None)
     ended.append(time.perf_counter())
@@ -484,6 +495,51 @@ def _most_memory() -> int:
         if line.startswith("VmHWM:")
     )
     return 1024 * int(line.split()[1])
+
+
+# Codecs: packing a model, compared with a copy.
+
+
+def _codec(name: str, rounds: int) -> dict[str, list[float]]:
+    """Return the ratios for a client's model, which its server unpacks, in each round."""
+    from healmpi.algorithms.central import GLOBAL_MODEL
+    from healmpi.algorithms.codecs import ROUNDED, Rounding
+    from healmpi.algorithms.largest_changes import LargestChanges
+    from healmpi.hosting import allocator
+    from healmpi.messages import MODEL, Message
+    from healmpi.node import GroupReport
+
+    allocator.keep_freed_memory()  # as in a run
+    size = 1_200_000
+    models = np.random.default_rng(1).normal(0, 0.05, (4, size)).astype(np.float32)
+    codec = (
+        Rounding(*ROUNDED[name])
+        if name in ROUNDED
+        else LargestChanges(size, 0.02, lambda node: models[0])
+    )
+    codec.join(0, models[0])
+    codec.join(1, models[0])
+    alone = GroupReport(0, 0, 0, "solo", False, 1, (0,))
+    found: dict[str, list[float]] = {"pack": [], "unpack": []}
+    for _ in range(rounds):
+        taken: dict[str, list[float]] = {"copy": [], "pack": [], "unpack": []}
+        for turn in range(50):
+            model = models[1 + turn % 3]
+            times = [time.thread_time()]
+            model.copy()
+            times.append(time.thread_time())
+            sent = codec.encode(1, [Message(MODEL, 1, 0, turn, turn, model)])
+            times.append(time.thread_time())
+            codec.decode(0, sent)
+            times.append(time.thread_time())
+            for what, begun, ended in zip(taken, times, times[1:], strict=False):
+                taken[what].append(ended - begun)
+            # Clients send changes only after an answer.
+            answer = Message(GLOBAL_MODEL, 0, 1, turn, turn, models[0])
+            codec.decode(1, codec.encode(0, [alone, answer])[1:])
+        for what, ratios in found.items():
+            ratios.append(min(taken[what]) / min(taken["copy"]))
+    return found
 
 
 # The report.
@@ -535,6 +591,10 @@ def _table(report: dict) -> str:
             f"{_spread(one['seconds'], 3)} | {one['bytes'] / 1e9:.2f}" for one in forms.values()
         ]
         lines.append(f"| {nodes} | {' | '.join(cells + ['- | -'] * (2 - len(cells)))} |")
+    if report["codecs"]:
+        lines += ["", "| codec | pack / copy | unpack / copy |", "|---|---|---|"]
+    for name, ratios in report["codecs"].items():
+        lines.append(f"| {name} | {' | '.join(_spread(one, 1) for one in ratios.values())} |")
     return "\n".join(lines)
 
 

@@ -56,7 +56,7 @@ def main() -> None:
 def measured(name: str, rounds: int) -> tuple[list[float], list[float]]:
     """Return the trainings per second of healmpi and of gossipy in each turn."""
     from healmpi.config import Config
-    from healmpi.launch import run
+    from healmpi.launch import run_one
 
     overrides = [
         *benchmark.COMMON,
@@ -65,7 +65,7 @@ def measured(name: str, rounds: int) -> tuple[list[float], list[float]]:
         "run.cycles=60",
     ]
     config = Config.load(None, overrides).resolve()
-    prepared = run.prepare(config, run.Ranks())
+    prepared = run_one.prepare(config, run_one.Ranks())
     simulated = _simulator(name, config, prepared)
     ours, theirs = [], []
     for _ in range(rounds + 1):

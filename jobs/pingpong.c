@@ -75,7 +75,7 @@ int main(int count, char **given) {
     for (int one = 1; one < count; one++) {
         int size, messages;
         if (ranks != 2 || sscanf(given[one], "%d:%d", &size, &messages) != 2 || size < 1 || messages < 0) {
-            fprintf(stderr, "pingpong: %s is not allowed: SIZE:MESSAGES, on 2 ranks\n", given[one]);
+            fprintf(stderr, "pingpong: %s is not allowed: expected SIZE:MESSAGES, on 2 ranks\n", given[one]);
             MPI_Abort(MPI_COMM_WORLD, 2);
         }
         measure(size, messages, rank);

@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
 # Installs healmpi into .venv of this checkout, with all Python packages and an MPI.
-# Takes about a minute, plus the download of torch. Later calls take a second.
+# Takes less than a minute, plus the download of torch. Later calls take a second.
 #   bash jobs/setup.sh           to run healmpi
-#   bash jobs/setup.sh test      also test tools, and MPICH in .venv-mpich
+#   bash jobs/setup.sh test      also test tools, and MPICH in .venv-mpich. With
+#                                HEALMPI_SYSTEM_PACKAGES=1 also Slurm and Chromium, with apt-get
 #   bash jobs/setup.sh lowest    the same with the lowest versions that pyproject.toml allows, in
 #                                .venv-lowest and .venv-lowest-mpich
 # TORCH_INDEX=URL selects the package index, or a folder of wheels, for torch. Default: pip's index.
@@ -12,7 +13,7 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 python="${PYTHON:-python3}"
 what="${1:-run}"
-case "$what" in run | test | lowest) ;; *) echo "jobs/setup.sh: the argument '$what' is not allowed: test, lowest or none" >&2; exit 2 ;; esac
+case "$what" in run | test | lowest) ;; *) echo "jobs/setup.sh: the argument '$what' is not allowed: expected test, lowest or none" >&2; exit 2 ;; esac
 
 "$python" -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "healmpi needs Python 3.11 or newer; PYTHON=... names another interpreter" >&2; exit 2; }
 
@@ -33,54 +34,77 @@ lowest_versions() {
 
 # torch is installed separately, since its size depends on the index.
 install_torch() {
-    local pip=("$place/bin/python" -m pip install --quiet --constraint "$versions")
     if [ -n "${TORCH_INDEX:-}" ]; then
         # The variables replace further indexes of pip's configuration, which could offer another
         # build of the same version.
-        PIP_EXTRA_INDEX_URL="$TORCH_INDEX" PIP_FIND_LINKS="$TORCH_INDEX" "${pip[@]}" --no-deps --index-url "$TORCH_INDEX" torch
+        PIP_EXTRA_INDEX_URL="$TORCH_INDEX" PIP_FIND_LINKS="$TORCH_INDEX" "${install[@]}" --no-deps --index-url "$TORCH_INDEX" torch
         return
     fi
     if ! "$place/bin/python" -c 'import importlib.util as u, sys; sys.exit(u.find_spec("torch") is None)'; then
         echo "jobs/setup.sh: installing $(grep ^torch== "$versions") from pip's index. PyPI has the build for GPUs: about 2.7 GB to download." >&2
         echo "  The build for CPUs has about 0.2 GB. TORCH_INDEX=URL selects an index that offers it (docs/guide.md, \"The size of torch\")." >&2
     fi
-    "${pip[@]}" torch
+    "${install[@]}" torch
 }
 
-if ! done_already "$place" "$what"; then
-    [ -x "$place/bin/python" ] || "$python" -m venv "$place"
-    [ "$what" != lowest ] || lowest_versions > "$versions"
-    install_torch
-    "$place/bin/python" -m pip install --quiet --constraint "$versions" --editable ".[$extras]"
-    # A test compares robust averages with ByzFL's. These need none of ByzFL's dependencies.
-    if [ "$what" != run ]; then "$place/bin/python" -m pip install --quiet --no-deps byzfl==0.0.11 || true; fi
-    # Tests of report pages use a browser. Without one they are skipped.
-    if [ "$what" = test ] && [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null && ! command -v chromedriver >/dev/null; then
-        timeout 180 apt-get install -y -qq chromium chromium-driver >/dev/null 2>&1 || true
-    fi
-    stamp > "$place/healmpi-$what"
-fi
-
-# If PYTHONDONTWRITEBYTECODE is set, as in many containers, each process would compile healmpi
-# again.
-"$place/bin/python" -m compileall -q healmpi analysis/healmpi_analysis || true
-
-# MPICH has an environment of its own, since both MPIs install an mpirun. All other packages are
-# shared with the first environment.
-if [ "$what" != run ] && ! done_already "$place-mpich" "$what"; then
-    [ -x "$place-mpich/bin/python" ] || "$python" -m venv "$place-mpich"
-    "$place-mpich/bin/python" -m pip install --quiet --constraint "$versions" mpi4py mpich
+# The environments of MPICH and ReFrame have no pip of their own, which would take as long as all
+# else in them. That of the first environment installs into them.
+install_mpich() {
+    "$python" -m venv --without-pip "$place-mpich"
+    "${pip[@]}" --python "$place-mpich/bin/python" install "${options[@]}" mpi4py mpich
+    # Both MPIs install an mpirun. All other packages are shared with the first environment.
     "$place-mpich/bin/python" - "$("$place/bin/python" -c 'import sysconfig; print(sysconfig.get_path("purelib"))')" <<'PY'
 import pathlib, sys, sysconfig
 line = f"import site; site.addsitedir({sys.argv[1]!r})\n"
 (pathlib.Path(sysconfig.get_path("purelib")) / "healmpi-shared.pth").write_text(line)
 PY
     stamp > "$place-mpich/healmpi-$what"
-fi
+}
 
-# Tests of the job scripts use Slurm and ReFrame. Without them they are skipped.
-if [ "$what" = test ] && ! done_already .venv reframe; then
-    bash tests/slurm_cluster.sh install || true
-    { "$python" -m venv .venv-reframe && .venv-reframe/bin/pip install --quiet ReFrame-HPC; } || true
+# Tests of the job scripts use ReFrame. Without it they are skipped.
+install_reframe() {
+    "$python" -m venv --without-pip .venv-reframe &&
+        "${pip[@]}" --python .venv-reframe/bin/python install --quiet --no-compile ReFrame-HPC || true
     stamp > .venv/healmpi-reframe
+}
+
+# Some tests need Slurm or Chromium, which only the system's package manager can install.
+install_system_packages() {
+    bash tests/slurm_cluster.sh install || true
+    command -v chromedriver > /dev/null ||
+        { timeout 120 apt-get update && timeout 240 apt-get install -y chromium chromium-driver; } > /dev/null 2>&1 || true
+}
+
+# pip would compile all modules of all packages, which takes longer than everything else. Python
+# compiles those that are imported, unless PYTHONDONTWRITEBYTECODE is set, as in many containers.
+unset PYTHONDONTWRITEBYTECODE
+options=(--quiet --no-compile --constraint "$versions")
+pip=("$place/bin/python" -m pip)
+install=("${pip[@]}" install "${options[@]}")
+[ -x "$place/bin/python" ] || "$python" -m venv "$place"
+[ "$what" != lowest ] || lowest_versions > "$versions"
+
+others=()  # processes that install something else at the same time
+if [ "$what" = test ] && [ -n "${HEALMPI_SYSTEM_PACKAGES:-}" ]; then install_system_packages & others+=($!); fi
+if [ "$what" != run ] && ! done_already "$place-mpich" "$what"; then install_mpich & others+=($!); fi
+if [ "$what" = test ] && ! done_already .venv reframe; then install_reframe & others+=($!); fi
+if ! done_already "$place" "$what"; then
+    install_torch
+    "${install[@]}" --editable ".[$extras]"
+    # A test compares robust averages with ByzFL's. These need none of ByzFL's dependencies.
+    if [ "$what" != run ]; then "${install[@]}" --no-deps byzfl==0.0.11 || true; fi
+    # A short run compiles the modules that every run imports.
+    "$place/bin/python" -m healmpi run --set data.dataset=synthetic --set run.cycles=1 --force -o "$place/first.h5" > /dev/null 2>&1 || true
+    rm -f "$place/first.h5"
+    stamp > "$place/healmpi-$what"
+fi
+"$place/bin/python" -m compileall -q healmpi analysis/healmpi_analysis || true
+for one in "${others[@]}"; do wait "$one"; done
+
+if [ "$what" = test ]; then
+    absent=""
+    command -v slurmctld > /dev/null || absent="Slurm"
+    command -v chromedriver > /dev/null || absent="${absent:+$absent and }Chromium"
+    [ -z "$absent" ] ||
+        echo "jobs/setup.sh: $absent not installed, so some tests are skipped. As root, HEALMPI_SYSTEM_PACKAGES=1 installs what is missing." >&2
 fi

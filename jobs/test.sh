@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs what is missing and runs the tests, under Open MPI and MPICH. Times are for 2 cores.
-#   bash jobs/test.sh                           all tests: 15 to 30 minutes
-#   bash jobs/test.sh fast                      linter, types, quick tests: 2 to 9 minutes
+#   bash jobs/test.sh                           all tests: 10 to 15 minutes
+#   bash jobs/test.sh fast                      linter, types, quick tests: 2 to 4 minutes
 #   bash jobs/test.sh soak [MINUTES]            random runs; failures are printed with their seed
 #   bash jobs/test.sh soak damage [MINUTES]     damaged files, which all commands must handle
 #   bash jobs/test.sh documents [FILE ...]      the commands of the documentation: 5 minutes
@@ -13,8 +13,12 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 if [ "${1:-}" = lowest ]; then what=lowest python=.venv-lowest/bin/python; else what=test python=.venv/bin/python; fi
 bash jobs/setup.sh "$what"
 . jobs/mpi-env.sh
+# pytest loads numpy before healmpi can set this. With several threads, OpenBLAS gives other last bits.
+export OPENBLAS_NUM_THREADS=1
+# Packages are compiled when they are first imported.
+unset PYTHONDONTWRITEBYTECODE
 # Two processes run the test files in the order that tests/conftest.py determines.
-together=(-n 2 --dist loadfile --no-loadscope-reorder)
+together=(-n 2 --dist loadfile --no-loadscope-reorder --timeout 900)
 case "${1:-}" in
     soak)
         shift
@@ -25,9 +29,16 @@ case "${1:-}" in
     lowest) shift; exec "$python" -m pytest "${together[@]}" -W ignore::DeprecationWarning "$@" ;;
 esac
 .venv/bin/ruff check .
-.venv/bin/mypy
 case "${1:-}" in
-    fast) shift; exec "$python" -m pytest -q "${together[@]}" -m "smoke or not (mpi or slurm or slow)" "$@" ;;
-    "") exec "$python" -m pytest "${together[@]}" ;;
-    *) exec "$python" -m pytest "$@" ;;
+    fast) shift; set -- -q "${together[@]}" -m "smoke or not (mpi or slurm or slow)" "$@" ;;
+    "") set -- "${together[@]}" ;;
 esac
+# mypy takes half a minute in a new checkout. Meanwhile the tests start.
+types=$(mktemp)
+trap 'rm "$types"' EXIT
+.venv/bin/mypy > "$types" 2>&1 &
+code=0
+"$python" -m pytest "$@" || code=$?
+wait $! || code=1
+cat "$types"
+exit $code

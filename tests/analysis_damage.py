@@ -29,12 +29,11 @@ from pathlib import Path
 
 import numpy as np
 from analysis_sample import config, tables, write, write_parts
-from healmpi_analysis import contract
-from healmpi_analysis.consensus import final_distance
 from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.loading import load
+from healmpi_analysis.metrics import final_distance
 from healmpi_analysis.records import read_record, reduce_source
-from healmpi_analysis.sources import open_source
+from healmpi_analysis.source import TABLES, open_source
 
 from healmpi import messages
 from healmpi.results import merge
@@ -198,7 +197,7 @@ def rows(path: Path) -> tuple[np.ndarray, dict[str, np.ndarray]]:
             np.arange(first, first + count)
             for first, count in zip(ranks["first_node"], ranks["node_count"], strict=True)
         ]
-        known = [name for name in contract.TYPES if source.has(name)]
+        known = [name for name in TABLES if source.has(name)]
         return np.concatenate(hosted), {
             name: source.read(name, 0, len(source.cycles)) for name in known
         }

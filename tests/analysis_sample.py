@@ -1,7 +1,8 @@
-"""Writes small results files with h5py alone, as docs/results.md describes them.
+"""Writes small results files with h5py, as docs/results.md describes them.
 
-All expected values of the tests can be computed from them by hand. Files have schema 1.1, or schema
-1.2 if `scenario` is given.
+All expected values of the tests can be computed from them by hand. Tables that the analysis does
+not use contain the values for missing data. Files have schema 1.1, or schema 1.2 if `scenario` is
+given.
 
 The run has six cycles and four nodes on two ranks (0 and 1; 2 and 3). Node 0 is the hub in cycles 1
 and 2 and crashes in cycle 3, which has no hub. Node 1 is the hub from cycle 4 on. In each cycle
@@ -19,6 +20,9 @@ from pathlib import Path
 
 import h5py
 import numpy as np
+
+from healmpi.results.reader import _is_needed
+from healmpi.results.schema import GROWING, SINCE, TABLES, Column, minor_of
 
 NODES, CYCLES, CRASH = 4, 6, 3
 MEANS = (0.5, 0.9, 0.7, 0.8, 0.9, 0.96)
@@ -112,6 +116,7 @@ def write(
     settings: dict | None = None,
     *,
     version: str = "1.1",
+    nodes: int = NODES,
     ranks: int = 2,
     verdict: str = "VALID",
     recorded=None,
@@ -127,6 +132,7 @@ def write(
 ) -> Path:
     """Write a merged file and return its path.
 
+    - nodes: number of nodes; the tables must be given if it is not NODES.
     - recorded: cycles that /overlay has, as indices; default: all.
     - scenario, title: make it a file of schema 1.2 with these texts; the title defaults to the
       algorithm.
@@ -138,7 +144,7 @@ def write(
     options = {name: changes.pop(name) for name in ("scale", "lift", "hubs") if name in changes}
     settings = settings or config()
     with h5py.File(path, "w") as file:
-        sizes = {"nodes": NODES, "ranks": ranks, "view_size": 3, "hub_count": hub_count}
+        sizes = {"nodes": nodes, "ranks": ranks, "view_size": 3, "hub_count": hub_count}
         file.attrs.update(
             {
                 "schema": "healmpi-results",
@@ -157,12 +163,14 @@ def write(
             {"healmpi": "1", "python": "3", "seed": settings["run"]["seed"]} | (facts or {})
         )
         _summary(file.create_group("summary"), verdict)
-        _cycles(file.create_group("cycles"), tables(**options) | changes, kinds)
+        _cycles(file.create_group("cycles"), tables(**options) | changes, kinds, nodes)
         _overlay(
-            file.create_group("overlay"), list(range(CYCLES) if recorded is None else recorded)
+            file.create_group("overlay"),
+            list(range(CYCLES) if recorded is None else recorded),
+            nodes,
         )
         _faults(file.create_group("faults"), settings)
-        _ranks(file.create_group("ranks"), ranks)
+        _ranks(file.create_group("ranks"), ranks, nodes)
         if models is not None:
             file["models/parameters"] = models
         if scenario:
@@ -171,7 +179,33 @@ def write(
             )
             file["faults"].attrs["scenario"] = scenario
             file["cycles/carries_model"] = np.array(CARRIES_MODEL, np.int8)
+        _complete(file)
     return path
+
+
+def _complete(file: h5py.File) -> None:
+    """Add the tables and attributes that are still missing in a file of its version."""
+    file.attrs["audit_reasons"] = np.array([], h5py.string_dtype())
+    file.require_group("groups").attrs["outcomes"] = ["averaged"]
+    minor = minor_of(file.attrs["schema_version"])
+    for group, columns in TABLES.items():
+        made = file.require_group(group)
+        lengths = {"node": file.attrs["nodes"], "rank": file.attrs["ranks"]}
+        lengths |= {"boundary": lengths["node"] + 1, "slot": file.attrs["view_size"]}
+        for column in columns:
+            if column.name in made:
+                lengths |= dict(zip(column.dims, made[column.name].shape, strict=True))
+        for column in columns:
+            needed = _is_needed(group, column, minor) or column.name in lengths
+            if needed and column.name not in made:
+                shape = [lengths.get(dim, 0) for dim in column.dims]
+                made[column.name] = (
+                    np.arange(*shape) if column.is_scale else _missing(column, shape)
+                )
+
+
+def _missing(column: Column, shape: list[int]) -> np.ndarray:
+    return np.full(shape, column.missing, column.dtype)
 
 
 def _summary(group: h5py.Group, verdict: str) -> None:
@@ -180,12 +214,14 @@ def _summary(group: h5py.Group, verdict: str) -> None:
     group.attrs["reasons"] = np.array(reasons, dtype=h5py.string_dtype())
 
 
-def _cycles(group: h5py.Group, filled: dict[str, np.ndarray], kinds: tuple[str, ...]) -> None:
+def _cycles(
+    group: h5py.Group, filled: dict[str, np.ndarray], kinds: tuple[str, ...], nodes: int
+) -> None:
     _scaled(
         group,
         {
             "cycle": _NUMBERS,
-            "node": np.arange(NODES, dtype=np.int32),
+            "node": np.arange(nodes, dtype=np.int32),
             "kind": _bytes(kinds),
             "phase": _bytes(PHASES),
         },
@@ -195,12 +231,12 @@ def _cycles(group: h5py.Group, filled: dict[str, np.ndarray], kinds: tuple[str, 
         group[name] = table
 
 
-def _overlay(group: h5py.Group, rows: list[int]) -> None:
+def _overlay(group: h5py.Group, rows: list[int], nodes: int) -> None:
     _scaled(
         group,
-        {"cycle": _NUMBERS[rows], "node": np.arange(NODES, dtype=np.int32), "slot": np.arange(3)},
+        {"cycle": _NUMBERS[rows], "node": np.arange(nodes, dtype=np.int32), "slot": np.arange(3)},
     )
-    group["views"] = views()[rows]
+    group["views"] = np.minimum(views()[rows, :nodes], nodes - 1)
 
 
 def _scaled(group: h5py.Group, scales: dict) -> None:
@@ -226,6 +262,8 @@ def _faults(group: h5py.Group, settings: dict) -> None:
 def set_faults(path: Path, *rows: tuple[int, int, int, str, str]) -> Path:
     """Replace the faults of a file by rows of (cycle, tick, node, kind, detail)."""
     with h5py.File(path, "a") as file:
+        file["faults"].pop("fault")
+        file["faults/fault"] = np.arange(len(rows))
         for place, name in enumerate(("cycle", "tick", "node", "kind", "detail")):
             del file[f"faults/{name}"]
             values = [row[place] for row in rows]
@@ -235,9 +273,9 @@ def set_faults(path: Path, *rows: tuple[int, int, int, str, str]) -> Path:
     return path
 
 
-def _ranks(group: h5py.Group, ranks: int) -> None:
+def _ranks(group: h5py.Group, ranks: int, nodes: int) -> None:
     group.attrs["states"] = ["finished", "unfinished", "missing", "unreadable"]
-    share = NODES // ranks
+    share = nodes // ranks
     group["state"] = np.zeros(ranks, np.int8)
     group["first_node"], group["node_count"] = (
         np.arange(ranks, dtype=np.int32) * share,
@@ -280,7 +318,7 @@ def write_parts(
             file.create_group("provenance").attrs.update({"healmpi": "1"})
             for name, table in tables().items():
                 mine = table[:, nodes]
-                if name.startswith(("messages_", "bytes_")):
+                if name.startswith(("messages_", "bytes_")) and not scenario:
                     mine = np.concatenate(
                         [mine, np.zeros((CYCLES, 2, extra_kinds), mine.dtype)], axis=2
                     )
@@ -310,4 +348,10 @@ def write_parts(
                     }
                 )
                 (file if rank else file["faults"]).attrs["scenario"] = scenario
+            for name, column in GROWING.items():
+                if name not in file and SINCE.get(name, 0) <= minor_of(
+                    file.attrs["schema_version"]
+                ):
+                    rows = 2 * CYCLES if column.in_parts == "cycles" else 0
+                    file[name] = _missing(column, [rows])
     return folder

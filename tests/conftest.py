@@ -1,5 +1,7 @@
 """Set-up for all tests: imports from this folder, signals, order of test files, hypothesis."""
 
+import gc
+import os
 import signal
 import sys
 from pathlib import Path
@@ -7,6 +9,8 @@ from pathlib import Path
 from hypothesis import settings
 
 sys.path.insert(0, str(Path(__file__).parent))
+
+import launch
 
 for number in (signal.SIGINT, signal.SIGHUP):
     # A shell ignores these signals in background jobs, and processes started by tests would inherit
@@ -17,21 +21,13 @@ for number in (signal.SIGINT, signal.SIGHUP):
         )
 
 LONGEST_FIRST = (
-    *(
-        "worlds",
-        "paper_elevator",
-        "suite",
-        "paper_heal",
-        "checkpoint",
-        "analysis_report",
-        "slurm",
-        "virtual",
-        "extending",
-    ),
-    *("cli", "ranks", "streams"),
+    *("slurm", "transport", "checkpoint", "realtime", "suite", "part_integrity", "analysis_report"),
+    *("extending", "results", "integrity", "simulated_time", "cli", "analysis_integrity"),
+    *("paper_elevator", "byzantine_hubs", "model_attacks", "participation", "robust"),
 )
-"""Test files that take minutes. They start first: with two pytest processes, none of them should be
-left for the end. Files with many MPI runs alternate with others, since waiting ranks occupy cores.
+"""Test files that take more than 20 s. They start first: with two pytest processes, none of
+them should be left for the end. Slurm's tests mostly wait, so the ranks of `transport` can use both
+cores.
 """
 
 
@@ -41,5 +37,18 @@ def pytest_collection_modifyitems(items):
     items.sort(key=lambda item: places.get(item.path.name, len(places)))
 
 
-settings.register_profile("healmpi", deadline=None, print_blob=True, derandomize=True)
+def pytest_collection_finish():
+    """Keep the garbage collector from searching the objects of all imported modules again and again."""
+    gc.freeze()
+
+
+def pytest_runtest_setup(item):
+    """Decide whether the processes of a test are forked by a server (launch.py) or new."""
+    new = item.get_closest_marker("new_processes") or os.environ.get("HEALMPI_NEW_PROCESSES")
+    launch.forked = not new
+
+
+settings.register_profile(
+    "healmpi", deadline=None, print_blob=True, derandomize=True, max_examples=40
+)
 settings.load_profile("healmpi")

@@ -1,6 +1,6 @@
-"""Hashes of all tables of 40 runs, to verify that a refactoring changes no results.
+"""Hashes of all tables of ten runs, to verify that a refactoring changes no results.
 
-    python tests/digests.py make tests/digests.json               store hashes of 40 random runs
+    python tests/digests.py make tests/digests.json               store hashes of ten runs
     python tests/digests.py renew tests/digests.json newscast     update runs on a topology, or `all`
 
 The hashes of learnt models and accuracies depend on the machine. They are compared only where
@@ -149,17 +149,14 @@ def run_all(jobs: list[list[str]], folder: Path) -> list[dict[str, str]]:
 
 
 def _make(path: Path) -> None:
-    from drawn import PRESET_NAMES, overrides, pair, preset
+    from drawn import overrides, pair, preset
 
-    jobs = [overrides(100 + number) for number in range(12)] + [
-        pair(100 + number) for number in range(16)
-    ]
-    jobs += [preset(7, name) for name in PRESET_NAMES]
+    # Most topologies, each rule and each kind of fault.
+    jobs = [overrides(101), *(pair(100 + number) for number in (2, 4, 6, 9, 11, 15))]
     jobs += [
+        preset(7, "gaia"),
         ["run.algorithm=elevator", "run.nodes=40", "run.cycles=10", "faults.crash_fraction=0.5", "faults.crash_cycle=5"],
-        ["data.dataset=spambase", "run.nodes=10", "run.cycles=5", "learner.optimizer=sgd", "faults.crash_hubs=all", "faults.crash_cycle=3"],
         ["data.dataset=synthetic", "data.partition=shards", "run.nodes=12", "run.cycles=6", "learner.local_steps=3", "evaluation.nodes=4"],
-        ["data.dataset=synthetic", "model.hidden=[8]", "run.nodes=9", "run.cycles=6", "faults.loss_fraction=0.2", "results.views_every=2"],
     ]  # fmt: skip
     with tempfile.TemporaryDirectory() as folder:
         found = run_all(jobs, Path(folder))

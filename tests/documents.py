@@ -10,6 +10,9 @@ other Python blocks are executed. GIVEN contains files that a reader is assumed 
 
 from __future__ import annotations
 
+import functools
+import importlib.util
+import json
 import os
 import re
 import shlex
@@ -18,10 +21,11 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+import numpy as np
 from launch import ENVIRONMENT, ROOT, Done, finish
 
 DOCUMENTS = (
@@ -51,15 +55,20 @@ ELSEWHERE = {
     r"python jobs/(benchmark|healing|peers)\.py": "takes minutes and needs idle cores",
     r"--with-ft ulfm": "tested by test_realtime.py",
     r"healmpi bench compare": "tested by test_bench.py",
+    r"results\.trackers": "needs packages of others; tested by test_trackers.py",
 }
 """Pattern of a command -> why it does not run here, or where it is tested instead."""
 
+if importlib.util.find_spec("transformers") is None:
+    ELSEWHERE["huggingface|transformers"] = "needs the packages of Hugging Face"
+
 SHORTER = (
     (r"run\.cycles=1000", "run.cycles=20"),
+    (r"\$share", "0.1"),  # one turn of a loop
     (r"healmpi bench (?!--list)", "healmpi bench --time 1 "),
     (
-        r"suite (A|W|B|faults|skew|hubs|elevator|crowds|byzantine\S*|capture|dumbbell|networks-W|participation|realtime|reproduction"
-        r"|uplinks)\b(?!.*--list)",
+        r"suite (A|W|B|faults|skew|hubs|elevator|crowds|byzantine\S*|capture|dumbbell|language\S*|networks-W|participation|realtime"
+        r"|reproduction|uplinks)\b(?!.*--list)",
         r"suite \1 --list",
     ),
     (r"suite S (?!.*--list)", "suite S --only 'spambase-heal-*' "),
@@ -85,7 +94,54 @@ TABLE = "size,age,kind\n" + "".join(
     f"{line},{line % 7},{'yes' if line % 2 else 'no'}\n" for line in range(200)
 )
 GIVEN = {"my.toml": OWN_SUITE, "big.toml": SMALL, "FILE.toml": SMALL, "mine.csv": TABLE}
-"""Files that a reader is assumed to have."""
+"""Files that a reader is assumed to have. `own_data` creates others."""
+
+
+def own_data(folder: Path) -> None:
+    """Create the data that the guide and the recipes use."""
+    draw = np.random.default_rng(0)
+    size, age = draw.uniform(20, 200, 300), draw.integers(0, 90, 300)
+    numbers = np.column_stack([size, age, 3000 * size - 900 * age, 12 * size - age])
+    save = functools.partial(np.savetxt, fmt="%.1f", delimiter=",", comments="")
+    save(folder / "houses.csv", numbers, header="size,age,price,rent")
+    shown = (draw.random((300, 3)) < 0.4).astype(int)
+    pixels = draw.random((300, 6)) + np.hstack([shown, shown])
+    save(folder / "photos.csv", np.hstack([pixels, shown]), header="a,b,c,d,e,f,cat,dog,car")
+    spam = draw.integers(0, 2, 300)
+    words = draw.integers(0, 1000, (300, 12)) // (1 + spam[:, None])
+    np.savez(folder / "mails.npz", x=words, y=spam)
+    (folder / "hospitals").mkdir()
+    for place in ("Bonn", "Ulm", "Jena"):
+        ill = draw.integers(0, 2, 80)
+        table = np.column_stack([draw.random(80) + ill, draw.integers(20, 90, 80), ill])
+        save(folder / "hospitals" / f"{place}.csv", table, header="marker,age,ill")
+    (folder / "book.txt").write_text("The hub waits, and the hub averages.\n" * 100)
+    rows = [f"{'cheap pills' if one else 'see you'} today,{one}\n" for one in spam]
+    (folder / "mails.csv").write_text("text,spam\n" + "".join(rows))
+    small_distilbert(folder / "distilbert" / "distilbert-base-uncased")
+
+
+def small_distilbert(folder: Path) -> None:
+    """Create a small network and its tokenizer in a folder, which has precedence over a download."""
+    folder.mkdir(parents=True)
+    sizes = {"vocab_size": 1000, "dim": 16, "hidden_dim": 32, "n_layers": 1, "n_heads": 2}
+    words = {"type": "WordLevel", "vocab": {"[PAD]": 0, "cheap": 1, "see": 2}, "unk_token": "[PAD]"}
+    split = {"tokenizer_class": "PreTrainedTokenizerFast", "pad_token": "[PAD]"}
+    files = {
+        "config.json": {"model_type": "distilbert", "max_position_embeddings": 64, **sizes},
+        "tokenizer.json": {
+            "added_tokens": [],
+            "pre_tokenizer": {"type": "Whitespace"},
+            "model": words,
+        },
+        "tokenizer_config.json": split,
+    }
+    for name, content in files.items():
+        (folder / name).write_text(json.dumps(content))
+    # A file without tensors: all weights are random.
+    header = b'{"__metadata__":{"format":"pt"}}'
+    (folder / "model.safetensors").write_bytes(len(header).to_bytes(8, "little") + header)
+
 
 ENDINGS = {"python": r"\.py", "toml": r"\.toml"}
 """Language of a block -> pattern of the file extension."""
@@ -179,12 +235,12 @@ def shorter(command: str) -> str:
 def checkout(folder: Path) -> Path:
     """Copy all files under version control to `folder`, and link the virtual environments."""
     listed = subprocess.run(
-        ["git", "ls-files", "-z"], cwd=ROOT, capture_output=True, text=True, check=True, timeout=60
+        ["git", "ls-files", "-z"], cwd=ROOT, capture_output=True, text=True, check=True, timeout=280
     ).stdout
     for name in filter(None, listed.split("\0")):
         if (ROOT / name).exists():
             (folder / name).parent.mkdir(parents=True, exist_ok=True)
-            shutil.copy2(ROOT / name, folder / name)
+            shutil.copy2(ROOT / name, folder / name, follow_symlinks=False)
     for environment in ROOT.glob(".venv*"):
         (folder / environment.name).symlink_to(environment)
     return folder
@@ -194,6 +250,7 @@ def prepare(folder: Path, document: str) -> None:
     """Create the files that a document assumes to exist."""
     for name, content in GIVEN.items():
         (folder / name).write_text(content)
+    own_data(folder)
     for number, name in enumerate(GIVEN_RESULTS.get(document, ())):
         (folder / name).parent.mkdir(exist_ok=True)
         small = f"--set data.dataset=synthetic --set run.cycles=3 --set run.seed={number + 1}"
@@ -231,31 +288,26 @@ class Step:
     skipped: str = ""
 
 
-def follow(document: str, folder: Path) -> Iterator[Step]:
-    """Execute all steps of a document in a copy of the checkout."""
+def follow(document: str, folder: Path, run: Callable[[Path, str], Done] = shell) -> Iterator[Step]:
+    """Execute all steps of a document in a copy of the checkout.
+
+    run: executes a command in a folder.
+    """
     text = (ROOT / document).read_text(encoding="utf-8")
     prepare(checkout(folder), document)
     before = set(os.listdir(folder))
     for block in blocks(text):
+        steps = [(command, shorter(command)) for command in commands(block)]
         if block.language in ENDINGS:
             named = re.findall(rf"`(\w+{ENDINGS[block.language]})`", block.before)
-            if named:
-                (folder / named[-1]).write_text(block.text)
-            elif block.language == "python":
-                yield _step(
-                    document,
-                    block,
-                    folder,
-                    block.text.splitlines()[0],
-                    f"python - <<'END'\n{block.text}\nEND",
-                )
-            continue
-        for command in commands(block):
-            place = reason_to_skip(command)
-            if place:
-                yield Step(f"{document}:{block.line}", command, Done(0, "", ""), 0.0, place)
-            else:
-                yield _step(document, block, folder, command, shorter(command))
+            (folder / (named[-1] if named else ".block.py")).write_text(block.text)
+            if block.language == "python" and not named:
+                steps = [(block.text, "python .block.py")]
+        for what, command in steps:
+            place, started = reason_to_skip(what), time.monotonic()
+            done = Done(0, "", "") if place else run(folder, command)
+            where, seconds = f"{document}:{block.line}", time.monotonic() - started
+            yield Step(where, what.partition("\n")[0], done, seconds, place or "")
     litter = sorted(
         name
         for name in set(os.listdir(folder)) - before
@@ -267,12 +319,6 @@ def follow(document: str, folder: Path) -> Iterator[Step]:
         Done(int(bool(litter)), "", ", ".join(litter)),
         0.0,
     )
-
-
-def _step(document: str, block: Block, folder: Path, what: str, command: str) -> Step:
-    started = time.monotonic()
-    done = shell(folder, command)
-    return Step(f"{document}:{block.line}", what, done, time.monotonic() - started)
 
 
 def main() -> int:

@@ -6,7 +6,7 @@ import random
 
 from healmpi.algorithms.participation import OPTION as PARTICIPATION
 from healmpi.catalogue import PRESETS, RULES, TOPOLOGIES
-from healmpi.faults.kinds.crash import POINTS
+from healmpi.faults.boundary import POINTS
 from healmpi.settings import field_names
 
 TINY = [
@@ -55,6 +55,7 @@ def preset(number: int, name: str) -> list[str]:
         *_common(rng, rng.randint(6, 16)),
         f"run.algorithm={name}",
         *participation(rng, PRESETS[name].rule),
+        *codec(rng, PRESETS[name].rule),
     ]
 
 
@@ -64,10 +65,11 @@ def pair(number: int) -> list[str]:
     topology, rule = rng.choice(PAIRS)
     return [
         *_common(rng, 2 * rng.randint(3, 8)), "run.algorithm=custom", f"topology.name={topology}", f"rule.name={rule}",
-        f"topology.view_size={rng.randint(2, 5)}", "elevator.hub_count=2", f"topology.sampling={rng.choice(['local', 'oracle'])}",
+        f"topology.view_size={rng.randint(2, 5)}", "elevator.hub_count=2", f"topology.sampling={rng.choice(['local', 'oracle', 'pairs'])}",
         f"topology.degree={rng.randint(2, 5)}", f"topology.both_ways={rng.choice(['true', 'false'])}",
         f"topology.rings={rng.randint(1, 3)}", f"rule.fanout={rng.randint(0, 1)}", f"rule.merge={rng.choice(['plain', 'age'])}",
-        *participation(rng, rule),
+        *participation(rng, rule), f"rule.gamma={rng.choice([0.4, 0.7])}", "rule.entries=0.3", "rule.outer_momentum=0.3",
+        *codec(rng, rule),
     ]  # fmt: skip
 
 
@@ -75,6 +77,14 @@ def participation(rng: random.Random, rule: str) -> list[str]:
     """In half of the runs only some clients take part in each round, if the rule supports that."""
     shares = [[], [], [f"rule.{PARTICIPATION}=0.5"], [f"rule.{PARTICIPATION}=0.1"]]
     return rng.choice(shares) if PARTICIPATION in field_names(RULES[rule].Settings) else []
+
+
+def codec(rng: random.Random, rule: str) -> list[str]:
+    """In half of the runs models are packed, if the rule sends any."""
+    if not any(kind.carries_model for kind in RULES[rule].kinds):
+        return []
+    found = rng.choice(["none", "bf16", "int8", "topk" if RULES[rule].common_model else "none"])
+    return [f"rule.codec={found}"]
 
 
 def simulated(rng: random.Random) -> list[str]:
@@ -93,7 +103,7 @@ def simulated(rng: random.Random) -> list[str]:
         f"network.gemodel={rng.choice(['[]', '[0.05, 0.3, 0.9, 0.01]'])}", f"clock.patience={rng.choice([0.5, 0.9, 1.0])}",
         f"clock.period_s={rng.choice([0.0, 0.0, 2.0])}", f"network.model_mb={rng.choice([0.0, 0.0, 0.3])}",
         f"rule.late={rng.choice(['next', 'drop'])}", f"rule.quorum={rng.choice([0.0, 0.6, 1.0])}", *away,
-        *(of_uniform if profile == "uniform" else []),
+        *(of_uniform if profile == "uniform" else []), "faults.crash_cycle=1", f"faults.crash_mtbf_s={5.0 * (profile == 'lan')}",
     ]  # fmt: skip
 
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import random
 
+import graph_measures
+
 from healmpi import streams
-from healmpi.overlay import metrics
-from healmpi.overlay.chances import Chances
-from healmpi.overlay.elevator import Climber, ElevatorSettings
+from healmpi.overlay.elevator_node import ElevatorNode, ElevatorSettings, RandomKeys
 
 
 class Fleet:
@@ -16,7 +16,7 @@ class Fleet:
     def __init__(self, n: int, c: int, h: int, seed: int, **settings):
         self.n, self.seed, self.cycle, self.born = n, seed, 0, 0
         self.settings = ElevatorSettings(c, h, **settings)
-        self.nodes: dict[int, Climber] = {}
+        self.nodes: dict[int, ElevatorNode] = {}
         for node in range(n):
             self.join(node, range(n))
 
@@ -24,13 +24,13 @@ class Fleet:
         rng = streams.picker(self.seed, "fleet", node, self.born)
         others = [peer for peer in sorted(known) if peer != node]
         view = rng.sample(others, min(len(others), self.settings.view_size))
-        self.nodes[node] = Climber(node, self.settings, view, rng, Chances.of(self.seed))
+        self.nodes[node] = ElevatorNode(node, self.settings, view, RandomKeys.of(self.seed))
 
     def lockstep(self) -> None:
         """Execute a cycle in which all nodes act on the views of the previous one, as in lockstep."""
         self.cycle += 1
         inbox: dict[int, list] = {}
-        for tick in range(Climber.ticks + 1):
+        for tick in range(ElevatorNode.ticks + 1):
             out = []
             for node in sorted(self.nodes):
                 overlay = self.nodes[node]
@@ -61,7 +61,7 @@ class Fleet:
         return {node: overlay.view for node, overlay in self.nodes.items()}
 
     def hubs(self) -> list[int]:
-        return metrics.hubs(self.views())
+        return graph_measures.hubs(self.views())
 
     def until_hubs(self, step, count: int, most: int) -> int:
         """Return the number of cycles until every view contains `count` hubs, or most + 1."""

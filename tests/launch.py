@@ -1,13 +1,24 @@
-"""Starts healmpi as a user does, alone or under mpirun, in a new process group with a deadline."""
+"""Starts healmpi as a user does, alone or under mpirun, in a new process group with a deadline.
+
+`start` starts new processes. `start_forked` has Python processes forked by a server that has imported
+torch (fork_server.py), which saves 2 s each. `run_command`, `healmpi`, `healmpi_mpi` and `run_many` do
+the same and wait for the end. A test with the mark `new_processes` uses no server, and with
+HEALMPI_NEW_PROCESSES=1 no test does.
+"""
 
 from __future__ import annotations
 
+import atexit
 import contextlib
+import functools
 import json
 import os
+import shutil
 import signal
+import socket
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -55,7 +66,21 @@ def _kill(group: int) -> None:
         os.killpg(group, signal.SIGKILL)
 
 
+@functools.cache
+def _temporary() -> Path:
+    """Return a folder for the temporary files of all started processes."""
+    folder = Path(tempfile.mkdtemp(prefix="healmpi-"))
+    atexit.register(shutil.rmtree, folder, ignore_errors=True)
+    return folder
+
+
 def start(command: list[str | Path], cwd: Path, **environment: str) -> subprocess.Popen:
+    """Start a process with a temporary folder of its own.
+
+    A killed mpirun leaves a folder that is named by its process number. A later mpirun that gets the
+    same number would find it and refuse to start: "The PMIx server's listener thread failed".
+    """
+    environment = {"TMPDIR": tempfile.mkdtemp(dir=_temporary())} | environment
     clean = {
         name: value
         for name, value in os.environ.items()
@@ -71,6 +96,66 @@ def python(flavour: str = "openmpi") -> Path:
     return PREFIXES[flavour] / "bin" / "python"
 
 
+forked = True
+"""Whether `start_forked` uses the servers. conftest.py sets it for each test."""
+
+SERVER = str(ROOT / "tests" / "fork_server.py")
+
+READ_WHEN_LOADED = ("PYTHON", "LD_", "OMP_", "ATEN_", "MKL_", "OPENBLAS_", "HF_")
+"""Variables that Python or a package reads only when it is loaded begin like this."""
+
+HUGGING_FACE = (
+    "peft transformers.models.auto.modeling_auto transformers.models.auto.tokenization_auto "
+    "transformers.models.distilbert.modeling_distilbert"
+)
+"""Value of FORK_SERVER_IMPORTS for tests that use these packages. Their import takes 5 s."""
+
+
+def start_forked(command: list[str | Path], cwd: Path, **environment: str) -> subprocess.Popen:
+    """Start a command. Its Python processes are forked, unless a variable forbids it."""
+    if forked and not any(name.startswith(READ_WHEN_LOADED) for name in environment):
+        interpreters = [python(flavour) for flavour in PREFIXES]
+        client = ["-I", "-S", SERVER, _server()]
+        command = [
+            word
+            for part in command
+            for word in ([part, *client] if part in interpreters else [part])
+        ]
+    return start(command, cwd, **environment)
+
+
+def run_command(
+    command: list[str | Path], cwd: Path, timeout_s: float = 280, **environment: str
+) -> Done:
+    """Run a command to its end, as `start_forked` does."""
+    return finish(start_forked(command, cwd, **environment), timeout_s)
+
+
+@functools.cache
+def _server() -> Path:
+    """Start the server and return its socket."""
+    folder = Path(tempfile.mkdtemp(prefix="healmpi-"))
+    with socket.socket(socket.AF_UNIX) as listener:
+        listener.bind(str(folder / "socket"))
+        listener.listen(64)
+        number = listener.fileno()
+        server = subprocess.Popen(
+            [python(), SERVER, "serve", str(number)],
+            pass_fds=[number],
+            start_new_session=True,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+        )
+    assert server.stdout.read(5) == b"ready"  # so that no deadline includes its imports
+
+    def end() -> None:
+        server.communicate()  # it ends when its standard input is closed
+        shutil.rmtree(folder)
+
+    atexit.register(end)
+    return folder / "socket"
+
+
 def mpirun(flavour: str, ranks: int) -> list[str | Path]:
     """Return the first words of a command line under this MPI. Skip the test if it is not
     installed.
@@ -81,9 +166,9 @@ def mpirun(flavour: str, ranks: int) -> list[str | Path]:
     return [launcher, "-n", str(ranks), python(flavour)]
 
 
-def healmpi(*arguments: str | Path, cwd: Path, timeout_s: float = 120, **environment: str) -> Done:
+def healmpi(*arguments: str | Path, cwd: Path, timeout_s: float = 280, **environment: str) -> Done:
     """Run healmpi in one process."""
-    return finish(start([python(), "-m", "healmpi", *arguments], cwd, **environment), timeout_s)
+    return run_command([python(), "-m", "healmpi", *arguments], cwd, timeout_s, **environment)
 
 
 def healmpi_mpi(
@@ -91,40 +176,23 @@ def healmpi_mpi(
     ranks: int,
     *arguments: str | Path,
     cwd: Path,
-    timeout_s: float = 120,
+    timeout_s: float = 280,
     **environment: str,
 ) -> Done:
     """Run healmpi under mpirun."""
-    return finish(
-        start(
-            [*mpirun(flavour, ranks), "-m", "mpi4py", "-m", "healmpi", *arguments],
-            cwd,
-            **environment,
-        ),
-        timeout_s,
-    )
+    command = [*mpirun(flavour, ranks), "-m", "mpi4py", "-m", "healmpi", *arguments]
+    return run_command(command, cwd, timeout_s, **environment)
 
 
 def run_many(
-    flavour: str, ranks: int, runs: list[list[str]], folder: Path, timeout_s: float = 240
+    flavour: str, ranks: int, runs: list[list[str]], folder: Path, cwd: Path = ROOT, *more: str
 ) -> None:
-    """Run all configurations in one mpirun (tests/many.py). Run k writes FOLDER/k.h5."""
+    """Run all configurations in one mpirun. For the files and for `more` see tests/many.py."""
     (folder / "jobs.json").write_text(json.dumps(runs))
-    done = finish(
-        start(
-            [
-                *mpirun(flavour, ranks),
-                "-m",
-                "mpi4py",
-                ROOT / "tests" / "many.py",
-                folder / "jobs.json",
-                folder,
-            ],
-            ROOT,
-        ),
-        timeout_s,
-    )
+    program = [ROOT / "tests" / "many.py", folder / "jobs.json", folder, *more]
+    done = run_command([*mpirun(flavour, ranks), "-m", "mpi4py", *program], cwd)
     assert done.code == 0, f"exit code {done.code}\n{done.out}\n{done.err}"
+    assert done.out.count(f"has finished {len(runs)} runs") == ranks
 
 
 def without(folder: Path, *packages: str) -> dict[str, str]:
@@ -158,7 +226,8 @@ def processes(process: subprocess.Popen, folder: Path) -> dict[int, list[str]]:
     """Return process id -> command line of all processes of a run, except zombies.
 
     A process belongs to the run if it is in the session that `start` created, or if its command
-    line contains the folder: MPICH's proxy creates a session of its own.
+    line contains the folder: MPICH's proxy creates a session of its own. So does a forked process,
+    which works in the folder.
     """
     found = {}
     for place in Path("/proc").iterdir():
@@ -166,11 +235,14 @@ def processes(process: subprocess.Popen, folder: Path) -> dict[int, list[str]]:
             continue
         try:
             state, _, _, session = (place / "stat").read_text().rpartition(")")[2].split()[:4]
-            command = (place / "cmdline").read_text().split("\0")
+            command = (place / "cmdline").read_text(errors="replace").split("\0")
+            works_there = os.readlink(place / "cwd") == str(folder)
         except OSError:
             continue  # the process has ended
         if state != "Z" and (
-            int(session) == process.pid or any(str(folder) in part for part in command)
+            int(session) == process.pid
+            or works_there
+            or any(str(folder) in part for part in command)
         ):
             found[int(place.name)] = command
     return found
@@ -178,9 +250,10 @@ def processes(process: subprocess.Popen, folder: Path) -> dict[int, list[str]]:
 
 def rank_processes(process: subprocess.Popen, folder: Path) -> list[int]:
     """Return the ids of the MPI ranks among the processes of a run."""
-    found = processes(process, folder)
     return sorted(
         pid
-        for pid, command in found.items()
-        if Path(command[0]).name.startswith("python") and "healmpi" in command
+        for pid, command in processes(process, folder).items()
+        if Path(command[0]).name.startswith("python")
+        # A forked process has the command line of its server.
+        and ("serve" if SERVER in command else "healmpi") in command
     )

@@ -17,7 +17,7 @@ import tempfile
 from pathlib import Path
 
 import drawn
-from launch import finish, mpirun, python, run_many, sets, start
+from launch import mpirun, python, run_command, run_many, sets
 from simulate import execute
 
 from healmpi.catalogue import PRESETS
@@ -53,6 +53,7 @@ def job(number: int, least_nodes: int = 3) -> list[str]:
         f"clock.phases={rng.choice(['common', 'random'])}", f"rule.hub_exchange={rng.choice(['group', 'p2p'])}",
         f"learner.kind={rng.choice(['auto', 'serial'])}", f"faults.plan={drawn.toml_list(plan)}", *network, *machine,
         *drawn.participation(rng, PRESETS[algorithm].rule),
+        *drawn.codec(rng, PRESETS[algorithm].rule),
     ]  # fmt: skip
 
 
@@ -141,7 +142,7 @@ def run_killed(number: int, folder: Path, ranks: int = 0) -> list[str]:
         "-o",
         path,
     ]
-    done = finish(start(command, folder), 180)
+    done = run_command(command, folder, 180)
     if done.code not in (0, 3) or not path.exists():
         return [f"exit code {done.code}\n{done.out}\n{done.err}"]
     return complaints(path)

@@ -17,13 +17,21 @@ from typing import Any
 
 import numpy as np
 
-from healmpi.catalogue import AVERAGES, DATASETS, LEARNERS, MODELS, PARTITIONS, RULES, TOPOLOGIES
+from healmpi.catalogue import (
+    AVERAGES,
+    DATASETS,
+    LEARNERS,
+    MODELS,
+    PARTITIONS,
+    RULES,
+    TOPOLOGIES,
+)
 from healmpi.faults.plan import FAULTS, FaultEvent
 from healmpi.launch import suite
 from healmpi.results.schema import FIGURES, MEANINGS, TABLES, Column
 from healmpi.sections import EFFECT, SECTIONS
 from healmpi.settings import Section, full_name, hints_of, toml_value
-from healmpi.worlds import network
+from healmpi.simulated import network
 
 DOCUMENT = Path(__file__).parents[1] / "docs" / "reference.md"
 
@@ -83,7 +91,7 @@ def page() -> str:
     ]
     lines += _table(
         ("figure", "unit", "meaning"),
-        ((f"`{name}`", unit, doc) for name, (unit, doc) in FIGURES.items()),
+        ((f"`{one.name}`", one.unit, one.doc) for one in FIGURES.values()),
     )
     lines += ["## Datasets of a results file", "", DATASETS_TEXT]
     for name, columns in TABLES.items():

@@ -12,8 +12,8 @@ import numpy as np
 
 from healmpi.algorithms.averages.mean import Mean
 from healmpi.messages import MODEL, Message
-from healmpi.worlds.mpi import MPI, MpiWorld, place
-from healmpi.worlds.vectors import APART_BYTES, RECEIVED
+from healmpi.transport.mpi import MPI, MpiTransport, place
+from healmpi.transport.steps import APART_BYTES, RECEIVED
 
 FLOATS = [0, 1, *(APART_BYTES // 4 + more for more in (-1, 0, 1)), 61_706, 2**18 + 1]
 
@@ -33,7 +33,7 @@ def exchange(checks: bool) -> int:
     """
     rank, ranks = place()
     nodes, own = range(2 * ranks), (2 * rank, 2 * rank + 1)
-    world = MpiWorld(len(nodes), 10, Mean(), 60.0, wire_checks=checks)
+    world = MpiTransport(len(nodes), 10, Mean(), 60.0, wire_checks=checks)
     kept, tick = [], 0
     for floats in FLOATS:
         for node in own:
@@ -46,9 +46,9 @@ def exchange(checks: bool) -> int:
                     for to, one in others
                 ],
             )
-        tick = world.advance(tick, tick + 5).tick
+        tick, _, inbox = world.advance(tick, tick + 5)
         for node in own:
-            came = world.deliver(node)
+            came = inbox[node]
             assert [(one.source, one.number) for one in came] == [
                 (other, one) for other in nodes if other != node for one in range(2)
             ]

@@ -11,11 +11,11 @@ import numpy as np
 from healmpi.config import Config
 from healmpi.hosting.guard import Guard
 from healmpi.hosting.recorder import Recorder
-from healmpi.hosting.sharing import Sharing
-from healmpi.launch import run
-from healmpi.learning.jobs import TrainJob
-from healmpi.worlds import mpi
-from healmpi.worlds.helpers import TAKEN_ON
+from healmpi.launch import run_one
+from healmpi.learning.learner import TrainJob
+from healmpi.simulated.idle_ranks import TAKEN_ON, WorkStealing
+from healmpi.simulated.mpi import SimulatedMpiTransport
+from healmpi.transport import mpi
 
 OVERRIDES = [
     *("run.nodes=30", "data.dataset=synthetic", "data.samples=600", "model.name=mlp", "learner.kind=serial", "clock.kind=virtual"),
@@ -26,17 +26,17 @@ WANTED, LATER = 4, 2
 
 def main() -> None:
     config = Config.load(None, OVERRIDES).resolve()
-    prepared = run.prepare(config, run.Ranks(*mpi.place(), mpi))
+    prepared = run_one.prepare(config, run_one.Ranks(*mpi.place(), mpi))
     learner = prepared.learner
-    world = mpi.MpiWorld(
-        config.run.nodes, learner.size, config.chosen.average, 60.0, clock=prepared.clock
+    world = SimulatedMpiTransport(
+        prepared.clock, config.run.nodes, learner.size, config.chosen.average, 60.0
     )
     recorder = Recorder(prepared.nodes, config.chosen.kinds, 1, learner.size, 2)
-    sharing = Sharing(world.helpers, learner, recorder, Guard(world))
+    sharing = WorkStealing(world.idle_ranks, learner, recorder, Guard(world))
     if world.rank == 0:
         train_twice(world, sharing, learner)
     else:
-        world.chores = sharing.help
+        world.idle_work = sharing.help
     world.advance(0, 10, 5)
     world.finish()
     print(f"rank {world.rank} took on {world.facts.counts[TAKEN_ON]}", flush=True)
@@ -57,7 +57,7 @@ def train_twice(world, sharing, learner) -> None:
         learner.forget(node)
     found = []
     for some in jobs:
-        while len(world.helpers.free()) < min(world.size - 1, 4):
+        while len(world.idle_ranks.free()) < min(world.size - 1, 4):
             pass
         later, kept = iter(some[WANTED:]), []
         results = sharing.train(some[:WANTED], lambda later=later: next(later, None), kept.append)

@@ -1,22 +1,31 @@
-"""Runs a configuration in this process, without a results file, and returns all rows."""
+"""Runs a configuration without a results file, and returns all rows.
+
+Most of the time of a small run goes into its files. `bits` returns everything that a run computes,
+also on several ranks and if it is interrupted, for tests that compare runs.
+"""
 
 from __future__ import annotations
 
+import itertools
+import json
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field, fields
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
 
+from healmpi import state
 from healmpi.config import Config
-from healmpi.hosting import stopping
+from healmpi.hosting import stop_conditions
 from healmpi.hosting.host import Host
-from healmpi.launch import run
-from healmpi.launch.run import Ranks, prepare
-from healmpi.learning.learners.kind import Trainer
+from healmpi.launch import run_one
+from healmpi.launch.clocks import host_of, transport_of
+from healmpi.launch.run_one import Ranks, prepare
+from healmpi.learning.learner import Learner
 from healmpi.results.rows import CycleRows, FaultRow, GroupRow
-from healmpi.worlds.local import LocalWorld
+from healmpi.results.schema import SIMULATED
 
 
 @dataclass
@@ -24,11 +33,12 @@ class Simulated:
     """The rows of a run."""
 
     config: Config
-    learner: Trainer | None
+    learner: Learner | None
     rows: list[CycleRows]
     groups: list[GroupRow]
     faults: list[FaultRow]
     host: Host | None = None
+    facts: dict[str, Any] = field(default_factory=dict)
 
     def column(self, name: str) -> np.ndarray:
         """Return a column as an array [cycles, nodes, ...]."""
@@ -55,20 +65,38 @@ class Simulated:
     @property
     def complaints(self) -> list[str]:
         """What the audit of the averages found."""
-        return self.host.closing.complaints
+        return self.host.end_of_cycle.complaints
 
 
 def simulate(*overrides: str) -> Simulated:
     return simulate_config(Config.load(None, overrides).resolve(1))
 
 
-def simulate_config(config: Config, direct: bool = True) -> Simulated:
-    """Run a configuration. direct: whether overlay steps may be computed without messages."""
-    ranks = Ranks()
+def simulate_config(
+    config: Config,
+    direct: bool = True,
+    ranks: Ranks | None = None,
+    saver: Any = None,
+    saved: tuple[int, Any] | None = None,
+) -> Simulated:
+    """Run a configuration, on all ranks together.
+
+    - direct: whether overlay steps may be computed without messages
+    - saver: see hosting/stop_conditions.py
+    - saved: the cycle after which the run continues, and the state of its host
+    """
+    ranks = ranks or Ranks()
     prepared = prepare(config, ranks)
     config = prepared.config
-    world = LocalWorld(
-        prepared.vector_size, config.chosen.average.among_hubs, direct, prepared.clock
+    average = config.chosen.average.among_hubs
+    transport = transport_of(
+        prepared.clock,
+        ranks.mpi,
+        config.run.nodes,
+        prepared.vector_size,
+        average,
+        280.0,
+        direct=direct,
     )
     found = Simulated(config, prepared.learner, [], [], [])
 
@@ -77,17 +105,116 @@ def simulate_config(config: Config, direct: bool = True) -> Simulated:
         found.groups += groups
         found.faults += faults
 
-    found.host = Host(config, world, prepared.nodes, prepared.learner, sink, lambda progress: None)
-    found.host.run()
+    found.host = host_of(prepared.clock)(
+        config, transport, prepared.nodes, prepared.learner, sink, lambda progress: None, saver
+    )
+    if saved is not None:
+        found.host.resume(*saved)
+    try:
+        found.host.run()
+    except stop_conditions.Stopped:
+        return found
     found.host.finish()
+    found.facts = transport.facts.counts
+    assert transport.facts.faults == []
     return found
+
+
+# All results of a run, for comparisons.
+
+OF_ALL = ("cycle", "ticks", "time_s", "common_hubs")
+"""Columns with one value for all nodes. The first rank's counts."""
+
+UNCOMPARED = ("seconds", "simulated", *OF_ALL)
+_OF_GROUPS = (
+    *("cycle", "attempt", "node", "epoch", "coordinator", "outcome", "weight", "reused", "members"),
+)
+
+
+def bits(
+    overrides: Sequence[str], ranks: Ranks | None = None, stops: Sequence[int] = ()
+) -> dict[str, np.ndarray]:
+    """Run a configuration, and return everything that it computes except durations.
+
+    The averages of the run must have passed the audit. On other ranks than the first, the result is
+    empty. stops: cycles after which the run is stopped and then resumed from its state.
+    """
+    ranks = ranks or Ranks()
+    config = Config.load(None, overrides).resolve(ranks.size)
+    pieces: list[Simulated] = []
+    saved = None
+    for last in [*stops, None]:
+        saver = Interruption(last)
+        pieces.append(simulate_config(config, ranks=ranks, saver=saver, saved=saved))
+        saved = saver.saved
+        if saved is None:  # the run has ended
+            break
+    host = pieces[-1].host
+    assert host is not None and host.end_of_cycle.complaints == []
+    mine = (
+        [row for piece in pieces for row in piece.rows],
+        [row for piece in pieces for row in piece.groups],
+        [row for piece in pieces for row in piece.faults],
+        host.result(False).digests,
+        pieces[-1].facts,
+    )
+    parts = ranks.allgather(mine)
+    return {} if ranks.rank else _joined(*zip(*parts, strict=True))
+
+
+def _joined(rows: Any, groups: Any, faults: Any, digests: Any, facts: Any) -> dict[str, np.ndarray]:
+    """Return the results of all ranks as arrays."""
+    found = {name: np.array([getattr(row, name) for row in rows[0]]) for name in OF_ALL}
+    names = [one.name for one in fields(CycleRows) if one.name not in UNCOMPARED]
+    for name in [*names, *SIMULATED]:
+        cycles = [
+            [row.column(name) for row in cycle]
+            for cycle in zip(*rows, strict=True)
+            if name != "views" or cycle[0].views is not None  # they are not always kept
+        ]
+        together = sum if name == "class_hits" else np.concatenate
+        found[name] = np.array([together(parts) for parts in cycles])
+    told = sorted(
+        tuple(getattr(one, name) for name in _OF_GROUPS) for one in itertools.chain(*groups)
+    )
+    hit = sorted(
+        (one.cycle, one.node, one.tick, one.kind, one.detail) for one in itertools.chain(*faults)
+    )
+    found |= {"groups": _text(told), "faults": _text(hit)}
+    found["models"] = np.array([*itertools.chain(*digests)])
+    found["communicators"] = np.array([sum(one.get("communicators_created", 0) for one in facts)])
+    return found
+
+
+def _text(rows: list[Any]) -> np.ndarray:
+    return np.frombuffer(repr(rows).encode(), np.uint8)
+
+
+class Interruption:
+    """Stops a run after a cycle, and keeps its state as a checkpoint stores it.
+
+    saved: the cycle and the state of the host
+    """
+
+    def __init__(self, last: int | None):
+        self.saved: tuple[int, Any] | None = None
+        self.stopper = SimpleNamespace(
+            reason="a test",
+            decide=lambda cycle: stop_conditions.STOP if cycle == last else stop_conditions.GO_ON,
+        )
+
+    def save(self, step: int, cycle: int, value: Any) -> None:
+        tree, arrays = state.encode(value())
+        left = iter(arrays)
+        tree = json.loads(json.dumps(tree))
+        self.saved = cycle, state.decode(tree, lambda *layout: next(left).copy("K"))
 
 
 def execute(overrides: Sequence[str], path: Path) -> Path:
     """Run a configuration in this process and return the path of its results file."""
     ranks = Ranks()
     prepared = prepare(Config.load(None, overrides).resolve(), ranks)
-    return run.execute(prepared, ranks, path, lambda progress: None)
+    return run_one.execute(prepared, ranks, path, lambda progress: None)
 
 
 def in_pieces(
@@ -103,9 +230,9 @@ def in_pieces(
             if progress.cycle == last:
                 stop.touch()
 
-        options = run.Options(resume=True, limits=stopping.Limits(files=(stop,)))
+        options = run_one.Options(resume=True, limits=stop_conditions.Limits(files=(stop,)))
         try:
-            return run.execute(prepare(config, ranks), ranks, out, watch, options)
-        except stopping.Stopped as stopped:
+            return run_one.execute(prepare(config, ranks), ranks, out, watch, options)
+        except stop_conditions.Stopped as stopped:
             assert str(stopped).startswith(f"after cycle {last}:")
     raise AssertionError("the run has not finished")

@@ -59,10 +59,16 @@ start() {
 
 configure() {
     local ports
-    # All ports are held at the same time, so that they differ.
+    # All ports are held at the same time, so that they differ. They are outside the range from which
+    # other programs get theirs until the daemons use them.
     mapfile -t ports < <(python3 -c '
-import socket
-held = [socket.create_server(("127.0.0.1", 0)) for _ in range(5)]
+import contextlib, random, socket
+low, high = map(int, open("/proc/sys/net/ipv4/ip_local_port_range").read().split())
+free = sorted(set(range(10_000, 65_536)) - set(range(low, high + 1)))
+held = []
+while len(held) < 5:
+    with contextlib.suppress(OSError):
+        held.append(socket.create_server(("127.0.0.1", random.choice(free or [0]))))
 print(*(one.getsockname()[1] for one in held), sep="\n")')
     (umask 077; head -c 128 /dev/urandom > "$dir/munge.key")
     rm -rf "$dir/state" "$dir"/spool.n?
@@ -90,6 +96,8 @@ ReturnToService=2
 EnforcePartLimits=ALL
 MpiDefault=none
 KillWait=5
+# Tests also look at jobs that ended long ago.
+MinJobAge=86400
 MessageTimeout=20
 StateSaveLocation=$dir/state
 SlurmdSpoolDir=$dir/spool.%n
@@ -111,9 +119,9 @@ daemon() {  # NAME COMMAND...   `stop` finds the process by the variable HEALMPI
 }
 
 await() {  # WHAT COMMAND...
-    local what=$1 until=$((SECONDS + 30)); shift
+    local what=$1 until=$((SECONDS + 60)); shift
     until "$@" > /dev/null 2>&1; do
-        [ "$SECONDS" -lt "$until" ] || { tail -n 5 "$dir"/*.out "$dir"/*.log >&2; echo "$what did not come up in 30 s" >&2; exit 1; }
+        [ "$SECONDS" -lt "$until" ] || { tail -n 5 "$dir"/*.out "$dir"/*.log >&2; echo "$what did not come up in 60 s" >&2; exit 1; }
         sleep 0.1
     done
 }

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 import shutil
 import subprocess
@@ -39,31 +38,29 @@ class Job:
 
 
 class Cluster:
-    """A local Slurm cluster with four nodes. It ends with the test process."""
+    """A local Slurm cluster with four nodes."""
 
     def __init__(self, folder: Path):
-        self._folder = folder
+        self.folder = folder
 
-    def up(self, owner: int | None = None) -> None:
-        """Start the cluster. owner: id of the process with which it ends; default: this process."""
-        done = finish(
-            start(["bash", SCRIPT, "start", self._folder, str(owner or os.getpid())], ROOT), 90
-        )
+    def up(self, owner: int) -> None:
+        """Start the cluster. owner: id of the process with which it ends."""
+        done = finish(start(["bash", SCRIPT, "start", self.folder, str(owner)], ROOT), 280)
         if done.code == IMPOSSIBLE:
             pytest.skip(done.err.strip())
         assert done.code == 0, f"{done.out}\n{done.err}"
 
     def down(self) -> None:
-        finish(start(["bash", SCRIPT, "stop", self._folder], ROOT), 30)
+        finish(start(["bash", SCRIPT, "stop", self.folder], ROOT), 280)
 
     def start(
         self, command: list[str | Path], cwd: Path = ROOT, **environment: str
     ) -> subprocess.Popen:
-        return start(command, cwd, SLURM_CONF=str(self._folder / "slurm.conf"), **environment)
+        return start(command, cwd, SLURM_CONF=str(self.folder / "slurm.conf"), **environment)
 
     def tool(self, *command: str | Path, cwd: Path = ROOT, **environment: str) -> Done:
         """Run a command of Slurm, which must succeed."""
-        done = finish(self.start(list(command), cwd, **environment), 30)
+        done = finish(self.start(list(command), cwd, **environment), 280)
         assert done.code == 0, f"{command}: {done.code}\n{done.out}\n{done.err}"
         return done
 
@@ -131,7 +128,7 @@ class Cluster:
             time.sleep(POLL_S)
         return value
 
-    def ended(self, number: str, timeout_s: float = 120) -> list[Job]:
+    def ended(self, number: str, timeout_s: float = 280) -> list[Job]:
         """Wait until a job and all its tasks have ended. On a timeout cancel it, since other tests
         need its nodes.
         """

@@ -13,24 +13,22 @@ pytest.importorskip("matplotlib", reason="the extra `analysis` is not installed"
 
 from analysis_sample import CYCLES, MEANS, NODES, config, set_faults, tables, write, write_parts
 from healmpi_analysis import metrics, statistics, topology
-from healmpi_analysis.baseline import baselines_of, is_central
-from healmpi_analysis.consensus import final_distance
-from healmpi_analysis.groups import by_ranks, group_records
+from healmpi_analysis.formatting import number, size
+from healmpi_analysis.groups import baselines_of, by_ranks, group_records, is_central
+from healmpi_analysis.metrics import final_distance
 from healmpi_analysis.records import TABLES, read_record, read_records
 from healmpi_analysis.recovery import (
     BEFORE,
+    FAULT_FREE_RUN,
     NEVER,
-    UNDISTURBED,
     episodes,
+    fault_free_runs,
     recoveries,
-    undisturbed_runs,
 )
-from healmpi_analysis.scaling import strong_scaling, weak_scaling
 from healmpi_analysis.scenario import FAULT_FREE
-from healmpi_analysis.source import BLOCK_BYTES
-from healmpi_analysis.sources import open_source
+from healmpi_analysis.source import BLOCK_BYTES, open_source
 from healmpi_analysis.tables import all_tables, recovery_table, target_table
-from healmpi_analysis.text import number, size, to_csv, to_latex, to_markdown
+from healmpi_analysis.timing import scaling
 
 
 def records_of(*paths):
@@ -118,8 +116,8 @@ def test_recovery_ends_when_hubs_are_stable_and_accuracy_has_recovered(tmp_path)
         1,
     )
     assert (one.hub_cycles, one.hub_seconds) == (1, pytest.approx(0.32))
-    assert (one.accuracy_before, one.accuracy_lowest) == (pytest.approx(0.9), pytest.approx(0.7))
-    assert (one.accuracy_cycles, one.accuracy_seconds) == (2, pytest.approx(0.64))
+    assert one.score_drop == pytest.approx(0.9 - 0.7)
+    assert (one.score_cycles, one.score_seconds) == (2, pytest.approx(0.64))
 
 
 def test_a_node_that_is_a_hub_for_one_cycle_is_not_a_stable_hub(tmp_path):
@@ -131,18 +129,9 @@ def test_a_node_that_is_a_hub_for_one_cycle_is_not_a_stable_hub(tmp_path):
 
 
 def test_consecutive_cycles_of_churn_are_one_episode(tmp_path):
-    path = write(tmp_path / "a.h5")
-    with h5py.File(path, "a") as file:
-        del file["faults"]
-        for name, values in {
-            "cycle": [2, 2, 3, 5, 6],
-            "tick": [-1] * 5,
-            "node": [1, 2, 1, 3, -1],
-            "kind": [b"churn"] * 4 + [b"none"],
-            "detail": [b""] * 5,
-        }.items():
-            file[f"faults/{name}"] = np.array(values)
-    found = episodes(read_record(path))
+    hit = ((2, 1), (2, 2), (3, 1), (5, 3))
+    rows = [*((cycle, -1, node, "churn", "") for cycle, node in hit), (6, -1, -1, "none", "")]
+    found = episodes(read_record(set_faults(write(tmp_path / "a.h5"), *rows)))
     assert [(one.first, one.last, one.nodes) for one in found] == [(2, 3, 2), (5, 5, 1)]
 
 
@@ -153,8 +142,8 @@ def test_lowest_accuracy_is_given_with_and_without_newcomers(tmp_path):
     (one,) = recoveries(
         read_record(write(tmp_path / "a.h5", incarnation=fields["incarnation"], accuracy=accuracy))
     )
-    assert one.accuracy_lowest == pytest.approx((0.1 + 0.68 + 0.7) / 3, abs=1e-6)
-    assert one.settled_lowest == pytest.approx((0.68 + 0.7) / 2, abs=1e-6)
+    assert one.score_drop == pytest.approx(0.9 - (0.1 + 0.68 + 0.7) / 3, abs=1e-6)
+    assert one.settled_drop == pytest.approx(0.9 - (0.68 + 0.7) / 2, abs=1e-6)
 
 
 def test_a_fault_without_a_node_is_an_episode(tmp_path):
@@ -174,8 +163,8 @@ def test_cycles_without_evaluation_and_unsampled_nodes_have_no_accuracy(tmp_path
     accuracy[[0, 2, 4]] = np.nan
     accuracy[:, 1] = np.nan
     record = read_record(write(tmp_path / "a.h5", accuracy=accuracy))
-    assert record.judged.index.tolist() == [2, 4, 6]
-    assert record.judged[2] == pytest.approx(0.9 + 0.02 / 3, abs=1e-6)
+    assert record.accuracy.index.tolist() == [2, 4, 6]
+    assert record.accuracy[2] == pytest.approx(0.9 + 0.02 / 3, abs=1e-6)
 
 
 # Recovery compared with the fault-free run.
@@ -204,14 +193,18 @@ def recovery_beside(tmp_path, accuracy, quiet_accuracy, **quiet):
         write(tmp_path / "a.h5", accuracy=accuracy),
         write(tmp_path / "b.h5", config(**(QUIET | quiet)), accuracy=quiet_accuracy),
     )
-    (one,) = recoveries(records[0], undisturbed_runs(records).get(records[0].path))
+    (one,) = recoveries(records[0], fault_free_runs(records).get(records[0].path))
     return one
 
 
 def test_nodes_that_stop_learning_while_the_fault_free_run_improves_never_recover(tmp_path):
     one = recovery_beside(tmp_path, FLAT, rising(0.9))
-    assert (one.against, one.accuracy_cycles, one.accuracy_seconds) == (UNDISTURBED, NEVER, NEVER)
-    assert (one.accuracy_gap, one.final_gap) == (
+    assert (one.against, one.score_cycles, one.score_seconds) == (
+        FAULT_FREE_RUN,
+        NEVER,
+        NEVER,
+    )
+    assert (one.score_gap, one.final_gap) == (
         pytest.approx(0.1, abs=1e-6),
         pytest.approx(0.1, abs=1e-6),
     )
@@ -221,7 +214,7 @@ def test_accuracy_has_recovered_when_it_reaches_that_of_the_fault_free_run(tmp_p
     caught = rising(0.9)
     caught[3:5] -= 0.02
     one = recovery_beside(tmp_path, caught, rising(0.9))
-    assert (one.accuracy_cycles, one.accuracy_gap, one.final_gap) == (
+    assert (one.score_cycles, one.score_gap, one.final_gap) == (
         3,
         pytest.approx(0.02, abs=1e-6),
         0,
@@ -231,7 +224,7 @@ def test_accuracy_has_recovered_when_it_reaches_that_of_the_fault_free_run(tmp_p
 def test_a_run_that_drops_no_more_than_the_fault_free_one_has_lost_nothing(tmp_path):
     falling = rising(0.6)
     one = recovery_beside(tmp_path, falling, falling)
-    assert (one.accuracy_cycles, one.accuracy_gap) == (0, 0) and one.accuracy_drop == pytest.approx(
+    assert (one.score_cycles, one.score_gap) == (0, 0) and one.score_drop == pytest.approx(
         0.2, abs=1e-6
     )
 
@@ -242,7 +235,7 @@ def test_a_run_that_drops_no_more_than_the_fault_free_one_has_lost_nothing(tmp_p
 )
 def test_the_fault_free_run_must_differ_only_in_its_faults(tmp_path, other):
     one = recovery_beside(tmp_path, FLAT, rising(0.9), **other)
-    assert (one.against, one.accuracy_cycles) == (BEFORE, 0)
+    assert (one.against, one.score_cycles) == (BEFORE, 0)
 
 
 @pytest.mark.parametrize(
@@ -250,7 +243,7 @@ def test_the_fault_free_run_must_differ_only_in_its_faults(tmp_path, other):
     [{"faults__crash_cycle": 9}, {"results__save_models": True}, {"limits__step_timeout_s": 9.0}],
 )
 def test_the_fault_free_run_may_differ_in_options_that_do_not_affect_results(tmp_path, other):
-    assert recovery_beside(tmp_path, FLAT, rising(0.9), **other).against == UNDISTURBED
+    assert recovery_beside(tmp_path, FLAT, rising(0.9), **other).against == FAULT_FREE_RUN
 
 
 def test_recovery_is_unknown_if_the_run_ends_with_the_fault(tmp_path):
@@ -258,7 +251,7 @@ def test_recovery_is_unknown_if_the_run_ends_with_the_fault(tmp_path):
     low[-1] -= 0.5
     path = set_faults(write(tmp_path / "a.h5", accuracy=low), (CYCLES, 0, 1, "crash", "start"))
     (one,) = recoveries(read_record(path))
-    assert np.isnan(one.accuracy_cycles) and np.isnan(one.hub_cycles) and one.accuracy_gap > 0.4
+    assert np.isnan(one.score_cycles) and np.isnan(one.hub_cycles) and one.score_gap > 0.4
 
 
 def test_hubs_that_do_not_recover_are_reported_as_never_and_runs_without_hubs_as_missing(tmp_path):
@@ -279,18 +272,18 @@ def test_never_is_distinct_from_missing_in_every_table_format(tmp_path):
     ]
     table = recovery_table(group_records(records_of(*paths)))
     (row,) = table.rows()
-    assert row[5:9] == ["0 of 1", "never", "never", UNDISTURBED] and row[10:13] == [
+    assert row[5:9] == ["0 of 1", "never", "never", FAULT_FREE_RUN] and row[10:13] == [
         "0 of 1",
         "never",
         "never",
     ]
     assert table.frame["accuracy_cycles"][0] == NEVER
-    (csv,) = DictReader(to_csv(table).splitlines())
+    (csv,) = DictReader(table.csv().splitlines())
     assert (
         csv["hub_cycles"] == csv["accuracy_cycles"] == csv["accuracy_seconds"] == "never"
         and csv["accuracy_cycles_low"] == ""
     )
-    assert "| never |" in to_markdown(table) and "never &" in to_latex(table)
+    assert "| never |" in table.markdown() and "never &" in table.latex()
     targets = target_table(group_records(records_of(*paths))).rows()
     assert next(row[1:] for row in targets if row[2] == "0 of 1") == [
         "0.85",
@@ -391,7 +384,7 @@ def test_accuracy_on_own_labels_and_by_class_is_read_if_the_file_has_it(tmp_path
     assert metrics.own_accuracy(record) == pytest.approx(0.92, abs=1e-6)
     assert metrics.class_accuracy(record).tolist() == pytest.approx([12 / 17, 13 / 17, 14 / 17])
     found = {table.name: table for table in all_tables(group_records([record]))}
-    assert "on own labels" in [cell.header for cell in found["accuracy"].cells]
+    assert "on own labels" in [column.header for column in found["accuracy"].columns]
     assert found["class_accuracy"].rows() == [
         ["heal", "1", "0.706 (class 0)", "0.706", "0.765", "0.824"]
     ]
@@ -407,7 +400,7 @@ def test_files_and_parts_without_accuracy_by_class_have_none(tmp_path):
         )
         found = {table.name: table for table in all_tables(group_records([record]))}
         assert "class_accuracy" not in found and "on own labels" not in [
-            cell.header for cell in found["accuracy"].cells
+            column.header for column in found["accuracy"].columns
         ]
 
 
@@ -432,15 +425,7 @@ def central(path, seed=1, **changes):
     for name in alone:
         if name.startswith(("messages", "bytes")):
             alone[name] = 0 * alone[name]
-    path = write(path, settings, ranks=1, **alone)
-    with h5py.File(path, "a") as file:
-        file.attrs["nodes"] = 1
-        file["ranks/node_count"][:] = 1
-        for name in ("cycles/node", "overlay/node", "overlay/views"):
-            del file[name]
-        file["cycles/node"] = np.zeros(1, np.int32)
-        file["overlay/views"] = np.zeros((CYCLES, 1, 3), np.int32)
-    return path
+    return write(path, settings, nodes=1, ranks=1, **alone)
 
 
 def test_centralized_training_is_recognized_by_one_node_and_no_messages(tmp_path):
@@ -695,14 +680,14 @@ def test_a_single_group_is_named_after_its_algorithm(tmp_path):
 
 def test_scaling_equals_values_computed_by_hand(tmp_path):
     one, two = write(tmp_path / "1.h5", ranks=1), write(tmp_path / "2.h5", ranks=2)
-    base, more = strong_scaling(by_ranks(group_records(records_of(one, two))))
+    base, more = scaling(by_ranks(group_records(records_of(one, two))), "strong")
     assert (base.ranks, base.seconds, base.speed_up) == (1, pytest.approx(0.62), 1)
     assert (more.base_seconds, more.seconds) == (pytest.approx(0.62), pytest.approx(0.32))
     assert (more.speed_up, more.efficiency) == (
         pytest.approx(0.62 / 0.32),
         pytest.approx(0.31 / 0.32),
     )
-    assert weak_scaling(by_ranks(group_records(records_of(one, two)))) == []
+    assert scaling(by_ranks(group_records(records_of(one, two))), "weak") == []
 
 
 def test_tables_show_the_same_numbers_in_every_format(tmp_path):
@@ -731,7 +716,7 @@ def test_tables_show_the_same_numbers_in_every_format(tmp_path):
     reached = found["time_to_accuracy"].frame.set_index("target")
     # One seed only reaches 0.94.
     assert reached.loc[0.95, "reached"] == 2 and reached.loc[0.95, "cycles"] == 6
-    assert to_csv(found["accuracy"]).splitlines()[0].startswith("group,n,mean,mean_low,mean_high")
-    assert "| heal | 3 | 0.9600 [" in to_markdown(found["accuracy"])
-    latex = to_latex(found["time"])
+    assert found["accuracy"].csv().splitlines()[0].startswith("group,n,mean,mean_low,mean_high")
+    assert "| heal | 3 | 0.9600 [" in found["accuracy"].markdown()
+    latex = found["time"].latex()
     assert r"train \%" in latex and r"\toprule" in latex and "95 %" not in latex

@@ -17,7 +17,18 @@ pytest.importorskip("matplotlib", reason="the extra `analysis` is not installed"
 import healmpi_analysis as analysis
 from analysis_sample import CYCLES, KINDS, NODES, config, write
 from healmpi_analysis import statistics
-from healmpi_analysis.answers import (
+from healmpi_analysis.cli import main
+from healmpi_analysis.errors import AnalysisError
+from healmpi_analysis.figures.picture import numbers_of
+from healmpi_analysis.figures.style import looks_of
+from healmpi_analysis.formatting import size, span
+from healmpi_analysis.groups import Task, chosen, split_tasks
+from healmpi_analysis.records import byzantine, read_record
+from healmpi_analysis.recovery import NEVER
+from healmpi_analysis.scenario import FAULT_FREE, scenario_labels, summary
+from healmpi_analysis.sections import matrix_table
+from healmpi_analysis.timing import threads_and_cores, warnings
+from healmpi_analysis.verdicts import (
     FAILS,
     FEW,
     HAD_LITTLE,
@@ -29,22 +40,10 @@ from healmpi_analysis.answers import (
     Cell,
     cost_sentences,
     matrix,
-    points,
+    plain,
     scenarios,
     sentences,
 )
-from healmpi_analysis.cli import main
-from healmpi_analysis.errors import AnalysisError
-from healmpi_analysis.figures.looks import looks_of
-from healmpi_analysis.figures.numbers import numbers_of
-from healmpi_analysis.liars import honest
-from healmpi_analysis.machine import threads_and_cores, warnings
-from healmpi_analysis.questions import matrix_table
-from healmpi_analysis.records import read_record
-from healmpi_analysis.recovery import NEVER
-from healmpi_analysis.scenario import FAULT_FREE, scenario_labels, summary
-from healmpi_analysis.tasks import Task, chosen, split_tasks
-from healmpi_analysis.text import size, span
 from hypothesis import given
 from hypothesis import strategies as st
 from launch import ROOT
@@ -115,7 +114,7 @@ def test_losses_are_paired_by_seed(task):
     assert (heal.n, heal.pairs, heal.hubs_died) == (3, 3, True)
     # Student's t with two degrees of freedom is 4.3027.
     reach = 4.3027 * 0.002 / 3**0.5
-    assert (heal.accuracy, heal.loss, heal.gain) == pytest.approx((0.898, 0.002, 0.298), abs=1e-6)
+    assert (heal.final, heal.loss, heal.gain) == pytest.approx((0.898, 0.002, 0.298), abs=1e-6)
     assert (heal.loss_low, heal.loss_high, heal.least_seen) == pytest.approx(
         (0.002 - reach, 0.002 + reach, reach + NOTHING), abs=1e-6
     )
@@ -126,6 +125,15 @@ def test_losses_are_paired_by_seed(task):
     assert (federated.loss, federated.gain) == pytest.approx((0.7, -0.4), abs=1e-6)
     t = 0.6995 / (0.01 / 3**0.5)
     assert federated.p == pytest.approx(1 - t / (2 + t**2) ** 0.5, rel=1e-3) and federated.seen
+
+
+def test_goodput_is_the_part_of_the_fault_free_run_that_leads_to_the_same_score(task):
+    # 0.9 is as good as at the end; 0.898 and 0.896 are between cycle 4 (0.8) and 5 (0.9).
+    expected = (1 + 4.98 / 6 + 4.96 / 6) / 3
+    assert cell_of(task, "heal", WORDS).goodput == pytest.approx(expected, abs=1e-6)
+    # Worse than the fault-free run after its first cycle.
+    assert cell_of(task, "federated", WORDS).goodput == 0
+    assert np.isnan(cell_of(task, "heal", FAULT_FREE).goodput)
 
 
 def test_a_run_has_recovered_when_it_stays_within_one_point(task):
@@ -415,7 +423,10 @@ def test_a_page_contains_the_chosen_questions(tmp_path, capsys):
     )
     with pytest.raises(SystemExit):
         main([*given, "--question", "why"])
-    assert "'why' is not allowed: survive, cost, heal, machine, all" in capsys.readouterr().err
+    assert (
+        "'why' is not allowed: expected survive, cost, heal, machine, all"
+        in capsys.readouterr().err
+    )
 
 
 def test_an_algorithm_looks_the_same_in_every_report(tmp_path):
@@ -423,10 +434,7 @@ def test_an_algorithm_looks_the_same_in_every_report(tmp_path):
         paths = [run(tmp_path, name, 1, QUIET, crash=False) for name in algorithms]
         groups = split_tasks([read_record(path) for path in paths])[0].groups
         palette = looks_of(groups)
-        return {
-            group.variant: (palette.line(group.variant), palette.marker(group.variant))
-            for group in groups
-        }
+        return {group.variant: palette[group.variant] for group in groups}
 
     few, many = looks("heal", "mine"), looks("gaia", "heal", "federated", "mine", "yours")
     assert few == {name: many[name] for name in few}
@@ -544,7 +552,7 @@ def test_star_interval_and_p_value_agree(thousandths):
     found = statistics.difference([value / 1000 for value in thousandths], NOTHING)
     beyond = found.low > NOTHING or found.high < -NOTHING
     assert found.seen == beyond == (found.p < 0.05) == (abs(found.mean) > found.least_seen)
-    assert not found.seen or points(found.mean) != "0.0"
+    assert not found.seen or plain(Cell("a", "b", 3, 0.5, 0.4, 0.6), found.mean) != "0.0"
 
 
 # Labels and colours.
@@ -595,12 +603,9 @@ def test_many_settings_of_an_algorithm_all_look_different(tmp_path):
     paths = [run(tmp_path, name, 1, QUIET, crash=False, learner__learning_rate=0.001 * 1.5**place) for name in ("heal", "gaia")
              for place in range(14)]  # fmt: skip
     groups = split_tasks([read_record(path) for path in paths])[0].groups
-    palette = looks_of(groups)
-    assert (
-        len({(palette.colour(group.variant), palette.marker(group.variant)) for group in groups})
-        == 28
-    )
-    assert len({str(palette.line(group.variant)) for group in groups}) == 28
+    looks = [looks_of(groups)[group.variant] for group in groups]
+    assert len({(look.colour, look.marker) for look in looks}) == 28
+    assert len({(look.colour, look.dash) for look in looks}) == 28
 
 
 def test_runs_that_send_nothing_are_drawn_at_the_left_end_of_the_axis(tmp_path):
@@ -648,16 +653,16 @@ def test_the_numbers_beside_a_figure_are_those_of_its_lines():
 # Byzantine nodes.
 
 
-def test_accuracy_is_averaged_over_honest_nodes():
+def test_byzantine_nodes_do_not_count_until_they_have_recovered_or_are_replaced():
     faults = pd.DataFrame(
         [(2, 0, 1, "byzantine", "scale"), (2, 0, 2, "byzantine", "scale"), (3, 0, 0, "crash", ""), (4, 0, 2, "churn", "1"),
          (5, 0, 1, "byzantine", "honest again")],
         columns=["cycle", "tick", "node", "kind", "detail"],
     )  # fmt: skip
-    found = honest(faults, np.arange(1, 6), 3)
+    found = byzantine(faults, np.arange(1, 6), 3)
     assert found.T.tolist() == [
-        [True] * 5,
-        [True, False, False, False, True],
-        [True, False, False, True, True],
+        [False] * 5,
+        [False, True, True, True, False],
+        [False, True, True, False, False],
     ]
-    assert honest(faults[faults["kind"] != "byzantine"], np.arange(1, 6), 3).all()
+    assert not byzantine(faults[faults["kind"] != "byzantine"], np.arange(1, 6), 3).any()

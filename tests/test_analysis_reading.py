@@ -21,7 +21,7 @@ from healmpi_analysis.groups import group_records
 from healmpi_analysis.records import read_record
 from healmpi_analysis.recovery import episodes, recoveries
 from healmpi_analysis.scenario import FAULT_FREE, flatten
-from healmpi_analysis.sources import find_sources, open_source
+from healmpi_analysis.source import find_sources, open_source
 
 from healmpi.results.integrity import seal
 
@@ -293,7 +293,7 @@ def test_parts_of_different_runs_are_rejected(tmp_path):
     folder = write_parts(tmp_path / "a.h5")
     with h5py.File(folder / "rank-00001.h5", "a") as file:
         file.attrs["run_id"] = "b"
-    with pytest.raises(AnalysisError, match="belong to different runs: run_id differs"):
+    with pytest.raises(AnalysisError, match="are of different runs: run_id is b and a"):
         read_record(folder)
 
 
@@ -349,14 +349,14 @@ def part_alone(path):
         (lambda path: path.write_text("hello, this is no HDF5 file"), "is not an HDF5 file"),
         (truncated, "truncated or damaged"),
         (foreign, "not a healmpi results file"),
-        (part_alone, "contains only one rank; name its folder"),
+        (part_alone, "is the part of one rank; `healmpi merge`"),
         (
             lambda path: write(path, version="2.0"),
-            "has schema version 2.0; this version of healmpi_analysis reads 1.x",
+            "has schema version 2.0, but this version of healmpi reads only 1.x",
         ),
-        (without_summary, "is damaged or incomplete"),
-        (without_a_table, "no table cycles/alive"),
-        (of_another_size, "there are 6 cycles and 5 nodes"),
+        (without_summary, "is damaged: /summary is missing"),
+        (without_a_table, "/cycles/alive is missing"),
+        (of_another_size, "has a length of 4 along node, not 5"),
     ],
 )
 def test_a_file_that_cannot_be_used_is_rejected_in_one_line(tmp_path, make, message):

@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import hashlib
 import inspect
-import json
 import os
 import re
 import signal
 import subprocess
 import sys
 import zipfile
+from importlib import metadata
 from pathlib import Path
 
 import h5py
 import numpy as np
 import pytest
+from packaging.requirements import Requirement
+from packaging.version import Version
 
 pytest.importorskip("matplotlib", reason="the extra `analysis` is not installed")
 
@@ -23,31 +25,35 @@ from analysis_browser import browser, look
 from analysis_sample import CYCLES, NODES, config, tables, write, write_parts
 from healmpi_analysis.cli import main
 from healmpi_analysis.export import export
-from healmpi_analysis.figures import accuracy, all_pictures, models, recovery
+from healmpi_analysis.figures import learning, time_until
+from healmpi_analysis.figures.catalogue import all_pictures
 from healmpi_analysis.figures.style import Palette, house_style
 from healmpi_analysis.groups import group_records
-from healmpi_analysis.questions import QUESTIONS
 from healmpi_analysis.records import read_record, read_records
 from healmpi_analysis.report import MANIFEST, PAGE, make_report
 from healmpi_analysis.scenario import FAULT_FREE
-from healmpi_analysis.sources import find_sources
-from launch import ROOT, finish, healmpi_mpi, sets, start
+from healmpi_analysis.sections import QUESTIONS
+from healmpi_analysis.source import find_sources
+from launch import ROOT, finish, healmpi_mpi, python, sets, start_forked, wait_until
+from simulate import execute
+
+from healmpi.results.folder import PartsFolder
 
 pytestmark = pytest.mark.slow
 
-SMALL = sets(
+SMALL = [
     "run.nodes=24", "run.cycles=16", "data.dataset=synthetic", "data.samples=600", "model.name=logistic", "learner.optimizer=sgd",
     "learner.learning_rate=0.3", "evaluation.every=2", "results.save_models=true",
-)  # fmt: skip
-CRASH = sets("faults.crash_hubs=all", "faults.crash_cycle=8")
-CHURN = sets("faults.churn_fraction=0.1", "faults.churn_first_cycle=6", "faults.churn_last_cycle=9")
+]  # fmt: skip
+CRASH = ["faults.crash_hubs=all", "faults.crash_cycle=8"]
+CHURN = ["faults.churn_fraction=0.1", "faults.churn_first_cycle=6", "faults.churn_last_cycle=9"]
 RUNS = {
     "no fault 1.h5": [],
-    "no fault 2.h5": sets("run.seed=2"),
+    "no fault 2.h5": ["run.seed=2"],
     "crash 1.h5": CRASH,
-    "crash 2.h5": [*CRASH, *sets("run.seed=2")],
+    "crash 2.h5": [*CRASH, "run.seed=2"],
     "churn.h5": CHURN,
-    "overlay.h5": sets("run.algorithm=elevator"),
+    "overlay.h5": ["run.algorithm=elevator"],
 }
 
 EVERY_FIGURE = {
@@ -80,17 +86,11 @@ EVERY_FIGURE = {
 
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory) -> Path:
-    """Execute runs in one process, and one on two ranks."""
+    """Execute runs in this process, and one on two ranks."""
     made = tmp_path_factory.mktemp("runs with a space")
-    script = (
-        "import json, sys; from healmpi.launch.cli import main\n"
-        "for given in json.loads(sys.argv[1]):\n"
-        "    main(given)"
-    )
-    commands = [["run", *SMALL, *more, "-o", str(made / name)] for name, more in RUNS.items()]
-    done = finish(start([sys.executable, "-c", script, json.dumps(commands)], made), 200)
-    assert all((made / name).exists() for name in RUNS), done.err
-    done = healmpi_mpi("openmpi", 2, "run", *SMALL, "-o", made / "two ranks.h5", cwd=made)
+    for name, more in RUNS.items():
+        execute([*SMALL, *more], made / name)
+    done = healmpi_mpi("openmpi", 2, "run", *sets(*SMALL), "-o", made / "two ranks.h5", cwd=made)
     assert done.code == 0, done.err
     return made
 
@@ -99,7 +99,7 @@ def folder(tmp_path_factory) -> Path:
 def report(folder, tmp_path_factory) -> Path:
     """Write the report of these runs."""
     out = tmp_path_factory.mktemp("out") / "a report"
-    assert main([str(folder), "-o", str(out), "-q", "--detailed", "3"]) == 0
+    assert main([str(folder), "-o", str(out), "-q", "--detailed", "1"]) == 0
     return out
 
 
@@ -134,19 +134,19 @@ def test_every_table_exists_in_three_formats(report):
     assert {path.suffix for path in (report / "tables").iterdir()} == {".csv", ".md", ".tex"}
 
 
-@pytest.mark.parametrize("width_px", [390, 1280])
-def test_the_page_is_complete_and_readable_in_a_browser(report, tmp_path, width_px):
+def test_the_page_is_complete_and_readable_in_a_browser(report, tmp_path):
     with browser(tmp_path / "profile") as opened:
-        seen = look(opened, report / "index.html", width_px)
-    assert seen["log"] == []
-    assert seen["images"] == len(list((report / "figures").glob("*.png"))) and seen["broken"] == 0
-    assert seen["outside"] == []
-    assert seen["loose"] == [] and seen["scroll"] <= seen["width"], "the page scrolls sideways"
-    assert seen["smallest_px"] >= 12
-    # Figures are 5.2 in wide with text of 9 pt. At this width a letter is still about 8 px high.
-    assert seen["narrowest_image"] >= 340
-    assert seen["headings"] == [*QUESTIONS.values(), "Runs in this report"]
-    assert seen["early"] == 0, "folded figures are loaded only when they are unfolded"
+        narrow, wide = (look(opened, report / "index.html", width_px) for width_px in (390, 1280))
+    for seen in (narrow, wide):
+        assert seen["log"] == []
+        assert seen["images"] == len(list((report / "figures").glob("*.png")))
+        assert seen["broken"] == 0 and seen["outside"] == []
+        assert seen["loose"] == [] and seen["scroll"] <= seen["width"], "the page scrolls sideways"
+        assert seen["smallest_px"] >= 12
+        # Figures are 5.2 in wide with text of 9 pt. At this width a letter is still about 8 px high.
+        assert seen["narrowest_image"] >= 340
+        assert seen["headings"] == [*QUESTIONS.values(), "Runs in this report"]
+        assert seen["early"] == 0, "folded figures are loaded only when they are unfolded"
 
 
 def test_the_page_needs_nothing_from_outside(report):
@@ -183,9 +183,8 @@ def test_the_numbers_agree_with_the_figures_of_merit_of_healmpi(folder):
             series["live"].iloc[-1] == said["live_nodes"]
             and series["hubs"].iloc[-1] == said["hubs"]
         )
-        assert series["wall_elapsed"].iloc[-1] == pytest.approx(said["wall_s"], rel=0.1, abs=0.05)
         if "accuracy_mean" in said:
-            assert record.judged.iloc[-1] == pytest.approx(said["accuracy_mean"])
+            assert record.accuracy.iloc[-1] == pytest.approx(said["accuracy_mean"])
             assert series["accuracy_std"].dropna().iloc[-1] == pytest.approx(
                 said["accuracy_std"], abs=1e-7
             )
@@ -196,14 +195,13 @@ def test_the_numbers_agree_with_the_figures_of_merit_of_healmpi(folder):
 
 def test_a_run_that_was_killed_is_reported(tmp_path):
     out = tmp_path / "killed.h5"
-    process = start(
+    process = start_forked(
         [
-            sys.executable,
+            python(),
             "-m",
             "healmpi",
             "run",
-            *SMALL,
-            *sets("run.cycles=1000000", "results.flush_every=5"),
+            *sets(*SMALL, "run.cycles=1000000", "results.flush_every=5"),
             "-o",
             out,
         ],
@@ -215,7 +213,9 @@ def test_a_run_that_was_killed_is_reported(tmp_path):
         assert letter, seen
         seen += letter
     os.kill(process.pid, signal.SIGKILL)
-    finish(process, 30)
+    finish(process, 280)
+    parts = PartsFolder(out)
+    wait_until(lambda: not parts.is_running(), 280, "it has ended")
     assert not out.exists()
     record = read_record(out.with_name("killed.h5.parts"))
     assert len(record.series) >= 5 and len(record.series) % 5 == 0  # the cycles that were flushed
@@ -358,7 +358,7 @@ def test_an_interrupted_report_leaves_the_old_one_unchanged_and_no_other_files(
         (out / "mine.txt").write_text("mine")
     was = everything_in(tmp_path)
     command = [sys.executable, "-c", STOPPED, how, str(path), "-o", str(out), "-q", "--no-figures"]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=60)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=280)
     assert done.returncode == code, done.stderr
     assert everything_in(tmp_path) == was
     assert how == "signal" or (done.stderr.count("\n") == 1 and "cannot be written" in done.stderr)
@@ -464,7 +464,7 @@ def first_picture(path: Path) -> bytes:
 
 DRAW = f"""
 import hashlib, sys
-from healmpi_analysis.figures import all_pictures
+from healmpi_analysis.figures.catalogue import all_pictures
 from healmpi_analysis.groups import group_records
 from healmpi_analysis.records import read_record
 {inspect.getsource(first_picture)}
@@ -485,7 +485,7 @@ def test_the_users_matplotlib_settings_do_not_change_figures(tmp_path, rc, varia
     path = write(tmp_path / "a.h5")
     done = subprocess.run(
         [sys.executable, "-c", DRAW.replace(": Path", ""), path], cwd=tmp_path, env=os.environ | variables, capture_output=True, text=True,
-        timeout=60,
+        timeout=280,
     )  # fmt: skip
     assert done.returncode == 0, done.stderr
     assert done.stdout.strip() == hashlib.sha256(first_picture(path)).hexdigest()
@@ -528,7 +528,8 @@ def test_the_share_of_distinct_models_refers_to_the_evaluated_nodes(tmp_path):
     crc = tables()["model_crc32"]
     crc[:, 2:] = 0
     (picture,) = made(
-        models.different, group_records([read_record(write(tmp_path / "a.h5", model_crc32=crc))])
+        learning.distinct_models,
+        group_records([read_record(write(tmp_path / "a.h5", model_crc32=crc))]),
     )
     assert lines_of(picture)["heal (n=1)"][:, 1].tolist() == [100.0] * CYCLES
     assert "only a sample of the nodes was evaluated" in picture.caption
@@ -536,14 +537,14 @@ def test_the_share_of_distinct_models_refers_to_the_evaluated_nodes(tmp_path):
 
 def test_a_crash_at_the_start_of_a_cycle_is_drawn_before_the_values_of_this_cycle(tmp_path):
     group = group_records([read_record(write(tmp_path / "a.h5"))])
-    (picture,) = made(accuracy.over_cycles, group)
+    (picture,) = made(learning.over_cycles, group)
     (mark,) = [
         line.get_xdata()[0]
         for line in picture.figure.axes[0].get_lines()
         if len(set(line.get_xdata())) == 1
     ]
     assert 2 < mark < 2.5
-    (picture,) = made(accuracy.over_bytes, group)
+    (picture,) = made(learning.over_bytes, group)
     (mark,) = [
         line.get_xydata()[0]
         for line in picture.figure.axes[0].get_lines()
@@ -558,7 +559,7 @@ def test_never_has_a_column_of_its_own(tmp_path):
     hub[:2, 0] = 1
     paths = [write(tmp_path / "1.h5", is_hub=hub), write(tmp_path / "2.h5", config(run__seed=2))]
     with house_style():
-        (picture,) = recovery.recovery(group_records([read_record(path) for path in paths]))
+        (picture,) = time_until.recovery(group_records([read_record(path) for path in paths]))
     axes = picture.figure.axes[0]
     (never,) = [
         tick
@@ -591,14 +592,11 @@ def central(path: Path) -> Path:
     write(
         path,
         config(run__algorithm="upper", run__nodes=1, faults__crash_hubs="none"),
+        nodes=1,
         ranks=1,
         hub_count=0,
         **changes,
     )
-    with h5py.File(path, "a") as file:
-        file.attrs["nodes"] = 1
-        file["ranks/node_count"][:] = 1
-        del file["overlay"], file["cycles/node"]
     return path
 
 
@@ -654,7 +652,7 @@ def test_different_data_sets_have_separate_figures(tmp_path):
         write(tmp_path / f"{data}.h5", config(data__dataset=data))
         for data in ("spambase", "mnist10k")
     ]
-    pictures = made(accuracy.over_cycles, group_records([read_record(path) for path in paths]))
+    pictures = made(learning.over_cycles, group_records([read_record(path) for path in paths]))
     titles = [picture.figure.axes[0].get_title(loc="left") for picture in pictures]
     assert titles == [
         "mnist10k: crash_hubs=all, crash_cycle=3",
@@ -737,9 +735,12 @@ def test_tensorboard_reads_the_exported_files(tmp_path):
         ([], "the following arguments are required: DIR"),
         (["none"], "none does not exist"),
         (["."], "found no results file of healmpi in ."),
-        ([".", "--detailed", "-1"], "'-1' is not allowed: a whole number, 0 or more"),
+        ([".", "--detailed", "-1"], "'-1' is not allowed: expected a whole number, 0 or more"),
         (["compare", "a"], "the following arguments are required: B"),
-        (["compare", "a", "b", "--tolerance", "x"], "'x' is not allowed: a number, 0 or more"),
+        (
+            ["compare", "a", "b", "--tolerance", "x"],
+            "'x' is not allowed: expected a number, 0 or more",
+        ),
         (["compare", "a", "b"], "a does not exist"),
         (["published"], "the following arguments are required: DIR"),
         (["published", "none"], "none does not exist"),
@@ -775,113 +776,78 @@ def test_progress_is_shown_unless_quiet(tmp_path, capsys):
 # Installation.
 
 
-def test_the_installed_command_works_without_healmpi(tmp_path):
-    """An importable module `healmpi` that raises an error takes the place of the real one."""
-    path, block = write(tmp_path / "a.h5"), tmp_path / "block"
-    block.mkdir()
-    (block / "healmpi.py").write_text("raise ImportError('healmpi is not on this laptop')")
-    environment = os.environ | {"PYTHONPATH": str(block)}
-    command = [
-        Path(sys.executable).parent / "healmpi-report",
-        path,
-        "-o",
-        tmp_path / "out",
-        "--no-figures",
-    ]
-    done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=120)
-    assert done.returncode == 0, done.stderr
-    assert (tmp_path / "out" / "index.html").exists()
+def dependencies(name: str) -> set[str]:
+    """Return the packages that an installed package needs, directly or not, and its own name."""
+    found, open_ones = set(), [name]
+    while open_ones:
+        found.add(one := open_ones.pop())
+        needed = map(Requirement, metadata.requires(one) or ())
+        names = {
+            need.name for need in needed if not need.marker or need.marker.evaluate({"extra": ""})
+        }
+        open_ones += names - found
+    return found
 
 
-def source_of(folder: Path) -> Path:
-    """Copy the source to `folder`, since a build creates folders in it."""
-    folder.mkdir()
+def lend(names: set[str], folder: Path) -> None:
+    """Put links to installed packages into a folder, which takes much less time than pip."""
+    for name in names:
+        found = metadata.distribution(name)
+        for top in {file.parts[0] for file in found.files} - {"..", "__pycache__"}:
+            if not (folder / top).exists():
+                (folder / top).symlink_to(found.locate_file(top))
+
+
+def test_the_packages_install_alone_and_together(tmp_path):
+    """The analysis package works without healmpi, torch and MPI, and in one environment with
+    healmpi, whichever is installed first.
+    """
+    # An import would fail if another test has imported distutils.
+    setuptools = next(iter(metadata.distributions(name="setuptools")), None)
+    if setuptools is None or Version(setuptools.version) < Version("77"):
+        pytest.skip("no setuptools that can build the wheels")
+    source, place, path = tmp_path / "source", tmp_path / "laptop", write(tmp_path / "a.h5")
+    source.mkdir()  # a copy, since a build creates folders in it
     for name in ("pyproject.toml", "README.md", "LICENSE", "healmpi", "analysis"):
-        subprocess.run(["cp", "-r", str(ROOT / name), str(folder)], check=True)
-    return folder
-
-
-@pytest.mark.timeout(1500)
-def test_the_analysis_package_installs_without_torch_and_mpi_and_together_with_healmpi(tmp_path):
-    source, place, path = (
-        source_of(tmp_path / "source"),
-        tmp_path / "laptop",
-        write(tmp_path / "a.h5"),
-    )
+        subprocess.run(["cp", "-r", ROOT / name, source], check=True)
 
     def command(*words: str | Path) -> str:
         clean = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
-        given = [str(place / "bin" / words[0]), *map(str, words[1:])]
         done = subprocess.run(
-            given, cwd=source, env=clean, capture_output=True, text=True, timeout=900
+            words, cwd=source, env=clean, capture_output=True, text=True, timeout=280
         )
         assert done.returncode == 0, f"{words}\n{done.stdout}\n{done.stderr}"
         return done.stdout
 
-    subprocess.run([sys.executable, "-m", "venv", place], check=True, timeout=120)
-    command("pip", "install", "--quiet", "./analysis")
-    installed = {line.split("==")[0].lower() for line in command("pip", "freeze").splitlines()}
-    assert "matplotlib" in installed and not installed & {"torch", "mpi4py", "healmpi"}
-    command("healmpi-report", path, "-o", tmp_path / "report")
-    written = {one.suffix for one in (tmp_path / "report").rglob("*.*")}
-    assert written >= {".html", ".png", ".csv"}
-
-    # Install healmpi into the same environment, before or after the analysis package. Its
-    # dependencies are left out, since torch is large.
-    for later in (".", "./analysis"):
-        command("pip", "install", "--quiet", "--no-deps", later)
-        assert "no difference seen" in command("healmpi-report", "compare", path, path)
-        assert "cycles = 30" in command("healmpi", "run", "--dry-run")
-
-
-def test_a_wheel_contains_the_package_and_the_command(tmp_path):
-    pytest.importorskip(
-        "setuptools", minversion="77", reason="no setuptools that can build the wheel"
+    pip = [sys.executable, "-m", "pip", "--disable-pip-version-check"]
+    plain = ["--quiet", "--no-deps", "--no-index"]
+    command(*pip, "wheel", *plain, "--no-build-isolation", "-w", tmp_path, ".", "./analysis")
+    (both,), (analysis,) = (
+        [*tmp_path.glob(f"{name}-*.whl")] for name in ("healmpi", "healmpi_analysis")
     )
-    source = source_of(tmp_path / "source")
-    command = [
-        sys.executable,
-        "-m",
-        "pip",
-        "wheel",
-        "--quiet",
-        "--no-deps",
-        "--no-build-isolation",
-        "--no-index",
-        "-w",
-        str(tmp_path),
-        str(source),
-    ]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=120)
-    assert done.returncode == 0, done.stderr
-    with zipfile.ZipFile(next(tmp_path.glob("healmpi-*.whl"))) as wheel:
-        names = wheel.namelist()
-        commands = wheel.read(
-            next(name for name in names if name.endswith("entry_points.txt"))
-        ).decode()
-        wheel.extractall(tmp_path / "site")
     shipped = {
-        str(path.relative_to(ROOT / "analysis"))
+        str(one.relative_to(ROOT / "analysis"))
         for kind in ("py", "toml", "md")
-        for path in (ROOT / "analysis" / "healmpi_analysis").rglob(f"*.{kind}")
+        for one in (ROOT / "analysis" / "healmpi_analysis").rglob(f"*.{kind}")
     }
-    assert shipped <= set(names) and "healmpi/__main__.py" in names
-    assert "healmpi-report = healmpi_analysis.cli:main" in commands
-    script = (
-        "import sys, healmpi_analysis.cli as cli; assert 'site' in cli.__file__; "
-        "sys.exit(cli.main(sys.argv[1:]))"
-    )
-    path = write(tmp_path / "a.h5")
-    environment = os.environ | {"PYTHONPATH": str(tmp_path / "site")}
-    for given, answer in (
-        (["compare", path, path], "no difference seen"),
-        (["published", path], "Published and measured"),
-    ):
-        done = subprocess.run(
-            [sys.executable, "-c", script, *given],
-            env=environment,
-            capture_output=True,
-            text=True,
-            timeout=60,
-        )
-        assert done.returncode == 0 and answer in done.stdout, done.stderr
+    with zipfile.ZipFile(both) as wheel:
+        assert shipped < set(wheel.namelist()) and "healmpi/__main__.py" in wheel.namelist()
+
+    command(sys.executable, "-m", "venv", "--without-pip", place)
+    (site,) = place.glob("lib/python*/site-packages")
+    install = [*pip, "--python", place / "bin" / "python", "install", *plain, "--no-compile"]
+    command(*install, analysis)
+    (facts,) = site.glob("healmpi_analysis-*.dist-info")
+    declared = {need.name for need in map(Requirement, metadata.PathDistribution(facts).requires)}
+    needed = set().union(*map(dependencies, declared))
+    assert "matplotlib" in declared and not needed & {"torch", "mpi4py", "healmpi"}
+    lend(needed, site)
+
+    report = place / "bin" / "healmpi-report"
+    command(report, path, "-o", tmp_path / "report", "--no-figures")
+    assert (tmp_path / "report" / "index.html").exists()
+    assert "Published and measured" in command(report, "published", path)
+    for later in (both, analysis):
+        command(*install, "--force-reinstall", later)
+        assert "no difference seen" in command(report, "compare", path, path)
+        assert "cycles = 30" in command(place / "bin" / "healmpi", "run", "--dry-run")

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import ast
-from collections.abc import Iterator
+import functools
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 import pytest
@@ -20,12 +21,14 @@ TOP, TESTS = ROOT.parent, Path(__file__).parent
 LAYERS = [
     {"launch", "__main__"},
     {"bench"},
+    {"realtime"},
+    {"simulated"},
     {"hosting"},
     {"results"},
     {"config", "identity", "sections"},
     {"catalogue"},
     {"faults"},
-    {"worlds", "learning"},
+    {"transport", "simulated.network", "simulated.machines", "learning"},
     {"algorithms", "overlay"},
     {"node"},
     {"pace"},
@@ -35,41 +38,46 @@ LAYERS = [
     {"settings", "randomness", "tables"},
     {"__init__", "earlier"},
 ]
+# Modules of healmpi/results that the analysis package uses through its link to this folder.
+SHARED = {f"healmpi.results.{name}" for name in ("schema", "integrity", "reader", "part_integrity", "parts", "scores")}  # fmt: skip
+
 # library -> folders and files that may import it
 ALLOWED_IMPORTERS = {
     "mpi4py": {
         "bench/",
         *(
-            f"worlds/{name}.py"
+            f"transport/{name}.py"
             for name in (
+                "membership",
                 "mpi",
+                "mpi_hub_groups",
                 "steps",
-                "words",
-                "flight",
-                "assembly",
-                "helpers",
-                "vectors",
-                "hub_group",
             )
         ),
+        "realtime/mpi.py",
+        "simulated/idle_ranks.py",
     },
     "torch": {
         "learning/models/",
-        "learning/batched/",
-        "learning/learner.py",
+        "learning/batched.py",
+        "learning/cross_entropy.py",
         "learning/optimizers.py",
         "learning/convolutions.py",
         "learning/device.py",
-        "learning/trial.py",
-        "learning/fingerprint.py",
-        "bench/memory.py",
+        "learning/model.py",
+        "learning/tasks/",
+        "learning/model_checks.py",
+        "learning/task_checks.py",
+        "learning/perceptrons.py",
+        "learning/serial.py",
+        "bench/buffers.py",
     },
     "h5py": {"results/"},
     "tqdm": {"launch/progress.py"},
 }
 PURE = (
     "overlay/", "algorithms/", "node.py", "pace.py", "state.py", "messages.py", "streams.py", "settings.py", "catalogue.py", "config.py",
-    "sections.py", "faults/plan.py", "faults/kind.py", "faults/kinds/",
+    "sections.py", "faults/plan.py", "faults/kinds.py",
 )  # fmt: skip
 WORLD_BOUND = {
     "time",
@@ -89,75 +97,114 @@ ALL_FILES = sorted(
 )
 
 
-def tree(path: Path) -> ast.Module:
-    return ast.parse((TOP / path).read_text(encoding="utf-8"))
+@functools.cache
+def nodes(path: Path) -> list[ast.AST]:
+    """Return all nodes of the syntax tree of a file."""
+    return list(ast.walk(ast.parse((TOP / path).read_text(encoding="utf-8"))))
+
+
+def assert_none(offences: Iterable[str]) -> None:
+    """Fail with one line for each offence."""
+    found = sorted(offences)
+    assert not found, "\n".join(["", *found])
 
 
 # Imports.
 
 
 def layer(module: str) -> int:
-    top = module.split("/")[0].removesuffix(".py")
-    return next(index for index, names in enumerate(LAYERS) if top in names)
+    """Return the layer of a module, or of its package. module: its dotted name in healmpi."""
+    parts = module.split(".")
+    names = {parts[0], ".".join(parts[:2])}
+    return max(index for index, layer in enumerate(LAYERS) if names & layer)
 
 
+@functools.cache
 def imports(path: Path) -> set[str]:
     """Return the dotted names of all imported modules, except those only for type checking."""
-    parsed = tree(path)
-    for branch in [
-        one
-        for one in ast.walk(parsed)
+    all_nodes = nodes(path)
+    for_types = {
+        inner
+        for one in all_nodes
         if isinstance(one, ast.If) and getattr(one.test, "id", "") == "TYPE_CHECKING"
-    ]:
-        branch.body = []
+        for statement in one.body
+        for inner in ast.walk(statement)
+    }
     found = set()
-    for statement in ast.walk(parsed):
+    for statement in all_nodes:
+        if statement in for_types:
+            continue
         if isinstance(statement, ast.Import):
             found |= {name.name for name in statement.names}
         elif isinstance(statement, ast.ImportFrom):
-            assert statement.module is not None and not statement.level, (
-                f"{path}: imports must be absolute"
-            )
-            deeper = statement.module == "healmpi"
-            found |= (
-                {f"healmpi.{name.name}" for name in statement.names}
-                if deeper
-                else {statement.module}
-            )
+            module, folder = statement.module or "", ".".join(path.parent.parts)
+            if statement.level:
+                assert f"{folder}.{path.stem}" in SHARED, f"{path}: imports must be absolute"
+                module = f"{folder}.{module}".rstrip(".")
+            if (TOP / module.replace(".", "/")).is_dir():
+                # `from package import module` imports the module.
+                found |= {f"{module}.{name.name}" for name in statement.names}
+            else:
+                found.add(module)
     return found
 
 
-@pytest.mark.parametrize("path", FILES, ids=str)
-def test_imports_go_downward_only(path):
-    for name in imports("healmpi" / path):
-        if name.startswith("healmpi."):
-            assert layer(str(path)) <= layer(name.split(".")[1]), (
-                f"{path} imports {name}, which is in a higher layer"
-            )
+@functools.cache
+def all_imports() -> list[tuple[str, str]]:
+    """Return (file, imported module) for all files of healmpi."""
+    return [(str(path), name) for path in FILES for name in sorted(imports("healmpi" / path))]
 
 
-@pytest.mark.parametrize("path", FILES, ids=str)
-def test_each_library_is_imported_only_where_allowed(path):
-    for name in imports("healmpi" / path):
-        room = ALLOWED_IMPORTERS.get(name.split(".")[0])
-        if room is not None:
-            assert str(path).startswith(tuple(room)), f"{path} imports {name}"
+def test_imports_go_downward_only():
+    assert_none(
+        f"{path} imports {name}, which is in a higher layer"
+        for path, name in all_imports()
+        if name.startswith("healmpi.")
+        and layer(path.removesuffix(".py").replace("/", ".")) > layer(name.removeprefix("healmpi."))
+    )
 
 
-@pytest.mark.parametrize("path", [path for path in FILES if str(path).startswith(PURE)], ids=str)
-def test_protocol_code_imports_no_io_clock_torch_or_mpi(path):
-    assert not {name.split(".")[0] for name in imports("healmpi" / path)} & WORLD_BOUND
+def test_each_library_is_imported_only_where_allowed():
+    assert_none(
+        f"{path} imports {name}"
+        for path, name in all_imports()
+        if not path.startswith(tuple(ALLOWED_IMPORTERS.get(name.split(".")[0], ("",))))
+    )
+
+
+def test_protocol_code_imports_no_io_clock_torch_or_mpi():
+    assert_none(
+        f"{path} imports {name}"
+        for path, name in all_imports()
+        if path.startswith(PURE) and name.split(".")[0] in WORLD_BOUND
+    )
 
 
 def test_analysis_imports_nothing_of_healmpi():
-    for path in ALL_FILES:
-        if path.parts[0] == "analysis":
-            assert not any(name.split(".")[0] == "healmpi" for name in imports(path)), path
+    assert_none(
+        f"{path} imports {name}"
+        for path in ALL_FILES
+        if path.parts[0] == "analysis"
+        for name in imports(path)
+        if name.split(".")[0] == "healmpi"
+    )
+
+
+def test_modules_that_the_analysis_uses_import_only_each_other():
+    errors = {"ResultsError", "Damage", "Unreachable", "TooManyOpen", "printable"}
+    allowed = SHARED | {f"healmpi.results.{name}" for name in errors}
+    for module in SHARED:
+        found = imports(Path(module.replace(".", "/") + ".py"))
+        assert {name for name in found if name.startswith("healmpi")} <= allowed, module
 
 
 def test_tests_share_helpers_and_import_no_other_tests():
-    for path in TESTS.glob("*.py"):
-        assert not any(name.startswith("test_") for name in imports(path)), path
+    assert_none(
+        f"{path.name} imports {name}"
+        for path in TESTS.glob("*.py")
+        for name in imports(path)
+        if name.startswith("test_")
+    )
 
 
 # Names. Only the file that declares a topology, rule or other choice may contain its name.
@@ -166,11 +213,15 @@ def test_tests_share_helpers_and_import_no_other_tests():
 NAMED = {*TOPOLOGIES, *RULES} - {"none"}
 HOMONYMS = {
     "complete": ("healmpi/results/", "analysis/"),
-    "elevator": ("analysis/healmpi_analysis/published/", "healmpi/earlier.py"),
-    "uniform": ("healmpi/worlds/",),
+    "elevator": (
+        "analysis/healmpi_analysis/published/",
+        "healmpi/earlier.py",
+        "healmpi/overlay/elevator_node.py",
+    ),
+    "uniform": ("healmpi/simulated/",),
 }
 """Files in which a name of a topology or rule means something else: whether a run is complete, an
-algorithm of a publication, a suite, or a probability distribution.
+algorithm of a publication, a suite, a section of the settings, or a probability distribution.
 """
 
 
@@ -189,7 +240,7 @@ def text(node: ast.AST | None) -> str | None:
 
 def names_used(path: Path) -> Iterator[str]:
     """Yield place and name of each topology or rule that a file mentions but does not declare."""
-    for node in ast.walk(tree(path)):
+    for node in nodes(path):
         name = text(node)
         if (
             name in NAMED
@@ -199,9 +250,8 @@ def names_used(path: Path) -> Iterator[str]:
             yield f"{path}:{node.lineno}: {name!r}"
 
 
-@pytest.mark.parametrize("path", ALL_FILES, ids=str)
-def test_no_code_mentions_a_topology_or_rule_by_name(path):
-    assert list(names_used(path)) == []
+def test_no_code_mentions_a_topology_or_rule_by_name():
+    assert_none(offence for path in ALL_FILES for offence in names_used(path))
 
 
 def test_the_search_for_names_finds_them_in_any_expression(tmp_path):
@@ -213,11 +263,12 @@ def test_the_search_for_names_finds_them_in_any_expression(tmp_path):
     assert len(list(names_used(tmp_path / "a.py"))) == 11
 
 
+@functools.cache
 def declarations() -> list[tuple[str, str, str]]:
     """Return (file, name, class) for each class that declares a `name`."""
     found = []
     for path in FILES:
-        for node in ast.walk(tree("healmpi" / path)):
+        for node in nodes("healmpi" / path):
             if isinstance(node, ast.ClassDef):
                 found += [
                     (str(path), name, node.name) for name in filter(None, map(own_name, node.body))
@@ -239,7 +290,8 @@ def own_name(statement: ast.stmt) -> str | None:
     ("place", "catalogue"),
     [
         ("overlay/", TOPOLOGIES), ("algorithms/averages/", AVERAGES), ("algorithms/", RULES), ("learning/datasets/", DATASETS),
-        ("learning/models/", MODELS), ("learning/learners/", LEARNERS), ("learning/partition.py", PARTITIONS), ("faults/kinds/", FAULTS),
+        ("learning/models/", MODELS), ("learning/learner_kinds.py", LEARNERS), ("learning/partition.py", PARTITIONS),
+        ("faults/kinds.py", FAULTS),
     ],
     ids=str,
 )  # fmt: skip

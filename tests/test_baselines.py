@@ -14,13 +14,13 @@ from simulate import execute, simulate
 from healmpi.algorithms.central import Central, CentralSettings
 from healmpi.config import Config
 from healmpi.hosting.audit import recompute
-from healmpi.hosting.closing import own_accuracy
-from healmpi.hosting.stopping import Limits, Stopped
-from healmpi.launch import inspecting
-from healmpi.launch import run as launch
+from healmpi.hosting.end_of_cycle import own_accuracy
+from healmpi.hosting.stop_conditions import Limits, Stopped
+from healmpi.launch import input_checks
+from healmpi.launch import run_one as launch
 from healmpi.launch import suite as suites
-from healmpi.launch.run import Ranks, prepare
-from healmpi.learning.jobs import TrainJob
+from healmpi.launch.run_one import Ranks, prepare
+from healmpi.learning.learner import TrainJob
 from healmpi.messages import MODEL
 from healmpi.node import Trained
 from healmpi.settings import UsageError
@@ -44,7 +44,7 @@ def trained(run, cycle: int, node: int, start, **more):
 
 def sizes(run) -> np.ndarray:
     """Return the number of samples of each node."""
-    return np.array([run.learner.labels(node).sum() for node in range(run.config.run.nodes)])
+    return np.array([run.learner.label_counts(node).sum() for node in range(run.config.run.nodes)])
 
 
 def weighted(vectors, weights) -> np.ndarray:
@@ -73,7 +73,7 @@ def test_federated_weighted_by_samples_is_the_published_fedavg():
     assert (
         np.allclose(run.host.population.models(), [model] * 6, atol=1e-6)
         and run.complaints == []
-        and run.host.closing.audited
+        and run.host.end_of_cycle.audited
     )
 
 
@@ -173,7 +173,7 @@ def test_the_file_of_centralized_training_is_valid_and_has_no_messages(tmp_path)
 def test_a_topology_with_a_fixed_number_of_nodes_rejects_others(given):
     with pytest.raises(
         UsageError,
-        match=rf"run.nodes = {given} is not allowed: 1, or 0 for the same, with the topology 'single'",
+        match=rf"run.nodes = {given} is not allowed: expected 1, or 0 for the same, with the topology 'single'",
     ):
         Config.load(None, ["run.algorithm=central", f"run.nodes={given}"]).resolve()
     with pytest.raises(
@@ -237,7 +237,7 @@ def test_a_custom_topology_can_fix_the_number_of_nodes(tmp_path, monkeypatch):
     ).column("alive").shape == (2, 2)
     with pytest.raises(
         UsageError,
-        match=r"run.nodes = 3 is not allowed: 2, or 0 for the same, with the topology 'pair_of:Pair'",
+        match=r"run.nodes = 3 is not allowed: expected 2, or 0 for the same, with the topology 'pair_of:Pair'",
     ):
         Config.load(None, [*given, "run.nodes=3"]).resolve()
     with pytest.raises(
@@ -321,7 +321,7 @@ DIGITS = (
 
 def hits_of(run, model) -> np.ndarray:
     """Return how many test samples of each class a model classifies correctly."""
-    data = inspecting.load(run.config.chosen, run.config.run.seed)
+    data = input_checks.load(run.config.chosen, run.config.run.seed)
     torch.nn.utils.vector_to_parameters(
         torch.from_numpy(model.copy()),
         (module := run.config.chosen.model.build(data.input_shape, 10)).parameters(),
@@ -334,13 +334,13 @@ def hits_of(run, model) -> np.ndarray:
 def test_hits_by_class_equal_a_count_over_the_test_samples():
     run = simulate(*DIGITS, "run.algorithm=ring", "learner.local_steps=40", "run.cycles=1")
     model = run.nodes[2].model
-    (judged,) = run.learner.judge([model])
+    (evaluation,) = run.learner.evaluate([model])
     assert (
-        judged.hits.dtype == np.int64
-        and judged.hits.tolist() == hits_of(run, model).tolist()
-        and judged.hits.any()
+        evaluation.hits.dtype == np.int64
+        and evaluation.hits.tolist() == hits_of(run, model).tolist()
+        and evaluation.hits.any()
     )
-    assert judged.accuracy == judged.hits.sum() / run.learner.tested.sum()
+    assert evaluation.accuracy == evaluation.hits.sum() / run.learner.tested.sum()
 
 
 def test_a_models_accuracy_on_its_own_shard_is_weighted_by_the_labels_that_it_holds():
@@ -408,8 +408,8 @@ def gradient_of(run, node: int):
     the model. float64.
     """
     chosen, config = run.config.chosen, run.config.run
-    data = inspecting.load(chosen, config.seed)
-    rows = chosen.partition.parts(data.train_y, config.nodes, config.seed)[node]
+    data = input_checks.load(chosen, config.seed)
+    rows = chosen.partition.parts(data, config.nodes, config.seed)[node]
     x, target = (
         data.scaled(data.train_x[rows]).astype(np.float64),
         np.eye(data.classes)[data.train_y[rows]],
@@ -507,7 +507,7 @@ def test_scaffold_with_all_clients_is_the_published_algorithm(algorithm, servers
     assert (
         np.allclose(run.host.population.models(), [x] * 6, atol=1e-5)
         and run.complaints == []
-        and run.host.closing.audited
+        and run.host.end_of_cycle.audited
     )
     assert all(np.allclose(held[node].common, c, atol=1e-5) for node in range(6))
     assert (
@@ -541,7 +541,7 @@ def test_scaffold_with_some_clients_is_the_published_algorithm():
     assert (
         np.allclose(run.host.population.models(), [x] * 6, atol=1e-5)
         and run.complaints == []
-        and run.host.closing.audited
+        and run.host.end_of_cycle.audited
     )
     assert (
         all(np.allclose(held[node].common, c, atol=1e-5) for node in range(6))
@@ -609,7 +609,7 @@ def test_control_variates_require_plain_sgd(other):
     Config.load(None, given).resolve()
     with pytest.raises(
         UsageError,
-        match=r"rule.control_variates = True is not allowed: false unless learner.optimizer = 'sgd', .*plain steps",
+        match=r"rule.control_variates = True is not allowed: expected false unless learner.optimizer = 'sgd', .*plain steps",
     ):
         Config.load(None, [*given, other]).resolve()
 

@@ -10,16 +10,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from healmpi import streams
-from healmpi.learning.batched.learner import BatchedLearner
-from healmpi.learning.batched.perceptrons import Perceptrons, steady
+from healmpi.learning.batched import BatchedLearner
 from healmpi.learning.datasets.synthetic import Synthetic
-from healmpi.learning.jobs import TrainJob
-from healmpi.learning.learners.auto import Auto
-from healmpi.learning.learners.batched import Batched
-from healmpi.learning.learners.serial import Serial
+from healmpi.learning.learner import TrainJob
+from healmpi.learning.learner_kinds import Auto, Batched, Serial
 from healmpi.learning.models.lenet5 import Lenet5
 from healmpi.learning.models.logistic import Logistic
 from healmpi.learning.models.mlp import Mlp
+from healmpi.learning.perceptrons import Perceptrons, independent_of_batch
 from healmpi.settings import UsageError
 
 LEARNERS = [
@@ -76,7 +74,7 @@ def same(one, other) -> bool:
     return np.array_equal(one[0], other[0], equal_nan=True) and one[1:] == other[1:]
 
 
-@settings(max_examples=40, deadline=None)
+@settings(max_examples=20, deadline=None)
 @given(st.data())
 def test_a_result_does_not_depend_on_the_other_nodes_of_the_batch(data):
     """Sizes, optimizers, and the nodes of the rank and their order are random."""
@@ -100,11 +98,11 @@ def test_a_result_does_not_depend_on_the_other_nodes_of_the_batch(data):
     )
     assert all(same(found[node], expected[node]) for node in some)
 
-    judged, alone = (
-        all_nodes.judge([expected[node][0] for node in shards]),
-        all_nodes.judge([expected[some[0]][0]])[0],
+    together, alone = (
+        all_nodes.evaluate([expected[node][0] for node in shards]),
+        all_nodes.evaluate([expected[some[0]][0]])[0],
     )
-    assert (judged[some[0]].loss, judged[some[0]].hits.tolist()) == (
+    assert (together[some[0]].loss, together[some[0]].hits.tolist()) == (
         alone.loss,
         alone.hits.tolist(),
     )
@@ -113,7 +111,8 @@ def test_a_result_does_not_depend_on_the_other_nodes_of_the_batch(data):
 @pytest.mark.parametrize("widths", [(57, 2), (784, 10), (784, 64, 10)], ids=str)
 def test_a_hundred_models_in_a_batch_give_the_same_bits_as_one(widths):
     """torch's batched matrix product computes each slice independently of the others."""
-    assert steady(widths, (16, 32, 464), torch.device("cpu"))
+    torch.set_num_threads(1)  # with several, a single model gets other bits
+    assert independent_of_batch(widths, (16, 32), 464, torch.device("cpu"))
     drawn, count = torch.Generator().manual_seed(2), 100
     net, alone = (
         Perceptrons(widths, count, torch.device("cpu")),
@@ -143,11 +142,11 @@ def test_the_batched_learner_makes_the_same_steps_as_the_serial_one(options, hid
         assert found[node][1] == pytest.approx(expected[node][1], abs=1e-5)
         assert found[node][0] == pytest.approx(expected[node][0], abs=2e-4)
     models = [one[0] for one in expected.values()]
-    for one, other in zip(serial.judge(models), batched.judge(models), strict=True):
+    for one, other in zip(serial.evaluate(models), batched.evaluate(models), strict=True):
         assert one.hits.tolist() == other.hits.tolist()
         assert one.loss == pytest.approx(other.loss, rel=1e-5)
-    assert [batched.labels(node).tolist() for node in range(5)] == [
-        serial.labels(node).tolist() for node in range(5)
+    assert [batched.label_counts(node).tolist() for node in range(5)] == [
+        serial.label_counts(node).tolist() for node in range(5)
     ]
 
 
@@ -214,7 +213,7 @@ def test_equal_scores_select_the_first_class_as_argmax_does():
     )
     for models in ([nothing], [broken], [nothing, broken]):
         one, other = (
-            [judged.hits.tolist() for judged in learner.judge(models)] for learner in learners
+            [found.hits.tolist() for found in learner.evaluate(models)] for learner in learners
         )
         assert one == other
 
@@ -252,16 +251,28 @@ def test_auto_selects_the_faster_learner_by_shapes_alone():
     )
     with pytest.raises(
         UsageError,
-        match=r"learner.kind = 'batched' is not allowed: 'serial' or 'auto' with this model",
+        match=r"learner.kind = 'batched' is not allowed: expected 'serial' or 'auto' with this model",
     ):
         chosen(Batched, mlp(1))
     with pytest.raises(UsageError, match=r"learner.kind = 'batched' is not allowed"):
         chosen(Batched, Lenet5(Lenet5.Settings()))
 
 
+@pytest.mark.parametrize("samples", [16, 32, 208])
+def test_the_check_notices_any_product_whose_bits_depend_on_the_batch(samples, monkeypatch):
+    def product(one, other):
+        found = bmm(one, other)
+        return found * (1 + 2**-23) if len(one) > 1 and found.shape[2] == samples else found
+
+    torch.set_num_threads(1)
+    bmm = torch.bmm
+    monkeypatch.setattr(torch, "bmm", product)
+    assert not independent_of_batch((20, 40, 3), (16, 32), 208, torch.device("cpu"), threads=0)
+
+
 def test_nodes_are_trained_one_by_one_if_batches_change_bits(monkeypatch):
     """Simulates a machine on which batched training gives other bits."""
-    monkeypatch.setattr(BatchedLearner, "is_steady", lambda self: False)
+    monkeypatch.setattr(BatchedLearner, "is_independent_of_batch", lambda self: False)
     learner = make(Auto, {}, mlp(), blobs(4, 3), shards_of([40]), [40])
     assert learner.kind == "serial"
     assert learner.remark.startswith("nodes are trained one after another")

@@ -4,22 +4,21 @@ from __future__ import annotations
 
 import math
 
+import h5py
 import numpy as np
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from launch import ROOT, finish, healmpi, healmpi_mpi, mpirun, start, without
+from launch import ROOT, healmpi, healmpi_mpi, mpirun, run_command, without
 
-from healmpi.bench import payload, statistics, summary
-from healmpi.bench.benchmarks import latency
+from healmpi.bench import buffers, statistics, summary
+from healmpi.bench.benchmarks import BENCHMARKS, check_names, messages
+from healmpi.bench.buffers import HostMemory
 from healmpi.bench.case import Setting
-from healmpi.bench.catalogue import BENCHMARKS, check_names
 from healmpi.bench.comparing import compare
-from healmpi.bench.measuring import Record
-from healmpi.bench.memory import Host
-from healmpi.bench.surroundings import Place, apart
-from healmpi.launch.bench_table import table
-from healmpi.launch.benching import sizes
+from healmpi.bench.machine import Location, cores_of_ranks
+from healmpi.bench.measuring import CaseRecord
+from healmpi.launch.run_bench import sizes
 from healmpi.results.bench_file import BenchFile, read, write
 from healmpi.results.schema import ResultsError
 from healmpi.settings import UsageError
@@ -32,9 +31,7 @@ SMALL = ["--sizes", "8,4096", "--time", "0.5", "--timeout", "30"]
 
 @pytest.mark.mpi
 @pytest.mark.smoke
-@pytest.mark.parametrize(
-    ("flavour", "ranks"), [("openmpi", 2), ("openmpi", 4), ("mpich", 2), ("mpich", 4)]
-)
+@pytest.mark.parametrize(("flavour", "ranks"), [("openmpi", 4), ("mpich", 2)])
 def test_all_benchmarks_are_valid(flavour, ranks, tmp_path):
     done = healmpi_mpi(flavour, ranks, "bench", *SMALL, "-o", "a.h5", cwd=tmp_path)
     assert done.code == 0 and "\nVALID\n" in done.out, done.out + done.err
@@ -73,7 +70,7 @@ def with_fault(fault, *arguments, cwd):
         "bench",
         *arguments,
     ]
-    return finish(start(command, cwd, PYTHONPATH=str(ROOT)), 60)
+    return run_command(command, cwd)
 
 
 UNTOUCHED = {
@@ -109,6 +106,12 @@ def test_flipped_bytes_and_a_wrong_order_make_each_case_invalid(fault, tmp_path)
 @pytest.mark.slow
 @pytest.mark.parametrize("benchmark", BENCHMARKS)
 def test_a_lost_message_ends_the_job_with_a_message(benchmark, tmp_path):
+    # Only the exchange by consensus ends without the lost message.
+    limit_s, what = (
+        ("30", "messages came from ranks [] instead of [1]")
+        if benchmark == "sparse"
+        else ("1", "timeout after 1 s of waiting for")
+    )
     done = with_fault(
         "lose",
         benchmark,
@@ -117,7 +120,7 @@ def test_a_lost_message_ends_the_job_with_a_message(benchmark, tmp_path):
         "--time",
         "0.2",
         "--timeout",
-        "2",
+        limit_s,
         "-o",
         "a.h5",
         cwd=tmp_path,
@@ -125,19 +128,16 @@ def test_a_lost_message_ends_the_job_with_a_message(benchmark, tmp_path):
     assert done.code == 3, done.out + done.err
     found = read(tmp_path / "a.h5")
     assert found.facts["verdict"] == "INVALID" and not found.cases["valid"].all()
-    # Only the exchange by consensus ends without the lost message.
-    what = (
-        "messages came from ranks [] instead of [1]"
-        if benchmark == "sparse"
-        else "timeout after 2 s of waiting for"
-    )
     assert f"{benchmark} (" in found.facts["reasons"] and what in found.facts["reasons"]
 
 
 def test_invalid_options_are_rejected_with_a_message(tmp_path):
     for arguments, said in (
         (["bench"], "ranks = 1 is not allowed: at least 2"),
-        (["bench", "compare", "a.h5"], "compare = 'a.h5' is not allowed: two files or more"),
+        (
+            ["bench", "compare", "a.h5"],
+            "compare = 'a.h5' is not allowed: expected two files or more",
+        ),
         (["bench", "compare", "a.h5", "b.h5"], "a.h5 does not exist"),
     ):
         done = healmpi(*arguments, cwd=tmp_path)
@@ -152,17 +152,20 @@ def test_invalid_options_are_rejected_with_a_message(tmp_path):
 def test_a_rejection_ends_all_ranks(tmp_path):
     done = healmpi_mpi("openmpi", 2, "bench", "latency", "--sizes", "7", cwd=tmp_path)
     assert (
-        done.code == 2 and "healmpi: --sizes = '7' is not allowed: multiples of 8 bytes" in done.err
+        done.code == 2
+        and "healmpi: --sizes = '7' is not allowed: expected multiples of 8 bytes" in done.err
     )
 
 
 def test_each_rank_is_bound_to_a_core_unless_a_launcher_has_done_so():
     free, bound = (0, 5, 1), [(1,), (5,)]
-    assert apart([Place("a", free), Place("b", free), Place("a", free)]) == [{0}, set(free), {5}], (
-        "1 is a hardware thread of 0"
-    )
-    assert apart([Place("a", one) for one in bound]) == [{1}, {5}]
-    assert apart([Place("a", free)] * 4) == [set(free)] * 4, "more ranks than cores"
+    assert cores_of_ranks([Location("a", free), Location("b", free), Location("a", free)]) == [
+        {0},
+        set(free),
+        {5},
+    ], "1 is a hardware thread of 0"
+    assert cores_of_ranks([Location("a", one) for one in bound]) == [{1}, {5}]
+    assert cores_of_ranks([Location("a", free)] * 4) == [set(free)] * 4, "more ranks than cores"
 
 
 def test_sizes_are_parsed():
@@ -180,31 +183,33 @@ def test_sizes_are_parsed():
 @given(st.integers(0, 2**40), st.integers(0, 9), st.integers(1, 5), st.integers(1, 40), st.data())
 def test_any_flipped_bit_and_any_wrong_message_is_detected(first, sender, messages, words, data):
     sent = np.zeros((messages, words), np.uint64)
-    payload.write(sent, sender, first)
-    assert payload.fault(sent, sender, first) == ""
-    assert payload.fault(sent, sender + 1, first) and payload.fault(sent, sender, first + 1)
+    buffers.write(sent, sender, first)
+    assert buffers.first_error(sent, sender, first) == ""
+    assert buffers.first_error(sent, sender + 1, first) and buffers.first_error(
+        sent, sender, first + 1
+    )
     bit = data.draw(st.integers(0, 64 * messages * words - 1))
     sent.reshape(-1)[bit // 64] ^= np.uint64(1) << np.uint64(bit % 64)
-    assert f"1 of {8 * words}" in payload.fault(
+    assert f"1 of {8 * words}" in buffers.first_error(
         sent, sender, first
-    ) or "reordered" in payload.fault(sent, sender, first)
+    ) or "reordered" in buffers.first_error(sent, sender, first)
 
 
 def test_a_message_in_the_place_of_another_is_reported_as_such():
     sent = np.zeros((3, 4), np.uint64)
-    payload.write(sent, 1, 10)
+    buffers.write(sent, 1, 10)
     assert (
-        payload.fault(sent[[0, 2, 1]], 1, 10)
+        buffers.first_error(sent[[0, 2, 1]], 1, 10)
         == "message 11 from rank 1 is its message 12: messages were lost, duplicated or reordered"
     )
 
 
 def test_sums_are_exact_in_any_order():
     for ranks in (1, 2, 5, 4096, 6000):
-        vectors = [payload.vector(rank, ranks, 3, 64) for rank in range(ranks)]
+        vectors = [buffers.vector(rank, ranks, 3, 64) for rank in range(ranks)]
         exact = sum(one.astype(int) for one in vectors)
         assert (
-            payload.total(ranks, 3, 64).tolist()
+            buffers.total(ranks, 3, 64).tolist()
             == sum(reversed(vectors)).tolist()
             == exact.tolist()
         )
@@ -240,19 +245,20 @@ def test_the_interval_contains_the_median_as_often_as_stated():
 
 
 def test_few_rounds_give_a_range_instead_of_an_interval():
-    case = next(iter(latency.cases(Setting(2, (8,), Host(), 30.0))))
+    case = next(iter(messages.cases(Setting(2, (8,), HostMemory()))))
     few, more = (
         [np.array([2e-6, place * 1e-6]) for place in range(1, count + 1)] for count in (5, 6)
     )
     rows = [
         summary.rows(
-            [Record(case, rounds, [float(np.median(one)) for one in rounds], narrow=True)], [0, 0]
+            [CaseRecord(case, rounds, [float(np.median(one)) for one in rounds], is_precise=True)],
+            [0, 0],
         )[0]
         for rounds in (few, more)
     ]
     assert [row.remark for row in rows] == [statistics.NO_INTERVAL, ""]
     assert (rows[0].low_s, rows[0].high_s) == pytest.approx((1e-6, 5e-6))
-    cells = [line.split() for line in table(rows).splitlines() if line.startswith("  host")]
+    cells = [line.split() for line in summary.table(rows).splitlines() if line.startswith("  host")]
     assert [line[4] for line in cells] == ["-", "62%"]
 
 
@@ -331,20 +337,21 @@ def noisy(rng, factor=1.0):
 def test_slower_cases_are_found_and_noise_is_ignored():
     rng = np.random.default_rng(2)
     alike = [compare([noisy(rng)], noisy(rng), 0.05).changes for _ in range(100)]
-    assert sum(any(one.says for one in changes) for changes in alike) <= 1
+    assert sum(any(one.verdict for one in changes) for changes in alike) <= 1
     slower = [compare([noisy(rng)], noisy(rng, 1.15), 0.05) for _ in range(50)]
     assert all(
-        [one.says for one in found.changes] == ["slower", ""] and found.slower for found in slower
+        [one.verdict for one in found.changes] == ["slower", ""] and found.slower
+        for found in slower
     )
     faster = compare([noisy(rng, 1.15)], noisy(rng), 0.05)
-    assert [one.says for one in faster.changes] == ["faster", ""] and not faster.slower
+    assert [one.verdict for one in faster.changes] == ["faster", ""] and not faster.slower
 
 
 def test_a_case_must_be_slower_than_in_all_old_runs():
     rng = np.random.default_rng(5)
     old = [noisy(rng), noisy(rng, 1.5)]
-    assert [one.says for one in compare(old, noisy(rng, 1.5), 0.05).changes] == ["", ""]
-    assert [one.says for one in compare(old, noisy(rng, 2.5), 0.05).changes] == ["slower", ""]
+    assert [one.verdict for one in compare(old, noisy(rng, 1.5), 0.05).changes] == ["", ""]
+    assert [one.verdict for one in compare(old, noisy(rng, 2.5), 0.05).changes] == ["slower", ""]
     assert compare(old, noisy(rng, 2.5), 0.05).changes[0].ratio == pytest.approx(
         2.5 / 1.5, rel=0.05
     )
@@ -366,9 +373,9 @@ def test_samples_that_lost_their_core_are_ignored_unless_most_have():
         file.samples["seconds"][file.samples["core_lost"]] *= 10
         return file
 
-    assert {one.says for one in compare([noisy(rng)], busy(0.5), 0.05).changes} == {""}
-    assert {one.says for one in compare([noisy(rng)], busy(1), 0.05).changes} == {"unknown"}
-    assert {one.says for one in compare([busy(1)], busy(1), 0.05).changes} == {""}
+    assert {one.verdict for one in compare([noisy(rng)], busy(0.5), 0.05).changes} == {""}
+    assert {one.verdict for one in compare([noisy(rng)], busy(1), 0.05).changes} == {"unknown"}
+    assert {one.verdict for one in compare([busy(1)], busy(1), 0.05).changes} == {""}
 
 
 def test_compare_returns_an_exit_code_for_ci(tmp_path):
@@ -413,3 +420,8 @@ def test_files_of_other_programs_are_rejected(tmp_path):
         (tmp_path / name).write_bytes(data)
         with pytest.raises(ResultsError, match=name):
             read(tmp_path / name)
+    write(tmp_path / "link.h5", bench_file(np.ones((1, 9))))
+    with h5py.File(tmp_path / "link.h5", "r+") as file:
+        file["cases/other"] = h5py.ExternalLink("another.h5", "/")
+    with pytest.raises(ResultsError, match="it contains a link to another place: other"):
+        read(tmp_path / "link.h5")

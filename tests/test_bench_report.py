@@ -13,13 +13,12 @@ pytest.importorskip("matplotlib", reason="the extra `analysis` is not installed"
 from analysis_browser import browser, look
 from analysis_sample import write as write_results
 from bench_sample import case, groups, messages, write
-from healmpi_analysis.bench.figure import pictures
-from healmpi_analysis.bench.lines import panels
-from healmpi_analysis.bench.reading import library, read, read_all
+from healmpi_analysis.bench.figure import figures
+from healmpi_analysis.bench.reading import library, panels, read, read_all
 from healmpi_analysis.bench.sentences import sentence
 from healmpi_analysis.cli import main
 from healmpi_analysis.errors import AnalysisError
-from healmpi_analysis.text import binary, short
+from healmpi_analysis.formatting import binary, short
 
 MPICH = "MPICH Version:      5.0.2"
 
@@ -116,13 +115,13 @@ def test_invalid_cases_are_left_out_of_sentences_and_figures(tmp_path):
     ]
     assert benches[0].reasons == ("latency: a byte flipped", "and more")
     assert sentence("latency", benches).startswith("latency: 64 B take")
-    (picture,) = pictures("latency", "Latency", benches)
+    (picture,) = figures("latency", "Latency", benches)
     assert picture.frame["bytes"].min() == 64 and len(picture.frame) == 7
     broken = [one | {"valid": False} for one in messages()]
     benches = [read(write(tmp_path / "b.h5", broken))]
     assert (
         sentence("latency", benches) == "latency: no case is valid."
-        and pictures("latency", "Latency", benches) == []
+        and list(figures("latency", "Latency", benches)) == []
     )
 
 
@@ -224,7 +223,7 @@ def test_the_page_begins_with_the_verdict_the_machine_and_the_measurement(
         (lambda file: file.attrs.__delitem__("duration_s"), "duration_s"),
         (lambda file: file.__delitem__("cases/p50_s"), "/cases"),
         (
-            lambda file: file["cases"].update(other=h5py.ExternalLink("/etc/passwd", "/")),
+            lambda file: file["cases"].update(other=h5py.ExternalLink("another.h5", "/")),
             "link to another place",
         ),
     ],

@@ -9,17 +9,17 @@ import drawn
 import h5py
 import numpy as np
 import pytest
-from compare import assert_same, tables
-from launch import finish, mpirun, start
-from simulate import execute, simulate_config
+from compare import assert_same_on_ranks
+from simulate import bits, execute, simulate_config
 
 from healmpi.config import Config
-from healmpi.faults.behaviour import Band
-from healmpi.faults.lies import BEHAVIOURS
+from healmpi.faults.attackers import Attackers
+from healmpi.faults.behaviours import BEHAVIOURS, ONCE_HUB, AttackGroup
 from healmpi.messages import ASKERS, VIEW, Message
 from healmpi.overlay.elevator import CACHE_REPLY, CACHE_REQUEST
+from healmpi.overlay.elevator_node import ElevatorNode
 from healmpi.overlay.lift import GENERATORS, successors
-from healmpi.results import liars
+from healmpi.results import verdict
 from healmpi.settings import UsageError
 from healmpi.streams import picker
 
@@ -31,50 +31,54 @@ ELEVATOR = [
     "elevator.hub_count=6",
 ]
 
-VIEW_BEHAVIOURS = [name for name, one in BEHAVIOURS.items() if one.only_tells]
-"""Behaviours that falsify only views. test_model_attacks.py and test_lying_hubs.py test the
+VIEW_BEHAVIOURS = [name for name, one in BEHAVIOURS.items() if one.alters_only_views]
+"""Behaviours that falsify only views. test_model_attacks.py and test_byzantine_hubs.py test the
 others.
 """
 
 
 def behaviour(name: str, node: int = 7, nodes=(3, 5, 7, 8), size: int = 3):
-    return BEHAVIOURS[name](node, Band(nodes, size, 9), picker(1, "any"))
+    return BEHAVIOURS[name](node, AttackGroup(nodes, size, 9), picker(1, "any"))
 
 
 # The falsified answers.
 
 
 def test_a_silent_node_reports_an_empty_view():
-    assert behaviour("silent").tell(VIEW, (1, 2)) == () == behaviour("silent").tell(ASKERS, (1, 2))
+    assert (
+        behaviour("silent").alter_ids(VIEW, (1, 2))
+        == ()
+        == behaviour("silent").alter_ids(ASKERS, (1, 2))
+    )
 
 
 def test_a_promoter_adds_itself_to_its_view_and_names_only_itself_as_a_requester():
     one = behaviour("promote")
     for _ in range(20):
-        answer = one.tell(VIEW, (1, 2, 4))
+        answer = one.alter_ids(VIEW, (1, 2, 4))
         assert len(answer) == 3 and answer.count(7) == 1 and len({1, 2, 4} & set(answer)) == 2
-    assert one.tell(VIEW, (1, 7)) == (1, 7) and one.tell(ASKERS, (1, 2)) == (7,)
+    assert one.alter_ids(VIEW, (1, 7)) == (1, 7) and one.alter_ids(ASKERS, (1, 2)) == (7,)
 
 
 def test_colluders_name_themselves_and_random_colluders():
-    answers = [behaviour("collude").tell(VIEW, (1, 2)) for _ in range(2)]
+    answers = [behaviour("collude").alter_ids(VIEW, (1, 2)) for _ in range(2)]
     assert answers[0] == answers[1], "random numbers depend only on the seed"
     one = behaviour("collude")
-    answers = [one.tell(VIEW, (1, 2)) for _ in range(50)]
+    answers = [one.alter_ids(VIEW, (1, 2)) for _ in range(50)]
     assert all(ids[0] == 7 and len(set(ids)) == 3 for ids in answers) and set().union(*answers) == {
         3,
         5,
         7,
         8,
     }
-    assert behaviour("collude", size=9).tell(VIEW, (1, 2))[0] == 7
-    assert {one.tell(ASKERS, ())[0] for _ in range(50)} == {3, 5, 7, 8}
+    assert behaviour("collude", size=9).alter_ids(VIEW, (1, 2))[0] == 7
+    assert {one.alter_ids(ASKERS, ())[0] for _ in range(50)} == {3, 5, 7, 8}
 
 
 def test_members_of_a_bloc_always_name_the_same_nodes_and_themselves():
-    assert behaviour("bloc").tell(VIEW, (1, 2)) == (3, 5, 7)
-    assert behaviour("bloc", 8).tell(VIEW, (1, 2)) == (3, 5, 8)
-    assert {behaviour("bloc").tell(ASKERS, ())[0]} <= {3, 5, 7, 8}
+    assert behaviour("bloc").alter_ids(VIEW, (1, 2)) == (3, 5, 7)
+    assert behaviour("bloc", 8).alter_ids(VIEW, (1, 2)) == (3, 5, 8)
+    assert {behaviour("bloc").alter_ids(ASKERS, ())[0]} <= {3, 5, 7, 8}
 
 
 def test_only_answers_are_altered():
@@ -82,9 +86,34 @@ def test_only_answers_are_altered():
     assert behaviour("bloc")([ask, answer]) == [ask, answer._replace(payload=(3, 5, 7))]
 
 
+def test_a_custom_overlay_can_use_the_earlier_name_of_set_byzantine():
+    calls = []
+
+    class Custom(ElevatorNode):
+        def lie(self, lies):
+            calls.append(lies)
+
+    overlay = Custom.__new__(Custom)
+    overlay.set_byzantine(True)
+    assert calls == [True] and not overlay.lifts
+
+
+def test_a_combined_attack_that_began_as_a_hub_continues_after_a_checkpoint():
+    group = AttackGroup((7,), 3, 9, when=ONCE_HUB)
+    before, after = Attackers(1), Attackers(1)
+    before.hubs_of = lambda node: (node,)
+    before.add([7], "silent+promote", group)
+    before.decide()
+    assert before.answers[7](VIEW, (1, 2)) == ()
+    after.restore(before.state())
+    after.decide()
+    assert after.answers[7](VIEW, (1, 2)) == (), "it attacks, although it is no hub now"
+
+
 # The same results in all ways of execution.
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", range(12))
 def test_byzantine_runs_are_equal_with_and_without_real_messages(number):
     name = VIEW_BEHAVIOURS[number % len(VIEW_BEHAVIOURS)]
@@ -109,27 +138,8 @@ def test_byzantine_runs_are_equal_with_and_without_real_messages(number):
 def test_byzantine_runs_are_equal_on_any_number_of_ranks(flavour, ranks, tmp_path):
     run = [*ELEVATOR, "run.cycles=8", "faults.byzantine_fraction=0.1", "elevator.lift_cycle=4", "faults.churn_fraction=0.1",
            "faults.churn_first_cycle=3", "faults.churn_last_cycle=5"]  # fmt: skip
-    for clock in ("lockstep", "virtual"):
-        overrides = [
-            *run,
-            f"clock.kind={clock}",
-            *(["network.profile=aws"] if clock == "virtual" else []),
-        ]
-        alone = execute(overrides, tmp_path / f"alone-{clock}.h5")
-        sets = [part for one in overrides for part in ("--set", one)]
-        command = [
-            *mpirun(flavour, ranks),
-            "-m",
-            "mpi4py",
-            "-m",
-            "healmpi",
-            "run",
-            "-o",
-            f"{clock}.h5",
-            *sets,
-        ]
-        assert finish(start(command, tmp_path), 60).code == 0
-        assert_same(tables(alone), tables(tmp_path / f"{clock}.h5"), clock)
+    runs = [run, [*run, "clock.kind=virtual", "network.profile=aws"]]
+    assert_same_on_ranks(flavour, ranks, runs, [*map(bits, runs)], tmp_path)
 
 
 # Results file.
@@ -143,7 +153,7 @@ def test_the_file_records_byzantine_nodes_and_the_accuracy_of_the_honest_ones(tm
     path = execute([*drawn.TINY, "run.nodes=12", "run.cycles=6", plan], tmp_path / "run.h5")
     with h5py.File(path) as file:
         assert file["summary"].attrs["verdict"] == "VALID"
-        assert [liars.liars(file, cycle).tolist() for cycle in range(1, 7)] == [
+        assert [verdict.byzantine_nodes(file, cycle).tolist() for cycle in range(1, 7)] == [
             [],
             [1, 2, 3],
             [1, 3],
@@ -165,12 +175,12 @@ def hubs(*overrides: str) -> tuple[int, int]:
     of them are Byzantine.
     """
     run = simulate_config(Config.load(None, [*ELEVATOR, *overrides]).resolve())
-    lying = {fault.node for fault in run.faults if fault.kind == "byzantine"}
+    byzantine = {fault.node for fault in run.faults if fault.kind == "byzantine"}
     views = [
-        set(view.tolist()) for node, view in enumerate(run.rows[-1].views) if node not in lying
+        set(view.tolist()) for node, view in enumerate(run.rows[-1].views) if node not in byzantine
     ]
     common = set.intersection(*views) - {-1}
-    return len(common), len(common & lying)
+    return len(common), len(common & byzantine)
 
 
 def test_a_bloc_provides_all_hubs_and_lift_replaces_them_for_some_cycles():
@@ -199,11 +209,11 @@ def test_colluders_with_random_answers_fill_all_views_and_leave_no_common_hub():
     run = simulate_config(
         Config.load(None, [*ELEVATOR, "run.nodes=300", "faults.byzantine_fraction=0.1"]).resolve()
     )
-    lying = {fault.node for fault in run.faults if fault.kind == "byzantine"}
+    byzantine = {fault.node for fault in run.faults if fault.kind == "byzantine"}
     views = [
-        set(view.tolist()) for node, view in enumerate(run.rows[-1].views) if node not in lying
+        set(view.tolist()) for node, view in enumerate(run.rows[-1].views) if node not in byzantine
     ]
-    assert all(view <= lying for view in views) and not set.intersection(*views)
+    assert all(view <= byzantine for view in views) and not set.intersection(*views)
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,8 @@ import pytest
 from healmpi.algorithms import agreement
 from healmpi.algorithms.agreement import ATTEMPT_TICKS, GROUP_COMMIT, GROUP_PROMISE, GROUP_PROPOSE
 from healmpi.algorithms.averages.mean import Mean
-from healmpi.algorithms.central import GLOBAL_MODEL, Central, CentralSettings, Phase
+from healmpi.algorithms.central import GLOBAL_MODEL, MOST_REQUESTS, Central, CentralSettings, Phase
+from healmpi.algorithms.participation import MODEL_REQUEST
 from healmpi.messages import MODEL, Kind, Message
 from healmpi.node import (
     EnterGroup,
@@ -41,13 +42,23 @@ def vector(*values: float) -> np.ndarray:
     return np.array(values, np.float32)
 
 
-def rule(*hubs: int, fanout=1, weighting="hubs", delta=1, attempts=3, samples=1, **more) -> Central:
+def rule(
+    *hubs: int,
+    fanout=1,
+    weighting="hubs",
+    delta=1,
+    attempts=3,
+    samples=1,
+    joins=False,
+    **more,
+) -> Central:
     settings = CentralSettings(
         fanout, weighting, delta_ticks=delta, group_attempts=attempts, **more
     )
-    return Central(
-        Setup(ME, 100, settings, FixedHubs(*hubs), vector(1, 2), random.Random(1), Mean(), samples)
+    setup = Setup(
+        ME, 100, settings, FixedHubs(*hubs), vector(1, 2), random.Random(1), Mean(), samples
     )
+    return Central(setup._replace(joins=joins))
 
 
 def message(kind: Kind, source: int, payload=None, number: int = 0, cycle: int = 1) -> Message:
@@ -125,6 +136,26 @@ def test_a_client_without_an_answer_keeps_its_own_model():
     )
     heal.alarm(heal.wake)
     assert heal.model.tolist() == [9, 9] and heal.updated_in is None
+
+
+def test_a_newcomer_requests_the_global_model_before_it_trains():
+    heal = rule(7, newcomers_ask=True, joins=True)
+    (request,) = heal.begin(0, 4)
+    assert (request.kind, request.target, request.payload) == (MODEL_REQUEST, 7, None)
+    heal.receive(3, [message(GLOBAL_MODEL, 7, vector(5, 6), cycle=4)])
+    (train,) = heal.begin(20, 5)
+    assert isinstance(train, Train) and train.model.tolist() == [5, 6]
+
+    hub = rule(ME, newcomers_ask=True, joins=True, hubs_train=True)
+    assert hub.begin(0, 4) == [], "a hub does not add its initial model either"
+
+
+def test_a_newcomer_without_a_global_model_trains_after_some_rounds():
+    heal = rule(7, newcomers_ask=True, joins=True)
+    for cycle in range(MOST_REQUESTS):
+        assert heal.begin(20 * cycle, 4 + cycle)[0].kind == MODEL_REQUEST
+        heal.alarm(heal.wake)
+    assert isinstance(heal.begin(200, 9)[0], Train)
 
 
 @pytest.mark.parametrize(
@@ -290,7 +321,7 @@ def test_a_silent_coordinator_is_suspected_and_the_next_one_proposes():
 def test_a_coordinator_that_does_not_commit_is_suspected_too():
     hub, _ = hub_with_models(2, ME, 8)
     hub.receive(2, [message(GROUP_PROPOSE, 2)])
-    assert hub.agreement.phase is agreement.Phase.PROMISED and hub.wake == 1 + ATTEMPT_TICKS
+    assert hub.agreement.phase is agreement.AttemptPhase.PROMISED and hub.wake == 1 + ATTEMPT_TICKS
     assert [one.target for one in hub.alarm(hub.wake)] == [2, 8]
 
 
@@ -308,7 +339,7 @@ def test_after_an_abandoned_reduction_the_coordinator_tries_again_with_the_remai
     (report,) = hub.abandoned(GroupAbandoned(5, enter.epoch))
     assert (
         report.outcome == "abandoned"
-        and hub.agreement.phase is agreement.Phase.BROKEN
+        and hub.agreement.phase is agreement.AttemptPhase.BROKEN
         and hub.wake == 6
     )
     assert [(one.kind, one.target) for one in hub.alarm(6)] == [
@@ -325,7 +356,7 @@ def test_a_member_of_an_abandoned_group_waits_for_the_same_coordinator():
     member.receive(2, [message(GROUP_PROPOSE, 2)])
     member.receive(4, [message(GROUP_COMMIT, 2, (2, ME, 1, 1), 8)])
     member.abandoned(GroupAbandoned(6, 4))
-    assert member.agreement.phase is agreement.Phase.ELECTING
+    assert member.agreement.phase is agreement.AttemptPhase.ELECTING
     (promise,) = member.receive(7, [message(GROUP_PROPOSE, 2)])
     assert promise.target == 2
 

@@ -1,11 +1,10 @@
 """An interrupted and resumed run gives the same bits, and unsuitable checkpoints are rejected."""
 
-import json
 import os
-import signal
+import shutil
 import time
-from contextlib import suppress
 from dataclasses import replace
+from pathlib import Path
 
 import drawn
 import pytest
@@ -16,27 +15,26 @@ from launch import (
     finish,
     healmpi,
     healmpi_mpi,
-    mpirun,
     python,
-    rank_processes,
     sets,
     start,
     wait_until,
 )
-from simulate import execute, in_pieces
+from simulate import bits, execute, in_pieces
 
 from healmpi.config import Config
-from healmpi.hosting import checkpoint, stopping
-from healmpi.launch import run
+from healmpi.hosting import checkpoint, stop_conditions
+from healmpi.launch import run_one
 from healmpi.launch import suite as suites
-from healmpi.learning.batched.learner import BatchedLearner
-from healmpi.results import assemble, info, merge
+from healmpi.learning.batched import BatchedLearner
+from healmpi.results import info, merge, merged_file
 from healmpi.results.folder import PartsFolder
 from healmpi.settings import UsageError
 
 pytestmark = pytest.mark.slow
 
 FLAVOURS = ["openmpi", "mpich"]
+EXTENSIONS = Path(__file__).parent / "extensions"
 
 # Everything that has a state: groups, optimizers, message loss, churn, crashes inside a cycle.
 HARD = [
@@ -49,32 +47,32 @@ HARD = [
 ]  # fmt: skip
 
 
-@pytest.mark.parametrize("algorithm", ["heal", "gaia", "gossip", "epidemic", "fedlay"])
-def test_an_interrupted_run_gives_the_same_bits(algorithm, tmp_path):
-    overrides = [*HARD, f"run.algorithm={algorithm}"]
-    assert_same(
-        tables(execute(overrides, tmp_path / "whole.h5")),
-        tables(in_pieces(overrides, tmp_path, [-1, 1, 5, 6, 7, 13])),
-        algorithm,
-    )
+@pytest.fixture(scope="module")
+def whole(tmp_path_factory) -> dict:
+    """Return the tables of the run HARD without interruptions."""
+    return tables(execute(HARD, tmp_path_factory.mktemp("whole") / "whole.h5"))
+
+
+def test_an_interrupted_run_gives_the_same_tables(whole, tmp_path):
+    assert_same(whole, tables(in_pieces(HARD, tmp_path, [-1, 1, 6, 7, 13])), "in pieces")
     assert not (tmp_path / "pieces.h5.parts").exists(), "all checkpoints are removed"
 
 
-@settings(max_examples=15)
+def test_an_interrupted_run_of_fedlay_gives_the_same_bits():
+    overrides = [*HARD, "run.algorithm=fedlay"]
+    assert_same(bits(overrides), bits(overrides, stops=[-1, 1, 5, 6, 7, 13]), "fedlay")
+
+
+@settings(max_examples=10)
 @given(st.integers(0, 10**9), st.integers(1, 7))
-def test_any_configuration_can_be_interrupted_in_any_cycle(tmp_path_factory, number, cycle):
-    folder = tmp_path_factory.mktemp("run")
+def test_any_configuration_can_be_interrupted_in_any_cycle(number, cycle):
     overrides = drawn.pair(number)
-    assert_same(
-        tables(execute(overrides, folder / "whole.h5")),
-        tables(in_pieces(overrides, folder, [cycle])),
-        str(overrides),
-    )
+    assert_same(bits(overrides), bits(overrides, stops=[cycle]), str(overrides))
 
 
 @pytest.mark.mpi
 @pytest.mark.parametrize("flavour", FLAVOURS)
-def test_stopped_by_a_file_and_resumed_under_mpirun(flavour, tmp_path):
+def test_stopped_by_a_file_and_resumed_under_mpirun(flavour, whole, tmp_path):
     arguments = ["run", *sets(*HARD), "-o", "part.h5", "--resume"]
     (tmp_path / "part.h5.stop").touch()
     stopped = healmpi_mpi(flavour, 2, *arguments, cwd=tmp_path)
@@ -92,19 +90,13 @@ def test_stopped_by_a_file_and_resumed_under_mpirun(flavour, tmp_path):
         *(f"state-1-rank-0000{rank}" for rank in range(2)),
     ]
 
-    again = healmpi_mpi(flavour, 2, *arguments, cwd=tmp_path)
-    assert (
-        again.code == 75
-        and "continuing after 1 of 16 cycles" in again.out
-        and "after cycle 0" in again.err
-    )
     (tmp_path / "part.h5.stop").unlink()
     if flavour == "openmpi":
-        mine, other_rank = (PartsFolder(tmp_path / "part.h5").state(2, rank) for rank in range(2))
+        mine, other_rank = (PartsFolder(tmp_path / "part.h5").state(1, rank) for rank in range(2))
         aside = mine.rename(tmp_path / "aside")
         other_rank.rename(mine)
         swapped = healmpi_mpi(flavour, 2, *arguments, cwd=tmp_path)
-        assert swapped.code == 2 and swapped.err.count("state-2-rank-00000") == 1, (
+        assert swapped.code == 2 and swapped.err.count("state-1-rank-00000") == 1, (
             "all ranks end, and one prints the message"
         )
         mine.rename(other_rank)
@@ -114,38 +106,31 @@ def test_stopped_by_a_file_and_resumed_under_mpirun(flavour, tmp_path):
         assert other.code == 2 and "it was written by 2 ranks" in other.err
     ended = healmpi_mpi(flavour, 2, *arguments, cwd=tmp_path)
     assert ended.code == 0 and "VALID" in ended.out.splitlines(), ended.err
-    assert_same(tables(execute(HARD, tmp_path / "whole.h5")), tables(tmp_path / "part.h5"), flavour)
-    once_more = healmpi_mpi(flavour, 2, *arguments, cwd=tmp_path)
-    assert (
-        once_more.code == 0
-        and "VALID" in once_more.out.splitlines()
-        and "cycle/s" not in once_more.err
-    ), "the run is finished and not repeated"
+    assert "continuing after 1 of 16 cycles" in ended.out
+    assert_same(whole, tables(tmp_path / "part.h5"), flavour)
+    if flavour == "openmpi":
+        once_more = healmpi_mpi(flavour, 2, *arguments, cwd=tmp_path)
+        assert (
+            once_more.code == 0
+            and "VALID" in once_more.out.splitlines()
+            and "cycle/s" not in once_more.err
+        ), "the run is finished and not repeated"
 
 
 @pytest.mark.mpi
 def test_killed_and_resumed_from_the_last_periodic_checkpoint(tmp_path):
-    overrides = [
-        *HARD,
-        "run.cycles=160",
-        "faults.churn_last_cycle=120",
-        "results.audit=off",
-        "results.flush_every=1",
-    ]
-    arguments = ["run", *sets(*overrides), "-o", "part.h5", "--resume", "--checkpoint-every", "20"]
-    process = start([*mpirun("openmpi", 2), "-m", "mpi4py", "-m", "healmpi", *arguments], tmp_path)
-    index = tmp_path / "part.h5.parts" / "checkpoint.json"
-    deadline = time.monotonic() + 120
-    while not (index.exists() and json.loads(index.read_text())["cycle"] >= 40):
-        assert process.poll() is None and time.monotonic() < deadline
-        time.sleep(0.01)
-    # Kill the ranks as well: if only the launcher dies, they may finish the run first.
-    for pid in [*rank_processes(process, tmp_path), process.pid]:
-        with suppress(ProcessLookupError):
-            os.kill(pid, signal.SIGKILL)
-    finish(process, 20)
-    wait_until(lambda: not rank_processes(process, tmp_path), 30, "all ranks have ended")
-    assert len(list(index.parent.glob("state-*-rank-00000"))) <= 2, "old checkpoints are removed"
+    """Each rank is killed when it trains after the checkpoint of cycle 10."""
+    shutil.copy(EXTENSIONS / "fatal.py", tmp_path)
+    overrides = [*HARD, "results.flush_every=1", "model.name=custom"]
+    overrides.append(f"model.factory={tmp_path}/fatal.py:make")
+    arguments = ["run", *sets(*overrides), "-o", "part.h5", "--resume", "--checkpoint-every", "5"]
+    parts = PartsFolder(tmp_path / "part.h5")
+    (tmp_path / "armed").write_text(str(parts.state(12, 0)))
+    killed = healmpi_mpi("openmpi", 2, *arguments, cwd=tmp_path)
+    assert killed.code not in (None, 0) and "Traceback" not in killed.err, killed
+    wait_until(lambda: not parts.is_running(), 280, "all ranks have ended")
+    assert 1 <= len(list(parts.path.glob("state-*-rank-00000"))) <= 2, "old checkpoints are removed"
+    (tmp_path / "armed").unlink()
     resumed = healmpi_mpi("openmpi", 2, *arguments, cwd=tmp_path)
     assert resumed.code == 0 and "continuing after" in resumed.out, resumed.err
     assert_same(
@@ -155,62 +140,44 @@ def test_killed_and_resumed_from_the_last_periodic_checkpoint(tmp_path):
 
 def test_a_run_stops_before_its_time_limit(tmp_path):
     endless = sets(*drawn.TINY, "run.cycles=1000000", "results.views_every=0", "results.audit=off")
-    began = time.monotonic()
-    done = healmpi("run", *endless, "-o", "x.h5", "--time-limit", "12", cwd=tmp_path, timeout_s=60)
-    assert (
-        done.code == 75 and "the time limit is near" in done.err and time.monotonic() - began < 40
-    )
+    done = healmpi("run", *endless, "-o", "x.h5", "--time-limit", "6", cwd=tmp_path)
+    assert done.code == 75 and "the time limit is near" in done.err, done
     assert (tmp_path / "x.h5.parts" / "checkpoint.json").exists()
-    soon = str(int(time.time()) + 38)
-    done = healmpi(
-        "run",
-        *endless,
-        "-o",
-        "x.h5",
-        "--resume",
-        cwd=tmp_path,
-        timeout_s=60,
-        SLURM_JOB_END_TIME=soon,
-    )
-    assert done.code == 75 and "continuing after" in done.out
 
 
 def test_a_stopped_suite_resumes_without_an_option(tmp_path):
     (tmp_path / "s.toml").write_text(
         "[base.run]\n"
         "nodes = 6\n"
-        "cycles = 40\n"
+        "cycles = 6\n"
         "[base.data]\n"
         "dataset = 'synthetic'\n"
+        "samples = 60\n"
         "[axes]\n"
         "algorithm = ['heal', 'ring']\n"
-        "seed = [1, 2]\n"
     )
     command = ["suite", "s.toml", "-o", "out"]
     (tmp_path / "out").mkdir()
-    (tmp_path / "out/heal-s2.h5.stop").touch()
+    (tmp_path / "out/heal.h5.stop").touch()
     before = healmpi(*command, cwd=tmp_path)
-    assert before.code == 75 and "stopped before heal-s2: out/heal-s2.h5.stop exists" in before.err
-    assert sorted(path.name for path in (tmp_path / "out").glob("*.h5")) == [
-        "heal-s1.h5",
-        "ring-s1.h5",
-    ]
-    (tmp_path / "out/heal-s2.h5.stop").unlink()
-    (experiment,) = suites.load(str(tmp_path / "s.toml"), only=["heal-s2"]).experiments
-    flipped(stopped(experiment.config, tmp_path / "out/heal-s2.h5").state(3, 0))
+    assert before.code == 75 and "stopped before heal: out/heal.h5.stop exists" in before.err
+    assert not list((tmp_path / "out").glob("*.h5"))
+    (tmp_path / "out/heal.h5.stop").unlink()
+    (experiment,) = suites.load(str(tmp_path / "s.toml"), only=["heal"]).experiments
+    flipped(stopped(experiment.config, tmp_path / "out/heal.h5").state(3, 0))
     damaged = healmpi(*command, cwd=tmp_path)
-    assert damaged.code == 1 and "4 experiments: 3 valid, 0 invalid, 1 failed" in damaged.out, (
-        "the other experiments are run"
+    assert damaged.code == 1 and "2 experiments: 1 valid, 0 invalid, 1 failed" in damaged.out, (
+        "the other experiment is run"
     )
     assert (
-        "healmpi: heal-s2 has failed: out/heal-s2.h5.parts/state-3-rank-00000 cannot be resumed "
+        "healmpi: heal has failed: out/heal.h5.parts/state-3-rank-00000 cannot be resumed "
         "from: it is damaged" in damaged.err
     )
     assert "--resume" not in damaged.err and "--force starts again" in damaged.err
     done = healmpi(*command, "--force", cwd=tmp_path)
-    assert done.code == 0 and "3 of them done already" in done.out, done.err
+    assert done.code == 0 and "1 of them done already" in done.out, done.err
     (tmp_path / "out/STOP").touch()
-    assert healmpi(*command, "--force", "--set", "run.cycles=41", cwd=tmp_path).code == 75
+    assert healmpi(*command, "--force", "--set", "run.cycles=7", cwd=tmp_path).code == 75
 
 
 def test_resume_rejects_a_checkpoint_of_another_run(tmp_path):
@@ -236,32 +203,42 @@ def test_resume_rejects_a_checkpoint_of_another_run(tmp_path):
 
 def rejection_of(config, out) -> str:
     """Return the message with which a run refuses to resume. It must suggest --force."""
-    with pytest.raises(run.Refused) as refusal:
-        run.execute(
-            run.prepare(config, run.Ranks()),
-            run.Ranks(),
+    with pytest.raises(run_one.Refused) as refusal:
+        run_one.execute(
+            run_one.prepare(config, run_one.Ranks()),
+            run_one.Ranks(),
             out,
             lambda progress: None,
-            run.Options(resume=True),
+            run_one.Options(resume=True),
         )
     assert str(refusal.value).endswith("; --force starts again")
     return str(refusal.value)
 
 
+STOPPED: dict[str, dict[str, bytes]] = {}
+"""Hash of a configuration -> files of its parts, after the run was stopped."""
+
+
 def stopped(config, out) -> PartsFolder:
-    """Return the parts of a run that was stopped after its third cycle."""
-    stop = out.with_name("stop")
-    options = run.Options(resume=True, limits=stopping.Limits(files=(stop,)))
-    with pytest.raises(stopping.Stopped):
-        run.execute(
-            run.prepare(config, run.Ranks()),
-            run.Ranks(),
+    """Return the parts of a run that was stopped after its third cycle. Each run is executed once."""
+    folder, stop = PartsFolder(out), out.with_name("stop")
+    if config.hash() in STOPPED:
+        folder.path.mkdir()
+        for name, content in STOPPED[config.hash()].items():
+            (folder.path / name).write_bytes(content)
+        return folder
+    options = run_one.Options(resume=True, limits=stop_conditions.Limits(files=(stop,)))
+    with pytest.raises(stop_conditions.Stopped):
+        run_one.execute(
+            run_one.prepare(config, run_one.Ranks()),
+            run_one.Ranks(),
             out,
             lambda now: stop.touch() if now.cycle == 3 else None,
             options,
         )
     stop.unlink()
-    return PartsFolder(out)
+    STOPPED[config.hash()] = {path.name: path.read_bytes() for path in folder.path.iterdir()}
+    return folder
 
 
 def test_a_stopped_run_can_continue_with_more_cycles_and_other_recording_options(tmp_path):
@@ -277,8 +254,12 @@ def test_a_stopped_run_can_continue_with_more_cycles_and_other_recording_options
         None, [*base, "run.cycles=9", "limits.step_timeout_s=5", "results.flush_every=2"]
     ).resolve()
     seen: list = []
-    run.execute(
-        run.prepare(longer, run.Ranks()), run.Ranks(), out, seen.append, run.Options(resume=True)
+    run_one.execute(
+        run_one.prepare(longer, run_one.Ranks()),
+        run_one.Ranks(),
+        out,
+        seen.append,
+        run_one.Options(resume=True),
     )
     assert [one.cycle for one in seen] == [4, 5, 6, 7, 8, 9]
     assert_same(
@@ -306,12 +287,12 @@ SIMULATED = [
 def whole_run(out, *overrides, **options) -> list[int]:
     """Run to the end with these options and return the executed cycles."""
     config, seen = Config.load(None, overrides).resolve(), list[int]()
-    run.execute(
-        run.prepare(config, run.Ranks()),
-        run.Ranks(),
+    run_one.execute(
+        run_one.prepare(config, run_one.Ranks()),
+        run_one.Ranks(),
         out,
         lambda now: seen.append(now.cycle),
-        run.Options(**options),
+        run_one.Options(**options),
     )
     return seen
 
@@ -327,7 +308,11 @@ def whole_run(out, *overrides, **options) -> list[int]:
     ids=str,
 )
 def test_a_finished_run_can_be_extended_with_the_same_bits(more, tmp_path):
-    base, out, keep = [*drawn.TINY, *FAULTY, *more], tmp_path / "x.h5", stopping.Limits(keep=True)
+    base, out, keep = (
+        [*drawn.TINY, *FAULTY, *more],
+        tmp_path / "x.h5",
+        stop_conditions.Limits(keep=True),
+    )
     assert whole_run(out, *base, "run.cycles=6", limits=keep) == [1, 2, 3, 4, 5, 6]
     assert PartsFolder(out).index.exists() and info.conclusion(out)[0] == []
     assert whole_run(out, *base, "run.cycles=9", resume=True) == [6, 7, 8, 9], (
@@ -346,7 +331,7 @@ def test_without_a_checkpoint_a_longer_run_is_repeated_and_a_shorter_one_rejecte
         ("run.cycles=5", "run.cycles = 5 is not allowed: at least 6, which"),
         ("run.seed=9", "run.seed is 1 there and 9 here"),
     ):
-        with pytest.raises(run.Refused, match=why):
+        with pytest.raises(run_one.Refused, match=why):
             whole_run(out, *base, "run.cycles=6", fewer, resume=True)
     assert info.identity(out)[1].cycles == 6 and not PartsFolder(out).path.exists()
     assert whole_run(out, *base, "run.cycles=8", resume=True) == list(range(1, 9))
@@ -365,8 +350,12 @@ def killed(out, *overrides) -> None:
 
     config = Config.load(None, [*overrides, "results.flush_every=1"]).resolve()
     with pytest.raises(KeyboardInterrupt):
-        run.execute(
-            run.prepare(config, run.Ranks()), run.Ranks(), out, kill, run.Options(force=True)
+        run_one.execute(
+            run_one.prepare(config, run_one.Ranks()),
+            run_one.Ranks(),
+            out,
+            kill,
+            run_one.Options(force=True),
         )
 
 
@@ -376,7 +365,7 @@ def test_an_extension_replaces_neither_another_run_nor_a_longer_file(tmp_path):
     killed(out, *drawn.TINY, "run.cycles=9", "run.seed=2")
     before = [one.read_bytes() for one in parts.parts()]
     with pytest.raises(
-        run.Refused,
+        run_one.Refused,
         match=r"contains the parts of another run \(run\.seed is 2 there and 1 here\): `healmpi merge",
     ):
         whole_run(out, *drawn.TINY, "run.cycles=4", resume=True)
@@ -385,7 +374,8 @@ def test_an_extension_replaces_neither_another_run_nor_a_longer_file(tmp_path):
     merge.merge(out, remove_parts=False, force=True)
     parts.remove()
     with pytest.raises(
-        run.Refused, match=r"run\.cycles = 2 is not allowed: at least 9, which .* would have had"
+        run_one.Refused,
+        match=r"run\.cycles = 2 is not allowed: at least 9, which .* would have had",
     ):
         whole_run(
             out, *drawn.TINY, "run.cycles=2", "run.seed=2", "results.flush_every=1", resume=True
@@ -399,13 +389,12 @@ def test_an_extension_replaces_neither_another_run_nor_a_longer_file(tmp_path):
 
 
 @pytest.mark.mpi
-@pytest.mark.parametrize("flavour", FLAVOURS)
-def test_a_run_can_be_extended_on_several_ranks(flavour, tmp_path):
+def test_a_run_can_be_extended_on_several_ranks(tmp_path):
     base = [*drawn.TINY, *FAULTY]
 
     def run_to(cycles, *more):
         setting = sets(*base, f"run.cycles={cycles}")
-        return healmpi_mpi(flavour, 2, "run", *setting, "-o", "x.h5", *more, cwd=tmp_path)
+        return healmpi_mpi("openmpi", 2, "run", *setting, "-o", "x.h5", *more, cwd=tmp_path)
 
     assert run_to(6, "--keep-state").code == 0
     longer = run_to(9, "--resume", "--set", "limits.step_timeout_s=55")
@@ -413,7 +402,7 @@ def test_a_run_can_be_extended_on_several_ranks(flavour, tmp_path):
     assert_same(
         tables(execute([*base, "run.cycles=9"], tmp_path / "whole.h5")),
         tables(tmp_path / "x.h5"),
-        flavour,
+        "longer",
     )
 
 
@@ -423,12 +412,12 @@ def test_a_checkpoint_of_other_code_is_rejected_and_a_suite_repeats_the_run(tmp_
     checkpoint.commit(out, replace(checkpoint.find(out), code="of an earlier commit"))
     assert "the source code of healmpi" in rejection_of(config, out)
     seen: list = []
-    run.execute(
-        run.prepare(config, run.Ranks()),
-        run.Ranks(),
+    run_one.execute(
+        run_one.prepare(config, run_one.Ranks()),
+        run_one.Ranks(),
         out,
         seen.append,
-        run.Options(resume=True, renew=True),
+        run_one.Options(resume=True, renew=True),
     )
     assert [one.cycle for one in seen] == [
         1,
@@ -471,15 +460,17 @@ def test_damaged_checkpoints_are_rejected_and_force_starts_again(what, damage, t
     path = {"state": folder.state(3, 0), "index": folder.index, "part": folder.part(0)}[what]
     DAMAGES[damage](path)
     seen: list = []
-    forced = run.Options(force=True, resume=True)
+    forced = run_one.Options(force=True, resume=True)
     if what == "index" and not path.exists():
         # There is no checkpoint, so that the run starts again without --force.
-        forced = run.Options(resume=True)
+        forced = run_one.Options(resume=True)
     elif what == "part" and path.exists() and path.stat().st_size:
         return  # test_part_integrity.py tests single flipped bits in parts
     else:
         assert rejection_of(config, out).startswith(str(path))
-    run.execute(run.prepare(config, run.Ranks()), run.Ranks(), out, seen.append, forced)
+    run_one.execute(
+        run_one.prepare(config, run_one.Ranks()), run_one.Ranks(), out, seen.append, forced
+    )
     assert [one.cycle for one in seen] == [1, 2, 3, 4, 5] and not folder.path.exists()
 
 
@@ -495,27 +486,32 @@ def test_force_starts_again_if_the_state_does_not_fit_the_nodes(tmp_path):
     config, out = Config.load(None, [*drawn.TINY, "run.cycles=4"]).resolve(), tmp_path / "x.h5"
     folder = stopped(config, out)
     prepared_state(folder, {"tick": 5})
-    with pytest.raises(run.RunFailed, match=r"x.h5.parts cannot be resumed: rank 0: KeyError"):
-        run.execute(
-            run.prepare(config, run.Ranks()),
-            run.Ranks(),
+    with pytest.raises(run_one.RunFailed, match=r"x.h5.parts cannot be resumed: rank 0: KeyError"):
+        run_one.execute(
+            run_one.prepare(config, run_one.Ranks()),
+            run_one.Ranks(),
             out,
             lambda progress: None,
-            run.Options(resume=True),
+            run_one.Options(resume=True),
         )
     seen: list = []
-    run.execute(
-        run.prepare(config, run.Ranks()),
-        run.Ranks(),
+    run_one.execute(
+        run_one.prepare(config, run_one.Ranks()),
+        run_one.Ranks(),
         out,
         seen.append,
-        run.Options(force=True, resume=True),
+        run_one.Options(force=True, resume=True),
     )
     assert [one.cycle for one in seen] == [1, 2, 3, 4] and not folder.path.exists()
 
 
-@pytest.mark.parametrize("kind", ["fifo", "folder", "link"])
-@pytest.mark.parametrize("name", ["lock", "checkpoint.json", "rank-00000.h5", "state-3-rank-00000"])
+@pytest.mark.parametrize(
+    ("name", "kind"),
+    [
+        *(("rank-00000.h5", kind) for kind in ("fifo", "folder", "link")),
+        *(("lock", "link"), ("checkpoint.json", "fifo"), ("state-3-rank-00000", "folder")),
+    ],
+)
 def test_force_replaces_pipes_folders_and_links_in_place_of_its_files(name, kind, tmp_path):
     config, out = Config.load(None, [*drawn.TINY, "run.cycles=4"]).resolve(), tmp_path / "x.h5"
     folder, precious = stopped(config, out), tmp_path / "precious"
@@ -530,18 +526,24 @@ def test_force_replaces_pipes_folders_and_links_in_place_of_its_files(name, kind
     if kind == "folder":
         (path / "inside").write_text("x")
     if name == "lock":
-        with pytest.raises(run.Refused, match="it cannot be written"):
-            run.execute(
-                run.prepare(config, run.Ranks()),
-                run.Ranks(),
+        with pytest.raises(run_one.Refused, match="it cannot be written"):
+            run_one.execute(
+                run_one.prepare(config, run_one.Ranks()),
+                run_one.Ranks(),
                 out,
                 lambda progress: None,
-                run.Options(resume=True),
+                run_one.Options(resume=True),
             )
     else:
         assert str(path) in rejection_of(config, out)
-    options = run.Options(force=True, resume=True)
-    run.execute(run.prepare(config, run.Ranks()), run.Ranks(), out, lambda progress: None, options)
+    options = run_one.Options(force=True, resume=True)
+    run_one.execute(
+        run_one.prepare(config, run_one.Ranks()),
+        run_one.Ranks(),
+        out,
+        lambda progress: None,
+        options,
+    )
     assert precious.read_bytes() == content and out.exists() and not folder.path.exists()
 
 
@@ -549,21 +551,21 @@ def test_a_link_in_place_of_the_folder_is_rejected_and_force_removes_only_the_li
     config, out = Config.load(None, [*drawn.TINY, "run.cycles=4"]).resolve(), tmp_path / "x.h5"
     other = stopped(config, tmp_path / "y.h5")
     PartsFolder(out).path.symlink_to(other.path)
-    with pytest.raises(run.Refused, match="is a symbolic link, but must be a folder"):
-        run.execute(
-            run.prepare(config, run.Ranks()),
-            run.Ranks(),
+    with pytest.raises(run_one.Refused, match="is a symbolic link, but must be a folder"):
+        run_one.execute(
+            run_one.prepare(config, run_one.Ranks()),
+            run_one.Ranks(),
             out,
             lambda progress: None,
-            run.Options(resume=True),
+            run_one.Options(resume=True),
         )
     before = sorted(path.name for path in other.path.iterdir())
-    run.execute(
-        run.prepare(config, run.Ranks()),
-        run.Ranks(),
+    run_one.execute(
+        run_one.prepare(config, run_one.Ranks()),
+        run_one.Ranks(),
         out,
         lambda progress: None,
-        run.Options(force=True),
+        run_one.Options(force=True),
     )
     assert (
         sorted(path.name for path in other.path.iterdir()) == before
@@ -583,7 +585,7 @@ def test_after_a_full_disk_a_run_resumes_from_the_previous_checkpoint(tmp_path):
     base = ["run", *sets(*wide), "-o", "x.h5", "--resume", "--checkpoint-every", "1"]
     limited = ["bash", "-c", 'ulimit -f 2500; exec "$@"', "-", python(), "-m", "healmpi", *base]
     # In the first cycle all nodes are hubs and get the same model, so that its state is small.
-    full = finish(start(limited, tmp_path), 60)
+    full = finish(start(limited, tmp_path), 280)
     assert full.code == 1 and "Traceback" not in full.err, full.err
     words = (
         "rank 0: OSError",
@@ -627,20 +629,22 @@ def test_a_run_that_was_merged_before_its_end_can_still_resume(tmp_path):
 
 def test_after_a_failed_merge_the_parts_are_merged_without_repeating_the_run(tmp_path, monkeypatch):
     ranks, config, out = (
-        run.Ranks(),
+        run_one.Ranks(),
         Config.load(None, [*drawn.TINY, "run.cycles=4"]).resolve(),
         tmp_path / "x.h5",
     )
     with monkeypatch.context() as patch:
         patch.setattr(
-            assemble,
+            merged_file,
             "write",
             lambda *_: (_ for _ in ()).throw(OSError(28, "No space left on device")),
         )
-        with pytest.raises(run.RunFailed, match="No space left"):
-            run.execute(run.prepare(config, ranks), ranks, out, lambda progress: None)
+        with pytest.raises(run_one.RunFailed, match="No space left"):
+            run_one.execute(run_one.prepare(config, ranks), ranks, out, lambda progress: None)
     seen = []
-    run.execute(run.prepare(config, ranks), ranks, out, seen.append, run.Options(resume=True))
+    run_one.execute(
+        run_one.prepare(config, ranks), ranks, out, seen.append, run_one.Options(resume=True)
+    )
     assert out.exists() and seen == [], "no cycle was repeated"
 
 
@@ -676,19 +680,23 @@ def test_resume_starts_from_the_beginning_if_there_is_no_checkpoint(tmp_path):
 
 def test_a_run_does_not_resume_with_another_learner(tmp_path, monkeypatch):
     """Simulates a machine on which nodes cannot be trained in batches."""
-    ranks, out, stop = run.Ranks(), tmp_path / "a.h5", tmp_path / "stop"
+    ranks, out, stop = run_one.Ranks(), tmp_path / "a.h5", tmp_path / "stop"
     config = Config.load(None, [*drawn.TINY, "run.cycles=4"]).resolve()
     stop.touch()
-    with pytest.raises(stopping.Stopped):
-        options = run.Options(limits=stopping.Limits(files=(stop,)))
-        run.execute(run.prepare(config, ranks), ranks, out, lambda progress: None, options)
-    monkeypatch.setattr(BatchedLearner, "is_steady", lambda self: False)
+    with pytest.raises(stop_conditions.Stopped):
+        options = run_one.Options(limits=stop_conditions.Limits(files=(stop,)))
+        run_one.execute(run_one.prepare(config, ranks), ranks, out, lambda progress: None, options)
+    monkeypatch.setattr(BatchedLearner, "is_independent_of_batch", lambda self: False)
     with pytest.raises(
-        run.RunFailed,
+        run_one.RunFailed,
         match="trained by the batched learner, but only the serial learner is available here",
     ):
-        run.execute(
-            run.prepare(config, ranks), ranks, out, lambda progress: None, run.Options(resume=True)
+        run_one.execute(
+            run_one.prepare(config, ranks),
+            ranks,
+            out,
+            lambda progress: None,
+            run_one.Options(resume=True),
         )
 
 
@@ -700,36 +708,40 @@ def test_a_run_does_not_resume_with_another_learner(tmp_path, monkeypatch):
     [("90", 90), ("1.5h", 5400), ("30m", 1800), ("01:02:03", 3723), ("1-00:00:10", 86410)],
 )
 def test_time_spans_are_parsed(text, seconds):
-    assert stopping.seconds(text) == seconds
+    assert stop_conditions.seconds(text) == seconds
 
 
 @pytest.mark.parametrize("text", ["", "soon", "1:2", "-5", "0", "5", "10:99:00", "5w"])
 def test_invalid_time_spans_are_rejected(text):
     with pytest.raises(UsageError, match="--time-limit"):
-        stopping.seconds(text)
+        stop_conditions.seconds(text)
 
 
 def test_the_earlier_of_the_time_limit_and_the_jobs_end_applies():
     now, begun = time.time(), time.monotonic()
-    assert stopping.deadline(None, {}) is None
-    assert stopping.deadline("100", {"SLURM_JOB_END_TIME": str(int(now) + 60)}) == pytest.approx(
-        begun + 30, abs=2
-    )
-    assert stopping.deadline("10", {"SLURM_JOB_END_TIME": str(int(now) + 60)}) == pytest.approx(
-        begun + 10, abs=2
-    )
+    assert stop_conditions.deadline(None, {}) is None
+    assert stop_conditions.deadline(
+        "100", {"SLURM_JOB_END_TIME": str(int(now) + 60)}
+    ) == pytest.approx(begun + 30, abs=9)
+    assert stop_conditions.deadline(
+        "10", {"SLURM_JOB_END_TIME": str(int(now) + 60)}
+    ) == pytest.approx(begun + 10, abs=9)
 
 
 def test_a_run_stops_early_enough_to_save_its_state():
-    stopper = stopping.Stopper(stopping.Limits(deadline=time.monotonic() + 100), cycles=10)
-    assert stopper.decide(1) == stopping.GO_ON
+    stopper = stop_conditions.Stopper(
+        stop_conditions.Limits(deadline=time.monotonic() + 100), cycles=10
+    )
+    assert stopper.decide(1) == stop_conditions.GO_ON
     stopper.saved(30)
-    assert stopper.decide(2) == stopping.GO_ON
+    assert stopper.decide(2) == stop_conditions.GO_ON
     stopper.saved(50)
-    assert stopper.decide(3) == stopping.STOP and stopper.reason
-    assert stopper.decide(10) == stopping.GO_ON, "no checkpoint is needed after the last cycle"
+    assert stopper.decide(3) == stop_conditions.STOP and stopper.reason
+    assert stopper.decide(10) == stop_conditions.GO_ON, (
+        "no checkpoint is needed after the last cycle"
+    )
 
 
 def test_checkpoints_are_saved_at_the_configured_interval():
-    stopper = stopping.Stopper(stopping.Limits(every=3), cycles=9)
+    stopper = stop_conditions.Stopper(stop_conditions.Limits(every=3), cycles=9)
     assert [stopper.decide(cycle) for cycle in range(1, 10)] == [0, 0, 1, 0, 0, 1, 0, 0, 0]

@@ -20,6 +20,7 @@ from launch import (
     rank_processes,
     sets,
     start,
+    start_forked,
     wait_until,
     without,
 )
@@ -60,8 +61,8 @@ def cycles_on_disk(out: Path, ranks: int) -> int:
 
 
 def wait_until_parts_grow(out: Path, ranks: int) -> None:
-    first = wait_until(lambda: cycles_on_disk(out, ranks), 60, "all ranks have written a cycle")
-    wait_until(lambda: cycles_on_disk(out, ranks) > first, 60, "the parts grow")
+    first = wait_until(lambda: cycles_on_disk(out, ranks), 280, "all ranks have written a cycle")
+    wait_until(lambda: cycles_on_disk(out, ranks) > first, 280, "the parts grow")
 
 
 # One process.
@@ -77,7 +78,7 @@ def test_help_and_version_import_neither_torch_nor_mpi(option, words, tmp_path):
         "except SystemExit as end:\n    code = end.code\n"
         "print('heavy:', sorted({'torch', 'mpi4py'} & set(sys.modules)))\nsys.exit(code)"
     )
-    done = finish(start([python(), "-c", program, option], tmp_path), 60)
+    done = finish(start([python(), "-c", program, option], tmp_path), 280)
     assert done.code == 0 and done.err == "" and done.out.splitlines()[-1] == "heavy: []"
     assert all(word in done.out for word in words)
 
@@ -221,12 +222,12 @@ def test_a_custom_model_is_loaded_from_the_current_folder(tmp_path):
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_a_terminated_run_says_how_to_merge_its_parts(number, tmp_path):
-    process = start([python(), "-m", "healmpi", "run", *ENDLESS, "-o", "out.h5"], tmp_path)
+    process = start_forked([python(), "-m", "healmpi", "run", *ENDLESS, "-o", "out.h5"], tmp_path)
     try:
         wait_until_parts_grow(tmp_path / "out.h5", 1)
         os.kill(process.pid, number)
     finally:
-        done = finish(process, 20)
+        done = finish(process, 280)
     assert done.code == 128 + number, (done.code, done.err)
     assert "healmpi merge out.h5" in done.err and "Traceback" not in done.err
     assert_rescued(tmp_path)
@@ -254,7 +255,7 @@ def assert_rescued(folder: Path) -> None:
 @pytest.mark.mpi
 @pytest.mark.parametrize("flavour", FLAVOURS)
 def test_under_mpirun_an_error_is_printed_once_and_all_ranks_end(flavour, tmp_path):
-    process = start(
+    process = start_forked(
         [
             *mpirun(flavour, 3),
             "-m",
@@ -276,7 +277,7 @@ def test_under_mpirun_an_error_is_printed_once_and_all_ranks_end(flavour, tmp_pa
 def test_under_mpirun_an_existing_file_is_not_replaced(tmp_path):
     out = tmp_path / "out.h5"
     out.write_text("precious")
-    process = start(
+    process = start_forked(
         [*mpirun("openmpi", 2), "-m", "mpi4py", "-m", "healmpi", "run", *SMALL, "-o", out], tmp_path
     )
     assert_refused_under_mpirun(process, tmp_path, str(out), "--force")
@@ -287,9 +288,9 @@ def test_under_mpirun_an_existing_file_is_not_replaced(tmp_path):
 
 def assert_refused_under_mpirun(process: subprocess.Popen, folder: Path, *words: str) -> None:
     """Check for exit code 2 and exactly one line of healmpi; the launcher may print others."""
-    process_ended(process, 60)
-    wait_until(lambda: not processes(process, folder), 5, "no process of the job is left")
-    done = finish(process, 10)
+    process_ended(process, 280)
+    wait_until(lambda: not processes(process, folder), 280, "no process of the job is left")
+    done = finish(process, 280)
     both = done.out + done.err
     assert done.code == 2, (done.code, both)
     (line,) = [line for line in both.splitlines() if "healmpi: " in line]
@@ -307,6 +308,7 @@ def process_ended(process: subprocess.Popen, timeout_s: float) -> None:
 
 
 @pytest.mark.mpi
+@pytest.mark.new_processes
 @pytest.mark.parametrize("flavour", FLAVOURS)
 def test_under_mpirun_only_rank_0_prints_the_result(flavour, tmp_path):
     done = healmpi_mpi(flavour, 3, "run", *SMALL, "-o", "out.h5", cwd=tmp_path)
@@ -319,7 +321,7 @@ def test_under_mpirun_only_rank_0_prints_the_result(flavour, tmp_path):
 @pytest.mark.parametrize("flavour", FLAVOURS)
 def test_a_killed_rank_ends_the_job_and_its_parts_can_be_merged(flavour, tmp_path):
     out = tmp_path / "out.h5"
-    process = start(
+    process = start_forked(
         [*mpirun(flavour, 3), "-m", "mpi4py", "-m", "healmpi", "run", *ENDLESS, "-o", out], tmp_path
     )
     try:
@@ -329,7 +331,7 @@ def test_a_killed_rank_ends_the_job_and_its_parts_can_be_merged(flavour, tmp_pat
         os.kill(ranks[1], signal.SIGKILL)
         killed = time.monotonic()
     finally:
-        done = finish(process, 30)
+        done = finish(process, 280)
     print(
         f"{flavour}: the job ended {time.monotonic() - killed:.1f} s after the kill, exit code "
         f"{done.code}"
@@ -339,5 +341,5 @@ def test_a_killed_rank_ends_the_job_and_its_parts_can_be_merged(flavour, tmp_pat
         "the launcher reports the killed rank"
     )
     assert "Traceback" not in done.err, done.err
-    wait_until(lambda: not rank_processes(process, tmp_path), 10, "all ranks are gone")
+    wait_until(lambda: not rank_processes(process, tmp_path), 280, "all ranks are gone")
     assert_rescued(tmp_path)

@@ -19,7 +19,7 @@ from simulate import execute
 
 from healmpi.results.integrity import seal
 
-OK, USAGE, REGRESSED, NOT_JUDGED = 0, 2, 3, 4
+OK, USAGE, REGRESSED, NOT_EVALUATED = 0, 2, 3, 4
 
 
 def seeds(
@@ -180,7 +180,7 @@ def test_two_single_runs_with_different_seeds_give_no_verdict(tmp_path, capsys, 
         out.splitlines()[-1] == "verdict: one run each with different seeds: no verdict"
         and "accurate" not in out
     )
-    assert main(["compare", str(a), str(b), "-q", "--ignore-time", "--strict"]) == NOT_JUDGED
+    assert main(["compare", str(a), str(b), "-q", "--ignore-time", "--strict"]) == NOT_EVALUATED
 
 
 def test_a_single_run_is_compared_with_the_run_of_the_same_seed(tmp_path, capsys):
@@ -204,7 +204,7 @@ def test_an_accuracy_that_b_did_not_measure_is_ignored(tmp_path, capsys):
     )
     assert main(["compare", str(a), str(b), "-q", "--ignore-time"]) == OK
     assert "needs an evaluated cycle on both sides" in capsys.readouterr().out
-    assert main(["compare", str(a), str(b), "-q", "--ignore-time", "--strict"]) == NOT_JUDGED
+    assert main(["compare", str(a), str(b), "-q", "--ignore-time", "--strict"]) == NOT_EVALUATED
 
 
 # Time.
@@ -221,7 +221,7 @@ def test_time_is_compared_only_between_alternating_repeats(tmp_path, capsys, cou
         and "not evaluated: needs at least 3 runs per side, started alternately" in out
     )
     assert out.splitlines()[-1] == "verdict: no difference seen, seconds per cycle not evaluated"
-    assert main(["compare", str(a), str(b), "-q", "--strict"]) == NOT_JUDGED
+    assert main(["compare", str(a), str(b), "-q", "--strict"]) == NOT_EVALUATED
 
 
 def test_ignored_time_is_reported_and_needs_no_repeats(tmp_path, capsys):
@@ -268,6 +268,7 @@ def empty(folder: Path) -> None:
     (folder / "heal 1.h5").write_bytes(b"")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "make", [missing_group, missing_seed, invalid, truncated, killed, empty], ids=broken
 )

@@ -9,14 +9,14 @@ from hypothesis import strategies as st
 from torch import nn
 from torch.nn.functional import avg_pool2d, conv2d, cross_entropy, max_pool2d
 
-from healmpi.learning.convolutions import Largest, Mean, Pooled, PooledConv2d
+from healmpi.learning.convolutions import AveragePooled, MaxPooled, Pooled, PooledConv2d
 from healmpi.learning.models.flat import FlatModel
 from healmpi.learning.models.lenet5 import Lenet5
 
 SIZES = st.integers(3, 8)
 
 
-@pytest.mark.parametrize("kind", [Largest, Mean])
+@pytest.mark.parametrize("kind", [MaxPooled, AveragePooled])
 @given(
     seed=st.integers(0, 2**31), samples=st.integers(1, 33), inside=st.integers(1, 6), channels=st.integers(1, 9), height=SIZES, width=SIZES,
     side=st.sampled_from([1, 3, 5]), margin=st.integers(0, 2), first=st.booleans(),
@@ -34,7 +34,7 @@ def test_a_convolution_equals_that_of_torch(
     for parameter in module.parameters():
         # The layer must overwrite existing gradients.
         parameter.grad = torch.full_like(parameter, torch.nan)
-    pooled = max_pool2d if kind is Largest else avg_pool2d
+    pooled = max_pool2d if kind is MaxPooled else avg_pool2d
     theirs = pooled(module(x.requires_grad_()), 2).relu()
     gradient = torch.randn(theirs.shape)
     of_x, *of_parameters = torch.autograd.grad(theirs, [x, *module.parameters()], gradient)
@@ -63,11 +63,11 @@ def test_lenet5s_gradient_equals_that_of_autograd(samples, pooling):
     loss = cross_entropy(network(x), labels)
     loss.backward()
     expected = flat.gradient.clone()
-    torch.testing.assert_close(network.descend(x, labels), loss.detach())
+    torch.testing.assert_close(network.backward(x, labels), loss.detach())
     torch.testing.assert_close(flat.gradient, expected, atol=1e-6, rtol=1e-3)
     with torch.no_grad():
-        judged = network(x)
-    torch.testing.assert_close(judged, network(x).detach(), atol=1e-5, rtol=1e-4)
+        found = network(x)
+    torch.testing.assert_close(found, network(x).detach(), atol=1e-5, rtol=1e-4)
 
 
 def test_an_average_merged_into_the_convolution_equals_one_applied_after_it():

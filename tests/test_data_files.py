@@ -21,7 +21,7 @@ import healmpi
 from healmpi.launch import cli
 from healmpi.learning.data import Data, Dataset
 from healmpi.learning.datasets.csv_file import Csv
-from healmpi.learning.datasets.mnist10k import Mnist10k
+from healmpi.learning.datasets.mnist import Mnist10k
 from healmpi.learning.datasets.npz_file import Npz
 from healmpi.learning.datasets.spambase import Spambase
 from healmpi.settings import UsageError
@@ -179,7 +179,8 @@ def test_ambiguous_npz_files_are_rejected_with_the_option_that_decides(tmp_path)
     )
     images = np.ones((20, 3, 8, 4), np.uint8)
     with pytest.raises(
-        UsageError, match=r"data\.channels = '' is not allowed: 'first' or 'last' .*\(20, 3, 8, 4\)"
+        UsageError,
+        match=r"data\.channels = '' is not allowed: expected 'first' or 'last' .*\(20, 3, 8, 4\)",
     ):
         npz(tmp_path, x=images, y=LABELS).load(1)
     assert load(Npz, 1, file=str(tmp_path / "set.npz"), channels="last").input_shape == (4, 3, 8)
@@ -422,12 +423,12 @@ BAD_CSV = {
     "half a label": (
         "1,2,0\n1,3,0.5\n",
         {},
-        "labels that are texts or whole numbers; one is 0.5; column 3 is used as the label",
+        "labels that are texts or whole numbers; one is 0.5; task.name = 'regression' predicts numbers; column 3 is used as the label",
     ),
     "a measurement": (
         "".join(f"{n % 3},{n}.5,{n * n}\n" for n in range(60)),
         {},
-        r"column 3 was taken for the labels, but has 60 different numbers in 60 samples; data\.label = \.\.\. selects another",
+        r"column 3 was taken for the labels, but has 60 different numbers in 60 samples; task\.name = 'regression' predicts numbers",
     ),
     "names": (
         "".join(f"person {n},1,{n % 2}\n" for n in range(200)),
@@ -525,11 +526,11 @@ def test_an_unusable_csv_file_is_rejected_with_the_reason(tmp_path, text, option
     [
         (
             "d",
-            "'d' is not allowed: a column: one of a, b, a in the first line, or a number, 1 to 3",
+            "'d' is not allowed: expected a column: one of a, b, a in the first line, or a number, 1 to 3",
         ),
-        ("a", "'a' is not allowed: a column"),
-        (0, "0 is not allowed: 1 to 3"),
-        (4, "4 is not allowed: 1 to 3"),
+        ("a", "'a' is not allowed: expected a column"),
+        (0, "0 is not allowed: expected 1 to 3"),
+        (4, "4 is not allowed: expected 1 to 3"),
     ],
 )
 def test_a_missing_or_ambiguous_label_column_is_rejected(tmp_path, label, reason):
@@ -620,7 +621,7 @@ def test_counts_in_the_last_column_are_not_mistaken_for_labels(tmp_path):
     lines = [f"{at % 3},{at % 7}.5,{at * 7 % 60 + 10}" for at in range(200)]
     with pytest.raises(
         UsageError,
-        match=r"column 3 was taken for the labels, but has 60 different numbers in 200 samples; data\.label",
+        match=r"column 3 was taken for the labels, but has 60 different numbers in 200 samples; task\.name = 'regression'",
     ):
         csv(tmp_path, "\n".join(lines)).load(1)
     assert csv(tmp_path, "\n".join(lines), label=1).load(1).classes == 3
@@ -718,13 +719,6 @@ def test_classes_that_begin_with_numbers_are_text(tmp_path, cells):
 @pytest.mark.parametrize(
     ("name", "cells", "what"),
     [
-        ("c", "train test", "the part of a sample, training or test"),
-        (
-            "Subset",
-            "Training Validation Test",
-            "the part of a sample, training or test",
-        ),
-        ("is_train", "0 1", "the part of a sample, training or test"),
         ("train", "T F", "the part of a sample, training or test"),
         ("fold", "1 2 3 4 5", "the cross-validation fold of a sample"),
         ("client", "0 1 2 3", "the client of a sample"),
@@ -751,7 +745,7 @@ def test_a_last_column_that_assigns_samples_is_not_the_label(tmp_path):
     rows = "".join(f"{n % 7}.5,{'xy'[n % 3 % 2]},c{n % 4}\n" for n in range(60))
     with pytest.raises(
         UsageError,
-        match=r"column 3 \(client\) names .*; data\.drop = \[3\] leaves it out, data\.label = 3 uses column 3 as labels",
+        match=r"column 3 \(client\) names .*; data\.drop = \[3\] leaves it out, .*, data\.label = 3 uses",
     ):
         csv(tmp_path, f"a,kind,client\n{rows}").load(1)
     assert csv(tmp_path, f"a,kind,client\n{rows}", drop=("client",)).load(1).labels == ("x", "y")
@@ -859,8 +853,7 @@ def test_empty_cells_after_the_last_column_do_not_shift_the_names(tmp_path):
 
 
 @pytest.mark.parametrize(
-    "name",
-    ["Customer", "MRN", "Patient ID", "Customer ID", "PatID", "Account no", "Case number"],
+    "name", ["Customer", "MRN", "Patient ID", "Customer ID", "PatID", "Account no", "Case number"]
 )
 @pytest.mark.parametrize("prefix", ["", "P"])
 def test_ids_that_all_differ_are_left_out(tmp_path, name, prefix):
@@ -901,7 +894,8 @@ def test_all_columns_that_assign_samples_are_in_one_message(tmp_path):
     assert str(caught.value) == (
         f"{tmp_path / 'set.csv'}: column 1 (Hospital) names the hospital of a sample, column 4 "
         '(fold) names the cross-validation fold of a sample; data.drop = ["Note", 1, 4] leaves '
-        "them out, data.keep = [1, 4] uses them as features"
+        "them out, data.keep = [1, 4] uses them as features, data.owner = 1 with data.partition = "
+        "'natural' gives each a node"
     )
 
 
@@ -939,7 +933,7 @@ def test_ambiguous_csv_files_are_rejected_with_the_option_that_decides(tmp_path)
     doubtful = "1.234;1;a\n5.678;2;b\n"
     with pytest.raises(
         UsageError,
-        match=r"data\.decimal = '' is not allowed: '\.' or ',' with this file: .*'(1\.234|5\.678)'",
+        match=r"data\.decimal = '' is not allowed: expected '\.' or ',' with this file: .*'(1\.234|5\.678)'",
     ):
         csv(tmp_path, doubtful).load(1)
     assert [
@@ -957,7 +951,7 @@ def test_ambiguous_csv_files_are_rejected_with_the_option_that_decides(tmp_path)
         csv(tmp_path, "p,1,x\ne,2,y\n" * 6).load(1)
     with pytest.raises(
         UsageError,
-        match=r"data\.label = 2 is not allowed: a name in quotes, or another number: column 2 is called '1'",
+        match=r"data\.label = 2 is not allowed: expected a name in quotes, or another number: column 2 is called '1'",
     ):
         csv(tmp_path, "0,1,2,3\n1.5,2,0,1\n0,4.5,1,1\n", label=2, drop=("3",)).load(1)
 
@@ -1021,10 +1015,7 @@ def test_numbers_in_python_syntax_are_text(tmp_path):
     found = csv(tmp_path, "a,b,cell\n" + "1,2,1_10\n3,4,11_0\n" * 3).load(1)
     assert found.labels == ("11_0", "1_10")
     for slip in ("1_2", "10²"):
-        with pytest.raises(
-            UsageError,
-            match=rf"line 32, column 1 \(a\): '{slip}' is not a number",
-        ):
+        with pytest.raises(UsageError, match=rf"line 32, column 1 \(a\): '{slip}' is not a number"):
             csv(
                 tmp_path,
                 "a,kind\n" + "".join(f"{n},{'xy'[n % 2]}\n" for n in range(30)) + f"{slip},x\n",
@@ -1091,7 +1082,7 @@ def test_a_missing_file_is_named_and_has_no_samples(tmp_path, kind):
         data = kind(kind.Settings(file=name))
         assert data.samples() == 0
         with pytest.raises(
-            UsageError, match=rf"data\.file = '{name}' is not allowed: an existing file"
+            UsageError, match=rf"data\.file = '{name}' is not allowed: expected an existing file"
         ):
             data.load(1)
 

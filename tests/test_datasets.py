@@ -12,8 +12,7 @@ import pytest
 import healmpi.learning.datasets
 from healmpi.extension import discover
 from healmpi.learning.data import Data, Dataset, dataset
-from healmpi.learning.datasets.idx import IDX_NAMES, FashionMnist, Mnist
-from healmpi.learning.datasets.mnist10k import Mnist10k
+from healmpi.learning.datasets.mnist import IDX_NAMES, FashionMnist, Mnist, Mnist10k
 from healmpi.learning.datasets.spambase import Spambase
 from healmpi.learning.datasets.synthetic import Synthetic
 from healmpi.settings import UsageError
@@ -280,19 +279,22 @@ def test_the_shipped_data_sets_declare_their_size_and_default_model():
     assert said == {
         "csv": (0, False, "mlp"),
         "fashion-mnist": (60_000, True, "lenet5"),
+        "leaf": (10_000, True, "mlp"),
         "mnist": (60_000, True, "lenet5"),
         "mnist10k": (9_000, True, "lenet5"),
         "npz": (0, True, "mlp"),
+        "shakespeare": (27_031, False, "gpt"),
         "spambase": (4_100, False, "logistic"),
         "synthetic": (2_000, False, "mlp"),
+        "text": (0, False, "gpt"),
     }
 
 
 def test_data_and_partitions_can_be_used_without_torch():
     code = """if True:
-        import sys, healmpi.learning.datasets, healmpi.learning.models, healmpi.learning.learners, healmpi.learning.partition
+        import sys, healmpi.learning.datasets, healmpi.learning.models, healmpi.learning.learner_kinds, healmpi.learning.partition
         from healmpi.extension import discover
-        for package in (healmpi.learning.datasets, healmpi.learning.models, healmpi.learning.learners):
+        for package in (healmpi.learning.datasets, healmpi.learning.models):
             assert discover(package, object)
         sys.exit("torch" in sys.modules)"""
     assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0

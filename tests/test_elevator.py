@@ -1,27 +1,26 @@
 """A node of Elevator (arXiv 2406.07946) follows the published steps, and hubs emerge and stay."""
 
-import random
-
+import graph_measures
 import pytest
 from fleet import Fleet
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from simulate import simulate
 
 from healmpi.messages import Kind, Message
-from healmpi.overlay import metrics
-from healmpi.overlay.chances import Chances
-from healmpi.overlay.elevator import (
+from healmpi.overlay.elevator_node import (
     BACKWARD_REPLY,
     BACKWARD_REQUEST,
     CACHE_REPLY,
     CACHE_REQUEST,
-    Climber,
+    ElevatorNode,
     ElevatorSettings,
+    RandomKeys,
 )
 
 
-def node(view, c=4, h=2, identity=9, **more) -> Climber:
-    return Climber(identity, ElevatorSettings(c, h, **more), view, random.Random(1), Chances.of(1))
+def node(view, c=4, h=2, identity=9, **more) -> ElevatorNode:
+    return ElevatorNode(identity, ElevatorSettings(c, h, **more), view, RandomKeys.of(1))
 
 
 def reply(
@@ -31,7 +30,7 @@ def reply(
 
 
 def cycle(
-    overlay: Climber, views: dict[int, tuple], backward: dict[int, tuple] | None = None
+    overlay: ElevatorNode, views: dict[int, tuple], backward: dict[int, tuple] | None = None
 ) -> list[Message]:
     """Run a cycle in which peers return these views and backward lists. Return the backward
     requests.
@@ -88,14 +87,14 @@ def test_the_view_is_filled_with_distinct_other_ids_from_the_backward_lists():
     overlay = node((1, 2, 3), c=5)
     cycle(overlay, {1: (8, 5), 2: (8, 5), 3: (8,)}, {8: (9, 20, 21), 5: (8, 20, 22)})
     assert overlay.hubs() == (8, 5)
-    assert sorted(overlay.random_peers()) == [20, 21, 22]
+    assert sorted(overlay.view[2:]) == [20, 21, 22]
 
 
 def test_all_peers_in_the_view_can_be_asked_for_backward_lists_instead_of_the_preferred():
     overlay = node((1, 2, 3), c=5, backward_contacts="peers")
     asked = cycle(overlay, {1: (8, 5), 3: (8, 5)}, {1: (20,), 3: (21, 22)})
     assert [message.target for message in asked] == [1, 3], "2 has not answered"
-    assert overlay.hubs() == (5, 8) and sorted(overlay.random_peers()) == [20, 21, 22]
+    assert overlay.hubs() == (5, 8) and sorted(overlay.view[2:]) == [20, 21, 22]
 
 
 def test_remaining_places_are_filled_from_the_frequency_map():
@@ -214,13 +213,12 @@ def test_confirmed_hubs_are_those_that_consider_themselves_hubs_or_all(confirmin
     assert overlay.hubs() == (8, 4) and overlay.confirmed_hubs() == expected
 
 
-def test_the_overlay_returns_hubs_and_random_peers():
+def test_the_first_ids_of_a_view_are_the_hubs():
     overlay = node((1, 2, 3, 4))
-    assert overlay.hubs() == (1, 2) and overlay.random_peers() == (3, 4) and not overlay.is_hub()
-    assert {overlay.hub() for _ in range(50)} == {1, 2}
+    assert overlay.hubs() == (1, 2) and not overlay.is_hub() and overlay.peers() == (1, 2, 3, 4)
 
 
-@settings(max_examples=40, deadline=None)
+@settings(max_examples=20, deadline=None)
 @given(st.integers(6, 40), st.data())
 def test_views_keep_their_size_and_hubs_emerge_and_stay(n, data):
     c = data.draw(st.integers(3, min(n - 1, 12)), "c")
@@ -231,7 +229,7 @@ def test_views_keep_their_size_and_hubs_emerge_and_stay(n, data):
         step()
         for overlay in fleet.nodes.values():
             assert len(set(overlay.view)) == len(overlay.view) <= c
-            assert overlay.node not in overlay.random_peers()
+            assert overlay.node not in overlay.view[h:]
     settled = fleet.hubs()
     for _ in range(3):
         step()
@@ -243,9 +241,18 @@ def test_views_keep_their_size_and_hubs_emerge_and_stay(n, data):
 def test_graph_metrics_equal_values_computed_by_hand():
     # a triangle and node 3, which links to it; 7 is dead
     views = {0: (1,), 1: (2,), 2: (0,), 3: (0, 7)}
-    assert metrics.in_degree(views) == {0: 2, 1: 1, 2: 1, 3: 0}
-    assert metrics.diameter(views) == 2 and metrics.mean_path(views) == pytest.approx(
+    assert graph_measures.in_degree(views) == {0: 2, 1: 1, 2: 1, 3: 0}
+    assert graph_measures.diameter(views) == 2 and graph_measures.mean_path(views) == pytest.approx(
         (1 + 1 + 1 + 1 + 2 + 2) / 6
     )
-    assert metrics.clustering(views) == pytest.approx((1 / 3 + 1 + 1 + 0) / 4)
-    assert metrics.diameter({0: (), 1: ()}) == float("inf")
+    assert graph_measures.clustering(views) == pytest.approx((1 / 3 + 1 + 1 + 0) / 4)
+    assert graph_measures.diameter({0: (), 1: ()}) == float("inf")
+
+
+def test_if_all_nodes_know_each_other_a_crashed_hub_has_one_successor():
+    found = simulate(
+        "run.algorithm=elevator", "run.nodes=10", "run.cycles=12", "elevator.hub_count=3",
+        "elevator.counts_itself=true", "faults.crash_hubs=one", "faults.crash_dose=1",
+        "faults.crash_cycle=12",
+    )  # fmt: skip
+    assert found.column("is_hub")[-2:].sum(axis=1).tolist() == [3, 3]

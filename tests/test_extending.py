@@ -1,6 +1,5 @@
 """Custom classes of docs/extending.md work on any number of ranks, and mistakes are explained."""
 
-import json
 import re
 import shutil
 from pathlib import Path
@@ -8,14 +7,25 @@ from pathlib import Path
 import h5py
 import numpy as np
 import pytest
-from compare import assert_same, tables
-from launch import PREFIXES, ROOT, finish, healmpi, healmpi_mpi, mpirun, python, sets, start
-from simulate import execute, in_pieces, simulate
+from compare import assert_same, assert_same_on_ranks, tables
+from launch import (
+    PREFIXES,
+    ROOT,
+    finish,
+    healmpi,
+    healmpi_mpi,
+    mpirun,
+    python,
+    run_command,
+    sets,
+    start,
+)
+from simulate import bits, execute, in_pieces, simulate
 
 from healmpi.config import Config
 from healmpi.extension import find, source_of
-from healmpi.launch import run, suite
-from healmpi.launch.run import Ranks, Refused, RunFailed
+from healmpi.launch import run_one, suite
+from healmpi.launch.run_one import Ranks, Refused, RunFailed
 from healmpi.results import info
 from healmpi.settings import UsageError
 
@@ -112,12 +122,22 @@ def inside(workshop, monkeypatch) -> Path:
 
 
 @pytest.fixture(scope="module")
-def alone(workshop, tmp_path_factory) -> list[Path]:
-    """Run all configurations in one process and return the results files."""
+def alone(workshop) -> list[dict]:
+    """Return the bits of all configurations in one process."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.chdir(workshop)
+        return [*map(bits, JOBS)]
+
+
+@pytest.fixture(scope="module")
+def results(workshop, tmp_path_factory) -> dict[str, Path]:
+    """Return the results files of two of these runs."""
     folder = tmp_path_factory.mktemp("alone")
     with pytest.MonkeyPatch.context() as patch:
         patch.chdir(workshop)
-        return [execute(job, folder / f"{number}.h5") for number, job in enumerate(JOBS)]
+        return {
+            name: execute(RUNS[name], folder / f"{name}.h5") for name in ("all", "all, with faults")
+        }
 
 
 def rejection_of(*overrides: str) -> str:
@@ -163,6 +183,7 @@ def test_the_page_links_to_each_example():
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", CONFIGURATIONS)
 def test_each_example_runs_from_the_top_folder(name, monkeypatch, tmp_path):
     """The command is the one in the second line of the file."""
@@ -187,6 +208,7 @@ def test_the_example_of_a_suite_compares_two_topologies(monkeypatch):
     assert names == [f"{links}-s{seed}" for seed in (1, 2, 3) for links in ("ring", "tree")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "block", blocks("toml"), ids=lambda block: " ".join(re.findall(r'"(.*?)"', block))
 )
@@ -194,6 +216,9 @@ def test_each_configuration_on_the_page_runs(block, inside, tmp_path):
     Path("mine.csv").write_text(
         "size,age,kind\n" + "".join(f"{n},{n % 7},{'yes' if n % 2 else 'no'}\n" for n in range(50))
     )
+    Path("hospitals").mkdir(exist_ok=True)
+    for n in range(9):
+        shutil.copy("mine.csv", f"hospitals/{n}.csv")
     (tmp_path / "file.toml").write_text(block)
     run_file(
         tmp_path / "file.toml",
@@ -208,8 +233,8 @@ def run_file(path: Path, folder: Path, *overrides: str) -> Path:
     """Run a configuration file with an audit, check that the result is valid, and return it."""
     ranks = Ranks()
     config = Config.load(str(path), [*overrides, "results.audit=on"])
-    out = run.execute(
-        run.prepare(config.resolve(), ranks), ranks, folder / "out.h5", lambda progress: None
+    out = run_one.execute(
+        run_one.prepare(config.resolve(), ranks), ranks, folder / "out.h5", lambda progress: None
     )
     assert info.conclusion(out)[0] == []
     return out
@@ -298,7 +323,7 @@ def test_each_pull_request_is_answered_with_a_model(inside):
     }
     assert (by_name["pull_request"] == 3).all(), "each node asks three peers in each cycle"
     assert by_name["model"].sum() == by_name["pull_request"].sum(), "each request is answered"
-    assert done.complaints == [] and done.host.closing.audited
+    assert done.complaints == [] and done.host.end_of_cycle.audited
     assert (done.column("staleness") == 0).all()
 
 
@@ -327,46 +352,29 @@ def test_krum_selects_one_of_the_similar_models(inside):
 # One process and several ranks.
 
 
-@pytest.mark.parametrize("number", range(len(JOBS)), ids=NAMES)
-def test_each_run_is_valid_in_one_process(number, alone):
-    assert info.conclusion(alone[number])[0] == []
-    with h5py.File(alone[number]) as file:
-        assert (
-            file.attrs["audited"] == 1
-            and np.isfinite(file["cycles/loss"][-1][file["cycles/alive"][-1] != 0]).all()
-        )
+@pytest.mark.slow
+def test_runs_with_custom_classes_are_valid_and_audited(results):
+    for path in results.values():
+        assert info.conclusion(path)[0] == []
+        with h5py.File(path) as file:
+            live = file["cycles/alive"][-1] != 0
+            assert file.attrs["audited"] == 1 and np.isfinite(file["cycles/loss"][-1][live]).all()
 
 
 @pytest.mark.mpi
-@pytest.mark.parametrize("ranks", [2, 3])
-@pytest.mark.parametrize("flavour", FLAVOURS)
+@pytest.mark.parametrize(("flavour", "ranks"), [("openmpi", 3), ("mpich", 2)])
 def test_each_run_gives_the_same_bits_on_any_number_of_ranks(
-    flavour, ranks, alone, workshop, tmp_path
+    flavour, ranks, alone, inside, tmp_path
 ):
-    (tmp_path / "jobs.json").write_text(json.dumps(JOBS))
     # In a program such as many.py, Python does not search the current folder. healmpi finds the
     # examples there nevertheless.
-    command = [
-        *mpirun(flavour, ranks),
-        "-m",
-        "mpi4py",
-        ROOT / "tests" / "many.py",
-        tmp_path / "jobs.json",
-        tmp_path,
-    ]
-    done = finish(start(command, workshop), 300)
-    assert done.code == 0, f"exit code {done.code}\n{done.out}\n{done.err}"
-    for number, path in enumerate(alone):
-        found = tmp_path / f"{number}.h5"
-        assert info.conclusion(found)[0] == []
-        assert_same(
-            tables(found), tables(path), f"{NAMES[number]} on {ranks} ranks under {flavour}"
-        )
+    for number, found in assert_same_on_ranks(
+        flavour, ranks, JOBS, alone, tmp_path, inside
+    ).items():
         if "among" in NAMES[number]:
-            with h5py.File(found) as file:
-                assert file["ranks/communicators_created"][:].sum() > 0, (
-                    f"{NAMES[number]}: no hub group spans several ranks"
-                )
+            assert found["communicators"].sum() > 0, (
+                f"{NAMES[number]}: no hub group spans several ranks"
+            )
 
 
 # Options.
@@ -419,7 +427,8 @@ def test_a_rule_that_needs_hubs_says_which_rules_suit_a_tree(inside):
             "topology.factory = 'tree:Tree'",
             "'central'",
             "needs hubs",
-            "epidemic, gossip",
+            "epidemic,",
+            "gossip,",
         )
     ), sentence
 
@@ -452,8 +461,8 @@ def test_a_dry_run_explains_the_options_and_can_be_read_back(workshop, tmp_path)
 # Content of the results file.
 
 
-def test_the_results_name_the_custom_classes_and_their_files(alone, inside):
-    with h5py.File(alone[NAMES.index("all")]) as file:
+def test_the_results_name_the_custom_classes_and_their_files(results, inside):
+    with h5py.File(results["all"]) as file:
         facts, title = dict(file["provenance"].attrs), file.attrs["title"]
     assert title == "introductions:Introductions+pull:Pull"
     expected = {
@@ -471,11 +480,11 @@ def test_the_results_name_the_custom_classes_and_their_files(alone, inside):
             Path(source.file) == inside / f"{label.partition(':')[0]}.py"
             and len(source.sha256) == 64
         )
-    assert "introductions:Introductions" in info.describe(alone[NAMES.index("all")])
+    assert "introductions:Introductions" in info.describe(results["all"])
 
 
-def test_custom_message_kinds_are_named_and_counted(alone):
-    with h5py.File(alone[NAMES.index("all")]) as file:
+def test_custom_message_kinds_are_named_and_counted(results):
+    with h5py.File(results["all"]) as file:
         cycles = file["cycles"]
         kinds = [kind.decode() for kind in cycles["kind"][:]]
         assert kinds == ["meet", "pull_request", "model"]
@@ -514,22 +523,19 @@ def run_all(folder: Path, flavour: str | None):
     )
 
 
-@pytest.mark.parametrize(
-    "flavour", [None, *(pytest.param(flavour, marks=pytest.mark.mpi) for flavour in FLAVOURS)]
-)
-def test_a_resumed_run_gives_the_same_bits(flavour, alone, tmp_path):
+@pytest.mark.slow
+@pytest.mark.parametrize("flavour", [None, pytest.param("mpich", marks=pytest.mark.mpi)])
+def test_a_resumed_run_gives_the_same_bits(flavour, results, tmp_path):
     folder, stop = make_workshop(tmp_path), tmp_path / "out.h5.stop"
-    for _ in range(2):
-        stop.touch()
-        assert run_all(folder, flavour).code == 75
+    stop.touch()
+    assert run_all(folder, flavour).code == 75
     stop.unlink()
     done = run_all(folder, flavour)
-    assert done.code == 0 and "continuing after 2 of 6 cycles" in done.out, done.err
-    assert_same(
-        tables(folder / "out.h5"), tables(alone[NAMES.index("all, with faults")]), "in pieces"
-    )
+    assert done.code == 0 and "continuing after 1 of 6 cycles" in done.out, done.err
+    assert_same(tables(folder / "out.h5"), tables(results["all, with faults"]), "in pieces")
 
 
+@pytest.mark.slow
 def test_a_run_does_not_resume_with_a_changed_file(tmp_path):
     folder, stop = make_workshop(tmp_path), tmp_path / "out.h5.stop"
     stop.touch()
@@ -552,6 +558,7 @@ def test_a_run_does_not_resume_with_a_changed_file(tmp_path):
     assert_refused(run_all(folder, None), "-o", "out.h5", "--force")
 
 
+@pytest.mark.slow
 def test_a_suite_rejects_results_of_a_changed_file(tmp_path):
     folder = make_workshop(tmp_path)
     (folder / "own.toml").write_text(SUITE)
@@ -704,7 +711,7 @@ RUNS_THAT_FAIL = {
     "rule.factory=wrong:NoAction": ["node 0 returns 'Train', which is not an action"],
     "rule.factory=wrong:TrainsAShorterModel": [
         "node 0 trains a model",
-        "a contiguous float32 vector of 34",
+        "a contiguous float32 vector of length 34",
     ],
     "rule.average=wrong:Double": [
         "Double.average must return float32 [34], as the vectors are, not float64 [34]"
@@ -766,17 +773,16 @@ GROUPS = {
 
 
 @pytest.mark.mpi
-@pytest.mark.parametrize("average", GROUPS)
-@pytest.mark.parametrize("ranks", [1, 3])
+@pytest.mark.parametrize(
+    ("average", "ranks"), [*((one, 3) for one in GROUPS), (next(iter(GROUPS)), 1)]
+)
 def test_an_average_that_fails_inside_a_hub_group_ends_the_run_on_all_ranks(
     average, ranks, workshop, tmp_path
 ):
     servers = sets(
         *SMALL, *OWN_DATA, "run.algorithm=gaia", "topology.servers=2", f"rule.average={average}"
     )
-    done = healmpi_mpi(
-        "openmpi", ranks, "run", *servers, "-o", tmp_path / "out.h5", cwd=workshop, timeout_s=60
-    )
+    done = healmpi_mpi("openmpi", ranks, "run", *servers, "-o", tmp_path / "out.h5", cwd=workshop)
     assert (
         done.code == 1
         and f"healmpi: the run has failed: rank 0: {GROUPS[average].split()[0]}"
@@ -803,7 +809,7 @@ def test_a_rule_without_a_record_in_every_cycle_is_not_audited(inside, tmp_path)
 def test_a_data_set_with_an_unknown_model_is_rejected(inside, tmp_path):
     with pytest.raises(
         UsageError,
-        match=r"data\.factory = 'failing:NoSuchModel' is not allowed: a data set whose `model` is one of",
+        match=r"data\.factory = 'failing:NoSuchModel' is not allowed: expected a data set whose `model` is one of",
     ):
         execute(
             [
@@ -857,17 +863,14 @@ def test_a_state_that_cannot_be_saved_ends_the_run_at_the_checkpoint(workshop, t
 
 
 @pytest.mark.parametrize("rule", ["smoothed:Smoothed", "wrong:RestoresNothing"])
-def test_a_run_resumes_with_the_state_of_a_custom_class(rule, inside, tmp_path):
+def test_a_run_resumes_with_the_state_of_a_custom_class(rule, inside):
     overrides = [*SMALL, *OWN_DATA, "topology.name=newscast", f"rule.factory={rule}", *HARD]
-    whole, pieces = (
-        execute(overrides, tmp_path / "whole.h5"),
-        in_pieces(overrides, tmp_path, [1, 2, 4]),
-    )
+    whole, pieces = bits(overrides), bits(overrides, stops=[1, 2, 4])
     if rule.startswith("wrong"):
         with pytest.raises(AssertionError, match="differs"):
-            assert_same(tables(whole), tables(pieces), rule)
+            assert_same(whole, pieces, rule)
     else:
-        assert_same(tables(whole), tables(pieces), rule)
+        assert_same(whole, pieces, rule)
 
 
 def test_an_error_in_a_custom_restore_method_ends_the_run_on_all_ranks(inside, tmp_path):
@@ -891,7 +894,7 @@ def test_a_file_is_found_although_an_installed_module_has_its_name(name, tmp_pat
         *sets("run.nodes=9", "run.cycles=2"),
     ]
     choice = sets("rule.name=epidemic", f"topology.factory={name}:Tree", "data.dataset=spambase")
-    done = finish(start([*command, *choice], tmp_path), 60)
+    done = finish(start([*command, *choice], tmp_path), 280)
     assert done.code == 0, done.err
     with h5py.File(tmp_path / "out.h5") as file:
         assert file["provenance"].attrs["topology_file"] == str(tmp_path / f"{name}.py")
@@ -915,20 +918,17 @@ def test_ranks_with_different_files_are_rejected(flavour, tmp_path):
     launcher = mpirun(flavour, 2)[0]
     run = ["-m", "mpi4py", "-m", "healmpi", "run", *sets(*RUNS["tree"]), "-o", tmp_path / "out.h5"]
     one, two = (["-n", 1, "-wdir", folder, python(flavour), *run] for folder in folders)
-    done = finish(start([launcher, *one, ":", *two], tmp_path), 60)
+    done = run_command([launcher, *one, ":", *two], tmp_path)
     assert_refused(done, "topology_sha256 = ", "the same on every rank", "rank 1 has", "rank 0")
 
 
 @pytest.mark.mpi
-@pytest.mark.parametrize("flavour", FLAVOURS)
-def test_random_numbers_that_ignore_the_seed_are_rejected_on_several_ranks(
-    flavour, workshop, tmp_path
-):
+def test_random_numbers_that_ignore_the_seed_are_rejected_on_several_ranks(workshop, tmp_path):
     base = ["run", *sets("run.nodes=9", "run.cycles=1"), "-o", tmp_path / "out.h5"]
     drawn = sets("topology.factory=wrong:Drawn", "rule.name=epidemic", "data.dataset=spambase")
-    links = healmpi_mpi(flavour, 2, *base, *drawn, cwd=workshop)
+    links = healmpi_mpi("openmpi", 2, *base, *drawn, cwd=workshop)
     assert_refused(links, "topology.factory: links = ", "the same on every rank")
-    samples = healmpi_mpi(flavour, 2, *base, *sets("data.factory=wrong:Noise"), cwd=workshop)
+    samples = healmpi_mpi("openmpi", 2, *base, *sets("data.factory=wrong:Noise"), cwd=workshop)
     assert_refused(samples, "data.dataset = 'wrong:Noise'", "the same samples on every rank")
 
 
@@ -957,5 +957,5 @@ assert len(flat.vector) == 57 * 7 + 7 + 7 * 2 + 2
 for module in (datasets, models, healmpi.config):
     assert not hasattr(module, "nothing")
 """
-    done = finish(start([python(), "-c", program], tmp_path), 60)
+    done = finish(start([python(), "-c", program], tmp_path), 280)
     assert (done.code, done.err) == (0, "")

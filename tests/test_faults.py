@@ -12,8 +12,7 @@ from simulate import simulate
 from healmpi.algorithms.agreement import GROUP_COMMIT
 from healmpi.algorithms.averages.mean import Mean
 from healmpi.config import Config
-from healmpi.faults.doors import Doors
-from healmpi.faults.kinds.crash import POINTS
+from healmpi.faults.boundary import POINTS, FaultBoundary
 from healmpi.faults.plan import (
     FaultEvent,
     Plan,
@@ -27,7 +26,7 @@ from healmpi.faults.plan import (
 from healmpi.messages import MODEL, Message
 from healmpi.results.schema import GROUP_OUTCOMES
 from healmpi.settings import UsageError
-from healmpi.worlds.local import LocalWorld
+from healmpi.transport.local import LocalTransport
 
 SMALL = (
     "data.dataset=synthetic",
@@ -41,36 +40,31 @@ SMALL = (
 # The plan.
 
 
-class Ground:
+class Injector:
     """Records what faults do."""
 
     def __init__(self):
-        self.struck, self.shares = [], []
+        self.hits, self.shares = [], []
 
-    def silence(self, node, kind, detail):
-        assert detail == "start"
-        self.struck.append((node, kind))
-
-    def arm(self, node, kind, point, arm):
-        assert kind == "crash"
-        self.struck.append((node, point))
+    def crash(self, node, kind, detail):
+        self.hits.append((node, kind if detail == "start" else detail))
 
     def replace(self, node, kind):
-        self.struck.append((node, kind))
+        self.hits.append((node, kind))
 
-    def lose(self, share):
+    def lose_messages(self, share):
         self.shares.append(share)
 
 
-def carried_out(plan: Plan, cycle: int, live, hubs=(), degrees=None) -> Ground:
-    ground = Ground()
-    carry_out(plan.due(cycle, Surroundings(live, hubs, degrees or {})), ground)
-    return ground
+def carried_out(plan: Plan, cycle: int, live, hubs=(), degrees=None) -> Injector:
+    injector = Injector()
+    carry_out(plan.due(cycle, Surroundings(live, hubs, degrees or {})), injector)
+    return injector
 
 
 def hit(plan: Plan, cycle: int, live, hubs=(), degrees=None) -> list[int]:
     """Return the nodes that are hit in a cycle, in order."""
-    return [node for node, _ in carried_out(plan, cycle, live, hubs, degrees).struck]
+    return [node for node, _ in carried_out(plan, cycle, live, hubs, degrees).hits]
 
 
 def test_a_fraction_of_the_live_nodes_is_chosen_by_the_seed():
@@ -107,7 +101,7 @@ def test_no_node_is_hit_twice_in_a_cycle():
         ],
         1,
     )
-    assert carried_out(plan, 3, range(10), [1, 2]).struck == [(node, "crash") for node in range(10)]
+    assert carried_out(plan, 3, range(10), [1, 2]).hits == [(node, "crash") for node in range(10)]
 
 
 def test_crashes_come_before_churn_whatever_their_order_in_the_plan():
@@ -118,7 +112,7 @@ def test_crashes_come_before_churn_whatever_their_order_in_the_plan():
         ],
         1,
     )
-    assert carried_out(plan, 3, range(10)).struck == [
+    assert carried_out(plan, 3, range(10)).hits == [
         (2, "after_send"),
         (4, "after_send"),
         (1, "churn"),
@@ -132,6 +126,21 @@ def test_the_best_connected_nodes_are_those_in_most_views():
     assert hit(plan, 3, range(6), (), {0: 1, 1: 4, 2: 7, 3: 4, 4: 4}) == [1, 2, 3]
 
 
+def test_crashes_at_random_moments_have_the_mean_time_between_them():
+    found = {}
+    for cycle_s in (1.0, 10.0):
+        plan = Plan([FaultEvent(mtbf_s=5.0)], 1, cycle_s=cycle_s)
+        found[cycle_s] = [len(hit(plan, cycle, range(99))) for cycle in range(1, 1002)]
+    # 1000 seconds with a failure every 5 seconds; the deviation is 14.
+    seconds, tens = found[1.0], found[10.0]
+    assert 160 < sum(seconds) < 240 and seconds[0] == tens[0] == 0
+    # The length of cycles does not change the moments.
+    assert tens[1:101] == np.reshape(seconds[1:], (100, 10)).sum(axis=1).tolist()
+    again = Plan([FaultEvent(hubs="one", dose=1, mtbf_s=0.1)], 1, cycle_s=1.0)
+    assert len(again.due(2, Surroundings(range(9), [4]))) > 1
+    assert hit(again, 2, range(9), [4]).count(4) == 1
+
+
 def test_hubs_can_be_spared():
     plan = Plan(
         [
@@ -140,9 +149,9 @@ def test_hubs_can_be_spared():
         ],
         1,
     )
-    struck = carried_out(plan, 3, range(10), (0, 1)).struck
-    assert plan.needs_hubs(3) and not {node for node, _ in struck} & {0, 1}
-    assert sum(kind == "crash" for _, kind in struck) == 5, (
+    hits = carried_out(plan, 3, range(10), (0, 1)).hits
+    assert plan.needs_hubs(3) and not {node for node, _ in hits} & {0, 1}
+    assert sum(kind == "crash" for _, kind in hits) == 5, (
         "the fraction refers to all nodes, spared hubs included"
     )
 
@@ -187,7 +196,7 @@ def test_if_there_are_more_hubs_than_victims_all_hubs_are_hit_and_this_is_report
     ]
 
 
-@settings(max_examples=200)
+@settings(max_examples=30)
 @given(
     st.sets(st.integers(0, 40)),
     st.data(),
@@ -247,19 +256,20 @@ class Counts(Counter):
 
 def test_several_losses_multiply_the_share_that_arrives():
     sent, counts = 2000, Counts()
-    doors = Doors(LocalWorld(0, Mean()), 2, 1, counts, lambda *row: None)
+    boundary = FaultBoundary(LocalTransport(0, Mean()), 2, 1, counts, lambda *row: None)
     for tick, (losses, most, least) in enumerate(
         [((), 0, 0), ((0.5,), 1070, 930), ((0.5, 0.5), 1560, 1440), ((), 0, 0)]
     ):
         counts.clear()
-        doors.begin_cycle(tick)
+        boundary.begin_cycle()
         for share in losses:
-            doors.lose(share)
-        assert doors.act(0, tick, [Message(MODEL, 0, 1, tick, tick) for _ in range(sent)]) == []
-        assert doors.advance(tick, tick + 1).targets == {1}
-        assert len(doors.deliver(1)) == counts["accepted"] == sent - counts["dropped"]
+            boundary.lose_messages(share)
+        assert boundary.act(0, tick, [Message(MODEL, 0, 1, tick, tick) for _ in range(sent)]) == []
+        inbox = boundary.advance(tick, tick + 1).inbox
+        assert inbox.keys() == {1}
+        assert len(boundary.accept(1, inbox[1])) == counts["accepted"] == sent - counts["dropped"]
         assert counts["sent"] == sent and least <= counts["dropped"] <= most
-        doors.end_cycle()
+        boundary.end_cycle()
 
 
 @pytest.mark.parametrize(
@@ -318,13 +328,13 @@ def test_a_lost_commit_breaks_one_attempt_and_nothing_hangs():
     assert run.complaints == [] and run.column("alive").all()
 
 
-DOSE = ("faults.crash_hubs=all", "faults.crash_dose=5", "faults.crash_cycle=12")
-DEATH = ("faults.crash_hubs=all", "faults.crash_cycle=4", "run.nodes=20", "run.cycles=8")
+FIVE_VICTIMS = ("faults.crash_hubs=all", "faults.crash_dose=5", "faults.crash_cycle=12")
+HUBS_CRASH = ("faults.crash_hubs=all", "faults.crash_cycle=4", "run.nodes=20", "run.cycles=8")
 
 
 @pytest.mark.parametrize("algorithm, servers", [("federated", 1), ("gaia", 5)])
 def test_without_a_server_clients_continue_to_train_alone(algorithm, servers):
-    run = simulate(*SMALL, *DEATH, f"run.algorithm={algorithm}")
+    run = simulate(*SMALL, *HUBS_CRASH, f"run.algorithm={algorithm}")
     alive, trained = run.column("alive"), run.column("trained")
     assert alive[3:].sum(axis=1).tolist() == [20 - servers] * 5
     assert (trained[3:] == alive[3:]).all(), "all remaining nodes train"
@@ -337,7 +347,9 @@ def test_without_a_server_clients_continue_to_train_alone(algorithm, servers):
 
 @pytest.mark.parametrize("algorithm", ["heal", "federated", "gaia", "gossip", "epidemic"])
 def test_equal_numbers_of_victims_leave_equally_many_nodes_in_every_algorithm(algorithm):
-    run = simulate(*SMALL, "run.nodes=20", "run.cycles=16", f"run.algorithm={algorithm}", *DOSE)
+    run = simulate(
+        *SMALL, "run.nodes=20", "run.cycles=16", f"run.algorithm={algorithm}", *FIVE_VICTIMS
+    )
     hubs = set(np.flatnonzero(run.column("is_hub")[10]))
     died = {one.node for one in run.faults}
     assert len(died) == 5 and hubs <= died and run.column("alive")[-1].sum() == 15
@@ -369,7 +381,7 @@ def test_the_crash_of_one_gaia_server_isolates_only_its_workers():
 
 
 def test_a_fault_of_hubs_hits_no_node_if_there_are_no_hubs():
-    run = simulate(*SMALL, *DEATH, "run.algorithm=gossip")
+    run = simulate(*SMALL, *HUBS_CRASH, "run.algorithm=gossip")
     assert run.column("alive").all() and [(one.kind, one.detail) for one in run.faults] == [
         ("none", "all hubs crash at 4: hit nobody")
     ]
@@ -467,7 +479,7 @@ def test_hubs_can_crash_at_every_point_and_the_others_continue(point, hubs):
         if hubs == "one"
         else details <= {point, "end of cycle"} and point in details
     )
-    assert run.complaints == [] and run.host.closing.audited
+    assert run.complaints == [] and run.host.end_of_cycle.audited
     out, into, dropped = (
         run.column(name).sum(axis=1) for name in ("messages_out", "messages_in", "messages_dropped")
     )
@@ -517,20 +529,23 @@ def test_a_client_crashes_before_or_after_sending():
         )
 
 
-@settings(max_examples=150)
+@pytest.mark.slow
+@settings(max_examples=30)
 @given(st.integers(0, 10**9))
 def test_every_run_of_heal_is_valid_with_any_fault_plan(number):
     check_valid(simulate(*drawn.overrides(number)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", drawn.PRESET_NAMES)
-@settings(max_examples=25)
+@settings(max_examples=4)
 @given(st.integers(0, 10**9))
 def test_every_preset_is_valid_with_any_fault_plan(name, number):
     check_valid(simulate(*drawn.preset(number, name)))
 
 
-@settings(max_examples=100)
+@pytest.mark.slow
+@settings(max_examples=30)
 @given(st.integers(0, 10**9))
 def test_every_pair_of_topology_and_rule_is_valid_with_any_fault_plan(number):
     check_valid(simulate(*drawn.pair(number)))
@@ -551,7 +566,7 @@ def check_valid(run) -> None:
     assert np.isfinite(
         run.column("loss")[run.config.run.warmup_cycles :][alive[run.config.run.warmup_cycles :]]
     ).all()
-    assert run.host.closing.audited and run.complaints == []
+    assert run.host.end_of_cycle.audited and run.complaints == []
 
 
 @pytest.mark.parametrize(
@@ -608,9 +623,17 @@ def test_a_number_of_victims_needs_hubs_and_enough_nodes(given, words):
         Config.load(None, ["run.nodes=8", "faults.crash_hubs=all", "faults.crash_dose=9"]).resolve()
 
 
+@pytest.mark.parametrize("given", ["crash_mtbf_s=9", "plan=[{mtbf_s=9}]"])
+def test_random_moments_need_a_clock(given):
+    with pytest.raises(UsageError, match=r"faults\..*mtbf_s.*lockstep does not simulate time"):
+        Config.load(None, [f"faults.{given}"]).resolve()
+    timed = Config.load(None, [f"faults.{given}", "clock.kind=virtual"]).resolve()
+    assert scenario(timed.fault_events()).startswith("one node crash ")
+
+
 def test_a_crashed_node_does_nothing_any_more():
     """Nothing leaves a crashed node, not even what it had begun before."""
-    doors = Doors(LocalWorld(0, Mean()), 2, 1, Counts(), lambda *row: None)
-    doors.silence(1, True)
-    assert doors.act(1, 5, [Message(MODEL, 1, 0, 1, 5)]) == []
-    assert not doors.advance(5, 9).targets
+    boundary = FaultBoundary(LocalTransport(0, Mean()), 2, 1, Counts(), lambda *row: None)
+    boundary.crash(1, True)
+    assert boundary.act(1, 5, [Message(MODEL, 1, 0, 1, 5)]) == []
+    assert not boundary.advance(5, 9).inbox

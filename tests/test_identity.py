@@ -1,4 +1,4 @@
-"""40 stored runs still give the same results, bit by bit (tests/digests.py)."""
+"""Ten stored runs still give the same results, bit by bit (tests/digests.py)."""
 
 import json
 from pathlib import Path

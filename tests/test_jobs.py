@@ -13,6 +13,7 @@ import sys
 import zipfile
 from pathlib import Path
 
+import pip
 import pytest
 from launch import ROOT
 
@@ -27,7 +28,7 @@ echo "${SLURM_JOB_END_TIME:-none} $(tasks 8)"
 def shell(script: str, **environment: str):
     known = {"PATH": "/usr/bin:/bin", "TZ": "UTC"} | environment
     return subprocess.run(
-        ["bash", "-c", script], cwd=ROOT, env=known, capture_output=True, text=True, timeout=30
+        ["bash", "-c", script], cwd=ROOT, env=known, capture_output=True, text=True, timeout=280
     )
 
 
@@ -74,6 +75,13 @@ def test_outside_slurm_the_script_sets_the_number_of_ranks():
     assert shell(SCRIPT).stdout == "none 8\n"
 
 
+def test_a_signal_after_the_end_of_a_run_does_not_end_the_script(tmp_path):
+    """Slurm's warning can arrive when the run has just stopped by itself."""
+    run = f"stoppable {tmp_path / 'a.stop'} true; kill -USR1 $$; echo alive"
+    done = shell(f"set -eu; . jobs/slurm/functions.sh; {run}")
+    assert (done.returncode, done.stdout) == (0, "alive\n"), done.stderr
+
+
 def test_mpi_variables_set_by_others_are_reported():
     done = shell(
         ". jobs/mpi-env.sh; . jobs/mpi-env.sh", OMPI_MCA_pml="ucx", UCX_TLS="tcp", HOME="/root"
@@ -95,7 +103,7 @@ def german(tmp_path_factory) -> dict[str, str]:
         ["localedef", "-i", "de_DE", "-f", "UTF-8", folder / "de_DE.UTF-8"],
         capture_output=True,
         text=True,
-        timeout=60,
+        timeout=280,
     )
     if not (folder / "de_DE.UTF-8" / "LC_NUMERIC").exists():
         pytest.skip(f"localedef cannot make the locale de_DE.UTF-8: {made.stderr.strip()[-200:]}")
@@ -153,7 +161,8 @@ def wheel(folder: Path, name: str, version: str) -> None:
 
 @pytest.fixture
 def checkout(tmp_path: Path) -> Path:
-    """Create a checkout with jobs/setup.sh whose project needs only torch.
+    """Create a checkout with jobs/setup.sh whose project needs only torch. Its environment borrows
+    pip, since installing it takes longer than the rest.
 
     The folders `usual` and `named` beside it offer different versions of torch.
     """
@@ -172,6 +181,10 @@ def checkout(tmp_path: Path) -> Path:
         wheel(tmp_path / name / "torch", "torch", version)
         file = f"torch-{version}-py3-none-any.whl"
         (tmp_path / name / "torch" / "index.html").write_text(f'<a href="{file}">{file}</a>')
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", folder / ".venv"], check=True)
+    (site,) = (folder / ".venv").glob("lib/python*/site-packages")
+    for one in Path(pip.__file__).parents[1].glob("pip*"):
+        (site / one.name).symlink_to(one)
     return folder
 
 

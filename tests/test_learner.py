@@ -17,18 +17,16 @@ from healmpi.catalogue import own as own_choice
 from healmpi.extension import PREFIX, find
 from healmpi.learning import device
 from healmpi.learning.data import Data, Dataset
-from healmpi.learning.datasets.mnist10k import Mnist10k
+from healmpi.learning.datasets.mnist import Mnist10k
 from healmpi.learning.datasets.spambase import Spambase
 from healmpi.learning.datasets.synthetic import Synthetic
-from healmpi.learning.jobs import TrainJob
-from healmpi.learning.learner import Learner
-from healmpi.learning.learners.serial import Serial
+from healmpi.learning.learner import Learner, TrainJob
+from healmpi.learning.learner_kinds import Serial
+from healmpi.learning.model import CustomModel, Model
 from healmpi.learning.models.flat import FlatModel
-from healmpi.learning.models.kind import Model
 from healmpi.learning.models.lenet5 import Lenet5
 from healmpi.learning.models.logistic import Logistic
 from healmpi.learning.models.mlp import Mlp
-from healmpi.learning.models.own import OwnModel
 from healmpi.learning.partition import Iid
 from healmpi.settings import UsageError
 
@@ -95,9 +93,9 @@ def chosen(kind, **options):
     return kind(kind.Settings(**options))
 
 
-def own(factory: str) -> OwnModel:
+def own(factory: str) -> CustomModel:
     """Return a custom model, as `model.factory` does."""
-    return OwnModel(factory, find("model.factory", factory))
+    return CustomModel(factory, find("model.factory", factory))
 
 
 @dataclass(frozen=True)
@@ -114,7 +112,7 @@ class Task:
     def load(self) -> tuple[Dataset, tuple[np.ndarray, ...]]:
         """Return the data set, and the sample indices of each node."""
         data = self.data.load(self.seed)
-        return data, chosen(Iid).parts(data.train_y, self.nodes, self.seed)
+        return data, chosen(Iid).parts(data, self.nodes, self.seed)
 
 
 def make_learner(task: Task, hosted=None) -> Learner:
@@ -134,6 +132,11 @@ def cycles(learner: Learner, nodes, count: int, incarnation: int = 0) -> dict[in
             models_now[result.node] = result.model
             history[result.node].append(result.model.tobytes())
     return history
+
+
+def scores(learner: Learner, models) -> list[tuple[float, float]]:
+    """Return accuracy and loss of each model."""
+    return [(one.accuracy, one.loss) for one in learner.evaluate(models)]
 
 
 # Networks.
@@ -162,7 +165,9 @@ def test_lenet5_needs_28_by_28_images():
 
 
 def test_the_shipped_models_say_what_they_need_and_cost():
-    said = {kind.name: (kind.needs_images, kind.cost) for kind in (Logistic, Mlp, Lenet5, OwnModel)}
+    said = {
+        kind.name: (kind.needs_images, kind.cost) for kind in (Logistic, Mlp, Lenet5, CustomModel)
+    }
     assert said == {
         "logistic": (False, 1.0),
         "mlp": (False, 2.0),
@@ -193,7 +198,7 @@ def test_a_factory_that_declares_settings_is_called_with_them(nets):
     with pytest.raises(UsageError, match=r"model\.options\.width = 0 is not allowed: at least 1"):
         own_choice("model.factory", f"{nets}:Wide", None, {"width": 0}, "model.options")
     assert (
-        FlatModel(OwnModel(f"{nets}:Wide", function, settings(width=7)).build((6,), 3)).size
+        FlatModel(CustomModel(f"{nets}:Wide", function, settings(width=7)).build((6,), 3)).size
         == 6 * 7 + 7 + 7 * 3 + 3
     )
 
@@ -271,12 +276,15 @@ def test_tied_parameters_are_stored_once_and_stay_tied():
     assert torch.allclose(flat.gradient, weight.grad.flatten(), atol=1e-6)
 
 
-def test_frozen_parameters_are_in_the_vector_but_not_trained():
+def test_frozen_parameters_are_neither_in_the_vector_nor_trained():
     module = nn.Sequential(nn.Linear(2, 3), nn.Linear(3, 2))
     module[0].requires_grad_(False)
+    weight = module[0].weight.clone()
     flat = FlatModel(module)
-    assert (flat.size, len(flat.parameters_view)) == (9 + 8, 8)
+    assert flat.size == len(flat.parameters_view) == 8
     assert torch.equal(flat.vector[:6], module[1].weight.detach().flatten())
+    flat.vector.zero_()
+    assert torch.equal(module[0].weight, weight)
 
 
 # Initial models.
@@ -323,7 +331,7 @@ def test_copying_models_through_a_staging_vector_gives_the_same_bits():
     staged.staging = device.Staging(staged.flat.vector, apart=True)
     assert cycles(direct, range(4), 3) == cycles(staged, range(4), 3)
     models = [direct.newcomer(node, 0) for node in range(3)]
-    assert direct.evaluate(models) == staged.evaluate(models)
+    assert scores(direct, models) == scores(staged, models)
 
 
 def test_momentum_requires_sgd():
@@ -331,7 +339,7 @@ def test_momentum_requires_sgd():
     Serial.check(Serial.Settings(optimizer="adam"))
     with pytest.raises(
         UsageError,
-        match=r"learner\.momentum = 0\.5 is not allowed: 0 unless learner\.optimizer is 'sgd'",
+        match=r"learner\.momentum = 0\.5 is not allowed: expected 0 unless learner\.optimizer is 'sgd'",
     ):
         Serial.check(Serial.Settings(optimizer="adam", momentum=0.5))
 
@@ -340,7 +348,7 @@ def test_momentum_requires_sgd():
 def test_cuda_is_rejected_without_a_gpu():
     with pytest.raises(
         UsageError,
-        match=r"learner.device = 'cuda' is not allowed: 'cpu': torch .* finds no GPU",
+        match=r"learner.device = 'cuda' is not allowed: expected 'cpu': torch .* finds no GPU",
     ):
         make_learner(Task(learner={"device": "cuda"}))
 
@@ -511,7 +519,7 @@ def test_a_diverged_model_has_a_loss_that_is_not_finite_and_does_not_stop_the_ru
     )
     result = learner.train([TrainJob(0, 0, 1, learner.initial(0))])[0]
     assert not math.isfinite(result.loss)
-    accuracy, loss = learner.evaluate([result.model])[0]
+    accuracy, loss = scores(learner, [result.model])[0]
     assert 0 <= accuracy <= 1 and not math.isfinite(loss)
 
 
@@ -531,7 +539,7 @@ def test_evaluation_returns_accuracy_and_mean_loss_over_the_test_set():
     nn.utils.vector_to_parameters(torch.from_numpy(learner.initial(0).copy()), module.parameters())
     with torch.no_grad():
         out, y = module(torch.from_numpy(data.scaled(data.test_x))), torch.from_numpy(data.test_y)
-    accuracy, loss = learner.evaluate([learner.initial(0)])[0]
+    accuracy, loss = scores(learner, [learner.initial(0)])[0]
     assert accuracy == pytest.approx(float((out.argmax(1) == y).float().mean()))
     assert loss == pytest.approx(float(nn.functional.cross_entropy(out, y)), rel=1e-5)
 
@@ -541,14 +549,14 @@ def test_equal_models_are_evaluated_once():
     calls = []
     learner.flat.module.register_forward_hook(lambda *_: calls.append(1))
     one, other = learner.newcomer(0, 1), learner.newcomer(0, 2)
-    results = learner.evaluate([one, other, one.copy(), one, other.copy()])
+    results = scores(learner, [one, other, one.copy(), one, other.copy()])
     assert len(calls) == 2
     assert (
         results[0] == results[2] == results[3]
         and results[1] == results[4]
         and results[0] != results[1]
     )
-    assert learner.evaluate(np.stack([one, other, one, other, one])) == [
+    assert scores(learner, np.stack([one, other, one, other, one])) == [
         results[i] for i in (0, 1, 0, 1, 0)
     ]
     assert learner.evaluate([]) == []
@@ -572,7 +580,7 @@ def last_accuracy(task: Task, count: int) -> float:
     model = learner.initial(0)
     for cycle in range(1, count + 1):
         model = learner.train([TrainJob(0, 0, cycle, model)])[0].model
-    return learner.evaluate([model])[0][0]
+    return learner.evaluate([model])[0].accuracy
 
 
 def test_logistic_regression_on_half_of_spambase_exceeds_88_percent():

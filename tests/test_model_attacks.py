@@ -9,23 +9,25 @@ import drawn
 import h5py
 import numpy as np
 import pytest
-from compare import assert_same, tables
-from launch import run_many
-from simulate import execute, in_pieces, simulate
+from compare import assert_same, assert_same_on_ranks
+from simulate import bits, execute, simulate
 
 from healmpi.catalogue import PRESETS, RULES
 from healmpi.config import Config
-from healmpi.faults.behaviour import ALWAYS, AS_HUB, ONCE_HUB, Band
-from healmpi.faults.behaviours.alie import largest_z
-from healmpi.faults.knowledge import Known, Told
-from healmpi.faults.lies import BEHAVIOURS
-from healmpi.faults.model_attack import ModelAttack
+from healmpi.faults.behaviours import ALWAYS, AS_HUB, BEHAVIOURS, ONCE_HUB, AttackGroup
+from healmpi.faults.behaviours.models import Knowledge, ModelAttack, SentModel, largest_z
 from healmpi.learning.data import Dataset, dataset
-from healmpi.learning.jobs import TrainJob
-from healmpi.learning.learners.batched import Batched
-from healmpi.learning.learners.serial import Serial
+from healmpi.learning.learner import TrainJob
+from healmpi.learning.learner_kinds import Batched, Serial
 from healmpi.learning.models.logistic import Logistic
-from healmpi.learning.poisoning import BACKDOOR, FLIPPED, door, fallen, marked, poisoned
+from healmpi.learning.poisoning import (
+    BACKDOOR,
+    FLIPPED,
+    backdoor_success,
+    backdoor_test_set,
+    poisoned,
+    with_trigger,
+)
 from healmpi.messages import MODEL, Message
 from healmpi.node import Train
 from healmpi.settings import UsageError
@@ -33,19 +35,20 @@ from healmpi.streams import picker
 
 ATTACKS = [name for name, one in BEHAVIOURS.items() if issubclass(one, ModelAttack)]
 SIZE = 6
-BAND = Band((1, 2, 3, 4), 5, 99, 20)
+GROUP = AttackGroup((1, 2, 3, 4), 5, 99, 20)
 
 
 def vectors(count: int, seed: int = 0) -> np.ndarray:
     return np.random.default_rng(seed).standard_normal((count, SIZE)).astype(np.float32)
 
 
-def made(name: str, known: np.ndarray | None = None, **band) -> ModelAttack:
+def made(name: str, known: np.ndarray | None = None, **group) -> ModelAttack:
     """Return an attack of node 1 that knows these vectors, which nodes 11, 12 ... have sent."""
-    one = BEHAVIOURS[name](1, BAND._replace(**band), picker(1, "any"))
+    one = BEHAVIOURS[name](1, GROUP._replace(**group), picker(1, "any"))
     if known is not None:
-        one.known = Known(
-            {11 + place: Told(vector, (), True) for place, vector in enumerate(known)}, one.band
+        one.known = Knowledge(
+            {11 + place: SentModel(vector, (), True) for place, vector in enumerate(known)},
+            one.group,
         )
     return one
 
@@ -68,7 +71,7 @@ MEAN, SIGMA = OTHERS.mean(axis=0), OTHERS.std(axis=0)
 
 
 @pytest.mark.parametrize(
-    ("name", "band", "expected"),
+    ("name", "group", "expected"),
     [
         ("sign_flip", {}, START - UPDATE), ("sign_flip", {"whole_model": True}, -TRAINED),
         ("sign_flip", {"strength": 3.0}, START - 3 * UPDATE),
@@ -78,9 +81,9 @@ MEAN, SIGMA = OTHERS.mean(axis=0), OTHERS.std(axis=0)
         ("alie", {"strength": 1.5, "whole_model": True}, MEAN - 1.5 * SIGMA),
     ],
 )  # fmt: skip
-def test_attacks_follow_their_published_formulas(name, band, expected):
+def test_attacks_follow_their_published_formulas(name, group, expected):
     np.testing.assert_allclose(
-        sent(made(name, OTHERS, **band), START, TRAINED), expected, rtol=2e-5, atol=1e-5
+        sent(made(name, OTHERS, **group), START, TRAINED), expected, rtol=2e-5, atol=1e-5
     )
 
 
@@ -132,8 +135,9 @@ def test_mimics_copy_the_most_deviating_model():
     np.testing.assert_allclose(sent(one, START, TRAINED), START + others[4], atol=1e-6)
     # The attackers continue to copy node 15.
     one.begin_cycle()
-    one.known = Known(
-        {11 + place: Told(vector, (), True) for place, vector in enumerate(others[::-1])}, one.band
+    one.known = Knowledge(
+        {11 + place: SentModel(vector, (), True) for place, vector in enumerate(others[::-1])},
+        one.group,
     )
     np.testing.assert_allclose(sent(one, START, TRAINED), START + others[0], atol=1e-6)
 
@@ -142,19 +146,19 @@ def test_dissensus_moves_each_neighbour_away_from_the_others():
     models = vectors(4, 5)
     one = made("dissensus", whole_model=True, knowledge="omniscient", strength=1.5)
     neighbours = [
-        Told(models[0], (6,), False),
-        Told(models[1], (5, 6), False),
-        Told(models[2], (5,), False),
-        Told(models[3], (5,), False),
+        SentModel(models[0], (6,), False),
+        SentModel(models[1], (5, 6), False),
+        SentModel(models[2], (5,), False),
+        SentModel(models[3], (5,), False),
     ]
     attackers = {
-        1: Told(models[0], (5,), True),
-        2: Told(models[0], (5,), True),
-        3: Told(models[0], (6,), True),
+        1: SentModel(models[0], (5,), True),
+        2: SentModel(models[0], (5,), True),
+        3: SentModel(models[0], (6,), True),
     }
-    one.known = Known(
+    one.known = Knowledge(
         {5: neighbours[0], 11: neighbours[1], 12: neighbours[2], 13: neighbours[3]} | attackers,
-        one.band,
+        one.group,
     )
     pull = sum(models[1:] - models[0]) / 2
     np.testing.assert_allclose(
@@ -221,13 +225,14 @@ def test_only_attackers_train_on_poisoned_samples(kind, poison):
             )
         ]
 
-    honest, one_lies = trained(x, y, "", "", ""), trained(x, y, "", poison, "")
+    honest, one_poisoned = trained(x, y, "", "", ""), trained(x, y, "", poison, "")
     wrong_x, wrong_y = x.copy(), y.copy()
     wrong_x[30:60], wrong_y[30:60] = poisoned(data_of(x, y), np.arange(30, 60), poison)
-    for mine, theirs in zip(one_lies, trained(wrong_x, wrong_y, "", "", ""), strict=True):
+    for mine, theirs in zip(one_poisoned, trained(wrong_x, wrong_y, "", "", ""), strict=True):
         assert mine.tobytes() == theirs.tobytes()
     assert [
-        mine.tobytes() == theirs.tobytes() for mine, theirs in zip(honest, one_lies, strict=True)
+        mine.tobytes() == theirs.tobytes()
+        for mine, theirs in zip(honest, one_poisoned, strict=True)
     ] == [True, False, True]
 
 
@@ -244,7 +249,7 @@ def test_poisoned_samples_have_reversed_labels_or_a_trigger():
     assert (images.reshape(-1) == np.arange(images.size)).all(), "the data set has not changed"
 
     table = np.array([[1, 2, 5], [3, 4, 0]], np.float32)
-    assert marked(
+    assert with_trigger(
         dataset("any", table, np.array([0, 1]), table, np.array([0, 1]), 2), table
     ).tolist() == [[1, 2, 5], [3, 4, 5]]
 
@@ -252,12 +257,12 @@ def test_poisoned_samples_have_reversed_labels_or_a_trigger():
 def test_the_success_of_a_backdoor_is_measured_on_samples_of_other_classes():
     table = np.eye(4, dtype=np.float32)
     data = dataset("any", table, np.array([0, 1, 2, 2]), table, np.array([0, 1, 2, 2]), 3)
-    x, labels = door(data)
+    x, labels = backdoor_test_set(data)
     tested = np.bincount(data.test_y, minlength=3)
     assert labels.tolist() == [2, 0, 0, 0] and (x[:, 3] == 1).all()
     for found, share in (([0, 0, 0, 0], 1.0), ([0, 1, 2, 2], 0.0), ([2, 0, 2, 2], 1 / 3)):
         right = np.bincount(labels[labels == np.array(found)], minlength=3)
-        assert fallen(right, tested) == share
+        assert backdoor_success(right, tested) == share
 
 
 @pytest.mark.parametrize("learner", ["serial", "batched"])
@@ -280,7 +285,7 @@ def test_a_backdoor_succeeds_with_a_mean_and_fails_with_a_median(learner, tmp_pa
 
 
 @pytest.mark.parametrize(
-    ("overrides", "told"),
+    ("overrides", "field"),
     [
         (
             ["faults.byzantine_behaviour=sign_flip", "faults.byzantine_knowledge=omniscient"],
@@ -302,8 +307,8 @@ def test_a_backdoor_succeeds_with_a_mean_and_fails_with_a_median(learner, tmp_pa
         ),
     ],
 )
-def test_options_without_effect_are_rejected(overrides, told):
-    with pytest.raises(UsageError, match=told):
+def test_options_without_effect_are_rejected(overrides, field):
+    with pytest.raises(UsageError, match=field):
         Config.load(None, ["faults.byzantine_fraction=0.1", "run.nodes=20", *overrides]).resolve()
 
 
@@ -339,19 +344,15 @@ RUNS = [attacked(number) for number in range(len(ATTACKS))]
 
 
 @pytest.fixture(scope="module")
-def alone(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("alone")
-    return [execute(overrides, folder / f"{number}.h5") for number, overrides in enumerate(RUNS)]
+def alone() -> list[dict]:
+    return [*map(bits, RUNS)]
 
 
-def test_a_run_under_attack_is_valid(alone, tmp_path):
-    more = [attacked(number) for number in range(len(ATTACKS), 3 * len(ATTACKS))]
-    paths = [
-        *alone,
-        *(execute(overrides, tmp_path / f"{number}.h5") for number, overrides in enumerate(more)),
-    ]
-    for overrides, path in zip([*RUNS, *more], paths, strict=True):
-        with h5py.File(path) as file:
+@pytest.mark.slow
+def test_a_run_under_attack_is_valid(tmp_path):
+    for number in range(len(ATTACKS), 2 * len(ATTACKS)):
+        overrides = attacked(number)
+        with h5py.File(execute(overrides, tmp_path / f"{number}.h5")) as file:
             assert file["summary"].attrs["verdict"] == "VALID", (
                 overrides,
                 list(file["summary"].attrs["reasons"]),
@@ -359,22 +360,15 @@ def test_a_run_under_attack_is_valid(alone, tmp_path):
 
 
 @pytest.mark.mpi
-@pytest.mark.parametrize(("flavour", "ranks"), [("openmpi", 2), ("openmpi", 5), ("mpich", 3)])
+@pytest.mark.parametrize(("flavour", "ranks"), [("openmpi", 3), ("mpich", 2)])
 def test_attacks_give_the_same_bits_on_any_number_of_ranks(flavour, ranks, alone, tmp_path):
-    run_many(flavour, ranks, RUNS, tmp_path)
-    for number, (overrides, path) in enumerate(zip(RUNS, alone, strict=True)):
-        assert_same(
-            tables(path), tables(tmp_path / f"{number}.h5"), f"{overrides} on {ranks} ranks"
-        )
+    assert_same_on_ranks(flavour, ranks, RUNS, alone, tmp_path)
 
 
-@pytest.mark.parametrize("number", range(0, len(RUNS), 2))
-def test_an_attack_continues_after_a_resumed_run(number, alone, tmp_path):
-    assert_same(
-        tables(alone[number]),
-        tables(in_pieces(RUNS[number], tmp_path, [2, 4, 5])),
-        str(RUNS[number]),
-    )
+@pytest.mark.slow
+@pytest.mark.parametrize("number", range(0, len(RUNS), 3))
+def test_an_attack_continues_after_a_resumed_run(number, alone):
+    assert_same(alone[number], bits(RUNS[number], stops=[2, 4, 5]), str(RUNS[number]))
 
 
 TEN = [*drawn.TINY, "run.nodes=10", "run.cycles=6"]

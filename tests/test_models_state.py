@@ -17,12 +17,11 @@ from torch import nn
 from healmpi import streams
 from healmpi.extension import PREFIX, find
 from healmpi.learning.datasets.synthetic import Synthetic
-from healmpi.learning.jobs import TrainJob
-from healmpi.learning.learner import Learner
-from healmpi.learning.learners.serial import Serial
+from healmpi.learning.learner import Learner, TrainJob
+from healmpi.learning.learner_kinds import Serial
+from healmpi.learning.model import CustomModel
+from healmpi.learning.model_checks import _attributes, batches, parts_of
 from healmpi.learning.models.mlp import Mlp
-from healmpi.learning.models.own import OwnModel
-from healmpi.learning.trial import batches, parts_of
 from healmpi.settings import UsageError
 
 NETS = """
@@ -76,6 +75,23 @@ class Averages(Base):
         out = self.layer(x)
         with torch.no_grad(): self.mean.lerp_(out.mean(0), 0.1)
         return out - self.mean
+class Teacher(Base):
+    def prepare(self, classes): self.slow = nn.Linear(6, classes).requires_grad_(False)
+    def forward(self, x):
+        with torch.no_grad(): self.slow.weight.lerp_(self.layer.weight, 0.1)
+        return self.layer(x) - 0.5 * self.slow(x)
+class Pretrained(Base):
+    def prepare(self, classes): self.body = nn.Linear(6, 6).requires_grad_(False)
+    def forward(self, x): return self.layer(self.body(x))
+class ThawsLater(Pretrained):
+    def prepare(self, classes):
+        super().prepare(classes)
+        self.register_buffer("calls", torch.zeros((), dtype=torch.long))
+    def forward(self, x):
+        self.calls += 1
+        if self.calls > 3:
+            with torch.no_grad(): self.body.bias += 1
+        return super().forward(x)
 def numpy_start(shape, classes):
     net = Base(shape, classes)
     with torch.no_grad(): net.layer.weight.copy_(torch.from_numpy(np.random.standard_normal((classes, shape[0])).astype("float32")))
@@ -108,6 +124,11 @@ class Attribute(Base):
     def prepare(self, classes): self.plain = 0
     def forward(self, x):
         self.plain += 1
+        return self.layer(x)
+class Private(Base):
+    def prepare(self, classes): self._calls = 0
+    def forward(self, x):
+        self._calls += 1
         return self.layer(x)
 class InList(Base):
     def prepare(self, classes): self.seen = []
@@ -291,23 +312,24 @@ def learner(name: str, hosted=range(8), initial: str = "common", **options) -> L
     parts = np.split(np.arange(sum(sizes)), np.cumsum(sizes)[:-1])
     shards = {node: parts[node] for node in hosted}
     return Serial(Serial.Settings(**options)).make(
-        1, initial, OwnModel(factory, find("model.factory", factory)), data, shards, sizes
+        1, initial, CustomModel(factory, find("model.factory", factory)), data, shards, sizes
     )
 
 
-def history(one: Learner, nodes, judged_first: bool = False) -> dict[int, list]:
+def history(one: Learner, nodes, evaluated_first: bool = False) -> dict[int, list]:
     """Return the model bytes, accuracy and loss of each node after each of three cycles."""
     models = {node: one.initial(node) for node in nodes}
     found: dict[int, list] = {node: [] for node in nodes}
     for cycle in (1, 2, 3):
-        if judged_first:
+        if evaluated_first:
             one.evaluate([one.newcomer(9, cycle)])
         models |= {
             done.node: done.model
             for done in one.train([TrainJob(node, 0, cycle, models[node]) for node in nodes])
         }
-        for node, judged in zip(nodes, one.evaluate([models[node] for node in nodes]), strict=True):
-            found[node].append((models[node].tobytes(), judged))
+        results = one.evaluate([models[node] for node in nodes])
+        for node, result in zip(nodes, results, strict=True):
+            found[node].append((models[node].tobytes(), result.accuracy, result.loss))
     return found
 
 
@@ -325,6 +347,8 @@ def history(one: Learner, nodes, judged_first: bool = False) -> dict[int, list]:
         "Flips",
         "Turns",
         "Averages",
+        "Teacher",
+        "Pretrained",
         "numpy_start",
         "python_start",
         "everything",
@@ -338,7 +362,7 @@ def history(one: Learner, nodes, judged_first: bool = False) -> dict[int, list]:
 def test_random_numbers_and_buffers_of_a_network_belong_to_the_node(name):
     alone, together = (
         history(learner(name, [5]), [5]),
-        history(learner(name), range(7, -1, -1), judged_first=True),
+        history(learner(name), range(7, -1, -1), evaluated_first=True),
     )
     assert alone[5] == together[5]
 
@@ -386,9 +410,7 @@ OWN = [
 
 
 @pytest.mark.mpi
-def test_a_network_with_random_numbers_gives_the_same_bits_on_two_ranks_and_after_a_stop(
-    tmp_path,
-):
+def test_a_network_with_random_numbers_gives_the_same_bits_on_two_ranks_and_after_a_stop(tmp_path):
     run = ["run", *OWN, "--set", "results.save_models=true"]
     assert healmpi(*run, "-o", "one.h5", cwd=tmp_path).code == 0
     (tmp_path / "two.h5.stop").touch()
@@ -465,7 +487,7 @@ def test_a_network_that_removes_a_dimension_for_a_single_sample_is_rejected():
         Synthetic.Settings(samples=2100, features=6, classes=3, test_fraction=0.48)
     ).load(1)
     data = dataclasses.replace(data, test_x=data.test_x[:1001], test_y=data.test_y[:1001])
-    own = OwnModel("x", find("model.factory", f"{FILE}:Squeezes"))
+    own = CustomModel("x", find("model.factory", f"{FILE}:Squeezes"))
     with pytest.raises(
         UsageError,
         match=r"in evaluation mode its module must return the shape \(1, 3\) for 1 sample, not \(3,\)",
@@ -482,12 +504,12 @@ def test_a_network_without_scores_in_evaluation_mode_is_rejected():
 
 
 def test_fingerprints_of_a_network_are_equal_in_every_process_and_show_differences():
-    one, other = (learner(name, [0]).marks for name in ("CountsInPlace", "CountsInPlace"))
+    one, other = (learner(name, [0]).model_hashes for name in ("CountsInPlace", "CountsInPlace"))
     assert (
         one == other
         and {"calls", "layer.weight", "the order of its parameters and buffers"} <= one.keys()
     )
-    different = learner("Base", [0]).marks
+    different = learner("Base", [0]).model_hashes
     assert "calls" not in different and different["layer.weight"] == one["layer.weight"]
 
 
@@ -513,7 +535,7 @@ def test_a_factory_must_return_a_new_network_with_the_same_bits(name, text):
 def test_independent_initial_models_must_differ(name):
     with pytest.raises(
         UsageError,
-        match=r"model\.initial = 'independent' is not allowed: 'common', since model\.factory ignores",
+        match=r"model\.initial = 'independent' is not allowed: expected 'common', since model\.factory ignores",
     ):
         learner(name, initial="independent")
     assert learner(name).size == 21
@@ -599,9 +621,43 @@ def test_a_parameter_used_only_for_some_samples_ends_the_run_with_a_message():
         one.train([TrainJob(0, 0, 1, one.initial(0))])
 
 
+def test_only_frozen_parameters_that_the_network_changes_belong_to_the_node():
+    plain = learner("Base").size
+    assert learner("Pretrained").size == plain
+    assert learner("Teacher").size == plain + 6 * 3
+
+
+def test_with_independent_models_the_frozen_part_is_common():
+    one = learner("Pretrained", initial="independent")
+    body = one.flat.module.body.weight.clone()
+    assert one.initial(0).tobytes() != one.initial(1).tobytes()
+    history(one, [0, 1])
+    assert torch.equal(one.flat.module.body.weight, body)
+    assert torch.equal(learner("Pretrained").flat.module.body.weight, body)
+
+
+def test_a_frozen_parameter_that_changes_only_later_ends_the_run_with_a_message():
+    with pytest.raises(UsageError, match=r"body\.bias was changed only later"):
+        history(learner("ThawsLater"), [0])
+
+
 def test_shipped_networks_need_no_trial_run():
     data = Synthetic(Synthetic.Settings(samples=100, features=6, classes=3)).load(1)
     one = Serial(Serial.Settings()).make(
         1, "common", Mlp(Mlp.Settings(hidden=(4,))), data, {0: np.arange(9)}
     )
     assert isinstance(one.flat.module, nn.Sequential) and one.initial(0).shape == (one.size,)
+
+
+def test_private_attributes_of_libraries_are_left_out_but_not_custom_ones():
+    """transformers, for example, writes notes of its own on any module."""
+    noted = dict.fromkeys(("_custom_note", "_note_of_a_library"), 0)
+    net = nn.Linear(2, 2)
+    vars(net).update(noted)
+    names = {name for name, _ in _attributes(net, frozenset({"_custom_note"}))}
+    assert "_custom_note" in names and "_note_of_a_library" not in names
+
+
+def test_private_state_of_a_custom_network_is_rejected():
+    with pytest.raises(UsageError, match="_calls has changed"):
+        learner("Private")

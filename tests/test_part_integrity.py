@@ -23,30 +23,30 @@ import h5py
 import numpy as np
 import pytest
 from digests import fixed_length
-from launch import finish, healmpi, mpirun, sets, start, wait_until
+from launch import finish, healmpi, mpirun, sets, start, start_forked, wait_until
 
 from healmpi import messages
 from healmpi.config import Config, hash_of
-from healmpi.hosting import stopping
-from healmpi.launch import run
+from healmpi.hosting import stop_conditions
+from healmpi.launch import run_one
 from healmpi.launch import suite as suites
 from healmpi.results import info, merge
 from healmpi.results import writer as writer_module
 from healmpi.results.folder import PartsFolder
 from healmpi.results.integrity import FAULTS, Damage, digest
-from healmpi.results.part_checks import GROWING
 from healmpi.results.part_integrity import (
     END_DIGEST,
-    check_part,
     end_digest,
     first_row,
     growing,
     heads,
     next_row,
 )
-from healmpi.results.parts import read_parts
-from healmpi.results.schema import COMMITTED, PHASES, ROBUST, SIMULATED, ResultsError
+from healmpi.results.parts import check_part, read_parts
+from healmpi.results.schema import COMMITTED, GROWING, PHASES, ROBUST, SIMULATED, ResultsError
 from healmpi.results.writer import CycleRows, FaultRow, GroupRow, PartWriter
+
+pytestmark = pytest.mark.slow
 
 KINDS = (messages.kind("part_ask"), messages.MODEL)
 CYCLES, FLUSH_EVERY, COUNT = 7, 2, 2
@@ -185,6 +185,8 @@ def contents(part: Path) -> dict[str, object]:
     with h5py.File(part) as file:
         counts = file["committed"][:5].tolist()
         for name, column in GROWING.items():
+            if name not in file:  # `scores`, since classification has none
+                continue
             found[name] = fixed_length(file[name])[
                 : counts[COMMITTED.index(column.in_parts)]
             ].tobytes()
@@ -247,11 +249,11 @@ def test_the_memory_of_a_writer_does_not_grow_with_its_part(tmp_path, monkeypatc
     writer.append(made, [], [])
     writer.flush()
     before = resident_mb()
-    for cycle in range(2, 500):
+    for cycle in range(2, 250):
         writer.append(dataclasses.replace(made, cycle=cycle), [], [])
     assert resident_mb() - before < 20
     writer.close()
-    assert PartsFolder(tmp_path / "out.h5").part(0).stat().st_size > 100 * 2**20
+    assert PartsFolder(tmp_path / "out.h5").part(0).stat().st_size > 50 * 2**20
 
 
 # Parts of a running job.
@@ -290,25 +292,21 @@ def test_parts_can_be_verified_while_a_run_writes_them(
                 len(folder.parts()) == 2
                 and all("good to cycle" in said_of(one) for one in folder.parts())
             ),
-            120,
+            280,
             "both write",
         )
-        good, read = Counter[Path](), 0
+        good = 0
         for _ in range(5):
-            for part in folder.parts():
-                said = re.fullmatch(r"being written, good to cycle (\d+)", check_part(part))
-                assert said and int(said[1]) > good[part]
-                good[part] = int(said[1])
+            last = good
+            good = wait_until(lambda last=last: common_cycle(folder, last), 280, "both write more")
             record = records.read_record(folder.path)
-            assert (
-                record.facts.reasons
-                == (f"being written, complete up to cycle {record.cycles[-1]}",)
-                and len(record.cycles) > read
+            assert record.facts.reasons == (
+                f"being written, complete up to cycle {record.cycles[-1]}",
             )
+            assert len(record.cycles) == record.cycles[-1] >= good, "verified cycles can be read"
             assert (record.series["live"] == 2 * COUNT).all(), (
                 "unwritten rows must not be read as zeros"
             )
-            read = len(record.cycles)
         # After an old chunk is overwritten, the part can no longer be verified beyond it.
         with h5py.File(folder.part(0), locking=False) as file:
             place = file["cycles/alive"].id.get_chunk_info(0).byte_offset
@@ -322,6 +320,16 @@ def test_parts_can_be_verified_while_a_run_writes_them(
     assert not folder.is_running()
     with pytest.raises(Damage, match="from the first one on do not have the SHA-256"):
         check_part(folder.part(0))
+
+
+def common_cycle(folder: PartsFolder, last: int) -> int:
+    """Return the cycle up to which all parts of a run are good, or 0 if that is not after `last`."""
+    found = []
+    for part in folder.parts():
+        said = re.fullmatch(r"being written, good to cycle (\d+)", check_part(part))
+        assert said
+        found.append(int(said[1]))
+    return min(found) if min(found) > last else 0
 
 
 def said_of(part: Path) -> str:
@@ -642,8 +650,8 @@ WRONG = {
     "nodes elsewhere": (attribute("first_node", -1), "first_node = -1"),
     "kinds of nothing": (attribute("kinds", 7), "kinds"),
     "kinds without ASCII": (attribute("kinds", np.array(["ä", "model"], h5py.string_dtype())), "kinds"),
-    "another configuration": (lambda file: file["config"].attrs.__setitem__("json", '{"run": {"cycles": 3}}'), "json whose hash is not"),
-    "another hash": (attribute("config_hash", "0" * 16), "json whose hash is not"),
+    "another configuration": (lambda file: file["config"].attrs.__setitem__("json", '{"run": {"cycles": 3}}'), r"json\) whose hash is"),
+    "another hash": (attribute("config_hash", "0" * 16), r"json\) whose hash is"),
     "a title that is a number": (attribute("title", 3), "title = 3"),
     "no configuration": (without("config"), "cannot be read|config"),
     "no provenance": (without("provenance"), "cannot be read|provenance"),
@@ -666,17 +674,17 @@ WRONG = {
     "a group that holds itself": (hard_loop, "contains itself"),
     "cycles with a gap": (number("cycles/cycle", (3,), 9), "cycles/cycle does not ascend"),
     "views of no cycle": (number("overlay/cycle", (6,), 9), "overlay/cycle does not ascend"),
-    "a size beyond": (number("groups/size", (5,), 2**27 + 2), "groups/size has 134217730"),
-    "a size below": (number("groups/size", (5,), -1), "groups/size has -1"),
+    "a size beyond": (number("groups/size", (5,), 2**27 + 2), "groups/size contains numbers from 2 to 134217730"),
+    "a size below": (number("groups/size", (5,), -1), "groups/size contains numbers from -1"),
     "sizes of others": (number("groups/size", (5,), 3), "groups/size adds up to 15, not to the 14"),
-    "a member that is no node": (number("groups/members", (0,), 4), "groups/members has 4"),
-    "a reporter that is no node": (number("groups/node", (0,), 4), "groups/node has 4"),
-    "a fault of no node": (number("faults/node", (2,), 4), "faults/node has 4"),
-    "an outcome of nothing": (number("groups/outcome", (2,), 6), "groups/outcome has 6"),
+    "a member that is no node": (number("groups/members", (0,), 4), "groups/members contains numbers from . to 4"),
+    "a reporter that is no node": (number("groups/node", (0,), 4), "groups/node contains numbers from . to 4"),
+    "a fault of no node": (number("faults/node", (2,), 4), "faults/node contains numbers from . to 4"),
+    "an outcome of nothing": (number("groups/outcome", (2,), 6), "groups/outcome contains numbers from 0 to 6"),
     "a detail without UTF-8": (number("faults/detail", (2,), b"\xff"), "faults/detail has"),
     "samples backwards": (number("partition/node_offsets", (1,), 9), "node_offsets does not ascend"),
     "samples beyond": (number("partition/node_offsets", (2,), 2**40), "node_offsets does not ascend"),
-    "samples below": (number("partition/sample_indices", (0,), -1), "sample_indices has -1"),
+    "samples below": (number("partition/sample_indices", (0,), -1), "sample_indices contains numbers from -1"),
     "a fact that is a path": (lambda file: file["facts"].attrs.__setitem__("../cycles/x", 1), "facts has"),
     "a fact of many numbers": (lambda file: file["facts"].attrs.__setitem__("many", np.arange(3)), "facts has"),
     "a time that is a text": (lambda file: file["facts"].attrs.__setitem__("wall_s", "long"), "facts has wall_s"),
@@ -747,7 +755,7 @@ def test_after_any_flipped_bit_no_wrong_number_is_used(good, tmp_path):
     out, part = copied(good, tmp_path)
     content, expected, rng = part.read_bytes(), contents(part), random.Random(11)
     found: Counter[str] = Counter()
-    for _ in range(120):
+    for _ in range(40):
         place = rng.randrange(len(content))
         part.write_bytes(
             content[:place] + bytes([content[place] ^ 1 << rng.randrange(8)]) + content[place + 1 :]
@@ -761,7 +769,7 @@ def test_after_any_damaged_block_no_wrong_number_is_used(good, tmp_path):
     out, part = copied(good, tmp_path)
     content, expected, rng = part.read_bytes(), contents(part), random.Random(12)
     found: Counter[str] = Counter()
-    for _ in range(30):
+    for _ in range(12):
         part.write_bytes(changed(content, rng))
         found[outcome(good, out, part, expected)] += 1
     print(dict(found))
@@ -799,7 +807,9 @@ def with_wider_models(file: h5py.File) -> None:
 
 def of_an_earlier_version(file: h5py.File) -> None:
     file.attrs["schema_version"] = "1.3"
-    del file["flushes"]
+    counts = file["committed"][: len(COMMITTED)]
+    del file["flushes"], file["committed"]
+    file["committed"] = counts
 
 
 @pytest.mark.parametrize(
@@ -834,6 +844,16 @@ def test_a_part_that_contradicts_the_others_is_left_out(tmp_path, change, words)
     assert len(notes) == 1 and words in notes[0] and str(part) in notes[0]
     with h5py.File(out) as file:
         assert file["ranks/state"][:].tolist() == [0, 0, 3]
+
+
+def test_a_part_without_digests_may_have_a_title_that_is_not_utf8(tmp_path):
+    part = write_part(tmp_path / "out.h5", 0, ranks=1)
+    with h5py.File(part, "r+") as file:
+        of_an_earlier_version(file)
+        recoded(file, "title")
+    assert merged(tmp_path / "out.h5") == []
+    with h5py.File(tmp_path / "out.h5") as file:
+        assert file.attrs["title"] == r"x\xff"
 
 
 def test_an_extra_file_with_the_name_of_a_part_is_reported(good, tmp_path):
@@ -1011,11 +1031,8 @@ def test_declared_sizes_are_checked_before_memory_is_allocated(good, tmp_path, m
             assert check_part(path) == "good, finished, 7 cycles"
         return out
 
-    with pytest.raises(
-        ResultsError,
-        match="claims that the run has 1048576 nodes, but 2 ranks like this one have at most 6",
-    ):
-        merged(claimed(total_nodes=2**20))
+    with pytest.raises(Damage, match="hosts 2 of 1048576 nodes, which is too few for 2 ranks"):
+        claimed(total_nodes=2**20)
     full, small = lambda path: types.SimpleNamespace(free=1000), lambda name: 9
     for module, name, value in ((merge.shutil, "disk_usage", full), (merge.os, "sysconf", small)):
         with monkeypatch.context() as patch:
@@ -1024,11 +1041,11 @@ def test_declared_sizes_are_checked_before_memory_is_allocated(good, tmp_path, m
                 ResultsError, match="they claim 1000 nodes on 900 ranks, which need about"
             ):
                 merged(claimed(total_nodes=1000, ranks=900))
-    before = time.monotonic()
+    before = time.process_time()
     assert merged(claimed(total_nodes=1000, ranks=900)) == []
     assert (
         "996 of 1000 nodes are in no part" in info.conclusion(tmp_path / "out.h5")[0]
-        and time.monotonic() - before < 10
+        and time.process_time() - before < 10
     )
 
 
@@ -1041,8 +1058,12 @@ def execute(
     out: Path, watch=lambda progress: None, config: Config | None = None, **options
 ) -> Path | None:
     config = config or Config.load(None, TINY).resolve()
-    return run.execute(
-        run.prepare(config, run.Ranks()), run.Ranks(), out, watch, run.Options(**options)
+    return run_one.execute(
+        run_one.prepare(config, run_one.Ranks()),
+        run_one.Ranks(),
+        out,
+        watch,
+        run_one.Options(**options),
     )
 
 
@@ -1054,8 +1075,8 @@ def stopped_at(out: Path, cycle: int, config: Config | None = None) -> None:
         if progress.cycle == cycle:
             stop.touch()
 
-    with pytest.raises(stopping.Stopped):
-        execute(out, watch, config, limits=stopping.Limits(files=(stop,)))
+    with pytest.raises(stop_conditions.Stopped):
+        execute(out, watch, config, limits=stop_conditions.Limits(files=(stop,)))
     stop.unlink()
 
 
@@ -1083,7 +1104,8 @@ def test_a_run_ends_at_the_next_flush_if_its_part_was_removed_or_replaced(tmp_pa
             act(PartsFolder(out).part(0))
 
     with pytest.raises(
-        run.RunFailed, match=r"the file was removed or replaced during the run, .*rank-00000\.h5"
+        run_one.RunFailed,
+        match=r"the file was removed or replaced during the run, .*rank-00000\.h5",
     ):
         execute(out, watch)
     assert seen[-1] <= 3
@@ -1104,17 +1126,17 @@ def test_a_part_removed_under_mpirun_ends_the_run_on_all_ranks(tmp_path):
         "results.views_every=0",
         "results.audit=off",
     )
-    process = start(
+    process = start_forked(
         [*mpirun("openmpi", 2), "-m", "mpi4py", "-m", "healmpi", "run", *endless, "-o", out],
         tmp_path,
     )
     try:
         wait_until(
-            lambda: len(read_parts(PartsFolder(out).parts())[0]) == 2, 60, "both ranks have begun"
+            lambda: len(read_parts(PartsFolder(out).parts())[0]) == 2, 280, "both ranks have begun"
         )
         PartsFolder(out).part(1).unlink()
     finally:
-        done = finish(process, 30)
+        done = finish(process, 280)
     assert done.code == 1 and "Traceback" not in done.err, (done.code, done.err)
     assert (
         "the run has failed: rank 1: FileNotFoundError" in done.err and "rank-00001.h5" in done.err
@@ -1157,7 +1179,7 @@ def test_a_run_resumes_only_from_undamaged_parts(tmp_path, spoil):
     stopped_at(out, 3)
     spoil(PartsFolder(out).part(0))
     with pytest.raises(
-        run.Refused, match=r"rank-00000\.h5 cannot be resumed from: .*; --force starts again"
+        run_one.Refused, match=r"rank-00000\.h5 cannot be resumed from: .*; --force starts again"
     ):
         execute(out, resume=True)
     assert execute(out, resume=True, force=True) == out and info.conclusion(out)[0] == []

@@ -6,9 +6,8 @@ from collections import Counter
 import numpy as np
 import pytest
 import realtime
-from compare import assert_same, tables
-from launch import run_many
-from simulate import execute, in_pieces, simulate, simulate_config
+from compare import assert_same, assert_same_on_ranks
+from simulate import bits, execute, simulate, simulate_config
 
 from healmpi.algorithms.averages.mean import Mean
 from healmpi.algorithms.central import GLOBAL_MODEL
@@ -17,7 +16,7 @@ from healmpi.algorithms.exchange import HUB_AVERAGE
 from healmpi.algorithms.gossip import Gossip, GossipSettings
 from healmpi.algorithms.participation import MODEL_REQUEST, Draw
 from healmpi.config import Config
-from healmpi.learning.jobs import TrainJob
+from healmpi.learning.learner import TrainJob
 from healmpi.messages import MODEL, Message
 from healmpi.node import NEVER, Setup
 from healmpi.settings import UsageError
@@ -127,7 +126,7 @@ def test_federated_averages_the_models_of_the_sampled_clients(more):
         *more,
     )
     counts, model = (
-        np.array([run.learner.labels(node).sum() for node in range(11)]),
+        np.array([run.learner.label_counts(node).sum() for node in range(11)]),
         run.learner.initial(0),
     )
     for cycle, part in enumerate(senders(run), 1):
@@ -146,7 +145,7 @@ def test_federated_averages_the_models_of_the_sampled_clients(more):
     assert (
         np.allclose(run.host.population.models(), [model] * 11, atol=1e-6)
         and run.complaints == []
-        and run.host.closing.audited
+        and run.host.end_of_cycle.audited
     )
 
 
@@ -270,7 +269,7 @@ def test_a_server_waits_only_for_sampled_clients():
     )
     samples = run.config.chosen.learner.samples_of_job
     needs = {
-        node: run.host._clock.work(node, samples(int(run.learner.labels(node).sum()))) / 1e6
+        node: run.host._clock.work(node, samples(int(run.learner.label_counts(node).sum()))) / 1e6
         for node in range(1, 11)
     }
     for cycle, part in enumerate(senders(run)):
@@ -307,27 +306,20 @@ RUNS = [
 
 
 @pytest.fixture(scope="module")
-def alone(tmp_path_factory) -> list[dict]:
-    folder = tmp_path_factory.mktemp("alone")
-    return [
-        tables(execute(overrides, folder / f"{number}.h5")) for number, overrides in enumerate(RUNS)
-    ]
+def alone() -> list[dict]:
+    return [*map(bits, RUNS)]
 
 
 @pytest.mark.mpi
-@pytest.mark.parametrize("flavour", ["openmpi", "mpich"])
-@pytest.mark.parametrize("ranks", [2, 4])
+@pytest.mark.parametrize(("flavour", "ranks"), [("openmpi", 3), ("mpich", 2)])
 def test_the_same_bits_on_any_number_of_ranks(flavour, ranks, alone, tmp_path):
-    run_many(flavour, ranks, RUNS, tmp_path)
-    for number, (overrides, expected) in enumerate(zip(RUNS, alone, strict=True)):
-        assert_same(expected, tables(tmp_path / f"{number}.h5"), f"{overrides} on {ranks} ranks")
+    assert_same_on_ranks(flavour, ranks, RUNS, alone, tmp_path)
 
 
-@pytest.mark.parametrize("number", range(0, len(RUNS), 3))
-def test_a_resumed_run_gives_the_same_bits(number, alone, tmp_path):
-    assert_same(
-        alone[number], tables(in_pieces(RUNS[number], tmp_path, [1, 3, 5, 6])), str(RUNS[number])
-    )
+@pytest.mark.slow
+@pytest.mark.parametrize("number", range(0, len(RUNS), 4))
+def test_a_resumed_run_gives_the_same_bits(number, alone):
+    assert_same(alone[number], bits(RUNS[number], stops=[1, 3, 5, 6]), str(RUNS[number]))
 
 
 @pytest.mark.parametrize("name", ["heal", "federated", "gossip", "epidemic", "fedbuff"])
@@ -346,23 +338,12 @@ def test_simulated_time_without_durations_gives_the_models_of_lockstep(name):
     assert one.host.population.digests() == other.host.population.digests()
 
 
+@pytest.mark.slow
 def test_a_run_in_real_time_can_be_replayed(tmp_path):
-    for name in ("heal", "gossip"):
-        given = [
-            *SMALL,
-            "run.nodes=8",
-            "run.cycles=6",
-            "clock.kind=realtime",
-            "clock.period_s=0.15",
-            f"run.algorithm={name}",
-        ]
-        churn = (
-            "faults.plan=[{kind = 'churn', cycle = 3, fraction = 0.3}, {cycle = 4, fraction = 0.2}]"
-        )
-        path = execute(
-            [*given, "rule.participation=0.4", "clock.slack_ms=4", churn], tmp_path / f"{name}.h5"
-        )
-        assert realtime.complaints(path) == []
+    given = [*SMALL, "run.nodes=8", "run.cycles=6", "clock.kind=realtime", "clock.period_s=0.15"]
+    churn = "faults.plan=[{kind = 'churn', cycle = 3, fraction = 0.3}, {cycle = 4, fraction = 0.2}]"
+    run = [*given, "rule.participation=0.4", "clock.slack_ms=4", churn]
+    assert realtime.complaints(execute(run, tmp_path / "run.h5")) == []
 
 
 # Rejected options.

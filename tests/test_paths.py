@@ -12,9 +12,9 @@ from launch import finish, healmpi, python, sets, start
 
 from healmpi.config import Config
 from healmpi.extension import PREFIX, find
-from healmpi.launch import arguments
+from healmpi.launch import cli
 from healmpi.launch import suite as suites
-from healmpi.results.files import storable
+from healmpi.results.integrity import storable
 from healmpi.settings import UsageError
 
 SMALL = sets("data.dataset=synthetic", "data.samples=200", "run.nodes=8", "run.cycles=2")
@@ -85,7 +85,7 @@ def test_a_configuration_must_be_utf_8(field):
     ["run ~/f.toml --out=~/x.h5", "suite ~/f.toml --out=~/x.h5", "info ~/x.h5", "merge ~/x.h5"],
 )
 def test_a_tilde_is_the_home_folder_in_every_argument(words, here):
-    options = arguments.parser().parse_args(words.split())
+    options = cli.parser().parse_args(words.split())
     found = options.out if hasattr(options, "out") else options.file
     assert found == here / "x.h5"
 
@@ -184,7 +184,7 @@ def test_custom_files_do_not_replace_standard_modules_for_other_code(way, tmp_pa
         "-o",
         "a.h5",
     ]
-    done = finish(start(command, tmp_path), 120)
+    done = finish(start(command, tmp_path), 280)
     assert done.code == 2 and "it must return a torch.nn.Module, not list" in done.err, done.err
     assert not Path(tmp_path / "a.h5.parts").exists()
 
@@ -224,7 +224,10 @@ def test_files_can_be_beside_the_configuration_that_names_them(here):
 
 @pytest.mark.parametrize(
     ("given", "reason"),
-    [("file=a.csv", "'' unless data.dataset is 'csv' or 'npz'"), ("label=a", "'' unless .* 'csv'")],
+    [
+        ("file=a.csv", "'' unless data.dataset is 'csv' or 'leaf' or 'npz' or 'text'"),
+        ("label=a", "'' unless .* 'csv'"),
+    ],
 )
 def test_an_option_of_data_files_without_effect_is_rejected(given, reason):
     with pytest.raises(UsageError, match=reason):

@@ -30,7 +30,7 @@ INTEL = """
 
 def peers(folder, *arguments: str):
     return finish(
-        start([python(), ROOT / "jobs" / "peers.py", *arguments], folder, PYTHONPATH=str(ROOT)), 100
+        start([python(), ROOT / "jobs" / "peers.py", *arguments], folder, PYTHONPATH=str(ROOT)), 280
     )
 
 

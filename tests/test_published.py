@@ -6,13 +6,12 @@ import json
 import re
 from pathlib import Path
 
-import h5py
 import numpy as np
 import pytest
 
 pytest.importorskip("matplotlib", reason="the extra `analysis` is not installed")
 
-from analysis_sample import CRASH, CYCLES, NODES, config, tables, write
+from analysis_sample import CRASH, CYCLES, NODES, config, set_faults, tables, write
 from healmpi_analysis.cli import main
 from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.published import make_pages
@@ -233,16 +232,7 @@ def test_the_drop_under_churn_is_given_with_and_without_newcomers(tmp_path):
         scenario="10% churn 50-150",
         **changes,
     )
-    with h5py.File(path, "a") as file:
-        for name, values in {
-            "cycle": [3, 4],
-            "tick": [-1, -1],
-            "node": [1, 1],
-            "kind": [b"churn"] * 2,
-            "detail": [b""] * 2,
-        }.items():
-            del file[f"faults/{name}"]
-            file[f"faults/{name}"] = np.array(values)
+    set_faults(path, *((cycle, -1, 1, "churn", "") for cycle in (3, 4)))
     assert rows_of(text_of(tmp_path), "## Churn")["heal"] == [
         "10% churn 50-150",
         "",

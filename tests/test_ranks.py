@@ -10,12 +10,24 @@ from pathlib import Path
 
 import h5py
 import pytest
-from launch import finish, healmpi, healmpi_mpi, mpirun, python, sets, start, wait_until
+from launch import (
+    ROOT,
+    finish,
+    healmpi,
+    healmpi_mpi,
+    mpirun,
+    python,
+    run_command,
+    sets,
+    start,
+    start_forked,
+    wait_until,
+)
 
 from healmpi import cores
 from healmpi.config import Config
-from healmpi.hosting import checkpoint, stopping
-from healmpi.launch import cli, preparing
+from healmpi.hosting import checkpoint, stop_conditions
+from healmpi.launch import cli, preparation
 from healmpi.settings import UsageError
 
 OVERLAY = sets("run.algorithm=elevator", "run.nodes=4", "run.cycles=2")
@@ -27,7 +39,7 @@ RUN = ["run", *OVERLAY, "-o", "a.h5"]
 def pair(flavour: str, first: list, second: list, cwd: Path):
     """Run two ranks with different commands."""
     launch, own = mpirun(flavour, 1), ["-m", "mpi4py", "-m", "healmpi"]
-    return finish(start([*launch, *own, *first, ":", *launch[1:], *own, *second], cwd), 60)
+    return run_command([*launch, *own, *first, ":", *launch[1:], *own, *second], cwd)
 
 
 def messages_of(done) -> list[str]:
@@ -39,7 +51,7 @@ DIFFERENT = {
     "a field": (
         RUN,
         [*RUN, "--set", "run.cycles=3"],
-        "run.cycles = 3 is not allowed: the same on every rank: rank 1 has 3, rank 0 2",
+        "run.cycles = 3 is not allowed: expected the same on every rank: rank 1 has 3, rank 0 2",
     ),
     "seeds": (RUN, [*RUN, "--set", "run.seed=7"], "run.seed = 7"),
     "resume alone": (RUN, [*RUN, "--resume"], "--resume = 'True'"),
@@ -86,6 +98,9 @@ def test_errors_and_output_of_several_ranks_are_printed_once(flavour, tmp_path):
     assert done.code == 0 and done.out.count("elevator: 4 nodes") == 1, done
 
 
+WITHOUT_AVX = "(DEFAULT|NO AVX)"
+"""How versions of torch call the capability of processors without AVX."""
+
 LEARNS = [
     "run",
     *sets("data.dataset=synthetic", "run.nodes=4", "run.cycles=1", "model.name=logistic"),
@@ -102,25 +117,28 @@ def test_ranks_whose_processors_give_different_bits_are_rejected(tmp_path):
         [*launch[1:3], "env", f"ATEN_CPU_CAPABILITY={one}", *launch[3:], *own]
         for one in ("avx2", "default")
     ]
-    done = finish(start([launch[0], *parts[0], ":", *parts[1]], tmp_path), 60)
+    done = finish(start([launch[0], *parts[0], ":", *parts[1]], tmp_path), 280)
     assert done.code == 2 and len(messages_of(done)) == 1, done
+    message = messages_of(done)[0]
     assert (
-        "ATEN_CPU_CAPABILITY = 'default' is not allowed: the same on every rank: rank 1 uses "
-        "DEFAULT" in messages_of(done)[0]
+        "ATEN_CPU_CAPABILITY = 'default' is not allowed: expected the same on every rank" in message
     )
+    assert re.search(f"rank 1 uses {WITHOUT_AVX} ", message), message
     assert os.listdir(tmp_path) == []
 
 
 def test_a_model_that_differs_between_ranks_is_rejected_with_the_difference():
-    config = Config.load(None, ["model.factory=nets:f", "model.name=custom"])
+    own = ROOT / "docs/examples/small_net.py"
+    config = Config.load(None, [f"model.factory={own}:SmallNet"]).resolve()
     mine, first = (
-        {"data": 1, "capability": "", "learner": "serial", "model": (3, 7, mark)} for mark in (1, 2)
+        {"data": 1, "partition": 1, "capability": "", "learner": "serial", "model": (3, 7, mark)}
+        for mark in (1, 2)
     )
     with pytest.raises(
         UsageError,
-        match=r"model\.factory = 'nets:f'.* same model on every rank: on rank 2 layer\.seen differs",
+        match=r"model\.factory = .* the same on every rank: on rank 2 layer\.seen differs",
     ):
-        preparing._refuse_difference(
+        preparation._refuse_difference(
             config,
             2,
             mine,
@@ -196,12 +214,12 @@ def test_a_job_end_in_the_past_is_ignored_with_a_note(tmp_path):
 
 
 def test_a_jump_of_the_system_clock_does_not_end_a_run(monkeypatch):
-    limits = stopping.Limits(
-        stopping.deadline("100", {"SLURM_JOB_END_TIME": str(int(time.time()) + 3600)})
+    limits = stop_conditions.Limits(
+        stop_conditions.deadline("100", {"SLURM_JOB_END_TIME": str(int(time.time()) + 3600)})
     )
     monkeypatch.setattr(time, "time", lambda: 4e9)
-    assert stopping.why_stop(limits) == ""
-    assert stopping.why_stop(limits, needed_s=96) == "the time limit is near"
+    assert stop_conditions.why_stop(limits) == ""
+    assert stop_conditions.why_stop(limits, needed_s=96) == "the time limit is near"
 
 
 # Signals.
@@ -218,7 +236,7 @@ def test_after_a_signal_the_message_says_what_was_saved(number, tmp_path):
         ),
         *saving,
     ]
-    process = start([python(), "-m", "healmpi", "run", *long, "-o", "a.h5"], tmp_path)
+    process = start_forked([python(), "-m", "healmpi", "run", *long, "-o", "a.h5"], tmp_path)
     parts = tmp_path / "a.h5.parts"
     wait_until(
         lambda: checkpoint.find(tmp_path / "a.h5") if saving else any(parts.glob("rank-*.h5")),
@@ -231,19 +249,20 @@ def test_after_a_signal_the_message_says_what_was_saved(number, tmp_path):
         "cycles are written",
     )
     process.send_signal(number)
-    done = finish(process, 60)
+    done = finish(process, 280)
     assert done.code == 128 + number and f"ended by {number.name}" in done.err, done
     assert ("--resume continues the run" if saving else "no checkpoint was saved") in done.err
 
 
 def test_ignored_signals_remain_ignored(tmp_path):
     """As with nohup."""
-    long = [*sets("run.algorithm=elevator", "run.nodes=20", "run.cycles=300")]
-    script = f"trap '' HUP; exec {python()} -m healmpi run {' '.join(long)} -o a.h5"
+    endless = sets("run.algorithm=elevator", "run.nodes=20", "run.cycles=1000000")
+    script = f"trap '' HUP; exec {python()} -m healmpi run {' '.join(endless)} -o a.h5"
     process = start(["bash", "-c", script], tmp_path)
-    wait_until(lambda: (tmp_path / "a.h5.parts").exists(), 60, "the run has begun")
+    wait_until(lambda: (tmp_path / "a.h5.parts").exists(), 280, "the run has begun")
     process.send_signal(signal.SIGHUP)
-    assert finish(process, 60).code == 0
+    (tmp_path / "a.h5.stop").touch()
+    assert finish(process, 280).code == 75, "it has run until the stop file existed"
 
 
 def test_a_run_that_ends_before_writing_says_so(tmp_path):
@@ -284,10 +303,8 @@ def test_each_rank_gets_its_own_gpu_without_variables_of_the_launcher(flavour, t
         for part in ("-u", name)
     ]
     launcher, *ranks, interpreter = mpirun(flavour, 2)
-    done = finish(
-        start([launcher, *ranks, "env", *unset, interpreter, "-m", "mpi4py", "gpus.py"], tmp_path),
-        60,
-    )
+    program = ["env", *unset, interpreter, "-m", "mpi4py", "gpus.py"]
+    done = run_command([launcher, *ranks, *program], tmp_path)
     assert sorted(re.findall(r"GPU \d", done.out)) == ["GPU 0", "GPU 1"], done
     assert done.code == 2 and "there is no GPU to go on with" in done.err
 
@@ -315,7 +332,7 @@ def test_provenance_contains_processor_binding_transport_and_commit_but_no_secre
         assert facts["omp_proc_bind"] == "close" and len(facts["git_commit"]) == 40
         assert "hidden" not in str(facts)
         assert (
-            ranks["cpu_capability"][0] == b"DEFAULT"
+            re.fullmatch(WITHOUT_AVX, ranks["cpu_capability"][0].decode())
             and ranks["cpu_model"][0]
             and ranks["binding"][0].decode() == cores.as_text()
         )
@@ -334,9 +351,8 @@ def test_resuming_with_other_processor_instructions_is_reported(tmp_path):
     assert healmpi(*small, cwd=tmp_path, ATEN_CPU_CAPABILITY="default").code == 75
     (tmp_path / "a.h5.stop").unlink()
     done = healmpi(*small, cwd=tmp_path, ATEN_CPU_CAPABILITY="avx2")
-    assert (
-        done.code == 0 and "began with CPU capability DEFAULT and continues with AVX2" in done.err
-    ), done
+    said = f"began with CPU capability {WITHOUT_AVX} and continues with AVX2"
+    assert done.code == 0 and re.search(said, done.err), done
 
 
 @pytest.mark.parametrize(

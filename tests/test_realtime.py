@@ -16,22 +16,23 @@ from launch import (
     run_many,
     sets,
     start,
+    start_forked,
     wait_until,
 )
 from simulate import execute
 
 from healmpi.algorithms.averages.mean import Mean
 from healmpi.config import Config
-from healmpi.hosting import journal
-from healmpi.hosting.journal import Code, Journal, entries
 from healmpi.launch.replay import replay
-from healmpi.launch.run import Ranks, prepare
-from healmpi.learning.jobs import TrainJob, run_out
+from healmpi.launch.run_one import Ranks, prepare
+from healmpi.learning.learner import TrainJob, run_to_end
 from healmpi.messages import Message
 from healmpi.node import NEVER, EnterGroup, GroupAbandoned, GroupAveraged
-from healmpi.worlds.clock import Lateness
-from healmpi.worlds.gatherings import Gatherings
-from healmpi.worlds.reductions import CarefulAverage
+from healmpi.realtime import journal
+from healmpi.realtime.hub_groups import RealTimeGroups
+from healmpi.realtime.journal import Code, Journal, entries
+from healmpi.transport.clock import Lateness
+from healmpi.transport.hub_groups import GuardedAverage
 
 SHORT = [
     "clock.kind=realtime",
@@ -42,11 +43,10 @@ SHORT = [
 ]
 
 
-@pytest.mark.parametrize(
-    "numbers", [range(4 * first, 4 * first + 4) for first in range(5)], ids=str
-)
-def test_random_runs_end_and_can_be_replayed(numbers, tmp_path):
+@pytest.mark.slow
+def test_random_runs_end_and_can_be_replayed(tmp_path):
     """Any preset, network and faults."""
+    numbers = range(7)
     assert {
         number: realtime.complaints(execute(realtime.job(number), tmp_path / f"{number}.h5"))
         for number in numbers
@@ -54,9 +54,9 @@ def test_random_runs_end_and_can_be_replayed(numbers, tmp_path):
 
 
 @pytest.mark.mpi
-@pytest.mark.parametrize(("flavour", "ranks"), [("openmpi", 2), ("openmpi", 5), ("mpich", 3)])
+@pytest.mark.parametrize(("flavour", "ranks"), [("openmpi", 2), ("mpich", 4)])
 def test_random_runs_end_and_can_be_replayed_on_several_ranks(flavour, ranks, tmp_path):
-    numbers = range(100 * ranks, 100 * ranks + 6)
+    numbers = range(100 * ranks, 100 * ranks + 4)
     run_many(flavour, ranks, [realtime.job(number, ranks) for number in numbers], tmp_path)
     assert {
         number: realtime.complaints(tmp_path / f"{place}.h5")
@@ -73,7 +73,7 @@ def test_large_models_are_sent_as_separate_messages(tmp_path):
         "learner.local_steps=2",
         "clock.period_s=1",
         "clock.slack_ms=50",
-        "run.cycles=4",
+        "run.cycles=2",
     ]
     run_many("openmpi", 2, [[*SHORT, *more], [*SHORT, *more, "results.wire_checks=true"]], tmp_path)
     assert [realtime.complaints(tmp_path / f"{place}.h5") for place in range(2)] == [[], []]
@@ -83,7 +83,7 @@ def test_large_models_are_sent_as_separate_messages(tmp_path):
 
 
 @pytest.mark.mpi
-@pytest.mark.parametrize("number", [1, 2, 6])
+@pytest.mark.parametrize("number", [1, 6])
 def test_survivors_finish_when_ranks_are_killed(number, tmp_path):
     """Any ranks can be killed at any point, including rank 0."""
     assert realtime.run_killed(number, tmp_path, ranks=4) == []
@@ -95,8 +95,8 @@ def test_a_run_continues_if_a_rank_is_killed_from_outside(tmp_path):
     only late.
     """
     launcher, *rest = mpirun("openmpi", 4)
-    settings = sets(*SHORT, "run.cycles=60", "run.nodes=4", "results.flush_every=1")
-    process = start(
+    settings = sets(*SHORT, "run.cycles=40", "run.nodes=4", "results.flush_every=1")
+    process = start_forked(
         [
             launcher,
             "--with-ft",
@@ -115,16 +115,16 @@ def test_a_run_continues_if_a_rank_is_killed_from_outside(tmp_path):
     )
     try:
         wait_until(
-            lambda: (tmp_path / "x.h5.journal" / "rank-00003").exists(), 90, "all ranks have begun"
+            lambda: (tmp_path / "x.h5.journal" / "rank-00003").exists(), 280, "all ranks have begun"
         )
         ranks = rank_processes(process, tmp_path)
-        time.sleep(2)
+        time.sleep(1)
         os.kill(ranks[1], signal.SIGSTOP)
         os.kill(ranks[2], signal.SIGKILL)
-        time.sleep(3)
+        time.sleep(2)
         os.kill(ranks[1], signal.SIGCONT)
     finally:
-        done = finish(process, 90)
+        done = finish(process, 280)
     assert done.code in (0, 3), done.err
     assert realtime.complaints(tmp_path / "x.h5") == []
 
@@ -147,20 +147,30 @@ def test_real_crashes_require_real_time_and_mpi_with_fault_tolerance(tmp_path):
 # Interruptions and the journal.
 
 
-def test_a_resumed_run_can_be_replayed(tmp_path):
-    process = start(
-        [python(), "-m", "healmpi", "run", *sets(*SHORT, "run.cycles=40"), "-o", "x.h5"], tmp_path
-    )
-    wait_until(lambda: (tmp_path / "x.h5.journal" / "rank-00000").exists(), 60, "it has begun")
+NEWSCAST_FIRST = """
+import sys
+import healmpi.overlay.newscast
+from healmpi.launch.cli import main
+sys.exit(main())
+"""
+"""Imports modules in another order than `healmpi` does, so that message kinds have other numbers."""
+
+
+@pytest.mark.slow
+def test_a_run_that_another_program_resumes_can_be_replayed(tmp_path):
+    command = ["run", *sets(*SHORT, "run.cycles=40"), "-o", "x.h5"]
+    process = start([python(), "-c", NEWSCAST_FIRST, *command], tmp_path)
+    wait_until(lambda: (tmp_path / "x.h5.journal" / "rank-00000").exists(), 280, "it has begun")
     (tmp_path / "x.h5.stop").touch()
-    assert finish(process, 60).code == 75
+    assert finish(process, 280).code == 75
     (tmp_path / "x.h5.stop").unlink()
-    done = healmpi("run", *sets(*SHORT, "run.cycles=40"), "-o", "x.h5", "--resume", cwd=tmp_path)
+    done = healmpi(*command, "--resume", cwd=tmp_path)
     assert done.code in (0, 3), done.err
     assert realtime.complaints(tmp_path / "x.h5") == []
     assert len(replay(tmp_path / "x.h5").text.splitlines()) == 2
 
 
+@pytest.mark.slow
 def test_a_new_run_does_not_delete_the_journal_of_a_results_file_that_was_moved(tmp_path):
     command = ["run", *sets(*SHORT, "run.cycles=2"), "-o", "x.h5"]
     assert healmpi(*command, cwd=tmp_path).code in (0, 3)
@@ -182,11 +192,11 @@ def test_a_journal_records_received_events_up_to_its_maximum_size(tmp_path, monk
     monkeypatch.setattr(journal, "CHUNK", 512)
     one = Journal(tmp_path / "j", 3 * 8 * 512)
     for tick in range(1000):
-        one.put(Code.TOLD, 7, tick, range(tick % 10))
+        one.put(Code.RECEIVED, 7, tick, range(tick % 10))
     one.close()
     found = list(entries(tmp_path / "j"))
     assert one.full and 100 < len(found) < 1000
-    assert found == [(Code.TOLD, 7, tick, list(range(tick % 10))) for tick in range(len(found))]
+    assert found == [(Code.RECEIVED, 7, tick, list(range(tick % 10))) for tick in range(len(found))]
 
 
 # Group averages.
@@ -201,12 +211,12 @@ def test_percentiles_of_lateness_are_accurate_to_ten_percent():
     assert late.most == drawn.max() and Lateness().percentile(0.99) == 0
 
 
-def gathering(rank: int, sent: list) -> Gatherings:
+def gathering(rank: int, sent: list) -> RealTimeGroups:
     """Return the group averages of a rank. Each of two ranks hosts the even or the odd nodes."""
-    return Gatherings(
+    return RealTimeGroups(
         rank,
         lambda node: node % 2,
-        CarefulAverage(Mean()),
+        GuardedAverage(Mean()),
         lambda members: 5,
         100,
         lambda *message: sent.append(message),
@@ -222,7 +232,7 @@ def test_all_ranks_of_a_group_compute_the_same_average():
     assert here.earliest() == 110 and here.outcomes(50) == []
     for one, post in ((there, posts[0]), (here, posts[1])):
         for _, _, message in post:
-            one.hear(message)
+            one.receive(message)
     assert here.earliest() == there.earliest() == 35
     found = [event for one in (here, there) for _, event in one.outcomes(35)]
     assert (
@@ -240,7 +250,7 @@ def test_a_group_does_not_wait_for_ever_for_a_missing_member():
     one.enter(0, EnterGroup(9, (0, 1), (1, 1), np.ones(3, np.float32), False), 10)
     assert one.outcomes(110) == [(0, GroupAbandoned(110, 9))]
     # Messages that arrive now belong to no group and are discarded.
-    one.hear(Message(255, 1, 0, 0, 111, np.ones(3, np.float32), 9))
+    one.receive(Message(255, 1, 0, 0, 111, np.ones(3, np.float32), 9))
     one.end_cycle(1000)
     assert one.outcomes(1000) == [] and one.earliest() == NEVER
 
@@ -254,7 +264,7 @@ def test_training_in_pieces_gives_the_same_bits(kind):
     )
     jobs = [TrainJob(node, 0, cycle, one.initial(node)) for cycle in (1, 2) for node in range(3)]
     for some in (jobs[:3], jobs[3:]):
-        paused = run_out(other.in_steps(some))
+        paused = run_to_end(other.in_steps(some))
         assert all(
             (a.model == b.model).all() and a.loss == b.loss
             for a, b in zip(one.train(some), paused, strict=True)

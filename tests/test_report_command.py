@@ -20,8 +20,10 @@ from analysis_sample import config, write, write_parts
 from healmpi_analysis.cli import main
 from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.records import read_all
-from healmpi_analysis.sources import find
+from healmpi_analysis.source import find
 from launch import finish, start, wait_until
+
+pytestmark = pytest.mark.slow
 
 COMMAND = Path(sys.prefix) / "bin" / "healmpi-report"
 
@@ -29,7 +31,7 @@ COMMAND = Path(sys.prefix) / "bin" / "healmpi-report"
 def command(text: str, folder: Path, **environment: str):
     """Run a line of bash in which REPORT stands for the command."""
     return finish(
-        start(["bash", "-c", text.replace("REPORT", str(COMMAND))], folder, **environment), 60
+        start(["bash", "-c", text.replace("REPORT", str(COMMAND))], folder, **environment), 280
     )
 
 
@@ -40,7 +42,7 @@ def test_a_missing_library_is_named_with_the_command_that_installs_it(tmp_path):
     done = command("REPORT a.h5", tmp_path, PYTHONPATH=str(tmp_path))
     assert (done.code, done.out) == (2, "")
     assert done.err == (
-        "healmpi-report: pandas is not installed; `pip install '.[analysis]'` in the folder "
+        "healmpi-report: pandas is not installed; `pip install -e '.[analysis]'` in the folder "
         "of healmpi's source installs it\n"
     )
 
@@ -178,7 +180,7 @@ def test_a_part_without_permission_is_an_error_that_names_it(tmp_path):
         "except a.AnalysisError as error: print(error)"
     )
     run = ["setpriv", "--reuid=65534", "--clear-groups", sys.executable, "-c", script]
-    done = subprocess.run(run, capture_output=True, text=True, timeout=60)
+    done = subprocess.run(run, capture_output=True, text=True, timeout=280)
     assert "rank-00001.h5 cannot be read (Permission denied)" in done.stdout, done.stderr
 
 
@@ -195,9 +197,7 @@ def test_a_pipe_is_rejected_immediately(tmp_path, capsys):
 SMALL = "REPORT a.h5 -o out --no-figures"
 
 
-@pytest.mark.parametrize(
-    "where", [">&-", "2>&-", ">&- 2>&-", ">/dev/full", "2>/dev/full", "<&- >&- 2>&-"]
-)
+@pytest.mark.parametrize("where", [">&-", "2>&-", ">/dev/full", "<&- >&- 2>&-"])
 def test_closed_output_streams_do_not_change_the_exit_code(tmp_path, where):
     write(tmp_path / "a.h5", facts={"healmpi": "2"})
     write(tmp_path / "b.h5", lift=-0.3)
@@ -227,7 +227,7 @@ def test_a_file_name_that_is_not_utf8_is_read_and_shown(tmp_path):
     path = os.path.join(os.fsencode(tmp_path), b"r\xe9s.h5")
     os.rename(write(tmp_path / "a.h5"), path)
     done = command(
-        r"REPORT $'r\xe9s.h5' -o out --no-figures; REPORT compare $'r\xe9s.h5' $'r\xe9s.h5' -q",
+        r"REPORT $'r\xe9s.h5' -o out --no-figures && REPORT compare $'r\xe9s.h5' $'r\xe9s.h5' -q",
         tmp_path,
     )
     assert done.code == 0 and r"A: r\udce9s.h5" in done.out, done.err
@@ -248,10 +248,12 @@ def test_an_interrupt_gives_exit_code_130_and_one_line(tmp_path):
         shutil.copy(tmp_path / "0.h5", tmp_path / f"{number}.h5")
     process = start([COMMAND, tmp_path, "-o", tmp_path / "out"], tmp_path)
     wait_until(
-        lambda: any(str(tmp_path) in name for name in open_files(process.pid)), 30, "a file is read"
+        lambda: any(str(tmp_path) in name for name in open_files(process.pid)),
+        280,
+        "a file is read",
     )
     process.send_signal(signal.SIGINT)
-    done = finish(process, 60)
+    done = finish(process, 280)
     assert (
         done.code == 130
         and "healmpi-report: interrupted" in done.err

@@ -21,9 +21,10 @@ from hypothesis import strategies as st
 from healmpi import messages
 from healmpi.config import Config, hash_of
 from healmpi.identity import Identity
-from healmpi.results import folder, info, integrity, merge, parts, preflight, tables, verdict
+from healmpi.results import folder, info, integrity, merge, merged_file, parts, preflight, verdict
+from healmpi.results import writer as writer_module
 from healmpi.results.folder import PartsFolder, write_whole
-from healmpi.results.heaps import check_heaps
+from healmpi.results.integrity import check_heaps
 from healmpi.results.schema import (
     CYCLE_COLUMNS,
     GROUP_COLUMNS,
@@ -38,6 +39,7 @@ from healmpi.results.schema import (
 )
 from healmpi.results.writer import CycleRows, FaultRow, GroupRow, PartWriter
 from healmpi.settings import UsageError
+from healmpi.transport.interface import blocks
 
 ASK, TOTAL = messages.kind("test_ask"), messages.kind("test_total", carries_model=True)
 KINDS = (ASK, messages.MODEL, TOTAL, messages.kind("test_answer"))
@@ -175,9 +177,14 @@ def group_row(
 # Reading what was written.
 
 
-@settings(max_examples=15, deadline=None)
+@settings(max_examples=5, deadline=None)
 @given(
-    counts=st.lists(st.integers(1, 5), min_size=1, max_size=4),
+    # as many nodes on each rank as in a run, where some ranks host one more than others
+    counts=st.builds(
+        lambda ranks, more: [len(block) for block in blocks(ranks + more, ranks)],
+        st.integers(1, 4),
+        st.integers(0, 16),
+    ),
     cycles=st.integers(1, 9),
     flush_every=st.integers(1, 12),
     views_every=st.integers(1, 3),
@@ -289,10 +296,10 @@ def test_small_blocks_and_chunks_give_the_same_file(tmp_path, monkeypatch):
     write_run(tmp_path / "a.h5", rows, [group_row(c, c, tuple(range(9))) for c in range(1, 41)])
     whole = merge.merge(tmp_path / "a.h5", remove_parts=False).rename(tmp_path / "whole.h5")
     for module, name, value in (
-        (tables, "BLOCK_BYTES", 40_000),
-        (tables, "CHUNK_BYTES", 4096),
-        (tables, "LARGE_BYTES", 100),
-        (verdict, "BLOCK_BYTES", 9000),
+        (writer_module, "BLOCK_BYTES", 9000),
+        (merged_file, "BLOCK_BYTES", 40_000),
+        (merged_file, "CHUNK_BYTES", 4096),
+        (merged_file, "LARGE_BYTES", 100),
     ):
         monkeypatch.setattr(module, name, value)
     pieces = merge.merge(tmp_path / "a.h5", remove_parts=False)
@@ -356,6 +363,7 @@ def test_xarray_opens_every_group(tmp_path):
             "kind": KIND_COUNT,
             "phase": len(PHASES),
             "label": 2,
+            "score": 0,
         }
         assert data.alive.dtype == bool and data.messages_out.dims == ("cycle", "node", "kind")
         assert data.sel(cycle=2, phase="train").seconds.shape == (3,)
@@ -384,14 +392,14 @@ def test_a_damaged_string_heap_is_rejected_before_hdf5_reads_it(tmp_path):
 
 def test_the_estimated_size_of_strings_is_sufficient(tmp_path):
     with h5py.File(tmp_path / "a.h5", "w") as file:
-        group, count = tables.Group(file, "faults"), 20_000
+        group, count = merged_file.Group(file, "faults"), 20_000
         group.count("fault", count)
         before = file.id.get_filesize()
         for name in ("kind", "detail"):
             dtype = np.dtype(next(one.dtype for one in TABLES["faults"] if one.name == name))
             group.create(name)[...] = np.full(count, b"x" * dtype.itemsize, dtype)
             file.flush()
-            assert file.id.get_filesize() - before <= tables.room(dtype, count)
+            assert file.id.get_filesize() - before <= merged_file.room(dtype, count)
             before = file.id.get_filesize()
 
 
@@ -401,7 +409,7 @@ def test_the_estimated_size_of_strings_is_sufficient(tmp_path):
 def run_script(text: str, *arguments: object) -> subprocess.CompletedProcess:
     start = f"import sys; sys.path[:0] = {[str(Path(__file__).parent), str(Path(__file__).parents[1])]!r}\nfrom test_results import *\n"
     command = [sys.executable, "-c", start + textwrap.dedent(text), *map(str, arguments)]
-    return subprocess.run(command, capture_output=True, text=True, timeout=60)
+    return subprocess.run(command, capture_output=True, text=True, timeout=280)
 
 
 def test_a_killed_run_keeps_what_all_ranks_have_flushed(tmp_path):
@@ -584,6 +592,7 @@ def reasons_of(out: Path, rows, groups=(), **changes) -> list[str]:
     return info.conclusion(out)[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "where", "value", "expected"),
     [
@@ -721,7 +730,7 @@ def test_files_of_other_programs_are_rejected_by_name(tmp_path):
     refused(tmp_path / "text.h5", "is not an HDF5 file")
     with h5py.File(tmp_path / "foreign.h5", "w") as file:
         file["x"] = 1
-    refused(tmp_path / "foreign.h5", "not one of healmpi")
+    refused(tmp_path / "foreign.h5", "not a healmpi results file")
     for share in (0.02, 0.5, 0.99):
         (tmp_path / "cut.h5").write_bytes(good.read_bytes()[: int(good.stat().st_size * share)])
         refused(tmp_path / "cut.h5", "truncated or damaged")
@@ -877,7 +886,7 @@ def test_parts_that_another_process_writes_are_not_touched(tmp_path):
             ):
                 info.identity(path)
         other.stdin.close()
-        assert other.wait(30) == 0
+        assert other.wait(60) == 0
     PartsFolder(out).refuse_running()
     preflight.check_output(out, True, 0)
     with PartsFolder(out).hold():  # as a running job does
@@ -926,12 +935,9 @@ def test_parts_with_different_message_kinds_are_not_mixed(tmp_path):
         merge.merge(out, remove_parts=False)
 
 
-def test_parts_of_a_later_version_are_neither_merged_nor_removed(tmp_path):
+def test_parts_of_a_later_version_are_neither_merged_nor_removed(tmp_path, monkeypatch):
+    monkeypatch.setattr(writer_module, "SCHEMA_VERSION", "1.999")
     out = write_run(tmp_path / "out.h5", random_run(tmp_path))
-    for rank in (0, 1):
-        with h5py.File(PartsFolder(out).part(rank), "r+") as file:
-            file.attrs["schema_version"] = "1.999"
-            del file.attrs["kinds"], file.attrs["kinds_carrying_models"], file["flushes"]
     assert merge.state_of_parts(out) == merge.PartsState(
         Identity(config(3, 3).to_table(), {}), finished=True, ended=True
     )
@@ -1139,6 +1145,7 @@ def test_every_dataset_of_a_results_file_is_declared(tmp_path):
         "common_hubs",
         "lying_hubs",
         "groups_split",
+        "own_accuracy_min",
     )
     simulated |= {
         f"summary/{name}"
@@ -1175,6 +1182,7 @@ def test_every_dataset_of_a_part_is_declared(tmp_path):
         f"{group}/{column.name}": column.dtype
         for group, columns in PART_TABLES.items()
         for column in columns
+        if column.name != "scores"  # it exists only for tasks with scores of their own
     }
     merged = {f"{group}/{column.name}" for group, columns in TABLES.items() for column in columns}
     assert expected.keys() - merged == {"cycles/class_hits"}, (

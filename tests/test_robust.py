@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-import json
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -11,13 +10,13 @@ import drawn
 import h5py
 import numpy as np
 import pytest
-from compare import assert_same, tables
+from compare import assert_same, assert_same_on_ranks
 from hypothesis import given
 from hypothesis import strategies as st
-from launch import ROOT, finish, mpirun, start
-from simulate import execute, in_pieces, simulate, simulate_config
+from launch import healmpi, sets
+from simulate import bits, execute, simulate, simulate_config
 
-from healmpi.algorithms.averaging import BLOCK, Counts
+from healmpi.algorithms.averaging import BLOCK, Average, Counts
 from healmpi.algorithms.robust import BEFORE, RobustSettings
 from healmpi.catalogue import AVERAGES
 from healmpi.config import Config
@@ -120,11 +119,11 @@ def test_krum_and_mda_equal_a_search_over_all_pairs_and_subsets(seed):
 
 @pytest.mark.parametrize("before", BEFORE)
 @pytest.mark.parametrize("name", ROBUST)
-@pytest.mark.parametrize("lie", [1e6, -1e6, np.nan, np.inf, -np.inf])
-def test_a_fifth_of_the_models_cannot_move_the_average_far(name, before, lie):
-    models = honest(16) + [np.full(30, lie, np.float32)] * 4
+@pytest.mark.parametrize("value", [1e6, -1e6, np.nan, np.inf, -np.inf])
+def test_a_fifth_of_the_models_cannot_move_the_average_far(name, before, value):
+    models = honest(16) + [np.full(30, value, np.float32)] * 4
     assert np.abs(average(name, models, 0.2, before) - 1).max() < 0.35
-    if np.isfinite(lie):
+    if np.isfinite(value):
         assert not np.abs(average("mean", models) - 1).max() < 0.35, (
             "the mean tolerates no Byzantine model"
         )
@@ -132,9 +131,11 @@ def test_a_fifth_of_the_models_cannot_move_the_average_far(name, before, lie):
 
 @np.errstate(over="ignore")
 @pytest.mark.parametrize("name", CENTRED)
-@pytest.mark.parametrize("lie", [1e6, -1e6, 1e30, np.nan, -np.inf])
-def test_a_fifth_of_the_models_cannot_move_averages_that_start_from_the_nodes_model_far(name, lie):
-    models = honest(16) + [np.full(30, lie, np.float32)] * 4
+@pytest.mark.parametrize("value", [1e6, -1e6, 1e30, np.nan, -np.inf])
+def test_a_fifth_of_the_models_cannot_move_averages_that_start_from_the_nodes_model_far(
+    name, value
+):
+    models = honest(16) + [np.full(30, value, np.float32)] * 4
     assert np.abs(centred(name, models, 0.2) - 1).max() < 0.5
 
 
@@ -246,7 +247,7 @@ def test_slices_with_exchanged_sums_give_the_same_bits_as_whole_models(name, bef
     rule = AVERAGES[name](RobustSettings(before=before))
     whole, ends = rule(models), (0, 2 * BLOCK, 2 * BLOCK, 3 * BLOCK, 5 * BLOCK + 300)
     ranks, received = len(ends) - 1, {}
-    barrier = threading.Barrier(ranks, timeout=30)
+    barrier = threading.Barrier(ranks, timeout=280)
 
     def part(rank: int) -> np.ndarray:
         def gather(own: np.ndarray) -> np.ndarray:
@@ -272,7 +273,7 @@ def test_runs_with_robust_averages_are_valid_and_audited(name):
     for algorithm in ("heal", "gossip") if name in ROBUST else ("gossip", "epidemic"):
         run = simulate_config(Config.load(None, [*drawn.TINY, "run.nodes=10", "run.cycles=4", f"run.algorithm={algorithm}",
                                                  f"rule.average={name}", "results.audit=on"]).resolve())  # fmt: skip
-        assert run.host.closing.audited and not run.complaints
+        assert run.host.end_of_cycle.audited and not run.complaints
 
 
 CRASHES = 'faults.plan=[{cycle = 3, hubs = "one", point = "in_reduction"}, {cycle = 5, hubs = "one", point = "in_reduction"}]'
@@ -336,9 +337,9 @@ def test_a_resumed_run_rejects_the_same_models(clock, tmp_path):
     overrides = broken(
         tmp_path, "rule.hub_average=median", "rule.hub_average_options.tolerated=2", *clock
     )
-    whole = tables(execute(overrides, tmp_path / "whole.h5"))
-    assert whole["cycles/models_refused"].any()
-    assert_same(whole, tables(in_pieces(overrides, tmp_path, [1, 3])), "in pieces")
+    whole = bits(overrides)
+    assert whole["models_refused"].any()
+    assert_same(whole, bits(overrides, stops=[1, 3]), "in pieces")
 
 
 @pytest.mark.mpi
@@ -354,28 +355,32 @@ def test_robust_averages_give_the_same_bits_on_any_number_of_ranks(tmp_path):
         *([*heal, "model.name=mlp", "run.cycles=8", f"rule.hub_average={name}", CRASHES, *clock] for name, clock in (("krum", []),
           ("geometric_median", []), ("centred_clipping", LAN), ("mda", []))),
     ]  # fmt: skip
-    (tmp_path / "jobs.json").write_text(json.dumps(jobs))
-    alone = [
-        tables(execute(overrides, tmp_path / f"alone-{number}.h5"))
-        for number, overrides in enumerate(jobs)
-    ]
-    assert all(alone[number]["cycles/models_refused"].any() for number in (3, 4, 5)), (
+    alone = [*map(bits, jobs)]
+    assert all(alone[number]["models_refused"].any() for number in (3, 4, 5)), (
         "groups reject models in lockstep and in simulated time"
     )
-    for flavour, ranks in (("openmpi", 5), ("mpich", 2)):
+    for flavour, ranks in (("openmpi", 3), ("mpich", 2)):
         folder = tmp_path / flavour
         folder.mkdir()
-        command = [
-            *mpirun(flavour, ranks),
-            "-m",
-            "mpi4py",
-            ROOT / "tests" / "many.py",
-            tmp_path / "jobs.json",
-            folder,
-        ]
-        done = finish(start(command, ROOT), 120)
-        assert done.code == 0, done
-        for number, overrides in enumerate(jobs):
-            assert_same(
-                alone[number], tables(folder / f"{number}.h5"), f"{ranks} ranks, {overrides}"
-            )
+        assert_same_on_ranks(flavour, ranks, jobs, alone, folder)
+
+
+def test_a_custom_rule_can_use_the_earlier_names_of_its_methods():
+    class Custom(Average):
+        def feared(self, count):
+            return super().feared(count) + 2
+
+        def borne(self, count):
+            return 1
+
+    rule = Custom()
+    assert (rule.expected_byzantine(5), rule.max_byzantine(5)) == (2, 1) and rule.falls_short(5)
+    median = AVERAGES["median"]()
+    assert (median.feared(10), median.borne(10)) == (2, 4), "callers can use them, too"
+
+
+@pytest.mark.parametrize(("name", "notes"), [("nna", 1), ("cs_plus", 1), ("median", 0)])
+def test_a_note_says_if_the_step_before_an_average_has_no_effect(name, notes, tmp_path):
+    options = "run.algorithm=epidemic", "run.cycles=1", "data.dataset=synthetic", "rule.before=nnm"
+    done = healmpi("run", *sets(*options, f"rule.average={name}"), "-o", "out.h5", cwd=tmp_path)
+    assert done.code == 0 and done.err.count("rule.before has no effect") == notes

@@ -13,7 +13,7 @@ from healmpi.algorithms.central import GLOBAL_MODEL
 from healmpi.algorithms.epidemic import Epidemic, EpidemicSettings
 from healmpi.algorithms.gossip import Gossip, GossipSettings
 from healmpi.hosting.audit import recompute
-from healmpi.learning.jobs import TrainJob
+from healmpi.learning.learner import TrainJob
 from healmpi.messages import GROUP_REDUCTION, MODEL, Message
 from healmpi.node import NEVER, Setup, Train, Trained
 

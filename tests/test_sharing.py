@@ -5,18 +5,14 @@ from __future__ import annotations
 import re
 
 import pytest
-from launch import ROOT, finish, mpirun, start
+from launch import ROOT, mpirun, run_command
 
 
 @pytest.mark.mpi
 @pytest.mark.parametrize(("flavour", "ranks"), [("openmpi", 2), ("openmpi", 5), ("mpich", 3)])
 def test_trainings_by_other_ranks_give_the_same_bits(flavour, ranks, tmp_path):
-    done = finish(
-        start(
-            [*mpirun(flavour, ranks), "-m", "mpi4py", ROOT / "tests" / "share_work.py"], tmp_path
-        ),
-        60,
-    )
+    program = ROOT / "tests" / "share_work.py"
+    done = run_command([*mpirun(flavour, ranks), "-m", "mpi4py", program], tmp_path)
     assert done.code == 0 and "rank 0 has the right bits" in done.out, done
     taken = {
         int(rank): int(jobs) for rank, jobs in re.findall(r"rank (\d+) took on (\d+)", done.out)

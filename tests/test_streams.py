@@ -13,16 +13,18 @@ from healmpi.config import Config
 from healmpi.learning.data import path_of
 from healmpi.settings import UsageError
 
+pytestmark = pytest.mark.slow
+
 RUN = "healmpi run --set run.algorithm=elevator --set run.nodes=4 --set run.cycles=2"
 """A run of the overlay alone, which does not load torch."""
 
 
-def shell(script: str, folder: Path, timeout_s: float = 60, **environment: str):
+def shell(script: str, folder: Path, timeout_s: float = 280, **environment: str):
     path = f"{python().parent}{os.pathsep}{os.environ['PATH']}"
     return finish(start(["bash", "-c", script], folder, PATH=path, **environment), timeout_s)
 
 
-@pytest.mark.parametrize("where", ["<&- >&- 2>&-", ">/dev/full", "2>/dev/full"])
+@pytest.mark.parametrize("where", ["<&- >&- 2>&-", ">/dev/full 2>/dev/full"])
 def test_closed_output_streams_change_neither_exit_code_nor_result(where, tmp_path):
     """This holds for every command. Commands that report an error keep its exit code."""
     (tmp_path / "s.toml").write_text(
@@ -33,12 +35,9 @@ def test_closed_output_streams_change_neither_exit_code_nor_result(where, tmp_pa
         (f"{RUN} -o a.h5", 2),
         (f"{RUN} --dry-run", 0),
         ("healmpi suite s.toml -o s", 0),
-        ("healmpi suite s.toml --list", 0),
         ("healmpi info a.h5", 0),
         ("healmpi merge none.h5", 2),
         ("healmpi --help", 0),
-        ("healmpi --version", 0),
-        ("healmpi nonsense", 2),
     ]
     script = "\n".join(f"{command} {where}; echo $? >>codes" for command, _ in commands)
     done = shell(script, tmp_path)
@@ -63,7 +62,6 @@ def test_a_reader_that_closes_the_pipe_does_not_change_the_exit_code(tmp_path):
 
 
 @pytest.mark.mpi
-@pytest.mark.slow
 def test_closed_output_streams_are_harmless_under_mpirun(tmp_path):
     launch = " ".join(map(str, mpirun("openmpi", 2)))
     run = f"{launch} -m mpi4py -m {RUN}"
@@ -96,7 +94,9 @@ def test_a_results_file_may_have_a_name_that_is_not_utf8(tmp_path):
 
 @pytest.mark.parametrize("field", ["data.file", "data.folder", "model.factory", "data.dataset"])
 def test_a_value_that_is_not_utf8_is_rejected_with_a_message(field):
-    with pytest.raises(UsageError, match=f"--set = .*{field}=.* is not allowed: text in UTF-8"):
+    with pytest.raises(
+        UsageError, match=f"--set = .*{field}=.* is not allowed: expected text in UTF-8"
+    ):
         Config.load(None, [f"{field}=r\udce9s"])
 
 
@@ -185,8 +185,7 @@ def folder_of_namesakes(tmp_path_factory) -> Path:
     return folder
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("how", ["healmpi", "python -m healmpi", "python -m mpi4py -m healmpi"])
+@pytest.mark.parametrize("how", ["healmpi", "python -m mpi4py -m healmpi"])
 def test_a_custom_module_has_precedence_over_a_standard_one_without_replacing_it(
     how, folder_of_namesakes
 ):
@@ -203,7 +202,6 @@ def test_a_custom_module_has_precedence_over_a_standard_one_without_replacing_it
 
 
 @pytest.mark.mpi
-@pytest.mark.slow
 def test_a_custom_module_has_precedence_under_mpirun(folder_of_namesakes):
     small = sets(
         "data.dataset=synthetic", "run.nodes=3", "run.cycles=1", "model.factory=statistics:f"

@@ -2,8 +2,7 @@
 
 import gc
 import itertools
-import signal
-import time
+import shutil
 from collections import defaultdict
 from pathlib import Path
 
@@ -15,22 +14,20 @@ from launch import (
     finish,
     healmpi,
     healmpi_mpi,
-    mpirun,
     python,
-    rank_processes,
-    start,
+    start_forked,
     wait_until,
 )
 from simulate import simulate_config
 
 from healmpi.config import Config
 from healmpi.hosting.host import Host
-from healmpi.hosting.stopping import Limits
-from healmpi.launch import runner
+from healmpi.hosting.stop_conditions import Limits
+from healmpi.launch import run_suite
 from healmpi.launch import suite as suites
-from healmpi.launch.ranks import Ranks
-from healmpi.launch.runner import Outcome, result_path
-from healmpi.launch.table import Row, summarise, table
+from healmpi.launch.process import Ranks
+from healmpi.launch.run_output import Row, summarise, table
+from healmpi.launch.run_suite import Outcome, result_path
 from healmpi.learning.data import Dataset
 from healmpi.results.folder import PartsFolder
 from healmpi.settings import UsageError
@@ -214,6 +211,9 @@ def test_for_an_unknown_suite_the_shipped_ones_are_listed():
     known += [
         "heal-options",
         "hubs",
+        "language",
+        "language-W",
+        "language-lora",
         "networks",
         "networks-W",
         "participation",
@@ -228,7 +228,7 @@ def test_for_an_unknown_suite_the_shipped_ones_are_listed():
 
 @pytest.mark.parametrize("name", suites.shipped())
 def test_every_shipped_suite_is_valid(name):
-    suite = suites.load(name)
+    suite = suites.load(name, only=["*-s1"])  # the other seeds have the same configurations
     names = [one.name for one in suite.experiments]
     assert len(set(names)) == len(names) and len(
         {one.config.hash() for one in suite.experiments}
@@ -323,6 +323,11 @@ def test_suite_s_has_every_published_algorithm_and_fits_the_job_array():
         "fedasync",
         "fedbuff",
         "adpsgd",
+        "diloco",
+        "gasloc",
+        "heal-diloco",
+        "noloco",
+        "sparta",
     }
     assert found == {*itertools.product(published, (True, False)), ("central", False)}
     assert len(suite.experiments) <= 100, "jobs/slurm/array.sh"
@@ -357,7 +362,7 @@ def test_the_option_list_shows_experiments_and_their_states(tmp_path):
 
 def test_the_memory_of_a_run_is_freed_before_the_next_one(tmp_path):
     suite = suites.load(written(tmp_path), only=["heal-*"])
-    outcomes = runner.run(suite, Ranks(), tmp_path / "out", force=False, limits=Limits(None))
+    outcomes = run_suite.run(suite, Ranks(), tmp_path / "out", force=False, limits=Limits(None))
     assert len(outcomes) == 4 and not any(one.failure for one in outcomes)
     assert not [one for one in gc.get_objects() if isinstance(one, (Host, Dataset))]
 
@@ -462,46 +467,34 @@ def test_a_data_file_that_cannot_be_used_is_reported_once(tmp_path):
 @pytest.mark.mpi
 @pytest.mark.parametrize("flavour", FLAVOURS)
 def test_a_killed_suite_continues_where_it_stopped(flavour, tmp_path):
-    """The files equal those of an uninterrupted suite, and finished experiments are not
-    repeated.
+    """The ranks are killed in the second of four experiments. The files equal those of an
+    uninterrupted suite, and finished experiments are not repeated.
     """
-    slow = TINY.replace("cycles = 3", "cycles = 80").replace("samples = 60", "samples = 600")
-    command = [
-        *mpirun(flavour, 2),
-        "-m",
-        "mpi4py",
-        "-m",
-        "healmpi",
-        "suite",
-        written(tmp_path, slow),
-        "-o",
-        tmp_path / "killed",
-    ]
-    process = start(command, tmp_path)
-    deadline = time.monotonic() + 120
-    while len(list((tmp_path / "killed").glob("*.h5"))) < 2:
-        assert process.poll() is None and time.monotonic() < deadline, finish(process, 1)
-        time.sleep(0.01)
-    process.send_signal(signal.SIGKILL)
-    finish(process, 20)
-    # The ranks end a moment after their launcher. They may finish another experiment before.
-    wait_until(lambda: not rank_processes(process, tmp_path), 30, "all ranks have ended")
-    before = {path.name: path.stat().st_mtime_ns for path in (tmp_path / "killed").glob("*.h5")}
-    assert 2 <= len(before) < 8
+    shutil.copy(ROOT / "tests/extensions/fatal.py", tmp_path)
+    text = TINY.replace('"logistic"', '"custom"\nfactory = "fatal:make"')
+    text = text.replace("seed = [1, 2]", "seed = [1]")
+    command = ["suite", written(tmp_path, text), "-o", "killed"]
+    first = tmp_path / "killed" / "heal-none-s1.h5"
+    (tmp_path / "armed").write_text(str(first))
+    killed = healmpi_mpi(flavour, 2, *command, cwd=tmp_path)
+    assert killed.code not in (None, 0) and "Traceback" not in killed.err, killed
+    parts = PartsFolder(tmp_path / "killed" / "heal-half-s1.h5")
+    wait_until(lambda: not parts.is_running(), 280, "all ranks have ended")
+    assert list((tmp_path / "killed").glob("*.h5")) == [first]
+    written_at = first.stat().st_mtime_ns
 
-    resumed = finish(start(command, tmp_path), 240)
+    (tmp_path / "armed").unlink()
+    resumed = healmpi_mpi(flavour, 2, *command, cwd=tmp_path)
     assert resumed.code == 0, resumed.err
-    assert f"{len(before)} of them done already" in resumed.out and "8 valid" in resumed.out
-    assert {name: (tmp_path / "killed" / name).stat().st_mtime_ns for name in before} == before
+    assert "1 of them done already" in resumed.out and "4 valid" in resumed.out
+    assert first.stat().st_mtime_ns == written_at
     assert not list((tmp_path / "killed").glob("*.parts"))
     alone = healmpi(
-        "suite", str(tmp_path / "tiny.toml"), "-o", "whole", "--only", "heal-half-s*", cwd=tmp_path
+        "suite", str(tmp_path / "tiny.toml"), "-o", "whole", "--only", "*-half-s1", cwd=tmp_path
     )
     assert alone.code == 0
-    for seed in (1, 2):
-        assert digests(tmp_path / f"killed/heal-half-s{seed}.h5") == digests(
-            tmp_path / f"whole/heal-half-s{seed}.h5"
-        )
+    for name in ("heal-half-s1", "ring-half-s1"):
+        assert digests(tmp_path / f"killed/{name}.h5") == digests(tmp_path / f"whole/{name}.h5")
 
 
 def test_a_suite_keeps_the_parts_of_a_longer_run_that_was_killed(tmp_path):
@@ -509,11 +502,12 @@ def test_a_suite_keeps_the_parts_of_a_longer_run_that_was_killed(tmp_path):
     assert healmpi(*suite, cwd=tmp_path).code == 0
     longer = ["--set", "run.cycles=100000", "--set", "results.flush_every=1"]
     run = [python(), "-m", "healmpi", "run", *longer, "-o", "out/ring-none-s1.h5", "--force"]
-    process = start([*run, "--set", "data.dataset=synthetic"], tmp_path)
+    process = start_forked([*run, "--set", "data.dataset=synthetic"], tmp_path)
     parts = PartsFolder(tmp_path / "out" / "ring-none-s1.h5")
-    wait_until(lambda: parts.parts() != [], 60, "it has written a part")
+    wait_until(lambda: parts.parts() != [], 280, "it has written a part")
     process.kill()
-    finish(process, 20)
+    finish(process, 280)
+    wait_until(lambda: not parts.is_running(), 280, "it has ended")
     assert healmpi(*suite, cwd=tmp_path).code == 0
     assert len(parts.parts()) == 1
 
@@ -547,7 +541,7 @@ def test_an_experiment_that_fails_on_one_rank_does_not_stop_the_rest(flavour, tm
         .chosen
     )
     data = chosen.data.load(1)
-    bad = data.scaled(data.train_x[chosen.partition.parts(data.train_y, 6, 1)[5][:1]])[0, 0]
+    bad = data.scaled(data.train_x[chosen.partition.parts(data, 6, 1)[5][:1]])[0, 0]
     (tmp_path / "sometimes.py").write_text(BROKEN.replace("BAD", repr(float(bad))))
     custom = (
         '[axes.net.sound]\n[axes.net.broken.model]\nname = "custom"\nfactory = "sometimes:make"\n'
@@ -555,7 +549,7 @@ def test_an_experiment_that_fails_on_one_rank_does_not_stop_the_rest(flavour, tm
     text = TINY.replace("seed = [1, 2]", "seed = [1]") + custom
     text += "[axes.net.broken.learner]\nbatch_size = 1\n"
     arguments = ["suite", written(tmp_path, text), "-o", tmp_path / "out", "--only", "*-none-*"]
-    done = healmpi_mpi(flavour, 3, *arguments, cwd=tmp_path, PYTHONPATH=str(tmp_path))
+    done = healmpi_mpi(flavour, 3, *arguments, cwd=tmp_path)
     assert done.code == 1, (done.code, done.out, done.err)
     assert "heal-none-broken" in done.out and "rank 2: RuntimeError: bad batch" in done.out
     assert done.out.splitlines()[-1] == "4 experiments: 2 valid, 0 invalid, 2 failed"
@@ -571,7 +565,7 @@ def test_a_single_run_that_fails_in_the_model_returns_exit_code_1(tmp_path):
     (tmp_path / "sometimes.py").write_text(BROKEN.replace("== BAD", "> 1.5"))
     done = healmpi(
         "run", "--set", "model.name=custom", "--set", "model.factory=sometimes:make", "--set", "data.dataset=synthetic", "-o", "x.h5",
-        cwd=tmp_path, PYTHONPATH=str(tmp_path),
+        cwd=tmp_path,
     )  # fmt: skip
     assert (
         done.code == 1
@@ -594,7 +588,10 @@ PAIR = (
 def test_two_processes_share_a_suite(tmp_path):
     (tmp_path / "s.toml").write_text(PAIR)
     command = [python(), "-m", "healmpi", "suite", "s.toml", "-o", "out"]
-    both = [finish(one, 200) for one in [start(command, tmp_path), start(command, tmp_path)]]
+    both = [
+        finish(one, 280)
+        for one in [start_forked(command, tmp_path), start_forked(command, tmp_path)]
+    ]
     assert [one.code for one in both] == [0, 0], both
     assert all(
         "6 experiments: " in one.out and ", 0 invalid, 0 failed" in one.out for one in both

@@ -2,18 +2,21 @@
 
 import random
 from collections import Counter
+from importlib import import_module
 
+import graph_measures
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from healmpi.catalogue import TOPOLOGIES
 from healmpi.config import Config
+from healmpi.earlier import MODULES
 from healmpi.messages import Message
 from healmpi.node import HUBS
-from healmpi.overlay import metrics, uniform
-from healmpi.overlay.newscast import NEWS_REPLY, YEAR, Mixed
+from healmpi.overlay.newscast import NEWS_REPLY, YEAR, NewscastNode
 from healmpi.overlay.topology import Start
+from healmpi.overlay.uniform import Uniform, UniformSettings
 from healmpi.settings import UsageError
 
 
@@ -55,7 +58,7 @@ def test_links_are_distinct_sorted_and_connect_all_nodes(name, nodes, seed):
             and set(view) <= set(range(nodes))
             and view
         )
-    assert metrics.diameter(views) < float("inf")
+    assert graph_measures.diameter(views) < float("inf")
     assert views == graph(name, nodes, seed)
 
 
@@ -199,7 +202,9 @@ class Newscasts:
     def join(self, node: int, known) -> None:
         rng = random.Random(self.rng.random())
         others = [peer for peer in known if peer != node]
-        self.nodes[node] = Mixed(node, self.c, rng.sample(others, min(self.c, len(others))), rng)
+        self.nodes[node] = NewscastNode(
+            node, self.c, rng.sample(others, min(self.c, len(others))), rng
+        )
 
     def run(self, cycles: int) -> None:
         for _ in range(cycles):
@@ -242,7 +247,9 @@ def test_views_of_newscast_have_at_most_c_distinct_other_nodes(n, c, seed, cycle
 )
 def test_after_an_exchange_a_view_has_the_newest_entries_of_both_nodes(size, received, seed):
     """Compared with a recomputation that uses another representation of entries."""
-    node = Mixed(0, size, random.Random(seed).sample(range(1, 16), size), random.Random(seed))
+    node = NewscastNode(
+        0, size, random.Random(seed).sample(range(1, 16), size), random.Random(seed)
+    )
     node.advance(0, 0, 1)
     known = [(age, peer) for peer, age in node.ages.items()] + [
         (age, peer) for ages in received for peer, age in ages.items()
@@ -259,19 +266,34 @@ def test_after_an_exchange_a_view_has_the_newest_entries_of_both_nodes(size, rec
     )
 
 
+@settings(max_examples=15)
+@given(st.integers(2, 40), st.sampled_from([1, 2, 5, 20]), st.integers(0, 99))
+def test_a_step_of_all_nodes_at_once_gives_the_views_that_messages_give(n, c, seed):
+    size = min(c, n - 1)
+    chosen = ["run.algorithm=gossip", f"run.nodes={n}", f"topology.view_size={size}"]
+    newscast = Config.load(None, chosen).resolve().chosen.topology
+    one_by_one, at_once = Newscasts(n, size, seed), Newscasts(n, size, seed)
+    for cycle in range(12):
+        one_by_one.run(1)
+        newscast.advance_all(at_once.nodes, cycle, lambda *_, **__: None, {})
+        assert one_by_one.views() == at_once.views()
+        if cycle == 5 and n > 4:
+            del one_by_one.nodes[3], at_once.nodes[3]
+
+
 def test_newscast_stays_connected_with_short_paths_and_balanced_degrees():
     fleet = Newscasts(300, 20, 1)
     fleet.run(30)
     views = fleet.views()
-    degrees = sorted(metrics.in_degree(views).values())
-    path, clustering = metrics.mean_path(views), metrics.clustering(views)
+    degrees = sorted(graph_measures.in_degree(views).values())
+    path, clustering = graph_measures.mean_path(views), graph_measures.clustering(views)
     print(
         f"in-degree {degrees[0]} to {degrees[-1]}, median {degrees[150]}; path {path:.2f}, clustering {clustering:.2f}"
     )
-    assert metrics.diameter(views) <= 6 and metrics.mean_path(views) < 3.2
+    assert graph_measures.diameter(views) <= 6 and graph_measures.mean_path(views) < 3.2
     assert degrees[-1] < 150, "no node is in nearly all views"
     small, large = (
-        sum(metrics.in_degree(views)[node] for node in block) / 150
+        sum(graph_measures.in_degree(views)[node] for node in block) / 150
         for block in (range(150), range(150, 300))
     )
     assert abs(small - large) < 3, "small ids are not more frequent than large ones"
@@ -289,7 +311,7 @@ def test_newscast_forgets_crashed_nodes_within_a_few_cycles():
         left.append(sum(peer in dead for view in fleet.views().values() for peer in view) / 100)
     print(f"dead ids in a view, by cycle: {left}")
     assert left[0] > 4 and left[-1] < 0.2
-    assert metrics.diameter(fleet.views()) < float("inf")
+    assert graph_measures.diameter(fleet.views()) < float("inf")
 
 
 def test_a_newcomer_is_known_after_a_few_cycles():
@@ -299,15 +321,15 @@ def test_a_newcomer_is_known_after_a_few_cycles():
     fleet.run(10)
     fleet.join(7, sorted(fleet.nodes))
     fleet.run(5)
-    assert metrics.in_degree(fleet.views())[7] > 5
+    assert graph_measures.in_degree(fleet.views())[7] > 5
 
 
 # Uniform samples.
 
 
 def test_local_samples_are_uniform_and_never_the_node_itself():
-    draw, rng = uniform.local(3, 10, 4), random.Random(1)
-    counts = Counter(peer for cycle in range(900) for peer in draw(cycle, rng))
+    topology, rng = Uniform(UniformSettings(view_size=4), 10, 1), random.Random(1)
+    counts = Counter(peer for cycle in range(900) for peer in topology.sample(3, cycle, rng))
     assert 3 not in counts and set(counts) == set(range(10)) - {3}
     assert all(340 <= count <= 460 for count in counts.values())
 
@@ -316,14 +338,29 @@ def test_local_samples_are_uniform_and_never_the_node_itself():
 @given(st.integers(2, 30), st.integers(0, 1000), st.integers(-3, 50))
 def test_with_oracle_sampling_all_nodes_send_and_receive_equally_many_models(nodes, seed, cycle):
     count = random.Random(seed).randint(1, nodes - 1)
-    oracle = uniform.Oracle(nodes, count, seed)
-    rng = random.Random(1)
-    views = {node: oracle.of(node)(cycle, rng) for node in range(nodes)}
+
+    def sample(topology: Uniform) -> dict[int, tuple[int, ...]]:
+        return {node: topology.sample(node, cycle, random.Random(1)) for node in range(nodes)}
+
+    options = UniformSettings(view_size=count, sampling="oracle")
+    views = sample(Uniform(options, nodes, seed))
     assert all(len(set(view)) == count and node not in view for node, view in views.items())
     assert set(Counter(peer for view in views.values() for peer in view).values()) == {count}
-    assert views == {
-        node: uniform.Oracle(nodes, count, seed).of(node)(cycle, rng) for node in range(nodes)
-    }
+    assert views == sample(Uniform(options, nodes, seed)), "the same on every rank"
+
+
+@settings(max_examples=40)
+@given(st.integers(2, 30), st.integers(0, 1000), st.integers(-3, 50))
+def test_nodes_that_meet_in_pairs_know_each_other(nodes, seed, cycle):
+    for count in (1, random.Random(seed).randint(1, nodes - 1)):
+        topology = Uniform(UniformSettings(view_size=count, sampling="pairs"), nodes, seed)
+        views = [topology.sample(node, cycle, random.Random(1)) for node in range(nodes)]
+        assert all(
+            node in views[peer] and peer != node for node in range(nodes) for peer in views[node]
+        )
+        sizes = [len(set(view)) for view in views]
+        # With an odd number of nodes, one has no partner in each round.
+        assert max(sizes) == count and sum(sizes) == count * (nodes - nodes % 2)
 
 
 def test_defaults_are_adapted_to_a_small_number_of_nodes():
@@ -334,3 +371,10 @@ def test_defaults_are_adapted_to_a_small_number_of_nodes():
         Config.load(None, ["run.algorithm=gaia", "run.nodes=100"]).resolve().rule.group_attempts
         == 5
     )
+
+
+@pytest.mark.parametrize(
+    "name", [name for name in MODULES if ".overlay." in name or "algorithms" in name]
+)
+def test_a_module_of_an_earlier_version_is_an_alias(name):
+    assert import_module(name).__name__ == MODULES[name]

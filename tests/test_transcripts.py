@@ -13,8 +13,12 @@ from healmpi.catalogue import PRESETS
 
 SCENES = scenes()
 
-STANDS_FOR = {"ring": {"ring", "chord", "fedlay"}}
-"""Algorithm -> those that its transcript represents, since only their links differ."""
+STANDS_FOR = {
+    "ring": {"ring", "chord", "fedlay"},
+    "federated": {"federated", "diloco"},
+    "heal+": {"heal+", "heal-diloco"},
+}
+"""Algorithm -> those that its transcript represents: only links or the new models differ."""
 
 
 @pytest.mark.parametrize("name", SCENES)

@@ -21,7 +21,7 @@ from healmpi.messages import (
     numbered,
 )
 from healmpi.overlay import elevator
-from healmpi.worlds.wire import WireError, decode, encode
+from healmpi.transport.wire import WireError, decode, encode
 
 int32 = st.integers(-(2**31), 2**31 - 1)
 payloads = st.one_of(

@@ -8,10 +8,10 @@ import pytest
 from digests import digests
 from hypothesis import given
 from hypothesis import strategies as st
-from launch import ROOT, finish, healmpi, healmpi_mpi, mpirun, sets, start
+from launch import ROOT, healmpi, healmpi_mpi, mpirun, run_command, sets
 
-from healmpi.worlds.checks import ERRORS, WireChecks, holds, with_sum
-from healmpi.worlds.world import Facts
+from healmpi.transport.interface import Facts
+from healmpi.transport.wire_checks import ERRORS, WireChecks, holds, with_sum
 
 RUN = [
     "run",
@@ -78,6 +78,6 @@ def test_checks_do_not_change_results_and_a_corrupt_link_is_reported(flavour, tm
             which,
             *CHECKED,
         ]
-        done = finish(start(bad, tmp_path), 90)
+        done = run_command(bad, tmp_path)
         assert done.code in (1, 3) and words in done.out + done.err, done
         assert "INVALID" in done.out or "the run cannot continue" in done.err, done

@@ -20,8 +20,8 @@ from transcripts.page import Page, Scene
 from transcripts.watching import Named, Notes, Tap, Watched
 
 from healmpi.config import Config
-from healmpi.hosting.host import Host
-from healmpi.launch.run import Ranks, prepare
+from healmpi.launch.clocks import host_of, transport_of
+from healmpi.launch.run_one import Ranks, prepare
 from healmpi.results.rows import FaultRow
 
 FOLDER = Path(__file__).parent / "transcripts"
@@ -60,8 +60,16 @@ def transcript(scene: Scene, *more: str) -> str:
     ranks = Ranks()
     prepared = prepare(config, ranks)
     config = prepared.config
-    world = Tap(
-        ranks.world(config.run.nodes, prepared.vector_size, config.chosen.average, 60.0), notes
+    transport = Tap(
+        transport_of(
+            prepared.clock,
+            None,
+            config.run.nodes,
+            prepared.vector_size,
+            config.chosen.average,
+            60.0,
+        ),
+        notes,
     )
     page = Page(scene, config)
 
@@ -69,8 +77,10 @@ def transcript(scene: Scene, *more: str) -> str:
         page.cycle(notes, nodes, faults)
         notes.clear()
 
-    world.direct = False
-    host = Host(config, world, prepared.nodes, prepared.learner, sink, lambda progress: None)
+    transport.direct = False
+    host = host_of(prepared.clock)(
+        config, transport, prepared.nodes, prepared.learner, sink, lambda progress: None
+    )
     nodes: dict[int, Any] = host.population.nodes
     for identity, node in nodes.items():
         if node.model is not None:
@@ -83,8 +93,8 @@ def transcript(scene: Scene, *more: str) -> str:
         page.start(nodes, notes.names)
     host.run()
     host.finish()
-    assert host.closing.audited == config.learns and not host.closing.complaints, (
-        host.closing.complaints
+    assert host.end_of_cycle.audited == config.learns and not host.end_of_cycle.complaints, (
+        host.end_of_cycle.complaints
     )
     return "\n".join(page.lines) + "\n"
 

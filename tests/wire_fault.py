@@ -10,13 +10,13 @@ import sys
 import numpy as np
 
 from healmpi.launch import cli
-from healmpi.worlds import checks, hub_group
+from healmpi.transport import mpi_hub_groups, wire_checks
 
 which, arguments = sys.argv[1], sys.argv[2:]
 NUMBER = 20
 """Number of the message from rank 0 to rank 1, or of the slice, that arrives with a flipped bit."""
 
-sealed, with_sum, slices = checks.WireChecks.sealed, checks.with_sum, 0
+sealed, with_sum, slices = wire_checks.WireChecks.sealed, wire_checks.with_sum, 0
 
 
 def bad_message(self, pieces, target):
@@ -35,8 +35,8 @@ def bad_slice(values):
 
 
 if which == "message":
-    checks.WireChecks.sealed = bad_message
+    wire_checks.WireChecks.sealed = bad_message
 else:
-    hub_group.with_sum = bad_slice
+    mpi_hub_groups.with_sum = bad_slice
 sys.argv[1:] = arguments
 sys.exit(cli.main())

@@ -4,12 +4,23 @@
     frame(paths)                 pandas frame, one row per run and cycle
     runs(paths)                  pandas frame, one row per run
     nodes(path)                  xarray Dataset of one run: cycle, node
-    matrix(paths)                pandas frame: accuracy and loss per algorithm and fault scenario
+    matrix(paths)                pandas frame: final score and loss per algorithm and fault scenario
     sentences(paths)             the sentences of the report
     pictures(paths, question)    the figures of the report that answer a question
 
 The package needs only the HDF5 files, not healmpi. Names are imported on first use, because pandas,
 xarray and matplotlib take seconds to import.
+
+Modules, from a file to a page:
+
+    source, results/             open a results file or the parts of a killed run
+    records                      reduce each run to values per cycle
+    groups, scenario             name runs by algorithm, options and faults; group them by task
+    metrics, recovery, timing, topology, statistics                 measure runs and groups
+    verdicts                     which algorithms survive which faults, and at what cost
+    formatting, tables, figures/ show the numbers
+    page, sections, report       make the page of a report; folder writes it
+    compare, identical_runs, export, published/, bench/             the other commands of cli
 """
 
 from __future__ import annotations
@@ -19,7 +30,7 @@ __version__ = "0.1.0"  # of healmpi
 _HOMES = {
     "AnalysisError": "errors", "load": "loading", "frame": "loading", "runs": "loading", "nodes": "loading", "read_record": "records",
     "matrix": "notebook", "sentences": "notebook", "pictures": "notebook",
-    "open_source": "sources", "find_sources": "sources", "group_records": "groups", "to_networkx": "topology",
+    "open_source": "source", "find_sources": "source", "group_records": "groups", "to_networkx": "topology",
 }  # fmt: skip
 
 __all__ = sorted(_HOMES)

@@ -22,17 +22,20 @@ import errno
 import json
 import math
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
+from typing import Any
 
-from healmpi_analysis import __version__, streams
+from healmpi_analysis import __version__, terminal
 
-OK, USAGE, REGRESSED, NOT_JUDGED, INTERRUPTED = 0, 2, 3, 4, 130
+OK, USAGE, REGRESSED, NOT_EVALUATED, INTERRUPTED = 0, 2, 3, 4, 130
 
 _QUESTIONS = ("survive", "cost", "heal", "machine", "all")
-"""Keys of questions.QUESTIONS, repeated here because importing that module takes a second."""
+"""Keys of sections.QUESTIONS, repeated here because importing that module takes a second."""
 
-_EXTRA = "pandas", "xarray", "h5netcdf", "matplotlib", "networkx", "h5py", "numpy", "tqdm"
+_LIBRARIES = (
+    "pandas", "xarray", "h5netcdf", "matplotlib", "networkx", "scipy", "h5py", "numpy", "tqdm",
+)  # fmt: skip
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -42,16 +45,15 @@ def main(arguments: Sequence[str] | None = None) -> int:
     prints one line on stderr.
     """
     if arguments is None:
-        streams.tolerate()
-        streams.heed_interrupts()
+        terminal.prepare()
     try:
         code = _run(list(sys.argv[1:] if arguments is None else arguments))
-        streams.check_interrupt()
+        terminal.check_interrupt()
     except KeyboardInterrupt:
         print("healmpi-report: interrupted", file=sys.stderr)
         code = INTERRUPTED
     if arguments is None:
-        streams.flush()
+        terminal.flush()
     return code
 
 
@@ -66,9 +68,9 @@ def _run(given: list[str]) -> int:
             print(f"healmpi-report: {error}", file=sys.stderr)
             return USAGE
     except ModuleNotFoundError as error:
-        if (error.name or "").partition(".")[0] not in _EXTRA:
+        if (error.name or "").partition(".")[0] not in _LIBRARIES:
             raise
-        cure = "`pip install '.[analysis]'` in the folder of healmpi's source installs it"
+        cure = "`pip install -e '.[analysis]'` in the folder of healmpi's source installs it"
         print(f"healmpi-report: {error.name} is not installed; {cure}", file=sys.stderr)
         return USAGE
     except OSError as error:
@@ -83,16 +85,16 @@ def _run(given: list[str]) -> int:
 
 
 def _command(given: list[str]) -> int:
-    command = _COMMANDS.get(given[0]) if given else None
+    name = given[0] if given else ""
     try:
-        if command is not None:
+        if name in _COMMANDS:
             try:
-                return command(given[1:])
+                return _execute(f"healmpi-report {name}", *_COMMANDS[name], given[1:])
             except _BadArguments:
                 # In `healmpi-report bench -o report`, `bench` may be a folder with results.
-                if not Path(given[0]).is_dir():
+                if not Path(name).is_dir():
                     raise
-        return _report(given)
+        return _execute("healmpi-report", _add_report, _report, given)
     except _BadArguments as error:
         print(f"healmpi-report: {error}; see --help", file=sys.stderr)
         raise SystemExit(USAGE) from None
@@ -109,215 +111,146 @@ class _Parser(argparse.ArgumentParser):
         raise _BadArguments(message)
 
 
-def _parser(program: str, description: str, *, digests: bool = True) -> argparse.ArgumentParser:
-    """Return a parser with the options that all commands share.
-
-    digests: whether the command reads files with digests, and so offers --no-verify.
-    """
-    parser = _Parser(prog=program, description=description)
+def _execute(
+    program: str,
+    add_options: Callable[[argparse.ArgumentParser], None],
+    run: Callable[[argparse.Namespace], int],
+    given: Sequence[str],
+) -> int:
+    parser = _Parser(prog=program)
     parser.add_argument("-q", "--quiet", action="store_true", help="no progress on stderr")
     parser.add_argument("--version", action="version", version=f"healmpi-report {__version__}")
-    if digests:
-        parser.add_argument(
-            "--no-verify",
-            action="store_true",
-            help="do not check the digests of the files: faster, but damage goes unnoticed",
-        )
-    return parser
+    add_options(parser)
+    options = parser.parse_args(given)
+    from healmpi_analysis.source import verification
+
+    with verification(not vars(options).pop("no_verify", False)):
+        return run(options)
+
+
+def _add_no_verify(parser: argparse.ArgumentParser) -> None:
+    text = "do not check the digests of the files: faster, but damage goes unnoticed"
+    parser.add_argument("--no-verify", action="store_true", help=text)
 
 
 def _add_places(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument(
-        "places",
-        nargs="+",
-        type=Path,
-        metavar="DIR",
-        help="a folder, a results file, or the folder OUT.h5.parts of a killed run",
-    )
+    _add_no_verify(parser)
+    text = "a folder, a results file, or the folder OUT.h5.parts of a killed run"
+    parser.add_argument("places", nargs="+", type=Path, metavar="DIR", help=text)
 
 
 def _add_invalid(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument(
-        "--include-invalid",
-        action="store_true",
-        help="include runs that are not VALID, and parts of killed runs",
-    )
+    text = "include runs that are not VALID, and parts of killed runs"
+    parser.add_argument("--include-invalid", action="store_true", help=text)
 
 
-def _report(arguments: Sequence[str]) -> int:
-    parser = _parser(
-        "healmpi-report",
+def _add_report(parser: argparse.ArgumentParser) -> None:
+    parser.description = (
         "Make a page with figures and tables from results files. Folders are searched to any "
         "depth. `healmpi-report compare A B` compares two files or folders; `healmpi-report "
-        "published DIR` compares runs with published numbers.",
+        "published DIR` compares runs with published numbers."
     )
     _add_places(parser)
     _add_invalid(parser)
-    parser.add_argument(
-        "-o",
-        "--out",
-        type=Path,
-        default=Path("report"),
-        help="folder of the report (default: report)",
-    )
-    parser.add_argument("--title", default="", help="heading of the page")
-    parser.add_argument(
-        "--detailed",
-        type=_count,
-        default=6,
-        metavar="N",
-        help="number of groups that get figures of single nodes (default: 6)",
-    )
-    parser.add_argument(
-        "--question",
-        type=_questions,
-        metavar="Q,...",
-        help=f"questions that the page answers: {', '.join(_QUESTIONS)} (default: all)",
-    )
-    parser.add_argument(
-        "--task",
-        type=_names,
-        default=(),
-        metavar="T,...",
-        help="only tasks whose name contains one of these texts; a task is a data set and a model",
-    )
-    parser.add_argument(
-        "--algorithms",
-        type=_names,
-        default=(),
-        metavar="A,...",
-        help="only runs of these algorithms",
-    )
-    parser.add_argument(
-        "--no-figures", action="store_true", help="make only the tables, which takes a second"
-    )
-    options = parser.parse_args(arguments)
-    from healmpi_analysis.hdf5 import verification
+    add = parser.add_argument
+    text = "folder of the report (default: report)"
+    add("-o", "--out", type=Path, default=Path("report"), help=text)
+    add("--title", default="", help="heading of the page")
+    text = "number of groups that get figures of single nodes (default: 6)"
+    add("--detailed", type=_count, default=6, metavar="N", help=text)
+    text = f"questions that the page answers: {', '.join(_QUESTIONS)} (default: all)"
+    names: dict[str, Any] = {"type": _names(_QUESTIONS), "default": _QUESTIONS, "metavar": "Q,..."}
+    add("--question", dest="questions", help=text, **names)
+    text = "only tasks whose name contains one of these texts; a task is a data set and a model"
+    add("--task", dest="tasks", type=_names(), default=(), metavar="T,...", help=text)
+    text = "only runs of these algorithms"
+    add("--algorithms", type=_names(), default=(), metavar="A,...", help=text)
+    text = "make only the tables, which takes a second"
+    add("--no-figures", dest="figures", action="store_false", help=text)
+
+
+def _report(options: argparse.Namespace) -> int:
     from healmpi_analysis.report import make_report
 
-    with verification(not options.no_verify):
-        made = make_report(
-            options.places,
-            options.out,
-            include_invalid=options.include_invalid,
-            detailed=options.detailed,
-            figures=not options.no_figures,
-            questions=options.question or _QUESTIONS,
-            tasks=options.task,
-            algorithms=options.algorithms,
-            title=options.title,
-            quiet=options.quiet,
-        )
-    _tell_left_out(made.left_out)
-    print(
-        f"{made.page}: {made.used} of {made.runs} runs"
-        + (f", {len(made.refused)} files cannot be read" if made.refused else "")
-    )
+    made = make_report(**vars(options))
+    _print_left_out(made.left_out)
+    unreadable = f", {len(made.refused)} files cannot be read" if made.refused else ""
+    print(f"{made.page}: {made.used} of {made.runs} runs{unreadable}")
     return OK
 
 
-def _tell_left_out(reasons: Sequence[str]) -> None:
+def _print_left_out(reasons: Iterable[str]) -> None:
     for reason in reasons:
         print(f"healmpi-report: left out: {reason}", file=sys.stderr)
 
 
-def _compare(arguments: Sequence[str]) -> int:
-    parser = _parser(
-        "healmpi-report compare",
+def _add_compare(parser: argparse.ArgumentParser) -> None:
+    parser.description = (
         "Report what changed from A to B. Exit codes: 0 if B is not worse; 2 for bad input; 3 if "
         "runs of A are missing, damaged or INVALID in B, if results that must be identical "
         "differ, or if B is less accurate or slower; 4, with --strict, if something could not be "
-        "evaluated.",
+        "evaluated."
     )
-    parser.add_argument(
-        "a", type=Path, metavar="A", help="the baseline: a results file or a folder"
-    )
-    parser.add_argument("b", type=Path, metavar="B", help="the file or folder to compare with A")
+    _add_no_verify(parser)
+    add = parser.add_argument
+    add("a", type=Path, metavar="A", help="the baseline: a results file or a folder")
+    add("b", type=Path, metavar="B", help="the file or folder to compare with A")
     _add_invalid(parser)
-    parser.add_argument(
-        "--tolerance",
-        type=_share,
-        default=0.05,
-        metavar="X",
-        help="largest relative change of time that does not count (default: 0.05)",
+    text = "largest relative change of time that does not count (default: 0.05)"
+    add("--tolerance", type=_share, default=0.05, metavar="X", help=text)
+    text = (
+        "largest change of accuracy that does not count (default: 0.005); for errors and perplexity "
+        "relative to the value in A"
     )
-    parser.add_argument(
-        "--accuracy-tolerance",
-        type=_share,
-        default=0.005,
-        metavar="X",
-        help="largest change of accuracy that does not count (default: 0.005)",
-    )
-    parser.add_argument(
-        "--ignore-time", action="store_true", help="report times, but do not evaluate them"
-    )
-    parser.add_argument(
-        "--strict",
-        action="store_true",
-        help="return exit code 4 if something could not be evaluated",
-    )
-    parser.add_argument(
-        "--json", type=Path, metavar="FILE", help="also write the comparison as JSON"
-    )
-    options = parser.parse_args(arguments)
-    from healmpi_analysis.compare import Rules, compare, describe
-    from healmpi_analysis.hdf5 import verification
+    add("--accuracy-tolerance", type=_share, default=0.005, metavar="X", help=text)
+    add("--ignore-time", action="store_true", help="report times, but do not evaluate them")
+    text = "return exit code 4 if something could not be evaluated"
+    add("--strict", action="store_true", help=text)
+    add("--json", type=Path, metavar="FILE", help="also write the comparison as JSON")
 
-    rules = Rules(
-        None if options.ignore_time else options.tolerance,
-        options.accuracy_tolerance,
-        options.include_invalid,
-    )
-    with verification(not options.no_verify):
-        result = compare(options.a, options.b, rules, quiet=options.quiet)
+
+def _compare(options: argparse.Namespace) -> int:
+    from healmpi_analysis.compare import Rules, compare, describe
+
+    time_tolerance = None if options.ignore_time else options.tolerance
+    rules = Rules(time_tolerance, options.accuracy_tolerance, options.include_invalid)
+    result = compare(options.a, options.b, rules, quiet=options.quiet)
     if options.json:
         _write(options.json, (json.dumps(result.as_dict(), indent=1) + "\n").encode())
     print(describe(result))
     if result.regressed:
         return REGRESSED
-    return NOT_JUDGED if options.strict and not result.judged else OK
+    return NOT_EVALUATED if options.strict and not result.judged else OK
 
 
-def _published(arguments: Sequence[str]) -> int:
-    parser = _parser(
-        "healmpi-report published",
+def _add_published(parser: argparse.ArgumentParser) -> None:
+    parser.description = (
         "Compare runs with the numbers published for HEAL and Elevator, as in "
-        "docs/reproduction.md. The output is Markdown.",
+        "docs/reproduction.md. The output is Markdown."
     )
-    parser.add_argument(
-        "places",
-        nargs="*",
-        type=Path,
-        metavar="DIR",
-        help=(
-            "folders or results files; without any, the pages are rewritten from the runs that "
-            "they contain"
-        ),
+    _add_no_verify(parser)
+    text = (
+        "folders or results files; without any, the pages are rewritten from the runs that they "
+        "contain"
     )
-    parser.add_argument(
-        "-o",
-        "--out",
-        type=Path,
-        metavar="PAGE.md",
-        help=(
-            "write this page and the folder PAGE next to it; runs that are already in PAGE count "
-            "as well (default: print)"
-        ),
+    parser.add_argument("places", nargs="*", type=Path, metavar="DIR", help=text)
+    text = (
+        "write this page and the folder PAGE next to it; runs that are already in PAGE count as "
+        "well (default: print)"
     )
-    options = parser.parse_args(arguments)
+    parser.add_argument("-o", "--out", type=Path, metavar="PAGE.md", help=text)
+
+
+def _published(options: argparse.Namespace) -> int:
     if not options.places and options.out is None:
-        parser.error("the following arguments are required: DIR")
-    from healmpi_analysis.hdf5 import verification
+        raise _BadArguments("the following arguments are required: DIR")
+    if options.out is not None and not options.out.suffix:
+        raise _BadArguments(_wrong_ending(options.out, ".md"))
     from healmpi_analysis.published import make_pages
 
     folder = options.out and options.out.with_suffix("")
-    if folder is not None and folder == options.out:
-        parser.error(
-            f"argument -o/--out: {str(options.out)!r} is not allowed: the name must end with .md"
-        )
-    with verification(not options.no_verify):
-        made = make_pages(options.places, folder, quiet=options.quiet)
-    _tell_left_out(made.left_out)
+    made = make_pages(options.places, folder, quiet=options.quiet)
+    _print_left_out(made.left_out)
     if folder is None:
         print(made.whole, end="")
         return OK
@@ -328,68 +261,61 @@ def _published(arguments: Sequence[str]) -> int:
     return OK
 
 
-def _export(arguments: Sequence[str]) -> int:
-    parser = _parser(
-        "healmpi-report export",
+def _wrong_ending(path: Path, ending: str) -> str:
+    return f"argument -o/--out: {str(path)!r} is not allowed: the name must end with {ending}"
+
+
+def _add_export(parser: argparse.ArgumentParser) -> None:
+    parser.description = (
         "Write the values of each cycle for other tools: one CSV file, or TensorBoard event "
-        "files, per run.",
+        "files, per run."
     )
     _add_places(parser)
-    parser.add_argument(
-        "-o", "--out", type=Path, required=True, metavar="FOLDER", help="folder to write to"
-    )
-    parser.add_argument(
-        "--format",
-        choices=("csv", "tensorboard"),
-        default="csv",
-        help="tensorboard needs the package of that name (default: csv)",
-    )
-    options = parser.parse_args(arguments)
-    from healmpi_analysis.export import export
-    from healmpi_analysis.hdf5 import verification
+    text = "folder to write to"
+    parser.add_argument("-o", "--out", type=Path, required=True, metavar="FOLDER", help=text)
+    formats = ("csv", "tensorboard")
+    text = "tensorboard needs the package of that name (default: csv)"
+    parser.add_argument("--format", choices=formats, default="csv", help=text)
 
-    with verification(not options.no_verify):
-        written, refused = export(
-            options.places, options.out, kind=options.format, quiet=options.quiet
-        )
-    _tell_left_out([reason for _, reason in refused])
+
+def _export(options: argparse.Namespace) -> int:
+    from healmpi_analysis.export import export
+
+    written, refused = export(options.places, options.out, kind=options.format, quiet=options.quiet)
+    _print_left_out(reason for _, reason in refused)
     print(f"{options.out}: {len(written)} runs")
     return OK
 
 
-def _bench(arguments: Sequence[str]) -> int:
-    parser = _parser(
-        "healmpi-report bench",
-        "Make a page from files of `healmpi bench`. Several files are compared with the first.",
-        digests=False,
+def _add_bench(parser: argparse.ArgumentParser) -> None:
+    parser.description = (
+        "Make a page from files of `healmpi bench`. Several files are compared with the first."
     )
-    parser.add_argument(
-        "files", nargs="+", type=Path, metavar="FILE", help="written by `healmpi bench -o FILE`"
+    add, text = parser.add_argument, "written by `healmpi bench -o FILE`"
+    add("files", nargs="+", type=Path, metavar="FILE", help=text)
+    text = (
+        "write this page, and the folder PAGE with its figures and numbers next to it (default: "
+        "bench.html)"
     )
-    parser.add_argument(
-        "-o",
-        "--out",
-        type=Path,
-        default=Path("bench.html"),
-        metavar="PAGE.html",
-        help=(
-            "write this page, and the folder PAGE with its figures and numbers next to it "
-            "(default: bench.html)"
-        ),
-    )
-    parser.add_argument("--title", default="", help="heading of the page")
-    options = parser.parse_args(arguments)
+    add("-o", "--out", type=Path, default=Path("bench.html"), metavar="PAGE.html", help=text)
+    add("--title", default="", help="heading of the page")
+
+
+def _bench(options: argparse.Namespace) -> int:
     if options.out.suffix != ".html":
-        parser.error(
-            f"argument -o/--out: {str(options.out)!r} is not allowed: the name must end with .html"
-        )
+        raise _BadArguments(_wrong_ending(options.out, ".html"))
     from healmpi_analysis.bench import make_page
 
     print(make_page(options.files, options.out, title=options.title, quiet=options.quiet))
     return OK
 
 
-_COMMANDS = {"compare": _compare, "published": _published, "export": _export, "bench": _bench}
+_COMMANDS = {
+    "compare": (_add_compare, _compare),
+    "published": (_add_published, _published),
+    "export": (_add_export, _export),
+    "bench": (_add_bench, _bench),
+}
 
 
 def _write(path: Path, content: bytes, *, keep: bool = False) -> None:
@@ -414,38 +340,35 @@ def _write(path: Path, content: bytes, *, keep: bool = False) -> None:
         raise AnalysisError(f"{path} cannot be written ({error.strerror})") from None
 
 
-def _count(text: str) -> int:
-    try:
-        value = int(text)
-    except ValueError:
-        value = -1
-    if value < 0:
-        raise argparse.ArgumentTypeError(f"{text!r} is not allowed: a whole number, 0 or more")
-    return value
+def _at_least_0(kind: type, allowed: str) -> Callable[[str], Any]:
+    """Return the type of an option that is a finite number, 0 or more. allowed: in words."""
+
+    def parse(text: str) -> Any:
+        with contextlib.suppress(ValueError):
+            if 0 <= kind(text) < math.inf:
+                return kind(text)
+        raise argparse.ArgumentTypeError(f"{text!r} is not allowed: expected {allowed}")
+
+    return parse
 
 
-def _names(text: str) -> tuple[str, ...]:
-    found = tuple(filter(None, (piece.strip() for piece in text.split(","))))
-    if not found:
-        raise argparse.ArgumentTypeError(f"{text!r} is not allowed: names separated by commas")
-    return found
+_count = _at_least_0(int, "a whole number, 0 or more")
+_share = _at_least_0(float, "a number, 0 or more; 0.05 means 5 %")
 
 
-def _questions(text: str) -> tuple[str, ...]:
-    found = _names(text)
-    for name in found:
-        if name not in _QUESTIONS:
-            raise argparse.ArgumentTypeError(f"{name!r} is not allowed: {', '.join(_QUESTIONS)}")
-    return found
+def _names(allowed: Sequence[str] = ()) -> Callable[[str], tuple[str, ...]]:
+    """Return the type of an option with names separated by commas. allowed: by default any."""
 
+    def parse(text: str) -> tuple[str, ...]:
+        found = tuple(filter(None, (piece.strip() for piece in text.split(","))))
+        if not found:
+            raise argparse.ArgumentTypeError(
+                f"{text!r} is not allowed: expected names separated by commas"
+            )
+        if wrong := [name for name in found if allowed and name not in allowed]:
+            raise argparse.ArgumentTypeError(
+                f"{wrong[0]!r} is not allowed: expected {', '.join(allowed)}"
+            )
+        return found
 
-def _share(text: str) -> float:
-    try:
-        value = float(text)
-    except ValueError:
-        value = math.nan
-    if not 0 <= value < math.inf:
-        raise argparse.ArgumentTypeError(
-            f"{text!r} is not allowed: a number, 0 or more; 0.05 means 5 %"
-        )
-    return value
+    return parse

@@ -17,29 +17,33 @@ from __future__ import annotations
 import itertools
 import textwrap
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
 import numpy as np
 
-from healmpi_analysis import bits, metrics, statistics
-from healmpi_analysis.errors import AnalysisError, Damage
+from healmpi_analysis import identical_runs, metrics, statistics
+from healmpi_analysis.errors import AnalysisError
+from healmpi_analysis.formatting import number, plural
 from healmpi_analysis.groups import Group, differences, group_records
-from healmpi_analysis.records import Reading, Record, in_same_words, read_all
-from healmpi_analysis.text import number
+from healmpi_analysis.records import Reading, Record, harmonized, read_all
+from healmpi_analysis.results.scores import ACCURACY
 
 TIME_TOLERANCE = 0.05
 """Relative change of the time per cycle up to which nothing counts as changed."""
 
 ACCURACY_TOLERANCE = 0.005
-"""Absolute change of the accuracy up to which nothing counts as changed."""
+"""Absolute change of the accuracy up to which nothing counts as changed. It is multiplied by the
+scale of other scores."""
 
 FEWEST_REPEATS = 3
 """Runs per side that are needed to evaluate times."""
 
 FASTER, SLOWER, SAME, UNKNOWN = "faster", "slower", "no difference seen", "not evaluated"
 BETTER, WORSE = "more accurate", "less accurate"
+BETTER_SCORE, WORSE_SCORE = "better", "worse"
+"""Verdicts on scores other than accuracy."""
 BROKEN, OTHER_BITS = "runs missing or invalid", "results not identical"
 OTHER_SEEDS = "one run each with different seeds: no verdict"
 COMMON_SEEDS = "the same seed, or several seeds, on both sides"
@@ -72,10 +76,10 @@ class Change:
     a: float
     b: float
     change: float
-    low: float
-    high: float
-    absolute: bool
-    verdict: str
+    low: float = np.nan
+    high: float = np.nan
+    absolute: bool = False
+    verdict: str = ""
     needed: str = ""
 
 
@@ -83,8 +87,8 @@ class Change:
 class Pair:
     """Two groups that are compared.
 
-    label: the options that vary within A or B. changes: accuracy, time and traffic. notes: remarks
-    for the reader.
+    label: the options that vary within A or B. changes: main score, time and traffic. notes:
+    remarks for the reader.
     """
 
     label: str
@@ -135,26 +139,20 @@ class Comparison:
         """Summary over all pairs, the worst first."""
         found = set().union(*(pair.verdicts for pair in self.pairs))
         words = [BROKEN] * bool(self.broken) + [OTHER_BITS] * bool(self.other_bits)
-        words += [WORSE if WORSE in found else BETTER] if found & {WORSE, BETTER} else []
-        words += [SLOWER if SLOWER in found else FASTER] if found & {SLOWER, FASTER} else []
+        for bad, good in ((WORSE, BETTER), (WORSE_SCORE, BETTER_SCORE), (SLOWER, FASTER)):
+            words += [bad if bad in found else good] if found & {bad, good} else []
         if not words and (SAME in found or self.agreed):
             words = [SAME]
         if not words and any(pair.has_other_seeds for pair in self.pairs):
             return OTHER_SEEDS
-        missing = sorted(
-            {
-                change.name
-                for pair in self.pairs
-                for change in pair.changes
-                if change.verdict == UNKNOWN
-            }
-        )
+        changes = [change for pair in self.pairs for change in pair.changes]
+        missing = sorted({one.name for one in changes if one.verdict == UNKNOWN})
         return ", ".join(words + [f"{name} {UNKNOWN}" for name in missing]) or UNKNOWN
 
     @property
     def regressed(self) -> bool:
         return bool(self.broken or self.other_bits) or any(
-            pair.verdicts & {SLOWER, WORSE} for pair in self.pairs
+            pair.verdicts & {SLOWER, WORSE, WORSE_SCORE} for pair in self.pairs
         )
 
     @property
@@ -164,9 +162,9 @@ class Comparison:
 
     def as_dict(self) -> dict:
         """Return plain data for JSON; nan becomes None."""
-        said = {"verdict": self.verdict, "regressed": self.regressed, "judged": self.judged}
+        summary = {"verdict": self.verdict, "regressed": self.regressed, "judged": self.judged}
         # `skipped` is an older name of left_out.
-        return _without_nan(asdict(self) | said | {"skipped": self.left_out})
+        return _without_nan(asdict(self) | summary | {"skipped": self.left_out})
 
 
 def compare(a: Path, b: Path, rules: Rules | None = None, *, quiet: bool = True) -> Comparison:
@@ -177,11 +175,8 @@ def compare(a: Path, b: Path, rules: Rules | None = None, *, quiet: bool = True)
     """
     rules = rules or Rules()
     base, other = (read_all([place], quiet=quiet) for place in (a, b))
-    records = in_same_words([*base.records, *other.records])
-    base, other = (
-        replace(base, records=records[: len(base.records)]),
-        replace(other, records=records[len(base.records) :]),
-    )
+    records, count = harmonized([*base.records, *other.records]), len(base.records)
+    base, other = replace(base, records=records[:count]), replace(other, records=records[count:])
     if base.refused:
         raise AnalysisError(base.refused[0][1])
     runs_a, runs_b = (_usable(reading, rules.include_invalid) for reading in (base, other))
@@ -192,11 +187,8 @@ def compare(a: Path, b: Path, rules: Rules | None = None, *, quiet: bool = True)
             "to compare it anyway"
         )
     broken = [reason for _, reason in other.refused]
-    broken += [
-        f"{one.path} is {one.facts.verdict}{_why(one)}"
-        for one in other.records
-        if not one.valid and not rules.include_invalid
-    ]
+    if not rules.include_invalid:
+        broken += [_verdict_of(one) for one in other.records if not one.valid]
     groups_a, groups_b = group_records(runs_a), group_records(runs_b)
     fields = differences([group.config for group in [*groups_a, *groups_b]])
     inner = [name for name in fields if _varies(name, groups_a) or _varies(name, groups_b)]
@@ -207,48 +199,43 @@ def compare(a: Path, b: Path, rules: Rules | None = None, *, quiet: bool = True)
             f"{a} and {b} have no comparable runs: {_first(groups_a)} and {_first(groups_b)}; "
             "compare two files, or two folders with the same set of runs"
         )
-    broken += _missing(keyed_a, keyed_b)
-    differing, agreed, only_tables, damaged = _bits(keyed_a, keyed_b)
-    broken += damaged
+    bits = identical_runs.compare_pairs(
+        (one, two) for key in common for one in keyed_a[key].runs for two in keyed_b[key].runs
+    )
+    broken += [*_missing(keyed_a, keyed_b), *bits.damaged]
+    only_tables = [f"A: table {name}" for name in bits.only_a]
+    only_tables += [f"B: table {name}" for name in bits.only_b]
+    outer = [name for name in fields if name not in inner]
+    left_out = [text for text in _left_out(other, runs_b) if text not in broken]
     return Comparison(
         a=str(a),
         b=str(b),
         broken=tuple(broken),
-        other_bits=tuple(differing),
-        agreed=agreed,
+        other_bits=tuple(bits.differing),
+        agreed=bits.identical,
         only_tables=tuple(only_tables),
-        differences=_changed([name for name in fields if name not in inner], groups_a, groups_b)
-        if groups_b
-        else (),
+        differences=_changed(outer, groups_a, groups_b) if groups_b else (),
         pairs=tuple(_pair(keyed_a[key], keyed_b[key], inner, rules) for key in common),
         only_a=tuple(keyed_a[key].label for key in keyed_a if key not in keyed_b),
         only_b=tuple(keyed_b[key].label for key in keyed_b if key not in keyed_a),
-        left_out=tuple(
-            _left_out(base, runs_a)
-            + [text for text in _left_out(other, runs_b) if text not in broken]
-        ),
+        left_out=(*_left_out(base, runs_a), *left_out),
     )
 
 
 def _usable(reading: Reading, include_invalid: bool) -> list[Record]:
-    return [
-        record
-        for record in reading.records
-        if len(record.series) and (record.valid or include_invalid)
-    ]
+    known = [record for record in reading.records if len(record.series)]
+    return known if include_invalid else [record for record in known if record.valid]
 
 
 def _left_out(reading: Reading, used: Sequence[Record]) -> list[str]:
-    ids = {id(record) for record in used}
-    return reading.left_out() + [
-        f"{one.path} is {one.facts.verdict}{_why(one)}"
-        for one in reading.records
-        if id(one) not in ids
-    ]
+    paths = {record.path for record in used}
+    unused = [_verdict_of(one) for one in reading.records if one.path not in paths]
+    return reading.left_out() + unused
 
 
-def _why(record: Record) -> str:
-    return f" ({'; '.join(record.facts.reasons)})" if record.facts.reasons else ""
+def _verdict_of(record: Record) -> str:
+    reasons = f" ({'; '.join(record.facts.reasons)})" if record.facts.reasons else ""
+    return f"{record.path} is {record.facts.verdict}{reasons}"
 
 
 def _missing(keyed_a: dict[tuple, Group], keyed_b: dict[tuple, Group]) -> list[str]:
@@ -260,42 +247,9 @@ def _missing(keyed_a: dict[tuple, Group], keyed_b: dict[tuple, Group]) -> list[s
         if not there:
             found.append(f"{group.label}: {len(group.runs)} runs in A, none in B")
         elif len(seeds) > 1 and seeds - there:
-            found.append(
-                f"{group.label}: seed {', '.join(map(str, sorted(seeds - there)))} is in A but not "
-                "in B"
-            )
+            missing = ", ".join(map(str, sorted(seeds - there)))
+            found.append(f"{group.label}: seed {missing} is in A but not in B")
     return found
-
-
-def _bits(
-    keyed_a: dict[tuple, Group], keyed_b: dict[tuple, Group]
-) -> tuple[list[str], int, list[str], list[str]]:
-    """Compare the pairs of runs that must be identical.
-
-    Returns a sentence for each pair that is not, the number of identical pairs, tables that exist
-    on one side only, and damaged files of B.
-    """
-    differing, agreed, damaged = [], 0, []
-    only: dict[str, None] = {}
-    for key, group in keyed_a.items():
-        for one in group.runs:
-            for other in keyed_b[key].runs if key in keyed_b else ():
-                if one.path.is_dir() or other.path.is_dir() or not bits.must_agree(one, other):
-                    continue
-                try:
-                    found = bits.differences(one, other)
-                except Damage as error:
-                    if error.path != other.path:
-                        raise
-                    damaged.append(str(error))
-                    continue
-                for side, names in (("A", found.only_a), ("B", found.only_b)):
-                    only |= dict.fromkeys(f"{side}: table {name}" for name in names)
-                if found.first is None:
-                    agreed += 1
-                else:
-                    differing.append(str(found.first))
-    return differing, agreed, list(only), damaged
 
 
 def _changed(
@@ -320,40 +274,29 @@ def _changed_files(a: Sequence[Record], b: Sequence[Record]) -> Iterator[tuple[s
 
     Unknown digests are ignored.
     """
-    known = [
-        [bits.digests(run) | {"code": str(run.facts.provenance.get("code", ""))} for run in side]
-        for side in (a, b)
-    ]
+
+    def of(run: Record) -> dict[str, str]:
+        return identical_runs.digests(run) | {"code": str(run.facts.provenance.get("code", ""))}
+
+    known = [[of(run) for run in side] for side in (a, b)]
     for what in dict.fromkeys(name for run in known[0] for name in run):
         left, right = ({run[what][:12] for run in side if run.get(what)} for side in known)
         if left and right and left != right:
-            path = next(
-                (
-                    str(run.facts.provenance[f"{what}_file"])
-                    for run in b
-                    if f"{what}_file" in run.facts.provenance
-                ),
-                "",
-            )
-            name = {
+            paths = [run.facts.provenance.get(f"{what}_file") for run in b]
+            path = next(filter(None, paths), "")
+            names = {
                 "samples": f"the data file has changed, {path}",
                 "code": "the source code of healmpi has changed",
             }
-            yield (
-                name.get(what, f"the file of {what} has changed, {path}"),
-                ", ".join(sorted(left)),
-                ", ".join(sorted(right)),
-            )
+            name = names.get(what, f"the file of {what} has changed, {path}")
+            yield name, ", ".join(sorted(left)), ", ".join(sorted(right))
 
 
 def _outside(run: Record) -> dict[str, str]:
     """Return properties of a run that are not options but affect its results or times."""
-    versions = {name: _text(run.facts.provenance.get(name)) for name in bits.VERSIONS}
-    return (
-        {"ranks": str(run.facts.ranks)}
-        | versions
-        | {"CPU capability": " ".join(sorted(bits.capabilities(run))) or "-"}
-    )
+    versions = {name: _text(run.facts.provenance.get(name)) for name in identical_runs.VERSIONS}
+    capability = " ".join(sorted(identical_runs.capabilities(run))) or "-"
+    return {"ranks": str(run.facts.ranks), **versions, "CPU capability": capability}
 
 
 def _varies(name: str, groups: Sequence[Group]) -> bool:
@@ -405,10 +348,11 @@ def _pair(a: Group, b: Group, inner: Sequence[str], rules: Rules) -> Pair:
         if len(a.runs) != len(b.runs) and (
             shared := {run.seed for run in a.runs} & {run.seed for run in b.runs}
         ):
-            notes.append(f"accuracies are those of seed {min(shared)}, which both sides have")
+            scores = "accuracies" if a.runs[0].score == ACCURACY else "scores"
+            notes.append(f"{scores} are those of seed {min(shared)}, which both sides have")
     traffic = (("messages", "message"), ("bytes", "B"))
     changes = [
-        _accuracy(a, b, rules.accuracy_tolerance),
+        _score(a, b, rules.accuracy_tolerance),
         _time(a, b, rules.time_tolerance),
         *_seconds_to(a, b),
         *(_traffic(a, b, name, unit) for name, unit in traffic),
@@ -417,11 +361,14 @@ def _pair(a: Group, b: Group, inner: Sequence[str], rules: Rules) -> Pair:
     return Pair(a.label if inner else "all runs", len(a.runs), len(b.runs), kept, tuple(notes))
 
 
-def _accuracy(a: Group, b: Group, tolerance: float) -> Change | None:
+def _score(a: Group, b: Group, tolerance: float) -> Change | None:
     """Compare by the interval or, for a single run, by the tolerance with the same seed."""
+    score, other = a.runs[0].score, b.runs[0].score
+    if score != other:
+        name, needed = f"{score.name} and {other.name}", "the same main score on both sides"
+        return Change(name, "1", np.nan, np.nan, np.nan, verdict=UNKNOWN, needed=needed)
     sides = [
-        {run.seed: metrics.final_accuracy(run) for run in group.one_of_each_seed}
-        for group in (a, b)
+        {run.seed: metrics.final_score(run) for run in group.one_of_each_seed} for group in (a, b)
     ]
     single = min(map(len, sides)) == 1
     if single and (shared := sides[0].keys() & sides[1].keys()):
@@ -429,48 +376,34 @@ def _accuracy(a: Group, b: Group, tolerance: float) -> Change | None:
     left, right = (statistics.finite(list(side.values())) for side in sides)
     if not left.size and not right.size:
         return None
-    mean_a, mean_b = (float(side.mean()) if side.size else np.nan for side in (left, right))
+    before, after = statistics.mean(left), statistics.mean(right)
+    found = Change(
+        score.name, score.unit, before, after, after - before, absolute=True, verdict=UNKNOWN
+    )
     if not left.size or not right.size:
-        needed = "an evaluated cycle on both sides"
-        return Change(
-            "accuracy", "1", mean_a, mean_b, np.nan, np.nan, np.nan, True, UNKNOWN, needed
-        )
-    change = mean_b - mean_a
+        return replace(found, needed="an evaluated cycle on both sides")
     if single and sides[0].keys() != sides[1].keys():
-        return Change(
-            "accuracy", "1", mean_a, mean_b, change, np.nan, np.nan, True, UNKNOWN, COMMON_SEEDS
-        )
-    low, high = _difference(sides, left, right)
-    alone = np.isnan(low)
-    better, worse = (
-        (alone or low > 0) and change > tolerance,
-        (alone or high < 0) and change < -tolerance,
-    )
-    return Change(
-        "accuracy",
-        "1",
-        mean_a,
-        mean_b,
-        change,
-        low,
-        high,
-        True,
-        BETTER if better else WORSE if worse else SAME,
-    )
-
-
-def _difference(
-    sides: Sequence[dict[int, float]], left: np.ndarray, right: np.ndarray
-) -> tuple[float, float]:
-    """Return the interval of the difference of means, paired if both sides have the same seeds."""
+        return replace(found, needed=COMMON_SEEDS)
+    low, high = statistics.between(left, right)
     if sides[0].keys() == sides[1].keys():
-        found = statistics.difference([sides[1][seed] - sides[0][seed] for seed in sides[0]])
-        return found.low, found.high
-    return statistics.between(left, right)
+        paired = statistics.difference([sides[1][seed] - sides[0][seed] for seed in sides[0]])
+        low, high = paired.low, paired.high
+    words = (BETTER, WORSE) if score == ACCURACY else (BETTER_SCORE, WORSE_SCORE)
+    more, less = words if score.higher_is_better else reversed(words)
+    verdict = _verdict(found.change, low, high, tolerance * score.scale(before), more, less)
+    return replace(found, low=low, high=high, verdict=verdict)
+
+
+def _verdict(change: float, low: float, high: float, tolerance: float, more: str, less: str) -> str:
+    """A difference counts if it exceeds the tolerance and its interval, if any, excludes zero."""
+    if change > tolerance and not low <= 0:
+        return more
+    return less if change < -tolerance and not high >= 0 else SAME
 
 
 def _time(a: Group, b: Group, tolerance: float | None) -> Change:
-    sides = [[run.series["seconds"].to_numpy() for run in group.runs] for group in (a, b)]
+    # Cycles of one run are not independent samples, so each run counts as one.
+    sides = [[run.series["seconds"].to_numpy().mean() for run in one.runs] for one in (a, b)]
     change = _ratio("seconds per cycle", "s", *sides)
     if tolerance is None:
         return change
@@ -480,14 +413,8 @@ def _time(a: Group, b: Group, tolerance: float | None) -> Change:
             f"there are {len(a.runs)} and {len(b.runs)}"
         )
         return replace(change, verdict=UNKNOWN, needed=needed)
-    seen = (
-        SLOWER
-        if change.low > 0 and change.change > tolerance
-        else FASTER
-        if change.high < 0 and change.change < -tolerance
-        else SAME
-    )
-    return replace(change, verdict=seen)
+    verdict = _verdict(change.change, change.low, change.high, tolerance, SLOWER, FASTER)
+    return replace(change, verdict=verdict)
 
 
 def _in_turns(a: Sequence[Record], b: Sequence[Record]) -> bool:
@@ -508,57 +435,37 @@ def _traffic(a: Group, b: Group, name: str, unit: str) -> Change:
 
     They follow from configuration and seed.
     """
-    sides = [
-        {run.seed: run.series[name].to_numpy() for run in group.one_of_each_seed}
+    seeds = [[run.seed for run in group.one_of_each_seed] for group in (a, b)]
+    values = [
+        [float(run.series[name].to_numpy().mean()) for run in group.one_of_each_seed]
         for group in (a, b)
     ]
-    values = [[np.array([series.mean()]) for series in side.values()] for side in sides]
     change = _ratio(f"{name} per cycle", unit, *values)
-    if sides[0].keys() == sides[1].keys() and len(sides[0]) > 1 and change.a:
-        ratios = statistics.difference(
-            [float(right[0] / left[0]) - 1 for left, right in zip(*values, strict=True)]
-        )
-        return replace(change, low=ratios.low, high=ratios.high)
+    if seeds[0] == seeds[1] and len(seeds[0]) > 1 and change.a:
+        ratios = [right / left - 1 for left, right in zip(*values, strict=True)]
+        found = statistics.difference(ratios)
+        return replace(change, low=found.low, high=found.high)
     return change
 
 
 def _seconds_to(a: Group, b: Group) -> list[Change]:
-    """Compare the seconds to the highest accuracy that all runs of both sides reached."""
+    """Compare the seconds to the most difficult goal that all runs of both sides reached."""
     runs = [*a.runs, *b.runs]
-    for target in reversed(metrics.targets_reached(runs)):
-        sides = [
-            np.array([metrics.seconds_to(run, target) for run in group.runs]) for group in (a, b)
-        ]
-        if all(np.isfinite(side).all() and (side > 0).all() for side in sides):
-            return [
-                _ratio(
-                    f"seconds to accuracy {target:.2f}",
-                    "s",
-                    *([np.array([value]) for value in side] for side in sides),
-                )
-            ]
+    if len({run.score for run in runs}) > 1:
+        return []
+    for goal, target in reversed(metrics.goals_reached(runs).items()):
+        sides = [[metrics.seconds_to(run, target) for run in group.runs] for group in (a, b)]
+        if all(0 < value < np.inf for side in sides for value in side):
+            return [_ratio(f"seconds to {runs[0].score.name} {goal}", "s", *sides)]
     return []
 
 
-def _ratio(name: str, unit: str, a: list[np.ndarray], b: list[np.ndarray]) -> Change:
-    """Return the relative change of the mean over runs and cycles, without verdict.
-
-    The interval is that of the mean over runs; cycles of one run are not independent samples.
-    """
-    sides = [[float(series.mean()) for series in side] for side in (a, b)]
-    means = [float(np.mean(side)) for side in sides]
-    low, high = statistics.ratio(*sides)
-    return Change(
-        name,
-        unit,
-        means[0],
-        means[1],
-        means[1] / means[0] - 1 if means[0] else np.nan,
-        low - 1,
-        high - 1,
-        False,
-        "",
-    )
+def _ratio(name: str, unit: str, a: Sequence[float], b: Sequence[float]) -> Change:
+    """Return the relative change of the mean, without verdict. a, b: one value per run."""
+    before, after = float(np.mean(a)), float(np.mean(b))
+    low, high = statistics.ratio(a, b)
+    change = after / before - 1 if before else np.nan
+    return Change(name, unit, before, after, change, low - 1, high - 1)
 
 
 # Output.
@@ -570,14 +477,12 @@ def describe(result: Comparison) -> str:
     lines += [f"MISSING OR INVALID: {text}" for text in result.broken]
     lines += [f"NOT IDENTICAL: {text}" for text in result.other_bits]
     if result.agreed:
-        pairs = _counted(result.agreed, "pair")
+        pairs = plural(result.agreed, "pair")
         lines.append(f"identical: {pairs} of runs with equal configuration, seed and versions")
-    lines += (
-        ["configuration:"] if result.differences else ["configuration: the same except for seeds"]
-    )
+    lines.append("configuration:" + " the same except for seeds" * (not result.differences))
     lines += [f"  {name}: {left} -> {right}" for name, left, right in result.differences]
     for pair in result.pairs:
-        lines += ["", f"{pair.label} ({_counted(pair.n_a, 'run')} in A, {pair.n_b} in B):"]
+        lines += ["", f"{pair.label} ({plural(pair.n_a, 'run')} in A, {pair.n_b} in B):"]
         lines += [line for change in pair.changes for line in _lines(change)]
         lines += [f"  note: {note}" for note in pair.notes]
     lines += [f"only in {text}" for text in result.only_tables]
@@ -587,41 +492,26 @@ def describe(result: Comparison) -> str:
     return "\n".join(_wrapped(line) for line in lines)
 
 
-def _counted(count: int, what: str) -> str:
-    return f"{count} {what}" if count == 1 else f"{count} {what}s"
-
-
 def _wrapped(line: str) -> str:
     """Wrap a line at 80 columns, without splitting words and paths."""
     indent = " " * (len(line) - len(line.lstrip()) + 4)
-    return (
-        textwrap.fill(
-            line, WIDTH, subsequent_indent=indent, break_long_words=False, break_on_hyphens=False
-        )
-        if len(line) > WIDTH
-        else line
-    )
+    wrapper = textwrap.TextWrapper(WIDTH, subsequent_indent=indent, break_long_words=False)
+    wrapper.break_on_hyphens = False
+    return wrapper.fill(line) if len(line) > WIDTH else line
 
 
 def _lines(change: Change) -> list[str]:
-    show: Callable[[float], str] = (
-        (lambda value: f"{value:+.4f}")
-        if change.absolute
-        else (lambda value: f"{100 * value:+.1f} %")
-    )
+    def show(value: float) -> str:
+        return f"{value:+.4f}" if change.absolute else f"{100 * value:+.1f} %"
+
     digits = 4 if max(abs(change.a), abs(change.b)) < 100 else 1
     interval = f" [{show(change.low)}, {show(change.high)}]" if np.isfinite(change.low) else ""
     moved = show(change.change) if np.isfinite(change.change) else "-"
     unit = "" if change.unit == "1" else f" {change.unit}"
-    lines = [
-        f"  {change.name}: {number(change.a, digits)} -> {number(change.b, digits)}{unit}, "
-        f"{moved}{interval}"
-    ]
-    if change.verdict:
-        lines.append(
-            f"    {change.verdict}" + (f": needs {change.needed}" if change.needed else "")
-        )
-    return lines
+    values = f"{number(change.a, digits)} -> {number(change.b, digits)}{unit}"
+    needed = f": needs {change.needed}" if change.needed else ""
+    verdict = [f"    {change.verdict}{needed}"] if change.verdict else []
+    return [f"  {change.name}: {values}, {moved}{interval}", *verdict]
 
 
 def _without_nan(value):

@@ -3,27 +3,7 @@
 Any other exception is a bug in this package and keeps its traceback.
 """
 
-from pathlib import Path
-
-
-class AnalysisError(Exception):
-    """A file, folder or option cannot be used. The text is one sentence for the user."""
-
-
-class Damage(AnalysisError):
-    """The content of a file is not what was written. path: the file."""
-
-    def __init__(self, path: Path, what: str):
-        super().__init__(f"{path} {what}")
-        self.path = path
-
-
-class Unreachable(AnalysisError):
-    """This process cannot open a file, for example for lack of permission.
-
-    The file may be intact.
-    """
-
-
-class TooManyOpen(Unreachable):
-    """This process cannot open any more files, so others would fail as well."""
+from healmpi_analysis.results import Damage as Damage
+from healmpi_analysis.results import ResultsError as AnalysisError  # noqa: F401
+from healmpi_analysis.results import TooManyOpen as TooManyOpen
+from healmpi_analysis.results import Unreachable as Unreachable

@@ -7,10 +7,14 @@ FOLDER`; a step is a cycle, at the wall time of the run. This needs the package 
 
 from __future__ import annotations
 
+import contextlib
 import datetime
+import functools
 import importlib
-from collections.abc import Callable, Iterator, Sequence
+import math
+from collections.abc import Callable, Sequence
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 import pandas as pd
@@ -18,36 +22,24 @@ import pandas as pd
 from healmpi_analysis import metrics
 from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.folder import Folder
-from healmpi_analysis.records import Record, read_all
+from healmpi_analysis.records import Record, column_of, read_all
+from healmpi_analysis.results.scores import ACCURACY
 
-FORMATS = ("csv", "tensorboard")
 MANIFEST = ".healmpi-export"
-INTERNAL = ("hub_set",)
-"""Columns that are not quantities."""
-
-_FAMILY = {
-    "accuracy": "accuracy",
-    "own": "accuracy",
-    "class": "accuracy",
-    "messages": "traffic",
-    "bytes": "traffic",
-    "kind": "traffic",
+_SECTIONS = {
+    "accuracy": ("accuracy", "own", "class"),
+    "traffic": ("messages", "bytes", "kind", "model", "sent", "hub", "other"),
+    "time": ("seconds", "elapsed", "wall", "phase"),
 }
-_FAMILY |= {
-    "model": "traffic",
-    "sent": "traffic",
-    "hub": "traffic",
-    "other": "traffic",
-    "seconds": "time",
-    "elapsed": "time",
-    "wall": "time",
-}
-_FAMILY |= {"phase": "time"}
-"""Section in which TensorBoard shows a column, by the first word of its name; otherwise 'nodes'."""
+"""Section in which TensorBoard shows a column, by the first word of its name; otherwise 'nodes', or
+'score' for scores other than accuracy."""
 
 Writer = Callable[[Path, pd.DataFrame, float], None]
-"""Writes the values of a run into a new folder. Arguments: folder, values, start of the run in
+"""Writes the values of a run into a new folder. Arguments: folder, values by tag, start of the run in
 seconds since 1970."""
+
+Add = Callable[[str, float, int, float], None]
+"""Adds a value to event files. Arguments: tag, value, cycle, wall time in seconds since 1970."""
 
 
 def export(
@@ -62,18 +54,13 @@ def export(
     write = _event_writer() if kind == "tensorboard" else None
     folder = Folder(out, MANIFEST)
     reading = read_all(places, quiet=quiet)
-    records, refused = reading.records, reading.refused
-    if not records:
-        raise AnalysisError(
-            refused[0][1]
-            + (f" (and {len(refused) - 1} more cannot be read)" if len(refused) > 1 else "")
-        )
-    written = []
+    if not reading.records:
+        raise reading.error()
+    named = zip(names(reading.records), reading.records, strict=True)
     with folder:
-        for name, record in zip(names(records), records, strict=True):
-            written.append(_save(folder, name, record, write))
+        written = [_save(folder, name, record, write) for name, record in named]
         folder.swap()
-    return written, refused
+    return written, reading.refused
 
 
 def _save(folder: Folder, name: str, record: Record, write: Writer | None) -> Path:
@@ -82,7 +69,7 @@ def _save(folder: Folder, name: str, record: Record, write: Writer | None) -> Pa
         folder.save(f"{name}.csv", table.to_csv(lineterminator="\n").encode())
         return folder.out / f"{name}.csv"
     with folder.scratch() as place:
-        write(place, table, started(record))
+        write(place, table.rename(columns=_tags(record, table)), started(record))
         for path in sorted(place.iterdir()):
             folder.save(f"{name}/{path.name}", path.read_bytes())
     return folder.out / name
@@ -94,11 +81,9 @@ def names(records: Sequence[Record]) -> list[str]:
     while len(set(found)) < len(found) and depth < 64:
         depth += 1
         found = [_name(record.path, depth) for record in records]
-    return (
-        found
-        if len(set(found)) == len(found)
-        else [f"{index + 1}-{name}" for index, name in enumerate(found)]
-    )
+    if len(set(found)) < len(found):
+        return [f"{number}-{name}" for number, name in enumerate(found, 1)]
+    return found
 
 
 def _name(path: Path, depth: int) -> str:
@@ -114,31 +99,24 @@ def series(record: Record) -> pd.DataFrame:
     kind_bytes_NAME, phase_seconds_NAME and, if recorded, class_accuracy_N.
     """
     columns = {"sent_bytes": metrics.sent_bytes(record).to_numpy()}
-    for what, all_names in (
+    for what, suffixes in (
         ("kind_messages", record.facts.kinds),
         ("kind_bytes", record.facts.kinds),
         ("phase_seconds", record.facts.phases),
+        ("class_accuracy", range(record.class_accuracy.shape[1])),
     ):
-        columns |= {
-            f"{what}_{name}": getattr(record, what)[:, place]
-            for place, name in enumerate(all_names)
-        }
-    columns |= {
-        f"class_accuracy_{place}": record.class_accuracy[:, place]
-        for place in range(record.class_accuracy.shape[1])
-    }
-    kept = record.series.drop(columns=list(INTERNAL))
-    return pd.concat(
-        [kept.loc[:, kept.notna().any()], pd.DataFrame(columns, index=record.series.index)], axis=1
-    )
+        values = getattr(record, what).T
+        columns |= {f"{what}_{one}": row for one, row in zip(suffixes, values, strict=True)}
+    kept = record.series.drop(columns="hub_set")  # not a quantity
+    more = pd.DataFrame(columns, index=record.series.index)
+    return pd.concat([kept.loc[:, kept.notna().any()], more], axis=1)
 
 
 def started(record: Record) -> float:
     """Return the start of the run in seconds since 1970; 0 if unknown."""
+    text = str(record.facts.provenance.get("started", ""))
     try:
-        return datetime.datetime.fromisoformat(
-            str(record.facts.provenance.get("started", ""))
-        ).timestamp()
+        return datetime.datetime.fromisoformat(text).timestamp()
     except ValueError:
         return 0.0
 
@@ -148,50 +126,60 @@ def started(record: Record) -> float:
 
 def _event_writer() -> Writer:
     """Return the writer of the installed package. Raises AnalysisError if there is none."""
-    for module, writer in (
+    for module, add_with in (
         ("tensorboard.summary.writer.event_file_writer", _with_tensorboard),
         ("tensorboardX", _with_tensorboardx),
     ):
-        try:
+        with contextlib.suppress(ImportError):
             importlib.import_module(module)
-        except ImportError:
-            continue
-        return writer
+            return functools.partial(_write_events, add_with)
     raise AnalysisError(
         "the format tensorboard needs the package tensorboard or tensorboardX; install one, or "
         "use --format csv"
     )
 
 
-def scalars(table: pd.DataFrame) -> Iterator[tuple[str, int, float, float]]:
-    """Yield (tag, cycle, wall seconds since the start, value) for all numbers, cycle by cycle."""
-    tags = [f"{_FAMILY.get(name.partition('_')[0], 'nodes')}/{name}" for name in table.columns]
-    for cycle, row in zip(table.index, table.to_numpy(np.float64), strict=True):
-        for tag, value in zip(tags, row, strict=True):
-            if np.isfinite(value):
-                yield tag, int(cycle), float(table["wall_elapsed"][cycle]), float(value)
+def _tags(record: Record, table: pd.DataFrame) -> dict[str, str]:
+    """Return the tag of each column: 'accuracy/accuracy_std', 'score/perplexity'."""
+    sections = {word: section for section, words in _SECTIONS.items() for word in words}
+    found = {
+        name: f"{sections.get(name.partition('_')[0], 'nodes')}/{name}" for name in table.columns
+    }
+    if record.facts.scores != (ACCURACY,):
+        names = [*map(record.column, ("", "std", record.score.worst_name, "settled"))]
+        names += map(column_of, record.facts.scores)
+        found |= {name: f"score/{name}" for name in names}
+    return found
 
 
-def _with_tensorboard(place: Path, table: pd.DataFrame, start: float) -> None:
+def _write_events(
+    add_with: Callable[[str], tuple[Any, Add]], place: Path, table: pd.DataFrame, start: float
+) -> None:
+    """Write all numbers, cycle by cycle. add_with: opens a writer, and returns how to use it."""
+    writer, add = add_with(str(place))
+    with contextlib.closing(writer):
+        for cycle, row in zip(table.index, table.to_numpy(np.float64), strict=True):
+            wall_time = start + float(table["time/wall_elapsed"][cycle])
+            for tag, value in zip(table.columns, row.tolist(), strict=True):
+                if math.isfinite(value):
+                    add(tag, value, int(cycle), wall_time)
+
+
+def _with_tensorboard(place: str) -> tuple[Any, Add]:
     from tensorboard.compat.proto.event_pb2 import Event
     from tensorboard.compat.proto.summary_pb2 import Summary
     from tensorboard.summary.writer.event_file_writer import EventFileWriter
 
-    writer = EventFileWriter(str(place))
-    try:
-        for tag, cycle, wall_s, value in scalars(table):
-            summary = Summary(value=[Summary.Value(tag=tag, simple_value=value)])
-            writer.add_event(Event(wall_time=start + wall_s, step=cycle, summary=summary))
-    finally:
-        writer.close()
+    def add(tag: str, value: float, cycle: int, wall_time: float) -> None:
+        summary = Summary(value=[Summary.Value(tag=tag, simple_value=value)])
+        writer.add_event(Event(wall_time=wall_time, step=cycle, summary=summary))
+
+    writer = EventFileWriter(place)
+    return writer, add
 
 
-def _with_tensorboardx(place: Path, table: pd.DataFrame, start: float) -> None:
+def _with_tensorboardx(place: str) -> tuple[Any, Add]:
     from tensorboardX import SummaryWriter
 
-    writer = SummaryWriter(str(place))
-    try:
-        for tag, cycle, wall_s, value in scalars(table):
-            writer.add_scalar(tag, value, cycle, walltime=start + wall_s)
-    finally:
-        writer.close()
+    writer = SummaryWriter(place)
+    return writer, writer.add_scalar

@@ -61,9 +61,8 @@ class Folder:
                 self.out.mkdir(parents=True, exist_ok=True)
             with self._named("written"):
                 self._clear_leftovers()
-                self._new = Path(
-                    tempfile.mkdtemp(prefix=self._manifest + _UNFINISHED, dir=self.out)
-                )
+                new = tempfile.mkdtemp(prefix=self._manifest + _UNFINISHED, dir=self.out)
+                self._new = Path(new)
         except BaseException:
             self._remove_made()
             raise
@@ -83,12 +82,17 @@ class Folder:
             if path.is_dir() and time.time() - path.stat().st_mtime > _LEFT_BEHIND_S:
                 shutil.rmtree(path, ignore_errors=True)
 
-    def save(self, name: str, data: bytes) -> None:
-        """Write a file of the new content. Raises AnalysisError."""
+    def save(self, name: str, data: bytes | str) -> None:
+        """Write a file of the new content. Raises AnalysisError.
+
+        Texts become UTF-8. Names of files may have bytes that are not; they become escapes.
+        """
         path = self._new / name
         with self._named("written", name):
             path.parent.mkdir(parents=True, exist_ok=True)
-            path.write_bytes(data)
+            path.write_bytes(
+                data if isinstance(data, bytes) else data.encode(errors="backslashreplace")
+            )
         self._names.append(name)
 
     @contextlib.contextmanager
@@ -119,9 +123,8 @@ class Folder:
         for name in self._ours - set(self._names):
             (self.out / name).unlink(missing_ok=True)
         self._write_manifest(self._names)
-        for folder in sorted(
-            {(self.out / name).parent for name in self._ours} - {self.out}, reverse=True
-        ):
+        folders = {(self.out / name).parent for name in self._ours} - {self.out}
+        for folder in sorted(folders, reverse=True):
             with contextlib.suppress(OSError):
                 folder.rmdir()
 
@@ -133,32 +136,24 @@ class Folder:
         os.replace(new, self.out / self._manifest)
 
     def _listed(self) -> set[str]:
-        path = self.out / self._manifest
+        path, text = self.out / self._manifest, ""
         with self._named("read"):
-            text = (
-                path.read_text(encoding="utf-8", errors="surrogateescape") if path.is_file() else ""
-            )
+            if path.is_file():
+                text = path.read_text(encoding="utf-8", errors="surrogateescape")
         # A manipulated manifest must not affect files outside the folder.
-        return {
-            name
-            for name in text.splitlines()
-            if name and (self.out / name).resolve().is_relative_to(self.out.resolve())
-        }
+        out, names = self.out.resolve(), filter(None, text.splitlines())
+        return {name for name in names if (self.out / name).resolve().is_relative_to(out)}
 
     def _check(self, name: str) -> None:
         """Raise AnalysisError if something that is not in the manifest has this name."""
         path = self.out / name
-        for folder in [
-            one for one in path.parents if one != self.out and one.is_relative_to(self.out)
-        ]:
-            if folder.is_symlink() or (folder.exists() and not folder.is_dir()):
-                raise AnalysisError(
-                    f"{folder} was not written by healmpi-report and is not replaced; choose "
-                    "another folder with -o"
-                )
+        inside = [one for one in path.parents if one != self.out and one.is_relative_to(self.out)]
+        found = [one for one in inside if one.is_symlink() or (one.exists() and not one.is_dir())]
         if path.is_dir() or ((path.exists() or path.is_symlink()) and name not in self._ours):
+            found.append(path)
+        if found:
             raise AnalysisError(
-                f"{path} was not written by healmpi-report and is not replaced; choose another "
+                f"{found[0]} was not written by healmpi-report and is not replaced; choose another "
                 "folder with -o"
             )
 
@@ -184,16 +179,14 @@ def _signals_held() -> Iterator[None]:
         yield  # Python handles signals only in the main thread
         return
     noted: list[int] = []
-    ending = [
-        getattr(signal, name) for name in ("SIGINT", "SIGTERM", "SIGHUP") if hasattr(signal, name)
-    ]
     handlers = {
-        number: signal.signal(number, lambda number, _: noted.append(number)) for number in ending
+        number: signal.signal(number, lambda number, _: noted.append(number))
+        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
     }
     try:
         yield
     finally:
         for number, handler in handlers.items():
             signal.signal(number, signal.SIG_DFL if handler is None else handler)
-        for number in noted:
-            signal.raise_signal(number)
+        for one in noted:
+            signal.raise_signal(one)

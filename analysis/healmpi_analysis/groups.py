@@ -1,30 +1,51 @@
-"""Group runs that differ only in their seed and number of ranks.
+"""Group runs: by everything but their seed, by number of ranks, and by task.
 
-    group_records(records)   the groups, named by their differences
-    by_ranks(groups)         the same, split by number of ranks, for everything about time
+    group_records(records)     groups of runs that differ only in their seed and number of ranks,
+                               named by their differences
+    by_ranks(groups)           the same, split by number of ranks, for everything about time
+    split_tasks(records)       groups by data set, partition and model
+    baselines_of(groups, all)  the central baselines with the same data, task, model and seeds
 
 A name contains an option only if the rest of the name does not imply it: the algorithm `ring` is
 called 'ring' and not 'ring name=ring'. A partition that is not IID is always named.
+
+The central baseline is one node with all data, an upper reference for decentralized runs. It is
+recognized by its single node and the absence of messages, not by its name.
 """
 
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Sequence
+import functools
+import tomllib
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 
-from healmpi_analysis.records import Record
+from healmpi_analysis.errors import AnalysisError
+from healmpi_analysis.records import Record, by, options_of
+from healmpi_analysis.results.scores import ACCURACY, StoredScore
 from healmpi_analysis.scenario import FAULT_FREE, scenario_labels
 
-IGNORED = ("run.seed",)
-"""Options that do not separate groups."""
+SEED = "run.seed"
+"""The option that does not separate groups."""
 
-HOW_IT_IS_RECORDED = ("evaluation.", "results.", "limits.")
+HOW_IT_IS_RECORDED = ("evaluation.", "results.", "limits.", "task.goals")
 """Prefixes of options that affect only how a run is recorded or limited."""
 
-PARTITION, PLAIN_PARTITION = "data.partition", "iid"
+PARTITION, IID = "data.partition", "iid"
 """If partitions differ, one that is not IID is always in the name, because readers look for it
 first."""
+
+DETAILED = 6
+"""Default number of groups per task that get figures of single nodes."""
+
+_DATA, _MODEL = "data.dataset", "model.name"
+_OF_A_TASK = ("data.", "model.", "task.")
+
+_WITHOUT_EFFECT_ON_ONE_NODE = (
+    PARTITION, "data.alpha", "data.shards_per_node", "data.label_groups", "model.initial",
+)  # fmt: skip
 
 
 @dataclass(frozen=True)
@@ -58,54 +79,40 @@ class Group:
         return tuple(best[seed] for seed in sorted(best))
 
 
-def group_key(record: Record) -> tuple:
-    """Return what all runs of a group have in common.
-
-    Without faults, the fault section does not count.
-    """
-    unimportant = ("faults.",) if record.scenario == FAULT_FREE else ()
-    return tuple(
-        sorted(
-            (name, repr(value))
-            for name, value in record.config.items()
-            if name not in IGNORED and not name.startswith(unimportant)
-        )
-    )
+def score_of(groups: Sequence[Group]) -> StoredScore:
+    """Return the main score of groups of one task."""
+    return groups[0].runs[0].score if groups else ACCURACY
 
 
 def group_records(records: Sequence[Record]) -> list[Group]:
     """Return all groups, sorted by algorithm, scenario and label."""
-    found: dict[tuple, list[Record]] = {}
-    for record in records:
-        found.setdefault(group_key(record), []).append(record)
-    members = [
-        tuple(sorted(runs, key=lambda run: (run.seed, run.facts.ranks, str(run.path))))
-        for runs in found.values()
-    ]
+
+    def key(record: Record) -> tuple:
+        # Without faults, the fault section does not count.
+        without = (SEED, "faults.") if record.scenario == FAULT_FREE else SEED
+        # A custom task can have changed its score without a change of the configuration.
+        return record.score, options_of(record, without)
+
+    def order(run: Record) -> tuple:
+        return run.seed, run.facts.ranks, str(run.path)
+
+    members = [tuple(sorted(runs, key=order)) for runs in by(records, key).values()]
     firsts = [runs[0] for runs in members]
     scenarios = scenario_labels(
         [(run.scenario, run.facts.config.get("faults", {})) for run in firsts]
     )
     names = _names(firsts, dict(zip((run.path for run in firsts), scenarios, strict=True)))
     groups = [
-        Group(
-            label,
-            variant,
-            scenario,
-            {n: v for n, v in runs[0].config.items() if n not in IGNORED},
-            runs,
-        )
+        Group(label, variant, scenario, _without_seed(runs[0].config), runs)
         for (label, variant), scenario, runs in zip(names, scenarios, members, strict=True)
     ]
     return sorted(
-        groups,
-        key=lambda group: (
-            group.variant,
-            group.scenario != FAULT_FREE,
-            group.scenario,
-            group.label,
-        ),
+        groups, key=lambda one: (one.variant, one.scenario != FAULT_FREE, one.scenario, one.label)
     )
+
+
+def _without_seed(config: dict) -> dict:
+    return {name: value for name, value in config.items() if name != SEED}
 
 
 def by_ranks(groups: Sequence[Group]) -> list[Group]:
@@ -114,29 +121,25 @@ def by_ranks(groups: Sequence[Group]) -> list[Group]:
     A single node, such as the central baseline, always runs on one rank, so that is not a
     difference.
     """
-    several = len({ranks for group in groups if _has_peers(group) for ranks in group.ranks}) > 1
+    distributed = {group.label for group in groups if group.runs[0].facts.nodes > 1}
+    several = (
+        len({one for group in groups if group.label in distributed for one in group.ranks}) > 1
+    )
     found = []
     for group in groups:
         for ranks in group.ranks:
             runs = tuple(run for run in group.runs if run.facts.ranks == ranks)
-            suffix = (
-                f", {ranks} rank{'s' if ranks > 1 else ''}" if several and _has_peers(group) else ""
-            )
-            found.append(
-                dataclasses.replace(
-                    group, label=group.label + suffix, variant=group.variant + suffix, runs=runs
-                )
-            )
+            suffix = ""
+            if several and group.label in distributed:
+                suffix = f", {ranks} rank{'s' if ranks > 1 else ''}"
+            label, variant = group.label + suffix, group.variant + suffix
+            found.append(dataclasses.replace(group, label=label, variant=variant, runs=runs))
     return found
-
-
-def _has_peers(group: Group) -> bool:
-    return group.runs[0].facts.nodes > 1
 
 
 def differences(configs: Sequence[dict]) -> list[str]:
     """Return the names of options that are not the same in all configurations, in their order."""
-    names = dict.fromkeys(name for config in configs for name in config if name not in IGNORED)
+    names = dict.fromkeys(name for config in configs for name in config if name != SEED)
     return [name for name in names if len({repr(config.get(name)) for config in configs}) > 1]
 
 
@@ -145,56 +148,49 @@ def _names(records: Sequence[Record], scenarios: dict) -> list[tuple[str, str]]:
 
     Only the label contains the scenario. scenarios: by path.
     """
-    kept = _telling_fields(records, scenarios)
+    separating = _separating_options(records, scenarios)
     several = len(set(scenarios.values())) > 1
     partitions = len({record.config.get(PARTITION) for record in records}) > 1
     found = []
     for record in records:
         alike = [one for one in records if one.algorithm == record.algorithm]
-        telling = [
+        named = [
             name
-            for name in kept
+            for name in separating
             if len({repr(one.config.get(name)) for one in alike}) > 1 and _counts(name, record)
         ]
         # A partition has no effect on a single node.
-        skewed = record.config.get(PARTITION) != PLAIN_PARTITION and record.facts.nodes > 1
-        if partitions and skewed and PARTITION not in telling:
-            telling.append(PARTITION)
-        fields = [f"{_short(name)}={record.config.get(name)}" for name in telling]
-        variant = " ".join([record.algorithm, *fields])
+        skewed = record.config.get(PARTITION) != IID and record.facts.nodes > 1
+        if partitions and skewed and PARTITION not in named:
+            named.append(PARTITION)
+        options = [f"{_short(name)}={record.config.get(name)}" for name in named]
+        variant = " ".join([record.algorithm, *options])
         found.append((f"{variant}, {scenarios[record.path]}" if several else variant, variant))
+    if len(set(found)) < len(found):
+        scores = [record.score.name for record in records]
+        found = [
+            (f"{label} {score}", f"{variant} {score}")
+            for (label, variant), score in zip(found, scores, strict=True)
+        ]
     return found
 
 
-def _telling_fields(records: Sequence[Record], scenarios: dict) -> list[str]:
+def _separating_options(records: Sequence[Record], scenarios: dict) -> list[str]:
     """Return the options that separate runs of one algorithm (and scenario, for fault options)."""
     kept: list[str] = []
-    fields = differences([record.config for record in records])
+    names = differences([record.config for record in records])
     # Prefer options that affect what is run to those that affect how it is recorded or limited.
     for name in sorted(
-        fields,
-        key=lambda field: (
-            field.startswith("faults."),
-            field.startswith(HOW_IT_IS_RECORDED),
-            fields.index(field),
-        ),
+        names, key=lambda one: (one.startswith("faults."), one.startswith(HOW_IT_IS_RECORDED))
     ):
-        telling = [record for record in records if _counts(name, record)]
-        of_faults = name.startswith("faults.")
-        told = [
-            (
-                record.algorithm,
-                scenarios[record.path] if of_faults else "",
-                *(repr(record.config.get(one)) for one in kept),
-            )
-            for record in telling
-        ]
-        if len(
-            {
-                (*key, repr(record.config.get(name)))
-                for key, record in zip(told, telling, strict=True)
-            }
-        ) > len(set(told)):
+        before, after = set(), set()
+        for record in records:
+            if _counts(name, record):
+                scenario = scenarios[record.path] if name.startswith("faults.") else ""
+                *known, own = (repr(record.config.get(one)) for one in (*kept, name))
+                before.add((record.algorithm, scenario, *known))
+                after.add((record.algorithm, scenario, *known, own))
+        if len(after) > len(before):
             kept.append(name)
     return kept
 
@@ -205,4 +201,171 @@ def _counts(name: str, record: Record) -> bool:
 
 def _short(name: str) -> str:
     section, _, field = name.removeprefix("run.").rpartition(".")
-    return section if field == "profile" else field  # network=aws, compute=phones
+    # network=aws, compute=phones, task=regression
+    return section if field == "profile" or name == "task.name" else field
+
+
+# The central baseline.
+
+
+def is_central(group: Group) -> bool:
+    """Whether all runs of the group have one node that never sent a message."""
+    return all(_is_alone(run) for run in group.runs)
+
+
+def _is_alone(run: Record) -> bool:
+    return run.facts.nodes == 1 and not run.series["messages"].any()
+
+
+@dataclass(frozen=True, slots=True)
+class Baseline:
+    """A central baseline next to other groups.
+
+    runs: those whose seeds the other groups have as well.
+    """
+
+    label: str
+    runs: tuple[Record, ...]
+
+
+def baselines_of(groups: Sequence[Group], everything: Sequence[Group]) -> list[Baseline]:
+    """Return the central baselines with the data set, task, model and seeds of `groups`."""
+    found = []
+    for one in filter(is_central, everything):
+        task = _task(one.runs[0], one_node=True)
+        alike = [group for group in groups if _task(group.runs[0], one_node=True) == task]
+        seeds = {run.seed for group in alike for run in group.runs}
+        runs = tuple(run for run in one.one_of_each_seed if run.seed in seeds)
+        if runs:
+            found.append(Baseline(f"{one.variant}, all data (n={len(runs)})", runs))
+    return found
+
+
+def _task(record: Record, *, one_node: bool = False) -> tuple:
+    """Return the main score, and the options of data set, task and model.
+
+    one_node: without those that have no effect on a single node.
+    """
+    ignored = ("task.goals", *(_WITHOUT_EFFECT_ON_ONE_NODE if one_node else ()))
+    options = tuple(
+        (name, value)
+        for name, value in options_of(record)
+        if name.startswith(_OF_A_TASK) and name not in ignored
+    )
+    return record.score, *options
+
+
+# Tasks.
+
+
+@dataclass(frozen=True, slots=True)
+class Task:
+    """A data set, its partition, a main score and a model. Scores are compared only within a task.
+
+    name: unique among the tasks. groups: named by their differences within the task, in the order
+    of algorithms.toml.
+    """
+
+    name: str
+    groups: tuple[Group, ...]
+
+    @property
+    def records(self) -> list[Record]:
+        return [run for group in self.groups for run in group.runs]
+
+    @property
+    def score(self) -> StoredScore:
+        return score_of(self.groups)
+
+
+@functools.cache
+def known_algorithms() -> dict[str, dict]:
+    """Read algorithms.toml: the look of each algorithm, in the order of the report."""
+    return tomllib.loads(Path(__file__).with_name("algorithms.toml").read_text(encoding="utf-8"))
+
+
+def _order(group: Group) -> tuple:
+    """Sort key: the order of algorithms.toml, then others, then one node with all data."""
+    known, algorithm = list(known_algorithms()), group.runs[0].algorithm
+    place = known.index(algorithm) if algorithm in known else len(known)
+    return _is_alone(group.runs[0]), place, group.variant
+
+
+def split_tasks(records: Sequence[Record]) -> list[Task]:
+    """Return the tasks, those with the most runs first.
+
+    The central baseline does not depend on the partition, so it belongs to every task with its data
+    set and model.
+    """
+    found = by([record for record in records if not _is_alone(record)], _task)
+    for one in filter(_is_alone, records):
+        task = _task(one, one_node=True)
+        alike = [runs for runs in found.values() if _task(runs[0], one_node=True) == task]
+        for runs in alike or [found.setdefault(task, [])]:
+            runs.append(one)
+    tasks = sorted(found.values(), key=lambda runs: -len(runs))
+    return [
+        Task(name, tuple(sorted(group_records(runs), key=_order)))
+        for name, runs in zip(_task_names([runs[0] for runs in tasks]), tasks, strict=True)
+    ]
+
+
+def _task_names(firsts: Sequence[Record]) -> list[str]:
+    """Name tasks by data set, model, non-IID partition, and other options in which they differ."""
+    plain = [", ".join(_data_and_model(one)) or "no data" for one in firsts]
+    names = []
+    for name, record in zip(plain, firsts, strict=True):
+        alike = [one.config for one, other in zip(firsts, plain, strict=True) if other == name]
+        options = [
+            one for one in differences(alike) if one.startswith(_OF_A_TASK) and one != "task.goals"
+        ]
+        if record.config.get(PARTITION, IID) != IID and PARTITION not in options:
+            options.insert(0, PARTITION)
+        values = [f"{_short(one)} {record.config.get(one)}" for one in options]
+        names.append(", ".join([name, *values]))
+    if len(set(names)) < len(names):
+        return [f"{name}, {one.score.name}" for name, one in zip(names, firsts, strict=True)]
+    return names
+
+
+def _data_and_model(record: Record) -> list[str]:
+    """Name data set and model: the data file or custom class, if there is one."""
+    config = record.config
+    data = Path(str(config.get("data.file") or "")).name or config.get("data.factory")
+    names = (data or config.get(_DATA), config.get("model.factory") or config.get(_MODEL))
+    return [str(one) for one in names if one]
+
+
+def chosen(
+    records: Sequence[Record], tasks: Iterable[str] = (), algorithms: Iterable[str] = ()
+) -> list[Record]:
+    """Select runs of these algorithms, and of tasks whose name contains one of these texts.
+
+    By default all. Raises AnalysisError if none matches.
+    """
+    texts, algorithms = list(tasks), list(algorithms)
+    known = list(dict.fromkeys(record.algorithm for record in records))
+    missing = [name for name in algorithms if name not in known]
+    if missing:
+        raise AnalysisError(
+            f"no run uses the algorithm {missing[0]!r}; the runs use {', '.join(known)}"
+        )
+    kept = [record for record in records if not algorithms or record.algorithm in algorithms]
+    if not texts:
+        return kept
+    # The names are those of a page without selection.
+    named = split_tasks(records)
+    wanted = [task for task in named if any(text.lower() in _searched(task) for text in texts)]
+    if not wanted:
+        raise AnalysisError(
+            f"no task has {texts[0]!r} in its name; the tasks are: "
+            f"{'; '.join(task.name for task in named)}"
+        )
+    paths = {run.path for task in wanted for run in task.records}
+    return [record for record in kept if record.path in paths]
+
+
+def _searched(task: Task) -> str:
+    """Return the text in which `chosen` searches: the name, and the options data set and model."""
+    config = task.records[0].config
+    return ", ".join([task.name, *(str(config.get(name, "")) for name in (_DATA, _MODEL))]).lower()

@@ -6,7 +6,7 @@ The values are per cycle, summed or averaged over nodes, so that a thousand runs
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from pathlib import Path
 
 import numpy as np
@@ -16,49 +16,16 @@ import xarray
 from healmpi_analysis import metrics
 from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.groups import group_records
-from healmpi_analysis.hdf5 import verification
-from healmpi_analysis.records import Record, read_all
-from healmpi_analysis.sources import open_source
+from healmpi_analysis.records import UNITS, Record, column_of, read_all
+from healmpi_analysis.source import open_source, verification
 
 Places = str | Path | Iterable[str | Path]
 
-_UNITS = {
-    "accuracy": "1",
-    "accuracy_std": "1",
-    "accuracy_min": "1",
-    "accuracy_settled": "1",
-    "own_accuracy": "1",
-    "evaluated": "node",
-    "live": "node",
-    "hubs": "node",
-    "stale": "node",
-    "messages": "message",
-    "model_messages": "message",
-    "hub_messages": "message",
-    "other_messages": "message",
-    "bytes": "B",
-    "hub_bytes": "B",
-    "other_bytes": "B",
-    "seconds": "s",
-    "wall_seconds": "s",
-    "elapsed": "s",
-    "wall_elapsed": "s",
-    "distinct_models": "1",
-    "models_seen": "node",
-    "hub_set": "1",
-}
+# fmt: off
 _NODE_TABLES = (
-    "accuracy",
-    "own_accuracy",
-    "loss",
-    "train_loss",
-    "trained",
-    "alive",
-    "is_hub",
-    "incarnation",
-    "staleness",
-    "model_crc32",
+    "own_accuracy", "loss", "train_loss", "trained", "alive", "is_hub", "incarnation", "staleness", "model_crc32",
 )
+# fmt: on
 
 
 def load(places: Places, *, quiet: bool = True, verify: bool = True) -> xarray.Dataset:
@@ -68,7 +35,7 @@ def load(places: Places, *, quiet: bool = True, verify: bool = True) -> xarray.D
 
     Variables:
     - the columns of records.Record.series, [run, cycle], float64, with the attribute `unit`; nan if
-      a run does not have the cycle
+      a run does not have the cycle, or another main score
     - kind_messages, kind_bytes: sent, [run, cycle, kind]
     - phase_seconds: mean over ranks, [run, cycle, phase]
 
@@ -81,36 +48,43 @@ def load(places: Places, *, quiet: bool = True, verify: bool = True) -> xarray.D
     """
     records = records_of(places, quiet, verify)
     cycles = np.unique(np.concatenate([record.cycles for record in records]))
-    kinds, phases = (
-        list(dict.fromkeys(name for record in records for name in getattr(record.facts, what)))
-        for what in ("kinds", "phases")
-    )
     rows = [np.searchsorted(cycles, record.cycles) for record in records]
     variables = {}
-    for name, unit in _UNITS.items():
+    for name, unit in (_units_of_scores(records) | UNITS).items():
         table = np.full((len(records), len(cycles)), np.nan)
-        for index, record in enumerate(records):
-            table[index, rows[index]] = record.series[name]
+        for mine, places, record in zip(table, rows, records, strict=True):
+            if name in record.series:
+                mine[places] = record.series[name]
         variables[name] = xarray.Variable(("run", "cycle"), table, {"unit": unit})
-    for name, dim, unit in (
+    coordinates: dict = {"run": np.arange(len(records)), "cycle": cycles}
+    for name, dimension, unit in (
         ("kind_messages", "kind", "message"),
         ("kind_bytes", "kind", "B"),
         ("phase_seconds", "phase", "s"),
     ):
-        names = kinds if dim == "kind" else phases
+        known = [getattr(record.facts, f"{dimension}s") for record in records]
+        names = list(dict.fromkeys(one for mine in known for one in mine))
         table = np.full((len(records), len(cycles), len(names)), np.nan)
-        for index, record in enumerate(records):
-            own = [
-                names.index(one)
-                for one in (record.facts.kinds if dim == "kind" else record.facts.phases)
-            ]
-            table[index][np.ix_(rows[index], np.array(own, int))] = getattr(record, name)
-        variables[name] = xarray.Variable(("run", "cycle", dim), table, {"unit": unit})
-    coordinates = {"run": np.arange(len(records)), "cycle": cycles, "kind": kinds, "phase": phases}
+        for mine, places, record, own in zip(table, rows, records, known, strict=True):
+            columns = np.array([names.index(one) for one in own], int)
+            mine[np.ix_(places, columns)] = getattr(record, name)
+        variables[name] = xarray.Variable(("run", "cycle", dimension), table, {"unit": unit})
+        coordinates[dimension] = names
     return xarray.Dataset(
         variables,
         coordinates | {name: ("run", values) for name, values in _run_columns(records).items()},
     )
+
+
+def _units_of_scores(records: Sequence[Record]) -> dict[str, str]:
+    """Return the columns of Record.series that belong to scores, with their units."""
+    found: dict[str, str] = {}
+    for record in records:
+        main, *others = record.facts.scores
+        parts = ("", "std", main.worst_name, "settled")
+        found |= {record.column(part): main.unit for part in parts}
+        found |= {column_of(one): one.unit for one in others}
+    return found
 
 
 def frame(places: Places, *, quiet: bool = True, verify: bool = True) -> pd.DataFrame:
@@ -125,10 +99,6 @@ def runs(places: Places, *, quiet: bool = True, verify: bool = True) -> pd.DataF
     """Load one row per run: figures of merit and configuration."""
     records = records_of(places, quiet, verify)
     figures = {
-        "accuracy": metrics.final_accuracy,
-        "cycles_to_0.85": lambda run: metrics.cycles_to(run, 0.85),
-        "cycles_to_0.90": lambda run: metrics.cycles_to(run, 0.90),
-        "cycles_to_0.95": lambda run: metrics.cycles_to(run, 0.95),
         "seconds": metrics.seconds,
         "wall_s": metrics.wall_seconds,
         "cycles_per_s": metrics.cycles_per_second,
@@ -137,7 +107,16 @@ def runs(places: Places, *, quiet: bool = True, verify: bool = True) -> pd.DataF
         "bytes_per_cycle": metrics.bytes_per_cycle,
     }
     columns = {name: [figure(record) for record in records] for name, figure in figures.items()}
-    return pd.DataFrame(columns | _run_columns(records)).rename_axis("run")
+    about = _run_columns(records)
+    scores = pd.DataFrame([_score_columns(record, {*columns, *about}) for record in records])
+    return pd.concat([scores, pd.DataFrame(columns | about)], axis=1).rename_axis("run")
+
+
+def _score_columns(record: Record, others: Collection[str]) -> dict[str, float]:
+    """Return the final score of a run, and when it reached its goals. others: other columns."""
+    return {column_of(record.score, others): metrics.final_score(record)} | {
+        f"cycles_to_{goal}": metrics.cycles_to(record, float(goal)) for goal in record.facts.goals
+    }
 
 
 def nodes(path: str | Path, *, verify: bool = True) -> xarray.Dataset:
@@ -151,26 +130,25 @@ def nodes(path: str | Path, *, verify: bool = True) -> xarray.Dataset:
         raise AnalysisError(
             f"{path} contains {len(records)} runs; name a single file or folder OUT.h5.parts"
         )
-    variables = {}
     with verification(verify), open_source(records[0].path) as source:
-        for name in _NODE_TABLES:
-            if source.has(name):
-                table = source.read(name, 0, len(source.cycles))
-                variables[name] = (
-                    ("cycle", "node"),
-                    table != 0 if name in ("trained", "alive", "is_hub") else table,
-                )
         size, cycles = source.facts.nodes, source.cycles
+        names = [one for one in ("scores", "accuracy", *_NODE_TABLES) if source.has(one)]
+        tables = {name: source.read(name, 0, len(cycles)) for name in names}
+        scores = tables.pop("scores", np.empty((0, 0, 0)))
+        if scores.shape[2]:
+            # The table `accuracy` is only filled for tasks without other scores.
+            tables.pop("accuracy", None)
+            names = [column_of(score, _NODE_TABLES) for score in source.facts.scores]
+            tables = dict(zip(names, np.moveaxis(scores, 2, 0), strict=True)) | tables
+    for name in {"trained", "alive", "is_hub"} & tables.keys():
+        tables[name] = tables[name] != 0
     about = {name: values[0] for name, values in _run_columns(records).items()}
+    about = {name: "" if value is None else value for name, value in about.items()}
     return xarray.Dataset(
-        variables,
+        {name: (("cycle", "node"), table) for name, table in tables.items()},
         {"cycle": cycles, "node": np.arange(size)},
-        {name: _attribute(value) for name, value in about.items()},
+        {name: int(one) if isinstance(one, bool) else one for name, one in about.items()},
     )
-
-
-def _attribute(value):
-    return int(value) if isinstance(value, bool) else "" if value is None else value
 
 
 def records_of(places: Places, quiet: bool = True, verify: bool = True) -> list[Record]:
@@ -178,14 +156,12 @@ def records_of(places: Places, quiet: bool = True, verify: bool = True) -> list[
 
     Raises AnalysisError for the first unreadable file.
     """
-    given = [places] if isinstance(places, (str, Path)) else list(places)
+    given = [places] if isinstance(places, (str, Path)) else places
     with verification(verify):
         reading = read_all([Path(place) for place in given], quiet=quiet)
-    records, refused = reading.records, reading.refused
-    if refused:
-        more = f" (and {len(refused) - 1} more cannot be read)" if len(refused) > 1 else ""
-        raise AnalysisError(refused[0][1] + more)
-    return records
+    if reading.refused:
+        raise reading.error()
+    return reading.records
 
 
 def _run_columns(records: Sequence[Record]) -> dict[str, list]:
@@ -194,15 +170,11 @@ def _run_columns(records: Sequence[Record]) -> dict[str, list]:
     columns: dict[str, list] = {
         "path": [str(record.path) for record in records],
         "label": [labels[record.path] for record in records],
-        "algorithm": [record.algorithm for record in records],
-        "scenario": [record.scenario for record in records],
-        "seed": [record.seed for record in records],
-        "nodes": [record.facts.nodes for record in records],
-        "ranks": [record.facts.ranks for record in records],
-        "hub_count": [record.facts.hub_count for record in records],
-        "verdict": [record.facts.verdict for record in records],
-        "complete": [record.facts.complete for record in records],
     }
+    for name in ("algorithm", "scenario", "seed"):
+        columns[name] = [getattr(record, name) for record in records]
+    for name in ("nodes", "ranks", "hub_count", "verdict", "complete"):
+        columns[name] = [getattr(record.facts, name) for record in records]
     for name in dict.fromkeys(name for record in records for name in record.config):
         columns[name] = [record.config.get(name) for record in records]
     return columns

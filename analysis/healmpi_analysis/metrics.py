@@ -1,7 +1,7 @@
 """Figures of merit of a single run; nan if the run does not have them.
 
-Accuracies are measured only in evaluated cycles. With `evaluation.every = 10`, the first cycle with
-an accuracy may be found up to 9 cycles late.
+Scores are measured only in evaluated cycles. With `evaluation.every = 10`, the first cycle that
+reaches a goal may be found up to 9 cycles late.
 """
 
 from __future__ import annotations
@@ -11,26 +11,85 @@ from collections.abc import Sequence
 import numpy as np
 import pandas as pd
 
-from healmpi_analysis import contract
+from healmpi_analysis import statistics
 from healmpi_analysis.records import Record
-
-_ROUNDING = 1e-7
-"""Tolerance for accuracies, which are stored as float32: 0.9 is slightly less there."""
-
-
-def final_accuracy(record: Record) -> float:
-    """Mean over live nodes in the last evaluated cycle."""
-    judged = record.judged
-    return float(judged.iloc[-1]) if len(judged) else np.nan
+from healmpi_analysis.results.integrity import damage_of
+from healmpi_analysis.results.scores import ACCURACY
+from healmpi_analysis.source import BLOCK_BYTES, Source
 
 
-def own_accuracy(record: Record) -> float:
-    """Accuracy on the labels of each node's own shard.
+def final_score(record: Record) -> float:
+    """Main score, mean over live nodes in the last evaluated cycle; infinite if a model diverged."""
+    return float(record.main.iloc[-1]) if len(record.main) else np.nan
+
+
+final_accuracy = final_score
+"""The name in earlier versions."""
+
+
+def mean_final_score(records: Sequence[Record]) -> tuple[float, statistics.Bounds]:
+    """Return the mean of the final scores over runs with the same main score, and its interval.
+
+    It is infinite and has no interval if a model diverged in one of the runs.
+    """
+    values = [final_score(record) for record in records if len(record.main)]
+    if infinite := [value for value in values if np.isinf(value)]:
+        return infinite[0], statistics.Bounds(np.nan, np.nan, "")
+    least, most = -np.inf, np.inf
+    if records and records[0].score == ACCURACY:
+        least, most = 0.0, 1.0
+    elif records and not records[0].score.higher_is_better and min(values, default=0.0) >= 0:
+        least = 0.0  # an error
+    return statistics.mean(values), statistics.of_mean(values, least, most)
+
+
+def own_score(record: Record) -> float:
+    """Main score on the own data of each node, see Record.own.
 
     Mean over live nodes in the last evaluated cycle.
     """
-    known = record.series["own_accuracy"].dropna()
-    return float(known.iloc[-1]) if len(known) else np.nan
+    return float(record.own.iloc[-1]) if len(record.own) else np.nan
+
+
+def score_before(record: Record, cycle: float) -> float:
+    """Main score in the last evaluated cycle before this one, mean over live nodes."""
+    earlier = record.main[record.main.index < cycle]
+    return float(earlier.iloc[-1]) if len(earlier) else np.nan
+
+
+own_accuracy = own_score
+"""The name in earlier versions."""
+
+
+def final_distance(source: Source) -> float:
+    """Final distance of the models: the root mean square over live nodes of the L2 distance between
+    a node's model and the mean model.
+
+    It is nan if models were not saved. Of other cycles a results file contains only a checksum of
+    each model, which shows whether models are equal but not how far apart they are.
+    """
+    models = source.models()
+    if models is None or not len(source.cycles) or 0 in models.shape:
+        return np.nan
+    alive = source.read("alive", len(source.cycles) - 1, len(source.cycles))[0] != 0
+    step = max(1, BLOCK_BYTES // (8 * models.shape[1]))
+    shift, total, squares, count = None, np.zeros(models.shape[1]), 0.0, 0
+    for start in range(0, models.shape[0], step):
+        with damage_of(source.facts.path, "models/parameters"):
+            rows = models[start : start + step].astype(np.float64)[alive[start : start + step]]
+        rows = rows[np.isfinite(rows).all(axis=1)]
+        if len(rows):
+            # Subtract one of the models first: near consensus, distances are much smaller than the
+            # models.
+            shift = rows[0].copy() if shift is None else shift
+            rows -= shift
+            total += rows.sum(axis=0)
+            squares += float((rows**2).sum())
+            count += len(rows)
+    if not count:
+        return np.nan
+    # Mean of squares minus square of the mean. Rounding can make it slightly negative.
+    return float(np.sqrt(max(0.0, squares / count - float(((total / count) ** 2).sum()))))
 
 
 def class_accuracy(record: Record) -> np.ndarray:
@@ -44,17 +103,36 @@ def group_class_accuracy(records: Sequence[Record]) -> np.ndarray:
     found = [class_accuracy(record) for record in records]
     if not found or len({len(values) for values in found}) != 1 or not found[0].size:
         return np.empty(0)
-    table = np.array(found)
-    known = ~np.isnan(table)
-    return np.where(known, table, 0.0).sum(axis=0) / np.where(
-        known.any(axis=0), known.sum(axis=0), np.nan
-    )
+    return pd.DataFrame(found).mean().to_numpy()
 
 
 def cycles_to(record: Record, target: float) -> float:
-    """First evaluated cycle with at least this mean accuracy."""
-    reached = record.judged.index[record.judged >= target - _ROUNDING]
+    """First evaluated cycle in which the mean of the main score is at least as good as this."""
+    reached = record.main.index[record.score.reached(record.main, target)]
     return float(reached[0]) if len(reached) else np.nan
+
+
+def goodput(record: Record, fault_free: Record) -> float:
+    """Fraction of its training that the fault-free run needs to be as good as this run finally is.
+
+    Training is measured in cycles: in each of them a fault-free run processes the same number of
+    samples. Between two evaluated cycles the score is interpolated. 0: not even as good as when the
+    fault-free run was first evaluated. 1: at least as good as at its end.
+
+    fault_free: with the same seed and configuration otherwise.
+    """
+    if not (len(record.main) and len(fault_free.main)):
+        return np.nan
+    score, end, curve = record.score, final_score(record), fault_free.main
+    if score.reached(end, float(curve.iloc[-1])):
+        return 1.0
+    after = int(np.argmax(score.reached(curve, end)))  # the first cycle that is as good
+    if after == 0:
+        return 0.0
+    before, cycles = curve.iloc[after - 1], curve.index
+    part = (end - before) / (curve.iloc[after] - before) if np.isfinite(before) else 1.0
+    cycle = cycles[after - 1] + part * (cycles[after] - cycles[after - 1])
+    return float(cycle / cycles[-1])
 
 
 def seconds_to(record: Record, target: float) -> float:
@@ -76,18 +154,13 @@ def sent_bytes(record: Record) -> pd.Series:
 
 def seconds(record: Record) -> float:
     """Seconds of all cycles, without evaluation and recording."""
-    return _last(record, "elapsed")
+    return float(record.series["elapsed"].max())
 
 
 def wall_seconds(record: Record) -> float:
     """Wall time with evaluation and recording, of the slowest rank if stored."""
-    if "wall_s" in record.rank_table and record.rank_table["wall_s"].max() > 0:
-        return float(record.rank_table["wall_s"].max())
-    return _last(record, "wall_elapsed")
-
-
-def _last(record: Record, name: str) -> float:
-    return float(record.series[name].iloc[-1]) if len(record.series) else np.nan
+    stored = record.rank_table.get("wall_s", pd.Series(dtype=np.float64)).max()
+    return float(stored if stored > 0 else record.series["wall_elapsed"].max())
 
 
 def seconds_per_cycle(record: Record) -> float:
@@ -95,19 +168,15 @@ def seconds_per_cycle(record: Record) -> float:
 
 
 def cycles_per_second(record: Record) -> float:
-    return (
-        len(record.series) / seconds(record)
-        if len(record.series) and seconds(record) > 0
-        else np.nan
-    )
+    return len(record.series) / seconds(record) if seconds(record) > 0 else np.nan
 
 
 def messages_per_cycle(record: Record) -> float:
-    return _mean(record, "messages")
+    return float(record.series["messages"].mean())
 
 
 def bytes_per_cycle(record: Record) -> float:
-    return _mean(record, "bytes")
+    return float(record.series["bytes"].mean())
 
 
 def share_alone(record: Record) -> float:
@@ -123,12 +192,7 @@ def share_alone(record: Record) -> float:
 
 def model_messages_per_cycle(record: Record) -> float:
     """Mean over the cycles with learning, which start at 1."""
-    learning = record.series[record.series.index >= 1]
-    return float(learning["model_messages"].mean()) if len(learning) else np.nan
-
-
-def _mean(record: Record, name: str) -> float:
-    return float(record.series[name].mean()) if len(record.series) else np.nan
+    return float(record.series.loc[1:, "model_messages"].mean())
 
 
 def load(record: Record, what: str) -> tuple[float, float]:
@@ -146,20 +210,23 @@ def load(record: Record, what: str) -> tuple[float, float]:
 
 def phase_shares(record: Record) -> dict[str, float]:
     """Fraction of time spent in each phase except evaluation, over all ranks and cycles."""
-    totals = np.nansum(record.rank_seconds, axis=0)
-    counted = {
-        name: value
-        for name, value in zip(record.facts.phases, totals, strict=True)
-        if name != "evaluation"
+    totals = pd.Series(np.nansum(record.rank_seconds, axis=0), record.facts.phases)
+    counted = totals.drop("evaluation", errors="ignore")
+    whole = sum(counted)
+    return (counted / (whole if whole > 0 else np.nan)).to_dict()
+
+
+def goals_reached(records: Sequence[Record]) -> dict[str, float]:
+    """Return the goals that at least one run reached, as text and number, the easiest first.
+
+    records: with the same main score.
+    """
+    goals = {goal: float(goal) for record in records for goal in record.facts.goals}
+    easiest_first = sorted(
+        goals, key=lambda goal: goals[goal] * (1 if records[0].score.higher_is_better else -1)
+    )
+    return {
+        goal: goals[goal]
+        for goal in easiest_first
+        if any(np.isfinite(cycles_to(record, goals[goal])) for record in records)
     }
-    whole = sum(counted.values())
-    return {name: float(value / whole) if whole > 0 else np.nan for name, value in counted.items()}
-
-
-def targets_reached(records: list[Record]) -> list[float]:
-    """Return those of contract.TARGETS that at least one run reached."""
-    return [
-        target
-        for target in contract.TARGETS
-        if any(np.isfinite(cycles_to(record, target)) for record in records)
-    ]

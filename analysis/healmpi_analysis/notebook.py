@@ -11,28 +11,29 @@ not VALID are left out, unless no run is VALID.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING
 
 import pandas as pd
 
-from healmpi_analysis import answers, questions
+from healmpi_analysis import verdicts
 from healmpi_analysis.errors import AnalysisError
-from healmpi_analysis.figures import Picture, makers, styled
+from healmpi_analysis.groups import Task, chosen, split_tasks
 from healmpi_analysis.loading import Places, records_of
-from healmpi_analysis.tasks import Task, chosen, split_tasks
+from healmpi_analysis.sections import most_important_first
+
+if TYPE_CHECKING:
+    from healmpi_analysis.figures.picture import Picture
 
 
 def matrix(places: Places, *, task: str = "", algorithms: Sequence[str] = ()) -> pd.DataFrame:
-    """Columns: task, the fields of answers.Cell, verdict.
+    """Columns: task, the fields of verdicts.Cell, verdict.
 
-    Accuracies and losses are fractions, not points. Raises AnalysisError.
+    The column with the final score has its name, such as `accuracy` or `perplexity`. Accuracies and
+    losses are fractions, not points. Raises AnalysisError.
     """
-    return pd.concat(
-        [
-            answers.as_frame(one.name, answers.matrix(one))
-            for one in _tasks(places, task, algorithms)
-        ],
-        ignore_index=True,
-    )
+    tasks = _tasks(places, task, algorithms)
+    frames = [verdicts.as_frame(one.name, verdicts.matrix(one)) for one in tasks]
+    return pd.concat(frames, ignore_index=True)
 
 
 def sentences(places: Places, *, task: str = "", algorithms: Sequence[str] = ()) -> list[str]:
@@ -40,9 +41,9 @@ def sentences(places: Places, *, task: str = "", algorithms: Sequence[str] = ())
     found = [
         sentence
         for one in _tasks(places, task, algorithms)
-        for sentence in answers.sentences(one, answers.matrix(one))
+        for sentence in verdicts.sentences(one, verdicts.matrix(one))
     ]
-    return [f"{one.task}. {one}" for one in questions.telling_first(found)]
+    return [f"{one.task}. {one}" for one in most_important_first(found)]
 
 
 def pictures(
@@ -52,14 +53,15 @@ def pictures(
 
     Raises AnalysisError if there is no such question, or nothing can be read.
     """
-    if question not in questions.PICTURES:
+    from healmpi_analysis.figures.catalogue import ANSWERS, makers, styled
+
+    if question not in ANSWERS:
         raise AnalysisError(
-            f"{question!r} is not a question that figures answer; allowed are "
-            f"{', '.join(questions.PICTURES)}"
+            f"{question!r} is not a question that figures answer; allowed are {', '.join(ANSWERS)}"
         )
     for one in _tasks(places, task, algorithms):
         for name, make in makers(one.groups).items():
-            if name in questions.PICTURES[question]:
+            if name in ANSWERS[question]:
                 yield from styled(make)
 
 

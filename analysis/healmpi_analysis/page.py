@@ -9,10 +9,13 @@ from __future__ import annotations
 
 import base64
 import html
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING
 
-from healmpi_analysis.figures.style import Picture
-from healmpi_analysis.tables import Table
+from healmpi_analysis.formatting import Table
+
+if TYPE_CHECKING:
+    from healmpi_analysis.figures.picture import Picture
 
 _STYLE = """
 :root { color-scheme: light; --line: #d9dde2; --soft: #5a6470; --accent: #0072B2; }
@@ -93,29 +96,31 @@ def escape(text: object) -> str:
     return html.escape(str(text))
 
 
-def picture(one: Picture, place: str, *, later: bool = False) -> str:
+def picture(one: Picture, place: str, files: Mapping[str, bytes]) -> str:
     """Return a figure as HTML, with title, caption and links to its files.
 
-    place: path of the files relative to the page, without ending. later: the browser loads the file
-    when the figure is scrolled into view; otherwise the smaller of PNG and SVG is embedded.
+    place: path of the files relative to the page, without ending. files: their contents, of which
+    the smaller of PNG and SVG is embedded. If it is empty, the browser loads the PNG when the figure
+    is scrolled into view.
     """
-    kind, source = "image/png", f"{place}.png"
-    if not later:
-        png, svg = one.png(), one.svg()
-        kind, data = ("image/svg+xml", svg) if len(svg) < len(png) else (kind, png)
-        source = f"data:{kind};base64,{base64.b64encode(data).decode()}"
+    source, loading = f"{place}.png", " loading=lazy"
+    if files:
+        kinds = {"png": "image/png", "svg": "image/svg+xml"}
+        smaller = min(kinds, key=lambda ending: len(files[ending]))
+        data = base64.b64encode(files[smaller]).decode()
+        source, loading = f"data:{kinds[smaller]};base64,{data}", ""
     width, height = (round(96 * side) for side in one.figure.get_size_inches())
     image = (
         f'<img src="{escape(source)}" width="{width}" '
-        f'height="{height}"{" loading=lazy" if later else ""} '
+        f'height="{height}"{loading} '
         f'alt="{escape(f"{one.title}. {one.caption}")}">'
     )
     look = ' class="wide"' if one.wide else ""
-    files = " ".join(
+    links = " ".join(
         f'<a href="{escape(place)}.{ending}">{ending.upper()}</a>'
         for ending in ("png", "svg", "csv")
     )
-    caption = f'<figcaption>{escape(one.caption)} <span class="files">{files}</span></figcaption>'
+    caption = f'<figcaption>{escape(one.caption)} <span class="files">{links}</span></figcaption>'
     return (
         f'<figure{look}><h4>{escape(one.title)}</h4><div class="scroll">{image}</div>'
         f"{caption}</figure>"
@@ -139,8 +144,10 @@ def fold(title: str, body: str) -> str:
 
 def table(one: Table) -> str:
     """Return a table as HTML, with its title and note."""
-    numeric = [cell.numeric for cell in one.cells]
-    body = grid([cell.header for cell in one.cells], one.rows(), numeric)
+    headers, numeric = zip(
+        *((column.header, column.numeric) for column in one.columns), strict=True
+    )
+    body = grid(headers, one.rows(), numeric)
     return (
         f'<h4 id="table-{escape(one.name)}">{escape(one.title)}</h4>{body}<p class="note">'
         f"{escape(one.note)}</p>"

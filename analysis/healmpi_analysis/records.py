@@ -1,4 +1,4 @@
-"""Reduce a run to values per cycle and per rank, in one pass over the file.
+"""Reduce a run to values per cycle and per rank, in one pass over the file; read many runs.
 
 There are two measures of time. *Seconds* are those of the phases train, messaging, wait and group
 on the slowest rank so far. *Wall seconds* also include evaluation and recording. Both start with
@@ -10,33 +10,46 @@ from __future__ import annotations
 import functools
 import json
 import zlib
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import numpy as np
 import pandas as pd
 
-from healmpi_analysis import contract, progress
+from healmpi_analysis import terminal
 from healmpi_analysis.errors import AnalysisError, Damage, TooManyOpen, Unreachable
-from healmpi_analysis.liars import honest
-from healmpi_analysis.scenario import flatten, mechanical_scenario
-from healmpi_analysis.source import Facts, Source
-from healmpi_analysis.sources import find, open_source
+from healmpi_analysis.results.scores import OWN, StoredScore
+from healmpi_analysis.scenario import flatten, scenario_of
+from healmpi_analysis.source import Facts, Source, find, open_source
 
-_OF_NODES = (
-    "accuracy",
-    "alive",
-    "is_hub",
-    "incarnation",
-    "staleness",
-    "model_crc32",
-    "own_accuracy",
+# fmt: off
+TABLES = (
+    "accuracy", "scores", "alive", "is_hub", "incarnation", "staleness", "model_crc32", "own_accuracy", "seconds",
+    "messages_out", "messages_in", "bytes_out", "bytes_in",
 )
-_OF_MESSAGES = ("messages_out", "messages_in", "bytes_out", "bytes_in")
-TABLES = (*_OF_NODES, "seconds", *_OF_MESSAGES)
 """Tables of /cycles that are read. Columns that need a missing table are nan."""
+
+UNITS = {
+    "own_accuracy": "1", "evaluated": "node", "live": "node", "hubs": "node", "stale": "node", "messages": "message",
+    "model_messages": "message", "hub_messages": "message", "other_messages": "message", "bytes": "B", "hub_bytes": "B",
+    "other_bytes": "B", "seconds": "s", "wall_seconds": "s", "elapsed": "s", "wall_elapsed": "s", "distinct_models": "1",
+    "models_seen": "node", "hub_set": "1",
+}
+# fmt: on
+"""Columns of Record.series that do not depend on the task and are loaded, with their units."""
+
+NOT_THE_ALGORITHM = ("harness", "evaluation")
+"""Phases that belong to the benchmark, not to the algorithm."""
+
+_OF_SIMULATED_TIME = ("work_s", "uplink_s", "age_s", "age_cycles")
+
+Item = TypeVar("Item")
+
+BYZANTINE, NOT_BYZANTINE, CHURN = "byzantine", "honest again", "churn"
+"""Kinds of faults, and the detail with which a Byzantine node recovers. Replaced nodes are not
+Byzantine."""
 
 
 @dataclass(frozen=True)
@@ -48,7 +61,10 @@ class Record:
     - accuracy, accuracy_std, accuracy_min: over live evaluated nodes that are not Byzantine; nan if
       there are none
     - accuracy_settled: the same mean without nodes that were replaced in this cycle
-    - own_accuracy: mean accuracy of the same nodes on the labels of their own shards; nan if not
+    - if the task has other scores, the main one takes the place of accuracy in these names, for
+      example `perplexity` and `perplexity_max`. `column` returns the names. The means of the other
+      scores have their names
+    - own_accuracy: mean accuracy of the same nodes on their own data, see `own`; nan if not
       recorded
     - evaluated, live, hubs: number of nodes; hubs are live nodes that consider themselves hubs
     - stale: number of live nodes that used nobody else's model in this cycle
@@ -107,7 +123,7 @@ class Record:
     @functools.cached_property
     def scenario(self) -> str:
         """The faults in a few words, from the file or, for older files, derived by scenario.py."""
-        return self.facts.scenario or mechanical_scenario(self.facts.config.get("faults", {}))
+        return self.facts.scenario or scenario_of(self.facts.config.get("faults", {}))
 
     @property
     def valid(self) -> bool:
@@ -119,9 +135,69 @@ class Record:
         return bool(self.series["working"].notna().any())
 
     @property
-    def judged(self) -> pd.Series:
-        """Mean accuracy in the evaluated cycles, index `cycle`."""
-        return self.series["accuracy"].dropna()
+    def score(self) -> StoredScore:
+        """The main score of the task. All comparisons use it."""
+        return self.facts.scores[0]
+
+    def column(self, part: str = "") -> str:
+        """Return the name of the column of `series` with the main score.
+
+        part: '' for the mean, 'std', 'min' or 'max' (the worst node), or 'settled'.
+        """
+        return column_of(self.score) + f"_{part}" * bool(part)
+
+    @property
+    def main(self) -> pd.Series:
+        """Mean of the main score in the evaluated cycles, index `cycle`."""
+        return self.series[self.column()].dropna()
+
+    @property
+    def own(self) -> pd.Series:
+        """The main score on the own data of each node, in the cycles in which it was recorded.
+
+        That is the test set weighted by the labels of its training shard or, with the partition
+        'natural', the test samples of its owners.
+        """
+        unknown = pd.Series(dtype=np.float64)
+        return self.series.get(f"{OWN}{self.score.name}", unknown).dropna()
+
+    @property
+    def has_owners(self) -> bool:
+        """Whether nodes have the data of owners."""
+        return self.config.get("data.partition") == "natural"
+
+    @property
+    def accuracy(self) -> pd.Series:
+        """Mean accuracy in the evaluated cycles, index `cycle`. Empty if the task has none."""
+        return self.series.get("accuracy", pd.Series(dtype=np.float64)).dropna()
+
+    judged = accuracy
+    """The name in earlier versions."""
+
+
+def column_of(score: StoredScore, others: Collection[str] = UNITS) -> str:
+    """Return the name of the column with the mean of a score.
+
+    It is the name of the score or, if one of the `others` has that name, `score_NAME`.
+    """
+    return f"score_{score.name}" if score.name in others else score.name
+
+
+def by(items: Iterable[Item], key: Callable[[Item], Any]) -> dict[Any, list[Item]]:
+    """Return the items by the value of a key, in their order."""
+    found: dict[Any, list[Item]] = {}
+    for item in items:
+        found.setdefault(key(item), []).append(item)
+    return found
+
+
+def options_of(record: Record, without: str | tuple[str, ...] = ()) -> tuple:
+    """Return the options of a run in a form that can be compared.
+
+    without: beginnings of names that do not count.
+    """
+    options = record.config.items()
+    return tuple(sorted((name, repr(one)) for name, one in options if not name.startswith(without)))
 
 
 def read_record(path: Path | str) -> Record:
@@ -137,51 +213,39 @@ def reduce_source(source: Source) -> Record:
 
     Raises AnalysisError.
     """
-    faults, ranks = source.faults(), source.rank_table()
-    hosts = _hosts(ranks)
-    times = source.times()
-    tables = [
-        name for name in (*TABLES, *(_SIMULATED if times is not None else ())) if source.has(name)
-    ]
-    rank_seconds = np.full((source.facts.ranks, len(source.facts.phases)), np.nan)
-    rank_seconds[hosts.ranks] = 0.0
-    clock = np.zeros((2, len(hosts.ranks)))
-    pieces: list[dict[str, np.ndarray]] = []
-    hubs_then: dict[int, np.ndarray] = {}
+    facts, faults, ranks = source.facts, source.faults(), source.rank_table()
+    clock, times = _Clock(facts, ranks), source.times()
+    tables = [*TABLES, *(_OF_SIMULATED_TIME if times is not None else ())]
+    tables = [name for name in tables if source.has(name)]
     before_faults = set(faults["cycle"] - 1)
-    incarnation = np.zeros(source.facts.nodes, np.int64)
-    for start, stop in source.blocks(tables):
+    hubs_before: dict[int, np.ndarray] = {}
+    incarnation = np.zeros(facts.nodes, np.int64)
+    pieces: list[dict[str, np.ndarray]] = []
+    # A run without cycles has one empty block.
+    for start, stop in list(source.blocks(tables)) or [(0, 0)]:
         block = {name: source.read(name, start, stop) for name in tables}
+        cycles = source.cycles[start:stop]
         alive = block["alive"] != 0
         hub = alive & (block["is_hub"] != 0)
-        hubs_then |= {
-            int(source.cycles[start + row]): hub[row]
-            for row in range(stop - start)
-            if source.cycles[start + row] in before_faults
-        }
-        judged = alive & honest(faults, source.cycles[start:stop], source.facts.nodes)
-        piece = _of_nodes(block, alive, judged, hub, incarnation, source.facts)
-        piece |= _times(block, hosts, source.facts.phases, rank_seconds, clock)
-        incarnation = block["incarnation"][-1] if "incarnation" in block else incarnation
+        known = zip(cycles.tolist(), hub, strict=True)
+        hubs_before |= {cycle: row for cycle, row in known if cycle in before_faults}
+        counted = alive & ~byzantine(faults, cycles, facts.nodes)
+        duration = None if times is None else np.diff(times, prepend=0.0)[start:stop]
         pieces.append(
-            piece
-            | _simulated(
-                block,
-                alive,
-                hub,
-                None if times is None else np.diff(times, prepend=0.0)[start:stop],
-            )
+            {
+                "live": alive.sum(axis=1),
+                "hubs": hub.sum(axis=1),
+                "hub_set": np.array([zlib.crc32(one) for one in np.packbits(hub, axis=1)], int),
+            }
+            | _scores(facts.scores, block, counted, incarnation)
+            | _models(block, alive)
+            | _traffic(block, alive, hub, facts)
+            | clock.add(block["seconds"])
+            | _simulated(block, alive, hub, duration)
         )
-    columns = (
-        {name: np.concatenate([piece[name] for piece in pieces]) for name in pieces[0]}
-        if pieces
-        else _no_cycles(source.facts)
-    )
-    faults = faults.assign(
-        was_hub=[
-            _was_hub(hubs_then, *row) for row in zip(faults["cycle"], faults["node"], strict=True)
-        ]
-    )
+        if "incarnation" in block and stop > start:
+            incarnation = block["incarnation"][-1]
+    columns = {name: np.concatenate([piece[name] for piece in pieces]) for name in pieces[0]}
     arrays = {name: columns.pop(name) for name in ("kind_messages", "kind_bytes", "phase_seconds")}
     series = pd.DataFrame(
         {name: values.astype(np.float64) for name, values in columns.items()},
@@ -189,119 +253,78 @@ def reduce_source(source: Source) -> Record:
     )
     if times is not None:
         series["elapsed"] = times
-    for clock_name, of_cycle in (("elapsed", "seconds"), ("wall_elapsed", "wall_seconds")):
-        series[of_cycle] = np.diff(series[clock_name].to_numpy(), prepend=0.0)
+    for total, of_cycle in (("elapsed", "seconds"), ("wall_elapsed", "wall_seconds")):
+        series[of_cycle] = np.diff(series[total].to_numpy(), prepend=0.0)
+    classes = source.class_accuracy()
+    if classes is None:
+        classes = np.empty((len(series), 0))
+    was_hub = [
+        cycle - 1 in hubs_before and 0 <= node < facts.nodes and bool(hubs_before[cycle - 1][node])
+        for cycle, node in zip(faults["cycle"], faults["node"], strict=True)
+    ]
     return Record(
-        facts=source.facts,
-        config=flatten(source.facts.config),
+        facts=facts,
+        config=flatten(facts.config),
         series=series,
-        rank_seconds=rank_seconds,
-        class_accuracy=_class_accuracy(source),
-        faults=faults,
+        rank_seconds=clock.rank_seconds,
+        class_accuracy=classes.astype(np.float64),
+        faults=faults.assign(was_hub=was_hub),
         rank_table=ranks,
         **arrays,
     )
 
 
-def _of_nodes(
+def byzantine(faults: pd.DataFrame, cycles: np.ndarray, nodes: int) -> np.ndarray:
+    """Return whether each node is Byzantine at the end of each cycle: bool [cycles, nodes].
+
+    faults: all faults of the run, in order.
+    """
+    found = np.zeros((len(cycles), nodes), bool)
+    if (faults["kind"] == BYZANTINE).any():
+        known = faults["kind"].isin((BYZANTINE, CHURN)) & faults["node"].between(0, nodes - 1)
+        for one in faults[known].itertuples():
+            begins = one.kind == BYZANTINE and one.detail != NOT_BYZANTINE
+            found[cycles >= one.cycle, one.node] = begins
+    return found
+
+
+# The columns of Record.series. alive, counted and hub are bool [cycles, nodes].
+
+
+def _scores(
+    scores: Sequence[StoredScore],
     block: dict[str, np.ndarray],
-    alive: np.ndarray,
-    judged: np.ndarray,
-    hub: np.ndarray,
+    counted: np.ndarray,
     incarnation: np.ndarray,
-    facts: Facts,
 ) -> dict[str, np.ndarray]:
-    """Return the columns about nodes for a block of cycles.
-
-    judged: nodes whose accuracy counts. incarnation: [nodes], before the first cycle of the block.
-    """
-    found = {"live": alive.sum(axis=1), "hubs": hub.sum(axis=1), "hub_set": _set_names(hub)}
-    return (
-        found
-        | _accuracy(block, judged, incarnation)
-        | _stale(block, alive)
-        | _distinct(block, alive)
-        | _traffic(block, alive, hub, facts)
+    """scores: the main one first. counted: nodes that count. incarnation: before the first cycle."""
+    score, own = (
+        block[name].astype(np.float64) if name in block else np.full(counted.shape, np.nan)
+        for name in ("accuracy", "own_accuracy")
     )
-
-
-def _set_names(hub: np.ndarray) -> np.ndarray:
-    return np.array([zlib.crc32(row.tobytes()) for row in np.packbits(hub, axis=1)], np.int64)
-
-
-def _was_hub(hubs_then: dict[int, np.ndarray], cycle: int, node: int) -> bool:
-    row = hubs_then.get(cycle - 1)
-    return bool(row is not None and 0 <= node < len(row) and row[node])
-
-
-def _class_accuracy(source: Source) -> np.ndarray:
-    found = source.class_accuracy()
-    return np.empty((len(source.cycles), 0)) if found is None else found.astype(np.float64)
-
-
-def _no_cycles(facts: Facts) -> dict[str, np.ndarray]:
-    names = (
-        "live",
-        "hubs",
-        "hub_set",
-        *_ACCURACY,
-        "stale",
-        "distinct_models",
-        "models_seen",
-        *_TRAFFIC,
-        "elapsed",
-        "wall_elapsed",
-        *_SHARES,
-    )
-    kinds, phases = np.empty((0, len(facts.kinds))), np.empty((0, len(facts.phases)))
-    return dict.fromkeys(names, np.empty(0)) | {
-        "kind_messages": kinds,
-        "kind_bytes": kinds,
-        "phase_seconds": phases,
-    }
-
-
-# Accuracy.
-
-_ACCURACY = (
-    "accuracy",
-    "accuracy_std",
-    "accuracy_min",
-    "accuracy_settled",
-    "own_accuracy",
-    "evaluated",
-)
-
-
-def _accuracy(
-    block: dict[str, np.ndarray], alive: np.ndarray, incarnation: np.ndarray
-) -> dict[str, np.ndarray]:
-    """Return the columns about accuracy.
-
-    incarnation: [nodes], before the first cycle of the block.
-    """
-    if "accuracy" not in block:
-        return dict.fromkeys(_ACCURACY, np.full(len(alive), np.nan))
-    accuracy = block["accuracy"].astype(np.float64)
-    judged = alive & ~np.isnan(accuracy)
-    mean, spread = _mean_and_std(accuracy, judged)
-    least = np.where(judged, accuracy, np.inf).min(axis=1, initial=np.inf)
-    settled = judged
-    own = (
-        block["own_accuracy"].astype(np.float64)
-        if "own_accuracy" in block
-        else np.full_like(accuracy, np.nan)
-    )
+    others = {}
+    if "scores" in block and block["scores"].shape[2]:
+        score, *rest = np.moveaxis(block["scores"].astype(np.float64), 2, 0)
+        for one, values in zip(scores[1:], rest, strict=True):
+            others[column_of(one)] = _mean_and_std(values, counted & ~np.isnan(values))[0]
+    main = scores[0]
+    evaluated = settled = counted & ~np.isnan(score)
+    mean, spread = _mean_and_std(score, evaluated)
+    sign = 1.0 if main.higher_is_better else -1.0
+    worst = sign * np.where(evaluated, sign * score, np.inf).min(axis=1, initial=np.inf)
     if "incarnation" in block:
-        settled = judged & (np.diff(block["incarnation"], axis=0, prepend=incarnation[None]) == 0)
-    return {
-        "accuracy": mean,
-        "accuracy_std": spread,
-        "accuracy_min": np.where(np.isinf(least), np.nan, least),
-        "accuracy_settled": _mean_and_std(accuracy, settled)[0],
-        "own_accuracy": _mean_and_std(own, alive & ~np.isnan(own))[0],
-        "evaluated": judged.sum(axis=1),
+        replaced = np.diff(block["incarnation"], axis=0, prepend=incarnation[None]) != 0
+        settled = evaluated & ~replaced
+    name = column_of(main)
+    found = {
+        name: mean,
+        f"{name}_std": spread,
+        f"{name}_{main.worst_name}": np.where(evaluated.any(axis=1), worst, np.nan),
+        f"{name}_settled": _mean_and_std(score, settled)[0],
+        "own_accuracy": _mean_and_std(own, counted & ~np.isnan(own))[0],
+        "evaluated": evaluated.sum(axis=1) if "accuracy" in block else np.full(len(mean), np.nan),
     }
+    return found | {other: values for other, values in others.items() if other not in found}
 
 
 def _mean_and_std(values: np.ndarray, which: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
@@ -311,47 +334,32 @@ def _mean_and_std(values: np.ndarray, which: np.ndarray) -> tuple[np.ndarray, np
     """
     counts = which.sum(axis=1).astype(np.float64)
     counts[counts == 0] = np.nan
-    mean = np.where(which, values, 0.0).sum(axis=1) / counts
-    square = np.where(which, (values - mean[:, None]) ** 2, 0.0).sum(axis=1) / counts
+    # A score is infinite if a model has diverged. The mean is then infinite, too.
+    with np.errstate(invalid="ignore"):
+        mean = np.where(which, values, 0.0).sum(axis=1) / counts
+        square = np.where(which, (values - mean[:, None]) ** 2, 0.0).sum(axis=1) / counts
     return mean, np.sqrt(square)
 
 
-def _stale(block: dict[str, np.ndarray], alive: np.ndarray) -> dict[str, np.ndarray]:
-    if "staleness" not in block:
-        return {"stale": np.full(len(alive), np.nan)}
-    return {"stale": (alive & (block["staleness"] != 0)).sum(axis=1)}
-
-
-def _distinct(block: dict[str, np.ndarray], alive: np.ndarray) -> dict[str, np.ndarray]:
-    if "model_crc32" not in block:
-        return dict.fromkeys(("distinct_models", "models_seen"), np.full(len(alive), np.nan))
-    found = [
-        np.unique(crcs[live & (crcs != 0)]).size
-        for crcs, live in zip(block["model_crc32"], alive, strict=True)
-    ]
-    seen = (alive & (block["model_crc32"] != 0)).sum(axis=1)
-    return {"distinct_models": np.array([count or np.nan for count in found]), "models_seen": seen}
-
-
-# Traffic.
-
-_TRAFFIC = (
-    "messages",
-    "model_messages",
-    "bytes",
-    "hub_messages",
-    "other_messages",
-    "hub_bytes",
-    "other_bytes",
-)
+def _models(block: dict[str, np.ndarray], alive: np.ndarray) -> dict[str, np.ndarray]:
+    unknown = np.full(len(alive), np.nan)
+    found = dict.fromkeys(("stale", "distinct_models", "models_seen"), unknown)
+    if "staleness" in block:
+        found["stale"] = (alive & (block["staleness"] != 0)).sum(axis=1)
+    if "model_crc32" in block:
+        seen = alive & (block["model_crc32"] != 0)
+        rows = zip(block["model_crc32"], seen, strict=True)
+        found["distinct_models"] = np.array(
+            [np.unique(row[one]).size or np.nan for row, one in rows]
+        )
+        found["models_seen"] = seen.sum(axis=1)
+    return found
 
 
 def _traffic(
     block: dict[str, np.ndarray], alive: np.ndarray, hub: np.ndarray, facts: Facts
 ) -> dict[str, np.ndarray]:
-    messages, size = (
-        block[name].sum(axis=1, dtype=np.int64) for name in ("messages_out", "bytes_out")
-    )
+    messages, size = (block[f"{what}_out"].sum(axis=1, dtype=int) for what in ("messages", "bytes"))
     models = [index for index, kind in enumerate(facts.kinds) if kind in facts.model_kinds]
     found = {
         "messages": messages.sum(axis=1),
@@ -359,96 +367,60 @@ def _traffic(
         "bytes": size.sum(axis=1),
     }
     for what in ("messages", "bytes"):
-        load = block[f"{what}_out"].sum(axis=2, dtype=np.int64) + block[f"{what}_in"].sum(
-            axis=2, dtype=np.int64
-        )
-        found |= {
-            f"hub_{what}": (load * hub).sum(axis=1),
-            f"other_{what}": (load * (alive & ~hub)).sum(axis=1),
-        }
+        load = sum(block[f"{what}_{way}"].sum(axis=2, dtype=np.int64) for way in ("out", "in"))
+        found[f"hub_{what}"] = (load * hub).sum(axis=1)
+        found[f"other_{what}"] = (load * (alive & ~hub)).sum(axis=1)
     return found | {"kind_messages": messages, "kind_bytes": size}
 
 
-# Time.
+class _Clock:
+    """Adds up the seconds of all ranks, block by block.
 
-
-@dataclass(frozen=True, slots=True)
-class _Hosts:
-    """Which rank hosts which block of nodes.
-
-    ranks: those that host nodes, in the order of their nodes. starts, stops: their blocks.
+    rank_seconds: [ranks, phases]; nan for ranks without nodes.
     """
 
-    ranks: np.ndarray
-    starts: np.ndarray
-    stops: np.ndarray
+    def __init__(self, facts: Facts, ranks: pd.DataFrame):
+        hosting = ranks[ranks["node_count"] > 0].sort_values("first_node")
+        self._ranks = hosting.index.to_numpy(np.int64)
+        blocks = hosting[["first_node", "node_count"]].to_numpy(np.int64)
+        self._nodes = [slice(first, first + count) for first, count in blocks]
+        phases = facts.phases
+        algorithm = [one for one, name in enumerate(phases) if name not in NOT_THE_ALGORITHM]
+        self._phases = {"elapsed": algorithm, "wall_elapsed": list(range(len(phases)))}
+        self._so_far = dict.fromkeys(self._phases, np.zeros(len(hosting)))
+        self.rank_seconds = np.full((facts.ranks, len(phases)), np.nan)
+        self.rank_seconds[self._ranks] = 0.0
 
-
-def _hosts(table: pd.DataFrame) -> _Hosts:
-    hosting = table[table["node_count"] > 0].sort_values("first_node")
-    starts = hosting["first_node"].to_numpy(np.int64)
-    return _Hosts(
-        hosting.index.to_numpy(np.int64), starts, starts + hosting["node_count"].to_numpy(np.int64)
-    )
-
-
-def _times(
-    block: dict[str, np.ndarray],
-    hosts: _Hosts,
-    phases: tuple[str, ...],
-    totals: np.ndarray,
-    clock: np.ndarray,
-) -> dict:
-    """Return the columns about time.
-
-    Adds to totals [ranks, phases], and updates clock [2, hosting ranks], the seconds and wall
-    seconds so far.
-    """
-    seconds = block["seconds"]
-    by_rank = np.stack(
-        [
-            seconds[:, start:stop].sum(axis=1)
-            for start, stop in zip(hosts.starts, hosts.stops, strict=True)
-        ],
-        axis=1,
-    )
-    totals[hosts.ranks] += by_rank.sum(axis=0)
-    everything = list(range(len(phases)))
-    counted = [index for index in everything if phases[index] not in contract.NOT_THE_ALGORITHM]
-    found = {"phase_seconds": by_rank.mean(axis=1)}
-    for row, (name, which) in enumerate((("elapsed", counted), ("wall_elapsed", everything))):
-        running = clock[row] + np.cumsum(by_rank[:, :, which].sum(axis=2), axis=0)
-        clock[row] = running[-1]
-        found[name] = running.max(axis=1)
-    return found
-
-
-_SIMULATED = ("work_s", "uplink_s", "age_s", "age_cycles")
-_SHARES = ("working", "hub_uplink", "other_uplink", "age_s", "age_cycles")
+    def add(self, seconds: np.ndarray) -> dict[str, np.ndarray]:
+        """Return the columns about time. seconds: [cycles, nodes, phases]."""
+        by_rank = np.stack([seconds[:, nodes].sum(axis=1) for nodes in self._nodes], axis=1)
+        self.rank_seconds[self._ranks] += by_rank.sum(axis=0)
+        found = {"phase_seconds": by_rank.mean(axis=1)}
+        for name, phases in self._phases.items():
+            running = self._so_far[name] + np.cumsum(by_rank[:, :, phases].sum(axis=2), axis=0)
+            self._so_far[name] = running[-1] if len(running) else self._so_far[name]
+            found[name] = running.max(axis=1)
+        return found
 
 
 def _simulated(
-    block: dict[str, np.ndarray], alive: np.ndarray, hub: np.ndarray, lasted: np.ndarray | None
+    block: dict[str, np.ndarray], alive: np.ndarray, hub: np.ndarray, duration: np.ndarray | None
 ) -> dict[str, np.ndarray]:
-    """Return the columns about simulated time.
-
-    lasted: duration of each cycle; None without simulated time.
-    """
-    if lasted is None or not all(name in block for name in _SIMULATED):
-        return dict.fromkeys(_SHARES, np.full(len(alive), np.nan))
-    shares = {
-        name: np.nan_to_num(block[name].astype(np.float64)) / lasted[:, None]
+    """duration: simulated seconds of each cycle; None without simulated time."""
+    names = ("working", "hub_uplink", "other_uplink", "age_s", "age_cycles")
+    if duration is None or not all(name in block for name in _OF_SIMULATED_TIME):
+        return dict.fromkeys(names, np.full(len(alive), np.nan))
+    work, uplink = (
+        np.nan_to_num(block[name].astype(np.float64)) / duration[:, None]
         for name in ("work_s", "uplink_s")
+    )
+    ages = [block[name].astype(np.float64) for name in ("age_s", "age_cycles")]
+    selected = [(work, alive), (uplink, hub), (uplink, alive & ~hub)]
+    selected += [(age, alive & ~np.isnan(age)) for age in ages]
+    return {
+        name: _mean_and_std(values, which)[0]
+        for name, (values, which) in zip(names, selected, strict=True)
     }
-    found = {
-        "working": _mean_and_std(shares["work_s"], alive)[0],
-        "hub_uplink": _mean_and_std(shares["uplink_s"], hub)[0],
-        "other_uplink": _mean_and_std(shares["uplink_s"], alive & ~hub)[0],
-    }
-    for name in ("age_s", "age_cycles"):
-        ages = block[name].astype(np.float64)
-        found[name] = _mean_and_std(ages, alive & ~np.isnan(ages))[0]
-    return found
 
 
 # Many runs.
@@ -467,14 +439,19 @@ class Reading:
     copies: list[tuple[Path, Path]]
     foreign: list[Path]
 
+    def error(self) -> AnalysisError:
+        """Return an error about the first unreadable file, with the number of others."""
+        (_, reason), *others = self.refused
+        more = f" (and {len(others)} more cannot be read)" if others else ""
+        return AnalysisError(reason + more)
+
     def left_out(self) -> list[str]:
         """Return one sentence for each file that is not among the records."""
-        copies = [f"{path} is a copy of {other}" for path, other in self.copies]
-        return (
-            [reason for _, reason in self.refused]
-            + copies
-            + [f"{path} is an HDF5 file, but not a healmpi results file" for path in self.foreign]
-        )
+        return [
+            *(reason for _, reason in self.refused),
+            *(f"{path} is a copy of {other}" for path, other in self.copies),
+            *(f"{path} is an HDF5 file, but not a healmpi results file" for path in self.foreign),
+        ]
 
 
 def read_all(places: Sequence[Path], *, quiet: bool = True) -> Reading:
@@ -488,22 +465,17 @@ def read_all(places: Sequence[Path], *, quiet: bool = True) -> Reading:
         found.paths, quiet=quiet, named={Path(place) for place in places}
     )
     kept, copies = _each_once(records)
-    return Reading(in_same_words(kept), refused, copies, found.foreign)
+    return Reading(harmonized(kept), refused, copies, found.foreign)
 
 
-_ONCE_FILLED_IN = (
-    "topology.view_size",
-    "topology.degree",
-    "topology.servers",
-    "elevator.hub_count",
-    "rule.fanout",
-    "rule.group_attempts",
-)
+_ONCE_IN_ALL_FILES = {
+    "topology.view_size", "topology.degree", "topology.servers", "elevator.hub_count", "rule.fanout", "rule.group_attempts",
+}  # fmt: skip
 """Options that files up to schema 1.1 contain for all topologies and rules, later files only for
 those that use them."""
 
 
-def in_same_words(records: Sequence[Record]) -> list[Record]:
+def harmonized(records: Sequence[Record]) -> list[Record]:
     """Make configurations of different versions comparable.
 
     Options that a version did not have yet are set to their defaults, and faults get the same
@@ -514,28 +486,22 @@ def in_same_words(records: Sequence[Record]) -> list[Record]:
     used: dict[tuple, set[str]] = {}
     for record in records:
         if record.facts.changed is not None:
-            changed = flatten(record.facts.changed)
+            changed, options = flatten(record.facts.changed), record.config.items()
             used.setdefault(_pair(record), set()).update(changed)
-            defaults |= {
-                name: value for name, value in record.config.items() if name not in changed
-            }
+            defaults |= {name: value for name, value in options if name not in changed}
             events = (
                 one.get("faults", {}).get("plan", [])
                 for one in (record.facts.config, record.facts.changed)
             )
             for event, kept in zip(*events, strict=False):
                 of_events |= {name: value for name, value in event.items() if name not in kept}
-    unused = {pair: {*_ONCE_FILLED_IN} & {*defaults} - changed for pair, changed in used.items()}
-    found = [
-        _completed(record, defaults, of_events, unused.get(_pair(record), set()))
-        for record in records
-    ]
+    unused = {pair: _ONCE_IN_ALL_FILES & {*defaults} - changed for pair, changed in used.items()}
+    found = [_completed(one, defaults, of_events, unused.get(_pair(one), set())) for one in records]
     words = {_faults(record): record.facts.scenario for record in found if record.facts.scenario}
+    scenarios = [one.facts.scenario or words.get(_faults(one), "") for one in found]
     return [
-        record
-        if record.facts.scenario
-        else replace(record, facts=replace(record.facts, scenario=words.get(_faults(record), "")))
-        for record in found
+        replace(record, facts=replace(record.facts, scenario=scenario))
+        for record, scenario in zip(found, scenarios, strict=True)
     ]
 
 
@@ -546,13 +512,7 @@ def _pair(record: Record) -> tuple:
 
 def _faults(record: Record) -> tuple:
     """Return the fault section in a form that can be compared."""
-    return tuple(
-        sorted(
-            (name, repr(value))
-            for name, value in record.config.items()
-            if name.startswith("faults.")
-        )
-    )
+    return tuple(one for one in options_of(record) if one[0].startswith("faults."))
 
 
 def _completed(
@@ -566,17 +526,13 @@ def _completed(
     defaults: of options. of_events: of the fields of an event in the fault plan. unused: options
     that the topology and rule of the run do not have.
     """
-    older = "topology.factory" not in record.config
-    config = {
-        name: value for name, value in record.config.items() if not (older and name in unused)
-    }
+    removed = unused if "topology.factory" not in record.config else ()
+    config = {name: value for name, value in record.config.items() if name not in removed}
     plan = record.facts.config.get("faults", {}).get("plan", [])
     if plan and of_events:
         config["faults.plan"] = json.dumps([of_events | event for event in plan], sort_keys=True)
-    return replace(
-        record,
-        config=config | {name: value for name, value in defaults.items() if name not in config},
-    )
+    missing = {name: value for name, value in defaults.items() if name not in config}
+    return replace(record, config=config | missing)
 
 
 Made = TypeVar("Made")
@@ -610,16 +566,11 @@ def _each_once(records: list[Record]) -> tuple[list[Record], list[tuple[Path, Pa
     Runs without a run_id are always kept.
     """
     best: dict[str, Record] = {}
-    for record in records:
-        known = best.setdefault(_name(record), record)
-        if known.path.is_dir() and not record.path.is_dir():
-            best[_name(record)] = record
+    for record in sorted(records, key=lambda one: one.path.is_dir()):
+        best.setdefault(_name(record), record)
     kept = [record for record in records if best[_name(record)] is record]
-    return kept, [
-        (record.path, best[_name(record)].path)
-        for record in records
-        if best[_name(record)] is not record
-    ]
+    others = [record for record in records if best[_name(record)] is not record]
+    return kept, [(record.path, best[_name(record)].path) for record in others]
 
 
 def _name(record: Record) -> str:
@@ -635,7 +586,7 @@ def read_records(
     TooManyOpen if no more files can be opened.
     """
     records, refused = [], []
-    for path in progress.each(paths, "reading", "run", quiet):
+    for path in terminal.progress(paths, "reading", "run", quiet=quiet):
         try:
             records.append(read_record(path))
         except AnalysisError as error:

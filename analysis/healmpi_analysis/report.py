@@ -14,21 +14,20 @@ import re
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import TYPE_CHECKING
 
-from healmpi_analysis import background, machine, page, progress, questions
-from healmpi_analysis.answers import Cell, Sentence, cost_sentences, matrix, sentences
-from healmpi_analysis.consensus import final_distance
-from healmpi_analysis.errors import AnalysisError
-from healmpi_analysis.figures import DETAILED, Picture, makers, styled
+from healmpi_analysis import page, sections, terminal
 from healmpi_analysis.folder import Folder
-from healmpi_analysis.groups import group_records
-from healmpi_analysis.page import escape
-from healmpi_analysis.questions import PICTURES, QUESTIONS
+from healmpi_analysis.groups import DETAILED, Task, chosen, group_records, split_tasks
+from healmpi_analysis.metrics import final_distance
 from healmpi_analysis.records import Reading, Record, read_all, without_damaged
-from healmpi_analysis.sources import open_source
-from healmpi_analysis.tables import Table, all_tables, run_table
-from healmpi_analysis.tasks import Task, chosen, split_tasks
-from healmpi_analysis.text import number, to_csv, to_latex, to_markdown
+from healmpi_analysis.sections import QUESTIONS, Result
+from healmpi_analysis.source import open_source
+from healmpi_analysis.tables import all_tables, run_table
+from healmpi_analysis.verdicts import Sentence, matrix, sentences
+
+if TYPE_CHECKING:
+    from healmpi_analysis.figures.picture import Picture
 
 PAGE, MANIFEST = "index.html", ".healmpi-report"
 """MANIFEST lists the files of a report. The next report into the same folder replaces or removes
@@ -56,7 +55,7 @@ class Wanted:
 
     include_invalid: include runs that are not VALID. detailed: number of groups per task that get
     figures of single nodes. figures: False makes only tables. questions: keys of QUESTIONS. tasks,
-    algorithms: see tasks.chosen.
+    algorithms: see groups.chosen.
     """
 
     include_invalid: bool = False
@@ -78,11 +77,7 @@ def make_report(
     Folder(out, MANIFEST, PAGE)  # checks `out` before anything is read
     reading = read_all(places, quiet=quiet)
     if not reading.records:
-        refused = reading.refused
-        raise AnalysisError(
-            refused[0][1]
-            + (f" (and {len(refused) - 1} more cannot be read)" if len(refused) > 1 else "")
-        )
+        raise reading.error()
     name = title or f"healmpi report: {', '.join(place.name or str(place) for place in places)}"
     return without_damaged(
         reading,
@@ -92,91 +87,56 @@ def make_report(
 
 def _write(reading: Reading, folder: Folder, name: str, wanted: Wanted, quiet: bool) -> Report:
     """Raises AnalysisError."""
-    records = reading.records
-    used = [record for record in records if record.valid and len(record.series)]
-    none_valid = not used
-    if wanted.include_invalid or none_valid:
-        used = [record for record in records if len(record.series)]
+    recorded = [record for record in reading.records if len(record.series)]
+    valid = [record for record in recorded if record.valid]
+    used = recorded if wanted.include_invalid or not valid else valid
     used = chosen(used, wanted.tasks, wanted.algorithms)
     groups = group_records(used)
-    tasks, matrices, told = _answered(split_tasks(used))
-    tables = [
-        questions.answer_table(tasks, matrices),
-        *(all_tables(groups, _distances(used)) if "all" in wanted.questions else ()),
-    ]
-    runs = run_table(records, {run.path: group.label for group in groups for run in group.runs})
+    results, found = _evaluated(split_tasks(used))
+    tables = all_tables(groups, _distances(used)) if "all" in wanted.questions else []
+    answers = sections.answer_table(results)
+    labels = {run.path: group.label for group in groups for run in group.runs}
+    runs = run_table(reading.records, labels)
     with folder:
-        drawn = _draw(folder, tasks, wanted, quiet) if wanted.figures else {}
-        for table in (*(one for one in tables if len(one.frame)), runs):
-            for kind, render in (("csv", to_csv), ("md", to_markdown), ("tex", to_latex)):
-                folder.save(f"tables/{table.name}.{kind}", render(table).encode())
+        if wanted.figures:
+            _draw(folder, results, wanted, quiet)
+        for table in (answers, *tables, runs):
+            for ending, data in table.files().items() if len(table.frame) else ():
+                folder.save(f"tables/{table.name}.{ending}", data)
         bodies = {
-            "survive": lambda: _survival(tasks, matrices, told, drawn),
-            "cost": lambda: (
-                questions.costs(
-                    [
-                        (task.name, cost_sentences(task, cells))
-                        for task, cells in zip(tasks, matrices, strict=True)
-                    ]
-                )
-                + _figures("cost", tasks, drawn)
-            ),
-            "machine": lambda: (
-                _machine(machine.warnings(groups)) + _figures("machine", tasks, drawn)
-            ),
-            "all": lambda: _everything(tasks, drawn, tables[1:]),
+            "survive": lambda: sections.survival(results, found),
+            "cost": lambda: sections.cost(results),
+            "heal": lambda: sections.figures("heal", results),
+            "machine": lambda: sections.machine(groups, results),
+            "all": lambda: sections.everything(results, tables),
         }
+        nothing = "<p>The runs contain no data on this question, or figures were switched off.</p>"
+        invalid = not valid and not wanted.include_invalid
+        about = sections.runs(reading, used, groups, runs, invalid=invalid)
         parts = [
-            _head(
-                name,
-                questions.ran(tasks, used),
-                background.problems(reading, used),
-                wanted.questions,
-            )
+            sections.header(name, wanted.questions, results, reading, used),
+            *(
+                page.section(question, heading, bodies[question]() or nothing)
+                for question, heading in QUESTIONS.items()
+                if question in wanted.questions
+            ),
+            page.section("runs", sections.RUNS, about),
         ]
-        for question, heading in QUESTIONS.items():
-            if question in wanted.questions:
-                body = (
-                    bodies[question]() if question in bodies else _figures(question, tasks, drawn)
-                )
-                parts.append(
-                    page.section(
-                        question,
-                        heading,
-                        body
-                        or (
-                            "<p>The runs contain no data on this question, or figures were "
-                            "switched off.</p>"
-                        ),
-                    )
-                )
-        behind = (
-            background.verdicts(reading, used, none_valid and not wanted.include_invalid),
-            background.what(groups),
-        )
-        parts.append(
-            page.section(
-                "runs",
-                "Runs in this report",
-                "".join(behind) + background.provenance(records, runs),
-            )
-        )
-        folder.save(PAGE, page.page(name, parts).encode())
+        folder.save(PAGE, page.page(name, parts))
         folder.swap()
-    return Report(folder.out / PAGE, len(records), len(used), reading.refused, reading.left_out())
+    place = folder.out / PAGE
+    return Report(place, len(reading.records), len(used), reading.refused, reading.left_out())
 
 
-def _answered(tasks: Sequence[Task]) -> tuple[list[Task], list[list[Cell]], list[Sentence]]:
-    """Return the tasks, their matrices and all sentences, the most important first."""
-    matrices = {task.name: matrix(task) for task in tasks}
-    told = questions.telling_first(
-        [one for task in tasks for one in sentences(task, matrices[task.name])]
+def _evaluated(tasks: Sequence[Task]) -> tuple[list[Result], list[Sentence]]:
+    """Return the tasks with their matrices, and all sentences, the most important first."""
+    results = [Result(task, matrix(task), {}) for task in tasks]
+    found = sections.most_important_first(
+        sentence for one in results for sentence in sentences(one.task, one.cells)
     )
-    first = [one.task for one in told]
-    ordered = sorted(
-        tasks, key=lambda task: first.index(task.name) if task.name in first else len(first)
-    )
-    return ordered, [matrices[task.name] for task in ordered], told
+    order = list(dict.fromkeys(sentence.task for sentence in found))
+    places = {name: place for place, name in enumerate(order)}
+    return sorted(results, key=lambda one: places.get(one.task.name, len(places))), found
 
 
 def _distances(records: Sequence[Record]) -> dict[Path, float]:
@@ -190,146 +150,45 @@ def _distances(records: Sequence[Record]) -> dict[Path, float]:
 
 # The figures.
 
-Drawn = dict[tuple[str, str], list[str]]
-"""(question, task) -> HTML of the figures."""
 
-
-def _draw(folder: Folder, tasks: Sequence[Task], wanted: Wanted, quiet: bool) -> Drawn:
-    """Draw the wanted figures, save them as files and return their HTML."""
-    found: Drawn = {}
-    places = _places(tasks)
-    for question, task, one in progress.counted(
-        _pictures(tasks, wanted), None, "drawing", "figure", quiet
-    ):
-        place, mine = f"{places[task.name]}/{one.name}", found.setdefault((question, task.name), [])
-        for ending, data in (("png", one.png()), ("svg", one.svg()), ("csv", one.csv())):
+def _draw(folder: Folder, results: Sequence[Result], wanted: Wanted, quiet: bool) -> None:
+    """Draw the wanted figures, save them as files and add their HTML to the results."""
+    places = _places([one.task.name for one in results])
+    pictures = _pictures(results, wanted)
+    for question, result, one in terminal.progress(pictures, "drawing", "figure", quiet=quiet):
+        place, drawn = f"{places[result.task.name]}/{one.name}", result.figures
+        files = one.files()
+        for ending, data in files.items():
             folder.save(f"{place}.{ending}", data)
-        mine.append(page.picture(one, place, later=len(mine) >= _shown(question)))
-    return found
+        mine = drawn.setdefault(question, [])
+        visible = len(mine) < sections.most_visible(question)
+        mine.append(page.picture(one, place, files if visible else {}))
 
 
-def _shown(question: str) -> int:
-    """Number of figures per task that are visible on the page.
-
-    The others are folded, and loaded from their files when unfolded.
-    """
-    return {"survive": 2, "all": 0}.get(question, 6)
-
-
-def _unfolded(question: str, found: Sequence[str]) -> tuple[str, str]:
-    """Return the HTML of the visible figures, and of the fold with the others."""
-    count = _shown(question)
-    rest = (
-        page.fold(f"Further figures: {len(found) - count}", page.pictures(found[count:]))
-        if len(found) > count
-        else ""
-    )
-    return "".join(found[:count]), rest
-
-
-def _pictures(tasks: Sequence[Task], wanted: Wanted) -> Iterator[tuple[str, Task, Picture]]:
+def _pictures(results: Sequence[Result], wanted: Wanted) -> Iterator[tuple[str, Result, Picture]]:
     """Draw each figure once: under the question that it answers, or under `all`."""
+    from healmpi_analysis.figures.catalogue import ANSWERS, makers, styled  # takes half a second
+
     homes = {
         maker: question
-        for question, names in PICTURES.items()
+        for question, names in ANSWERS.items()
         for maker in names
         if question in wanted.questions
     }
-    for task in tasks:
-        for name, make in makers(task.groups, wanted.detailed).items():
+    for result in results:
+        for name, make in makers(result.task.groups, wanted.detailed).items():
             question = homes.get(name, "all")
             if question in wanted.questions:
-                yield from ((question, task, one) for one in styled(make))
+                yield from ((question, result, one) for one in styled(make))
 
 
-def _places(tasks: Sequence[Task]) -> dict[str, str]:
+def _places(tasks: Sequence[str]) -> dict[str, str]:
     """Return the folder for the figures of each task."""
     if len(tasks) == 1:
-        return {tasks[0].name: "figures"}
+        return {tasks[0]: "figures"}
     found: dict[str, str] = {}
     for task in tasks:
-        stem = "figures/" + (
-            re.sub(r"[^a-z0-9.]+", "-", task.name.lower()).strip("-.")[:80] or "task"
-        )
-        found[task.name] = stem if stem not in found.values() else f"{stem}-{len(found) + 1}"
+        name = re.sub(r"[^a-z0-9.]+", "-", task.lower()).strip("-.")[:80] or "task"
+        place = f"figures/{name}"
+        found[task] = place if place not in found.values() else f"{place}-{len(found) + 1}"
     return found
-
-
-def _figures(question: str, tasks: Sequence[Task], drawn: Drawn) -> str:
-    """Return the figures that answer a question, task by task."""
-    body = []
-    for task in tasks:
-        if found := drawn.get((question, task.name)):
-            shown, rest = _unfolded(question, found)
-            body += [
-                f"<h3>{escape(task.name)}</h3>" if len(tasks) > 1 else "",
-                page.pictures([shown]),
-                rest,
-            ]
-    return "".join(body)
-
-
-# The sections.
-
-
-def _head(name: str, ran: str, problems: str, asked: Collection[str]) -> str:
-    headings = {
-        question: heading for question, heading in QUESTIONS.items() if question in asked
-    } | {"runs": "Runs in this report"}
-    links = "".join(f'<a href="#{target}">{escape(text)}</a>' for target, text in headings.items())
-    return (
-        f'<header><h1>{escape(name)}</h1><p class="ran">{escape(ran)}</p><nav>{links}</nav>'
-        f"{problems}</header>"
-    )
-
-
-def _survival(
-    tasks: Sequence[Task],
-    matrices: Sequence[Sequence[Cell]],
-    told: Sequence[Sentence],
-    drawn: Drawn,
-) -> str:
-    """Return the sentences of all tasks, then the matrix and figures of each task."""
-    body = [questions.answers(told, len(tasks) > 1)]
-    for task, cells in zip(tasks, matrices, strict=True):
-        if cells:
-            shown, rest = _unfolded("survive", drawn.get(("survive", task.name), []))
-            table = questions.matrix_table(cells, f"Accuracy and losses: {task.name}")
-            body.append(
-                f"<h3>{escape(task.name)}</h3>{_majority(task)}"
-                f'<div class="beside">{table}{shown}</div>{rest}'
-            )
-    note = f'<p class="note">{escape(questions.matrix_note(matrices))}</p>' if any(matrices) else ""
-    return "".join(body) + note
-
-
-def _majority(task: Task) -> str:
-    """Return the accuracy of a trivial classifier as HTML. Files of older versions lack it."""
-    found = [run.facts.provenance.get("majority_accuracy") for run in task.records]
-    known = sorted({number(one, 3) for one in found if isinstance(one, float)})
-    if not known:
-        return ""
-    shown = known[0] if len(known) == 1 else f"{known[0]} to {known[-1]}"
-    return f'<p class="note">Always choosing the most frequent class has accuracy {shown}.</p>'
-
-
-def _machine(warnings: Sequence[str]) -> str:
-    if not warnings:
-        return (
-            '<p class="good">The files contain no sign that the measured times are unreliable.</p>'
-        )
-    return "".join(f'<p class="warn">{escape(one)}</p>' for one in warnings)
-
-
-def _everything(tasks: Sequence[Task], drawn: Drawn, tables: Sequence[Table]) -> str:
-    """Return all other figures and all tables, folded."""
-    folds = [
-        page.fold(f"{len(found)} figures: {task.name}", page.pictures(found))
-        for task in tasks
-        if (found := drawn.get(("all", task.name)))
-    ]
-    folds += [page.fold(one.title, page.table(one)) for one in tables]
-    return "".join(folds) + (
-        '<p class="note">The folder tables has the tables as CSV, Markdown and LaTeX. The '
-        "folder figures has the figures and their numbers.</p>"
-    )

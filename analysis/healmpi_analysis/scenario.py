@@ -30,7 +30,7 @@ spared'."""
 _OFF = ("", "none", "start", "random")
 """Texts in the fault section that switch nothing on."""
 
-_OF_ANOTHER = {"newcomer": "churn"}
+_DETAIL_OF = {"newcomer": "churn"}
 """First words of options that belong to another fault and have no effect without it."""
 
 
@@ -50,80 +50,56 @@ def flatten(config: dict, prefix: str = "") -> dict:
     return found
 
 
-def mechanical_scenario(faults: dict) -> str:
+def scenario_of(faults: dict) -> str:
     """List the options of a stored fault section that are switched on, with their cycles.
 
-    For example 'crash_fraction=0.2, spare_hubs=true, crash_cycle=10'. A cycle belongs to the
-    options that start with the same word. Returns FAULT_FREE if no option is on.
+    For example 'crash_fraction=0.2, spare_hubs=true, crash_cycle=10'. Returns FAULT_FREE if no
+    option is on.
     """
-    return ", ".join(_told(faults)) or FAULT_FREE
+    return ", ".join(_active(faults)) or FAULT_FREE
 
 
-def _told(faults: dict) -> list[str]:
-    """Return the parts of that list."""
-    on = {
-        name: value
-        for name, value in faults.items()
-        if not _is_cycle(name) and not _is_remark(name) and _switched_on(value)
-    }
-    subjects = {_subject(name) for name in on} | {
-        event.get("kind") for event in faults.get("plan", []) if isinstance(event, dict)
-    }
-    remarks = {
-        name: value
-        for name, value in faults.items()
-        if _is_remark(name) and _switched_on(value) and _subject(name) in subjects
-    }
-    cycles = {
-        name: value
-        for name, value in faults.items()
-        if _is_cycle(name) and _subject(name) in {_subject(one) for one in on}
-    }
-    return [f"{name}={_shown(value)}" for name, value in (on | remarks | cycles).items()]
+def _active(faults: dict) -> list[str]:
+    """Return the parts of that list. A cycle belongs to the options that start with the same word."""
+    words = {name: name.partition("_")[0] for name in faults}
+    cycles = [name for name in faults if name.endswith("cycle")]
+    on = [name for name, value in faults.items() if _is_on(value) and name not in cycles]
+    main = [name for name in on if words[name] not in _DETAIL_OF]
+    kinds = {words[name] for name in main}
+    planned = {event.get("kind") for event in faults.get("plan", []) if isinstance(event, dict)}
+    details = [name for name in on if _DETAIL_OF.get(words[name], "") in kinds | planned]
+    cycles = [name for name in cycles if words[name] in kinds]
+    return [f"{name}={_shown(faults[name])}" for name in (*main, *details, *cycles)]
 
 
-def _subject(name: str) -> str:
-    first = name.partition("_")[0]
-    return _OF_ANOTHER.get(first, first)
-
-
-def _is_remark(name: str) -> bool:
-    return name.partition("_")[0] in _OF_ANOTHER
-
-
-def scenario_labels(said: Sequence[tuple[str, dict]]) -> list[str]:
+def scenario_labels(runs: Sequence[tuple[str, dict]]) -> list[str]:
     """Return a label for each run; different scenarios get different labels.
 
-    said: for each run, the scenario in words and the stored fault section. The words can be too
-    short to distinguish two scenarios ('2 nodes crash at 10', but different nodes). Then the
-    options that differ are added in parentheses. All runs without faults have the same label.
+    runs: the scenario in words and the stored fault section of each run. The words can be too short
+    to distinguish two scenarios ('2 nodes crash at 10', but different nodes). Then the options that
+    differ are added in parentheses. All runs without faults have the same label.
     """
-    said = [(summary(words), faults) for words, faults in said]
-    pieces: dict[str, list[list[str]]] = {}
-    for words, faults in said:
-        pieces.setdefault(words, []).append(_told(faults))
+    named = [(summary(words), _active(faults)) for words, faults in runs]
+    by_words: dict[str, list[list[str]]] = {}
+    for words, options in named:
+        by_words.setdefault(words, []).append(options)
     labels = []
-    for words, faults in said:
-        mine, alike = _told(faults), pieces[words]
-        common = set(mine).intersection(*alike)
-        differing = (
-            []
-            if words == FAULT_FREE
-            else [_in_short(piece, alike) for piece in mine if piece not in common]
-        )
-        labels.append(f"{words} ({', '.join(differing)})" if differing else words)
+    for words, options in named:
+        alike = by_words[words]
+        common = set(options).intersection(*alike)
+        differing = [_in_short(one, alike) for one in options if one not in common]
+        some = differing and words != FAULT_FREE
+        labels.append(f"{words} ({', '.join(differing)})" if some else words)
     return labels
 
 
-def _in_short(piece: str, alike: Sequence[Sequence[str]]) -> str:
+def _in_short(option: str, alike: Sequence[Sequence[str]]) -> str:
     """Shorten a long option, such as a whole plan, to its name and a number."""
-    if len(piece) <= MOST_LETTERS:
-        return piece
-    name = piece.partition("=")[0]
-    others = list(
-        dict.fromkeys(one for pieces in alike for one in pieces if one.startswith(f"{name}="))
-    )
-    return f"{name} {others.index(piece) + 1}"
+    if len(option) <= MOST_LETTERS:
+        return option
+    name = option.partition("=")[0]
+    same = [one for options in alike for one in options if one.startswith(f"{name}=")]
+    return f"{name} {list(dict.fromkeys(same)).index(option) + 1}"
 
 
 def summary(words: str) -> str:
@@ -133,45 +109,28 @@ def summary(words: str) -> str:
         return words
     found: dict[tuple[str, ...], list[re.Match]] = {}
     for one in filter(None, entries):
-        whom = (
-            "some"
-            if one["count"]
-            else one["whom"].rstrip("0123456789")
-            if one["whom"].startswith("node ")
-            else one["whom"]
-        )
+        whom = "some" if one["count"] else re.sub(r"^(node )\d+$", r"\1", one["whom"])
         found.setdefault((whom, one["kind"], one["rest"]), []).append(one)
     return ", ".join(mine[0][0] if len(mine) == 1 else _together(mine) for mine in found.values())
 
 
 def _together(entries: Sequence[re.Match]) -> str:
     """Combine entries of one kind, given in order."""
-    first = entries[0]
-    cycles = [
-        int(cycle)
-        for one in entries
-        for cycle in (one["first"], one["last"])
-        if cycle and cycle != "end"
-    ]
-    ends = "end" if any(one["last"] == "end" for one in entries) else max(cycles)
-    different = len({one["whom"] for one in entries})
+    first, different = entries[0], len({one["whom"] for one in entries})
     if first["count"]:
         whom = f"{sum(int(one['count']) for one in entries)} nodes"
+    elif different > 1:
+        whom = f"{different} nodes"
     else:
-        whom = (
-            f"{different} nodes"
-            if different > 1
-            else f"{len(entries)} times {first['whom']}".rstrip()
-        )
-    when = f"{min(cycles)}" if min(cycles) == ends else f"{min(cycles)}-{ends}"
-    return f"{whom} {first['kind']} {'at ' if first['at'] else ''}{when}{first['rest']}"
+        whom = f"{len(entries)} times {first['whom']}".rstrip()
+    ends = [one["last"] or one["first"] for one in entries]
+    begin = min(int(one["first"]) for one in entries)
+    end = "end" if "end" in ends else max(map(int, ends))
+    when = f"{begin}" if begin == end else f"{begin}-{end}"
+    return f"{whom} {first['kind']} {first['at'] or ''}{when}{first['rest']}"
 
 
-def _is_cycle(name: str) -> bool:
-    return name.endswith("cycle")
-
-
-def _switched_on(value: object) -> bool:
+def _is_on(value: object) -> bool:
     if isinstance(value, (int, float)):
         return value > 0
     return value not in _OFF if isinstance(value, str) else bool(value)
@@ -180,9 +139,7 @@ def _switched_on(value: object) -> bool:
 def _shown(value: object) -> str:
     """Format a value; of the events of a plan, only the fields that are switched on."""
     if isinstance(value, list) and any(isinstance(one, dict) for one in value):
-        events = (
-            " ".join(f"{name}={_shown(one)}" for name, one in event.items() if _switched_on(one))
-            for event in value
-        )
+        on = [{name: one for name, one in event.items() if _is_on(one)} for event in value]
+        events = (" ".join(f"{name}={_shown(one)}" for name, one in event.items()) for event in on)
         return f"[{'; '.join(events)}]"
     return value if isinstance(value, str) else json.dumps(value)

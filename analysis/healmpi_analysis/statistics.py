@@ -1,4 +1,4 @@
-"""Means, medians, their confidence intervals, and tests for differences.
+"""Means, medians, their 95 % confidence intervals, and tests for differences.
 
     of_mean, of_median(values)     Bounds: a 95 % interval, or the range of too few values
     difference(values)             of paired samples: interval and p-value from one test
@@ -8,16 +8,20 @@ The interval of a mean is Student's t. It is accurate for symmetric distribution
 and a little too narrow for skewed ones (numbers in docs/analysis.md). The interval of a median uses
 order statistics; it assumes no distribution but needs 6 values. Rates are averaged by the harmonic
 mean, which is the total work divided by the total time for runs of equal work.
+
+The distributions are those of scipy.special, which is imported when it is first used. The functions
+of scipy.stats give the same numbers, but their import takes four times as long, and they do not test
+against a smallest difference.
 """
 
 from __future__ import annotations
 
-import functools
 import math
 from collections.abc import Sequence
 from typing import NamedTuple
 
 import numpy as np
+import scipy
 
 CONFIDENCE = 0.95
 
@@ -26,7 +30,10 @@ INTERVAL, RANGE = "interval", "range"
 FEWEST_FOR_MEDIAN = 6
 """With five values, all lie on the same side of the median in 1 of 16 cases, too often for 95 %."""
 
-_ALIKE = 1e-12
+FEWEST_SEEDS = 3
+"""Seeds that are needed for a verdict."""
+
+_ROUNDING = 1e-12
 """Values whose range is smaller than this, relative to their size, are equal except for
 rounding."""
 
@@ -67,7 +74,7 @@ def finite(values: Sequence[float] | np.ndarray) -> np.ndarray:
     return array[np.isfinite(array)]
 
 
-def mean(values: Sequence[float]) -> float:
+def mean(values: Sequence[float] | np.ndarray) -> float:
     array = finite(values)
     return float(array.mean()) if array.size else np.nan
 
@@ -104,12 +111,10 @@ def of_mean(values: Sequence[float], least: float = -math.inf, most: float = mat
     least, most: limits of possible values.
     """
     array = finite(values)
-    if array.size < 2 or _alike(array):
+    if array.size < 2 or _all_equal(array):
         return _range(array)
-    reach = _reach(array.size - 1) * _error(array)
-    return Bounds(
-        max(least, float(array.mean()) - reach), min(most, float(array.mean()) + reach), INTERVAL
-    )
+    middle, reach = float(array.mean()), _reach(_error(array), array.size - 1)
+    return Bounds(max(least, middle - reach), min(most, middle + reach), INTERVAL)
 
 
 def of_median(values: Sequence[float]) -> Bounds:
@@ -118,12 +123,10 @@ def of_median(values: Sequence[float]) -> Bounds:
     The number of values below the median is binomial.
     """
     array = np.sort(finite(values))
-    if array.size < FEWEST_FOR_MEDIAN or _alike(array):
+    if array.size < FEWEST_FOR_MEDIAN or _all_equal(array):
         return _range(array)
-    outside, below = 0, 2.0**-array.size
-    while below + math.comb(array.size, outside + 1) / 2**array.size <= (1 - CONFIDENCE) / 2:
-        outside += 1
-        below += math.comb(array.size, outside) / 2**array.size
+    below = scipy.special.bdtr(np.arange(array.size), array.size, 0.5)
+    outside = int(np.searchsorted(below, (1 - CONFIDENCE) / 2, side="right")) - 1
     return Bounds(float(array[outside]), float(array[-1 - outside]), INTERVAL)
 
 
@@ -133,28 +136,32 @@ def of_harmonic_mean(rates: Sequence[float]) -> Bounds:
     It is computed from the mean time. Since that is positive, its error is taken as a factor.
     """
     array = finite(rates)
-    if array.size < 2 or _alike(array) or not (array > 0).all():
+    if array.size < 2 or _all_equal(array) or not (array > 0).all():
         return _range(array)
     times = 1 / array
-    factor = math.exp(_reach(array.size - 1) * _error(times) / times.mean())
-    return Bounds(1 / (float(times.mean()) * factor), factor / float(times.mean()), INTERVAL)
+    middle = float(times.mean())
+    factor = math.exp(_reach(_error(times) / middle, array.size - 1))
+    return Bounds(1 / (middle * factor), factor / middle, INTERVAL)
 
 
 def _range(array: np.ndarray) -> Bounds:
-    return (
-        Bounds(float(array.min()), float(array.max()), RANGE)
-        if array.size > 1
-        else Bounds(math.nan, math.nan, "")
-    )
+    if array.size < 2:
+        return Bounds(math.nan, math.nan, "")
+    return Bounds(float(array.min()), float(array.max()), RANGE)
 
 
-def _alike(array: np.ndarray) -> bool:
-    return float(np.ptp(array)) <= _ALIKE * float(np.abs(array).max())
+def _all_equal(array: np.ndarray) -> bool:
+    return float(np.ptp(array)) <= _ROUNDING * float(np.abs(array).max())
 
 
 def _error(array: np.ndarray) -> float:
     """Standard error of the mean."""
     return float(array.std(ddof=1)) / math.sqrt(array.size)
+
+
+def _reach(error: float, freedom: float) -> float:
+    """Return half the width of the t interval for a standard error and degrees of freedom."""
+    return error * float(scipy.special.stdtrit(freedom, (1 + CONFIDENCE) / 2))
 
 
 # Tests for differences.
@@ -170,26 +177,13 @@ def difference(values: Sequence[float], nothing: float = 0.0) -> Difference:
     array = finite(values)
     if array.size < 2:
         return Difference(array.size, float(array.sum()) if array.size else np.nan, *(np.nan,) * 4)
-    middle, error, reach = (
-        float(array.mean()),
-        0.0 if _alike(array) else _error(array),
-        _reach(array.size - 1),
-    )
-    beyond = abs(middle) - nothing
-    # If all differences are equal, only `nothing` decides.
-    p = (
-        float(beyond <= 0)
-        if error == 0 or beyond <= 0
-        else 1 - _within(beyond / error, array.size - 1)
-    )
-    return Difference(
-        array.size,
-        middle,
-        middle - reach * error,
-        middle + reach * error,
-        p,
-        nothing + reach * error,
-    )
+    middle, error = float(array.mean()), 0.0 if _all_equal(array) else _error(array)
+    reach, beyond = _reach(error, array.size - 1), abs(middle) - nothing
+    p = 1.0
+    if beyond > 0:
+        # If all differences are equal, only `nothing` decides.
+        p = 2 * float(scipy.special.stdtr(array.size - 1, -beyond / error)) if error else 0.0
+    return Difference(array.size, middle, middle - reach, middle + reach, p, nothing + reach)
 
 
 def between(
@@ -202,10 +196,8 @@ def between(
     left, right = finite(ones), finite(others)
     if min(left.size, right.size) < 2:
         return np.nan, np.nan
-    middle, reach = (
-        float(right.mean() - left.mean()),
-        _welch((_error(left), left.size), (_error(right), right.size)),
-    )
+    middle = float(right.mean() - left.mean())
+    reach = _welch((_error(left), left.size), (_error(right), right.size))
     return middle - reach, middle + reach
 
 
@@ -219,7 +211,7 @@ def ratio(ones: Sequence[float], others: Sequence[float]) -> tuple[float, float]
         return np.nan, np.nan
     middle = float(right.mean() / left.mean())
     factor = math.exp(
-        _welch(*((_error(side) / float(side.mean()), side.size) for side in (left, right)))
+        _welch(*((_error(one) / float(one.mean()), one.size) for one in (left, right)))
     )
     return middle / factor, middle * factor
 
@@ -227,38 +219,10 @@ def ratio(ones: Sequence[float], others: Sequence[float]) -> tuple[float, float]
 def _welch(*sides: tuple[float, int]) -> float:
     """Return half the width of Welch's interval.
 
-    sides: (standard error, number of values) of each sample. Degrees of freedom are rounded down.
+    sides: (standard error, number of values) of each sample.
     """
     whole = sum(error**2 for error, _ in sides)
     if whole == 0:
         return 0.0
-    return _reach(
-        int(whole**2 / sum(error**4 / (size - 1) for error, size in sides) + 1e-9)
-    ) * math.sqrt(whole)
-
-
-def _within(t: float, freedom: int) -> float:
-    """Return the probability that Student's t lies between -t and t.
-
-    Finite series for whole degrees of freedom: Abramowitz and Stegun, Handbook of Mathematical
-    Functions, 26.7.3 and 26.7.4.
-    """
-    angle = math.atan(t / math.sqrt(freedom))
-    odd = freedom % 2
-    term = math.cos(angle) if odd else 1.0
-    total = 0.0
-    for index in range(2 + odd, freedom + 1, 2):
-        total += term
-        term *= math.cos(angle) ** 2 * (index - 1) / index
-    inside = math.sin(angle) * total
-    return 2 / math.pi * (angle + inside) if odd else inside
-
-
-@functools.cache
-def _reach(freedom: int) -> float:
-    """Return the two-sided quantile of Student's t for CONFIDENCE."""
-    low, high = 0.0, 13.0  # it is 12.7 for one degree of freedom
-    while high - low > 1e-9:
-        middle = (low + high) / 2
-        low, high = (middle, high) if _within(middle, freedom) < CONFIDENCE else (low, middle)
-    return high
+    freedom = whole**2 / sum(error**4 / (size - 1) for error, size in sides)
+    return _reach(math.sqrt(whole), freedom)

@@ -1,124 +1,136 @@
-"""The tables of a report, written as CSV, Markdown, LaTeX and HTML.
+"""The tables of a report.
 
-A table has a frame with the numbers in full precision, which becomes the CSV, and cells for people,
-which are rounded and combine a value with its interval. A dash stands for a number that was not
-measured, or for the interval of a single run. *Never* means that something was observed and
-happened in no run.
+A dash stands for a number that was not measured, or for the interval of a single run. *Never* means
+that something was observed and happened in no run.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, replace
 
 import numpy as np
 import pandas as pd
 
 from healmpi_analysis import metrics, statistics
-from healmpi_analysis.groups import Group, by_ranks
-from healmpi_analysis.records import Record
-from healmpi_analysis.recovery import NEVER, Recovery, recoveries, undisturbed_runs
-from healmpi_analysis.scaling import Point, strong_scaling, weak_scaling
-from healmpi_analysis.text import DASH, number, size, span, time_until
+from healmpi_analysis.formatting import (
+    DASH,
+    Column,
+    Table,
+    capitalized,
+    decimals,
+    file_name,
+    near,
+    number,
+    score_number,
+    size,
+    span,
+    time_until,
+    to_goal,
+    with_unit,
+)
+from healmpi_analysis.groups import Group, by_ranks, score_of
+from healmpi_analysis.records import Record, by, column_of
+from healmpi_analysis.recovery import NEVER, Recovery, by_episode
+from healmpi_analysis.results.scores import ACCURACY, StoredScore
+from healmpi_analysis.timing import scaling
 
 MOST_CLASSES = 12
 """Number of classes with a column of their own, except in the CSV."""
 
 
-@dataclass(frozen=True, slots=True)
-class Cell:
-    """One column for people.
-
-    show: converts a row (a dict of the frame's columns) to text. numeric: align right.
-    """
-
-    header: str
-    show: Callable[[dict], str]
-    numeric: bool = True
-
-
-@dataclass(frozen=True, slots=True)
-class Table:
-    """A table of the report.
-
-    name: of its files. title, note: shown with it. frame: the numbers. cells: the columns.
-    """
-
-    name: str
-    title: str
-    note: str
-    frame: pd.DataFrame
-    cells: tuple[Cell, ...]
-
-    def rows(self) -> list[list[str]]:
-        """Return the texts, row by row."""
-        return [[cell.show(row) for cell in self.cells] for row in self.frame.to_dict("records")]
-
-
 def all_tables(groups: Sequence[Group], consensus: dict | None = None) -> list[Table]:
     """Return all tables with at least one row.
 
-    consensus: final distance of the models by path of the run.
+    Groups with different main scores have separate tables of scores. consensus: final distance of
+    the models by path of the run.
     """
     timed = by_ranks(groups)
     made = [
-        accuracy_table(groups),
+        *_by_score(score_table, groups),
         class_table(groups),
-        target_table(timed),
+        *_by_score(target_table, timed),
         traffic_table(groups),
         load_table(groups),
         time_table(timed),
-        recovery_table(timed),
-        scaling_table("strong", strong_scaling(timed)),
-        scaling_table("weak", weak_scaling(timed)),
+        *_by_score(recovery_table, timed),
+        scaling_table("strong", timed),
+        scaling_table("weak", timed),
         consensus_table(groups, consensus or {}),
     ]
     return [table for table in made if len(table.frame)]
 
 
+def _by_score(make: Callable[[Sequence[Group]], Table], groups: Sequence[Group]) -> list[Table]:
+    """Make a table for each main score. If several have the same name, they are numbered."""
+    found = by(groups, lambda group: score_of([group]))
+    tables: dict[str, Table] = {}
+    for _, mine in sorted(found.items(), key=lambda one: one[0] != ACCURACY) or [(ACCURACY, [])]:
+        table = make(mine)
+        number = sum(name.partition("-")[0] == table.name for name in tables)
+        name = f"{table.name}-{number + 1}" if number else table.name
+        tables[name] = replace(table, name=name)
+    return list(tables.values())
+
+
 # Columns.
 
 
-def _text(header: str, key: str) -> Cell:
-    return Cell(header, lambda row: str(row[key]), numeric=False)
+def _text(header: str, key: str) -> Column:
+    return Column(header, lambda row: str(row[key]), numeric=False)
 
 
-def _number(header: str, key: str, digits: int) -> Cell:
-    return Cell(header, lambda row: number(row[key], digits))
+_ENDS = ("low", "high", "bounds")
+"""Endings of the columns with the bounds of a value."""
+
+Digits = int | dict[str, int]
+"""Number of decimals; for scores, whose size can be anything, by the name of the group."""
 
 
-def _interval(header: str, key: str, digits: int) -> Cell:
-    return Cell(
-        header,
-        lambda row: (
-            number(row[key], digits) + span(_bounds(row, key), lambda end: number(end, digits))
-        ),
-    )
+def _digits(groups: Sequence[Group], digits: int) -> dict[str, int]:
+    """Return the decimals for the scores of each group. digits: those of accuracy."""
+    score = score_of(groups)
+    ends = {group.label: metrics.mean_final_score(group.runs)[0] for group in groups}
+    return {label: decimals(score.scale(end), digits) for label, end in ends.items()}
 
 
-def _until(header: str, key: str, digits: int) -> Cell:
-    return Cell(
-        header,
-        lambda row: (
-            time_until(row[key], digits) + span(_bounds(row, key), lambda end: number(end, digits))
-        ),
-    )
+def _number(
+    header: str,
+    key: str,
+    digits: Digits,
+    *,
+    bounds: bool = False,
+    show: Callable[[float, int], str] = number,
+) -> Column:
+    """bounds: with the interval or range."""
+
+    def shown(row: dict) -> str:
+        places = digits if isinstance(digits, int) else digits[row["group"]]
+        around = span(_bounds(row, key), lambda value: show(value, places)) if bounds else ""
+        return show(row[key], places) + around
+
+    return Column(header, shown)
 
 
-def _bounds(row: dict, key: str) -> tuple[float, float, str]:
-    return row[f"{key}_low"], row[f"{key}_high"], row[f"{key}_bounds"]
+def _time(header: str, key: str, digits: int) -> Column:
+    """A number or time with its interval or range."""
+    return _number(header, key, digits, bounds=True, show=time_until)
 
 
-def _in_how_many(header: str, key: str, of: str) -> Cell:
-    return Cell(header, lambda row: f"{row[key]} of {row[of]}" if row[of] else DASH)
+def _bounds(row: dict, key: str) -> statistics.Bounds:
+    return statistics.Bounds(*(row[f"{key}_{end}"] for end in _ENDS))
 
 
-def _size(header: str, key: str) -> Cell:
-    return Cell(header, lambda row: size(row[key]))
+def _in_how_many(header: str, key: str, of: str) -> Column:
+    return Column(header, lambda row: f"{row[key]} of {row[of]}" if row[of] else DASH)
 
 
-def _count(header: str, key: str) -> Cell:
-    return Cell(header, lambda row: DASH if pd.isna(row[key]) else str(int(row[key])))
+def _size(header: str, key: str) -> Column:
+    return Column(header, lambda row: size(row[key]))
+
+
+def _count(header: str, key: str) -> Column:
+    return Column(header, lambda row: DASH if pd.isna(row[key]) else str(int(row[key])))
 
 
 _OF_MEDIANS = (
@@ -135,12 +147,7 @@ def _with_bounds(name: str, value: float, bounds: statistics.Bounds) -> dict:
 
     `NAME_bounds` says whether they are an interval or a range.
     """
-    return {
-        name: value,
-        f"{name}_low": bounds.low,
-        f"{name}_high": bounds.high,
-        f"{name}_bounds": bounds.kind,
-    }
+    return dict(zip((name, *(f"{name}_{end}" for end in _ENDS)), (value, *bounds), strict=True))
 
 
 def _mean(name: str, values: Sequence[float], least: float = 0.0, most: float = np.inf) -> dict:
@@ -162,23 +169,24 @@ def _time_until(name: str, values: Sequence[float]) -> dict:
 # Learning.
 
 
-def accuracy_table(groups: Sequence[Group]) -> Table:
-    rows = []
+def score_table(groups: Sequence[Group]) -> Table:
+    """groups: with the same main score."""
+    score, rows = score_of(groups), []
     for group in groups:
-        values = statistics.finite(
-            [metrics.final_accuracy(run) for run in group.one_of_each_seed]
-        ).tolist()
-        if values:
-            known = {"group": group.label, "n": len(values)}
-            nodes_std = statistics.mean([_node_spread(run) for run in group.one_of_each_seed])
+        runs = group.one_of_each_seed
+        if values := [metrics.final_score(run) for run in runs if len(run.main)]:
+            spreads = [run.series[run.column("std")].dropna().tail(1).mean() for run in runs]
             rows.append(
-                {
-                    **known,
-                    **_mean("mean", values, most=1.0),
-                    **_sample(values),
-                    "nodes_std": nodes_std,
-                    **_skew(group),
-                    **_sent(group),
+                {"group": group.label, "n": len(values)}
+                | _with_bounds("mean", *metrics.mean_final_score(runs))
+                | {
+                    "std": statistics.spread(values),
+                    "median": statistics.median(values),
+                    "p10": statistics.percentile(values, 10),
+                    "p90": statistics.percentile(values, 90),
+                    "nodes_std": statistics.mean(spreads),
+                    "own": statistics.mean([metrics.own_score(run) for run in runs]),
+                    "sent_bytes": statistics.mean([run.series["bytes"].sum() for run in runs]),
                 }
             )
     note = (
@@ -186,195 +194,149 @@ def accuracy_table(groups: Sequence[Group]) -> Table:
         "interval (Student's t). std: standard deviation over seeds. std over nodes: standard "
         "deviation over the nodes of a run, mean over seeds. sent: by all nodes in the whole run."
     )
-    own = any(np.isfinite(row["own"]) for row in rows)
-    if own:
-        note += " on own labels: the test set weighted by the labels of each node's training shard."
-    cells = (
+    digits, frame, own = _digits(groups, 4), pd.DataFrame(rows), []
+    if "own" in frame and frame["own"].notna().any():
+        own_data = "own labels: the test set weighted by the labels of each node's training shard"
+        if any(group.runs[0].has_owners for group in groups):
+            own_data = "own samples: the test samples of each node's owners"
+        note += f" on {own_data}."
+        own = [_number(f"on {own_data.partition(':')[0]}", "own", digits)]
+    columns = (
         _GROUP,
         _N,
-        _interval("accuracy", "mean", 4),
-        _number("std", "std", 4),
-        _number("median", "median", 4),
-        _number("10 %", "p10", 4),
-        _number("90 %", "p90", 4),
-        _number("std over nodes", "nodes_std", 4),
-        *([_number("on own labels", "own", 4)] if own else []),
+        _number(with_unit(score), "mean", digits, bounds=True),
+        *(_number(name, name, digits) for name in ("std", "median")),
+        _number("10 %", "p10", digits),
+        _number("90 %", "p90", digits),
+        _number("std over nodes", "nodes_std", digits),
+        *own,
         _size("sent", "sent_bytes"),
     )
-    return Table("accuracy", "Final accuracy", note, pd.DataFrame(rows), cells)
-
-
-def _skew(group: Group) -> dict:
-    return {"own": statistics.mean([metrics.own_accuracy(run) for run in group.one_of_each_seed])}
-
-
-def _sent(group: Group) -> dict:
-    return {
-        "sent_bytes": statistics.mean(
-            [float(run.series["bytes"].sum()) for run in group.one_of_each_seed]
-        )
-    }
+    scores = ("mean", "median", "p10", "p90")
+    return Table(file_name("{}", score), f"Final {score.name}", note, frame, columns, scores)
 
 
 def class_table(groups: Sequence[Group]) -> Table:
     """Return one row per group and one column per class, if classes were evaluated separately."""
-    found = [(group, metrics.group_class_accuracy(group.one_of_each_seed)) for group in groups]
-    found = [(group, values) for group, values in found if len(values)]
-    most = max((len(values) for _, values in found), default=0)
     rows = [
         {
             "group": group.label,
             "n": len(group.one_of_each_seed),
             "worst": float(np.nanmin(values)),
             "worst_class": int(np.nanargmin(values)),
-            **{
-                f"class_{index}": float(values[index]) if index < len(values) else np.nan
-                for index in range(most)
-            },
+            **{f"class_{index}": float(value) for index, value in enumerate(values)},
         }
-        for group, values in found
+        for group in groups
+        if len(values := metrics.group_class_accuracy(group.one_of_each_seed))
     ]
+    frame = pd.DataFrame(rows)
+    most = len(frame.columns) - 4
     note = (
         "On the test samples of each class, in the last evaluated cycle; mean over evaluated "
         "nodes, then over n seeds."
     )
     if most > MOST_CLASSES:
         note += f" Of {most} classes, the table shows the first {MOST_CLASSES}. The CSV has all."
-    cells = (
-        _GROUP,
-        _N,
-        Cell("worst class", lambda row: f"{number(row['worst'], 3)} (class {row['worst_class']})"),
-        *(_number(str(index), f"class_{index}", 3) for index in range(min(most, MOST_CLASSES))),
-    )
-    return Table("class_accuracy", "Final accuracy by class", note, pd.DataFrame(rows), cells)
 
+    def worst(row: dict) -> str:
+        return f"{number(row['worst'], 3)} (class {row['worst_class']})"
 
-def _sample(values: Sequence[float]) -> dict:
-    return {
-        "std": statistics.spread(values),
-        "median": statistics.median(values),
-        "p10": statistics.percentile(values, 10),
-        "p90": statistics.percentile(values, 90),
-    }
-
-
-def _node_spread(run: Record) -> float:
-    spread = run.series["accuracy_std"].dropna()
-    return float(spread.iloc[-1]) if len(spread) else np.nan
+    classes = (_number(str(index), f"class_{index}", 3) for index in range(min(most, MOST_CLASSES)))
+    columns = (_GROUP, _N, Column("worst class", worst), *classes)
+    return Table("class_accuracy", "Final accuracy by class", note, frame, columns)
 
 
 def target_table(timed: Sequence[Group]) -> Table:
-    targets = metrics.targets_reached([run for group in timed for run in group.runs])
-    rows = []
+    """timed: with the same main score."""
+    score, rows = score_of(timed), []
+    goals = metrics.goals_reached([run for group in timed for run in group.runs])
+    measures = (metrics.cycles_to, metrics.seconds_to, metrics.bytes_to)
     for group in timed:
-        if not any(len(run.judged) for run in group.runs):
-            continue
-        for target in targets:
-            found = {
-                name: [_or_never(measure(run, target)) for run in group.runs]
-                for name, measure in (
-                    ("cycles", metrics.cycles_to),
-                    ("seconds", metrics.seconds_to),
-                    ("bytes", metrics.bytes_to),
-                )
-            }
-            known = {
-                "group": group.label,
-                "target": target,
-                "n": len(group.runs),
-                "reached": statistics.finite(found["cycles"]).size,
-            }
-            rows.append(
-                known
-                | {
-                    key: value
-                    for name, values in found.items()
-                    for key, value in _time_until(name, values).items()
-                }
-            )
+        for target in goals.values() if any(len(run.main) for run in group.runs) else ():
+            found = [[measure(run, target) for run in group.runs] for measure in measures]
+            row = {"group": group.label, "target": target, "n": len(group.runs)}
+            row["reached"] = len(statistics.finite(found[0]))
+            for name, values in zip(("cycles", "seconds", "bytes"), found, strict=True):
+                row |= _time_until(name, [NEVER if np.isnan(one) else one for one in values])
+            rows.append(row)
     note = (
-        "The first evaluated cycle with that mean accuracy; the seconds until its end, without "
+        f"The first evaluated cycle with that mean {score.name}; the seconds until its end, without "
         "evaluation and recording; the bytes that all nodes had sent by then. Medians over the "
         f"runs that reached it, {_OF_MEDIANS}. If some runs did not reach it, the median is too "
         "favourable. never: no run reached it."
     )
-    cells = (
+    texts = {value: text for text, value in goals.items()}
+    columns = (
         _GROUP,
-        _number("accuracy", "target", 2),
-        Cell("reached", lambda row: f"{row['reached']} of {row['n']}"),
-        _until("cycles", "cycles", 1),
-        _until("seconds", "seconds", 2),
+        Column(with_unit(score), lambda row: texts[row["target"]]),
+        _in_how_many("reached", "reached", "n"),
+        _time("cycles", "cycles", 1),
+        _time("seconds", "seconds", 2),
         _size("sent", "bytes"),
     )
-    return Table(
-        "time_to_accuracy",
-        "Cycles, seconds and bytes to an accuracy",
-        note,
-        pd.DataFrame(rows),
-        cells,
-    )
-
-
-def _or_never(value: float) -> float:
-    return NEVER if np.isnan(value) else value
+    title = f"Cycles, seconds and bytes {to_goal(score)}"
+    return Table(file_name("time_to_{}", score), title, note, pd.DataFrame(rows), columns)
 
 
 def recovery_table(timed: Sequence[Group]) -> Table:
-    quiet = undisturbed_runs([run for group in timed for run in group.runs])
-    rows = []
-    for group in timed:
-        by_episode: dict[tuple, list] = {}
-        for run in group.runs:
-            for one in recoveries(run, quiet.get(run.path)):
-                by_episode.setdefault(
-                    (one.episode.title, one.episode.first, one.episode.last, one.against), []
-                ).append(one)
-        for (title, first, last, against), found in by_episode.items():
-            known = {
-                "group": group.label,
-                "episode": title,
-                "first_cycle": first,
-                "last_cycle": last,
-                "n": len(found),
-            }
-            rows.append(known | _episode_numbers(found) | {"against": against})
+    """timed: with the same main score."""
+    score = score_of(timed)
+    rows = [
+        {
+            "group": label,
+            "episode": found[0].episode.title,
+            "first_cycle": found[0].episode.first,
+            "last_cycle": found[0].episode.last,
+            "n": len(found),
+            **_episode_numbers(found, score),
+            "against": against,
+        }
+        for (label, _, against), found in by_episode(timed).items()
+    ]
+    below, drop = ("below", "drop") if score.higher_is_better else ("above", "rise")
     note = (
         "Hubs are back when the intended number of live nodes consider themselves hubs, and the "
-        "same ones do so a cycle later. Accuracy is back when it is within 0.005 of its reference "
-        "in the same cycle. The reference (accuracy against) is the fault-free run with the same "
+        f"same ones do so a cycle later. {capitalized(score.name)} is back when it is within {near(score)} "
+        f"of its reference in the same cycle. The reference ({score.name} against) is the fault-free run with the same "
         "seed and configuration. Without such a run, it is the last value before the fault, which "
         "nodes that learn alone also exceed. Cycles and seconds count from the last cycle of the "
-        f"episode. They are medians over the runs that recovered, {_OF_MEDIANS}. below: largest "
-        "gap until recovery; below at the end: gap before the next episode or at the end of the "
-        "run; means over runs. hubs back, accuracy back: number of runs that recovered, of those "
-        "in which recovery could be observed. drop: from the last value before the fault, mean "
-        "over runs. settled: the drop without nodes that were replaced in that cycle."
+        f"episode. They are medians over the runs that recovered, {_OF_MEDIANS}. {below}: largest "
+        f"gap until recovery; {below} at the end: gap before the next episode or at the end of the "
+        f"run; means over runs. hubs back, {score.name} back: number of runs that recovered, of "
+        f"those in which recovery could be observed. {drop}: from the last value before the fault, "
+        f"mean over runs. settled: the {drop} without nodes that were replaced in that cycle."
     )
-    cells = (
+    name, digits = _column_of(score), _digits(timed, 3)
+    columns = (
         _GROUP,
         _text("episode", "episode"),
         _N,
         _number("nodes hit", "nodes_hit", 1),
         _number("hits on hubs", "hub_hits", 1),
         _in_how_many("hubs back", "hubs_back", "hubs_watched"),
-        _until("cycles", "hub_cycles", 1),
-        _until("seconds", "hub_seconds", 3),
-        _text("accuracy against", "against"),
-        _interval("below", "accuracy_gap", 3),
-        _in_how_many("accuracy back", "accuracy_back", "accuracy_watched"),
-        _until("cycles", "accuracy_cycles", 1),
-        _until("seconds", "accuracy_seconds", 3),
-        _number("below at the end", "final_gap", 3),
-        _interval("drop", "accuracy_drop", 3),
-        _number("settled", "settled_drop", 3),
+        _time("cycles", "hub_cycles", 1),
+        _time("seconds", "hub_seconds", 3),
+        _text(f"{score.name} against", "against"),
+        _number(below, f"{name}_gap", digits, bounds=True),
+        _in_how_many(f"{score.name} back", f"{name}_back", f"{name}_watched"),
+        _time("cycles", f"{name}_cycles", 1),
+        _time("seconds", f"{name}_seconds", 3),
+        _number(f"{below} at the end", "final_gap", digits),
+        _number(drop, f"{name}_drop", digits, bounds=True),
+        _number("settled", "settled_drop", digits),
     )
-    return Table("recovery", "Recovery after faults", note, pd.DataFrame(rows), cells)
+    title = "Recovery after faults" + f": {score.name}" * (score != ACCURACY)
+    return Table("recovery", title, note, pd.DataFrame(rows), columns)
 
 
-def _episode_numbers(found: Sequence[Recovery]) -> dict:
-    hubs, accuracy = (
-        [getattr(one, f"{what}_cycles") for one in found] for what in ("hub", "accuracy")
-    )
+def _column_of(score: StoredScore) -> str:
+    """Return how the names of the columns about a score begin in the table of recoveries."""
+    return column_of(score, ("hub", "hubs"))
+
+
+def _episode_numbers(found: Sequence[Recovery], score: StoredScore) -> dict:
+    hubs, scores = ([getattr(one, f"{what}_cycles") for one in found] for what in ("hub", "score"))
+    name, most = _column_of(score), 1.0 if score == ACCURACY else np.inf
     return {
         "nodes_hit": statistics.mean([one.episode.nodes for one in found]),
         "hub_hits": statistics.mean([one.episode.hubs for one in found]),
@@ -382,124 +344,118 @@ def _episode_numbers(found: Sequence[Recovery]) -> dict:
         "hubs_watched": int((~np.isnan(hubs)).sum()),
         **_time_until("hub_cycles", hubs),
         **_time_until("hub_seconds", [one.hub_seconds for one in found]),
-        **_mean("accuracy_drop", [one.accuracy_drop for one in found], -1.0, 1.0),
+        **_mean(f"{name}_drop", [one.score_drop for one in found], -most, most),
         "settled_drop": statistics.mean([one.settled_drop for one in found]),
-        **_mean("accuracy_gap", [one.accuracy_gap for one in found], most=1.0),
+        **_mean(f"{name}_gap", [one.score_gap for one in found], most=most),
         "final_gap": statistics.mean([one.final_gap for one in found]),
-        "accuracy_back": int(np.isfinite(accuracy).sum()),
-        "accuracy_watched": int((~np.isnan(accuracy)).sum()),
-        **_time_until("accuracy_cycles", accuracy),
-        **_time_until("accuracy_seconds", [one.accuracy_seconds for one in found]),
+        f"{name}_back": int(np.isfinite(scores).sum()),
+        f"{name}_watched": int((~np.isnan(scores)).sum()),
+        **_time_until(f"{name}_cycles", scores),
+        **_time_until(f"{name}_seconds", [one.score_seconds for one in found]),
     }
 
 
 def consensus_table(groups: Sequence[Group], distances: dict) -> Table:
     rows = []
     for group in groups:
-        values = statistics.finite(
-            [distances.get(run.path, np.nan) for run in group.one_of_each_seed]
-        ).tolist()
-        if values:
-            rows.append({"group": group.label, "n": len(values), **_mean("distance", values)})
+        found = [distances.get(run.path, np.nan) for run in group.one_of_each_seed]
+        if count := len(statistics.finite(found)):
+            rows.append({"group": group.label, "n": count, **_mean("distance", found)})
     note = (
         "For runs that saved their models: root mean square over live nodes of the L2 distance "
         "between the final model and the mean model; mean over n seeds."
     )
-    return Table(
-        "consensus",
-        "Consensus distance at the end",
-        note,
-        pd.DataFrame(rows),
-        (_GROUP, _N, _interval("distance", "distance", 4)),
-    )
+    columns, title = (_GROUP, _N, _time("distance", "distance", 4)), "Consensus distance at the end"
+    return Table("consensus", title, note, pd.DataFrame(rows), columns)
 
 
 # Traffic.
 
 
 def traffic_table(groups: Sequence[Group]) -> Table:
-    rows = []
-    for group in groups:
-        runs = group.one_of_each_seed
-        rows.append(
-            {
-                "group": group.label,
-                "n": len(runs),
-                **_mean("messages", [metrics.messages_per_cycle(run) for run in runs]),
-                "model_messages": statistics.mean(
-                    [metrics.model_messages_per_cycle(run) for run in runs]
-                ),
-                **_mean("bytes", [metrics.bytes_per_cycle(run) for run in runs]),
-            }
-        )
+    def over_runs(measure: Callable[[Record], float], group: Group) -> list[float]:
+        return [measure(run) for run in group.one_of_each_seed]
+
+    rows = [
+        {
+            "group": group.label,
+            "n": len(group.one_of_each_seed),
+            **_mean("messages", over_runs(metrics.messages_per_cycle, group)),
+            "model_messages": statistics.mean(over_runs(metrics.model_messages_per_cycle, group)),
+            **_mean("bytes", over_runs(metrics.bytes_per_cycle, group)),
+        }
+        for group in groups
+    ]
     note = (
         "Sent per cycle by all nodes together, including headers; mean over n seeds with its 95 % "
         "interval. Averaging among hubs is counted as the equivalent point-to-point messages."
     )
-    cells = (
+    columns = (
         _GROUP,
         _N,
-        _interval("messages", "messages", 1),
+        _time("messages", "messages", 1),
         _number("with a model", "model_messages", 1),
-        Cell("bytes", lambda row: size(row["bytes"]) + span(_bounds(row, "bytes"), size)),
+        _number("bytes", "bytes", 0, bounds=True, show=lambda value, _: size(value)),
     )
-    return Table("traffic", "Traffic", note, pd.DataFrame(rows), cells)
+    return Table("traffic", "Traffic", note, pd.DataFrame(rows), columns)
 
 
 def load_table(groups: Sequence[Group]) -> Table:
     rows = []
     for group in groups:
-        pairs = {
-            what: [metrics.load(run, what) for run in group.one_of_each_seed]
-            for what in ("messages", "bytes")
-        }
-        if statistics.finite([hub for hub, _ in pairs["messages"]]).size:
-            row = {"group": group.label, "n": len(group.one_of_each_seed)}
-            for what, found in pairs.items():
-                row |= {
-                    f"hub_{what}": statistics.mean([hub for hub, _ in found]),
-                    f"other_{what}": statistics.mean([other for _, other in found]),
-                }
+        row: dict = {"group": group.label, "n": len(group.one_of_each_seed)}
+        for what in ("messages", "bytes"):
+            pairs = [metrics.load(run, what) for run in group.one_of_each_seed]
+            hub, other = map(statistics.mean, zip(*pairs, strict=True))
+            row |= {f"hub_{what}": hub, f"other_{what}": other}
+        if np.isfinite(row["hub_messages"]):
             rows.append(row)
     note = (
         "Sent and accepted per cycle by one hub and by one other live node; mean over n seeds. "
         "A hub is a node that considers itself one at the end of the cycle."
     )
-    cells = (
+
+    def ratio(what: str) -> Column:
+        return Column("ratio", lambda row: number(row[f"hub_{what}"] / row[f"other_{what}"], 1))
+
+    columns = (
         _GROUP,
         _N,
         _number("messages, hub", "hub_messages", 1),
         _number("messages, other", "other_messages", 1),
-        Cell("ratio", lambda row: number(row["hub_messages"] / row["other_messages"], 1)),
+        ratio("messages"),
         _size("bytes, hub", "hub_bytes"),
         _size("bytes, other", "other_bytes"),
-        Cell("ratio", lambda row: number(row["hub_bytes"] / row["other_bytes"], 1)),
+        ratio("bytes"),
     )
-    return Table("load", "Load of hubs and of others", note, pd.DataFrame(rows), cells)
+    return Table("load", "Load of hubs and of others", note, pd.DataFrame(rows), columns)
 
 
 # Time.
 
 
 def time_table(timed: Sequence[Group]) -> Table:
+    def percent(share: str) -> Column:
+        return Column(f"{share.removesuffix('_share')} %", lambda row: number(100 * row[share], 1))
+
     frame = pd.DataFrame([_time_row(group) for group in timed])
     note = (
         "Cycles per second, without evaluation and recording: harmonic mean over n runs with its "
         "95 % interval. wall s: wall time without start-up; median, 10th and 90th percentile. "
         "Percentages: time spent in each phase, over all ranks, without evaluation."
     )
-    cells = (
+    columns = (
         _GROUP,
         _count("ranks", "ranks"),
         _count("nodes", "nodes"),
         _N,
-        _interval("cycles/s", "rate", 2),
+        _time("cycles/s", "rate", 2),
         _number("wall s", "wall_s", 2),
         _number("10 %", "wall_s_p10", 2),
         _number("90 %", "wall_s_p90", 2),
-        *(_percent(name) for name in frame.columns if name.endswith("_share")),
+        *map(percent, (name for name in frame.columns if name.endswith("_share"))),
     )
-    return Table("time", "Time", note, frame, cells)
+    return Table("time", "Time", note, frame, columns)
 
 
 def _time_row(group: Group) -> dict:
@@ -523,17 +479,11 @@ def _time_row(group: Group) -> dict:
     }
 
 
-def _percent(share: str) -> Cell:
-    return Cell(f"{share.removesuffix('_share')} %", lambda row: number(100 * row[share], 1))
-
-
-def scaling_table(kind: str, points: Sequence[Point]) -> Table:
-    names = {"seconds": "seconds_per_cycle"} | {
-        name: f"seconds_per_cycle_{name}" for name in ("low", "high", "bounds")
-    }
-    frame = pd.DataFrame([asdict(point) for point in points]).rename(
-        columns=names | {"base_seconds": "base_seconds_per_cycle"}
-    )
+def scaling_table(kind: str, timed: Sequence[Group]) -> Table:
+    """kind: 'strong' or 'weak'."""
+    names = {"seconds": "seconds_per_cycle", "base_seconds": "base_seconds_per_cycle"}
+    names |= {end: f"seconds_per_cycle_{end}" for end in _ENDS}
+    frame = pd.DataFrame([asdict(point) for point in scaling(timed, kind)]).rename(columns=names)
     what = (
         "the same nodes on more ranks" if kind == "strong" else "the same number of nodes per rank"
     )
@@ -543,23 +493,30 @@ def scaling_table(kind: str, points: Sequence[Point]) -> Table:
         f"evaluation and recording, {_OF_MEDIANS}. Base: the fewest ranks. Speed-up: {gain}. "
         "Efficiency: speed-up / (ranks / base ranks)."
     )
-    cells = (
+
+    def base(row: dict) -> str:
+        return f"{number(row['base_seconds_per_cycle'], 4)} ({row['base_ranks']} ranks)"
+
+    columns = (
         _text("series", "series"),
         _count("ranks", "ranks"),
         _count("nodes", "nodes"),
         _N,
-        _interval("s/cycle", "seconds_per_cycle", 4),
-        Cell(
-            "base s/cycle",
-            lambda row: f"{number(row['base_seconds_per_cycle'], 4)} ({row['base_ranks']} ranks)",
-        ),
+        _time("s/cycle", "seconds_per_cycle", 4),
+        Column("base s/cycle", base),
         _number("speed-up", "speed_up", 2),
         _number("efficiency", "efficiency", 2),
     )
-    return Table(f"{kind}_scaling", f"{kind.capitalize()} scaling", note, frame, cells)
+    return Table(f"{kind}_scaling", f"{kind.capitalize()} scaling", note, frame, columns)
 
 
 # What was run.
+
+
+_OF_RUNS = (
+    "file", "group", "seed", "nodes", "ranks", "cycles", "complete", "verdict", "reasons", "wall_s", "config_hash", "path",
+)  # fmt: skip
+"""Columns of the table of runs besides the scores."""
 
 
 def run_table(records: Sequence[Record], labels: dict) -> Table:
@@ -575,24 +532,29 @@ def run_table(records: Sequence[Record], labels: dict) -> Table:
             "complete": int(record.facts.complete),
             "verdict": record.facts.verdict,
             "reasons": "; ".join(record.facts.reasons),
-            "accuracy": metrics.final_accuracy(record),
+            column_of(record.score, _OF_RUNS): metrics.final_score(record),
             "wall_s": metrics.wall_seconds(record),
             "config_hash": record.facts.config_hash,
             "path": str(record.path),
         }
         for record in records
     ]
-    cells = (
+    scores = {column_of(record.score, _OF_RUNS): record.score for record in records}
+
+    def final(name: str, score: StoredScore) -> Column:
+        return Column(with_unit(score), lambda row: score_number(score, row[name], 4))
+
+    columns = (
         _text("file", "file"),
         _text("group", "group"),
         _count("seed", "seed"),
         _count("nodes", "nodes"),
         _count("ranks", "ranks"),
         _count("cycles", "cycles"),
-        Cell("complete", lambda row: "yes" if row["complete"] else "no", numeric=False),
+        Column("complete", lambda row: "yes" if row["complete"] else "no", numeric=False),
         _text("verdict", "verdict"),
-        _number("accuracy", "accuracy", 4),
+        *(final(name, score) for name, score in scores.items()),
         _number("wall s", "wall_s", 2),
     )
     note = "VALID means that a run is complete and consistent, not that it learnt well."
-    return Table("runs", "Runs", note, pd.DataFrame(rows), cells)
+    return Table("runs", "Runs", note, pd.DataFrame(rows), columns, tuple(scores))

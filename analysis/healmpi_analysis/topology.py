@@ -1,4 +1,7 @@
-"""Measure a recorded overlay: in-degree, clustering, path length and diameter.
+"""The recorded overlay at the end of a cycle, its in-degree, clustering, path length and diameter.
+
+Only cycles whose views were recorded have one (`results.views_every`). A topology that never
+changes is recorded once.
 
 Edges go from a node to the entries of its view. Distances and clustering use the undirected graph.
 A node's own id in its view counts for the in-degree, but is not an edge. Views of dead nodes, and
@@ -13,14 +16,17 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 import numpy as np
+import scipy
+
+from healmpi_analysis.source import Source
 
 MOST_STARTS = 1024
 PIECE_BYTES = 32 * 1024 * 1024
 """Memory for one step of the searches."""
 
-DENSE = 2048
-"""Largest graph whose clustering is computed with dense matrices. In larger ones, 1024 evenly
-spaced nodes are used."""
+ALL_CLUSTERED = 2048
+"""Largest graph in which all nodes are used for the clustering. In larger ones, 1024 evenly spaced
+nodes are."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,13 +63,43 @@ def overlay(views: np.ndarray, alive: np.ndarray) -> Overlay:
     live = np.flatnonzero(alive)
     place = np.full(len(alive) + 1, -1)  # the last entry is for empty slots, -1
     place[live] = np.arange(len(live))
-    targets = place[
-        np.where((views[live] >= 0) & (views[live] < len(alive)), views[live], len(alive))
-    ]
+    known = (views[live] >= 0) & (views[live] < len(alive))
+    targets = place[np.where(known, views[live], len(alive))]
     sources = np.broadcast_to(np.arange(len(live))[:, None], targets.shape)
     pairs = _distinct(sources[targets >= 0], targets[targets >= 0], len(live))
     in_degree = np.bincount(pairs[:, 1], minlength=len(live))
     return Overlay(live, pairs[pairs[:, 0] != pairs[:, 1]], in_degree)
+
+
+@dataclass(frozen=True, slots=True)
+class Moment:
+    """The overlay at the end of one recorded cycle. alive, is_hub: bool [nodes]."""
+
+    cycle: int
+    alive: np.ndarray
+    is_hub: np.ndarray
+    graph: Overlay
+
+    @property
+    def edges(self) -> np.ndarray:
+        """The ids of each live node and the entries of its view: int [edges, 2]."""
+        return self.graph.live[self.graph.edges]
+
+
+def recorded(source: Source) -> np.ndarray:
+    """Return the indices of the recorded views whose cycles are part of the run."""
+    return np.flatnonzero(np.isin(source.view_cycles(), source.cycles))
+
+
+def moment_of(source: Source, place: int) -> Moment:
+    """Return the overlay of one of the recorded cycles.
+
+    place: its index among the recorded views.
+    """
+    cycle = int(source.view_cycles()[place])
+    row = int(np.searchsorted(source.cycles, cycle))
+    alive, hub = (source.read(name, row, row + 1)[0] != 0 for name in ("alive", "is_hub"))
+    return Moment(cycle, alive, alive & hub, overlay(source.views(place), alive))
 
 
 def measures(graph: Overlay) -> Measures:
@@ -71,17 +107,10 @@ def measures(graph: Overlay) -> Measures:
     count = len(graph.live)
     if count < 2:
         return Measures(*([np.nan] * 4))
-    neighbours = _undirected(graph)
+    both = np.concatenate([graph.edges, graph.edges[:, ::-1]])
+    neighbours = _distinct(both[:, 0], both[:, 1], count)
     path, diameter = _distances(neighbours, count)
     return Measures(float(graph.in_degree.max()), _clustering(neighbours, count), path, diameter)
-
-
-def _undirected(graph: Overlay) -> np.ndarray:
-    """Return every edge in both directions, sorted, each once: int [2 * pairs, 2]."""
-    sources, targets = graph.edges.T
-    return _distinct(
-        np.concatenate([sources, targets]), np.concatenate([targets, sources]), len(graph.live)
-    )
 
 
 def _distinct(sources: np.ndarray, targets: np.ndarray, count: int) -> np.ndarray:
@@ -90,7 +119,10 @@ def _distinct(sources: np.ndarray, targets: np.ndarray, count: int) -> np.ndarra
 
 
 def _distances(edges: np.ndarray, count: int) -> tuple[float, float]:
-    """Return the mean and the largest number of hops between different nodes."""
+    """Return the mean and the largest number of hops between different nodes.
+
+    edges: in both directions, sorted.
+    """
     starts = np.unique(np.linspace(0, count - 1, min(count, MOST_STARTS)).astype(int))
     reached = np.zeros((count, -(-len(starts) // 64) * 8), np.uint8)
     bits = np.arange(len(starts))
@@ -103,7 +135,7 @@ def _distances(edges: np.ndarray, count: int) -> tuple[float, float]:
         for nodes, first, neighbours in pieces:
             # A node is reached by all searches that have reached one of its neighbours.
             wider[nodes] |= np.bitwise_or.reduceat(words[neighbours], first, axis=0)
-        now = int(_bit_counts(wider))
+        now = int(_ONES[wider.view(np.uint8)].sum(dtype=np.int64))
         if now == found:
             return np.inf, np.inf
         hops += 1
@@ -123,13 +155,8 @@ def _pieces(edges: np.ndarray, words: int) -> list[tuple[np.ndarray, np.ndarray,
     while start < len(nodes):
         fits = np.searchsorted(ends, first[start] + PIECE_BYTES // (8 * words), side="right")
         stop = max(start + 1, int(fits))
-        found.append(
-            (
-                nodes[start:stop],
-                first[start:stop] - first[start],
-                edges[first[start] : ends[stop - 1], 1],
-            )
-        )
+        neighbours = edges[first[start] : ends[stop - 1], 1]
+        found.append((nodes[start:stop], first[start:stop] - first[start], neighbours))
         start = stop
     return found
 
@@ -137,36 +164,23 @@ def _pieces(edges: np.ndarray, words: int) -> list[tuple[np.ndarray, np.ndarray,
 _ONES = np.unpackbits(np.arange(256, dtype=np.uint8)[:, None], axis=1).sum(axis=1).astype(np.uint8)
 
 
-def _bit_counts(words: np.ndarray) -> int:
-    return int(_ONES[words.view(np.uint8)].sum(dtype=np.int64))
-
-
 def _clustering(edges: np.ndarray, count: int) -> float:
     """Return the mean local clustering coefficient.
 
     A node with fewer than two neighbours counts as 0.
     """
-    looked_at = (
-        np.arange(count)
-        if count <= DENSE
-        else np.unique(np.linspace(0, count - 1, MOST_STARTS).astype(int))
+    starts = min(count, MOST_STARTS) if count > ALL_CLUSTERED else count
+    nodes = np.unique(np.linspace(0, count - 1, starts).astype(int))
+    links = scipy.sparse.csr_array(
+        (np.ones(len(edges)), (edges[:, 0], edges[:, 1])), (count, count)
     )
-    neighbours = np.zeros((count, count), np.float32 if count <= DENSE else bool)
-    neighbours[edges[:, 0], edges[:, 1]] = 1
-    degree = np.bincount(edges[:, 0], minlength=count).astype(np.float64)[looked_at]
-    if count <= DENSE:
-        triangles = ((neighbours @ neighbours) * neighbours).sum(axis=1, dtype=np.float64)
-    else:
-        triangles = np.array(
-            [
-                neighbours[np.ix_(mine, mine)].sum()
-                for mine in (np.flatnonzero(neighbours[node]) for node in looked_at)
-            ]
-        )
-    possible = degree * (degree - 1)
-    return float(
-        np.divide(triangles, possible, out=np.zeros_like(degree), where=possible > 0).mean()
-    )
+    found = []
+    # In pieces, because neighbours of hubs reach nearly all nodes in two steps.
+    for piece in np.array_split(nodes, 1 + 16 * len(nodes) * count // PIECE_BYTES):
+        mine = links[piece]
+        triangles, degree = (mine @ links).multiply(mine).sum(axis=1), mine.sum(axis=1)
+        found.append(triangles / np.maximum(1, degree * (degree - 1)))
+    return float(np.concatenate(found).mean())
 
 
 def to_networkx(views: np.ndarray, alive: np.ndarray, is_hub: np.ndarray | None = None):

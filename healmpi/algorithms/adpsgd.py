@@ -83,7 +83,7 @@ class AdPsgd(Rule):
         theirs: Any = message.payload
         if self.average.takes(theirs):
             self.model = self.average.combine((self.model, theirs, mine), (1.0, 0.5, -0.5))
-            self.take_in(tick, self._cycle, [message])
+            self.record_update(tick, self._cycle, [message])
 
     def alarm(self, tick: int) -> list[Action]:
         """Stop waiting for the neighbour's answer."""

@@ -1,6 +1,8 @@
-"""How hubs agree on a group by point-to-point messages, before any of them enters a collective.
+"""How hubs average among themselves: the base class `HubAveraging`, and averaging in a group.
 
-The protocol is healmpi's own (docs/algorithms.md, "How hubs average"). In each attempt, the
+`HubAveraging` says when which way is used. In a group, hubs average in a collective. They first
+agree on the group by point-to-point messages, because a collective with a missing member would
+hang. The protocol is healmpi's own (docs/algorithms.md, "How hubs average"). In each attempt, the
 coordinator is the hub with the smallest id that a hub knows and does not suspect. A hub promises to
 join one coordinator, and all that have promised form the group. Ticks after the start of an
 attempt, which takes ATTEMPT_TICKS:
@@ -98,10 +100,10 @@ def read_commit(message: Message) -> Commitment:
     )
 
 
-GROUP_PROPOSE = kind("group_propose", pledges=True)
+GROUP_PROPOSE = kind("group_propose", promises=True)
 """Proposal to join a group. number: the attempt."""
 
-GROUP_PROMISE = kind("group_promise", pledges=True, weighs=True)
+GROUP_PROMISE = kind("group_promise", promises=True, weighs=True)
 """Promise to join. number: the weight of the sender's average.
 
 If hubs need not be ready at the same time, a missing answer would cost time. Then two more numbers
@@ -118,7 +120,7 @@ GROUP_COMMIT = kind("group_commit", commitment=read_commit)
 KINDS = (GROUP_PROPOSE, GROUP_PROMISE, GROUP_COMMIT)
 
 
-class Phase(Enum):
+class AttemptPhase(Enum):
     """State of a hub in an attempt."""
 
     ELECTING = auto()  # waits for a proposal
@@ -130,24 +132,92 @@ class Phase(Enum):
     ENDED = auto()  # there is a result, or there will be none
 
 
-class Agreement(Stateful):
-    """One hub.
+class HubAveraging(Stateful):
+    """How a hub averages with the other hubs of its view.
+
+    There are two ways, which `rule.hub_exchange` selects:
+
+    - 'group', the default: `Agreement`. The hubs agree on a group and average in an MPI collective.
+      With more than two hubs this moves fewer bytes, and all members get the same average.
+    - 'p2p', as published: `exchange.HubExchange`. Each hub sends its average to all others and
+      averages what has arrived. This takes fewer ticks, but hubs can have different averages if
+      messages are lost.
 
     Arguments:
 
     - nodes: number of nodes in the run
-    - attempts: number of attempts in a cycle
     - pace: how long messages may take
     - most: largest weight of a hub's average
-    - checked: all members must confirm the same member list before the reduction begins
 
     Attributes:
 
-    - result: after the end, float32 [size], or None if no member had a model
-    - group: the last group that the hub entered in this cycle
+    - wake: the next tick in which `alarm` must be called
+    - result: after the end, float32 [size], or None if no hub had a model
+    - latest: the tick by which all other hubs are ready to average; NEVER: unknown
     """
 
+    latest: int = NEVER
+
     borrowed: ClassVar[frozenset[str]] = frozenset(("_overlay", "_pace"))
+
+    def __init__(self, node: int, nodes: int, overlay: Overlay, pace: Pace, most: int):
+        self._node, self._nodes, self._overlay, self._pace = node, nodes, overlay, pace
+        self._most, self._cycle, self.wake = most, 0, NEVER
+        self.result: np.ndarray | None = None
+
+    def _behind(self, tick: int) -> int:
+        """Return how much later than now other hubs may be ready."""
+        return min(self._pace.apart, max(0, self.latest - tick))
+
+    @property
+    def ended(self) -> bool:
+        """Whether there is a result, or will be none."""
+        raise NotImplementedError
+
+    @property
+    def group(self) -> EnterGroup | Commitment | None:
+        """The hubs whose averages are in the result; None if there is only this one."""
+        raise NotImplementedError
+
+    def begin(
+        self, tick: int, cycle: int, average: np.ndarray | None, weight: int, size: int
+    ) -> list[Action]:
+        """Begin to average in a cycle.
+
+        average: this hub's average, float32 [size]; None if it has no models, with `weight` 0.
+        """
+        raise NotImplementedError
+
+    def keep(self, tick: int, messages: Sequence[Message], is_hub: bool) -> list[Action]:
+        """Handle messages that arrive while this hub does not average with others.
+
+        Needed if hubs are not ready at the same time.
+        """
+        raise NotImplementedError
+
+    def receive(self, tick: int, messages: Sequence[Message]) -> list[Action]:
+        """Handle messages of this cycle."""
+        raise NotImplementedError
+
+    def alarm(self, tick: int) -> list[Action]:
+        """Handle the deadline `wake`."""
+        raise NotImplementedError
+
+    def averaged(self, event: GroupAveraged) -> list[Action]:
+        """Handle the average of a group that was entered."""
+        return []
+
+    def abandoned(self, event: GroupAbandoned) -> list[Action]:
+        """Handle the end of an abandoned group."""
+        return []
+
+
+class Agreement(HubAveraging):
+    """One hub that averages in groups.
+
+    - attempts: number of attempts in a cycle
+    - checked: all members must confirm the same member list before the reduction begins
+    """
 
     def __init__(
         self,
@@ -159,25 +229,18 @@ class Agreement(Stateful):
         most: int = 2**31 - 1,
         checked: bool = False,
     ):
-        self._most, self._checked = most, checked
+        super().__init__(node, nodes, overlay, pace, most)
+        self._attempts, self._checked = attempts, checked
         self._more = pace.hop if checked else 0  # additional time of an attempt
         # For each epoch of this cycle: the members that the coordinator has reported.
-        self._heard_of: dict[int, tuple[int, ...]] = {}
+        self._member_lists: dict[int, tuple[int, ...]] = {}
         # Coordinators that have sent different member lists.
-        self._exposed: set[int] = set()
-        self._node, self._nodes, self._attempts, self._overlay, self._pace = (
-            node,
-            nodes,
-            attempts,
-            overlay,
-            pace,
-        )
-        self.phase, self.wake = Phase.ENDED, NEVER
-        self.group: EnterGroup | None = None
-        self.result: np.ndarray | None = None
+        self._contradictory: set[int] = set()
+        self.phase = AttemptPhase.ENDED
+        self._group: EnterGroup | None = None  # the last group that the hub entered in this cycle
         # Cycle, epoch and members of the last successful group that this hub has coordinated.
         self._last_group: tuple[int, int, tuple[int, ...]] = (NEVER, 0, ())
-        self._cycle = self._attempt = self._weight = self._size = 0
+        self._attempt = self._weight = self._size = 0
         self._end_of_attempt = 0
         self._average: np.ndarray | None = None
         self._suspects: set[int] = set()
@@ -192,9 +255,9 @@ class Agreement(Stateful):
         """Return the state between cycles. In lockstep this is only the last successful group."""
         if not self._pace.free:
             return {"last_group": self._last_group}
-        group, self.group = self.group, None
+        group, self._group = self._group, None
         found = super().state() | {"group": None if group is None else tuple(group)}
-        self.group = group
+        self._group = group
         return found
 
     def restore(self, state: dict[str, Any]) -> None:
@@ -202,30 +265,28 @@ class Agreement(Stateful):
             self._last_group = state["last_group"]
             return
         super().restore(state)
-        self.group = None if state["group"] is None else EnterGroup(*state["group"])
+        self._group = None if state["group"] is None else EnterGroup(*state["group"])
 
     @property
     def ended(self) -> bool:
-        """Whether there is a result, or will be none."""
-        return self.phase is Phase.ENDED
+        return self.phase is AttemptPhase.ENDED
+
+    @property
+    def group(self) -> EnterGroup | None:
+        return self._group
 
     def begin(
         self, tick: int, cycle: int, average: np.ndarray | None, weight: int, size: int
     ) -> list[Action]:
-        """Start the first attempt of a cycle.
-
-        average: this hub's average, float32 [size]; None if it has no models, with `weight` 0.
-        """
+        """Start the first attempt of a cycle."""
         self._cycle, self._average, self._weight, self._size = cycle, average, weight, size
-        (
-            self._suspects,
-            self._attempt,
-            self._coordinator,
-            self._promises,
-            self.group,
-            self.result,
-        ) = set(), 0, -1, {}, None, None
-        self._heard_of, self._exposed = {}, set()
+        self._suspects = set()
+        self._attempt = 0
+        self._coordinator = -1
+        self._promises = {}
+        self._group = None
+        self.result = None
+        self._member_lists, self._contradictory = {}, set()
         actions = self._next_attempt(tick)
         offers, self._offers = self._offers, {}
         return [*actions, *self.receive(tick, list(offers.values()))]
@@ -233,10 +294,9 @@ class Agreement(Stateful):
     # Messages.
 
     def keep(self, tick: int, messages: Sequence[Message], is_hub: bool) -> list[Action]:
-        """Handle messages that arrive while this hub is not trying to agree.
+        """Store proposals and decline what this hub cannot take part in.
 
-        Needed if hubs are not ready at the same time: a proposer then waits for hubs that are not
-        ready yet.
+        The coordinator waits for hubs that are not ready yet.
         """
         if not is_hub:
             return self._refuse(tick, messages)
@@ -271,18 +331,18 @@ class Agreement(Stateful):
             kind = message.kind
             if (
                 kind == GROUP_PROPOSE
-                and self.phase is Phase.ELECTING
-                and message.source not in self._exposed
+                and self.phase is AttemptPhase.ELECTING
+                and message.source not in self._contradictory
             ):
                 offers.append(message)
             elif message.number <= WITNESS and kind == GROUP_PROMISE:
                 actions += self._compare(message)
             elif kind == GROUP_PROMISE and message.number >= 0:
-                if self.phase is Phase.PROPOSED and message.cycle == self._cycle:
+                if self.phase is AttemptPhase.PROPOSED and message.cycle == self._cycle:
                     self._promises[message.source] = min(message.number, self._most)
             elif (
                 kind == GROUP_COMMIT
-                and self.phase is Phase.PROMISED
+                and self.phase is AttemptPhase.PROMISED
                 and message.source == self._coordinator
             ):
                 actions += self._follow(tick, message)
@@ -301,14 +361,14 @@ class Agreement(Stateful):
         ]
         actions = (
             []
-            if self._coordinator == self._node and self.phase is Phase.PROPOSED
+            if self._coordinator == self._node and self.phase is AttemptPhase.PROPOSED
             else self._refuse(tick, messages)
         )
-        if self.phase is Phase.PROPOSED:
+        if self.phase is AttemptPhase.PROPOSED:
             self._asked -= len(refused)
             if len(self._promises) >= self._asked:
                 actions += self._commit(tick)
-        elif self.phase is Phase.ELECTING and self._coordinator in refused:
+        elif self.phase is AttemptPhase.ELECTING and self._coordinator in refused:
             actions += self.alarm(tick)
         return actions
 
@@ -317,13 +377,18 @@ class Agreement(Stateful):
     def alarm(self, tick: int) -> list[Action]:
         """Handle a deadline."""
         phase = self.phase
-        if phase is Phase.PROPOSED:
+        if phase is AttemptPhase.PROPOSED:
             return self._commit(tick)
-        if phase is Phase.COMMITTED:
+        if phase is AttemptPhase.COMMITTED:
             return self._enter(tick)
-        if phase is Phase.ELECTING or phase is Phase.PROMISED:
+        if phase is AttemptPhase.ELECTING or phase is AttemptPhase.PROMISED:
             self._suspects.add(self._coordinator)
-        if phase in (Phase.ELECTING, Phase.PROMISED, Phase.ENTERED, Phase.BROKEN):
+        if phase in (
+            AttemptPhase.ELECTING,
+            AttemptPhase.PROMISED,
+            AttemptPhase.ENTERED,
+            AttemptPhase.BROKEN,
+        ):
             self._attempt += 1
             return self._next_attempt(tick)
         return []
@@ -331,12 +396,13 @@ class Agreement(Stateful):
     def _next_attempt(self, tick: int) -> list[Action]:
         if self._attempt >= self._attempts:
             return self._without_others("alone")
-        self._end_of_attempt = tick + attempt_time(self._pace) + self._more
-        believed = [hub for hub in sorted(self._overlay.hubs()) if hub not in self._suspects]
+        pace = self._pace._replace(apart=self._behind(tick))
+        self._end_of_attempt = tick + attempt_time(pace) + self._more
+        hubs = [hub for hub in sorted(self._overlay.hubs()) if hub not in self._suspects]
         # If all hubs are suspected, there is nobody to wait for.
-        self._coordinator = believed[0] if believed else self._node
+        self._coordinator = hubs[0] if hubs else self._node
         if self._coordinator != self._node:
-            self.phase, self.wake = Phase.ELECTING, self._end_of_attempt
+            self.phase, self.wake = AttemptPhase.ELECTING, self._end_of_attempt
             asked = Message(
                 GROUP_PROMISE, self._node, self._coordinator, self._cycle, tick, None, ASKED
             )
@@ -345,7 +411,7 @@ class Agreement(Stateful):
         if not others:
             return self._without_others("solo")
         self._promises, self._asked = {}, len(others)
-        self.phase, self.wake = Phase.PROPOSED, tick + 2 * self._pace.hop + self._pace.apart
+        self.phase, self.wake = AttemptPhase.PROPOSED, tick + 2 * pace.hop + pace.apart
         return [
             Message(GROUP_PROPOSE, self._node, hub, self._cycle, tick, None, self._attempt)
             for hub in others
@@ -358,9 +424,9 @@ class Agreement(Stateful):
         """
         self._coordinator = offer.source
         self._end_of_attempt = (
-            tick + 2 * (self._pace.hop + self._pace.haul) + self._pace.apart + self._more
+            tick + 2 * (self._pace.hop + self._pace.haul) + self._behind(tick) + self._more
         )
-        self.phase, self.wake = Phase.PROMISED, self._end_of_attempt
+        self.phase, self.wake = AttemptPhase.PROMISED, self._end_of_attempt
         return Message(
             GROUP_PROMISE, self._node, offer.source, offer.cycle, tick, None, self._weight
         )
@@ -373,15 +439,15 @@ class Agreement(Stateful):
         members = tuple(sorted(weight_of))
         weights = tuple(weight_of[member] for member in members)
 
-        # The epoch stays the same while the same members succeed in consecutive cycles: the world
-        # then reuses their communicator.
+        # The epoch stays the same while the same members succeed in consecutive cycles: the
+        # transport then reuses their communicator.
         last_cycle, epoch, last_members = self._last_group
         reused = last_members == members and last_cycle == self._cycle - 1
         if not reused or self._pace.free:
             # Without common ticks each attempt has its own epoch, so that a late member of the last
             # one is not taken for a member of this one.
             epoch = self._new_epoch()
-        self.group = EnterGroup(
+        self._group = EnterGroup(
             self._named(epoch, members),
             members,
             weights,
@@ -389,8 +455,8 @@ class Agreement(Stateful):
             reused,
             self._checked,
         )
-        self.phase, self.wake = Phase.COMMITTED, tick + self._pace.hop
-        self._epoch, self._heard_of[epoch] = epoch, members
+        self.phase, self.wake = AttemptPhase.COMMITTED, tick + self._pace.hop
+        self._epoch, self._member_lists[epoch] = epoch, members
         number = ~(epoch * 2 + reused) if self._checked else epoch * 2 + reused
         others = [member for member in members if member != self._node]
         return [
@@ -411,27 +477,25 @@ class Agreement(Stateful):
         All members enter one hop after it was sent, even if it arrives earlier.
         """
         epoch, members, weights, reused, checked = read_commit(message)
-        self.group = EnterGroup(epoch, members, weights, self._contribution(), reused, checked)
+        self._group = EnterGroup(epoch, members, weights, self._contribution(), reused, checked)
         self._epoch = (~message.number if checked else message.number) // 2
-        self._heard_of[self._epoch] = members
-        self.phase, self.wake = Phase.COMMITTED, message.tick + self._pace.hop
+        self._member_lists[self._epoch] = members
+        self.phase, self.wake = AttemptPhase.COMMITTED, message.tick + self._pace.hop
         return self._enter(tick) if self.wake <= tick else []
 
     def _enter(self, tick: int) -> list[Action]:
-        assert self.group is not None
+        assert self._group is not None
         # An outcome always arrives, unless the node itself is absent then.
-        self.phase, self.wake = (
-            Phase.ENTERED,
-            tick + 2 * self._pace.haul + 2 if self._pace.free else NEVER,
-        )
-        return [self.group]
+        self.phase = AttemptPhase.ENTERED
+        self.wake = tick + 2 * self._pace.haul + 2 if self._pace.free else NEVER
+        return [self._group]
 
     # Outcomes.
 
     def averaged(self, event: GroupAveraged) -> list[Action]:
         """Handle the average of the group."""
-        group = self.group
-        if self.phase is not Phase.ENTERED or group is None or event.epoch != group.epoch:
+        group = self._group
+        if self.phase is not AttemptPhase.ENTERED or group is None or event.epoch != group.epoch:
             return []
         self._last_group = (
             (self._cycle, self._epoch, group.members)
@@ -444,21 +508,27 @@ class Agreement(Stateful):
 
     def abandoned(self, event: GroupAbandoned) -> list[Action]:
         """Handle an abandoned reduction, in which a member crashed. Retry when the attempt ends."""
-        if self.phase is not Phase.ENTERED or self.group is None or event.epoch != self.group.epoch:
+        if (
+            self.phase is not AttemptPhase.ENTERED
+            or self._group is None
+            or event.epoch != self._group.epoch
+        ):
             return []
         self._last_group = (NEVER, 0, ())
-        self.phase, self.wake = Phase.BROKEN, self._end_of_attempt
-        actions: list[Action] = [self._report("abandoned", self.group)]
+        self.phase, self.wake = AttemptPhase.BROKEN, self._end_of_attempt
+        actions: list[Action] = [self._report("abandoned", self._group)]
         if event.tick >= self.wake:
             return actions + self.alarm(event.tick)
-        return actions + self._bear_witness(event.tick, self.group) if self._checked else actions
+        return (
+            actions + self._send_member_list(event.tick, self._group) if self._checked else actions
+        )
 
     # Contradictory member lists.
 
     def _named(self, epoch: int, members: tuple[int, ...]) -> int:
         return name_of(epoch, members) if self._checked else epoch
 
-    def _bear_witness(self, tick: int, group: EnterGroup) -> list[Action]:
+    def _send_member_list(self, tick: int, group: EnterGroup) -> list[Action]:
         """Send the member list to all other hubs, because not all members have arrived."""
         others = {*self._overlay.hubs(), *group.members} - {self._node}
         return to_each(
@@ -474,10 +544,14 @@ class Agreement(Stateful):
     def _compare(self, message: Message) -> list[Action]:
         """Compare the list that another hub has received with this hub's list."""
         epoch = WITNESS - message.number
-        coordinator, mine = epoch % self._nodes, self._heard_of.get(epoch)
-        if mine is None or mine == message.payload or coordinator in (self._node, *self._exposed):
+        coordinator, mine = epoch % self._nodes, self._member_lists.get(epoch)
+        if (
+            mine is None
+            or mine == message.payload
+            or coordinator in (self._node, *self._contradictory)
+        ):
             return []
-        self._exposed.add(coordinator)
+        self._contradictory.add(coordinator)
         self._suspects.add(coordinator)
         return [
             GroupReport(
@@ -501,7 +575,7 @@ class Agreement(Stateful):
 
         outcome: 'solo' if no other hub has promised, 'alone' if no attempt is left.
         """
-        self.group = None
+        self._group = None
         alone = (self._node,)
         report = GroupReport(
             self._attempt,
@@ -516,4 +590,4 @@ class Agreement(Stateful):
         return [report]
 
     def _end(self, result: np.ndarray | None) -> None:
-        self.phase, self.wake, self.result = Phase.ENDED, NEVER, result
+        self.phase, self.wake, self.result = AttemptPhase.ENDED, NEVER, result

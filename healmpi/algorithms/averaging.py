@@ -1,8 +1,8 @@
 """The base class of averaging rules, and the sum in a fixed order that they use.
 
 Floating-point addition is not associative, so the order is part of the result: vectors are added
-one by one in the given order, which is that of node ids. The shipped rules are in `averages/`, a
-file for each; a custom one is set by `rule.average = "module:Name"`.
+one by one in the given order, which is that of node ids. The shipped rules are in `averages/`; a
+custom one is set by `rule.average = "module:Name"`.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ class Average(Configured):
       then also average slices. If both are False, hubs exchange whole vectors.
     - centred: it starts from the own model of the node that averages. `around` is then called
       instead of `average`.
-    - shows: the result has NaN or infinity if a vector does. Vectors are then checked only
+    - propagates_nan: the result has NaN or infinity if a vector does. Vectors are then checked only
       in that case.
     """
 
@@ -79,7 +79,7 @@ class Average(Configured):
     elementwise: ClassVar[bool] = True
     measures: ClassVar[bool] = False
     centred: ClassVar[bool] = False
-    shows: ClassVar[bool] = False
+    propagates_nan: ClassVar[bool] = False
 
     _hubs: Average | None = None
     _clients: Average | None = None
@@ -154,7 +154,7 @@ class Average(Configured):
         - weights: integers >= 0, one for each vector; by default all 1
         - own: the model of the node that averages, if it is one of the vectors
         """
-        if self.shows and vectors and (weights is None or 0 not in weights):
+        if self.propagates_nan and vectors and (weights is None or 0 not in weights):
             # The fast path for nearly all calls.
             result = self._made(vectors, [1] * len(vectors) if weights is None else weights, own)
             if math.isfinite(result.dot(result)):
@@ -176,7 +176,7 @@ class Average(Configured):
             weights = [1] * len(vectors)
         elif 0 in weights:
             places = [place for place in places if weights[place]]
-        if self.shows and len(places) == len(vectors) > 0:
+        if self.propagates_nan and len(places) == len(vectors) > 0:
             result = self._made(vectors, weights, own)
             if is_finite(result):
                 return result, places
@@ -242,17 +242,29 @@ class Average(Configured):
         if averaged and self.falls_short(averaged):
             self._counts.short[self._node] += 1
 
-    def feared(self, count: int) -> int:
+    def expected_byzantine(self, count: int) -> int:
         """Return how many of `count` models may be Byzantine, according to the options."""
         return 0
 
-    def borne(self, count: int) -> int:
+    def max_byzantine(self, count: int) -> int:
         """Return how many Byzantine models among `count` the rule tolerates."""
         return 0
 
+    # Earlier names of these methods. Custom rules can define either.
+    feared = expected_byzantine
+    borne = max_byzantine
+
+    def __init_subclass__(cls, **options: Any) -> None:
+        super().__init_subclass__(**options)
+        for name, earlier in (("expected_byzantine", "feared"), ("max_byzantine", "borne")):
+            defined = vars(cls).get(name) or vars(cls).get(earlier)
+            if defined is not None:
+                setattr(cls, name, defined)
+                setattr(cls, earlier, defined)
+
     def falls_short(self, count: int) -> bool:
         """Whether more models may be Byzantine than the rule tolerates."""
-        return self.feared(count) > max(0, self.borne(count))
+        return self.expected_byzantine(count) > max(0, self.max_byzantine(count))
 
     def average(self, vectors: Sequence[np.ndarray], weights: Sequence[int]) -> np.ndarray:
         """Return the average of vectors with positive weights: float32 [size], a new array.

@@ -16,20 +16,25 @@ s is `fanout`, d is `delta_ticks`. Some options change these steps:
   'samples' a message carries the size of the sender's shard.
 - `participation`: a client that does not take part sends no model, but requests the
   global one (participation.py).
+- `newcomers_ask`: a node that joins during the run requests the global model before it trains.
 - `hubs_train`: a hub trains while it collects, and adds its own model. If that is late, it counts
   in the next round, like a late model of a client.
-- `hub_exchange`: hubs average in a group (agreement.py), or send each other
-  their averages (exchange.py).
-- `control_variates`: SCAFFOLD (variates.py).
+- `hub_exchange`: hubs average in a group, or send each other their averages:
+  `agreement.HubAveraging`.
+- `control_variates`: SCAFFOLD, see `ControlVariates`.
+- `outer`: a hub takes a step of an outer optimizer from the last global model towards the average
+  of its clients' models (outer.py), before it averages with the other hubs. Members of a group thus
+  end with the same model, whichever models and momentum they had.
 
-If messages take longer than a tick, a hub collects for the time that `Pace` allows, or until
-the usual number of models has arrived (`quorum`). A later model counts in the next round or is
-dropped (`late`). A client that is still waiting for its answer when the next cycle begins
-misses that round.
+`Central.collecting_time` is how long a hub waits for its clients. If messages take longer than a
+tick, it stops as soon as the usual number of models has arrived (`quorum`). A later model counts in
+the next round or is dropped (`late`). A client that is still waiting for its answer when the next
+cycle begins misses that round.
 """
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from enum import Enum, auto
@@ -38,12 +43,23 @@ from typing import Any, ClassVar
 import numpy as np
 
 from healmpi.algorithms import agreement
-from healmpi.algorithms.agreement import ATTEMPT_TICKS, Agreement, attempt_time
-from healmpi.algorithms.exchange import EXCHANGE_TICKS, HUB_AVERAGE, Exchange
-from healmpi.algorithms.fanout import check_fanout, fanout_option
-from healmpi.algorithms.participation import MODEL_REQUEST, participation_option
+from healmpi.algorithms.agreement import ATTEMPT_TICKS, Agreement, HubAveraging, attempt_time
+from healmpi.algorithms.exchange import EXCHANGE_TICKS, HUB_AVERAGE, HubExchange
+from healmpi.algorithms.outer import (
+    NONE,
+    RATES,
+    momentum_option,
+    outer_of,
+    outer_option,
+    rate_option,
+)
+from healmpi.algorithms.participation import (
+    MODEL_REQUEST,
+    check_fanout,
+    fanout_option,
+    participation_option,
+)
 from healmpi.algorithms.records import CentralRecord
-from healmpi.algorithms.variates import ControlVariates
 from healmpi.messages import (
     CLIENTS,
     GROUP_REDUCTION,
@@ -65,8 +81,9 @@ from healmpi.node import (
     Train,
     Trained,
 )
-from healmpi.pace import Pace
+from healmpi.pace import LOCKSTEP, Pace
 from healmpi.settings import Section, option
+from healmpi.state import Stateful
 
 GLOBAL_MODEL = kind("global_model", carries_model=True, serves=CLIENTS)
 """The global model of a hub or server, for a client."""
@@ -76,10 +93,18 @@ DEFAULT_ATTEMPTS, MOST_ATTEMPTS = 3, 100
 BY_HUBS, BY_MODELS, BY_SAMPLES = "hubs", "models", "samples"
 
 GROUP, P2P = "group", "p2p"
-"""How hubs average among themselves."""
+"""How hubs average among themselves, see `agreement.HubAveraging`."""
+
+BY_NODES = "nodes"
+"""Who remembers the outer momentum: all nodes. With `BY_HUBS` only hubs do."""
 
 NEXT, DROP = "next", "drop"
 """What happens to a model that arrives too late."""
+
+MOST_REQUESTS = 5
+"""Rounds after which a newcomer trains even if it has received no global model."""
+
+NOTHING: tuple[int, frozenset[int]] = (0, frozenset())
 
 HEAVIEST = 2**31 - 1
 """Largest weight in a message between hubs, where weights are sent as 32-bit numbers."""
@@ -118,6 +143,11 @@ class CentralSettings(Section):
         "Whether hubs and servers also train, and include their own model in the "
         "average. In the publications they do not, so their samples are not used.",
     )
+    newcomers_ask: bool = option(
+        False,
+        "Whether a node that joins during the run (churn) first requests the global model. "
+        "Otherwise it trains and sends its initial model, which is averaged with the others.",
+    )
     control_variates: bool = option(
         False,
         "SCAFFOLD: clients correct their gradients with control variates, which are "
@@ -150,7 +180,22 @@ class CentralSettings(Section):
         low=0.0,
         high=1.0,
     )
+    trains_on: bool = option(
+        False,
+        "Simulated and real time: whether a node trains on if it has no answer by the time at which "
+        "answers usually arrive. It takes over a later one. Otherwise it waits for up to two more "
+        "cycles.",
+    )
     participation: float = participation_option()
+    outer: str = outer_option()
+    outer_rate: float = rate_option()
+    outer_momentum: float = momentum_option()
+    outer_memory: str = option(
+        BY_NODES,
+        "Who knows the momentum of 'momentum' and 'nesterov'. 'nodes': all nodes, so that new hubs "
+        "continue with it. 'hubs': it is lost with its hub, as it always is with 'adam'.",
+        choices=(BY_NODES, BY_HUBS),
+    )
 
 
 class Phase(Enum):
@@ -166,6 +211,18 @@ class Phase(Enum):
 class Central(Rule):
     """Clients train; hubs or servers average."""
 
+    _owed: tuple[int, frozenset[int]] = NOTHING
+    """A cycle in which the client has had no answer, and the hubs that it had asked."""
+
+    _overdue: np.ndarray | None = None
+    """A global model that came too late, during the next training."""
+
+    _has_sent: bool = False
+    """Whether the client has sent a model in this round, and not only a request."""
+
+    _requests: int = 0
+    """Number of rounds in which a newcomer still requests the global model instead of training."""
+
     name: ClassVar[str] = "central"
     Settings: ClassVar[type[Section]] = CentralSettings
     needs: ClassVar[str] = HUBS
@@ -177,33 +234,45 @@ class Central(Rule):
         HUB_AVERAGE,
     )
     asynchronous: ClassVar[bool] = True
+    common_model: ClassVar[bool] = True
     fleeting: ClassVar[frozenset[str]] = frozenset(
-        ("phase", "_asked", "_answers", "_models", "_late", "_start")
+        ("phase", "_asked", "_answers", "_models", "_late", "_start", "_begun", "_has_sent")
     )
 
     @classmethod
     def resolve(cls, settings: CentralSettings, topology: Any) -> CentralSettings:
         servers = topology.hubs_wanted if topology.static else 0
         attempts = settings.group_attempts or min(MOST_ATTEMPTS, max(DEFAULT_ATTEMPTS, servers))
-        settings = replace(settings, fanout=settings.fanout or 1, group_attempts=attempts)
+        settings = replace(
+            settings,
+            fanout=settings.fanout or 1,
+            group_attempts=attempts,
+            outer_rate=settings.outer_rate or RATES[settings.outer],
+        )
         check_fanout(settings, topology, HUBS)
+        if settings.control_variates and settings.outer != NONE:
+            why = "SCAFFOLD's control variates assume that the average is the next global model"
+            raise settings.refusal("outer", f"expected {NONE!r} with rule.control_variates: {why}")
         if settings.hubs_train and settings.control_variates and settings.participation < 1.0:
             why = "SCAFFOLD's update for a share of the clients does not include hubs that train"
             raise settings.refusal(
                 "hubs_train",
-                f"false with rule.control_variates and rule.participation below 1: {why}",
+                f"expected false with rule.control_variates and rule.participation below 1: {why}",
             )
         return settings
 
     @classmethod
     def check_learner(cls, settings: CentralSettings, rate: float | None) -> None:
         if settings.control_variates and rate is None:
-            needed = "learner.optimizer = 'sgd', learner.momentum = 0 and learner.proximal = 0"
+            needed = (
+                "learner.optimizer = 'sgd', the learning rate is constant, and learner.momentum, "
+                "learner.proximal and learner.clip_norm are 0"
+            )
             why = (
                 "a control variate is the mean gradient (x - y) / (K * learning_rate), "
                 "which is exact only for plain steps"
             )
-            raise settings.refusal("control_variates", f"false unless {needed}: {why}")
+            raise settings.refusal("control_variates", f"expected false unless {needed}: {why}")
 
     @classmethod
     def vector_size(cls, settings: CentralSettings, model_size: int) -> int:
@@ -213,7 +282,7 @@ class Central(Rule):
     def check_samples(cls, settings: CentralSettings, samples: int) -> None:
         if settings.weighting == BY_SAMPLES and samples > HEAVIEST:
             allowed = (
-                f"{BY_HUBS!r} or {BY_MODELS!r} with {samples} training samples; "
+                f"expected {BY_HUBS!r} or {BY_MODELS!r} with {samples} training samples; "
                 f"'samples' allows at most {HEAVIEST}"
             )
             raise settings.refusal("weighting", allowed)
@@ -234,25 +303,36 @@ class Central(Rule):
         among_hubs = (
             EXCHANGE_TICKS if settings.hub_exchange == P2P else attempt * settings.group_attempts
         )
-        return settings.delta_ticks + among_hubs + 1
+        return cls.collecting(settings, LOCKSTEP) + among_hubs + 1
 
     @classmethod
     def round_time(cls, settings: CentralSettings, pace: Pace, hubs: int) -> int:
         """Return the time of a round, with one attempt to average if there are several hubs."""
         attempt = attempt_time(pace) + settings.confirm_commits * pace.hop
         among_hubs = 0 if hubs == 1 else pace.scatter if settings.hub_exchange == P2P else attempt
-        return pace.work + settings.delta_ticks * pace.gather + among_hubs + pace.scatter
+        return cls.collecting(settings, pace) + among_hubs + pace.scatter
+
+    @staticmethod
+    def collecting(settings: CentralSettings, pace: Pace) -> int:
+        """Return how long clients that begin together need to deliver their models, in ticks.
+
+        In lockstep these are `delta_ticks`. Otherwise a tick of delta is as long as all models need
+        to arrive, and the clients' training comes on top. `_has_quorum` can end the wait earlier.
+        """
+        return pace.work + settings.delta_ticks * pace.gather
 
     def __init__(self, setup: Setup):
         super().__init__(setup)
-        self._settings = setup.settings
         self.variates = (
             ControlVariates(len(setup.model)) if setup.settings.control_variates else None
         )
-        self._rate, self._vector_size = (
-            setup.rate,
-            self.vector_size(setup.settings, len(setup.model)),
-        )
+        self.outer = outer_of(setup.settings, setup.buffers)
+        if self.outer and setup.shared:
+            self.outer.take(setup.model)
+        if setup.joins and setup.settings.newcomers_ask:
+            self._requests = MOST_REQUESTS
+        self._rate = setup.rate
+        self._vector_size = self.vector_size(setup.settings, len(setup.model))
         self._counts = setup.samples if setup.settings.weighting == BY_SAMPLES else 1
         # Largest weight of a hub's average. The number of samples of all clients is unknown.
         self._most = {BY_HUBS: 1, BY_MODELS: setup.nodes, BY_SAMPLES: HEAVIEST}[
@@ -261,7 +341,10 @@ class Central(Rule):
         self.phase = Phase.IDLE
         self.record = CentralRecord(most=self._most)
         self.trains_as_hub = setup.settings.hubs_train
+        self._trains_on = setup.settings.trains_on and setup.pace.apart > 0
         self._start = setup.model  # the model with which the last training began
+        self._begun = 0  # the tick in which the round began
+        self._buffers = setup.buffers
         self.agreement = self._among_hubs(setup, self._most)
         self._late: dict[int, Message] = {}
         # Hub: number of clients that have sent a model since the start of the last round.
@@ -269,9 +352,9 @@ class Central(Rule):
         self._new_round()
 
     @staticmethod
-    def _among_hubs(setup: Setup, most: int) -> Agreement | Exchange:
+    def _among_hubs(setup: Setup, most: int) -> HubAveraging:
         if setup.settings.hub_exchange == P2P:
-            return Exchange(
+            return HubExchange(
                 setup.node, setup.nodes, setup.overlay, setup.average.among_hubs, setup.pace, most
             )
         settings = setup.settings
@@ -290,33 +373,43 @@ class Central(Rule):
         self._answers: dict[int, Message] = {}
         self._models: dict[int, Message] = {}
 
-    def _patience(self) -> int:
-        """Return how long a client waits for answers."""
+    # How long a node waits, in ticks.
+
+    def collecting_time(self) -> int:
+        """Return how long this hub waits for the models of its clients."""
+        usual = self.collecting(self.settings, self.pace)
+        return usual + self.pace.spread if self._trains_on else usual
+
+    def answer_time(self, tick: int) -> int:
+        """Return how long a client waits for the global models of its hubs."""
         if not self.pace.apart:
-            return self.round_ticks(self._settings)
+            return self.round_ticks(self.settings)
+        if self._trains_on:
+            return max(1, self._begun + self.pace.apart + 2 * self.pace.spread - tick)
         # A late model counts in the next round, so the answer can take two rounds.
-        return 2 * self.pace.apart + self.round_time(self._settings, self.pace, 2)
+        return 2 * self.pace.apart + self.round_time(self.settings, self.pace, 2)
 
     # Start of a round.
 
     def begin(self, tick: int, cycle: int) -> list[Action]:
         """Start a round, as a hub or as a client."""
-        self._cycle = cycle
+        self._cycle, self._begun = cycle, tick
+        # It came during a training whose end the node missed, or that continues as that of a hub.
+        self._overdue = None
         late, self._late = self._late, {}
         self._usual = len((self._models.keys() | late.keys()) - {self.node}) or self._usual
         self._new_round()
         self.record = CentralRecord(most=self._most)
         if self._participants is not None and not self.overlay.followers():
             self._usual = 0  # other clients take part in each round, so their number is unknown
+        asks = self._requests > 0 and self.updated_in is None
+        self._requests = self._requests - 1 if asks else 0
         if self.overlay.is_hub():
             self._models = late
-            self.phase, self.wake = (
-                Phase.COLLECTING,
-                tick + self.pace.work + self._settings.delta_ticks * self.pace.gather,
-            )
-            return [self._train()] if self.trains_as_hub and not self.busy else []
+            self.phase, self.wake = Phase.COLLECTING, tick + self.collecting_time()
+            return [self._train()] if self.trains_as_hub and not (self.busy or asks) else []
         self._usual = 0
-        if not self.takes_part(cycle):
+        if asks or not self.takes_part(cycle):
             return self._turn_to_hubs(tick, MODEL_REQUEST, None, 0)
         self.phase, self.wake = Phase.TRAINING, NEVER
         return [self._train()]
@@ -336,13 +429,15 @@ class Central(Rule):
             share = (
                 1.0
                 if self._participants is None
-                else self._participants.share(self._cycle, self.no_clients())
+                else self._participants.share(self._cycle, self.known_hubs())
             )
             vector = self.variates.close(self._start, event.model, event.steps, self._rate, share)
-        number = self._counts if self._settings.weighting == BY_SAMPLES else 0
+        number = self._counts if self.settings.weighting == BY_SAMPLES else 0
         if self.phase is not Phase.TRAINING:
             return self._add_own(event, vector, number)
         self.model = event.model
+        if self._overdue is not None:
+            vector = self._catch_up(vector)
         self.record = self.record._replace(sent=vector, counts=self._counts)
         return self._turn_to_hubs(event.tick, MODEL, vector, number)
 
@@ -352,7 +447,7 @@ class Central(Rule):
         if self.phase is Phase.COLLECTING:
             self.model, self._models[self.node] = event.model, own
             self.record = self.record._replace(sent=vector, counts=self._counts)
-        elif self._settings.late == NEXT and self.overlay.is_hub():
+        elif self.settings.late == NEXT and self.overlay.is_hub():
             self._late[self.node] = own
         return []
 
@@ -361,9 +456,9 @@ class Central(Rule):
     ) -> list[Action]:
         """Client: send a message to random hubs, and wait for their global models."""
         hubs = self.overlay.confirmed_hubs()
-        chosen = self.rng.sample(hubs, min(self._settings.fanout, len(hubs)))
-        self._asked = frozenset(chosen)
-        self.phase, self.wake = Phase.AWAITING, tick + self._patience()
+        chosen = self.rng.sample(hubs, min(self.settings.fanout, len(hubs)))
+        self._asked, self._has_sent = frozenset(chosen), vector is not None
+        self.phase, self.wake = Phase.AWAITING, tick + self.answer_time(tick)
         return to_each(sorted(chosen), kind, self.node, self._cycle, tick, vector, number)
 
     # Messages.
@@ -372,7 +467,7 @@ class Central(Rule):
         """Handle messages. Those of other cycles and unexpected ones have no effect."""
         rest, actions = [], []
         for message in messages:
-            if not self.is_of_now(message):
+            if not self.is_current(message):
                 continue
             if message.kind == MODEL or message.kind == MODEL_REQUEST:
                 actions += self._collect(tick, message)
@@ -384,6 +479,8 @@ class Central(Rule):
                 and message.cycle == self._cycle
             ):
                 self._answers[message.source] = message
+            elif message.cycle == self._owed[0] and message.source in self._owed[1]:
+                self._receive_overdue(tick, message)
         if self.phase is Phase.COLLECTING and self._has_quorum():
             actions += self._close_collection(tick)
         if self._answers and len(self._answers) == len(self._asked):
@@ -402,7 +499,7 @@ class Central(Rule):
         """
         if self.phase is Phase.COLLECTING:
             self._models[message.source] = message
-        elif self.pace.apart and self._settings.late == NEXT and self.overlay.is_hub():
+        elif self.pace.apart and self.settings.late == NEXT and self.overlay.is_hub():
             self._late[message.source] = message
         elif self.pace.apart:
             return [Message(GLOBAL_MODEL, self.node, message.source, message.cycle, tick)]
@@ -412,7 +509,7 @@ class Central(Rule):
         """Hub: whether the usual number of models has arrived. In lockstep always False."""
         # The hub does not wait for its own model.
         own = self.node in self._models
-        quorum, turned = self._settings.quorum if self.pace.apart else 0.0, len(self._models) - own
+        quorum, turned = self.settings.quorum if self.pace.apart else 0.0, len(self._models) - own
         if not 0.0 < quorum * self._usual <= turned:
             return False
         # Clients that sent a request will send no model.
@@ -435,15 +532,17 @@ class Central(Rule):
             if answer.payload is not None
         }
         found, places = self._averaged([answer.payload for answer in answers.values()])
-        answered, vector = (
-            tuple(hub for place, hub in enumerate(answers) if place in places),
-            self.record.sent,
-        )
+        answered = tuple(hub for place, hub in enumerate(answers) if place in places)
+        vector = self.record.sent
         if found is not None:
             vector = found
-            self._hold(tick, vector, self._answers)
-        elif self.variates and vector is not None:
-            self.variates.miss()
+            self._hold_answer(vector)
+            self.record_update(tick, self._cycle, self._answers.values())
+        else:
+            if self.variates and self._has_sent:
+                self.variates.miss()
+            if self._trains_on:
+                self._owed = self._cycle, self._asked
         self.record = self.record._replace(answered=answered, kept=vector)
         self._answers = {}
         self.phase, self.wake = Phase.IDLE, NEVER
@@ -458,10 +557,51 @@ class Central(Rule):
             return average.sift(vectors)
         return (vectors[0], (0,)) if vectors and average.takes(vectors[0]) else (None, ())
 
-    def _hold(self, tick: int, vector: Any, taken: dict[int, Message]) -> None:
-        """Replace the own model by a global one. taken: the messages that it was made from."""
+    def _receive_overdue(self, tick: int, message: Message) -> None:
+        """Client: take over an answer to the last model, although the wait for it has ended.
+
+        During a training it is kept until that ends.
+        """
+        if self.phase not in (Phase.IDLE, Phase.TRAINING) or message.payload is None:
+            return
+        found, _ = self._averaged([message.payload])
+        if found is None:
+            return
+        self.record_update(tick, self._cycle, [message])
+        if self.phase is Phase.IDLE:
+            self._hold_answer(found)
+        else:
+            self._overdue, self._owed = found, NOTHING
+
+    def _catch_up(self, vector: np.ndarray) -> np.ndarray:
+        """Client: add what the training has changed to the global model that came meanwhile.
+
+        vector: what would be sent otherwise. Returns what to send instead.
+        """
+        trained, moved = self.model, vector.copy()
+        self._hold_answer(self._overdue)
+        self._overdue = None
+        model = moved[: len(trained)]
+        model += self.model - self._start
+        if self._buffers:
+            # A sum could make a variance negative.
+            model[-self._buffers :] = trained[-self._buffers :]
+        moved.flags.writeable = model.flags.writeable = False
+        self.model = model
+        return moved
+
+    def _hold_answer(self, vector: Any) -> None:
+        """Client: replace the own model by a global one."""
+        self._hold(vector)
+        if self.outer and self.settings.outer_memory == BY_HUBS:
+            self.outer.forget()
+
+    def _hold(self, vector: Any) -> None:
+        """Replace the own model by a global one."""
+        self._owed = NOTHING
         self.model = self.variates.take(vector) if self.variates else vector
-        self.take_in(tick, self._cycle, taken.values())
+        if self.outer:
+            self.outer.take(self.model)
 
     # Deadlines.
 
@@ -483,17 +623,21 @@ class Central(Rule):
         )
         if len(places) < len(contributors):
             # Ignore rejected models.
-            contributors, weights = (
-                tuple(contributors[place] for place in places),
-                [weights[place] for place in places],
-            )
+            contributors = tuple(contributors[place] for place in places)
+            weights = [weights[place] for place in places]
         # The weight is 0 without models; otherwise 1, or the number of models or samples
         # in the average.
         weight = min(sum(weights), self._most)
+        if self.outer and average is not None:
+            self.record = self.record._replace(outer=copy.copy(self.outer))
+            average = self.outer.step(average)
         self.record = self.record._replace(
             contributors=contributors, average=average, weight=weight
         )
         self.phase = Phase.AGREEING
+        if self._trains_on:
+            behind = self.pace.spread or self.pace.apart
+            self.agreement.latest = self._begun + behind + self.collecting_time()
         return self._agree(
             tick, self.agreement.begin(tick, self._cycle, average, weight, self._vector_size)
         )
@@ -543,13 +687,82 @@ class Central(Rule):
             ]
         own = self._models.pop(self.node, None)
         models = {client: one for client, one in self._models.items() if one.payload is not None}
-        if own is None or models or len(self.record.members) > 1:
-            self._hold(tick, result, models)
-        else:  # the result contains only the hub's own model
-            self.model = self.variates.take(result) if self.variates else result
+        grouped = len(self.record.members) > 1
+        if self.outer and own is not None and not self._models and not grouped:
+            # An outer step for the own model alone gives no global model.
+            self.model = own.payload
+        else:
+            self._hold(result)
+        if own is None or models or grouped:
+            # Otherwise the result contains only the hub's own model.
+            self.record_update(tick, self._cycle, models.values())
         # An answer has the cycle of the message that it answers.
         asked = [(client, self._models[client].cycle) for client in sorted(self._models)]
         return [
             message_of((GLOBAL_MODEL, self.node, client, cycle, tick, result, 0))
             for client, cycle in asked
         ]
+
+
+class ControlVariates(Stateful):
+    """SCAFFOLD's control variates of one node, which correct its gradients if data are skewed.
+
+    Source: Karimireddy et al. 2020 (arXiv 1910.06378), algorithm 1, option II, with a global step
+    of 1:
+
+        a local step      y <- y - rate * (g(y) - c_i + c)
+        after K steps     c_i <- c_i - c + (x - y) / (K * rate), the mean of g over these steps
+        server            x <- mean of y, c <- mean of c_i
+
+    In the publication clients send differences, and the server adds them up. Here a client sends y
+    and c_i in one vector, which hubs average like a model. If all clients take part, the result is
+    the same (docs/algorithms.md). If only a share |S| / N takes part, a client sends c + |S| / N
+    (c_i' - c_i) instead of c_i', so that the mean over S is the publication's new c.
+
+    - size: number of floats in a model
+    - own: c_i, float32 [size], 0 at first
+    - common: c of the last answer, float32 [size], 0 at first
+    - last: the last c, if the node has had no answer since; None: it is `common`
+
+    After a round without an answer the node trains without a correction. With an old c, c_i would
+    cancel its gradients, and only c would remain.
+    """
+
+    last: np.ndarray | None = None
+
+    def __init__(self, size: int):
+        self.own = self.common = np.zeros(size, np.float32)
+
+    def correction(self) -> np.ndarray | None:
+        """Return what to add to each gradient of the next training, float32 [size], or None."""
+        return None if self.common is self.own else self.common - self.own
+
+    def close(
+        self, start: np.ndarray, model: np.ndarray, steps: int, rate: float, share: float = 1.0
+    ) -> np.ndarray:
+        """Compute the new c_i after a training.
+
+        share: share of the clients that take part in this round. Returns the vector to send,
+        float32 [2 * size]: the model, and what is averaged to the new c.
+        """
+        mean, correction = (start - model) / np.float32(steps * rate), self.correction()
+        before = self.own
+        self.own = sent = mean if correction is None else mean - correction
+        if share < 1.0:
+            sent = (self.common if self.last is None else self.last) + np.float32(share) * (
+                self.own - before
+            )
+        vector = np.concatenate([model, sent])
+        vector.flags.writeable = False
+        return vector
+
+    def miss(self) -> None:
+        """Handle a round without an answer."""
+        self.last = self.common if self.last is None else self.last
+        self.common = self.own
+
+    def take(self, vector: np.ndarray) -> np.ndarray:
+        """Store c from an average of such vectors, and return the model, float32 [size]."""
+        size = len(vector) // 2
+        self.common, self.last = vector[size:], None
+        return vector[:size]

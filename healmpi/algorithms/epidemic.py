@@ -20,8 +20,13 @@ from typing import Any, ClassVar
 
 import numpy as np
 
-from healmpi.algorithms.fanout import PEERS_ENOUGH, check_fanout, chosen, fanout_option
-from healmpi.algorithms.participation import participation_option
+from healmpi.algorithms.participation import (
+    PEERS_ENOUGH,
+    check_fanout,
+    choose_peers,
+    fanout_option,
+    participation_option,
+)
 from healmpi.algorithms.records import PeerRecord
 from healmpi.messages import MODEL, Message, to_each
 from healmpi.node import NEVER, PEERS, Action, Rule, Setup, Train, Trained
@@ -43,7 +48,6 @@ class Epidemic(Rule):
     name: ClassVar[str] = "epidemic"
     Settings: ClassVar[type[Section]] = EpidemicSettings
     asynchronous: ClassVar[bool] = True
-    meets: ClassVar[bool] = False
     centres: ClassVar[bool] = True
     fleeting: ClassVar[frozenset[str]] = frozenset(("_received",))
 
@@ -79,7 +83,7 @@ class Epidemic(Rule):
         self.model = event.model
         self.wake = event.tick + 1
         self.record = PeerRecord(sent=self.model)
-        peers = chosen(self.overlay.peers(), self._fanout, self.rng)
+        peers = choose_peers(self.overlay.peers(), self._fanout, self.rng)
         sent = to_each(peers, MODEL, self.node, self._cycle, event.tick, self.model)
         # If messages take longer than a tick, average without waiting.
         return sent + self.alarm(event.tick) if self.pace.hop > 1 else sent
@@ -88,7 +92,7 @@ class Epidemic(Rule):
         """Store the models of this cycle until they are averaged."""
         if self.pace.free or self.wake != NEVER:
             self._received.update(
-                {one.source: one for one in messages if one.kind == MODEL and self.is_of_now(one)}
+                {one.source: one for one in messages if one.kind == MODEL and self.is_current(one)}
             )
         return []
 
@@ -102,7 +106,7 @@ class Epidemic(Rule):
         sources = tuple(sorted(models))
         if self._received:
             self.model = self.average([models[source] for source in sources], own=sent)
-            self.take_in(tick, self._cycle, self._received.values())
+            self.record_update(tick, self._cycle, self._received.values())
         self.record = PeerRecord(sent, sources, (1,) * len(sources), self.model)
         self._received = {}
         return []

@@ -1,5 +1,7 @@
 """Hubs average without a group: each sends its average to all hubs that it knows.
 
+`agreement.HubAveraging` says when this way is used.
+
 Source: HEAL (arXiv 2605.27475), whose hubs exchange h (h - 1) models in a cycle. A hub averages
 what has arrived by its deadline, so after a message loss hubs can have different averages. In ticks
 after a hub has finished collecting models: 0 send, 1 average.
@@ -12,11 +14,11 @@ from typing import ClassVar
 
 import numpy as np
 
+from healmpi.algorithms.agreement import HubAveraging
 from healmpi.algorithms.averaging import Average
 from healmpi.messages import HUBS, Commitment, Message, kind, to_each
-from healmpi.node import NEVER, Action, GroupAbandoned, GroupAveraged, GroupReport, Overlay
+from healmpi.node import NEVER, Action, GroupReport, Overlay
 from healmpi.pace import Pace
-from healmpi.state import Stateful
 
 HUB_AVERAGE = kind("hub_average", carries_model=True, serves=HUBS, weighs=True)
 """The average of a hub for another hub. payload: None if it has no models. number: its weight."""
@@ -24,32 +26,25 @@ HUB_AVERAGE = kind("hub_average", carries_model=True, serves=HUBS, weighs=True)
 EXCHANGE_TICKS = 1
 
 
-class Exchange(Stateful):
-    """One hub. It has the same interface as agreement.Agreement.
-
-    - nodes: number of nodes in the run
-    - average: how models are averaged
-    - most: largest weight of a hub's average
-    - result: after the end, float32 [size], or None if no hub had a model
-    """
+class HubExchange(HubAveraging):
+    """One hub that sends its average to all others. average: how models are averaged."""
 
     fleeting: ClassVar[frozenset[str]] = frozenset(
         (
             "_average",
-            "_came",
             "_cycle",
             "_members",
             "_others",
             "_overlay",
             "_own",
             "_pace",
+            "_received",
             "_weights",
-            "ended",
             "result",
             "wake",
         )
     )
-    borrowed: ClassVar[frozenset[str]] = frozenset(("_average", "_overlay", "_pace"))
+    borrowed: ClassVar[frozenset[str]] = frozenset(("_average",))
 
     def __init__(
         self,
@@ -60,27 +55,21 @@ class Exchange(Stateful):
         pace: Pace,
         most: int = 2**31 - 1,
     ):
-        self._node, self._nodes, self._overlay, self._average, self._pace = (
-            node,
-            nodes,
-            overlay,
-            average,
-            pace,
-        )
-        self._most = most
-        self.ended, self.wake = True, NEVER
-        self.result: np.ndarray | None = None
-        self._cycle = 0
+        super().__init__(node, nodes, overlay, pace, most)
+        self._average = average
         self._own: tuple[np.ndarray | None, int] = (None, 0)  # this hub's average and its weight
         self._others: frozenset[int] = frozenset()
         # For each hub: its average, the weight, and the cycle in which it was sent.
-        self._came: dict[int, tuple[np.ndarray | None, int, int]] = {}
+        self._received: dict[int, tuple[np.ndarray | None, int, int]] = {}
         self._members: tuple[int, ...] = ()
         self._weights: tuple[int, ...] = ()
 
     @property
+    def ended(self) -> bool:
+        return self.wake == NEVER
+
+    @property
     def group(self) -> Commitment | None:
-        """The hubs whose averages are in the result, or None if there is only this one."""
         return (
             Commitment(self._epoch, self._members, self._weights, False)
             if len(self._members) > 1
@@ -94,51 +83,47 @@ class Exchange(Stateful):
     def begin(
         self, tick: int, cycle: int, average: np.ndarray | None, weight: int, size: int
     ) -> list[Action]:
-        """Send this hub's average to the others.
-
-        average: float32 [size], or None if it has no models; `weight` is then 0.
-        """
-        self._cycle, self._own, self._members, self._weights, self.result = (
-            cycle,
-            (average, weight),
-            (),
-            (),
-            None,
-        )
-        self.ended, self.wake = False, tick + self._pace.scatter + self._pace.apart
+        """Send this hub's average to the others."""
+        self._cycle = cycle
+        self._own = (average, weight)
+        self._members = ()
+        self._weights = ()
+        self.result = None
+        self.wake = tick + self._pace.scatter + self._behind(tick)
         self._others = frozenset(hub for hub in self._overlay.hubs() if hub != self._node)
         sent: list[Action] = to_each(
             sorted(self._others), HUB_AVERAGE, self._node, cycle, tick, average, weight
         )
-        return sent + self._end_if_all_came(tick)
+        return sent + self._end_if_complete(tick)
 
-    def _end_if_all_came(self, tick: int) -> list[Action]:
+    def _end_if_complete(self, tick: int) -> list[Action]:
         """Average if the averages of this cycle have arrived from all hubs.
 
         A late average of the previous round also counts, unless there is a newer one, but does not
         end the wait.
         """
-        now = {hub for hub, (_, _, cycle) in self._came.items() if cycle >= self._cycle}
+        now = {hub for hub, (_, _, cycle) in self._received.items() if cycle >= self._cycle}
         return self.alarm(tick) if not self.ended and self._others <= now else []
 
     def keep(self, tick: int, messages: Sequence[Message], is_hub: bool) -> list[Action]:
         """Store averages that arrive before this hub has finished collecting models."""
         if is_hub:
-            came = (one for one in messages if one.kind == HUB_AVERAGE)
-            self._came.update(
-                {one.source: (one.payload, min(one.number, self._most), one.cycle) for one in came}
-            )
+            self._received |= {
+                one.source: (one.payload, min(one.number, self._most), one.cycle)
+                for one in messages
+                if one.kind == HUB_AVERAGE
+            }
         return []
 
     def receive(self, tick: int, messages: Sequence[Message]) -> list[Action]:
         """Store averages, and finish when all have arrived."""
         self.keep(tick, messages, True)
-        return self._end_if_all_came(tick)
+        return self._end_if_complete(tick)
 
     def alarm(self, tick: int) -> list[Action]:
         """Average what has arrived with this hub's average, in ascending order of ids."""
-        found = self._came | {self._node: (*self._own, self._cycle)}
-        self._came, self.ended, self.wake = {}, True, NEVER
+        found = self._received | {self._node: (*self._own, self._cycle)}
+        self._received, self.wake = {}, NEVER
         self._members = tuple(sorted(found))
         self._weights = tuple(found[hub][1] for hub in self._members)
         counted = [
@@ -158,10 +143,3 @@ class Exchange(Stateful):
         return [
             GroupReport(0, self._epoch, self._node, outcome, False, self._own[1], self._members)
         ]
-
-    def averaged(self, event: GroupAveraged) -> list[Action]:
-        """Not used: there is no group."""
-        return []
-
-    def abandoned(self, event: GroupAbandoned) -> list[Action]:
-        return []

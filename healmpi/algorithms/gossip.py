@@ -20,8 +20,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Any, ClassVar
 
-from healmpi.algorithms.fanout import check_fanout, fanout_option
-from healmpi.algorithms.participation import participation_option
+from healmpi.algorithms.participation import (
+    check_fanout,
+    fanout_option,
+    participation_option,
+)
 from healmpi.algorithms.records import PeerRecord
 from healmpi.messages import MODEL, Message, message_of, to_each
 from healmpi.node import NEVER, PEERS, Action, Rule, Setup, Train, Trained
@@ -54,7 +57,6 @@ class Gossip(Rule):
     name: ClassVar[str] = "gossip"
     Settings: ClassVar[type[Section]] = GossipSettings
     asynchronous: ClassVar[bool] = True
-    meets: ClassVar[bool] = False
     centres: ClassVar[bool] = True
     fleeting: ClassVar[frozenset[str]] = frozenset(("_received", "_rests"))
     _rests: bool = False
@@ -106,7 +108,7 @@ class Gossip(Rule):
         """
         if self.pace.free or self.wake != NEVER:
             for one in messages:
-                if one.kind == MODEL and self.is_of_now(one):
+                if one.kind == MODEL and self.is_current(one):
                     self._received[one.source] = one
         if self.pace.free and not self._trains:
             self._merge(tick)
@@ -136,7 +138,7 @@ class Gossip(Rule):
             weights = tuple([ages[source] for source in sources])
         models = [self.model if source == own else received[source].payload for source in sources]
         sent, self.model, self.age = self.model, self.average(models, weights, self.model), oldest
-        self.take_in(tick, self._cycle, received.values())
+        self.record_update(tick, self._cycle, received.values())
         self.record = PeerRecord(sent, sources, weights, self.model)
         self._received = {}
 

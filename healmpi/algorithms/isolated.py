@@ -1,7 +1,8 @@
-"""No exchange: each node trains its own model on its own shard, once a cycle.
+"""Rules without an exchange of models: `isolated` and `none`.
 
-On one node with all data, this is the centralized baseline, the upper limit of a comparison. On
-many nodes it is the lower limit: what a node achieves without the others.
+With `isolated` each node trains its own model on its own shard, once a cycle. On one node with all
+data, this is the centralized baseline, the upper limit of a comparison. On many nodes it is the
+lower limit: what a node achieves without the others. With `none` only the overlay runs.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from typing import Any, ClassVar
 from healmpi.algorithms.participation import participation_option
 from healmpi.algorithms.records import PeerRecord
 from healmpi.messages import Kind
-from healmpi.node import NEVER, Action, Rule, Setup, Train, Trained
+from healmpi.node import ALONE, NEVER, Action, Rule, Setup, Train, Trained
 from healmpi.settings import Section
 
 
@@ -32,7 +33,6 @@ class Isolated(Rule):
     kinds: ClassVar[tuple[Kind, ...]] = ()
     ticks: ClassVar[int] = 0
     asynchronous: ClassVar[bool] = True
-    meets: ClassVar[bool] = False
 
     @classmethod
     def most_averaged(cls, settings: Any, topology: Any, senders: int) -> dict[str, int]:
@@ -49,3 +49,21 @@ class Isolated(Rule):
     def trained(self, event: Trained) -> list[Action]:
         self.model = event.model
         return []
+
+
+class NoLearning(Rule):
+    """Nothing is learnt."""
+
+    name: ClassVar[str] = "none"
+    needs: ClassVar[str] = ALONE
+    learns: ClassVar[bool] = False
+    asynchronous: ClassVar[bool] = True
+    kinds: ClassVar[tuple[Kind, ...]] = ()
+
+    @classmethod
+    def round_ticks(cls, settings: Any) -> int:
+        return 0
+
+    @classmethod
+    def most_averaged(cls, settings: Any, topology: Any, senders: int) -> dict[str, int]:
+        return {}

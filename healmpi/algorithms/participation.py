@@ -1,14 +1,17 @@
-"""Partial participation: in each round only a random share of the clients trains.
+"""Who sends models to whom in a round: the options `participation` and `fanout` of several rules.
 
-Source: McMahan et al. 2017, algorithm 1: m <- max(C K, 1), S_t <- a random set of m clients. C K is
-rounded down. Other clients neither train nor send a model, but receive models as usual. Without
-hubs, all nodes count as clients. C is the option `rule.participation`, which several rules share.
+**Participation.** In each round only a random share C of the clients trains. Source: McMahan et al.
+2017, algorithm 1: m <- max(C K, 1), S_t <- a random set of m clients. C K is rounded down. Other
+clients neither train nor send a model, but receive models as usual. Without hubs, all nodes count
+as clients.
+
+**Fanout** is the number s of hubs or peers that a node sends its model to.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 from typing import Any
 
 import numpy as np
@@ -101,3 +104,30 @@ class Draw(Configured):
             places[self._able[np.argsort(numbers, kind="stable")]] = np.arange(len(self._able))
             self._places[cycle] = places.tolist()
         return self._places[cycle]
+
+
+PEERS_ENOUGH = 10
+"""Default number of peers if the topology offers more than a node can use."""
+
+
+def fanout_option() -> Any:
+    """Return the option `rule.fanout`."""
+    return option(
+        0,
+        "s: number of hubs or peers to which a node sends its model. 0: the default of "
+        "the algorithm (1, all peers, or 10 of many peers).",
+        low=0,
+        high=1_000_000,
+    )
+
+
+def check_fanout(settings: Any, topology: Any, needs: str) -> None:
+    """Raise UsageError if a node never knows that many hubs or peers. needs: node.HUBS or PEERS."""
+    most = topology.most_targets(needs)
+    if most is not None and settings.fanout > most[0]:
+        raise settings.refusal("fanout", most[1])
+
+
+def choose_peers(peers: Sequence[int], fanout: int, rng: Any) -> Sequence[int]:
+    """Return `fanout` random peers, or all if `fanout` is 0 or there are no more."""
+    return peers if not 0 < fanout < len(peers) else sorted(rng.sample(peers, fanout))

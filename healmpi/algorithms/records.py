@@ -3,17 +3,19 @@
 A rule stores one of these in `record`. The audit (`results.audit`) collects the records of all
 nodes and lets each check itself. Averages are recomputed from the models that the nodes have sent,
 so errors of the transport are found, too. If a Byzantine behaviour altered a message, the altered
-one counts (`as_let_out`), separately for each receiver.
+one counts (`as_sent`), separately for each receiver.
 """
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 import numpy as np
 
 from healmpi.algorithms.averaging import Average
+from healmpi.algorithms.outer import Outer
 from healmpi.messages import CLIENTS, HUBS, Message, numbered
 from healmpi.node import Action, EnterGroup
 
@@ -21,13 +23,15 @@ Records = Mapping[int, Any]
 """Maps each node that has a record to it."""
 
 
-def found_by(node: int, records: Records, let_out: Mapping[int, Sequence[Action]]) -> Records:
+def found_by(
+    node: int, records: Records, altered_actions: Mapping[int, Sequence[Action]]
+) -> Records:
     """Return the records as they apply to what this node has received.
 
-    let_out: for some nodes, everything that they sent in this cycle.
+    altered_actions: everything that some nodes sent in this cycle, as it was received.
     """
     altered = {}
-    for source, actions in let_out.items():
+    for source, actions in altered_actions.items():
         mine = [
             one
             for one in actions
@@ -38,7 +42,7 @@ def found_by(node: int, records: Records, let_out: Mapping[int, Sequence[Action]
             )
         ]
         if mine and source in records:
-            altered[source] = records[source].as_let_out(source, mine)
+            altered[source] = records[source].as_sent(source, mine)
     return {**records, **altered} if altered else records
 
 
@@ -74,7 +78,7 @@ class PeerRecord(NamedTuple):
             else [f"average of the models of {list(self.sources)} differs from the serial one"]
         )
 
-    def as_let_out(self, node: int, actions: Sequence[Action]) -> PeerRecord:
+    def as_sent(self, node: int, actions: Sequence[Action]) -> PeerRecord:
         """Return the record with the model that really left the node."""
         models = [
             one.payload
@@ -90,7 +94,8 @@ class CentralRecord(NamedTuple):
     # Client: the model that it sent, and its weight.
     sent: np.ndarray | None = None
     counts: int = 1
-    # Hub: whose models it averaged, their average, and its weight among hubs.
+    # Hub: whose models it averaged, what it contributes to the average of hubs, and its weight
+    # there. The contribution is the average, or with an outer optimizer the step that follows.
     contributors: tuple[int, ...] = ()
     average: np.ndarray | None = None
     weight: int = 0
@@ -103,6 +108,8 @@ class CentralRecord(NamedTuple):
     kept: np.ndarray | None = None
     # Hub: the largest weight of any hub's average.
     most: int = 2**31 - 1
+    # Hub: its outer optimizer before this step.
+    outer: Outer | None = None
 
     def objections(self, node: int, records: Records, average: Average) -> list[str]:
         """Return a sentence for each error."""
@@ -112,7 +119,7 @@ class CentralRecord(NamedTuple):
             *self._of_client(records, average),
         ]
 
-    def as_let_out(self, node: int, actions: Sequence[Action]) -> CentralRecord:
+    def as_sent(self, node: int, actions: Sequence[Action]) -> CentralRecord:
         """Return the record with the models and weights that really left the node."""
         found = self
         for one in actions:
@@ -142,6 +149,8 @@ class CentralRecord(NamedTuple):
             if sent
             else None
         )
+        if self.outer and expected is not None:
+            expected = copy.copy(self.outer).step(expected)
         return (
             []
             if same(expected, self.average)

@@ -1,7 +1,7 @@
 """The base classes of robust averaging rules, which tolerate some Byzantine models.
 
 They ignore weights, because a weight is what its sender claims. The bits of a result depend neither
-on the number of ranks nor on slices. The rules are in `averages/`, with their sources.
+on the number of ranks nor on slices. The rules are in averages/robust.py, with their sources.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class RobustSettings(Section):
         NOTHING,
         "Step before a robust average. 'nnm': replace each model by the mean of its "
         "nearest neighbours. 'bucketing': replace the models by means of small random "
-        "groups.",
+        "groups. Rules that start from the node's own model have no such step.",
         choices=(NOTHING, NNM, BUCKETING),
     )
 
@@ -64,24 +64,24 @@ class Robust(Average):
         self.elementwise = type(self).elementwise and alone  # type: ignore[misc]  # of this object
         self.measures = not self.elementwise  # type: ignore[misc]
 
-    def borne(self, count: int) -> int:
+    def max_byzantine(self, count: int) -> int:
         # Fewer than half, unless a rule tolerates less.
         return (count - 1) // 2
 
-    def feared(self, count: int) -> int:
+    def expected_byzantine(self, count: int) -> int:
         wanted = self.settings.tolerated
         return math.ceil(wanted * count - 1e-9) if wanted < 1 else int(wanted)
 
-    def liars(self, count: int) -> int:
+    def byzantine_count(self, count: int) -> int:
         """Return f for this number of models."""
-        return max(0, min(self.borne(count), self.feared(count)))
+        return max(0, min(self.max_byzantine(count), self.expected_byzantine(count)))
 
     def average(self, vectors: Sequence[np.ndarray], weights: Sequence[int]) -> np.ndarray:
-        table, bad = np.stack(vectors), self.liars(len(vectors))
+        table, bad = np.stack(vectors), self.byzantine_count(len(vectors))
         if not self.elementwise:
             table = BEFORE[self.settings.before](self, table, bad)
             # There may be fewer models now, with the same number of Byzantine ones.
-            bad = min(bad, max(0, self.borne(len(table))))
+            bad = min(bad, max(0, self.max_byzantine(len(table))))
         return self.robust(table, bad).astype(np.float32)
 
     def robust(self, models: np.ndarray, bad: int) -> np.ndarray:
@@ -139,7 +139,9 @@ class Centred(Robust):
     ) -> np.ndarray:
         apart = np.subtract(np.stack(vectors), own, dtype=np.float64)
         lengths = np.sqrt([np.square(row).sum() for row in apart])
-        return self.moved(own, apart, lengths, self.liars(len(vectors))).astype(np.float32)
+        return self.moved(own, apart, lengths, self.byzantine_count(len(vectors))).astype(
+            np.float32
+        )
 
     def moved(
         self, own: np.ndarray, apart: np.ndarray, lengths: np.ndarray, bad: int
@@ -154,22 +156,17 @@ class Centred(Robust):
         raise NotImplementedError
 
 
-def clipped(own: np.ndarray, apart: np.ndarray, lengths: np.ndarray, radius: float) -> np.ndarray:
-    """Move the own model by the mean of all differences, each clipped to the length `radius`."""
-    shares = np.minimum(1.0, radius / np.maximum(lengths, SHORTEST))
-    return own + sum_of(shares, apart) / len(apart)
+def unused_step(average: Average) -> str:
+    """Return a remark if `rule.before` is set for a rule that has no such step; otherwise ''."""
+    if not isinstance(average, Centred) or getattr(average.settings, "before", NOTHING) == NOTHING:
+        return ""
+    return "rule.before has no effect, because rule.average starts from the node's own model"
 
 
-def sum_of(shares: np.ndarray, rows: np.ndarray) -> np.ndarray:
-    """Return the sum of shares times rows, in order: float64 [floats]. Uses no temporary table."""
-    result = shares[0] * rows[0]
-    for share, row in zip(shares[1:], rows[1:], strict=True):
-        result += share * row
-    return result
-
-
-SHORTEST = 1e-30
-"""Smallest length, to avoid a division by 0."""
+def ignores_sparse_changes(average: Average) -> bool:
+    """Whether a rule discards the change of a weight that only few of the models have."""
+    is_mixed = getattr(getattr(average, "settings", None), "before", NOTHING) == NNM
+    return isinstance(average, Robust) and type(average).elementwise and not is_mixed
 
 
 def mean_of(models: np.ndarray) -> np.ndarray:
@@ -208,7 +205,7 @@ def _bucketing(rule: Robust, models: np.ndarray, bad: int) -> np.ndarray:
     """
     count = len(models)
     size = count // (2 * bad) if bad else 1
-    while size > 1 and rule.borne(-(-count // size)) < bad:
+    while size > 1 and rule.max_byzantine(-(-count // size)) < bad:
         size -= 1
     if size < 2:
         return models

@@ -31,15 +31,12 @@ class Setting:
     """Parameters for all cases.
 
     size: number of ranks of the job. sizes: message sizes in bytes from the command line; empty:
-    the defaults of each benchmark. memory: where messages between two ranks are stored (memory.py).
-    timeout_s: timeout of healmpi's transport. It is longer than that of the measurement, which
-    therefore reports the error.
+    the defaults of each benchmark. memory: where messages between two ranks are stored (buffers.py).
     """
 
     size: int
     sizes: tuple[int, ...]
     memory: Any
-    timeout_s: float
 
     def sizes_or(self, usual: Sequence[int]) -> Sequence[int]:
         """Return the sizes from the command line, or these defaults."""
@@ -67,17 +64,14 @@ class Key(NamedTuple):
 
     def __str__(self) -> str:
         counts = {"bytes": self.bytes, "ranks": self.ranks, "at once": self.degree}
-        return ", ".join(
-            [
-                f"{self.benchmark} ({self.variant})",
-                *(f"{count} {name}" for name, count in counts.items() if count),
-            ]
-        )
+        known = [f"{count} {name}" for name, count in counts.items() if count]
+        return ", ".join([f"{self.benchmark} ({self.variant})", *known])
 
 
 class Case:
     """One measured quantity.
 
+    variant: distinguishes the cases of a benchmark.
     unit: 'us' or 'MB/s'.
     awaits: what the ranks wait for; named in the error message if it does not arrive.
     reported: False for measurements that are only used in bounds.
@@ -86,6 +80,7 @@ class Case:
     """
 
     benchmark: ClassVar[str]
+    variant = ""
     unit: ClassVar[str] = "us"
     awaits: ClassVar[str] = "a message"
     reported = True
@@ -94,7 +89,6 @@ class Case:
 
     def __init__(
         self,
-        variant: str,
         size: int = 0,
         ranks: int = 2,
         degree: int = 0,
@@ -106,7 +100,7 @@ class Case:
         needs: cases from which the bound is computed. steps: per block; 0: as many as fit into
         CACHED_BYTES.
         """
-        self.key = Key(self.benchmark, variant, size, ranks, degree)
+        self.key = Key(self.benchmark, self.variant, size, ranks, degree)
         self.needs = tuple(needs)
         self.steps = steps or max(1, min(MOST_STEPS, CACHED_BYTES // max(1, size * max(1, degree))))
 
@@ -128,10 +122,11 @@ class Case:
 
     # Called on all ranks of the case together.
 
-    def open(self, comm: Any) -> None:
+    def open(self, comm: Any, timeout_s: float) -> None:
         """Called once at the beginning.
 
-        comm: contains the ranks of the case, and exists longer than the case.
+        comm: contains the ranks of the case, and exists longer than the case. timeout_s: that of
+        healmpi's transport. It is longer than that of the measurement, which reports the error.
         """
         self.comm, self.rank = comm, comm.Get_rank()
 
@@ -159,13 +154,9 @@ class Case:
 def with_needs(cases: Sequence[Case]) -> list[Case]:
     """Return these cases and all that their bounds need, in the same order on all ranks."""
     found: dict[Key, Case] = {}
-
-    def add(case: Case) -> None:
-        if case.key not in found:
-            found[case.key] = case
-            for other in case.needs:
-                add(other)
-
-    for case in cases:
-        add(case)
+    left = [*cases]
+    while left:
+        case = left.pop(0)
+        if found.setdefault(case.key, case) is case:
+            left = [*case.needs, *left]
     return list(found.values())

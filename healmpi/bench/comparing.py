@@ -1,4 +1,4 @@
-"""Compare files of `healmpi bench`: has a machine become slower?
+"""Compares files of `healmpi bench`: has a machine become slower?
 
 The medians of rounds are compared, because samples of the same round are correlated. A case counts
 as slower if
@@ -18,6 +18,7 @@ affected.
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Sequence
 from typing import NamedTuple
 
@@ -26,49 +27,70 @@ import numpy as np
 from healmpi.bench import statistics
 from healmpi.bench.case import Key
 from healmpi.results.bench_file import BenchFile
+from healmpi.settings import wrapped
 
-QUICK = 0.1
+FAST_SHARE = 0.1
 """Fraction of the new rounds that may be as fast as before."""
 
 
-class Change(NamedTuple):
+class CaseChange(NamedTuple):
     """A case that both files have.
 
-    ratio: new median divided by the old one. says: 'slower', 'faster', 'unknown' (too few rounds),
+    ratio: new median divided by the old one. verdict: 'slower', 'faster', 'unknown' (too few rounds),
     or ''.
     """
 
     key: Key
     ratio: float
-    says: str
+    verdict: str
 
 
 class Comparison(NamedTuple):
     """only_old, only_new: cases that exist on one side only."""
 
-    changes: list[Change]
+    changes: list[CaseChange]
     only_old: list[Key]
     only_new: list[Key]
 
     @property
     def slower(self) -> bool:
         """Whether any case is slower."""
-        return any(one.says == "slower" for one in self.changes)
+        return any(one.verdict == "slower" for one in self.changes)
 
     @property
-    def blind(self) -> bool:
+    def undecided(self) -> bool:
         """Whether no case has enough rounds for a verdict."""
-        return all(one.says == "unknown" for one in self.changes)
+        return all(one.verdict == "unknown" for one in self.changes)
+
+    def text(self, margin: float) -> str:
+        """Describe the comparison, changes first."""
+        lines = [
+            f"{one.verdict.upper()} {one.ratio:.2f} times as long: {one.key}"
+            for one in self.changes
+            if one.verdict in ("slower", "faster")
+        ]
+        lines += [f"only in the old file: {key}" for key in self.only_old]
+        lines += [f"only in the new file: {key}" for key in self.only_new]
+        count = Counter(one.verdict for one in self.changes)
+        lines.append(
+            f"{len(self.changes)} cases: {count['slower']} slower, {count['faster']} faster, "
+            f"{count['']} without a significant change of more than {margin:.0%}"
+        )
+        if unknown := count["unknown"]:
+            lines.append(
+                f"{unknown} cases have too few rounds to compare: measure longer, on idle cores"
+            )
+        return "\n".join(map(wrapped, lines))
 
 
 class _Rounds(NamedTuple):
     """Medians of a case's rounds in order of time, float64 [rounds].
 
-    all: over all samples. calm: over samples without preemption.
+    all: over all samples. undisturbed: over samples without preemption.
     """
 
     all: np.ndarray
-    calm: np.ndarray
+    undisturbed: np.ndarray
 
 
 Rounds = dict[Key, _Rounds]
@@ -81,7 +103,7 @@ def compare(old: Sequence[BenchFile], new: BenchFile, margin: float) -> Comparis
     margin: fraction by which a median may change.
     """
     after = _rounds(new)
-    found: dict[Key, list[Change]] = {}
+    found: dict[Key, list[CaseChange]] = {}
     for file in old:
         before = _rounds(file)
         found |= {key: [] for key in before if key not in found}
@@ -95,52 +117,53 @@ def compare(old: Sequence[BenchFile], new: BenchFile, margin: float) -> Comparis
     )
 
 
-def _agreed(found: Sequence[Change]) -> Change:
+def _agreed(found: Sequence[CaseChange]) -> CaseChange:
     """Combine the changes of a case relative to several old files: the smallest, if all agree."""
-    told = [one for one in found if one.says != "unknown"] or found
-    least = min(told, key=lambda one: abs(math.log(one.ratio)))
-    return least if all(one.says == least.says for one in told) else least._replace(says="")
+    decidable = [one for one in found if one.verdict != "unknown"] or found
+    least = min(decidable, key=lambda one: abs(math.log(one.ratio)))
+    agreed = all(one.verdict == least.verdict for one in decidable)
+    return least if agreed else least._replace(verdict="")
 
 
-def _changes(before: Rounds, after: Rounds, margin: float) -> list[Change]:
+def _changes(before: Rounds, after: Rounds, margin: float) -> list[CaseChange]:
     """Compare the common cases of two files."""
     pairs = {key: _comparable(before[key], after[key]) for key in before if key in after}
-    told = {key: pair for key, pair in pairs.items() if _tells(pair, len(pairs))}
-    slower = _above([(new_ones, old_ones) for old_ones, new_ones in told.values()], margin)
-    faster = _above(list(told.values()), margin)
-    changes = [Change(key, math.nan, "unknown") for key in pairs if key not in told]
+    decidable = {key: pair for key, pair in pairs.items() if _is_decidable(pair, len(pairs))}
+    slower = _above([(new_ones, old_ones) for old_ones, new_ones in decidable.values()], margin)
+    faster = _above(list(decidable.values()), margin)
+    changes = [CaseChange(key, math.nan, "unknown") for key in pairs if key not in decidable]
     for (key, (old_ones, new_ones)), is_slower, is_faster in zip(
-        told.items(), slower, faster, strict=True
+        decidable.items(), slower, faster, strict=True
     ):
         ratio = float(np.median(new_ones) / np.median(old_ones))
-        changes.append(Change(key, ratio, "slower" if is_slower else "faster" if is_faster else ""))
+        changes.append(
+            CaseChange(key, ratio, "slower" if is_slower else "faster" if is_faster else "")
+        )
     return changes
 
 
-def _tells(pair: tuple[np.ndarray, np.ndarray], cases: int) -> bool:
+def _is_decidable(pair: tuple[np.ndarray, np.ndarray], cases: int) -> bool:
     """Whether there are enough rounds to detect any difference among so many cases."""
-    return (
-        min(map(len, pair)) > 0
-        and statistics.least_p(*map(len, pair)) <= (1 - statistics.CONFIDENCE) / cases
-    )
+    n, m = map(len, pair)
+    return min(n, m) > 0 and statistics.least_p(n, m) <= (1 - statistics.CONFIDENCE) / cases
 
 
 def _above(pairs: Sequence[tuple[np.ndarray, np.ndarray]], margin: float) -> list[bool]:
     """For each pair, return whether the first is larger than the second by more than the margin."""
-    sure = statistics.holm(
+    significant = statistics.holm(
         [statistics.p_greater(ones / (1 + margin), others) for ones, others in pairs]
     )
-    quick = [
-        bool(np.quantile(ones, QUICK) > (1 + margin) * np.median(others)) for ones, others in pairs
+    return [
+        one and bool(np.quantile(ones, FAST_SHARE) > (1 + margin) * np.median(others))
+        for one, (ones, others) in zip(significant, pairs, strict=True)
     ]
-    return [one and other for one, other in zip(sure, quick, strict=True)]
 
 
 def _comparable(old: _Rounds, new: _Rounds) -> tuple[np.ndarray, np.ndarray]:
     """Return the rounds without preemption, or all rounds if both files have few of them."""
-    if all(len(one.calm) < len(one.all) / 2 for one in (old, new)):
+    if all(len(one.undisturbed) < len(one.all) / 2 for one in (old, new)):
         return old.all, new.all
-    return old.calm, new.calm
+    return old.undisturbed, new.undisturbed
 
 
 def _rounds(file: BenchFile) -> Rounds:

@@ -1,4 +1,9 @@
-"""Medians with confidence intervals, and a test for differences. No distribution is assumed."""
+"""Medians with confidence intervals, and a test for differences. No distribution is assumed.
+
+Neighbouring samples are correlated, since the speed of a machine changes slowly. The tests of scipy
+do not correct for that, so healmpi does without it: it would add 140 MB to each installation, and
+0.2 s to the start of each rank.
+"""
 
 from __future__ import annotations
 
@@ -28,12 +33,10 @@ def _outer(count: int) -> int:
     """Return how many sorted values lie outside the median's interval on each side, or -1."""
     if count > MANY:
         return int((count - NormalDist().inv_cdf((1 + CONFIDENCE) / 2) * math.sqrt(count)) / 2) - 1
-    below, outside = 0.0, -1
-    for successes in range(count // 2):
-        below += math.comb(count, successes) / 2**count
-        if below > (1 - CONFIDENCE) / 2:
-            break
-        outside = successes
+    below, outside = 1 / 2**count, -1
+    while below <= (1 - CONFIDENCE) / 2:
+        outside += 1
+        below += math.comb(count, outside + 1) / 2**count
     return outside
 
 
@@ -46,7 +49,7 @@ def interval(values: Sequence[float] | np.ndarray) -> tuple[float, float]:
     """
     if len(values) < LEAST:
         return math.nan, math.nan
-    counted = int(len(values) / max(1.0, _alike(np.asarray(values))))
+    counted = int(len(values) / max(1.0, _variance_factor(np.asarray(values))))
     outside = max(0, _outer(counted)) * len(values) // max(1, counted)
     ordered = np.sort(values)
     return float(ordered[outside]), float(ordered[len(ordered) - 1 - outside])
@@ -69,7 +72,7 @@ def p_greater(ones: np.ndarray, others: np.ndarray) -> float:
     """
     n = len(ones)
     above = float(_ranks(np.concatenate([ones, others]))[:n].sum()) - n * (n + 1) / 2
-    return _p(above, n, len(others), max(1.0, _alike(ones), _alike(others)))
+    return _p(above, n, len(others), max(1.0, _variance_factor(ones), _variance_factor(others)))
 
 
 def least_p(n: int, m: int) -> float:
@@ -77,12 +80,12 @@ def least_p(n: int, m: int) -> float:
     return _p(n * m, n, m, 1.0)
 
 
-def _p(above: float, n: int, m: int, alike: float) -> float:
+def _p(above: float, n: int, m: int, factor: float) -> float:
     """above: number of the n * m pairs in which the first value is larger.
 
-    alike: correction of the variance.
+    factor: correction of the variance.
     """
-    deviation = math.sqrt(alike * n * m * (n + m + 1) / 12)
+    deviation = math.sqrt(factor * n * m * (n + m + 1) / 12)
     return 0.5 * math.erfc((above - n * m / 2 - 0.5) / deviation / math.sqrt(2))
 
 
@@ -96,8 +99,8 @@ def _ranks(values: np.ndarray) -> np.ndarray:
     return (ends - (counts - 1) / 2)[where]
 
 
-def _alike(values: np.ndarray) -> float:
-    """Return (1 + r) / (1 - r), the variance correction for correlated neighbours.
+def _variance_factor(values: np.ndarray) -> float:
+    """Return (1 + r) / (1 - r), by which correlated neighbours increase the variance.
 
     r is their rank correlation.
     """

@@ -1,25 +1,27 @@
-"""Convert measurements to one row per case, for the results file and the printed table."""
+"""The results of `healmpi bench`: a row per case, for its file, tables and figures of merit."""
 
 from __future__ import annotations
 
+import itertools
 import math
 from collections.abc import Callable, Sequence
-from typing import NamedTuple
+from typing import NamedTuple, get_type_hints
 
 import numpy as np
 
 from healmpi.bench import statistics
+from healmpi.bench.benchmarks import BENCHMARKS
 from healmpi.bench.case import UNKNOWN, Bound, Case, Key
-from healmpi.bench.measuring import Entry, Record, places
+from healmpi.bench.measuring import CaseRecord, RoundSamples, ranks_of_case
 from healmpi.results.bench_file import BenchFile
 
-QUICK = 0.1
+FAST_SHARE = 0.1
 """Bounds use this quantile of the samples, because slower ones were disturbed."""
 
-NOT_NARROW = "time was up before the interval was narrow"
+NOT_PRECISE = "time was up before the interval was narrow"
 
 
-class Row(NamedTuple):
+class CaseRow(NamedTuple):
     """Results of a case; docs/performance.md describes the columns."""
 
     benchmark: str
@@ -51,85 +53,71 @@ class Row(NamedTuple):
         return self.figure * (seconds / self.p50_s if self.unit == "us" else self.p50_s / seconds)
 
 
-DTYPES = {int: np.int64, float: np.float64, bool: np.bool_, str: np.str_}
-NARROW = {"ranks": np.int32, "degree": np.int32}
-"""Columns with smaller numbers."""
-
-
-def rows(records: Sequence[Record], hosts: Sequence[int]) -> list[Row]:
+def rows(records: Sequence[CaseRecord], hosts: Sequence[int]) -> list[CaseRow]:
     """Return a row for each reported case, sorted by benchmark.
 
     hosts: number of the machine of each rank.
     """
     known = {
-        one.case.key: float(np.quantile(np.concatenate(one.rounds), QUICK))
+        one.case.key: float(np.quantile(np.concatenate(one.rounds), FAST_SHARE))
         for one in records
         if one.rounds
     }
-
-    def least(case: Case) -> float:
-        return known.get(case.key, math.nan)
-
-    return [_row(one, least, hosts) for one in ordered(records)]
+    return [
+        _row(one, lambda case: known.get(case.key, math.nan), hosts) for one in ordered(records)
+    ]
 
 
-def ordered(records: Sequence[Record]) -> list[Record]:
+def ordered(records: Sequence[CaseRecord]) -> list[CaseRecord]:
     """Return the reported cases, sorted by benchmark."""
-    names = list(dict.fromkeys(one.case.benchmark for one in records))
-    return sorted(
-        (one for one in records if one.case.reported),
-        key=lambda one: names.index(one.case.benchmark),
-    )
+    reported = [one for one in records if one.case.reported]
+    names = [one.case.benchmark for one in reported]
+    return sorted(reported, key=lambda one: names.index(one.case.benchmark))
 
 
-def _row(record: Record, least: Callable[[Case], float], hosts: Sequence[int]) -> Row:
+def _row(record: CaseRecord, least: Callable[[Case], float], hosts: Sequence[int]) -> CaseRow:
     case, samples = record.case, np.concatenate([*record.rounds, np.empty(0)])
     bound = _bound(case, least, hosts)
-    remark = record.wrong or ("" if record.narrow else NOT_NARROW)
+    remark = record.wrong or ("" if record.is_precise else NOT_PRECISE)
     if len(samples):
         p50, p95, p99 = np.quantile(samples, (0.5, 0.95, 0.99)).tolist()
         # Samples of one round are correlated, so the interval is computed from the medians of the
         # rounds.
         low, high = statistics.interval(record.medians)
         if math.isnan(low):
-            low, high, remark = (
-                float(samples.min()),
-                float(samples.max()),
-                record.wrong or statistics.NO_INTERVAL,
-            )
+            low, high = float(samples.min()), float(samples.max())
+            remark = record.wrong or statistics.NO_INTERVAL
         low, high = min(low, p50), max(high, p50)
     else:
         p50 = p95 = p99 = low = high = math.nan
         remark = record.wrong or "it was not measured"
     valid = bool(len(samples)) and not record.wrong
     times = case.figure(p50), p50, p95, p99, low, high
-    return Row(*case.key, case.unit, *times, *bound, len(samples), record.warmup, valid, remark)
+    return CaseRow(*case.key, case.unit, *times, *bound, len(samples), record.warmup, valid, remark)
 
 
 def _bound(case: Case, least: Callable[[Case], float], hosts: Sequence[int]) -> Bound:
     bound = case.bound(least)
     if math.isnan(bound.seconds):
         return UNKNOWN
-    apart = len({hosts[rank] for rank in places(case.key.ranks, len(hosts))}) > 1
-    return (
-        Bound(bound.seconds, f"{bound.what}; without the network between machines")
-        if apart
-        else bound
-    )
+    apart = len({hosts[rank] for rank in ranks_of_case(case.key.ranks, len(hosts))}) > 1
+    return Bound(bound.seconds, bound.what + "; without the network between machines" * apart)
 
 
 def as_file(
-    found: Sequence[Row], records: Sequence[Record], log: Sequence[Entry], facts: dict
+    found: Sequence[CaseRow],
+    records: Sequence[CaseRecord],
+    log: Sequence[RoundSamples],
+    facts: dict,
 ) -> BenchFile:
     """Return the content of the results file. log: of Measuring. facts: root attributes."""
-    cases: dict[str, np.ndarray] = {}
-    for place, (name, kind) in enumerate(zip(Row._fields, map(type, _EXAMPLE), strict=True)):
-        cases[name] = np.array([row[place] for row in found], NARROW.get(name, DTYPES[kind]))
+    kinds = get_type_hints(CaseRow) | {"ranks": np.int32, "degree": np.int32}
+    cases = {name: np.array([getattr(row, name) for row in found], kinds[name]) for name in kinds}
     row_of = {id(one): place for place, one in enumerate(ordered(records))}
     kept = [
-        one._replace(case=row_of[id(records[one.case])])
+        one._replace(case=row_of[id(record)])
         for one in log
-        if id(records[one.case]) in row_of
+        if id(record := records[one.case]) in row_of
     ]
     lengths = [len(one.seconds) for one in kept]
     samples = {
@@ -141,5 +129,70 @@ def as_file(
     return BenchFile(facts, cases, samples)
 
 
-_EXAMPLE = Row("", "", 0, 0, 0, "", 0.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0, "", 0, 0, True, "")
-"""Determines the types of the columns."""
+# Text.
+
+COUNTS = {"bytes": "bytes", "ranks": "ranks", "degree": "at once"}
+"""Columns that are left out if all values are 0, with their titles."""
+
+LEGEND = """+-: half the width of the median's 95 % interval. p95, p99: 95 and 99 % of the
+samples were not slower. bound: lower bound from measurements in the same run.
+ratio: measured time divided by the bound. See docs/performance.md"""
+
+
+def table(rows: Sequence[CaseRow]) -> str:
+    """Format all rows, one table per benchmark."""
+    parts = []
+    for name, group in itertools.groupby(rows, key=lambda row: row.benchmark):
+        members = list(group)
+        parts.append("\n".join([f"{name}: {BENCHMARKS[name]}", *_lines(members)]))
+    return "\n\n".join([*parts, LEGEND])
+
+
+def _lines(rows: Sequence[CaseRow]) -> list[str]:
+    counts = [name for name in COUNTS if any(getattr(row, name) for row in rows)]
+    titles = [COUNTS[name] for name in counts]
+    cells = [["", *titles, rows[0].unit, "+-", "p95", "p99", "bound", "ratio", ""]]
+    for row in rows:
+        known = [str(getattr(row, name) or "-") for name in counts]
+        seconds = row.p50_s, row.p95_s, row.p99_s, row.bound_s
+        median, *others = (_number(row.in_unit(one)) for one in seconds)
+        has_interval = row.remark != statistics.NO_INTERVAL
+        half = (row.high_s - row.low_s) / 2 / row.p50_s if has_interval else math.nan
+        spread = ">100%" if half > 1 else _known(half, "{:.0%}")
+        ratio = _known(row.p50_s / row.bound_s, "{:.1f}")
+        mark = "" if row.valid else "INVALID"
+        cells.append([row.variant, *known, median, spread, *others, ratio, mark])
+    widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
+    return [
+        f"  {first:{widths[0]}}  " + "  ".join(map(str.rjust, others, widths[1:])).rstrip()
+        for first, *others in cells
+    ]
+
+
+def _known(value: float, form: str) -> str:
+    return "-" if math.isnan(value) else form.format(value)
+
+
+def _number(value: float) -> str:
+    """Format with three digits, or more before the decimal point."""
+    if math.isnan(value):
+        return "-"
+    return f"{value:.0f}" if value >= 100 else f"{value:.3g}" if value >= 0.01 else f"{value:.1g}"
+
+
+def figures(rows: Sequence[CaseRow]) -> list[str]:
+    """Return the figures of merit: the number of cases, and one line per case."""
+    lines = [
+        f"FOM cases {len(rows)} case",
+        f"FOM valid_cases {sum(row.valid for row in rows)} case",
+    ]
+    for row in rows:
+        if not math.isnan(row.figure):
+            counts = [
+                f"{count}{letter}"
+                for count, letter in ((row.bytes, "B"), (row.ranks, "r"), (row.degree, "m"))
+                if count
+            ]
+            name = "_".join([row.benchmark, *row.variant.replace(",", "").split(), *counts])
+            lines.append(f"FOM {name} {row.figure:.6g} {row.unit}")
+    return lines

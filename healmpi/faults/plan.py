@@ -3,7 +3,7 @@
 The plan is the same on all ranks. `Plan.due` computes the victims of a cycle from the seed, the
 live nodes and, where needed, the current hubs and the number of views that contain each node. It
 knows no algorithm: a server is a node that reports itself as a hub. What a fault does is
-implemented by its kind (kinds/).
+implemented by its kind (kinds.py).
 """
 
 from __future__ import annotations
@@ -11,18 +11,23 @@ from __future__ import annotations
 import random
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, ClassVar, NamedTuple
+from typing import Any, NamedTuple
 
 from healmpi import streams
-from healmpi.extension import discover
-from healmpi.faults import kinds
-from healmpi.faults.kind import ALL, ANY, NO_END, Common, FaultKind, Ground, described
-from healmpi.settings import Section, UsageError, assemble, field_names, option
-
-FAULTS: dict[str, type[FaultKind]] = dict(
-    sorted(discover(kinds, FaultKind).items(), key=lambda item: item[1].turn)
+from healmpi.faults.behaviours import kinds_of
+from healmpi.faults.kinds import (
+    ALL,
+    ANY,
+    FAULTS,
+    NO_END,
+    Byzantine,
+    Common,
+    Injector,
+    ShortFields,
+    described,
+    target_count,
 )
-"""The kinds of faults by name, in the order in which they take effect."""
+from healmpi.settings import Section, UsageError, assemble, field_names, option
 
 ANY_NUMBER = 2**31
 """The number of nodes to pass to `check` if the plan hits nobody: any node id is then accepted."""
@@ -34,7 +39,9 @@ FAULT_FREE = "no faults"
 def _check_event(event: Any) -> None:
     Section.__post_init__(event)
     if event.kind not in FAULTS:
-        raise UsageError("faults.plan.kind", event.kind, "one of " + ", ".join(map(repr, FAULTS)))
+        raise UsageError(
+            "faults.plan.kind", event.kind, "expected one of " + ", ".join(map(repr, FAULTS))
+        )
     kind = FAULTS[event.kind]
     # Reject fields of other kinds: they would have no effect.
     own = {*field_names(Common), *field_names(kind.Event)}
@@ -48,7 +55,32 @@ def _check_event(event: Any) -> None:
                 value,
                 f"omit it with kind = {event.kind!r}; it belongs to {others}",
             )
+    if kind.hits_nodes:
+        _check_victims(event)
     kind.check(event)
+    if event.last_cycle and event.last_cycle < event.cycle:
+        raise UsageError(
+            "faults.plan.last_cycle", event.last_cycle, f"at least the first cycle, {event.cycle}"
+        )
+
+
+def _check_victims(event: Any) -> None:
+    """Raise UsageError unless an entry chooses its victims in exactly one way.
+
+    If it happens at random moments, it needs no choice: the victim is a random node.
+    """
+    if target_count(event) != 1 and not (event.mtbf_s and target_count(event) == 0):
+        raise UsageError(
+            "faults.plan",
+            described(event),
+            "exactly one of fraction, nodes, hubs and best_connected must choose the victims",
+        )
+    if event.spare_hubs and event.hubs != ANY:
+        raise UsageError(
+            "faults.plan.spare_hubs", True, "expected false if hubs chooses the victims"
+        )
+    if event.dose and event.hubs == ANY:
+        raise UsageError("faults.plan.dose", event.dose, "expected 0 unless hubs is 'one' or 'all'")
 
 
 FaultEvent: Any = assemble(
@@ -61,10 +93,9 @@ FaultEvent: Any = assemble(
 
 
 @dataclass(frozen=True, slots=True)
-class Ways(Section):
+class GeneralOptions(ShortFields):
     """Faults. The options below describe one event of each kind; `plan` lists further events."""
 
-    title: ClassVar[str] = "faults"
     spare_hubs: bool = option(
         False,
         "Whether crash_fraction, crash_nodes and churn_fraction exclude the current "
@@ -81,7 +112,10 @@ class Ways(Section):
 
 
 FaultsSection: Any = assemble(
-    "faults", Ways.__doc__ or "", None, [*(one.Short for one in FAULTS.values()), Ways]
+    "faults",
+    GeneralOptions.__doc__ or "",
+    None,
+    [*(one.Short for one in FAULTS.values()), GeneralOptions],
 )
 
 
@@ -110,12 +144,12 @@ def check(section: Any, nodes: int, rule: Any, cycles: int, regions: Sequence[st
         where = f"faults.plan[{index - short}]." if index >= short else f"faults.{event.kind}_"
         for node in event.nodes:
             if node >= nodes:
-                raise UsageError(f"{where}nodes", node, f"a node id: 0 to {nodes - 1}")
+                raise UsageError(f"{where}nodes", node, f"expected a node id: 0 to {nodes - 1}")
         if event.region and event.region not in regions:
             allowed = (
-                f"one of {', '.join(regions)}"
+                f"expected one of {', '.join(regions)}"
                 if regions
-                else "empty, because the network has no regions (network.profile)"
+                else "expected empty, because the network has no regions (network.profile)"
             )
             raise UsageError(f"{where}region", event.region, allowed)
         for name in ("best_connected", "dose"):
@@ -140,8 +174,14 @@ def check_needs(section: Any, sections: Mapping[str, Any]) -> None:
                 raise UsageError(
                     f"{title}.{name}",
                     getattr(sections[title], name),
-                    f"true or above 0, because the fault plan contains {wording(event)!r}",
+                    f"expected true or above 0, because the fault plan contains {wording(event)!r}",
                 )
+
+
+def poisonings(events: Sequence[Any]) -> set[str]:
+    """How the entries of a plan alter training samples: values of `Behaviour.poison`."""
+    attacks = [event for event in events if event.kind == Byzantine.name]
+    return {kind.poison for one in attacks for kind in kinds_of(one.behaviour)} - {""}
 
 
 # Wording.
@@ -152,15 +192,14 @@ def whom(event: Any) -> str:
     if event.nodes:
         return f"node {event.nodes[0]}" if len(event.nodes) == 1 else _nodes(len(event.nodes))
     if event.best_connected:
-        return (
-            "best connected"
-            if event.best_connected == 1
-            else f"{event.best_connected} best connected"
-        )
+        count = f"{event.best_connected} " if event.best_connected > 1 else ""
+        return f"{count}best connected"
     if event.hubs != ANY:
         hubs = "all hubs" if event.hubs == ALL else "one hub"
         return f"{_nodes(event.dose)} with {hubs}" if event.dose else hubs
-    return f"{100 * event.fraction:.3g}%" if event.fraction else ""
+    if event.fraction:
+        return f"{100 * event.fraction:.3g}%"
+    return "one node" if event.mtbf_s else ""
 
 
 def _nodes(count: int) -> str:
@@ -169,20 +208,17 @@ def _nodes(count: int) -> str:
 
 def when(event: Any) -> str:
     """Return the cycles of an entry, for example 'at 10' or '10-20'."""
-    last = max(event.cycle, event.last_cycle)
-    return (
-        f"at {event.cycle}"
-        if last == event.cycle
-        else f"{event.cycle}-{'end' if last == NO_END else last}"
-    )
+    last = NO_END if event.mtbf_s else max(event.cycle, event.last_cycle)
+    if last == event.cycle:
+        return f"at {event.cycle}"
+    return f"{event.cycle}-{'end' if last == NO_END else last}"
 
 
 def wording(event: Any) -> str:
     """Return an entry in a few words, for example '20% crash at 10, hubs spared'."""
     spared = ", hubs spared" if event.spare_hubs else ""
-    return (
-        f"{whom(event)} {event.kind} {when(event)}{FAULTS[event.kind].where(event)}{spared}"
-    ).lstrip()
+    where = FAULTS[event.kind].where(event)
+    return f"{whom(event)} {event.kind} {when(event)}{where}{spared}".lstrip()
 
 
 def scenario(events: Sequence[Any]) -> str:
@@ -207,88 +243,97 @@ class Surroundings(NamedTuple):
 
 
 class Plan:
-    """The entries of a run and their victims. spared: whether no node is ever hit."""
+    """The entries of a run and their victims.
 
-    def __init__(self, events: Sequence[Any], seed: int, spared: bool = False):
+    - spared: whether no node is ever hit
+    - cycle_s: seconds from the beginning of a cycle to that of the next one; 0 in lockstep
+    """
+
+    def __init__(
+        self, events: Sequence[Any], seed: int, spared: bool = False, cycle_s: float = 0.0
+    ):
         self._events, self._seed, self._spared = tuple(events), seed, spared
+        self._cycle_s = cycle_s
 
-    def strikes(self, cycle: int) -> bool:
+    def has_faults(self, cycle: int) -> bool:
         """Whether any entry is due in this cycle."""
-        return any(_is_due(event, cycle) for event in self._events)
+        return any(True for _ in self._due(cycle))
 
     def needs_hubs(self, cycle: int) -> bool:
         """Whether the victims of this cycle depend on the current hubs."""
-        return any(
-            (event.hubs != ANY or event.spare_hubs) and _is_due(event, cycle)
-            for event in self._events
-        )
+        return any(event.hubs != ANY or event.spare_hubs for _, event, _ in self._due(cycle))
 
     def needs_degrees(self, cycle: int) -> bool:
         """Whether the victims of this cycle depend on how many views contain each node."""
-        return any(event.best_connected and _is_due(event, cycle) for event in self._events)
+        return any(event.best_connected for _, event, _ in self._due(cycle))
 
     def due(self, cycle: int, surroundings: Surroundings) -> list[tuple[Any, list[int]]]:
         """Return the entries that are due in a cycle, each with its victims.
 
         No node is hit twice: later entries choose from those that earlier ones have left.
         """
-        return list(self._due(cycle, surroundings))
-
-    def _due(self, cycle: int, surroundings: Surroundings) -> Iterator[tuple[Any, list[int]]]:
+        found: list[tuple[Any, list[int]]] = []
         hit: set[int] = set()
         if self._spared:
             surroundings = Surroundings(())
-        for index, event in enumerate(self._events):
-            if not _is_due(event, cycle):
-                continue
-            if not FAULTS[event.kind].hits_nodes:
-                yield event, []
-                continue
+        for index, event, times in self._due(cycle):
             rng = streams.picker(self._seed, "faults", cycle + 2**32, index)
-            spared = hit.union(surroundings.hubs) if event.spare_hubs else hit
-            victims = _pick(
-                event,
-                [node for node in surroundings.live if node not in spared],
-                surroundings,
-                hit,
-                rng,
-            )
-            hit.update(victims)
-            yield event, victims
+            for _ in range(times):
+                victims: list[int] = []
+                if FAULTS[event.kind].hits_nodes:
+                    spared = hit.union(surroundings.hubs) if event.spare_hubs else hit
+                    free = [node for node in surroundings.live if node not in spared]
+                    victims = _pick(event, free, surroundings, hit, rng)
+                hit.update(victims)
+                found.append((event, victims))
+        return found
+
+    def _due(self, cycle: int) -> Iterator[tuple[int, Any, int]]:
+        """The entries that are due in a cycle: position in the plan, entry, number of times."""
+        for index, event in enumerate(self._events):
+            if times := self._times(index, event, cycle):
+                yield index, event, times
+
+    def _times(self, index: int, event: Any, cycle: int) -> int:
+        """How often an entry is due; if it has random moments, their number in the previous cycle.
+
+        These depend on the seed, not on the length of cycles, so that algorithms with longer cycles
+        have the same ones.
+        """
+        if not event.mtbf_s:
+            return int(FAULTS[event.kind].is_due(event, cycle))
+        end = (cycle - event.cycle) * self._cycle_s
+        rng, moment, found = streams.picker(self._seed, "failures", index), 0.0, 0
+        while end > 0 and (moment := moment + rng.expovariate(1.0 / event.mtbf_s)) <= end:
+            found += moment > end - self._cycle_s
+        return found
 
 
 def remarks(cycle: int, due: Sequence[tuple[Any, list[int]]]) -> list[tuple[str, str]]:
     """Return (kind, sentence) for what the record says about a cycle besides its victims.
 
-    That is each entry that hit nobody, or fewer or more nodes than its dose; and each entry without
-    victims that begins.
+    That is each entry that hit nobody, or fewer or more nodes than its dose; then each entry
+    without victims that begins.
     """
-    aimed = [(event, len(victims)) for event, victims in due if FAULTS[event.kind].hits_nodes]
-    missed = [(event, count) for event, count in aimed if not count or event.dose not in (0, count)]
-    told = [
-        ("none", f"{wording(event)}: hit {_nodes(count) if count else 'nobody'}")
-        for event, count in missed
-    ]
-    begun = [
-        event for event, _ in due if not FAULTS[event.kind].hits_nodes and event.cycle == cycle
-    ]
-    return told + [(event.kind, wording(event)) for event in begun]
+    missed, begun = [], []
+    for event, victims in due:
+        count = len(victims)
+        if not FAULTS[event.kind].hits_nodes:
+            begun += [(event.kind, wording(event))] if event.cycle == cycle else []
+        elif not count or event.dose not in (0, count):
+            missed.append(("none", f"{wording(event)}: hit {_nodes(count) if count else 'nobody'}"))
+    return missed + begun
 
 
-def carry_out(due: Sequence[tuple[Any, list[int]]], ground: Ground) -> None:
+def carry_out(due: Sequence[tuple[Any, list[int]]], injector: Injector) -> None:
     """Apply the faults of a cycle: kind by kind, victims by ascending id."""
     for name, kind in FAULTS.items():
         mine = [(event, victims) for event, victims in due if event.kind == name]
         for event, victims in mine:
-            kind.begin(event, ground, sorted(victims))
-        for node, event in sorted(
-            ((node, event) for event, victims in mine for node in victims), key=lambda pair: pair[0]
-        ):
-            kind.strike(node, event, ground)
-
-
-def _is_due(event: Any, cycle: int) -> bool:
-    return FAULTS[event.kind].is_due(event, cycle)
+            kind.begin(event, injector, sorted(victims))
+        hits = {node: event for event, victims in mine for node in victims}
+        for node in sorted(hits):
+            kind.hit(node, hits[node], injector)
 
 
 def _pick(
@@ -303,6 +348,8 @@ def _pick(
         ]
     if event.hubs != ANY:
         return _pick_hubs(event, free, surroundings.hubs, rng)
+    if not event.fraction:
+        return rng.sample(free, min(len(free), 1))
     # The share refers to all live nodes, spared ones included: 20 % of 100 nodes are 20 nodes.
     unhit = sum(node not in hit for node in surroundings.live)
     return rng.sample(free, min(len(free), round(event.fraction * unhit)))

@@ -22,17 +22,19 @@ def recompute(
     cycle: int,
     records: Records,
     average: Average,
-    let_out: Mapping[int, Sequence[Action]] | None = None,
+    byzantine_actions: Mapping[int, Sequence[Action]] | None = None,
+    packed_actions: Mapping[int, Sequence[Action]] | None = None,
 ) -> list[str]:
     """Recompute the averages of a cycle. Returns a sentence for each one that differs.
 
     records: what the nodes did in this cycle, by node
-    let_out: actions of Byzantine nodes as they were sent, see MortalWorld. What these nodes compute
-        themselves is not checked.
+    byzantine_actions, packed_actions: see FaultBoundary. What Byzantine nodes compute themselves is
+        not checked.
     """
-    let_out, found = let_out or {}, []
-    for node in sorted(records.keys() - let_out.keys()):
-        others = found_by(node, records, let_out)
+    byzantine_actions, found = byzantine_actions or {}, []
+    altered = {**(packed_actions or {}), **byzantine_actions}
+    for node in sorted(records.keys() - byzantine_actions.keys()):
+        others = found_by(node, records, altered)
         found += [
             f"cycle {cycle}, node {node}: {text}"
             for text in records[node].objections(node, others, average)
@@ -85,11 +87,11 @@ class Recomputed(Average):
             self.complaints.append(f"average of {len(vectors)} models differs from the serial one")
         return found, places
 
-    def feared(self, count: int) -> int:
-        return self._rule.feared(count)
+    def expected_byzantine(self, count: int) -> int:
+        return self._rule.expected_byzantine(count)
 
-    def borne(self, count: int) -> int:
-        return self._rule.borne(count)
+    def max_byzantine(self, count: int) -> int:
+        return self._rule.max_byzantine(count)
 
     def combine(self, vectors: Sequence[np.ndarray], shares: Sequence[float]) -> np.ndarray:
         found = self._rule.combine(vectors, shares)

@@ -250,9 +250,9 @@ def read_state(out: Path, index: Index, rank: int) -> dict[str, Any]:
 
 
 def _check_state(state: Any, index: Index) -> None:
-    """Check what surrounds the state of the nodes, as saving.py writes it. Raises Damaged.
+    """Check what surrounds the state of the nodes, as launch/resume.py writes it.
 
-    The state of the nodes itself is checked where it is restored.
+    The state of the nodes itself is checked where it is restored. Raises Damaged.
     """
     if type(state) is not dict or set(state) != {"cycle", "host", "rows", "wall_s", "saving_s"}:
         raise Damaged("it has missing or unknown fields")

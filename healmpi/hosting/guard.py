@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from healmpi.settings import Misuse, UsageError
-from healmpi.worlds.world import World
+from healmpi.transport.interface import Transport
 
 Value = TypeVar("Value")
 
@@ -25,8 +25,8 @@ class RunFailed(RuntimeError):
 class Guard:
     """Runs the work of one rank and remembers its first error."""
 
-    def __init__(self, world: World):
-        self._world = world
+    def __init__(self, transport: Transport):
+        self._transport = transport
         self._failure: str | None = None
 
     @property
@@ -53,7 +53,7 @@ class Guard:
             # The messages of these errors are complete without a traceback.
             if not isinstance(error, OSError | MemoryError | Misuse | UsageError):
                 traceback.print_exc()
-            self._failure = f"rank {self._world.rank}: {type(error).__name__}: {error}"
+            self._failure = f"rank {self._transport.rank}: {type(error).__name__}: {error}"
 
     def value(self, work: Callable[[], Value], otherwise: Value) -> Value:
         """The result of `work`, or `otherwise` if it fails or something has failed before."""
@@ -63,8 +63,10 @@ class Guard:
 
     def fail_together(self) -> None:
         """Raise RunFailed on all ranks if any rank has failed."""
-        first = next((one for one in self._world.allgather(self._failure) if one is not None), None)
+        first = next(
+            (one for one in self._transport.allgather(self._failure) if one is not None), None
+        )
         if first is not None:
-            self._world.give_up()
-            self._world.finish()
+            self._transport.give_up()
+            self._transport.finish()
             raise RunFailed(first)

@@ -10,14 +10,18 @@ import numpy as np
 
 from healmpi import streams
 from healmpi.algorithms.averaging import Counts
+from healmpi.algorithms.codecs import INT8, NONE, ROUNDED, Codec, Rounding, exact_floats
+from healmpi.algorithms.largest_changes import LargestChanges
+from healmpi.algorithms.packing import pack_int8, unpack_int8
 from healmpi.algorithms.participation import Draw
 from healmpi.config import Config
-from healmpi.faults.kinds.churn import RANDOM
-from healmpi.learning.learners.kind import Trainer
-from healmpi.node import HUBS, NEVER, Node, Setup
+from healmpi.faults.boundary import FaultBoundary
+from healmpi.faults.kinds import RANDOM
+from healmpi.learning.learner import Learner
+from healmpi.node import HUBS, NEVER, Event, Node, Setup, Step
 from healmpi.overlay.static import Graph
 from healmpi.overlay.topology import Start
-from healmpi.worlds.world import MortalWorld
+from healmpi.sections import COMMON
 
 
 class Population:
@@ -28,18 +32,43 @@ class Population:
 
     topology: of the run
     incarnation: how often each node of the run was replaced
-    sends_updates: whether the rule sends updates instead of models
+    sends_updates: whether the rule sends updates, or parts of models, instead of models
     """
 
-    def __init__(self, config: Config, hosted: range, learner: Trainer | None, world: MortalWorld):
-        self._config, self._learner, self._world = config, learner, world
+    def __init__(
+        self, config: Config, hosted: range, learner: Learner | None, transport: FaultBoundary
+    ):
+        self._config, self._learner, self._transport = config, learner, transport
         self.hosted, self.topology = hosted, config.chosen.topology
-        self.sends_updates = config.chosen.rule.sends_updates
+        rule = config.chosen.rule
+        self.sends_updates = rule.sends_updates or rule.sends_entries
         self.incarnation = [0] * config.run.nodes
         self.counts = Counts()  # counters of averages in this cycle
         self._draw = self._drawn()  # None if all nodes take part in each round
         self._new: set[int] = set()  # nodes that were replaced in this cycle
+        self.codec = self._codec()  # None if models are sent as they are
         self.nodes = {node: self._first(node) for node in hosted}
+
+    def _codec(self) -> Codec | None:
+        settings = self._config.rule
+        if self._learner is None or settings.codec == NONE:
+            return None
+        size, buffers = self._learner.size, self._learner.buffers
+        if settings.codec == INT8:
+            return Rounding(
+                lambda one: pack_int8(one, exact_floats(len(one), size, buffers)), unpack_int8
+            )
+        if settings.codec in ROUNDED:
+            return Rounding(*ROUNDED[settings.codec])
+        return LargestChanges(
+            size, settings.codec_share, lambda node: self.nodes[node].model, buffers
+        )
+
+    def unpacked(self, node: int, event: Event) -> Event:
+        """Return an event for a node with whole models."""
+        if self.codec is None or type(event) is not Step or not event.messages:
+            return event
+        return Step(event.tick, self.codec.decode(node, event.messages))
 
     def _drawn(self) -> Draw | None:
         chosen, run = self._config.chosen, self._config.run
@@ -66,9 +95,8 @@ class Population:
     def _first(self, node: int) -> Node:
         """A node as it is at the start of a run."""
         everybody, first_cycle = range(self._config.run.nodes), 1 - self._config.run.warmup_cycles
-        return self._make(
-            node, everybody, self._learner.initial(node) if self._learner else None, first_cycle
-        )
+        model = self._learner.initial(node) if self._learner else None
+        return self._make(node, everybody, model, first_cycle)
 
     def _make(
         self, node: int, known: Collection[int], model: np.ndarray | None, cycle: int
@@ -78,20 +106,20 @@ class Population:
         known: ids from which its first view is sampled
         model: its initial model; None without learning
         """
-        seed, incarnation, chosen = (
-            self._config.run.seed,
-            self.incarnation[node],
-            self._config.chosen,
-        )
+        seed, incarnation = self._config.run.seed, self.incarnation[node]
+        chosen = self._config.chosen
         overlay = chosen.topology.overlay(
             Start(node, known, cycle, streams.picker(seed, "overlay", node, incarnation))
         )
-        pace = self._world.clock.pace
+        pace = self._transport.clock.pace
         if model is None:
             return Node(node, overlay, None, pace)
         assert self._learner is not None
+        shared = incarnation == 0 and self._config.model.initial == COMMON
+        if shared and self.codec is not None:
+            self.codec.join(node, model)
         rng = streams.picker(seed, "learning", node, incarnation)
-        samples = int(self._learner.labels(node).sum())
+        samples = self._learner.samples_of(node)
         setup = Setup(
             node,
             self._config.run.nodes,
@@ -101,16 +129,20 @@ class Population:
             rng,
             chosen.average.at(node, self.counts),
             samples,
-            chosen.learner.plain_rate() or 0.0,
+            chosen.learner.plain_rate(chosen.task) or 0.0,
             pace,
             self._draw,
+            shared=shared,
+            joins=incarnation > 0,
+            buffers=self._learner.buffers,
+            seed=seed,
         )
         return Node(node, overlay, chosen.rule(setup), pace)
 
     def standing(self) -> list[Node]:
         """The nodes that have not crashed and are not away, by ascending id."""
-        silent = self._world.silent
-        return [self.nodes[node] for node in self.hosted if node not in silent]
+        isolated = self._transport.isolated
+        return [self.nodes[node] for node in self.hosted if node not in isolated]
 
     def replace(self, node: int, known: Collection[int], cycle: int) -> bool:
         """Replace a node by a newcomer.
@@ -124,6 +156,8 @@ class Population:
         if node not in self.hosted:
             return False
         model = None
+        if self.codec is not None:
+            self.codec.forget(node)
         if self._learner:
             self._learner.forget(node)
             fresh = self._config.faults.newcomer_model == RANDOM
@@ -140,7 +174,7 @@ class Population:
 
         If time is not lockstep, a run may end while nodes are in a round, so this is always True.
         """
-        return self._world.clock.pace.free or all(
+        return self._transport.clock.pace.free or all(
             node.rule is None or node.rule.wake == NEVER for node in self.standing()
         )
 
@@ -151,6 +185,7 @@ class Population:
         return {
             "incarnation": self.incarnation,
             "nodes": {node: one.state() for node, one in self.nodes.items()},
+            "codec": self.codec.state() if self.codec else None,
         }
 
     def resume(self, state: dict[str, Any]) -> None:
@@ -163,6 +198,8 @@ class Population:
             if self.incarnation[node]:
                 self.nodes[node] = self._first(node)
             self.nodes[node].restore(state["nodes"][node])
+        if self.codec is not None:
+            self.codec.restore(state["codec"])
 
     def models(self) -> np.ndarray | None:
         """The models of these nodes, float32 [nodes, size]; None without learning."""

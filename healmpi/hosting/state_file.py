@@ -93,9 +93,9 @@ def _lengths(file: IO[bytes], size: int) -> tuple[int, int]:
     if size < HEAD.size + DIGEST_BYTES:
         raise Damaged(f"it ends after {size} bytes")
     _, text_bytes, array_bytes = HEAD.unpack(head)
-    told = HEAD.size + text_bytes + array_bytes + DIGEST_BYTES
-    if told != size:
-        raise Damaged(f"it has {size} bytes, but its header says {told}")
+    expected = HEAD.size + text_bytes + array_bytes + DIGEST_BYTES
+    if expected != size:
+        raise Damaged(f"it has {size} bytes, but its header says {expected}")
     return text_bytes, array_bytes
 
 

@@ -1,4 +1,4 @@
-"""The command line: `healmpi run | suite | info | verify | merge | replay | bench`.
+"""The command line: `healmpi run | suite | info | export-model | verify | merge | replay | bench`.
 
 Exit codes: 0 valid; 1 an error of healmpi or of the machine; 2 wrong usage; 3 the run is complete
 but not valid; 75 (EX_TEMPFAIL) stopped early with its state saved, so that the same command can
@@ -11,39 +11,47 @@ from __future__ import annotations
 
 import argparse
 import contextlib
-import sys
+import os
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
 
+import healmpi
 from healmpi.config import Config
-from healmpi.extension import search_here
-from healmpi.hosting.stopping import Limits, Stopped, stop_path
-from healmpi.launch import arguments, command, inspecting, output
+from healmpi.extension import path_of, search_here
+from healmpi.hosting import stop_conditions
+from healmpi.hosting.stop_conditions import Limits, Stopped, stop_path
+from healmpi.launch import process
 from healmpi.launch import suite as suites
-from healmpi.launch.launcher import (
-    FAULT,
-    INVALID,
-    STOPPED,
-    USAGE,
-    VALID,
-    check_launch,
-    complain,
-    in_world,
-    launched,
-    launched_rank,
-    note,
-    say,
-)
-from healmpi.launch.ranks import Refused
+from healmpi.launch.process import FAULT, INVALID, STOPPED, USAGE, VALID, Ranks, Refused, complain
 from healmpi.sections import REALTIME
 from healmpi.settings import UsageError
 
-if TYPE_CHECKING:
-    from healmpi.launch.preparing import Prepared
-    from healmpi.launch.ranks import Ranks
-    from healmpi.launch.run import Options
-    from healmpi.launch.runner import Outcome
+EXAMPLES = """examples:
+  healmpi run -o out.h5                8 nodes in one process, no MPI needed
+  mpirun -n 8 python -m mpi4py -m healmpi run -o out.h5
+  mpirun -n 2 python -m mpi4py -m healmpi run --set run.nodes=100 \\
+      --set data.dataset=spambase -o out.h5
+  healmpi run experiment.toml --set faults.crash_fraction=0.2 -o out.h5
+  healmpi run --dry-run                all options with descriptions, as TOML
+  healmpi info out.h5
+  healmpi verify out/*.h5              check files for damage
+
+faults from the command line:
+  --set faults.crash_hubs=all --set faults.crash_cycle=10 \\
+      --set faults.crash_point=in_reduction
+  --set 'faults.plan=[{cycle=5, nodes=[1, 2]},
+      {kind="churn", cycle=8, last_cycle=12, fraction=0.1}]'
+
+exit codes: 0 valid, 1 healmpi or the machine failed, 2 wrong usage, 3 the run
+is complete but not valid, 75 stopped with its state saved: the same command
+with --resume continues it
+"""
+
+
+Command = Callable[[argparse.Namespace], int]
+
+AS_WRITTEN = argparse.RawDescriptionHelpFormatter
+"""For texts with their own line breaks."""
 
 
 def main(given: Sequence[str] | None = None) -> int:
@@ -52,117 +60,142 @@ def main(given: Sequence[str] | None = None) -> int:
     given: the arguments, by default those of sys.argv.
     """
     if given is None:
-        output.guard()
+        process.guard_output()
     search_here()
     try:
-        options = arguments.parser().parse_args(given)
-        return COMMANDS[options.command](options)
-    except arguments.BadArguments as error:
-        return _refuse(str(error))
-    except UsageError as error:
-        return complain(error)
-    except (OSError, MemoryError) as error:
-        say(f"{type(error).__name__}: {error}")
-        return FAULT
+        options = _parsed(given)
+        return process.leave(COMMANDS[options.command][1](options))
+    except Refused as error:  # raised on all ranks
+        return process.leave(complain(error))
+    except BaseException as error:
+        return process.fail(error)
 
 
-def _refuse(sentence: str) -> int:
-    """Print an error once, and inform the other ranks, which may have valid arguments and wait."""
-    if not launched():
-        say(sentence)
-        return USAGE
+def _parsed(given: Sequence[str] | None) -> argparse.Namespace:
+    """Parse the arguments. Raises Refused."""
+    try:
+        return parser().parse_args(given)
+    except BadArguments as error:
+        if process.launched():
+            # The other ranks may have valid arguments and wait.
+            process.join(argparse.Namespace(), lambda: "", str(error))
+        raise Refused(str(error)) from None
 
-    def tell(mpi: Any) -> int:
-        ranks = _ranks(mpi)
-        try:
-            command.refuse(ranks, sentence)
-        except Refused as error:
-            complain(error)
-        return USAGE
 
-    return in_world("auto", lambda: "", tell)
+class BadArguments(Exception):
+    """The command line is wrong. The text says why."""
+
+
+class _Parser(argparse.ArgumentParser):
+    """Raises BadArguments instead of printing, so that only one process prints the error."""
+
+    def error(self, message: str):
+        raise BadArguments(f"{message}; see `{self.prog} --help`")
+
+
+def parser() -> argparse.ArgumentParser:
+    """Return the parser of all commands.
+
+    The attribute `command` of its result names the command.
+    """
+    made = _Parser(
+        prog="healmpi",
+        description="Benchmarks decentralized learning under node failures, over MPI.",
+        epilog=EXAMPLES,
+        formatter_class=AS_WRITTEN,
+    )
+    made.add_argument("--version", action="version", version=f"healmpi {healmpi.__version__}")
+    commands = made.add_subparsers(required=True, metavar="COMMAND", dest="command")
+    for add, _ in COMMANDS.values():
+        add(commands)
+    return made
 
 
 # healmpi run
 
 
-def _run(options: argparse.Namespace) -> int:
-    if options.dry_run and options.world == "auto" and not launched():
-        config = Config.load(options.file, options.overrides).resolve(1)
-        return _show(config, inspecting.data_summary(config))
-    return in_world(options.world, lambda: _left(options.out), lambda mpi: _run_on(mpi, options))
-
-
-def _left(out: Path | None) -> str:
-    """Describe what is left of a run that is ended now by a signal."""
-    from healmpi.results.folder import PartsFolder
-
-    if out is None or not PartsFolder(out).path.exists():
-        return "nothing was written"
-    left = (
-        f"the data written so far are in {PartsFolder(out).path}; `healmpi merge {out}` makes a "
-        "file from them"
+def _add_run(commands: argparse._SubParsersAction) -> None:
+    run = commands.add_parser(
+        "run", help="run one experiment", epilog=EXAMPLES, formatter_class=AS_WRITTEN
     )
-    saved = PartsFolder(out).index.exists()
-    return f"{left}; {'--resume continues the run' if saved else 'no checkpoint was saved'}"
+    text = "configuration; default: all options at their defaults"
+    run.add_argument("file", nargs="?", metavar="FILE.toml", help=text)
+    _add_overrides(run, "set an option (repeatable)")
+    text = "results file; required except with --dry-run"
+    run.add_argument("-o", "--out", type=path_of, metavar="OUT.h5", help=text)
+    text = (
+        "replace an existing file and the parts of a killed run; with --resume: also those of "
+        "another configuration"
+    )
+    run.add_argument("--force", action="store_true", help=text)
+    text = (
+        "continue a stopped run from its checkpoint, or start again if there is none. run.cycles "
+        "may be larger than before, also after the run is complete. The options of limits, "
+        "results and evaluation, and learner.threads, may differ, since they do not change results"
+    )
+    run.add_argument("--resume", action="store_true", help=text)
+    _add_limits(run, "OUT.h5.stop")
+    text = (
+        "keep the state in OUT.h5.parts, so that --resume with more run.cycles continues from it "
+        "instead of repeating the run"
+    )
+    run.add_argument("--keep-state", action="store_true", help=text)
+    text = "print the complete configuration and its hash without running it"
+    run.add_argument("--dry-run", action="store_true", help=text)
+    _add_world(run)
 
 
-def _run_on(mpi: Any, options: argparse.Namespace) -> int:
-    from healmpi.launch import run
-    from healmpi.launch.display import conclude
+def _run(options: argparse.Namespace) -> int:
+    if options.dry_run and options.world == "auto" and not process.launched():
+        from healmpi.launch.preparation import data_summary
 
-    ranks = _ranks(mpi)
+        config = Config.load(options.file, options.overrides).resolve()
+        return _show(config, data_summary(config))
+    ranks = process.join(options, lambda: _left(options.out))
+    from healmpi.launch import preparation, run_one
+    from healmpi.launch.progress import RunBar
+    from healmpi.launch.run_output import conclude
+
+    with ranks.refuse_together():
+        config, limits = _resolved_run(options, ranks)
+    table = config.to_table()
+    ranks.check_same(
+        {f"{title}.{name}": table[title][name] for title in table for name in table[title]}
+    )
+    if options.dry_run:
+        data = ranks.of_first(lambda: preparation.data_summary(config))
+        return _show(config, data) if ranks.rank == 0 else VALID
+    if options.resume and ranks.of_first(lambda: _is_done(options.out, config)):
+        return conclude(options.out) if ranks.rank == 0 else VALID
+    limits = limits.with_files(stop_path(options.out))
+    how = run_one.Options(options.force, options.resume, limits=limits)
     try:
-        config, limits = command.agree(ranks, options, lambda: _resolved_run(options, ranks))
-        if options.dry_run:
-            data = ranks.of_first(lambda: inspecting.data_summary(config))
-            return _show(config, data) if ranks.rank == 0 else VALID
-        if options.resume and ranks.of_first(lambda: _is_done(options.out, config)):
-            return conclude(options.out) if ranks.rank == 0 else VALID
-        prepared = run.prepare(config, ranks)
-        how = run.Options(
-            options.force, options.resume, limits=limits.with_files(stop_path(options.out))
-        )
-        return _start(prepared, ranks, options.out, how)
-    except Refused as error:
-        return complain(error) if ranks.rank == 0 else USAGE
-    except run.RunFailed as error:
+        prepared = run_one.prepare(config, ranks)
+        with contextlib.closing(RunBar(prepared.config, ranks, options.out)) as bar:
+            done = run_one.execute(prepared, ranks, options.out, bar.watch, how, bar.start)
+    except run_one.RunFailed as error:
         if ranks.leads:
-            say(f"the run has failed: {error}")
+            process.say(f"the run has failed: {error}")
         return FAULT
     except Stopped as stop:
         if ranks.rank == 0:
-            say(
-                f"stopped {stop}. The state is saved; the same command with --resume continues "
-                "the run"
-            )
+            again = "the same command with --resume continues the run"
+            process.say(f"stopped {stop}. The state is saved; {again}")
         return STOPPED
+    return ranks.allgather(VALID if done is None else conclude(done, new=True))[0]
 
 
-def _resolved_run(
-    options: argparse.Namespace, ranks: Ranks
-) -> tuple[tuple[Config, Limits], dict[str, Any]]:
-    """Resolve the command, and return what must be equal on all ranks. Raises UsageError."""
-    check_launch(ranks)
-    limits = arguments.limits(options)
+def _resolved_run(options: argparse.Namespace, ranks: Ranks) -> tuple[Config, Limits]:
+    """Check the options. Raises UsageError."""
+    limits = _limits(options)
     config = Config.load(options.file, options.overrides).resolve(ranks.size)
     if options.keep_state and config.clock.kind == REALTIME:
-        raise UsageError(
-            "--keep-state",
-            True,
-            f"not possible with clock.kind = {REALTIME!r}, where ranks do not wait for each other "
-            "to save",
-        )
+        why = "where ranks do not wait for each other to save"
+        allowed = f"not possible with clock.kind = {REALTIME!r}, {why}"
+        raise UsageError("--keep-state", True, allowed)
     if not options.dry_run:
         _check_out(options)
-    return (config, limits), command.fields_of(config)
-
-
-def _ranks(mpi: Any) -> Ranks:
-    from healmpi.launch.ranks import Ranks
-
-    rank, size = mpi.place() if mpi else (0, 1)
-    return Ranks(rank, size, mpi)
+    return config, limits
 
 
 def _check_out(options: argparse.Namespace) -> None:
@@ -189,6 +222,18 @@ def _is_done(out: Path, config: Config) -> bool:
     return complete and there is not None and not config.identity().difference(there)
 
 
+def _left(out: Path | None) -> str:
+    """Describe what is left of a run that is ended now by a signal."""
+    from healmpi.results.folder import PartsFolder
+
+    if out is None or not PartsFolder(out).path.exists():
+        return "nothing was written"
+    where = f"the data written so far are in {PartsFolder(out).path}"
+    saved = PartsFolder(out).index.exists()
+    then = "--resume continues the run" if saved else "no checkpoint was saved"
+    return f"{where}; `healmpi merge {out}` makes a file from them; {then}"
+
+
 def _show(config: Config, data: str) -> int:
     """Print the resolved configuration. data: summary of the data."""
     print(config.to_toml())
@@ -197,125 +242,164 @@ def _show(config: Config, data: str) -> int:
     return VALID
 
 
-def _start(prepared: Prepared, ranks: Ranks, out: Path, how: Options) -> int:
-    from healmpi.launch import run
-    from healmpi.launch.display import RunBar, conclude
-
-    bar = RunBar(prepared.config, ranks, out)
-    try:
-        done = run.execute(prepared, ranks, out, bar.watch, how, bar.start)
-    finally:
-        bar.close()
-    return ranks.allgather(VALID if done is None else conclude(done))[0]
-
-
 # healmpi suite
 
 
-def _suite(options: argparse.Namespace) -> int:
-    if options.list and not launched():
-        return _list(options)
-    return in_world(
-        options.world,
-        lambda: "the same command continues with the remaining experiments",
-        lambda mpi: _suite_on(mpi, options),
+SUITE_HELP = """Runs a set of experiments and writes FOLDER/NAME.h5 for each. Experiments that
+are done are skipped, so the same command continues a suite that was stopped. If
+it is started several times, the processes share the work. If an experiment
+fails, the others still run.
+
+  healmpi suite S -o out/S
+  mpirun -n 2 python -m mpi4py -m healmpi suite W -o out/W
+  healmpi suite A --list
+  healmpi suite A --only 'spambase-heal-*' -o out/A
+
+exit codes: 0 all valid, 1 an experiment failed, 2 wrong usage, 3 an experiment
+is complete but not valid, 75 stopped: the same command continues the suite
+"""
+
+
+def _add_suite(commands: argparse._SubParsersAction) -> None:
+    suite = commands.add_parser(
+        "suite", help="run a set of experiments", description=SUITE_HELP, formatter_class=AS_WRITTEN
     )
+    text = "a suite file, or one of the included suites: " + ", ".join(suites.shipped())
+    suite.add_argument("file", metavar="SUITE", help=text)
+    text = "folder for the results, one file per experiment"
+    suite.add_argument("-o", "--out", type=path_of, metavar="FOLDER", help=text)
+    text = "print the experiments and their states without running them"
+    suite.add_argument("--list", action="store_true", help=text)
+    text = "run only these experiments; * and ? are wildcards"
+    suite.add_argument("--only", nargs="+", action="extend", default=[], metavar="NAME", help=text)
+    _add_overrides(suite, "set an option in all experiments (repeatable)")
+    text = "replace files and parts that are damaged or belong to another configuration"
+    suite.add_argument("--force", action="store_true", help=text)
+    _add_no_verify(suite)
+    _add_world(suite)
+    _add_limits(suite, "FOLDER/STOP")
+
+
+def _suite(options: argparse.Namespace) -> int:
+    if options.list and not process.launched():
+        return _list(options)
+    ranks = process.join(
+        options, lambda: "the same command continues with the remaining experiments"
+    )
+    with ranks.refuse_together():
+        suite, limits = _resolved_suite(options, ranks)
+    ranks.check_same({f"experiment {one.name}": one.config.hash() for one in suite.experiments})
+    if options.list:
+        return _list(options) if ranks.rank == 0 else VALID
+    from healmpi.launch import run_suite
+    from healmpi.launch.run_output import conclude_suite
+
+    try:
+        outcomes = run_suite.run(suite, ranks, options.out, options.force, limits, options.verify)
+    except Stopped as stop:
+        if ranks.leads:
+            process.say(f"stopped {stop}. The same command continues the suite")
+        return STOPPED
+    code = conclude_suite(outcomes, options.out, options.verify) if ranks.leads else VALID
+    return ranks.allgather(code)[0]
 
 
 def _list(options: argparse.Namespace) -> int:
-    from healmpi.launch.table import listing
+    from healmpi.launch.run_output import listing
 
-    print(
-        listing(
-            suites.load(options.file, options.overrides, only=options.only),
-            options.out,
-            options.verify,
-        )
-    )
+    suite = suites.load(options.file, options.overrides, only=options.only)
+    print(listing(suite, options.out, options.verify))
     return VALID
 
 
-def _suite_on(mpi: Any, options: argparse.Namespace) -> int:
-    from healmpi.launch import runner
-
-    ranks = _ranks(mpi)
-    try:
-        suite, limits = command.agree(ranks, options, lambda: _resolved_suite(options, ranks))
-        if options.list:
-            return _list(options) if ranks.rank == 0 else VALID
-        outcomes = runner.run(suite, ranks, options.out, options.force, limits, options.verify)
-    except Refused as error:
-        return complain(error) if ranks.rank == 0 else USAGE
-    except Stopped as stop:
-        if ranks.leads:
-            say(f"stopped {stop}. The same command continues the suite")
-        return STOPPED
-    return ranks.allgather(
-        _conclude_suite(outcomes, options.out, options.verify) if ranks.leads else VALID
-    )[0]
-
-
-def _resolved_suite(
-    options: argparse.Namespace, ranks: Ranks
-) -> tuple[tuple[suites.Suite, Limits], dict[str, Any]]:
-    """Resolve the command; see _resolved_run."""
-    check_launch(ranks)
-    limits = arguments.limits(options)
+def _resolved_suite(options: argparse.Namespace, ranks: Ranks) -> tuple[suites.Suite, Limits]:
+    """Check the options. Raises UsageError."""
+    limits = _limits(options)
     if options.out is None and not options.list:
         raise UsageError("-o", "", "name a folder for the results, for example -o out/S")
-    suite = suites.load(options.file, options.overrides, ranks.size, options.only)
-    return (suite, limits), {
-        f"experiment {one.name}": one.config.hash() for one in suite.experiments
-    }
+    return suites.load(options.file, options.overrides, ranks.size, options.only), limits
 
 
-def _conclude_suite(outcomes: Sequence[Outcome], folder: Path, verify: bool) -> int:
-    """Print the table and the reasons of failures; return the exit code."""
-    from healmpi.launch.table import summarise, table
-
-    if outcomes and all(one.refused for one in outcomes):
-        # The reasons were printed when they occurred.
-        say(f"none of the {len(outcomes)} experiments could start")
-        return USAGE
-    rows = summarise(outcomes, folder, verify)
-    print(table(rows))
-    first: dict[str, str] = {}
-    for one in outcomes:
-        if one.failure is not None:
-            name = first.setdefault(one.failure, one.experiment.name)
-            reason = (
-                one.failure if name == one.experiment.name else f"for the same reason as {name}"
-            )
-            print(f"FAILED {one.experiment.name}: {reason}")
-    runs, failed, invalid, elsewhere = (
-        sum(getattr(row, name) for row in rows)
-        for name in ("runs", "failed", "invalid", "elsewhere")
-    )
-    running = f", {elsewhere} running elsewhere" if elsewhere else ""
-    print(f"results: {folder}\nfigures: healmpi-report {folder} -o report")
-    print(
-        f"{runs} experiments: {runs - failed - invalid - elsewhere} valid, {invalid} invalid, "
-        f"{failed} failed{running}"
-    )
-    sys.stdout.flush()
-    return FAULT if failed else INVALID if invalid else VALID
+# Commands that read files
 
 
-# healmpi info, healmpi verify, healmpi merge
+def _by_first_rank(read: Command) -> Command:
+    """Decorator: only one process executes the command, also if a launcher has started several."""
+
+    def execute(options: argparse.Namespace) -> int:
+        from healmpi.results.schema import ResultsError
+
+        if process.launched_rank() != 0:
+            return VALID
+        try:
+            return read(options)
+        except ResultsError as error:
+            return complain(error)
+
+    return execute
 
 
+def _add_info(commands: argparse._SubParsersAction) -> None:
+    info = commands.add_parser("info", help="summarize a results file")
+    info.add_argument("file", type=path_of, metavar="OUT.h5")
+    _add_no_verify(info)
+
+
+@_by_first_rank
 def _info(options: argparse.Namespace) -> int:
     from healmpi.results import info
 
-    return _read(lambda: print(info.describe(options.file, verify=options.verify)))
+    print(info.describe(options.file, verify=options.verify))
+    return VALID
 
 
+def _add_export_model(commands: argparse._SubParsersAction) -> None:
+    text = (
+        "Writes the network of a run made with results.save_models = true, as named tensors, with "
+        "the scaling of its inputs and the names of its classes. Needs the data and the custom "
+        "files of the run."
+    )
+    export = commands.add_parser(
+        "export-model", help="write the network of a run for use with torch", description=text
+    )
+    export.add_argument("file", type=path_of, metavar="OUT.h5")
+    text = (
+        "file for the network: .safetensors, or .pt for torch.load; or a folder for from_pretrained, "
+        "if it is a network of Hugging Face"
+    )
+    export.add_argument("-o", "--out", type=path_of, required=True, metavar="FILE", help=text)
+    text = (
+        "export the model of this node (default: the average over the nodes that are alive and not "
+        "Byzantine)"
+    )
+    export.add_argument("--node", type=int, metavar="N", help=text)
+    export.add_argument("--force", action="store_true", help="replace an existing file")
+
+
+@_by_first_rank
+def _export_model(options: argparse.Namespace) -> int:
+    from healmpi.launch import export_model
+
+    print(export_model.export(options.file, options.out, options.node, options.force))
+    return VALID
+
+
+def _add_verify(commands: argparse._SubParsersAction) -> None:
+    text = (
+        "Checks whether results files, parts and folders OUT.h5.parts are as they were written, "
+        "and names the first damaged table of each. Exit codes: 0 all are intact, 2 a file does "
+        "not exist, 3 a file is damaged."
+    )
+    verify = commands.add_parser("verify", help="check files for damage", description=text)
+    text = "OUT.h5, OUT.h5.parts, or a part"
+    verify.add_argument("files", type=path_of, nargs="+", metavar="FILE", help=text)
+
+
+@_by_first_rank
 def _verify(options: argparse.Namespace) -> int:
     from healmpi.results import verify
     from healmpi.results.integrity import printable
 
-    if launched_rank() != 0:
-        return VALID
     code = VALID
     for path in options.files:
         try:
@@ -323,71 +407,173 @@ def _verify(options: argparse.Namespace) -> int:
                 print(printable(found.line, most=None), flush=True)
                 code = code if found.good else INVALID
         except OSError as error:
-            say(str(error))
+            process.say(str(error))
             code = code or USAGE
     return code
 
 
+def _add_merge(commands: argparse._SubParsersAction) -> None:
+    title = "make a results file from the parts of a killed run"
+    text = (
+        "Makes a results file from the parts of a killed run. The parts are kept. The exit code is "
+        "0 if a file was written, valid or not."
+    )
+    merge = commands.add_parser("merge", help=title, description=text)
+    text = "results file of the run; its parts are in OUT.h5.parts"
+    merge.add_argument("file", type=path_of, metavar="OUT.h5", help=text)
+    merge.add_argument("--force", action="store_true", help="replace an existing file")
+
+
+@_by_first_rank
 def _merge(options: argparse.Namespace) -> int:
-    from healmpi.launch.display import print_verdict
+    from healmpi.launch.run_output import print_verdict
     from healmpi.results import info, merge
     from healmpi.results.folder import PartsFolder
 
-    def rescue() -> None:
-        folder = PartsFolder(options.file)
-        folder.refuse_running()
-        path = merge.merge(options.file, remove_parts=False, force=options.force, note=note)
-        use = (
-            "`healmpi run --resume` continues from them"
-            if folder.index.exists()
-            else "no longer needed"
-        )
-        print(f"wrote {path}; its parts are still in {folder.path}, {use}")
-        print_verdict(*info.conclusion(path))
-
-    return _read(rescue)
-
-
-def _read(work: Callable[[], None]) -> int:
-    """Execute work of a single process, also if a launcher has started several."""
-    from healmpi.results.schema import ResultsError
-
-    if launched_rank() != 0:
-        return VALID
-
-    try:
-        work()
-    except ResultsError as error:
-        return complain(error)
+    folder = PartsFolder(options.file)
+    folder.refuse_running()
+    path = merge.merge(options.file, remove_parts=False, force=options.force, note=process.note)
+    resumes = "`healmpi run --resume` continues from them"
+    use = resumes if folder.index.exists() else "no longer needed"
+    print(f"wrote {path}; its parts are still in {folder.path}, {use}")
+    print_verdict(*info.conclusion(path))
     return VALID
 
 
+def _add_replay(commands: argparse._SubParsersAction) -> None:
+    text = (
+        "Feeds the recorded events of a run with clock.kind = 'realtime' to its nodes again, and "
+        "checks whether all models are the same bit by bit. If so, every average of the run was "
+        "right. Needs neither MPI nor the cluster."
+    )
+    codes = "0 all models are the same, 2 wrong usage, 3 models differ, or the record is incomplete"
+    title = "recompute a run in real time, and compare the models"
+    replay = commands.add_parser(
+        "replay", help=title, description=text, epilog=f"exit codes: {codes}"
+    )
+    text = "the results file; the recorded events are in OUT.h5.journal"
+    replay.add_argument("file", type=path_of, metavar="OUT.h5", help=text)
+
+
+@_by_first_rank
 def _replay(options: argparse.Namespace) -> int:
     from healmpi.launch import replay
 
-    code = VALID
+    found = replay.replay(options.file)
+    print(found.text)
+    return VALID if found.good else INVALID
 
-    def report() -> None:
-        nonlocal code
-        found = replay.replay(options.file)
-        print(found.text)
-        code = VALID if found.good else INVALID
 
-    return _read(report) or code
+# healmpi bench
+
+
+BENCH_HELP = """Measures messages, hub groups and averages between the ranks on which it is
+started. It checks every byte and prints each result with a lower bound.
+docs/performance.md explains the output.
+
+  mpirun -n 2 python -m mpi4py -m healmpi bench -o new.h5
+  mpirun -n 8 python -m mpi4py -m healmpi bench sparse average --time 20
+  mpirun -n 2 python -m mpi4py -m healmpi bench latency --sizes 8,1024,1M
+  healmpi bench --list
+  healmpi bench compare old.h5 new.h5
+
+exit codes: 0 valid, or not slower; 1 healmpi or the machine failed; 2 wrong
+usage, or too few rounds to compare; 3 a message was lost or damaged, or a case
+is slower
+"""
+
+
+def _add_bench(commands: argparse._SubParsersAction) -> None:
+    bench = commands.add_parser(
+        "bench",
+        help="measure messages, hub groups and averages on this machine",
+        description=BENCH_HELP,
+        formatter_class=AS_WRITTEN,
+    )
+    text = "benchmarks to run (default: all); or: compare OLD.h5 ... NEW.h5"
+    bench.add_argument("names", nargs="*", metavar="NAME", help=text)
+    text = "file for the results and samples"
+    bench.add_argument("-o", "--out", type=path_of, metavar="FILE.h5", help=text)
+    bench.add_argument("--force", action="store_true", help="replace an existing file")
+    text = "sizes of messages and vectors, such as 8,1024,1M (default: depends on the benchmark)"
+    bench.add_argument("--sizes", metavar="BYTES", help=text)
+    text = "approximate duration; up to twice as long if rounds are slow (default: 60)"
+    bench.add_argument("--time", type=float, default=60.0, metavar="SECONDS", help=text)
+    text = (
+        "stop earlier if half the width of each median's interval is at most this fraction of it "
+        "(default: 0.02)"
+    )
+    bench.add_argument("--precision", type=float, default=0.02, metavar="SHARE", help=text)
+    text = "memory of the messages between two ranks; cuda: that of a GPU"
+    bench.add_argument("--memory", choices=("host", "cuda"), default="host", help=text)
+    text = (
+        "longest wait for a message; after that, the job saves its results and ends (default: 60)"
+    )
+    bench.add_argument("--timeout", type=float, default=60.0, metavar="SECONDS", help=text)
+    text = "compare: fraction by which a case may be slower (default: 0.1)"
+    bench.add_argument("--margin", type=float, default=0.1, metavar="SHARE", help=text)
+    text = "print the benchmarks without running them"
+    bench.add_argument("--list", action="store_true", help=text)
 
 
 def _bench(options: argparse.Namespace) -> int:
-    from healmpi.launch import benching
+    from healmpi.launch import run_bench
 
-    return benching.bench(options)
+    return run_bench.bench(options)
 
 
-COMMANDS = {
-    "run": _run,
-    "suite": _suite,
-    "info": _info,
-    "verify": _verify,
-    "merge": _merge,
-    "replay": _replay,
-    "bench": _bench,
+COMMANDS: dict[str, tuple[Callable[[argparse._SubParsersAction], None], Command]] = {
+    "run": (_add_run, _run),
+    "suite": (_add_suite, _suite),
+    "info": (_add_info, _info),
+    "export-model": (_add_export_model, _export_model),
+    "verify": (_add_verify, _verify),
+    "merge": (_add_merge, _merge),
+    "replay": (_add_replay, _replay),
+    "bench": (_add_bench, _bench),
 }
+"""For each command: a function that adds its parser, and one that executes it."""
+
+
+# Arguments of several commands
+
+
+def _add_no_verify(parser: argparse.ArgumentParser) -> None:
+    text = "do not check the digests of existing files: faster, but damage goes unnoticed"
+    parser.add_argument("--no-verify", action="store_false", dest="verify", help=text)
+
+
+def _add_overrides(parser: argparse.ArgumentParser, text: str) -> None:
+    name = "SECTION.FIELD=VALUE"
+    parser.add_argument(
+        "--set", action="append", default=[], metavar=name, dest="overrides", help=text
+    )
+
+
+def _add_world(parser: argparse.ArgumentParser) -> None:
+    text = "auto: mpi if a launcher has started this process"
+    parser.add_argument("--world", choices=("auto", "local", "mpi"), default="auto", help=text)
+
+
+def _add_limits(parser: argparse.ArgumentParser, file: str) -> None:
+    text = (
+        "stop with the state saved (exit code 75) before this time has passed: seconds, 30m, 2h, "
+        "HH:MM:SS. The end of a Slurm job (SLURM_JOB_END_TIME) is observed as well. To stop after "
+        f"the current cycle, create the file {file}"
+    )
+    parser.add_argument("--time-limit", metavar="TIME", help=text)
+    text = "also save the state every CYCLES cycles, in case the run is killed"
+    parser.add_argument("--checkpoint-every", type=int, default=0, metavar="CYCLES", help=text)
+
+
+def _limits(options: argparse.Namespace) -> Limits:
+    """Return when to stop and to save. Raises UsageError."""
+    every, environment = options.checkpoint_every, dict(os.environ)
+    if every < 0:
+        raise UsageError("--checkpoint-every", every, "at least 0 (0: only when stopping)")
+    left = stop_conditions.slurm_left(environment)
+    if left is not None and left <= 0:
+        end = f"{stop_conditions.SLURM_END}={environment[stop_conditions.SLURM_END]}"
+        process.note(f"{end} is in the past and is ignored")
+    keep = getattr(options, "keep_state", False)  # suites have no such option
+    return Limits(stop_conditions.deadline(options.time_limit, environment), every, keep=keep)

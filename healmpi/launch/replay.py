@@ -7,14 +7,14 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from healmpi.config import Config
-from healmpi.faults.kinds.byzantine import Byzantine
-from healmpi.hosting.journal import entries
-from healmpi.hosting.replaying import Findings, Replay, differences
-from healmpi.launch.preparing import without_clock
+from healmpi.faults.kinds import Byzantine
+from healmpi.launch.preparation import without_clock
 from healmpi.messages import KIND_OF, named
 from healmpi.pace import Pace
-from healmpi.results.files import open_results
+from healmpi.realtime.journal import entries
+from healmpi.realtime.replay import Findings, Replay, differences
 from healmpi.results.folder import PartsFolder
+from healmpi.results.info import open_run
 from healmpi.settings import UsageError
 
 
@@ -32,21 +32,17 @@ def replay(out: Path) -> Report:
     """
     folder = PartsFolder(out)
     head = _head(folder)
-    with open_results(out, False) as file:
+    with open_run(out, False) as file:
         if file.attrs["run_id"] != head["run_id"]:
-            raise UsageError(
-                "OUT.h5",
-                str(out),
-                f"the results of the run to which the journals in {folder.journals} belong",
+            allowed = (
+                f"expected the results of the run to which the journals in {folder.journals} belong"
             )
+            raise UsageError("OUT.h5", str(out), allowed)
         crc, cycles = file["cycles/model_crc32"][:], file["cycles/cycle"][:].tolist()
     config = Config.from_table(head["config"]).resolve()
     if any(event.kind == Byzantine.name for event in config.fault_events()):
-        raise UsageError(
-            "OUT.h5",
-            str(out),
-            "a run without Byzantine nodes, whose changes to models are not recorded",
-        )
+        allowed = "expected a run without Byzantine nodes, whose changes to models are not recorded"
+        raise UsageError("OUT.h5", str(out), allowed)
     prepared = without_clock(config)
     names = {kind.name for kind in KIND_OF.values()}
     kinds = {
@@ -61,29 +57,22 @@ def _head(folder: PartsFolder) -> dict[str, Any]:
     try:
         return json.loads((folder.journals / "head.json").read_text(encoding="utf-8"))
     except (OSError, ValueError):
-        allowed = (
-            "the results of a run with clock.kind = 'realtime', with its journals in "
-            f"{folder.journals}"
-        )
-        raise UsageError("OUT.h5", str(folder.out), allowed) from None
+        allowed = "expected the results of a run with clock.kind = 'realtime', with its journals in"
+        raise UsageError("OUT.h5", str(folder.out), f"{allowed} {folder.journals}") from None
 
 
 def _report(findings: Findings, wrong: list[tuple[int, int]]) -> Report:
     lines = [f"{findings.events} events played, {len(findings.models)} models compared"]
     if wrong:
         cycle, node = wrong[0]
-        lines.append(
-            f"WRONG: {len(wrong)} models differ from those of the run; the first is in "
-            f"cycle {cycle}, that of node {node}"
-        )
+        first = f"the first is in cycle {cycle}, that of node {node}"
+        lines.append(f"WRONG: {len(wrong)} models differ from those of the run; {first}")
     if findings.left:
-        lines.append(
-            f"INCOMPLETE: {findings.left} events cannot be replayed, because earlier events were "
-            "not recorded"
-        )
+        why = "because earlier events were not recorded"
+        lines.append(f"INCOMPLETE: {findings.left} events cannot be replayed, {why}")
     if not findings.models:
         lines.append("INCOMPLETE: no model was evaluated, so there is nothing to compare")
-    good = not wrong and not findings.left and bool(findings.models)
-    return Report(
-        good, "\n".join([*lines, "RIGHT: all models are the same bit by bit"] if good else lines)
-    )
+    good = len(lines) == 1
+    if good:
+        lines.append("RIGHT: all models are the same bit by bit")
+    return Report(good, "\n".join(lines))

@@ -87,17 +87,15 @@ def load(
     table = _read(name)
     for key in table:
         if key not in KEYS:
-            raise UsageError(
-                key, table[key], f"unknown in a suite; the known ones are {', '.join(KEYS)}"
-            )
+            allowed = f"unknown in a suite; the known ones are {', '.join(KEYS)}"
+            raise UsageError(key, table[key], allowed)
     axes = [_axis(axis, values) for axis, values in _table(table, "axes").items()]
     axes.sort(key=lambda axis: axis.rank)
     # Seeds vary slowest, then numbers of nodes, then the others: the last one in the file fastest.
     slow_first = sorted(axes, key=lambda axis: -axis.rank)
     if not axes:
-        raise UsageError(
-            "axes", {}, "at least one axis, since experiments are named after their values"
-        )
+        allowed = "at least one axis, since experiments are named after their values"
+        raise UsageError("axes", {}, allowed)
     base, exclusions = _table(table, "base"), _exclusions(table, axes)
     places: dict[str, tuple[dict[str, str], list[_Value]]] = {}
     for choice in itertools.product(*(axis.values for axis in slow_first)):
@@ -107,13 +105,13 @@ def load(
             called = "-".join(labels[axis.name] for axis in axes)
             if called in places:
                 raise UsageError(
-                    "axes",
-                    called,
-                    "unique names; two experiments have this one",
+                    "axes", called, "expected unique names; two experiments have this one"
                 )
             places[called] = labels, [chosen[axis.name] for axis in axes]
     if not places:
-        raise UsageError("exclude", table.get("exclude"), "fewer exclusions: no experiment is left")
+        raise UsageError(
+            "exclude", table.get("exclude"), "expected fewer exclusions: no experiment is left"
+        )
     folder = None if name in shipped() else path_of(name).parent
     matching = _matching(name, list(places), only)
     experiments = [
@@ -129,18 +127,16 @@ def _matching(suite: str, names: Sequence[str], patterns: Sequence[str]) -> list
     If a pattern matches only names of earlier versions, the files get those names. Raises
     UsageError if a pattern matches nothing.
     """
-    older = [earlier.experiment_name(suite, name) for name in names]
+    older = {name: earlier.experiment_name(suite, name) for name in names}
     kept = {} if patterns else {name: name for name in names}
     for pattern in patterns:
         found = {name: name for name in names if fnmatch.fnmatchcase(name, pattern)}
         found = found or {
-            name: old
-            for name, old in zip(names, older, strict=True)
-            if fnmatch.fnmatchcase(old, pattern)
+            name: old for name, old in older.items() if fnmatch.fnmatchcase(old, pattern)
         }
         if not found:
             instead = earlier.successor_of(suite, pattern)
-            allowed = f"a name or pattern of this suite's experiments: {', '.join(names[:5])}, ..."
+            allowed = f"expected a name or pattern of this suite's experiments: {', '.join(names[:5])}, ..."
             raise UsageError("--only", pattern, f"{allowed}; {instead}" if instead else allowed)
         kept = found | kept
     return [(name, kept[name]) for name in names if name in kept]
@@ -168,14 +164,14 @@ class _Axis(NamedTuple):
 
 def _read(name: str) -> dict[str, Any]:
     path = SHIPPED / f"{name}.toml" if name in shipped() else path_of(name)
-    allowed = f"a file ({{}}), or one of the included suites: {', '.join(shipped())}"
+    allowed = f"expected a file ({{}}), or one of the included suites: {', '.join(shipped())}"
     return read_toml("SUITE", path, missing=allowed)
 
 
 def _table(table: dict[str, Any], key: str) -> dict[str, Any]:
     found = table.get(key, {})
     if not isinstance(found, dict):
-        raise UsageError(key, found, "a table")
+        raise UsageError(key, found, "expected a table")
     return found
 
 
@@ -192,37 +188,30 @@ def _axis(name: str, given: Any) -> _Axis:
             _Value(_label(name, f"{before}{value}"), {section: {item: value}}) for value in given
         ]
     else:
-        allowed = (
-            f"a table of names with their sections; lists are allowed for {', '.join(SHORT)} "
-            "and, in quotes, 'section.option'"
-        )
+        lists = f"lists are allowed for {', '.join(SHORT)} and, in quotes, 'section.option'"
+        allowed = f"expected a table of names with their sections; {lists}"
         raise UsageError(f"axes.{name}", given, allowed)
     labels = [value.label for value in values]
     if len(set(labels)) < len(labels):
-        raise UsageError(f"axes.{name}", labels, "each value once")
+        raise UsageError(f"axes.{name}", labels, "expected each value once")
     return _Axis(name, tuple(values))
 
 
 def _label(axis: str, label: str) -> str:
     if not LABEL.fullmatch(label):
+        letters = "letters, digits, '.', '_', '+' and single '-'"
         raise UsageError(
-            f"axes.{axis}",
-            label,
-            "letters, digits, '.', '_', '+' and single '-', since it becomes part of a file name",
+            f"axes.{axis}", label, f"expected {letters}, since it becomes part of a file name"
         )
     return label
 
 
 def _sections(axis: str, label: str, sections: Any) -> dict[str, dict[str, Any]]:
-    if not isinstance(sections, dict) or not all(
-        isinstance(section, dict) for section in sections.values()
-    ):
-        raise UsageError(
-            f"axes.{axis}.{label}",
-            sections,
-            "a table of sections, each a table of options (to use an option as an axis, write "
-            "'section.option' in quotes)",
-        )
+    inner = sections.values() if isinstance(sections, dict) else [sections]
+    if not all(isinstance(section, dict) for section in inner):
+        allowed = "expected a table of sections, each a table of options"
+        how = "to use an option as an axis, write 'section.option' in quotes"
+        raise UsageError(f"axes.{axis}.{label}", sections, f"{allowed} ({how})")
     # A value of the axis `algorithm` with the name of a preset selects that preset.
     if axis == "algorithm" and label in PRESETS and "algorithm" not in sections.get("run", {}):
         return {**sections, "run": {**sections.get("run", {}), "algorithm": label}}
@@ -231,27 +220,21 @@ def _sections(axis: str, label: str, sections: Any) -> dict[str, dict[str, Any]]
 
 def _exclusions(table: dict[str, Any], axes: Sequence[_Axis]) -> list[dict[str, list[str]]]:
     given = table.get("exclude", [])
-    if not isinstance(given, list):
-        raise UsageError("exclude", given, "[[exclude]], tables of axes with the names of values")
     labels = {axis.name: [value.label for value in axis.values] for axis in axes}
-    rules = []
-    for rule in given:
-        if not isinstance(rule, dict):
-            raise UsageError(
-                "exclude", rule, "[[exclude]], tables of axes with the names of values"
-            )
-        rules.append(
-            {axis: names if isinstance(names, list) else [names] for axis, names in rule.items()}
-        )
-        for axis, names in rules[-1].items():
-            for name in names:
-                if name not in labels.get(axis, []):
-                    known = (
-                        f"one of {', '.join(labels[axis])}"
-                        if axis in labels
-                        else f"an axis; the axes are {', '.join(labels)}"
-                    )
-                    raise UsageError(f"exclude.{axis}", name, known)
+    for rule in given if isinstance(given, list) else [given]:
+        if not isinstance(rule, dict) or not isinstance(given, list):
+            allowed = "expected [[exclude]], tables of axes with the names of values"
+            raise UsageError("exclude", rule, allowed)
+    rules = [
+        {axis: names if isinstance(names, list) else [names] for axis, names in rule.items()}
+        for rule in given
+    ]
+    for axis, names in itertools.chain(*(rule.items() for rule in rules)):
+        unknown = [name for name in names if name not in labels.get(axis, [])]
+        if unknown:
+            start = "one of" if axis in labels else "an axis; the axes are"
+            allowed = f"expected {start} {', '.join(labels.get(axis, labels))}"
+            raise UsageError(f"exclude.{axis}", unknown[0], allowed)
     return rules
 
 
@@ -273,7 +256,7 @@ def _experiment(
         for section, fields in value.sections.items():
             inner = table.setdefault(section, {})
             if not isinstance(inner, dict):
-                raise UsageError(f"base.{section}", inner, "a table")
+                raise UsageError(f"base.{section}", inner, "expected a table")
             inner.update(fields)
     for text in overrides:
         override(table, text, SECTIONS)
@@ -284,11 +267,10 @@ def _experiment(
             # first rank runs the experiment alone.
             config, ranks = config.fitted(fixed), min(ranks, fixed)
         if not config.run.nodes:
-            raise UsageError(
-                "run.nodes",
-                0,
-                "a number, since it must not depend on the number of ranks in a suite",
+            allowed = (
+                "expected a number, since it must not depend on the number of ranks in a suite"
             )
+            raise UsageError("run.nodes", 0, allowed)
         return Experiment(name, labels, config.resolve(ranks))
     except UsageError as error:
         field, value, allowed = error.args

@@ -14,7 +14,8 @@ import torch
 from torch import nn
 from torch.nn.functional import avg_pool2d, conv2d, pad
 
-from healmpi.learning.batched.gradients import cross_entropy, through_relu
+from healmpi.learning import cross_entropy
+from healmpi.learning.perceptrons import through_relu
 
 
 class PooledConv2d(nn.Conv2d):
@@ -37,7 +38,7 @@ Kept = tuple[torch.Tensor, ...]
 """Arrays that a layer stores in its forward pass to compute its gradient."""
 
 
-class ByHand(nn.Sequential):
+class WithoutAutograd(nn.Sequential):
     """A network that trains on a CPU without autograd.
 
     Most of its operations are short, so autograd would take a quarter of the training time. With
@@ -57,13 +58,13 @@ class ByHand(nn.Sequential):
         """x: float32 [samples, channels, height, width]. Returns float32 [samples, classes]."""
         if torch.is_grad_enabled() or x.device.type != "cpu":
             return super().forward(x)
-        x = _side_by_side(x)
+        x = _samples_last(x)
         for layer in self._layers:
             x, _ = layer.forward(x)
         return x.t()
 
     @torch.inference_mode()
-    def descend(self, x: torch.Tensor, labels: torch.Tensor) -> torch.Tensor:
+    def backward(self, x: torch.Tensor, labels: torch.Tensor) -> torch.Tensor:
         """Compute the gradient of the mean cross entropy. Returns the loss.
 
         - x: float32 [samples, channels, height, width]
@@ -71,18 +72,18 @@ class ByHand(nn.Sequential):
 
         The gradient overwrites the parameters' `grad`.
         """
-        way, x = [], _side_by_side(x)
+        passed, x = [], _samples_last(x)
         for layer in self._layers:
             x, kept = layer.forward(x)
-            way.append((layer, x, kept))
-        found, gradient = cross_entropy(x, labels[None])
+            passed.append((layer, x, kept))
+        found, gradient = cross_entropy.log_likelihood(x, labels[None])
         gradient /= len(labels)
-        for layer, out, kept in reversed(way):
+        for layer, out, kept in reversed(passed):
             gradient = layer.back(gradient, out, kept)
         return found.mean().neg_()
 
 
-def _side_by_side(x: torch.Tensor) -> torch.Tensor:
+def _samples_last(x: torch.Tensor) -> torch.Tensor:
     """[samples, ...] -> [..., samples]."""
     return x.flatten(1).t().contiguous().view(*x.shape[1:], len(x))
 
@@ -120,7 +121,7 @@ class Layer:
         raise NotImplementedError
 
 
-class Full(Layer):
+class FullyConnected(Layer):
     """A linear layer, followed by ReLU unless it is the last layer. Input: [..., samples]."""
 
     def __init__(self, module: nn.Linear, last: bool = False):
@@ -171,12 +172,8 @@ class Pooled(Layer):
         patches = windows.reshape(self._in * side**2, -1)
         kernels = self._kernels()
         out, kept = self._pool(kernels @ patches)
-        return out.add_(self._bias[:, None]).clamp_min_(0.0).view(self._out, rows, columns, -1), (
-            x,
-            patches,
-            kernels,
-            *kept,
-        )
+        out = out.add_(self._bias[:, None]).clamp_min_(0.0).view(self._out, rows, columns, -1)
+        return out, (x, patches, kernels, *kept)
 
     def back(self, gradient: torch.Tensor, out: torch.Tensor, kept: Kept) -> torch.Tensor:
         x, patches, kernels, *pooled = kept
@@ -225,7 +222,7 @@ class Pooled(Layer):
         raise NotImplementedError
 
 
-class Largest(Pooled):
+class MaxPooled(Pooled):
     """Max pooling. Each of the four values comes from the kernel at another position in the patch.
 
     The gradient goes to the largest value. Among equal values it goes to the first in reading
@@ -254,19 +251,18 @@ class Largest(Pooled):
     def _unpool(self, gradient: torch.Tensor, kept: Sequence[torch.Tensor]) -> torch.Tensor:
         four, pairs = kept
         of_pairs, of_four = torch.empty_like(pairs), torch.empty_like(four)
-        _hand_down(gradient, pairs[0], pairs[1], of_pairs[0], of_pairs[1])
-        _hand_down(of_pairs, four[:, 0], four[:, 1], of_four[:, 0], of_four[:, 1])
+        _divide_gradient(gradient, pairs[0], pairs[1], of_pairs[0], of_pairs[1])
+        _divide_gradient(of_pairs, four[:, 0], four[:, 1], of_four[:, 0], of_four[:, 1])
         return of_four.view(4 * self._out, -1)
 
     def _to_weights(self, gradient: torch.Tensor, place: torch.Tensor) -> None:
         four = self._at_places(gradient)
-        torch.add(
-            four[0, 0], four[0, 1], out=place
-        )  # takes a quarter of the time of torch.sum for so few summands
+        # This takes a quarter of the time of torch.sum for so few summands.
+        torch.add(four[0, 0], four[0, 1], out=place)
         place += four[1, 0] + four[1, 1]
 
 
-class Mean(Pooled):
+class AveragePooled(Pooled):
     """Average pooling: one kernel that is the mean of the kernels at the four positions."""
 
     def _kernels(self) -> torch.Tensor:
@@ -279,12 +275,11 @@ class Mean(Pooled):
         return gradient
 
     def _to_weights(self, gradient: torch.Tensor, place: torch.Tensor) -> None:
-        place.copy_(
-            avg_pool2d(gradient.view(self._out, self._in, self._side, self._side), 2, stride=1)
-        )
+        kernels = gradient.view(self._out, self._in, self._side, self._side)
+        place.copy_(avg_pool2d(kernels, 2, stride=1))
 
 
-def _hand_down(
+def _divide_gradient(
     gradient: torch.Tensor,
     one: torch.Tensor,
     other: torch.Tensor,

@@ -6,17 +6,22 @@ a small part of it, so only `Dataset.scaled` creates floats.
 
 from __future__ import annotations
 
+import math
 import os.path
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, fields, replace
 from pathlib import Path
-from typing import Any, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar
 
 import numpy as np
 
 from healmpi import streams
 from healmpi.extension import path_of as path_of
+from healmpi.learning.task import CLASSES
 from healmpi.settings import NoSettings, Section, SectionType, option
+
+if TYPE_CHECKING:
+    import torch
 
 MOST_CLASSES = 10_000
 
@@ -30,11 +35,17 @@ _FEW_CLASSES = 20
 If there are more, the column is probably not a label.
 """
 
+PREDICTS = "task.name = 'regression' predicts numbers"
+"""Advice if the labels are numbers that are no classes."""
+
 _FLOAT32_ROOM = 2.0**12
 """Smallest ratio of magnitude to range at which `origins` subtracts an offset.
 
 Half of float32's 24 bits of precision are then left for the differences between values.
 """
+
+_ROUNDED_SHARE = 0.01
+"""Largest rounding error of a target, relative to the standard deviation of the targets."""
 
 _ROWS_AT_ONCE = 4096  # rows that `moments` converts to float64 at a time
 
@@ -46,6 +57,10 @@ class Data:
     - Settings: its options
     - images: whether its samples can be images of 28 x 28 pixels, which lenet5 needs
     - model: model that `model.name = "auto"` selects
+    - task: task that `task.name = "auto"` selects
+    - wanted: what the task needs as targets, one of those in task.py; set before `load`
+    - unscaled: whether `data.scaling` is 'none', so that values must not change; set before `load`
+    - keeps_tokens: whether whole numbers are tokens, which stay int64; set before `load`
     - suffixes: if only `data.file` is set, files with these suffixes are read as this data set; ''
       stands for all other files
 
@@ -56,9 +71,13 @@ class Data:
     Settings: ClassVar[type[Section]] = NoSettings
     images: ClassVar[bool] = False
     model: ClassVar[str] = "mlp"
+    task: ClassVar[str] = "classification"
     suffixes: ClassVar[tuple[str, ...]] = ()
 
     settings: Any
+    wanted: str = CLASSES
+    unscaled: bool = False
+    keeps_tokens: bool = False
 
     def __init__(self, settings: Any):
         self.settings = settings
@@ -72,6 +91,16 @@ class Data:
         """
         raise NotImplementedError
 
+    def augment(self, x: torch.Tensor, targets: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
+        """Change a batch of training samples at random, each time that it is used.
+
+        - x: the samples, scaled as the model gets them
+        - targets: those of the batch
+
+        Random numbers must come from the global generators of torch, numpy or Python.
+        """
+        return x, targets
+
     def files(self) -> tuple[Path, ...]:
         """The user's files that `load` reads, in a fixed order. Their SHA-256 is recorded.
 
@@ -79,9 +108,9 @@ class Data:
         """
         return ()
 
-    def summary(self, seed: int) -> str:
-        """One line that describes what `load` reads. Raises UsageError, as `load` does."""
-        return self.load(seed).summary()
+    def summary(self) -> str:
+        """One line that describes the samples without loading them; '' if they must be loaded."""
+        return ""
 
     def samples(self) -> int:
         """A rough number of training samples, without loading them. Used to estimate costs."""
@@ -93,13 +122,23 @@ class Dataset:
     """Training samples and test samples as stored, and the values that scale them.
 
     - train_x, test_x: images, uint8 or float32 [samples, rows, columns] or [samples, channels,
-      rows, columns]; else float32 [samples, features]
-    - train_y, test_y: int64 [samples], 0 <= y < classes
+      rows, columns]; tokens, int64 [samples, positions], which are never scaled; else float32
+      [samples, features]
+    - train_y, test_y: targets, as the task needs them (task.py): classes, int64 [samples] with
+      0 <= y < classes; tokens, int64 [samples, positions]; or numbers, float32 [samples, ...]
+    - classes: number of classes, or of different tokens; 0: the targets are numbers
     - input_shape: shape of a scaled sample, for example (57,) or (1, 28, 28)
     - mean, std: float32, scalars for images, else [features]; computed from the training samples;
       std is never 0
     - labels: names of the classes in their order; empty: 0, 1 and so on
     - source: a short description of how a file was read
+    - owners: int64 [training samples], the owner of each sample, counted from 0; None: unknown
+    - test_owners: int64 [test samples], the same for the test part; -1: an owner without training
+      samples
+    - owner_names: name of each owner; each has at least one training sample
+    - augment: `Data.augment` if the data set defines it
+    - features: name of each feature; empty: unknown
+    - origin: float64, what was subtracted from the features of the file, see `origins`
     """
 
     name: str
@@ -113,42 +152,109 @@ class Dataset:
     std: np.ndarray
     labels: tuple[str, ...] = ()
     source: str = ""
+    owners: np.ndarray | None = None
+    owner_names: tuple[str, ...] = ()
+    test_owners: np.ndarray | None = None
+    augment: Callable[[torch.Tensor, torch.Tensor], Any] | None = None
+    features: tuple[str, ...] = ()
+    origin: np.ndarray | float = 0.0
 
     def __post_init__(self) -> None:
         """Check the arrays. Raises ValueError."""
-        for part, x, y in (
-            ("train", self.train_x, self.train_y),
-            ("test", self.test_x, self.test_y),
-        ):
-            if (
-                x.dtype not in (np.uint8, np.float32)
-                or x.shape[1:] != self.train_x.shape[1:]
-                or not x.size
-            ):
+        train, test = (self.train_x, self.train_y), (self.test_x, self.test_y)
+        for part, (x, y) in (("train", train), ("test", test)):
+            is_like = x.dtype == self.train_x.dtype and x.shape[1:] == self.train_x.shape[1:]
+            if x.dtype not in (np.uint8, np.float32, np.int64) or not (is_like and x.size):
                 raise ValueError(
-                    f"{part}_x must be uint8 or float32, not empty, and have the same "
-                    f"shape in both parts; it is {x.dtype} {x.shape}"
+                    f"{part}_x must be uint8 or float32, or int64 for tokens, not empty, and have "
+                    f"the same type and shape in both parts; it is {x.dtype} {x.shape}"
                 )
-            if y.dtype != np.int64 or y.shape != x.shape[:1]:
+            wanted = x.shape[:1] + self.train_y.shape[1:]
+            if y.dtype not in (np.int64, np.float32) or y.shape != wanted:
                 raise ValueError(
-                    f"{part}_y must be int64, with one label for each of {len(x)} "
-                    f"samples; it is {y.dtype} {y.shape}"
+                    f"{part}_y must be int64 for classes or float32 for numbers, with an entry for "
+                    f"each of {len(x)} samples; it is {y.dtype} {y.shape}"
                 )
+            if y.dtype == np.float32:
+                if not np.isfinite(y).all():
+                    raise ValueError(f"all values of {part}_y must be finite numbers")
+                continue
             if y.min() < 0 or y.max() >= self.classes:
-                raise ValueError(
-                    f"labels must be whole numbers below {self.classes}, the number of "
-                    f"classes; {part}_y contains {y.min()} to {y.max()}"
+                allowed = (
+                    f"labels must be whole numbers below {self.classes}, the number of classes"
                 )
-        if self.labels and len(self.labels) != self.classes:
-            raise ValueError(
-                f"labels must contain a name for each of the {self.classes} classes; it "
-                f"has {len(self.labels)} entries"
-            )
+                raise ValueError(f"{allowed}; {part}_y contains {y.min()} to {y.max()}")
+        named = self.classes or math.prod(self.train_y.shape[1:])
+        if self.labels and len(self.labels) != named:
+            what = f"{named} {'classes' if self.classes else 'targets'}"
+            has = f"it has {len(self.labels)} entries"
+            raise ValueError(f"labels must contain a name for each of the {what}; {has}")
         if not (np.isfinite(self.mean).all() and np.isfinite(self.std).all()):
             raise ValueError("all values of train_x must be finite numbers")
 
+    @property
+    def has_classes(self) -> bool:
+        """Whether each sample has one class."""
+        return self.train_y.ndim == 1 and self.train_y.dtype == np.int64
+
+    @property
+    def has_characters(self) -> bool:
+        """Whether the tokens of samples and targets are the characters in `labels`."""
+        has_tokens = self.train_x.dtype == self.train_y.dtype == np.int64
+        return has_tokens and not self.has_classes and {*map(len, self.labels)} == {1}
+
+    def class_sizes(self, targets: np.ndarray) -> np.ndarray:
+        """Number of targets of each class: int64 [classes]; empty if there are no classes."""
+        if not self.has_classes:
+            return np.zeros(0, np.int64)
+        return np.bincount(targets, minlength=self.classes)
+
+    def owned_by(
+        self, names: Sequence[str], owners: np.ndarray, test_owners: np.ndarray | None
+    ) -> Dataset:
+        """The same samples with their owners, without those who have no training samples.
+
+        - names: of all owners
+        - owners, test_owners: as in Dataset, but with numbers of `names`
+        """
+        known = np.unique(owners)
+        numbers = np.full(len(names) + 1, -1)
+        numbers[known] = np.arange(len(known))
+        return replace(
+            self,
+            owners=numbers[owners],
+            test_owners=None if test_owners is None else numbers[test_owners],
+            owner_names=tuple(names[one] for one in known),
+        )
+
+    def with_validation(self, fraction: float, seed: int) -> Dataset:
+        """The training samples only, some of which replace the test part.
+
+        Samples are scaled as before.
+
+        - fraction: share of these samples; if they have owners, of each owner's
+        - seed: seed of the run
+        """
+        samples = self.train_x, self.train_y, self.classes
+        seed = streams.whole(seed, "validation")
+        owners = self.owners, self.owner_names
+        found = split(self.name, *samples, fraction, seed, self.labels, "", *owners)
+        what = (
+            f"scores are those of {len(found.test_y)} validation samples; the test part with "
+            f"{len(self.test_y)} samples is not used"
+        )
+        kept = "input_shape", "mean", "std", "augment", "features", "origin"
+        same = {name: getattr(self, name) for name in kept}
+        return replace(found, **same, source=f"{self.source}; {what}" if self.source else what)
+
+    def without_scaling(self) -> Dataset:
+        """The same data, which `scaled` returns as they are."""
+        return replace(self, mean=np.zeros((), np.float32), std=np.ones((), np.float32))
+
     def scaled(self, x: np.ndarray) -> np.ndarray:
-        """(x - mean) / std, as a new float32 array [len(x), *input_shape]."""
+        """(x - mean) / std, as a new float32 array [len(x), *input_shape]. Tokens stay as they are."""
+        if x.dtype == np.int64:
+            return x.reshape(len(x), *self.input_shape)
         values = x.astype(np.float32)
         values -= self.mean
         values /= self.std
@@ -156,10 +262,25 @@ class Dataset:
 
     def summary(self) -> str:
         """One line that describes the data set. It does not depend on the seed."""
-        sizes = np.bincount(self.train_y, minlength=self.classes) + np.bincount(
-            self.test_y, minlength=self.classes
-        )
-        return summary(self.name, sizes.tolist(), self.input_shape, self.labels, self.source)
+        owners = f"{len(self.owner_names)} owners" if self.owner_names else ""
+        source = "; ".join(filter(None, (owners, self.source)))
+        if self.has_classes:
+            sizes = self.class_sizes(self.train_y) + self.class_sizes(self.test_y)
+            return summary(self.name, sizes.tolist(), self.input_shape, self.labels, source)
+        count = len(self.train_y) + len(self.test_y)
+        if self.train_x.dtype == self.train_y.dtype == np.int64:
+            what = f"{self.input_shape[0]} tokens, {self.classes} different tokens"
+        elif self.train_y.dtype == np.int64:
+            targets = math.prod(self.train_y.shape[1:])
+            what = f"{_shape_text(self.input_shape)}, {targets} labels of {self.classes} classes"
+        else:
+            targets = math.prod(self.train_y.shape[1:])
+            flags = all(np.isin(y, (0, 1)).all() for y in (self.train_y, self.test_y))
+            kind, rest = ("label", "that can apply") if flags else ("number", "to predict")
+            what = f"{_shape_text(self.input_shape)}, {_counted(targets, kind)} {rest}"
+            if self.labels:
+                what += f": {_listed([label[:_LONGEST_LABEL] for label in self.labels])}"
+        return _line(f"{self.name}: {count} samples of {what}", source)
 
 
 def summary(
@@ -176,21 +297,30 @@ def summary(
     - shape: shape of a sample
     """
     classes = []
-    for number, size in enumerate(sizes[:_SHOWN_CLASSES]):
+    for number, size in enumerate(sizes):
         label = str(labels[number] if labels else number)
-        classes.append(
-            f"{number if label == str(number) else f'{number} = {label[:_LONGEST_LABEL]}'} ({size})"
-        )
-    more = f" and {len(sizes) - _SHOWN_CLASSES} more" if len(sizes) > _SHOWN_CLASSES else ""
-    what = (
-        f"{shape[0]} feature{'' if shape[0] == 1 else 's'}"
-        if len(shape) == 1
-        else f"{' x '.join(map(str, shape))} values"
-    )
-    line = (
-        f"{name}: {sum(sizes)} samples of {what}, {len(sizes)} classes: "
-        f"{', '.join(classes)}{more}{'; ' if source else ''}{source}"
-    )
+        known = f" = {label[:_LONGEST_LABEL]}" if label != str(number) else ""
+        classes.append(f"{number}{known} ({size})")
+    what = f"{_shape_text(shape)}, {len(sizes)} classes: {_listed(classes)}"
+    return _line(f"{name}: {sum(sizes)} samples of {what}", source)
+
+
+def _counted(count: int, what: str) -> str:
+    return f"{count} {what}{'' if count == 1 else 's'}"
+
+
+def _shape_text(shape: Sequence[int]) -> str:
+    several = f"{' x '.join(map(str, shape))} values"
+    return _counted(shape[0], "feature") if len(shape) == 1 else several
+
+
+def _listed(items: Sequence[str]) -> str:
+    more = f" and {len(items) - _SHOWN_CLASSES} more" if len(items) > _SHOWN_CLASSES else ""
+    return ", ".join(items[:_SHOWN_CLASSES]) + more
+
+
+def _line(text: str, source: str) -> str:
+    line = f"{text}{'; ' if source else ''}{source}"
     return "".join(letter if letter.isprintable() else " " for letter in line)
 
 
@@ -203,17 +333,42 @@ def split(
     seed: int,
     labels: Sequence[str] = (),
     source: str = "",
+    owners: np.ndarray | None = None,
+    owner_names: Sequence[str] = (),
+    is_test: np.ndarray | None = None,
 ) -> Dataset:
     """Create a data set with a random test part. Neither part is ever empty.
 
     - x, y, labels, source: as in Dataset; at least two samples
-    - test_fraction: share of the samples in the test part
+    - test_fraction: share of the samples in the test part; if they have owners, of each owner's
     - seed: seed of the run
+    - owners: int64 [samples], the owner of each sample, counted from 0; None: unknown
+    - is_test: bool [samples], whether samples are in the test part; None: draw it
     """
     order = streams.generator(seed, "split").permutation(len(y))
-    count = min(max(1, round(len(y) * test_fraction)), len(y) - 1)
-    test, train = order[:count], order[count:]
-    return dataset(name, x[train], y[train], x[test], y[test], classes, labels, source)
+    if is_test is not None:
+        test, train = np.flatnonzero(is_test), np.flatnonzero(~is_test)
+    elif owners is None:
+        count = tested(len(y), test_fraction)
+        test, train = order[:count], order[count:]
+    else:
+        sizes = np.bincount(owners, minlength=len(owner_names))
+        counts = np.array([tested(size, test_fraction) for size in sizes])
+        if not counts.any():
+            # Nobody can spare a sample, so some give their only one.
+            there = np.flatnonzero(sizes)
+            counts[there[: tested(len(there), test_fraction)]] = 1
+        order = order[np.argsort(owners[order], kind="stable")]
+        rank = np.arange(len(order)) - np.repeat(np.cumsum(sizes) - sizes, sizes)
+        first = rank < np.repeat(counts, sizes)
+        test, train = order[first], order[~first]
+    found = dataset(name, x[train], y[train], x[test], y[test], classes, labels, source)
+    return found if owners is None else found.owned_by(owner_names, owners[train], owners[test])
+
+
+def tested(samples: int, test_fraction: float) -> int:
+    """Number of test samples among these. With at least two samples, neither part is empty."""
+    return max(0, min(max(1, round(samples * test_fraction)), samples - 1))
 
 
 def dataset(
@@ -228,7 +383,10 @@ def dataset(
 ) -> Dataset:
     """Create a data set from its two parts. The arguments are those of Dataset."""
     images = train_x.ndim > 2
-    mean, std = moments(train_x, per_feature=not images)
+    if train_x.dtype == np.int64:
+        mean, std = np.zeros((), np.float32), np.ones((), np.float32)
+    else:
+        mean, std = moments(train_x, per_feature=not images)
     shape = (1, *train_x.shape[1:]) if train_x.ndim == 3 else train_x.shape[1:]
     return Dataset(
         name, train_x, train_y, test_x, test_y, classes, shape, mean, std, tuple(labels), source
@@ -241,12 +399,20 @@ def moments(x: np.ndarray, per_feature: bool) -> tuple[np.ndarray, np.ndarray]:
     They are computed in float64, some rows at a time, since the data set can be large.
     """
     rows = x.reshape(len(x), -1)
-    mean = _row_mean(rows, lambda block: block, per_feature)
-    std = np.sqrt(_row_mean(rows, lambda block: (block - mean) ** 2, per_feature))
+    if x.dtype == np.uint8 and not per_feature:
+        # These sums are exact, so one pass over all bytes suffices.
+        total = squares = 0
+        for first in range(0, len(rows), 256):
+            block = rows[first : first + 256].ravel().astype(np.float64)
+            total, squares = total + int(block.sum()), squares + int(block @ block)
+        mean = np.asarray(total / x.size)
+        std = np.asarray(math.sqrt(x.size * squares - total**2) / x.size)
+    else:
+        mean = _row_mean(rows, lambda block: block, per_feature)
+        std = np.sqrt(_row_mean(rows, lambda block: (block - mean) ** 2, per_feature))
     # A constant feature carries no information. Dividing by 1 makes it 0 instead of NaN.
-    return mean.astype(np.float32), np.where(std.astype(np.float32) > 0, std, 1.0).astype(
-        np.float32
-    )
+    std = np.where(std.astype(np.float32) > 0, std, 1.0)
+    return mean.astype(np.float32), std.astype(np.float32)
 
 
 def _row_mean(
@@ -277,6 +443,19 @@ def origins(x: np.ndarray) -> np.ndarray:
     return np.where(crowded, low, 0.0)
 
 
+def imprecision(y: np.ndarray) -> str:
+    """Why float32 cannot distinguish these targets, [samples, ...]; '' if it can."""
+    rows = y.reshape(len(y), -1).astype(np.float64)
+    for column in rows.T[origins(rows) != 0]:
+        if np.abs(column.astype(np.float32) - column).max() > _ROUNDED_SHARE * column.std():
+            low, high = column.min(), column.max()
+            return (
+                f"the numbers to predict, {low:.12g} to {high:.12g}, are too close to each other for "
+                f"float32; subtract {low:.12g} from them"
+            )
+    return ""
+
+
 def numbered(labels: np.ndarray) -> tuple[np.ndarray, tuple[str, ...]]:
     """Convert labels to classes 0, 1 and so on.
 
@@ -290,18 +469,17 @@ def numbered(labels: np.ndarray) -> tuple[np.ndarray, tuple[str, ...]]:
         whole = np.isfinite(distinct) & (distinct == np.floor(distinct))
         if not whole.all():
             raise ValueError(
-                f"labels that are texts or whole numbers; one is {distinct[~whole][0]:g}"
+                f"expected labels that are texts or whole numbers; one is {distinct[~whole][0]:g}; {PREDICTS}"
             )
-    names = tuple(str(int(one)) if distinct.dtype.kind == "f" else str(one) for one in distinct)
+    names = tuple(str(int(one) if distinct.dtype.kind == "f" else one) for one in distinct)
     if len(names) < 2:
-        raise ValueError(f"labels with at least two classes; all labels are {names[0]!r}")
+        raise ValueError(f"expected labels with at least two classes; all labels are {names[0]!r}")
     if len(names) > MOST_CLASSES:
         raise ValueError(f"at most {MOST_CLASSES} different labels; there are {len(names)}")
     if len(names) > max(_FEW_CLASSES, len(labels) / 3):
-        raise ValueError(
-            f"labels of classes; there are {len(names)} different values in "
-            f"{len(labels)} samples, as in a measurement"
-        )
+        there = f"there are {len(names)} different values in {len(labels)} samples"
+        advice = f"; {PREDICTS}" if distinct.dtype.kind in "iuf" else ""
+        raise ValueError(f"expected labels of classes; {there}, as in a measurement{advice}")
     return classes.astype(np.int64).reshape(-1), names
 
 
@@ -316,20 +494,6 @@ def test_fraction_option() -> Any:
         "test part of its own.",
         above=0.0,
         high=0.9,
-    )
-
-
-def file_option() -> Any:
-    """The option `data.file`: one file with all samples."""
-    return option(
-        "", "File of the data sets 'csv' and 'npz'. `dataset` can then be omitted.", path=True
-    )
-
-
-def drop_option() -> Any:
-    """The option `data.drop`."""
-    return option(
-        (), "Columns ('csv', by name or number from 1) or arrays ('npz', by name) to ignore."
     )
 
 
@@ -351,5 +515,5 @@ def existing_file(settings: Section, name: str = "file") -> Path:
     text = getattr(settings, name)
     path = path_of(text)
     if not text or not path.is_file():
-        raise settings.refusal(name, "an existing file")
+        raise settings.refusal(name, "expected an existing file")
     return path

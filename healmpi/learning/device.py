@@ -12,7 +12,7 @@ import os
 import numpy as np
 import torch
 
-from healmpi.learning.learners.descent import DescentSettings
+from healmpi.learning.learner_kinds import LearnerSettings
 
 TF32 = "TORCH_ALLOW_TF32_CUBLAS_OVERRIDE"
 """torch's environment variable.
@@ -33,13 +33,13 @@ def take_gpu(local_rank: int) -> None:
         torch.cuda.set_device(local_rank % torch.cuda.device_count())
 
 
-def find(settings: DescentSettings) -> torch.device:
+def find(settings: LearnerSettings) -> torch.device:
     """The CPU or torch's current GPU, as configured. Raises UsageError if there is no GPU."""
     if settings.device == "cpu":
         return torch.device("cpu")
     if not torch.cuda.is_available():
         allowed = (
-            f"'cpu': torch {torch.__version__} finds no GPU "
+            f"expected 'cpu': torch {torch.__version__} finds no GPU "
             f"(CUDA_VISIBLE_DEVICES={os.environ.get('CUDA_VISIBLE_DEVICES', '')!r})"
         )
         raise settings.refusal("device", allowed)

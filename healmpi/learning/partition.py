@@ -1,14 +1,16 @@
 """Distributes the training samples to the nodes.
 
-Each sample belongs to exactly one node, and each node has at least one.
+Each sample belongs to exactly one node, and each node has at least one. Custom partitions are free
+to leave out samples.
 
 Sources:
 
+- natural: Caldas et al. 2018 (LEAF)
 - iid, shards: McMahan et al. 2017, section 3
 - dirichlet: Hsu, Qi, Brown 2019, in the common form that samples the nodes' shares of each class
 - groups: He, Karimireddy, Jaggi 2022, where two cliques have five classes each
 
-With a small alpha, 'dirichlet' can leave nodes without samples. `_feed_empty` gives each of them
+With a small alpha, 'dirichlet' can leave nodes without samples. `_fill_empty` gives each of them
 one, so the partition is slightly less skewed than alpha implies.
 """
 
@@ -22,45 +24,79 @@ from typing import Any, ClassVar
 import numpy as np
 
 from healmpi import streams
+from healmpi.learning.data import Dataset
 from healmpi.settings import NoSettings, Section, UsageError, option
+
+Parts = tuple[np.ndarray, ...]
+"""For each node the indices of its samples, int64."""
 
 
 class Partition:
-    """A way to distribute training samples to nodes.
+    """Base class of ways to distribute training samples to nodes.
 
     - name: value of `data.partition`
     - Settings: its options
+    - needs_classes: whether each sample must have one class
+    - needs_owners: whether samples must have owners; run.nodes = 0 then means a node for each
+
+    A custom partition defines `assign`.
     """
 
     name: ClassVar[str] = ""
     Settings: ClassVar[type[Section]] = NoSettings
+    needs_classes: ClassVar[bool] = False
+    needs_owners: ClassVar[bool] = False
 
     settings: Any
 
     def __init__(self, settings: Any):
         self.settings = settings
 
-    def parts(self, labels: np.ndarray, nodes: int, seed: int) -> tuple[np.ndarray, ...]:
-        """The samples of each node, as int64 arrays of indices. Each index occurs exactly once.
+    def parts(self, data: Dataset, nodes: int, seed: int) -> Parts:
+        """The samples of each node, as int64 arrays of indices. Each has at least one.
 
-        - labels: int64 [samples]
         - nodes: number of nodes
         - seed: seed of the run
 
-        Equal arguments give equal partitions on every machine. Raises UsageError if there are fewer
-        samples than nodes or shards.
+        Equal arguments give equal partitions on every machine. Raises UsageError if the data do not
+        fit, or if there are fewer samples than nodes.
         """
-        if len(labels) < nodes:
-            raise UsageError(
-                "run.nodes", nodes, f"at most the number of training samples, {len(labels)}"
+        if self.needs_classes and not data.has_classes:
+            others = " or ".join(
+                repr(name)
+                for name, kind in PARTITIONS.items()
+                if not kind.needs_classes and (data.owner_names or not kind.needs_owners)
             )
-        return self.deal(labels, nodes, streams.generator(seed, "partition"))
+            allowed = (
+                f"expected {others} with the data set {data.name!r}, whose samples do not have one "
+            )
+            raise UsageError("data.partition", self.name, f"{allowed}class each")
+        if self.needs_owners and not data.owner_names:
+            allowed = (
+                "expected another partition unless samples have owners: data.owner names the column or array "
+                "with the owner of each sample, data.folder a folder with a file for each owner"
+            )
+            raise UsageError("data.partition", self.name, allowed)
+        if len(data.train_y) < nodes:
+            allowed = f"at most the number of training samples, {len(data.train_y)}"
+            raise UsageError("run.nodes", nodes, allowed)
+        return self.assign(data, nodes, streams.generator(seed, "partition"))
 
-    def deal(
-        self, labels: np.ndarray, nodes: int, rng: np.random.Generator
-    ) -> tuple[np.ndarray, ...]:
-        """The result of `parts`. There are at least as many samples as nodes."""
+    def assign(self, data: Dataset, nodes: int, rng: np.random.Generator) -> Parts:
+        """The indices of the training samples of each node, at least one for each.
+
+        A custom partition can leave out samples, and give a sample to several nodes.
+
+        - data: has at least as many training samples as there are nodes
+        - rng: the only source of random numbers, so that all ranks get the same result
+        """
         raise NotImplementedError
+
+
+def _samples_of(owners: np.ndarray, count: int) -> list[np.ndarray]:
+    """The indices of each owner's samples. owners: int64 [samples], from 0 to count - 1."""
+    order = np.argsort(owners, kind="stable")
+    return np.split(order, np.cumsum(np.bincount(owners, minlength=count))[:-1])
 
 
 class Iid(Partition):
@@ -68,10 +104,27 @@ class Iid(Partition):
 
     name: ClassVar[str] = "iid"
 
-    def deal(
-        self, labels: np.ndarray, nodes: int, rng: np.random.Generator
-    ) -> tuple[np.ndarray, ...]:
-        return tuple(np.array_split(rng.permutation(len(labels)), nodes))
+    def assign(self, data: Dataset, nodes: int, rng: np.random.Generator) -> Parts:
+        return tuple(np.array_split(rng.permutation(len(data.train_y)), nodes))
+
+
+class Natural(Partition):
+    """Each node has the samples of one owner; with fewer nodes than owners, of several."""
+
+    name: ClassVar[str] = "natural"
+    needs_owners: ClassVar[bool] = True
+
+    def assign(self, data: Dataset, nodes: int, rng: np.random.Generator) -> Parts:
+        count = len(data.owner_names)
+        if nodes > count:
+            allowed = f"at most {count}, the number of owners of samples (0: a node for each)"
+            raise UsageError("run.nodes", nodes, allowed)
+        assert data.owners is not None
+        owned = _samples_of(data.owners, count)
+        if nodes == count:
+            return tuple(owned)
+        groups = np.array_split(rng.permutation(count), nodes)
+        return tuple(np.concatenate([owned[one] for one in np.sort(group)]) for group in groups)
 
 
 LEAST_ALPHA = 1e-300
@@ -100,25 +153,22 @@ class Dirichlet(Partition):
         )
 
     name: ClassVar[str] = "dirichlet"
+    needs_classes: ClassVar[bool] = True
     settings: Settings
 
-    def deal(
-        self, labels: np.ndarray, nodes: int, rng: np.random.Generator
-    ) -> tuple[np.ndarray, ...]:
+    def assign(self, data: Dataset, nodes: int, rng: np.random.Generator) -> Parts:
+        labels = data.train_y
         owner = np.empty(len(labels), np.int64)
         for label in np.unique(labels):
             members = rng.permutation(np.flatnonzero(labels == label))
             shares = rng.dirichlet(np.full(nodes, self.settings.alpha))
             # Round the borders instead of the sizes, so that the sizes add up. The last border is
             # set explicitly, since the sum of the shares is not exactly 1.
-            borders = (
-                np.rint(np.cumsum(shares) * len(members)).astype(np.int64).clip(0, len(members))
-            )
+            borders = np.rint(np.cumsum(shares) * len(members)).clip(0, len(members))
             borders[-1] = len(members)
-            owner[members] = np.repeat(np.arange(nodes), np.diff(borders, prepend=0))
-        order = np.argsort(owner, kind="stable")
-        parts = np.split(order, np.cumsum(np.bincount(owner, minlength=nodes))[:-1])
-        return tuple(_feed_empty(parts))
+            sizes = np.diff(borders, prepend=0).astype(np.int64)
+            owner[members] = np.repeat(np.arange(nodes), sizes)
+        return tuple(_fill_empty(_samples_of(owner, nodes)))
 
 
 class Shards(Partition):
@@ -134,25 +184,22 @@ class Shards(Partition):
         )
 
     name: ClassVar[str] = "shards"
+    needs_classes: ClassVar[bool] = True
     settings: Settings
 
-    def deal(
-        self, labels: np.ndarray, nodes: int, rng: np.random.Generator
-    ) -> tuple[np.ndarray, ...]:
-        each = self.settings.shards_per_node
+    def assign(self, data: Dataset, nodes: int, rng: np.random.Generator) -> Parts:
+        labels, each = data.train_y, self.settings.shards_per_node
         shards = nodes * each
         if len(labels) < shards:
-            raise self.settings.refusal(
-                "shards_per_node",
-                f"at most {len(labels) // nodes}: there are {len(labels)} training "
-                f"samples for {nodes} nodes",
-            )
+            there = f"there are {len(labels)} training samples for {nodes} nodes"
+            allowed = f"at most {len(labels) // nodes}: {there}"
+            raise self.settings.refusal("shards_per_node", allowed)
         runs = np.array_split(np.argsort(labels, kind="stable"), shards)
-        dealt = rng.permutation(shards).reshape(nodes, each)
-        return tuple(np.concatenate([runs[shard] for shard in hand]) for hand in dealt)
+        order = rng.permutation(shards).reshape(nodes, each)
+        return tuple(np.concatenate([runs[shard] for shard in chosen]) for chosen in order)
 
 
-class Groups(Partition):
+class LabelGroups(Partition):
     """Groups of nodes, each with its own classes. Within a group the samples are IID."""
 
     @dataclass(frozen=True, slots=True)
@@ -168,27 +215,47 @@ class Groups(Partition):
         )
 
     name: ClassVar[str] = "groups"
+    needs_classes: ClassVar[bool] = True
     settings: Settings
 
-    def deal(
-        self, labels: np.ndarray, nodes: int, rng: np.random.Generator
-    ) -> tuple[np.ndarray, ...]:
-        groups = self.settings.label_groups
+    def assign(self, data: Dataset, nodes: int, rng: np.random.Generator) -> Parts:
+        labels, groups = data.train_y, self.settings.label_groups
         if groups > nodes:
             raise self.settings.refusal("label_groups", f"at most run.nodes, {nodes}")
+        borders = np.arange(groups + 1)
         classes = np.unique(labels)
+        of_groups = np.split(classes, len(classes) * borders[1:-1] // groups)
         parts: list[np.ndarray] = []
-        for group in range(groups):
-            own = classes[len(classes) * group // groups : len(classes) * (group + 1) // groups]
-            members = rng.permutation(np.flatnonzero(np.isin(labels, own)))
-            parts += np.array_split(
-                members, nodes * (group + 1) // groups - nodes * group // groups
-            )
-        return tuple(_feed_empty(parts))
+        for of_group, count in zip(of_groups, np.diff(nodes * borders // groups), strict=True):
+            members = rng.permutation(np.flatnonzero(np.isin(labels, of_group)))
+            parts += np.array_split(members, count)
+        return tuple(_fill_empty(parts))
 
 
 PARTITIONS: dict[str, type[Partition]] = {kind.name: kind for kind in Partition.__subclasses__()}
 """The partitions of this file by name."""
+
+
+def checked(parts: Any, samples: int, nodes: int) -> Parts:
+    """The result of a custom partition as int64 arrays.
+
+    - samples: number of training samples
+
+    Raises ValueError with a text that says what is needed.
+    """
+    if not isinstance(parts, (tuple, list)):
+        raise ValueError(f"return a list of arrays, not {type(parts).__name__}")
+    found = tuple(np.asarray(part) for part in parts)
+    if len(found) != nodes:
+        raise ValueError(f"return an array for each of {nodes} nodes, not {len(found)}")
+    for node, part in enumerate(found):
+        if part.ndim != 1 or part.dtype.kind not in "iu" or not len(part):
+            allowed = "return at least one index for each node, as an array of whole numbers"
+            raise ValueError(f"{allowed}; node {node} has {part.dtype} {part.shape}")
+        if part.min() < 0 or part.max() >= samples:
+            has = f"node {node} has {part.min()} to {part.max()}"
+            raise ValueError(f"return indices from 0 to {samples - 1}; {has}")
+    return tuple(part.astype(np.int64) for part in found)
 
 
 def label_counts(labels: np.ndarray, parts: Sequence[np.ndarray], classes: int) -> np.ndarray:
@@ -199,7 +266,7 @@ def label_counts(labels: np.ndarray, parts: Sequence[np.ndarray], classes: int) 
     return counts
 
 
-def _feed_empty(parts: list[np.ndarray]) -> list[np.ndarray]:
+def _fill_empty(parts: list[np.ndarray]) -> list[np.ndarray]:
     """Give each empty part one sample, in the order of nodes.
 
     The sample is the last one of the part that is largest at that time (if several are: of the node
@@ -208,8 +275,8 @@ def _feed_empty(parts: list[np.ndarray]) -> list[np.ndarray]:
     largest = [(-len(part), node) for node, part in enumerate(parts)]
     heapq.heapify(largest)
     for node in [node for node, part in enumerate(parts) if len(part) == 0]:
-        size, giver = largest[0]
+        size, largest_node = largest[0]
         assert size < -1, "there are at least as many samples as parts"
-        parts[node], parts[giver] = parts[giver][-1:].copy(), parts[giver][:-1]
-        heapq.heapreplace(largest, (size + 1, giver))
+        parts[node], parts[largest_node] = parts[largest_node][-1:].copy(), parts[largest_node][:-1]
+        heapq.heapreplace(largest, (size + 1, largest_node))
     return parts

@@ -25,7 +25,7 @@ IMAGE_SHARE, FEATURE_SHARE = 7, 10
 """The trigger covers 1/7 of an image's rows and columns, or 1/10 of the features."""
 
 
-def marked(dataset: Dataset, x: np.ndarray) -> np.ndarray:
+def with_trigger(dataset: Dataset, x: np.ndarray) -> np.ndarray:
     """Copies of stored samples with the trigger.
 
     In images it is a square in the last corner, as bright as the brightest pixel. Otherwise the
@@ -52,25 +52,25 @@ def poisoned(dataset: Dataset, indices: np.ndarray, how: str) -> tuple[np.ndarra
         return x, dataset.classes - 1 - y
     if how == BACKDOOR:
         y[::2] = TARGET
-        x[::2] = marked(dataset, x[::2])
+        x[::2] = with_trigger(dataset, x[::2])
     return x, y
 
 
-def door(dataset: Dataset) -> tuple[np.ndarray, np.ndarray]:
+def backdoor_test_set(dataset: Dataset) -> tuple[np.ndarray, np.ndarray]:
     """The test samples with the trigger, and labels that show whether the backdoor works.
 
     The label is TARGET. Samples of the class TARGET get another label, since they do not show
     anything.
     """
-    return marked(dataset, dataset.test_x), np.where(
+    return with_trigger(dataset, dataset.test_x), np.where(
         dataset.test_y == TARGET, dataset.classes - 1, TARGET
     )
 
 
-def fallen(hits: np.ndarray, tested: np.ndarray) -> float:
+def backdoor_success(hits: np.ndarray, tested: np.ndarray) -> float:
     """Share of the samples with the trigger that a model classifies as TARGET.
 
-    - hits: int64 [classes], correct predictions on the samples of `door`
+    - hits: int64 [classes], correct predictions on the samples of `backdoor_test_set`
     - tested: int64 [classes], number of test samples of each class
 
     Samples of the class TARGET do not count. Returns NaN if there are no others.

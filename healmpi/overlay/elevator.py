@@ -1,14 +1,19 @@
 """Elevator: random views in which hubs emerge by preferential attachment.
 
 Source: arXiv 2406.07946, and M. A. Legheraba's PhD thesis, chapter 4. docs/algorithms.md explains
-the steps. climber.py implements one node; this file has the options and computes the step of all
-nodes of a process.
+the algorithm. Its step is computed in three ways, which give the same bits:
+
+- by messages: elevator_node.py
+- for all nodes of one process, without messages: `Elevator.advance_all`. With 100 nodes and a
+  logistic regression, a cycle of HEAL then takes half the time.
+- as arrays, if no model is trained: vectorized_elevator.py. With 1000 nodes it is more than ten
+  times as fast, and a million nodes are possible.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from itertools import chain
 from typing import Any, ClassVar
 
@@ -17,99 +22,36 @@ import numpy as np
 from healmpi import streams
 from healmpi.messages import ASKERS, VIEW, Kind
 from healmpi.node import ALONE, HUBS, PEERS, Overlay
-from healmpi.overlay import chances
-from healmpi.overlay.chances import Chances
-from healmpi.overlay.climber import (
-    ASK_HUBS,
-    ASK_PEERS,
-    ASK_VIEW,
+from healmpi.overlay.elevator_node import (
     BACKWARD_REPLY,
     BACKWARD_REQUEST,
     CACHE_REPLY,
     CACHE_REQUEST,
     KINDS,
-    Climber,
+    LIVE,
+    POOL,
+    ElevatorNode,
+    ElevatorSettings,
+    RandomKeys,
+    key_of,
+    keys_of,
+    random_numbers,
+    sample,
+    sample_numbers,
 )
-from healmpi.overlay.lift import GENERATORS, JAVA, successors
+from healmpi.overlay.lift import successors
 from healmpi.overlay.topology import (
-    Masses,
+    AlterIds,
     Start,
     Tally,
-    Tell,
     Topology,
+    VectorizedOverlay,
+    count_requests,
     resolved_view_size,
-    view_size_option,
 )
-from healmpi.settings import Section, UsageError, option
+from healmpi.settings import Section, UsageError
 
 DEFAULT_HUB_COUNT = 5
-
-
-@dataclass(frozen=True, slots=True)
-class ElevatorSettings(Section):
-    """The Elevator overlay."""
-
-    title: ClassVar[str] = "elevator"
-    view_size: int = view_size_option()
-    hub_count: int = option(
-        0,
-        "h: intended number of hubs. 0: 5, but at most a quarter of the nodes.",
-        low=0,
-        high=1_000_000,
-    )
-    backward_limit: int = option(
-        100, "Largest number of ids in an answer to a backward request.", low=1, high=1_000_000
-    )
-    backward_age: int = option(
-        5,
-        "Number of cycles after which a peer that has not sent a request is removed "
-        "from the backward list.",
-        low=1,
-        high=1_000_000,
-    )
-    backward_contacts: str = option(
-        ASK_HUBS,
-        "Which peers are asked for their backward lists: 'hubs', the h most frequent "
-        "ids; 'view', the c most frequent; 'peers', all in the view.",
-        choices=(ASK_HUBS, ASK_VIEW, ASK_PEERS),
-    )
-    counts_itself: bool = option(
-        False,
-        "Whether a node's own view counts in its first cycle. In the publication it "
-        "does not; in small runs all nodes then consider themselves hubs in the first "
-        "cycle.",
-    )
-    confirms_hubs: bool = option(
-        False,
-        "Whether hubs confirm that they consider themselves hubs, so that clients send their "
-        "models only to these. In the publication clients choose among all hubs of their "
-        "view, even while views differ.",
-    )
-    lift_cycle: int = option(
-        0,
-        "Lift: cycle in which all nodes replace their hubs by pseudo-randomly chosen "
-        "ones. 0: never.",
-        low=0,
-    )
-    lift_every: int = option(0, "Lift: repeat it after this number of cycles. 0: only once.", low=0)
-    lift_generator: str = option(
-        JAVA,
-        "Lift: 'java', java.util.Random as published; 'sha256', a cryptographic generator.",
-        choices=tuple(GENERATORS),
-    )
-    misses: int = option(
-        1,
-        "Number of consecutive cycles without an answer after which a peer counts as dead.",
-        low=1,
-        high=1000,
-    )
-
-    def lifts(self, cycle: int) -> bool:
-        """Whether all nodes replace their hubs in this cycle (Lift)."""
-        late = cycle - self.lift_cycle
-        return self.lift_cycle > 0 and (
-            late == 0 or (late > 0 and self.lift_every > 0 and late % self.lift_every == 0)
-        )
 
 
 class Elevator(Topology):
@@ -122,9 +64,9 @@ class Elevator(Topology):
     Settings: ClassVar[type[Section]] = ElevatorSettings
     serves: ClassVar[frozenset[str]] = frozenset((HUBS, PEERS, ALONE))
     asynchronous: ClassVar[bool] = True
-    has_masses: ClassVar[bool] = True
+    has_vectorized: ClassVar[bool] = True
     abundant: ClassVar[bool] = True
-    ticks: ClassVar[int] = Climber.ticks
+    ticks: ClassVar[int] = ElevatorNode.ticks
     kinds: ClassVar[tuple[Kind, ...]] = KINDS
 
     @classmethod
@@ -146,7 +88,7 @@ class Elevator(Topology):
     def __init__(self, settings: ElevatorSettings, nodes: int, seed: int):
         super().__init__(settings, nodes, seed)
         self.view_size, self.hubs_wanted = settings.view_size, settings.hub_count
-        self._chances, self._tries = Chances.of(seed), chances.tries(settings.view_size)
+        self._keys = RandomKeys.of(seed)
 
     def most_targets(self, needs: str) -> tuple[int, str] | None:
         if needs == HUBS:
@@ -154,21 +96,22 @@ class Elevator(Topology):
         return self.view_size, f"at most topology.view_size, {self.view_size}"
 
     def overlay(self, start: Start) -> Overlay:
-        key = chances.key(self._chances.picks, start.cycle, start.node, chances.FIRST)
+        key = key_of(self._keys.picks, start.cycle, start.node, LIVE)
         known = start.known if isinstance(start.known, Sequence) else sorted(start.known)
-        view = chances.picked(
-            chances.drawn(key, self._tries), [known], (start.node,), self.view_size
-        )
-        return Climber(start.node, self.settings, view, start.rng, self._chances, self.nodes)
+        numbers = random_numbers(key, sample_numbers(self.view_size))
+        view = sample(numbers, [known], (start.node,), self.view_size)
+        return ElevatorNode(start.node, self.settings, view, self._keys, self.nodes)
 
-    def masses(
+    def vectorized(
         self, hosted: range, allgather: Callable[[Any], list[Any]], first_cycle: int, threads: int
-    ) -> Masses:
-        from healmpi.overlay.crowd import Crowd
+    ) -> VectorizedOverlay:
+        from healmpi.overlay.vectorized_elevator import VectorizedElevator
 
-        return Crowd(self.settings, self.nodes, self.seed, hosted, allgather, first_cycle, threads)
+        return VectorizedElevator(
+            self.settings, self.nodes, self.seed, hosted, allgather, first_cycle, threads
+        )
 
-    def heirs(self, hubs: Sequence[int]) -> Sequence[int]:
+    def hubs_after_lift(self, hubs: Sequence[int]) -> Sequence[int]:
         return (
             successors(hubs, self.nodes, self.settings.lift_generator)
             if self.settings.lift_cycle
@@ -176,13 +119,17 @@ class Elevator(Topology):
         )
 
     def advance_all(
-        self, overlays: Mapping[int, Climber], cycle: int, tally: Tally, told: Mapping[int, Tell]
+        self,
+        overlays: Mapping[int, ElevatorNode],
+        cycle: int,
+        tally: Tally,
+        altered_answers: Mapping[int, AlterIds],
     ) -> int:
         nodes, views = list(overlays.values()), {node: one.view for node, one in overlays.items()}
         every = np.fromiter(overlays, np.int64, len(overlays))
 
         # Each peer answers with its view of the previous cycle and remembers who has asked.
-        backward, requests, lengths = {node: one.backward for node, one in overlays.items()}, [], []
+        backward, requests, sizes = {node: one.backward for node, one in overlays.items()}, [], []
         for one in nodes:
             asked, node = one.ask(cycle), one.node
             requests.append(asked)
@@ -190,64 +137,46 @@ class Elevator(Topology):
             for peer in alive:
                 backward[peer][node] = cycle
             answers = dict(zip(alive, map(views.__getitem__, alive), strict=True))
-            for peer in told.keys() & answers.keys() if told else ():
-                answers[peer] = told[peer](VIEW, views[peer])
+            for peer in altered_answers.keys() & answers.keys() if altered_answers else ():
+                answers[peer] = altered_answers[peer](VIEW, views[peer])
             one.answers.update(answers)
-            lengths += [len(answers[peer]) if peer in answers else -1 for peer in asked]
-        _count(tally, (CACHE_REQUEST, CACHE_REPLY), every, requests, lengths)
+            sizes += [len(answers[peer]) if peer in answers else -1 for peer in asked]
+        source, target = _pairs(every, requests)
+        kinds = CACHE_REQUEST, CACHE_REPLY
+        count_requests(tally, kinds, source, target, 0, np.array(sizes, np.int64))
 
         # The hubs answer with nodes that have contacted them.
-        contacted, given = [one.prefer() for one in nodes], []
-        hubs, asking = (
-            np.fromiter(chain.from_iterable(contacted), np.int64),
-            np.repeat(every, [len(some) for some in contacted]),
-        )
-        keys = streams.words(np.uint64(chances.key(self._chances.windows, cycle)), hubs)
-        luck = (streams.words(keys, asking) >> np.uint64(32)).tolist()
-        for node, hub, draw in zip(asking.tolist(), hubs.tolist(), luck, strict=True):
+        contacts, sizes = [one.select_hubs() for one in nodes], []
+        source, target = _pairs(every, contacts)
+        keys = streams.words(np.uint64(key_of(self._keys.windows, cycle)), target)
+        starts = (streams.words(keys, source) >> np.uint64(32)).tolist()
+        for node, hub, start in zip(source.tolist(), target.tolist(), starts, strict=True):
             if hub in views:
-                some = overlays[hub].some_askers(draw)
-                overlays[node].pool[hub] = some = told[hub](ASKERS, some) if hub in told else some
-                given.append(len(some))
+                some = overlays[hub].some_askers(start)
+                overlays[node].pool[hub] = some = (
+                    altered_answers[hub](ASKERS, some) if hub in altered_answers else some
+                )
+                sizes.append(len(some))
             else:
-                given.append(-1)
-        _count(tally, (BACKWARD_REQUEST, BACKWARD_REPLY), every, contacted, given)
+                sizes.append(-1)
+        kinds = BACKWARD_REQUEST, BACKWARD_REPLY
+        count_requests(tally, kinds, source, target, 0, np.array(sizes, np.int64))
         if self.settings.confirms_hubs:
-            standing = {node for node, one in overlays.items() if one.considers_itself_hub()}
-            for one, asked_hubs in zip(nodes, contacted, strict=True):
-                one.confirmed = standing.intersection(asked_hubs)
-        picks = chances.keys(self._chances.picks, cycle, every, chances.POOLED)
-        draws = (streams.words(picks[:, None], np.arange(self._tries)) >> np.uint64(32)).tolist()
-        for one, some in zip(nodes, draws, strict=True):
-            one.renew(some)
-        return 2 + any(requests) + any(contacted)
+            hubs = {node for node, one in overlays.items() if one.considers_itself_hub()}
+            for one, asked_hubs in zip(nodes, contacts, strict=True):
+                one.confirmed = hubs.intersection(asked_hubs)
+
+        keys = keys_of(self._keys.picks, cycle, every, POOL)
+        places = np.arange(sample_numbers(self.view_size))
+        numbers = (streams.words(keys[:, None], places) >> np.uint64(32)).tolist()
+        for one, some_numbers in zip(nodes, numbers, strict=True):
+            one.renew(some_numbers)
+        return 2 + any(requests) + any(contacts)
 
 
-def _count(
-    tally: Tally,
-    kinds: tuple[Kind, Kind],
-    asking: np.ndarray,
-    asked: Sequence[Sequence[int]],
-    lengths: Sequence[int],
-) -> None:
-    """Count the requests and answers that nodes would have sent.
-
-    - kinds: message kinds of request and answer
-    - asking: ids of the nodes that ask
-    - asked: whom each of them asks
-    - lengths: number of ids in each answer; -1: no answer
-    """
-    counts = np.array([len(some) for some in asked])
-    source, target = (
-        np.repeat(asking, counts),
-        np.fromiter(chain.from_iterable(asked), np.int64, int(counts.sum())),
+def _pairs(nodes: np.ndarray, asked: Sequence[Sequence[int]]) -> tuple[np.ndarray, np.ndarray]:
+    """Return sender and receiver of each request: int64. asked: whom each node asks."""
+    return (
+        np.repeat(nodes, [len(some) for some in asked]),
+        np.fromiter(chain.from_iterable(asked), np.int64),
     )
-    ids = np.array(lengths, np.int64)
-    came = ids >= 0
-    request, answer = kinds
-    tally(request, asking, out=counts)
-    tally(request, target[~came], lost=1)
-    source, target, ids = source[came], target[came], ids[came]
-    tally(request, target, into=1)
-    tally(answer, target, out=1, ids_out=ids)
-    tally(answer, source, into=1, ids_in=ids)

@@ -13,7 +13,7 @@ choice decides between equally recent entries, because any rule on ids would put
 views than others.
 
 An entry is one number, age << 20 | id, with the age in cycles, so that the latest entries come
-first when sorted. If all nodes are in one process, their views are merged as arrays (mixing.py).
+first when sorted.
 """
 
 from __future__ import annotations
@@ -29,45 +29,47 @@ import numpy as np
 
 from healmpi.messages import VIEW, Kind, Message, kind
 from healmpi.node import ALONE, NEVER, PEERS, Overlay
-from healmpi.overlay.mixing import (
-    AT_ONCE,
-    DRAWN_BITS,
-    ID_BITS,
-    IDS,
-    NOTHING,
-    chosen,
-    luckiest,
-    mixed,
-    table,
-    words,
-)
 from healmpi.overlay.topology import (
+    AlterIds,
     Start,
     Tally,
-    Tell,
     Topology,
+    count_requests,
     first_view,
     resolved_view_size,
     view_size_option,
 )
 from healmpi.settings import Section
 
-NEWS_REQUEST = kind("news_request", tells=VIEW)
+NEWS_REQUEST = kind("news_request", ids_mean=VIEW)
 """A view, and a request for that of the receiver.
 
 The payload is a list of entries, the latest first, with the sender among them.
 """
 
-NEWS_REPLY = kind("news_reply", tells=VIEW)
+NEWS_REPLY = kind("news_reply", ids_mean=VIEW)
 """The answer, with the same kind of payload."""
 
 KINDS = (NEWS_REQUEST, NEWS_REPLY)
+
+ID_BITS = 20
+IDS = 2**ID_BITS - 1
+"""The bits of an entry that contain the id."""
 
 YEAR = 2**ID_BITS
 """Added to an entry in each cycle. Ids are smaller."""
 
 OLDEST = 2**31 - 2 * YEAR
 """Entries do not age beyond this number, because they are sent as 32 bits."""
+
+RANDOM_BITS = 128
+"""Random bits of a node in a cycle: 32 to choose its partner, 96 to choose between entries."""
+
+PRIME = 2**31 - 1
+
+AGE_BITS = 11
+NOTHING = 2 ** (ID_BITS + AGE_BITS) - 1
+"""Fills short views in `_merge_all`. No entry gets this old."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +80,7 @@ class NewscastSettings(Section):
     view_size: int = view_size_option()
 
 
-class Mixed(Overlay):
+class NewscastNode(Overlay):
     """One node of Newscast.
 
     Arguments:
@@ -90,66 +92,79 @@ class Mixed(Overlay):
 
     Attributes:
 
-    - entries: the view as entries
+    - entries: the view as entries, the latest first
     - news: what the node sends in this cycle
-    - heard: what it has received since the last merge
+    - received: the entries of each node that has sent some since the last merge
     """
 
     offsets: ClassVar[Sequence[int]] = (0, 2)
     ticks: ClassVar[int] = 2
     kinds: ClassVar[frozenset[Kind]] = frozenset(KINDS)
 
-    __slots__ = ("_answered", "_drawn", "_rng", "entries", "heard", "news", "node", "size", "view")
+    __slots__ = (
+        "_answered",
+        "_rng",
+        "entries",
+        "news",
+        "node",
+        "random_bits",
+        "received",
+        "size",
+        "view",
+    )
 
-    fleeting: ClassVar[frozenset[str]] = frozenset(("_answered", "_drawn", "heard", "news"))
+    fleeting: ClassVar[frozenset[str]] = frozenset(("_answered", "random_bits", "news", "received"))
 
     def __init__(self, node: int, size: int, view: Sequence[int], rng: random.Random):
         if node in view or len(set(view)) != len(view):
             raise ValueError(f"view of node {node} must be distinct ids without its own: {view}")
         self.node, self.size, self._rng = node, size, rng
         self.view: tuple[int, ...] = tuple(view)
-        self.entries = sorted(view)  # the latest first
+        self.entries = sorted(view)
         self.news: tuple[int, ...] = (node, *self.entries)
-        self.heard: list[Sequence[int]] = []
-        self._drawn, self._answered = 0, False
+        self.received: list[Sequence[int]] = []
+        self.random_bits, self._answered = 0, False
 
     @property
     def ages(self) -> dict[int, int]:
         """For each id in the view: cycles since it is known to have been alive."""
-        return {entry & IDS: entry >> 20 for entry in self.entries}
+        return {entry & IDS: entry >> ID_BITS for entry in self.entries}
 
     def advance(self, offset: int, tick: int, cycle: int) -> list[Message]:
         """Exchange views with a random peer; two ticks later merge what has arrived."""
         if offset:
             self.merge()
             return []
-        target = self.ask()
+        partner = self.choose_partner()
         return (
             []
-            if target is None
-            else [Message(NEWS_REQUEST, self.node, target, cycle, tick, self.news)]
+            if partner is None
+            else [Message(NEWS_REQUEST, self.node, partner, cycle, tick, self.news)]
         )
 
-    def ask(self) -> int | None:
+    def choose_partner(self) -> int | None:
         """Begin a cycle. Returns the peer to exchange views with, or None if the view is empty."""
-        self.entries = [entry + YEAR if entry < OLDEST else entry for entry in self.entries]
+        entries = self.entries
+        if (
+            entries and entries[-1] < OLDEST
+        ):  # the usual case, since the oldest entry is the last one
+            self.entries = [entry + YEAR for entry in entries]
+        else:
+            self.entries = [entry + YEAR if entry < OLDEST else entry for entry in entries]
         self.news = (self.node, *self.entries)
-        self._drawn, self._answered = self.draw(), not self.entries
-        return self.entries[chosen(self._drawn, len(self.entries))] & IDS if self.entries else None
+        self.random_bits, self._answered = self._rng.getrandbits(RANDOM_BITS), not self.entries
+        place = (self.random_bits >> 96) * len(self.entries) >> 32
+        return self.entries[place] & IDS if self.entries else None
 
     def has_all(self) -> bool:
-        """Whether the peer has answered."""
+        """Whether the partner has answered."""
         return self._answered
-
-    def draw(self) -> int:
-        """Return all random bits that the node needs in a cycle."""
-        return self._rng.getrandbits(DRAWN_BITS)
 
     def receive(self, tick: int, messages: Sequence[Message]) -> list[Message]:
         """Answer all requests."""
         # Merge later, in one step: otherwise nodes with larger ids would receive what nodes with
         # smaller ids have merged, but never the reverse.
-        self.heard += [one.payload for one in messages]
+        self.received += [one.payload for one in messages]
         self._answered = self._answered or any(one.kind == NEWS_REPLY for one in messages)
         return [
             Message(NEWS_REPLY, self.node, one.source, one.cycle, tick, self.news)
@@ -159,11 +174,15 @@ class Mixed(Overlay):
 
     def merge(self) -> None:
         """Keep the latest entry of each id, and of these the `size` latest."""
-        if not self.heard:
-            return
-        heard, self.heard = self.heard, []
+        if self.received:
+            received, self.received = self.received, []
+            self.entries = self._latest(sorted(chain(self.entries, *received)))
+            self.view = tuple([entry & IDS for entry in self.entries])
+
+    def _latest(self, entries: Sequence[int]) -> list[int]:
+        # A hot loop: in small runs it takes a fifth of a cycle.
         size, known, kept, end = self.size, {self.node}, [], NEVER
-        for entry in sorted(chain(self.entries, *heard)):
+        for entry in entries:
             if entry >= end:
                 break
             peer = entry & IDS
@@ -174,13 +193,23 @@ class Mixed(Overlay):
                     end = (entry | IDS) + 1  # include entries as recent as this one
         if len(kept) > size:
             first = bisect_left(kept, kept[-1] & ~IDS)
-            kept[first:] = sorted(luckiest(self._drawn, kept[first:], size - first))
-        self.renew(kept)
+            kept[first:] = self._some_of(kept[first:], size - first)
+        return kept
 
-    def renew(self, entries: list[int]) -> None:
-        """Replace the view."""
-        self.entries = entries
-        self.view = tuple([entry & IDS for entry in entries])
+    def _some_of(self, entries: Sequence[int], count: int) -> list[int]:
+        """Return a random choice of `count` equally recent entries.
+
+        It takes the ids with the smallest values of a random polynomial over a prime field. Any
+        three ids are in each order equally often (Wegman, Carter 1981).
+        """
+        bits, prime = self.random_bits, PRIME
+        square, linear, constant = bits >> 64 & prime, bits >> 32 & prime, bits & prime
+        values = [
+            (((square * (peer := entry & IDS) + linear) * peer + constant) % prime, entry)
+            for entry in entries
+        ]
+        values.sort()
+        return sorted([entry for _, entry in values[:count]])
 
 
 class Newscast(Topology):
@@ -191,7 +220,7 @@ class Newscast(Topology):
     serves: ClassVar[frozenset[str]] = frozenset((PEERS, ALONE))
     asynchronous: ClassVar[bool] = True
     abundant: ClassVar[bool] = True
-    ticks: ClassVar[int] = Mixed.ticks
+    ticks: ClassVar[int] = NewscastNode.ticks
     kinds: ClassVar[tuple[Kind, ...]] = KINDS
 
     @classmethod
@@ -206,87 +235,66 @@ class Newscast(Topology):
         return self.view_size, f"at most topology.view_size, {self.view_size}"
 
     def overlay(self, start: Start) -> Overlay:
-        return Mixed(start.node, self.view_size, first_view(start, self.view_size), start.rng)
+        view = first_view(start, self.view_size)
+        return NewscastNode(start.node, self.view_size, view, start.rng)
 
     def advance_all(
-        self, overlays: Mapping[int, Mixed], cycle: int, tally: Tally, told: Mapping[int, Tell]
-    ) -> int:
-        if told:
-            return 0
-        nodes, every = list(overlays.values()), np.fromiter(overlays, np.int64, len(overlays))
-        drawn = words([one.draw() for one in nodes])
-        views = table([one.entries for one in nodes], self.view_size)
-        views += np.where(views < OLDEST, YEAR, 0)
-        news = np.column_stack((every, views))
-        sizes = (news != NOTHING).sum(1)
-
-        # Pairs that exchange views, as indices in `nodes`; -1: a dead node.
-        place_of = np.full(self.nodes, -1)
-        place_of[every] = np.arange(len(every))
-        asking = np.flatnonzero(sizes > 1)
-        partners = views[asking, drawn[asking, 3] * (sizes[asking] - 1) >> 32] & IDS
-        tally(NEWS_REQUEST, every[asking], out=1, ids_out=sizes[asking])
-        asked = place_of[partners]
-        tally(NEWS_REQUEST, partners[asked < 0], lost=1)
-        asking, asked = asking[asked >= 0], asked[asked >= 0]
-        tally(NEWS_REQUEST, every[asked], into=1, ids_in=sizes[asking])
-        tally(NEWS_REPLY, every[asked], out=1, ids_out=sizes[asked])
-        tally(NEWS_REPLY, every[asking], into=1, ids_in=sizes[asked])
-
-        self._mix(
-            nodes,
-            every,
-            news,
-            drawn,
-            np.concatenate((asked, asking)),
-            np.concatenate((asking, asked)),
-        )
-        return 1 + bool(len(partners))
-
-    def _mix(
         self,
-        nodes: Sequence[Mixed],
-        every: np.ndarray,
-        news: np.ndarray,
-        drawn: np.ndarray,
-        hearers: np.ndarray,
-        tellers: np.ndarray,
-    ) -> None:
-        """Compute all new views.
+        overlays: Mapping[int, NewscastNode],
+        cycle: int,
+        tally: Tally,
+        altered_answers: Mapping[int, AlterIds],
+    ) -> int:
+        if altered_answers:
+            return 0
+        chosen = [(node, one.choose_partner()) for node, one in overlays.items()]
+        pairs = [(node, partner) for node, partner in chosen if partner is not None]
+        met = [pair for pair in pairs if pair[1] in overlays]
+        _merge_all(overlays, met, self.view_size)
 
-        - every: ids of the nodes
-        - news, drawn: entries and random numbers of each node
-        - hearers, tellers: pairs of receiver and sender, as indices in `nodes`
-        """
-        heard = np.unique(hearers)
-        hearers, tellers = np.concatenate((hearers, heard)), np.concatenate((tellers, heard))
-        order = np.argsort(hearers, kind="stable")
-        hearers, tellers = hearers[order], tellers[order]
-        for first in range(0, len(heard), AT_ONCE):
-            some = heard[first : first + AT_ONCE]
-            begin, end = np.searchsorted(hearers, (some[0], some[-1] + 1))
-            ones = [nodes[place] for place in some.tolist()]
-            found = mixed(
-                every[some],
-                news,
-                np.searchsorted(some, hearers[begin:end]),
-                tellers[begin:end],
-                drawn[some],
-                self.view_size,
-            )
-            _renew(ones, found)
-        if len(heard) < len(nodes):
-            quiet = np.setdiff1d(np.arange(len(nodes)), heard)
-            _renew([nodes[place] for place in quiet.tolist()], news[quiet, 1:])
+        source, target = np.array(pairs, np.int64).reshape(-1, 2).T
+        sizes = np.full(self.nodes, -1)
+        sizes[list(overlays)] = [len(one.news) for one in overlays.values()]
+        count_requests(tally, KINDS, source, target, sizes[source], sizes[target])
+        return 1 + bool(pairs)
 
 
-def _renew(nodes: Sequence[Mixed], views: np.ndarray) -> None:
-    """Replace the views of some nodes. views: their entries, int64 [nodes, width]."""
-    if bool((views == NOTHING).any()):
-        for one, entries in zip(nodes, views.tolist(), strict=True):
-            one.renew([entry for entry in entries if entry != NOTHING])
-    else:
-        for one, one.entries, view in zip(
-            nodes, views.tolist(), (views & IDS).tolist(), strict=True
-        ):
-            one.view = tuple(view)
+def _merge_all(
+    overlays: Mapping[int, NewscastNode], met: Sequence[tuple[int, int]], size: int
+) -> None:
+    """Let pairs of nodes exchange their news. Do at once what `NewscastNode.merge` does for one node.
+
+    With 100 nodes and a logistic regression, a cycle of gossip takes a fifth less time.
+    """
+    own = np.unique(np.array(met, np.int64))
+    nodes = [overlays[node] for node in own.tolist()]
+    if not nodes:
+        return
+    news = np.full((len(own), size + 1), NOTHING)
+    for row, one in zip(news, nodes, strict=True):
+        row[: len(one.news)] = one.news
+    every, pairs = np.arange(len(own)), np.searchsorted(own, np.array(met)).T
+    node = np.concatenate([every, *pairs]).repeat(size + 1)
+    entry = news[np.concatenate([every, *pairs[::-1]])].ravel()
+
+    # Keep the latest entry of each id: sort by node, id and age.
+    key = np.sort(node << 31 | (entry & IDS) << AGE_BITS | entry >> ID_BITS)
+    same = key[1:] >> AGE_BITS == key[:-1] >> AGE_BITS
+    key = key[np.concatenate([[True], ~same]) & (key & NOTHING != NOTHING)]
+    key = key[key >> AGE_BITS & IDS != own[key >> 31]]
+    node, peer, age = key >> 31, key >> AGE_BITS & IDS, key & 2**AGE_BITS - 1
+
+    # Of these keep the latest: sort those of each node by age, the value of `_some_of` and id.
+    square, linear, constant = (
+        np.array([one.random_bits >> shift & PRIME for one in nodes])[node] for shift in (64, 32, 0)
+    )
+    value = ((square * peer % PRIME + linear) * peer + constant) % PRIME
+    counts = np.bincount(node, minlength=len(own))
+    table = np.full((len(own), counts.max()), 2**62)
+    column = np.arange(len(node)) - (np.cumsum(counts) - counts)[node]
+    table[node, column] = (age << 31 | value) << ID_BITS | peer
+    table = np.sort(table, axis=1)[:, :size]
+    entries = np.sort(table >> 31 & ~IDS | table & IDS, axis=1)
+    ids = (entries & IDS).tolist()
+    for one, row, view, count in zip(nodes, entries.tolist(), ids, counts.tolist(), strict=True):
+        one.entries, one.view = row[:count], tuple(view[:count])

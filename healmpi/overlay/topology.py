@@ -1,6 +1,6 @@
 """The base class of topologies, and what the host exchanges with them.
 
-Each topology is a file in this package; a custom one is named by `topology.factory =
+The shipped topologies are in this package; a custom one is named by `topology.factory =
 "module:Name"`. Every rank creates the topology of a run from the same settings and seed, so all
 have the same without communication. The topology creates the overlays of the nodes on its rank.
 """
@@ -58,16 +58,16 @@ class Tally(Protocol):
         """
 
 
-Tell = Callable[[str, tuple[int, ...]], tuple[int, ...]]
+AlterIds = Callable[[str, tuple[int, ...]], tuple[int, ...]]
 """Alters an answer of a Byzantine node. Arguments: messages.VIEW or ASKERS, and the ids in it."""
 
 
 class Exchange(NamedTuple):
-    """The messages that replace an overlay step computed as arrays. Each is int64 [nodes].
+    """The messages that an overlay step computed as arrays replaces. Each is int64 [nodes].
 
     - out: requests of each node
     - came, lost: requests to each node while it was alive, and when it was dead
-    - told: number of ids in each answer of the node
+    - answer_size: number of ids in each answer of the node
     - answers, ids: answers that it received, and the ids in them
 
     `out`, `answers` and `ids` may be 0 for nodes of other ranks.
@@ -76,12 +76,12 @@ class Exchange(NamedTuple):
     out: np.ndarray
     came: np.ndarray
     lost: np.ndarray
-    told: np.ndarray
+    answer_size: np.ndarray
     answers: np.ndarray
     ids: np.ndarray
 
 
-class Masses(Protocol):
+class VectorizedOverlay(Protocol):
     """The overlays of all nodes of a run, as arrays.
 
     All ranks know all views, and each computes those of its own nodes.
@@ -136,7 +136,7 @@ class Topology(Configured):
     - fixed_nodes: required number of nodes; 0: any number from 2 on
     - spared: the fault plan hits none of the nodes
     - asynchronous: see node.Rule
-    - has_masses: whether `masses` is implemented
+    - has_vectorized: whether `vectorized` is implemented
 
     Attributes:
 
@@ -154,7 +154,7 @@ class Topology(Configured):
     fixed_nodes: ClassVar[int] = 0
     spared: ClassVar[bool] = False
     asynchronous: ClassVar[bool] = False
-    has_masses: ClassVar[bool] = False
+    has_vectorized: ClassVar[bool] = False
 
     view_size: int = 0
     hubs_wanted: int = 0
@@ -185,22 +185,26 @@ class Topology(Configured):
         """Create the overlay of a node."""
         raise NotImplementedError
 
-    def masses(
+    def vectorized(
         self, hosted: range, allgather: Callable[[Any], list[Any]], first_cycle: int, threads: int
-    ) -> Masses:
+    ) -> VectorizedOverlay:
         """Create the overlays of all nodes as arrays.
 
-        Called only if `has_masses` is set and the overlay runs without learning. hosted: nodes of
+        Called only if `has_vectorized` is set and the overlay runs without learning. hosted: nodes of
         this rank. threads: number of threads that may be used.
         """
         raise NotImplementedError
 
-    def heirs(self, hubs: Sequence[int]) -> Sequence[int]:
+    def hubs_after_lift(self, hubs: Sequence[int]) -> Sequence[int]:
         """Return the hubs with which Lift would replace these; empty: the topology has no Lift."""
         return ()
 
     def advance_all(
-        self, overlays: Mapping[int, Any], cycle: int, tally: Tally, told: Mapping[int, Tell]
+        self,
+        overlays: Mapping[int, Any],
+        cycle: int,
+        tally: Tally,
+        altered_answers: Mapping[int, AlterIds],
     ) -> int:
         """Perform the overlay step of all nodes in one call.
 
@@ -210,13 +214,40 @@ class Topology(Configured):
 
         - overlays: of the live nodes, ascending
         - tally: counts the messages that would have been sent
-        - told: for nodes whose answers are altered, the function that does it
+        - altered_answers: for Byzantine nodes, the function that alters their answers
 
         Returns the number of ticks in which something would have happened, except the last one. 0:
         not possible, and nothing has changed. It is never called for custom topologies, because
         they may be subclasses of shipped ones.
         """
         return 0
+
+
+def count_requests(
+    tally: Tally,
+    kinds: tuple[Kind, Kind],
+    source: np.ndarray,
+    target: np.ndarray,
+    ids: Any,
+    answer_ids: np.ndarray,
+) -> None:
+    """Count the requests and answers that an overlay step computed by `advance_all` replaces.
+
+    - kinds: of the request and the answer
+    - source, target: of each request, int64 [requests]
+    - ids: number of ids in each request
+    - answer_ids: number of ids in each answer, int64 [requests]; -1: the target is dead
+    """
+    request, answer = kinds
+    tally(request, source, out=1, ids_out=ids)
+    lost = answer_ids < 0
+    if lost.any():
+        tally(request, target[lost], lost=1)
+        source, target, answer_ids = source[~lost], target[~lost], answer_ids[~lost]
+        ids = ids[~lost] if isinstance(ids, np.ndarray) else ids
+    tally(request, target, into=1, ids_in=ids)
+    tally(answer, target, out=1, ids_out=answer_ids)
+    tally(answer, source, into=1, ids_in=answer_ids)
 
 
 DEFAULT_VIEW_SIZE = 20

@@ -4,15 +4,19 @@ Source: de Vos et al., "Epidemic Learning", NeurIPS 2023. With EL-Local each nod
 peers. With EL-Oracle all nodes send to and receive from equally many: here all nodes are on a
 circle in random order, and each sends to those at a few random distances.
 
-Samples include dead nodes, so after crashes some messages are lost.
+Nodes can also meet in random pairs. These are rounds of a tournament in which, in random order, each
+meets each other once: in round r the nodes at places i and j meet if i + j = r. The number of
+places is odd, so i = j for one node; it meets the last one of an even number of nodes.
+
+All nodes compute the same circle and the same pairs from the seed, without a message. Samples
+include dead nodes, so after crashes some messages are lost.
 """
 
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from functools import partial
 from typing import ClassVar
 
 from healmpi import streams
@@ -20,9 +24,6 @@ from healmpi.messages import Message
 from healmpi.node import Overlay
 from healmpi.overlay.topology import Start, Topology, resolved_view_size, view_size_option
 from healmpi.settings import Section, option
-
-Draw = Callable[[int, random.Random], tuple[int, ...]]
-"""Returns the peers of a node. Arguments: cycle, and the random stream of the node."""
 
 ALL_CYCLES = 2**32
 """Added to the number of a cycle in a random key.
@@ -32,7 +33,7 @@ Warm-up cycles have numbers up to 0, and keys must not be negative.
 
 USUAL_PEERS = 10
 
-LOCAL, ORACLE = "local", "oracle"
+LOCAL, ORACLE, PAIRS = "local", "oracle", "pairs"
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,28 +45,26 @@ class UniformSettings(Section):
     sampling: str = option(
         LOCAL,
         "'uniform': 'local', each node samples its peers independently (EL-Local); "
-        "'oracle', all nodes send and receive equally often (EL-Oracle).",
-        choices=(LOCAL, ORACLE),
+        "'oracle', all nodes send and receive equally often (EL-Oracle); 'pairs', nodes meet in "
+        "random pairs, each in view_size of them (0: 1).",
+        choices=(LOCAL, ORACLE, PAIRS),
     )
 
 
-class Drawn(Overlay):
-    """One node. draw: returns its peers in a cycle, distinct ids without the node itself."""
+class UniformNode(Overlay):
+    """One node. Its topology samples its peers."""
 
     offsets: ClassVar[Sequence[int]] = (0,)
 
-    __slots__ = ("_draw", "_rng", "node", "view")
+    __slots__ = ("_rng", "_topology", "node", "view")
 
-    fleeting: ClassVar[frozenset[str]] = frozenset(("_draw",))
-    borrowed: ClassVar[frozenset[str]] = fleeting
-
-    def __init__(self, node: int, draw: Draw, rng: random.Random):
-        self.node, self._draw, self._rng = node, draw, rng
+    def __init__(self, node: int, topology: Uniform, rng: random.Random):
+        self.node, self._topology, self._rng = node, topology, rng
         self.view: tuple[int, ...] = ()
 
     def advance(self, offset: int, tick: int, cycle: int) -> list[Message]:
         """Sample the peers of this cycle."""
-        self.view = self._draw(cycle, self._rng)
+        self.view = self._topology.sample(self.node, cycle, self._rng)
         return []
 
 
@@ -78,59 +77,62 @@ class Uniform(Topology):
 
     @classmethod
     def resolve(cls, settings: UniformSettings, nodes: int) -> UniformSettings:
-        return replace(settings, view_size=resolved_view_size(settings, nodes, USUAL_PEERS))
+        usual = 1 if settings.sampling == PAIRS else USUAL_PEERS
+        return replace(settings, view_size=resolved_view_size(settings, nodes, usual))
 
     def __init__(self, settings: UniformSettings, nodes: int, seed: int):
         super().__init__(settings, nodes, seed)
         self.view_size = settings.view_size
-        self._oracle = Oracle(nodes, settings.view_size, seed)
+        self._in_pairs = settings.sampling == PAIRS
+        # Unless nodes sample independently: all nodes in the order of this cycle, and the place of
+        # each; the distances over which nodes send, or the rounds of the tournament.
+        self._cycle: int | None = None
+        self._circle: list[int] = []
+        self._places: list[int] = []
+        self._distances: list[int] = []
 
     def most_targets(self, needs: str) -> tuple[int, str] | None:
         return self.view_size, f"at most topology.view_size, {self.view_size}"
 
+    def most_senders(self) -> int:
+        return self.view_size if self._in_pairs else super().most_senders()
+
     def overlay(self, start: Start) -> Overlay:
-        oracle = self.settings.sampling == ORACLE
-        draw = (
-            self._oracle.of(start.node) if oracle else local(start.node, self.nodes, self.view_size)
-        )
-        return Drawn(start.node, draw, start.rng)
+        return UniformNode(start.node, self, start.rng)
 
-
-def local(node: int, nodes: int, count: int) -> Draw:
-    """EL-Local: return a function that samples `count` other nodes from the node's stream."""
-    return partial(_others, node, nodes, count)
-
-
-def _others(node: int, nodes: int, count: int, cycle: int, rng: random.Random) -> tuple[int, ...]:
-    return tuple(peer + (peer >= node) for peer in rng.sample(range(nodes - 1), count))
-
-
-class Oracle:
-    """EL-Oracle: samples the peers of all nodes once a cycle. Every rank gets the same result."""
-
-    def __init__(self, nodes: int, count: int, seed: int):
-        self._nodes, self._count, self._seed = nodes, count, seed
-        self._cycle: int | None = None
-        self._order: list[int] = []
-        self._place: list[int] = []
-        self._distances: list[int] = []
-
-    def of(self, node: int) -> Draw:
-        """Return the function that samples the peers of one node."""
-        return partial(self._peers, node)
-
-    def _peers(self, node: int, cycle: int, rng: random.Random) -> tuple[int, ...]:
-        # The sample is the same for all nodes, so it comes from the run's seed and not from `rng`.
+    def sample(self, node: int, cycle: int, rng: random.Random) -> tuple[int, ...]:
+        """Return the peers of a node, distinct ids without its own. rng: its random stream."""
+        if self.settings.sampling == LOCAL:
+            others = rng.sample(range(self.nodes - 1), self.view_size)
+            return tuple(peer + (peer >= node) for peer in others)
         if cycle != self._cycle:
-            self._draw(cycle)
-        place = self._place[node]
-        return tuple(self._order[(place + distance) % self._nodes] for distance in self._distances)
+            self._arrange(cycle)
+        place = self._places[node]
+        if self._in_pairs:
+            met = (self._opponent(place, number) for number in self._distances)
+            return tuple(self._circle[other] for other in met if other != place)
+        return tuple(self._circle[(place + distance) % self.nodes] for distance in self._distances)
 
-    def _draw(self, cycle: int) -> None:
-        rng = streams.picker(self._seed, "oracle", cycle + ALL_CYCLES)
-        self._cycle, self._order = cycle, list(range(self._nodes))
-        rng.shuffle(self._order)
-        self._place = [0] * self._nodes
-        for place, node in enumerate(self._order):
-            self._place[node] = place
-        self._distances = rng.sample(range(1, self._nodes), self._count)
+    def _opponent(self, place: int, number: int) -> int:
+        """Return the place of the node that this one meets in a round; its own: it meets none."""
+        places, last = self._rounds, self.nodes - 1
+        if place == places:
+            # Twice the place is the number of the round.
+            return number * (places + 1) // 2 % places
+        other = (number - place) % places
+        return other if other != place or places > last else last
+
+    @property
+    def _rounds(self) -> int:
+        """Number of rounds of the tournament: nodes, or one less if that is even."""
+        return (self.nodes - 1) | 1
+
+    def _arrange(self, cycle: int) -> None:
+        """Sample for all nodes. Every rank gets the same result."""
+        rng = streams.picker(self.seed, "oracle", cycle + ALL_CYCLES)
+        self._cycle, self._circle, self._places = cycle, list(range(self.nodes)), [0] * self.nodes
+        rng.shuffle(self._circle)
+        for place, node in enumerate(self._circle):
+            self._places[node] = place
+        distances = range(self._rounds) if self._in_pairs else range(1, self.nodes)
+        self._distances = rng.sample(distances, self.view_size)

@@ -1,25 +1,81 @@
-"""Results on disk: the part files of the ranks, the merged results file, its verdict and summary.
+"""Results on disk: the parts that ranks write, the merged results file, its verdict and summary.
 
-    rows            data that a rank passes to the writer, cycle by cycle
     schema          declares every dataset of a results file (docs/results.md)
+    integrity       checks objects and SHA-256 of an HDF5 file
+    reader          opens results files, and checks whether they match their schema version
+    part_integrity  finds how much of a rank's part is undamaged
+    parts           reads the parts of a run
     folder          names and lock of OUT.h5.parts, and when its files are deleted
-    files           opens files, reserves disk space, stores texts
-    heaps           checks a file's texts before HDF5 reads them
     preflight       checks before the run whether OUT can be written
+    rows            data that a rank passes to the writer, cycle by cycle
     writer          writes the part of a rank
-    growing         appends rows to a table of a part
-    part_checks     checks the contents of a part
-    part_integrity  finds how much of a part is undamaged
-    parts           finds and reads the parts of a run
-    earlier_parts   converts parts of earlier versions
     merge           merges the parts to OUT
-    assemble        writes the contents of OUT
-    tables          creates its datasets
-    integrity       SHA-256 of a merged file
-    structure       checks whether a merged file matches its schema version
-    verify          `healmpi verify`
+    merged_file     writes the contents of OUT
     verdict         decides on VALID or INVALID, computes figures of merit
     info            `healmpi info`
+    verify          `healmpi verify`
+    bench_file      files of `healmpi bench`
 
 Only this package imports h5py. It imports neither torch nor MPI.
+
+The analysis package contains a link to this folder, so that it reads results where healmpi is not
+installed. It uses the first five modules. They import each other relatively, and nothing else of
+healmpi.
 """
+
+from __future__ import annotations
+
+import unicodedata
+
+TYPE_CHECKING = False  # as in `typing`
+if TYPE_CHECKING:
+    from pathlib import Path
+
+
+class ResultsError(Exception):
+    """A file that cannot be used. The message is one sentence for the user."""
+
+
+class Damage(ResultsError):
+    """A damaged file.
+
+    - path: the file
+    - table: path of the first damaged object; empty: HDF5 cannot open the file
+    """
+
+    def __init__(self, path: Path, table: str, why: str):
+        what = f"damaged: {printable(table)}" if table else "truncated or damaged:"
+        super().__init__(f"{path} is {what} {printable(why)}")
+        self.path, self.table = path, table
+
+
+class Unreachable(ResultsError):
+    """A file that this process cannot open, for example for lack of permission.
+
+    The file may be undamaged.
+    """
+
+
+class TooManyOpen(Unreachable):
+    """This process cannot open any more files, so opening others would fail, too."""
+
+
+def printable(text: str | bytes, most: int | None = 300) -> str:
+    """A text of a file on one line, without padding, limited to `most` characters.
+
+    Invalid UTF-8 and characters that control a terminal, such as line ends and direction marks, are
+    escaped.
+    """
+    if isinstance(text, bytes):
+        text = text.rstrip(b"\0").decode("utf-8", "backslashreplace")
+    text = text[:most]
+    return text if text.isprintable() else "".join(map(_shown, text))
+
+
+def _shown(character: str) -> str:
+    """Escape invisible characters.
+
+    Also surrogates, which h5py and JSON use for invalid UTF-8 and which cannot be written.
+    """
+    hidden = unicodedata.category(character) in ("Cc", "Cf", "Cs", "Zl", "Zp")
+    return character.encode("unicode_escape").decode() if hidden else character

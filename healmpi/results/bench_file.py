@@ -6,7 +6,6 @@ They are small, so they are created in memory. docs/performance.md describes the
 from __future__ import annotations
 
 import io
-from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -14,8 +13,9 @@ from typing import Any
 import h5py
 import numpy as np
 
-from healmpi.results.files import open_file, refuse_foreign_bytes, storable
 from healmpi.results.folder import write_whole
+from healmpi.results.integrity import damage_of, plain_objects, root_text, storable
+from healmpi.results.reader import open_unchecked
 from healmpi.results.schema import ResultsError
 
 FORMAT, SCHEMA = "healmpi-bench", "1.0"
@@ -75,35 +75,31 @@ def read(path: Path) -> BenchFile:
     """Raise ResultsError if it is not a file of `healmpi bench`."""
     if not path.exists():
         raise ResultsError(f"{path} does not exist")
-    refuse_foreign_bytes(path)
-    try:
-        with open_file(path, "r") as file:
-            return _read(path, file)
-    except (OSError, KeyError, ValueError, TypeError, RuntimeError) as error:
-        raise ResultsError(
-            f"{path} is truncated or damaged: "
-            f"{str(error).splitlines()[0] if str(error) else error!r}"
-        ) from None
+    file, longest = open_unchecked(path)
+    with file, damage_of(path):
+        return _read(path, file, longest)
 
 
-def _read(path: Path, file: h5py.File) -> BenchFile:
-    facts: Mapping[str, Any] = dict(file.attrs)
-    if facts.get("format") != FORMAT:
+def _read(path: Path, file: h5py.File, longest: int) -> BenchFile:
+    """The contents of an open file. longest: see `open_unchecked`."""
+    if root_text(file, "format") != FORMAT:
         raise ResultsError(
             f"{path} was not written by `healmpi bench` (its attribute format is not {FORMAT!r})"
         )
-    if str(facts.get("schema")).partition(".")[0] != SCHEMA.partition(".")[0]:
+    schema = root_text(file, "schema")
+    if schema.partition(".")[0] != SCHEMA.partition(".")[0]:
         raise ResultsError(
-            f"{path} has schema {facts.get('schema')!s:.20}, but this version of "
+            f"{path} has schema {schema:.20}, but this version of "
             f"healmpi reads only {SCHEMA.partition('.')[0]}.x"
         )
+    plain_objects(file, path, longest)
     cases = {name: _texts(file[CASES][name][()]) for name in {*file[CASES], *NEEDED}}
     samples = {name: file[SAMPLES][name][()] for name in ("seconds", "case", "round", "core_lost")}
     rows = {len(column) for column in cases.values()}
     inside = (samples["case"] >= 0) & (samples["case"] < max(rows))
     if len(rows) != 1 or len({len(column) for column in samples.values()}) != 1 or not inside.all():
         raise ResultsError(f"{path} is damaged: its columns do not match")
-    return BenchFile(dict(facts), cases, samples)
+    return BenchFile(dict(file.attrs), cases, samples)
 
 
 def _texts(column: np.ndarray) -> np.ndarray:

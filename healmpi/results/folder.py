@@ -5,7 +5,7 @@
     checkpoint.json         lists the valid states
     lock                    locked with flock by the running process; contains its pid and host
 
-OUT.h5.journal contains the events that nodes received in real time (hosting/journal.py). It is kept
+OUT.h5.journal contains the events that nodes received in real time (realtime/journal.py). It is kept
 after the run.
 
 Other modules get these names from here. On file systems without locks, which are common on
@@ -26,6 +26,8 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import IO, NamedTuple
 
+from healmpi.results.parts import OWN_FILE, is_locked, part_files
+from healmpi.results.schema import PART_FILES
 from healmpi.settings import UsageError
 
 LONGEST_WAIT_S = 60.0
@@ -34,14 +36,7 @@ LONGEST_WAIT_S = 60.0
 BUFFER_BYTES = 2**18
 """Size of the write buffer."""
 
-OWN_FILE = os.O_NOFOLLOW | os.O_NONBLOCK
-"""Flags for opening a file of the folder.
-
-They reject links, which could lead to any file, and keep pipes from blocking.
-"""
-
 _SUFFIX = ".parts"
-_PART = re.compile(r"rank-(\d{1,9})\.h5")
 _STATE = re.compile(r"state-(\d+)-rank-(\d+)")
 
 
@@ -61,9 +56,6 @@ class PartsFolder:
 
     Creating this object does not access the file system.
     """
-
-    part_names = "rank-*.h5"
-    """Pattern of the names of part files."""
 
     def __init__(self, out: Path):
         self.out = out
@@ -104,14 +96,9 @@ class PartsFolder:
         """The journals of all ranks. Raises OSError."""
         return sorted(self.journals.glob("rank-*"))
 
-    def rank_of(self, part: Path) -> int | None:
-        """The rank that a part file belongs to; None if it has another name."""
-        name = _PART.fullmatch(part.name)
-        return int(name[1]) if name and self.part(int(name[1])) == part else None
-
     def parts(self) -> list[Path]:
         """The existing part files, by rank. Raises OSError."""
-        return sorted(self.path.glob(self.part_names)) if self.path.is_dir() else []
+        return part_files(self.path)
 
     def state(self, step: int, rank: int) -> Path:
         """The state file of a rank. step: number of cycles since the start, warm-up included."""
@@ -159,8 +146,8 @@ class PartsFolder:
         ours = (
             "checkpoint.json*",
             "state-*-rank-*",
-            self.part_names,
-            f"{self.part_names}.new",
+            PART_FILES,
+            f"{PART_FILES}.new",
             self.lock.name,
         )
         for path in [path for pattern in ours for path in self.path.glob(pattern)]:
@@ -192,18 +179,14 @@ class PartsFolder:
                 return fcntl.flock(place, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:
                 if time.monotonic() > deadline:
-                    raise UsageError(
-                        "-o", str(self.out), f"{self.out.parent} is locked by another process"
+                    raise refusal(
+                        self.out, f"{self.out.parent} is locked by another process"
                     ) from None
             time.sleep(0.01)
 
     def is_running(self) -> bool:
         """Whether a run is writing to the folder. On file systems without locks: False."""
-        try:
-            self.refuse_running()
-        except UsageError:
-            return True
-        return False
+        return is_locked(self.lock)
 
     def refuse_running(self) -> None:
         """Raise UsageError if a run is writing to the folder."""
@@ -220,9 +203,7 @@ class PartsFolder:
         """
         with refusing(self.out), contextlib.ExitStack() as undo:
             if self.path.is_symlink():
-                raise UsageError(
-                    "-o", str(self.out), f"{self.path} is a symbolic link, but must be a folder"
-                )
+                raise refusal(self.out, f"{self.path} is a symbolic link, but must be a folder")
             if force and os.path.lexists(self.lock) and not _is_own_file(self.lock.lstat()):
                 _delete(self.lock)
             lock = undo.enter_context(self._open_lock(os.O_RDWR | os.O_CREAT))
@@ -268,15 +249,18 @@ def _delete(path: Path) -> None:
         path.unlink(missing_ok=True)
 
 
+def refusal(out: Path, why: str) -> UsageError:
+    """The error for an OUT that cannot be used."""
+    return UsageError("-o", str(out), why)
+
+
 @contextlib.contextmanager
 def refusing(out: Path) -> Iterator[None]:
     """Context manager: turn an OSError into a UsageError about OUT."""
     try:
         yield
     except OSError as error:
-        raise UsageError(
-            "-o", str(out), f"it cannot be written ({error.strerror or error})"
-        ) from None
+        raise refusal(out, f"it cannot be written ({error.strerror or error})") from None
 
 
 def write_whole(path: Path, data: bytes | Iterable[bytes | memoryview]) -> None:

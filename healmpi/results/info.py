@@ -6,7 +6,9 @@ Verdict and figures of merit are those that were stored in the file. `verdict.ju
 
 from __future__ import annotations
 
+import dataclasses
 import json
+import stat
 from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
@@ -18,9 +20,11 @@ import numpy as np
 from healmpi.catalogue import DIGEST
 from healmpi.config import Config, hash_of
 from healmpi.identity import Identity, text_of
-from healmpi.results.files import open_results
-from healmpi.results.integrity import FAULTS, first_line, printable
-from healmpi.results.schema import FIGURES, GROUP_OUTCOMES, FigureOfMerit, ResultsError
+from healmpi.results.folder import PartsFolder
+from healmpi.results.integrity import FAULTS, Opened, attribute_of, first_line, printable
+from healmpi.results.reader import open_file, open_results
+from healmpi.results.schema import GROUP_OUTCOMES, FigureOfMerit, ResultsError, figures_of
+from healmpi.results.scores import goals_of, main_values, scores_of
 from healmpi.settings import UsageError, wrapped
 
 SHOWN_CYCLES = 10
@@ -29,6 +33,9 @@ SHOWN_REASONS = 10
 
 LONGEST_LINE = 4000
 """Largest number of characters of a line."""
+
+_INDEX_BYTES = 2**24
+"""Largest checkpoint index that is read for an error message."""
 
 Value = TypeVar("Value")
 
@@ -53,12 +60,15 @@ def conclusion(path: Path, *, verify: bool = True) -> tuple[list[str], list[Figu
     return _read(path, _conclusion, verify)
 
 
-def ending(path: Path) -> tuple[str, tuple[list[str], list[FigureOfMerit]]]:
+def ending(path: Path, *, new: bool = False) -> tuple[str, tuple[list[str], list[FigureOfMerit]]]:
     """The summary without verdict and figures of merit, and these as returned by `conclusion`.
 
-    The file is read only once. Raises ResultsError.
+    - new: whether this process has just written the file, which then needs no check
+
+    Raises ResultsError.
     """
-    return _read(path, lambda file: (_describe(file, False), _conclusion(file)))
+    opening = (lambda path, verify: open_file(path, "r")) if new else open_run
+    return _read(path, lambda file: (_describe(file, False), _conclusion(file)), opening=opening)
 
 
 def identity(path: Path, *, verify: bool = True) -> tuple[bool, Identity]:
@@ -74,11 +84,16 @@ def identity_of(file: h5py.File) -> Identity:
     return Identity(json.loads(file["config"].attrs["json"]), sources)
 
 
-def _read(path: Path, work: Callable[[h5py.File], Value], verify: bool = True) -> Value:
+def _read(
+    path: Path,
+    work: Callable[[Any], Value],
+    verify: bool = True,
+    opening: Callable[[Path, bool], h5py.File] | None = None,
+) -> Value:
     path = Path(path)
-    with open_results(path, verify) as file:
+    with (opening or open_run)(path, verify) as file:
         try:
-            return work(file)
+            return work(Opened(file))
         except FAULTS as error:
             raise ResultsError(
                 f"{path} is damaged or not a complete results file ({first_line(error)})"
@@ -87,40 +102,92 @@ def _read(path: Path, work: Callable[[h5py.File], Value], verify: bool = True) -
 
 def _describe(file: h5py.File, figures: bool) -> str:
     conclusions = (_verdict_lines, _figure_lines) if figures else ()
-    parts = (
-        _heading,
-        _data,
-        _differences,
-        _origin,
-        *conclusions,
-        _accuracy_lines,
-        _fault_lines,
-        _group_lines,
-    )
+    start, course = (_heading, _data, _differences, _origin), (_score_lines, _fault_lines)
+    parts = (*start, *conclusions, *course, _group_lines)
     return "\n".join(_shown(line) for part in parts for line in part(file))
 
 
 def _shown(line: str) -> str:
-    """Remove control characters and limit the length, since texts in a file can be anything."""
+    """Escape control characters and limit the length, since texts in a file can be anything."""
     rest = f" ... ({len(line)} characters)" if len(line) > LONGEST_LINE else ""
     return wrapped(printable(line, LONGEST_LINE) + rest)
 
 
+def _facts(group: h5py.Group) -> dict[str, Any]:
+    """The attributes of a group. h5py returns texts of fixed length as bytes."""
+    return {
+        name: printable(value, None) if isinstance(value, bytes) else value
+        for name, value in group.attrs.items()
+    }
+
+
 def _conclusion(file: h5py.File) -> tuple[list[str], list[FigureOfMerit]]:
-    return _stored_reasons(file), _stored_figures(file)
-
-
-def _stored_reasons(file: h5py.File) -> list[str]:
-    return [str(reason) for reason in file["summary"].attrs["reasons"]]
+    return list(map(str, file["summary"].attrs["reasons"])), _stored_figures(file)
 
 
 def _stored_figures(file: h5py.File) -> list[FigureOfMerit]:
     group = file["summary"]
     return [
-        FigureOfMerit(name, float(group[name][()]), str(group[name].attrs["unit"]))
-        for name in FIGURES
+        FigureOfMerit(name, float(group[name][()]), str(attribute_of(group[name], b"unit")))
+        for name in figures_of(scores_of(file["cycles"]), goals_of(file))
         if name in group
     ]
+
+
+# Open a file, or say what to do if there are only parts.
+
+
+def open_run(path: Path, verify: bool = True) -> h5py.File:
+    """Like `reader.open_results`. If the file does not exist, the error says what to do."""
+    _check_exists(path)
+    return open_results(path, verify)
+
+
+def _check_exists(path: Path) -> None:
+    if path.is_dir():
+        owner = PartsFolder.owner(path)
+        if owner is not None:
+            raise ResultsError(
+                f"{path} is the folder with the parts of a run: {_what_to_do(owner)}"
+            )
+        raise ResultsError(f"{path} is a folder, not a results file")
+    if path.exists():
+        return
+    if PartsFolder(path).path.is_dir():
+        raise ResultsError(
+            f"{path} does not exist, but the parts of its run do: {_what_to_do(path)}"
+        )
+    raise ResultsError(f"{path} does not exist")
+
+
+def _what_to_do(path: Path) -> str:
+    """What the user can do if only the parts of a results file exist."""
+    folder = PartsFolder(path)
+    if folder.is_running():
+        return f"the run is in progress; `healmpi-report {folder.path}` shows its current state"
+    saved = _saved_cycle(folder)
+    if saved is not None:
+        return (
+            f"the run stopped, and its state after cycle {saved[0]} of {saved[1]} is saved. The "
+            "same command continues it (`healmpi run` needs --resume)"
+        )
+    return f"run `healmpi merge {path}`"
+
+
+def _saved_cycle(folder: PartsFolder) -> tuple[int, int] | None:
+    """The cycle of the checkpoint and the number of cycles of the run; None if there is none.
+
+    Only for messages: hosting/checkpoint.py checks the index before a run resumes from it.
+    """
+    try:
+        if not stat.S_ISREG(folder.index.lstat().st_mode):
+            return None
+        with folder.index.open("rb") as stream:
+            index = json.loads(stream.read(_INDEX_BYTES))
+        cycle, cycles = index["cycle"], json.loads(index["config"])["run"]["cycles"]
+    except (OSError, ValueError, TypeError, KeyError, RecursionError):
+        return None
+    return (cycle, cycles) if type(cycle) is int and type(cycles) is int else None
 
 
 # Lines about the configuration.
@@ -129,13 +196,9 @@ def _stored_figures(file: h5py.File) -> list[FigureOfMerit]:
 def _heading(file: h5py.File) -> list[str]:
     table = json.loads(file["config"].attrs["json"])
     run, data = (table.get(name, {}) for name in ("run", "data"))
-    size = (
-        f"{_count(int(file.attrs['nodes']), 'node')} on {_count(int(file.attrs['ranks']), 'rank')}"
-    )
-    what = (
-        f"{file.attrs.get('title') or _algorithm(table)}: {size}, "
-        f"{_count(len(file['cycles/cycle']), 'cycle')}"
-    )
+    nodes, ranks = (_count(int(file.attrs[f"{one}s"]), one) for one in ("node", "rank"))
+    cycles = _count(len(file["cycles/cycle"]), "cycle")
+    what = f"{_facts(file).get('title') or _algorithm(table)}: {nodes} on {ranks}, {cycles}"
     if run.get("warmup_cycles"):
         what += f" ({run['warmup_cycles']} of warm-up)"
     if file["partition/sample_indices"].shape[0]:
@@ -153,7 +216,7 @@ def _heading(file: h5py.File) -> list[str]:
 
 def _data(file: h5py.File) -> list[str]:
     """What was read as data set, and a baseline. Older versions do not record them."""
-    facts = file["provenance"].attrs
+    facts = _facts(file["provenance"])
     lines = [f"data: {facts['data_read']}"] if facts.get("data_read") else []
     if "majority_accuracy" in facts:
         share = float(facts["majority_accuracy"])
@@ -173,7 +236,7 @@ def _chosen(table: dict[str, Any], section: str, name: str = "name") -> str:
     return values.get("factory") or values.get(name, "?")
 
 
-_TOLD = (
+_SHOWN = (
     ("run", "nodes"),
     ("data", "dataset"),
     ("run", "algorithm"),
@@ -191,20 +254,18 @@ def _differences(file: h5py.File) -> list[str]:
         f"  {section}.{name} = {json.dumps(value)}"
         for section, values in table.items()
         for name, value in values.items()
-        if (section, name) not in _TOLD and defaults.get(section, {}).get(name) != value
+        if (section, name) not in _SHOWN and defaults.get(section, {}).get(name) != value
     ]
-    return (
-        ["options that differ from their defaults:", *found]
-        if found
-        else ["all other options have their defaults"]
-    )
+    if not found:
+        return ["all other options have their defaults"]
+    return ["options that differ from their defaults:", *found]
 
 
 def _defaults(table: dict[str, Any], ranks: int) -> dict[str, Any]:
     # The file may contain options of another version, or name a custom class that is not available.
-    for told in (_TOLD, _TOLD[:2]):
+    for options in (_SHOWN, _SHOWN[:2]):
         known: dict[str, dict[str, Any]] = {}
-        for section, name in told:
+        for section, name in options:
             if name in table.get(section, {}):
                 known.setdefault(section, {})[name] = table[section][name]
         try:
@@ -215,82 +276,67 @@ def _defaults(table: dict[str, Any], ranks: int) -> dict[str, Any]:
 
 
 def _origin(file: h5py.File) -> list[str]:
-    facts = file["provenance"].attrs
+    facts = _facts(file["provenance"])
     known = [
         f"{name} {facts[name]}"
         for name in ("healmpi", "python", "torch", "world", "mpi_library")
         if name in facts
     ]
-    hosts = (
-        sorted({host.decode() for host in file["ranks/host"][:].tolist() if host})
-        if "host" in file["ranks"]
-        else []
-    )
     lines = [f"started {facts['started']}, {', '.join(known)}"] if "started" in facts else []
-    return lines + (
-        [
-            (
-                "on "
-                f"{', '.join(hosts[:5])}{f' and {len(hosts) - 5} more hosts' if len(hosts) > 5 else ''}"
-            )
-        ]
-        if hosts
-        else []
-    )
+    hosts = file["ranks"].get("host", np.zeros(0))[:].tolist()
+    if hosts := sorted({printable(host) for host in hosts if host}):
+        more = f" and {len(hosts) - 5} more hosts" if len(hosts) > 5 else ""
+        lines.append(f"on {', '.join(hosts[:5])}{more}")
+    return lines
 
 
 # Lines about the course of the run.
 
 
 def _verdict_lines(file: h5py.File) -> list[str]:
-    reasons = _stored_reasons(file)
+    reasons = file["summary"].attrs["reasons"]
     audit = "averages audited" if file.attrs["audited"] else "averages not audited"
     whole = "complete" if file.attrs["complete"] else "NOT complete"
-    more = [f"  - and {len(reasons) - SHOWN_REASONS} more"] if len(reasons) > SHOWN_REASONS else []
-    return [
-        "",
-        f"verdict: {file['summary'].attrs['verdict']} ({whole}, {audit})",
-        *(f"  - {reason}" for reason in reasons[:SHOWN_REASONS]),
-        *more,
-        *(f"  note: {note}" for note in file["summary"].attrs.get("notes", ())),
-    ]
+    lines = ["", f"verdict: {file['summary'].attrs['verdict']} ({whole}, {audit})"]
+    lines += [f"  - {reason}" for reason in reasons[:SHOWN_REASONS]]
+    if len(reasons) > SHOWN_REASONS:
+        lines.append(f"  - and {len(reasons) - SHOWN_REASONS} more")
+    return lines + [f"  note: {note}" for note in file["summary"].attrs.get("notes", ())]
 
 
 def _figure_lines(file: h5py.File) -> list[str]:
-    figures = _stored_figures(file)
-    table = [(figure, "" if figure.unit == "1" else figure.unit) for figure in figures]
-    lines = [f"  {figure.name:<26}{figure.value:>14.6g} {unit}".rstrip() for figure, unit in table]
-    return ["", "figures of merit:", *lines]
+    lines = ["", "figures of merit:"]
+    for name, value, unit in map(dataclasses.astuple, _stored_figures(file)):
+        lines.append(f"  {name:<26}{value:>14.6g} {'' if unit == '1' else unit}".rstrip())
+    return lines
 
 
-def _accuracy_lines(file: h5py.File) -> list[str]:
-    """Accuracy of live nodes, and numbers of live nodes and hubs.
+def _score_lines(file: h5py.File) -> list[str]:
+    """Main score of live nodes, and numbers of live nodes and hubs.
 
     Shows evaluated cycles at equal distances; if none was evaluated, any cycles.
     """
     group = file["cycles"]
     count = group["cycle"].shape[0]
     rows = _evaluated_rows(group)
-    judged = rows.size > 0
-    rows = rows if judged else np.arange(count)
+    evaluated = rows.size > 0
+    rows = rows if evaluated else np.arange(count)
     shown = np.unique(
         rows[np.linspace(0, len(rows) - 1, min(SHOWN_CYCLES, len(rows))).round().astype(int)]
     )
     simulated = "time_s" in group and bool(np.isfinite(group["time_s"][shown]).all())
-    middle = f"{'accuracy':>10}{'spread':>9}" if judged else ""
-    lines = [
-        f"  {'cycle':>8}{'seconds':>10}{middle}{'live':>8}{'hubs*':>7}"
-        if simulated
-        else f"  {'cycle':>8}{middle}{'live':>8}{'hubs*':>7}"
-    ]
+    name = scores_of(group)[0].name
+    width = max(10, len(name) + 2)
+    middle = f"{name:>{width}}{'spread':>9}" if evaluated else ""
+    seconds = f"{'seconds':>10}" if simulated else ""
+    lines = [f"  {'cycle':>8}{seconds}{middle}{'live':>8}{'hubs*':>7}"]
     for row in shown:
         alive, hubs = group["alive"][row] != 0, group["is_hub"][row] != 0
         numbers = f"{int(alive.sum()):>8}{int((alive & hubs).sum()):>7}"
-        accuracy = group["accuracy"][row][alive].astype(np.float64)
-        accuracy = accuracy[~np.isnan(accuracy)]
-        middle = (
-            f"{accuracy.mean():>10.4f}{accuracy.std():>9.4f}" if judged and accuracy.size else ""
-        )
+        score = main_values(group, row)[alive].astype(np.float64)
+        score = score[~np.isnan(score)]
+        with np.errstate(invalid="ignore"):  # infinite scores of models that have diverged
+            middle = f"{score.mean():>{width}.4f}{score.std():>9.4f}" if score.size else ""
         seconds = f"{group['time_s'][row]:>10.2f}" if simulated else ""
         lines.append(f"  {int(group['cycle'][row]):>8}{seconds}{middle}{numbers}")
     clock = ["  seconds are those of the run's clock"] if simulated else []
@@ -298,13 +344,12 @@ def _accuracy_lines(file: h5py.File) -> list[str]:
 
 
 def _evaluated_rows(group: h5py.Group) -> np.ndarray:
-    table, found = group["accuracy"], []
+    table, found = group["alive"], []
     step = max(1, 16 * 1024 * 1024 // (4 * table.shape[1]))
     for start in range(0, table.shape[0], step):
-        judged = ~np.isnan(table[start : start + step]) & (
-            group["alive"][start : start + step] != 0
-        )
-        found.append(start + np.flatnonzero(judged.any(axis=1)))
+        block = slice(start, start + step)
+        evaluated = ~np.isnan(main_values(group, block)) & (table[block] != 0)
+        found.append(start + np.flatnonzero(evaluated.any(axis=1)))
     return np.concatenate(found) if found else np.array([], int)
 
 
@@ -317,33 +362,26 @@ def _fault_lines(file: h5py.File) -> list[str]:
     for cycle, node, kind, detail in zip(*columns, strict=True):
         # Ignore details that end in a number, such as an incarnation: they differ from node to
         # node.
-        said = detail.decode()
-        events[
-            cycle, node >= 0, kind.decode(), "" if node >= 0 and said[-1:].isdigit() else said
-        ] += 1
-    lines = [_fault_line(*event, number) for event, number in sorted(events.items())]
-    more = (
-        [f"  ... and in {len(lines) - SHOWN_FAULTS} more places"]
-        if len(lines) > SHOWN_FAULTS
-        else []
-    )
+        said = printable(detail, None)
+        said = "" if node >= 0 and said[-1:].isdigit() else said
+        events[cycle, node >= 0, printable(kind), said] += 1
     hit = sum(node >= 0 for node in columns[1])
     # Files up to schema 1.1 do not contain the plan.
-    planned = f" ({file['faults'].attrs['scenario']})" if "scenario" in file["faults"].attrs else ""
-    return ["", f"faults: {_count(hit, 'node')} hit{planned}", *lines[:SHOWN_FAULTS], *more]
+    plan = _facts(file["faults"]).get("scenario")
+    planned = "" if plan is None else f" ({plan})"
+    lines = [_fault_line(*event, number) for event, number in sorted(events.items())]
+    if len(lines) > SHOWN_FAULTS:
+        lines[SHOWN_FAULTS:] = [f"  ... and in {len(lines) - SHOWN_FAULTS} more places"]
+    return ["", f"faults: {_count(hit, 'node')} hit{planned}", *lines]
 
 
 def _fault_line(cycle: int, hits: bool, kind: str, detail: str, number: int) -> str:
     """hits: whether nodes were hit. If not, the row is a remark about the plan."""
     if hits:
-        return (
-            f"  cycle {cycle}: {kind} of {_count(number, 'node')}{f' ({detail})' if detail else ''}"
-        )
-    return (
-        f"  cycle {cycle}: {detail}"
-        if kind == "none" or kind in detail
-        else f"  cycle {cycle}: {kind} of {detail}"
-    )
+        what = f"{kind} of {_count(number, 'node')}{f' ({detail})' if detail else ''}"
+    else:
+        what = detail if kind == "none" or kind in detail else f"{kind} of {detail}"
+    return f"  cycle {cycle}: {what}"
 
 
 def _group_lines(file: h5py.File) -> list[str]:
@@ -351,17 +389,10 @@ def _group_lines(file: h5py.File) -> list[str]:
     sizes, outcomes = group["size"][:], group["outcome"][:]
     if not len(sizes):
         return ["hub groups: none"]
-    by_outcome = ", ".join(
-        f"{name} {int((outcomes == index).sum())}"
-        for index, name in enumerate(GROUP_OUTCOMES)
-        if (outcomes == index).any()
-    )
-    return [
-        (
-            f"hub groups: {_count(len(sizes), 'report')} of members ({by_outcome}), "
-            f"{sizes.min()} to {sizes.max()} members"
-        )
-    ]
+    counts = zip(GROUP_OUTCOMES, np.bincount(outcomes, minlength=len(GROUP_OUTCOMES)), strict=False)
+    by_outcome = ", ".join(f"{name} {count}" for name, count in counts if count)
+    reports = f"{_count(len(sizes), 'report')} of members ({by_outcome})"
+    return [f"hub groups: {reports}, {sizes.min()} to {sizes.max()} members"]
 
 
 def _count(number: int, word: str) -> str:

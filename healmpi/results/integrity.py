@@ -1,28 +1,40 @@
-"""SHA-256 of a merged results file: writes and checks them.
+"""Checks that an HDF5 file has only simple objects, and that they have not changed.
 
+    check_heaps(path)        checks the texts of a file before HDF5 reads them
+    check(file, path, ...)   checks all objects and digests; Damage names the first wrong one
     seal(file)               gives each dataset an attribute `sha256`, and the root `root_sha256`
-    check(file, path, ...)   checks all objects and digests; ResultsError names the first wrong one
 
-docs/results.md contains the exact recipe. healmpi_analysis has its own implementation, since it
-imports nothing of healmpi.
+docs/results.md contains the exact recipe of the digests. Objects are checked before any number is
+read, so that no other file is read and no memory is allocated for data that do not exist.
 """
 
 from __future__ import annotations
 
+import contextlib
+import functools
 import hashlib
 import json
 import math
+import mmap
+import os
+import struct
 import zlib
-from collections.abc import Iterator, Mapping, Sequence
+from collections import Counter
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from concurrent.futures import Executor, Future
+from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, NoReturn
 
 import h5py
 import numpy as np
+from h5py import h5a, h5d, h5g, h5l, h5o, h5s, h5t
 
-from healmpi.results.schema import ResultsError
+from . import Damage
+from . import printable as printable
 
 DIGEST, ROOT_DIGEST = "sha256", "root_sha256"
+CHANGED = "does not have the SHA-256 that was written with it"
 
 BLOCK_BYTES = 16 * 1024 * 1024
 """Size of the data that are in memory at a time."""
@@ -32,8 +44,8 @@ MOST_OBJECTS, DEEPEST, MOST_ATTRIBUTES, MOST_TEXTS = 10_000, 8, 1_000, 1_000
 
 LONGEST_ATTRIBUTE_BYTES = 64 * 1024 * 1024
 
-LONGEST_LIST_BYTES = 256 * 1024 * 1024
-"""Largest size of a list of variable-length texts in an attribute.
+LONGEST_TEXTS_BYTES = 256 * 1024 * 1024
+"""Largest size of all variable-length texts in the attributes of an object.
 
 All texts are counted with the length of the longest one in the file, since all can refer to it.
 """
@@ -62,9 +74,6 @@ Deflate reaches 1032.
 
 KNOWN_FILTERS = {h5py.h5z.FILTER_DEFLATE, h5py.h5z.FILTER_SHUFFLE, h5py.h5z.FILTER_FLETCHER32}
 
-DIMENSIONS = {"DIMENSION_LIST", "REFERENCE_LIST"}
-"""HDF5's attributes for the dimensions of tables. Only these may refer to other objects."""
-
 Names = dict[int, str]
 """Path of each object by its address in the file."""
 
@@ -81,33 +90,153 @@ FAULTS = (
 """Exceptions that h5py raises for damaged files."""
 
 
-class Damage(ResultsError):
-    """A damaged file.
+class Wrong(ValueError):
+    """A value that healmpi never writes.
 
-    - table: path of the first damaged object
+    - table: path of the object; '/' for an attribute of the root
+    - why: end of a sentence that begins with the path
     """
 
-    def __init__(self, path: Path, table: str, why: str):
-        super().__init__(f"{path} is damaged: {printable(table)} {printable(why)}")
-        self.table = table
+    def __init__(self, table: str, why: str):
+        super().__init__(f"{table} {why}")
+        self.table, self.why = table, why
 
 
-def seal(file: h5py.File, known: Mapping[str, str] | None = None) -> None:
+@contextlib.contextmanager
+def damage_of(path: Path, table: str = "/") -> Iterator[None]:
+    """Context manager: convert errors of checks and of h5py to Damage.
+
+    - table: what is read
+    """
+    try:
+        yield
+    except Wrong as error:
+        raise Damage(path, error.table, error.why) from None
+    except FAULTS as error:
+        raise Damage(path, table, f"cannot be read ({first_line(error)})") from None
+
+
+# Texts of variable length.
+
+START = b"GCOL\x01"
+"""Start of a global heap, in which HDF5 stores texts. It ignores the three bytes after it.
+
+Heaps have no checksum, and HDF5 up to version 2.0 enters an infinite loop if an object has the size
+0. The layout is that of the HDF5 file format specification, III.E.
+"""
+
+# START and three more bytes; size of the collection in bytes, header included
+HEADER = struct.Struct("<8sQ")
+OBJECT = struct.Struct("<HHIQ")  # number, reference count, reserved, size in bytes
+ALIGNED = 8
+
+SIZES_AT = {0: 13, 1: 13, 2: 9, 3: 9}
+"""Position of the size of offsets and lengths in a superblock of each version (II.A)."""
+
+LONGEST_HEAP_TEXT = 16 * 1024 * 1024
+"""Largest size of an object in bytes. healmpi writes much smaller ones."""
+
+
+def check_heaps(path: Path) -> int:
+    """The size of the longest text in a heap, in bytes; 0 if there is none.
+
+    Raises ValueError if a heap is damaged, and OSError.
+    """
+    with path.open("rb") as file:
+        size = os.fstat(file.fileno()).st_size
+        if not size:
+            return 0
+        with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
+            at = SIZES_AT.get(data[8] if size > 8 else -1)
+            if at is not None and data[at : at + 2] != b"\x08\x08":
+                raise ValueError(
+                    "its offsets and lengths do not have 8 bytes each"
+                )  # the search below assumes 8 bytes
+            walk = _Walk(data, size)
+            place = data.find(START)
+            while place >= 0:
+                if not walk.ends(place):
+                    raise ValueError(
+                        f"the texts at byte {place} (a global heap of HDF5) are damaged"
+                    )
+                # Also search inside the previous heap, since a damaged reference could point there.
+                place = data.find(START, place + 1)
+            return walk.longest
+
+
+class _Walk:
+    """Reads the collections of a file object by object.
+
+    - longest: size of the longest object so far, in bytes
+    """
+
+    def __init__(self, data: mmap.mmap, size: int):
+        self._data, self._size, self.longest = data, size, 0
+        self._left = (
+            size // OBJECT.size + 1
+        )  # upper bound for the steps; only overlapping collections exceed it
+
+    def ends(self, place: int) -> bool:
+        """Whether the objects of a collection end where the collection ends."""
+        data = self._data
+        if place + HEADER.size > self._size:
+            return False
+        length = HEADER.unpack_from(data, place)[1]
+        stop = place + length
+        if length < HEADER.size or stop > self._size:
+            return False
+        at = place + HEADER.size
+        while stop - at >= OBJECT.size:
+            number, _, _, held = OBJECT.unpack_from(data, at)
+            # Number 0 is free space. Its size includes its header.
+            step = held if number == 0 else OBJECT.size + -(-held // ALIGNED) * ALIGNED
+            self._left -= 1
+            if (
+                step < OBJECT.size
+                or step > stop - at
+                or (number and held > LONGEST_HEAP_TEXT)
+                or self._left < 0
+            ):
+                return False
+            self.longest = max(self.longest, held if number else 0)
+            at += step
+        return True
+
+
+# Digests of a file.
+
+
+@dataclass(slots=True)
+class Written:
+    """What the process that writes a table knows of it, so that `seal` does not read it again.
+
+    - sha256: see `digest`; empty: it is not known
+    - attributes: all of them, as `value_text` returns them; None: they are not known
+    """
+
+    sha256: str = ""
+    attributes: dict[str, str] | None = None
+
+
+def seal(file: h5py.File, known: Mapping[str, Written] | None = None) -> None:
     """Write the SHA-256 of everything in the file, which must not change afterwards.
 
-    - known: digests of tables that are already computed, by path
+    - known: tables that need not be read, by path
 
     Raises OSError.
     """
-    known, found = known or {}, dict(objects(file))
+    found, total, unknown = dict(objects(file)), hashlib.sha256(), Written()
+    names, known = _names(found), {path: (known or {}).get(path, unknown) for path in found}
     digests = {
-        path: known.get(path) or digest(one)
+        path: known[path].sha256 or digest(one)
         for path, one in found.items()
         if isinstance(one, h5py.Dataset)
     }
     for path, text in digests.items():
-        found[path].attrs[DIGEST] = np.bytes_(text)
-    file.attrs[ROOT_DIGEST] = np.bytes_(root_digest(found, digests))
+        set_attributes(found[path], {DIGEST: np.bytes_(text)})
+    for path, one in found.items():
+        total.update(_described(names, path, one, digests.get(path, ""), known[path].attributes))
+    set_attributes(file, {ROOT_DIGEST: np.bytes_(total.hexdigest())})
 
 
 def is_sealed(file: h5py.File) -> bool:
@@ -115,36 +244,48 @@ def is_sealed(file: h5py.File) -> bool:
     return ROOT_DIGEST in file.attrs
 
 
-def check(file: h5py.File, path: Path, longest: int, digests: bool = True) -> dict[str, Any]:
+def check(
+    file: h5py.File, path: Path, longest: int, digests: bool = True, later: Collection[str] = ()
+) -> dict[str, Any]:
     """Check all objects of a file. Returns them by path; the root is '/'.
 
-    - longest: size of the longest text in the file's heaps, see `check_plain`
+    - longest: size of the longest text in the file's heaps, see `check_heaps`
     - digests: whether to check the SHA-256 of all data, if the file has them
+    - later: paths of tables whose digests are checked while they are read, see `Passed`
 
     Raises Damage for the first object that healmpi does not write or whose digest is wrong.
     """
-    table, found, total = "/", {}, hashlib.sha256()
+    found, table, total = plain_objects(file, path, longest), "/", hashlib.sha256()
+    if not digests or not is_sealed(file):
+        return found
     try:
-        digests = digests and is_sealed(file)
-        for table, one in objects(file):
-            found[table] = one
-        names = _names(found) if digests else {}
+        names = _names(found)
         for table, one in found.items():
-            check_plain(one, longest)
-            if not digests:
-                continue
-            now = digest(one) if isinstance(one, h5py.Dataset) else ""
-            if now and _text(one.attrs[DIGEST]) != now:
-                raise Damage(path, table, "does not have the SHA-256 that was written with it")
-            total.update(_described(names, table, one, now))
+            known = _text(one.attrs[DIGEST]) if isinstance(one, h5py.Dataset) else ""
+            if known and table not in later and digest(one) != known:
+                raise Damage(path, table, CHANGED)
+            total.update(_described(names, table, one, known))
         table = "/"
-        if digests and _text(file.attrs[ROOT_DIGEST]) != total.hexdigest():
+        if _text(file.attrs[ROOT_DIGEST]) != total.hexdigest():
             raise Damage(
                 path,
                 table,
                 "and the names and attributes of its tables do not have the SHA-256 "
                 "that was written with them",
             )
+        return found
+    except FAULTS as error:
+        raise Damage(path, table, f"cannot be read ({first_line(error)})") from None
+
+
+def plain_objects(file: h5py.File, path: Path, longest: int) -> dict[str, Any]:
+    """All objects of a file by path, after `check_plain`; the root is '/'. Raises Damage."""
+    found: dict[str, Any] = {}
+    table, size = "/", file.id.get_filesize()
+    try:
+        for table, one in objects(file):
+            check_plain(one, longest, size)
+            found[table] = one
         return found
     except FAULTS as error:
         raise Damage(path, table, f"cannot be read ({first_line(error)})") from None
@@ -170,11 +311,11 @@ def objects(file: h5py.File) -> Iterator[tuple[str, h5py.Group | h5py.Dataset]]:
     Raises ValueError for links to other places, and if there are too many objects.
     """
     waiting: list[tuple[str, Any]] = [("/", file)]
-    seen = set()
+    seen, readonly = set(), file.mode == "r"
     while waiting:
         path, one = waiting.pop()
         yield path, one
-        place = h5py.h5o.get_info(one.id).addr
+        place = h5o.get_info(one.id).addr
         if place in seen:
             raise ValueError("it has two names or contains itself")
         seen.add(place)
@@ -184,43 +325,100 @@ def objects(file: h5py.File) -> Iterator[tuple[str, h5py.Group | h5py.Dataset]]:
             continue
         if path.count("/") > DEEPEST or len(one) > MOST_OBJECTS:
             raise ValueError("it contains too many groups or tables")
-        for name in sorted(one, reverse=True):
-            if one.get(name, getclass=True, getlink=True) is not h5py.HardLink:
-                raise ValueError(f"it contains the link {name} to another place")
-            waiting.append((f"{path.rstrip('/')}/{name}", one[name]))
+        names: list[bytes] = []
+        one.id.links.iterate(names.append)
+        for name in sorted((name.decode() for name in names), reverse=True):
+            if one.id.links.get_info(name.encode()).type != h5l.TYPE_HARD:
+                raise ValueError(f"it contains a link to another place: {name}")
+            # `one[name]` takes five times as long.
+            member = h5o.open(one.id, name.encode())
+            if isinstance(member, h5d.DatasetID):
+                made = h5py.Dataset(member, readonly=readonly)
+            else:
+                made = (h5py.Group if isinstance(member, h5g.GroupID) else h5py.Datatype)(member)
+            waiting.append((f"{path.rstrip('/')}/{name}", made))
 
 
-def check_plain(one: h5py.Group | h5py.Dataset, longest: int) -> None:
+class Opened(Mapping[str, Any]):
+    """A group that opens each of its members once.
+
+    h5py takes ten times as long to find a small table as to read it.
+    """
+
+    def __init__(self, group: h5py.Group):
+        self._group = group
+        self._known: dict[str, Any] = {}
+
+    def __getitem__(self, path: str) -> Any:
+        name, _, rest = path.partition("/")
+        if name not in self._known:
+            one = self._group[name]
+            self._known[name] = Opened(one) if isinstance(one, h5py.Group) else one
+        return self._known[name][rest] if rest else self._known[name]
+
+    def __contains__(self, path: object) -> bool:
+        return path in self._known or path in self._group
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._group)
+
+    def __len__(self) -> int:
+        return len(self._group)
+
+    @functools.cached_property
+    def attrs(self) -> dict[str, Any]:
+        """All attributes, as h5py returns them."""
+        one = self._group
+        return {name.decode(): attribute_of(one, name) for name in attribute_names(one)}
+
+
+def attribute_names(one: h5py.Group | h5py.Dataset) -> list[bytes]:
+    """The names of all attributes, in ascending order."""
+    names: list[bytes] = []
+    h5a.iterate(one.id, names.append)
+    return sorted(names)
+
+
+def check_plain(one: h5py.Group | h5py.Dataset, longest: int, file_bytes: int) -> None:
     """Raise ValueError if the object is not one that healmpi writes.
 
     Such objects could read other files or use too much memory.
 
-    - longest: size of the longest text in the file's heaps, see heaps.py
+    - longest: size of the longest text in the file's heaps, see `check_heaps`
+    - file_bytes: size of the file
     """
-    if len(one.attrs) > MOST_ATTRIBUTES:
-        raise ValueError(f"it has {len(one.attrs)} attributes")
-    for name in one.attrs:
-        _check_attribute(name, one.attrs.get_id(name), longest)
+    if (count := h5a.get_num_attrs(one.id)) > MOST_ATTRIBUTES:
+        raise ValueError(f"it has {count} attributes")
+    texts = 0
+    for name in attribute_names(one):
+        texts += _check_attribute(name.decode(), h5a.open(one.id, name))
+        if texts * longest > LONGEST_TEXTS_BYTES:
+            raise ValueError(
+                f"up to its attribute {name.decode()} it has {texts} texts, each of which may have "
+                f"{longest} bytes"
+            )
     if isinstance(one, h5py.Group):
         return
     if not isinstance(one, h5py.Dataset) or one.shape is None:
         raise ValueError("it is neither a group nor a table")
-    if one.dtype.kind not in "biufS" and not is_text(one):
-        raise ValueError(f"it contains {one.dtype}, which healmpi does not write")
+    dtype, texts = one.dtype, is_text(one)
+    if dtype.kind not in "biufS" and not texts:
+        raise ValueError(f"it contains {dtype}, which healmpi does not write")
     creation = one.id.get_create_plist()
-    if one.is_virtual or creation.get_external_count():
+    layout = creation.get_layout()
+    if layout == h5d.VIRTUAL or creation.get_external_count():
         raise ValueError("its data are in another file")
     filters = [creation.get_filter(number)[0] for number in range(creation.get_nfilters())]
     if not KNOWN_FILTERS.issuperset(filters) or len(set(filters)) < len(filters):
         raise ValueError(f"its filters ({filters}) are not those that healmpi uses")
-    claimed, stored = one.nbytes, one.id.get_storage_size()
-    if (
-        claimed > 1024 * 1024 and claimed > COMPRESSION_LIMIT * stored
-    ) or stored > one.file.id.get_filesize():
+    # The product of damaged lengths can exceed 64 bits, as in `nbytes`.
+    claimed, stored = math.prod(one.shape) * dtype.itemsize, one.id.get_storage_size()
+    if (claimed > 1024 * 1024 and claimed > COMPRESSION_LIMIT * stored) or stored > file_bytes:
         raise ValueError(f"it claims {claimed} bytes and has {stored}")
-    if is_text(one):
-        _check_texts(one)
-    _check_chunks(one, filters)
+    if texts:
+        _check_texts(one, layout)
+    if layout == h5d.CHUNKED:
+        _check_chunks(one, creation.get_chunk(), filters)
 
 
 def is_text(table: h5py.Dataset) -> bool:
@@ -228,9 +426,9 @@ def is_text(table: h5py.Dataset) -> bool:
     return table.dtype.hasobject and h5py.check_string_dtype(table.dtype) is not None
 
 
-def _check_texts(table: h5py.Dataset) -> None:
+def _check_texts(table: h5py.Dataset, layout: int) -> None:
     """Check the length of texts, since HDF5 allocates that much memory before it looks for them."""
-    if table.id.get_create_plist().get_layout() != h5py.h5d.CONTIGUOUS:
+    if layout != h5d.CONTIGUOUS:
         raise ValueError("its texts are not contiguous, as healmpi writes them")
     place = table.id.get_offset()
     if place is None or not table.size:
@@ -245,27 +443,27 @@ def _check_texts(table: h5py.Dataset) -> None:
                 raise ValueError(f"a text in it has {most} bytes")
 
 
-_PLAIN_TYPES = (h5py.h5t.TypeIntegerID, h5py.h5t.TypeFloatID, h5py.h5t.TypeStringID)
+_PLAIN_TYPES = (h5t.TypeIntegerID, h5t.TypeFloatID, h5t.TypeStringID)
 
 
-def _check_attribute(name: str, attribute: h5py.h5a.AttrID, longest: int) -> None:
-    """Allow only numbers, texts, and HDF5's references between tables and dimensions."""
+def _check_attribute(name: str, attribute: h5a.AttrID) -> int:
+    """Allow only numbers, texts, and HDF5's references between tables and dimensions.
+
+    Returns the number of elements of variable length.
+    """
     count, kind = math.prod(attribute.shape), attribute.get_type()
     if count * kind.get_size() > LONGEST_ATTRIBUTE_BYTES:
         raise ValueError(f"its attribute {name} has {count} elements")
     is_plain = isinstance(kind, _PLAIN_TYPES)
+    varies = kind.is_variable_str() if isinstance(kind, h5t.TypeStringID) else not is_plain
     # All elements of variable length can refer to the same long text.
-    if count > MOST_TEXTS and (not is_plain or attribute.dtype.hasobject):
+    if count > MOST_TEXTS and varies:
         raise ValueError(f"its attribute {name} is a list of {count}")
-    if is_plain and attribute.dtype.hasobject and count * longest > LONGEST_LIST_BYTES:
+    if not is_plain and not _is_of_dimensions(name, kind.dtype):
         raise ValueError(
-            f"its attribute {name} is a list of {count} texts, each of which may have "
-            f"{longest} bytes"
+            f"its attribute {name} contains {kind.dtype}, which healmpi does not write"
         )
-    if not is_plain and not _is_of_dimensions(name, attribute.dtype):
-        raise ValueError(
-            f"its attribute {name} contains {attribute.dtype}, which healmpi does not write"
-        )
+    return count if varies and not isinstance(kind, h5t.TypeCompoundID) else 0
 
 
 def _is_of_dimensions(name: str, kind: np.dtype) -> bool:
@@ -284,10 +482,8 @@ def _is_of_dimensions(name: str, kind: np.dtype) -> bool:
     )
 
 
-def _check_chunks(table: h5py.Dataset, filters: Sequence[int]) -> None:
-    if table.chunks is None:
-        return
-    size = math.prod(table.chunks) * table.id.get_type().get_size()
+def _check_chunks(table: h5py.Dataset, chunk: Sequence[int], filters: Sequence[int]) -> None:
+    size = math.prod(chunk) * table.id.get_type().get_size()
     if size > LARGEST_CHUNK_BYTES:
         raise ValueError(f"its chunks have {size} bytes each")
     # Compressed chunks are never much larger than their data. Anything larger could expand to any
@@ -299,7 +495,7 @@ def _check_chunks(table: h5py.Dataset, filters: Sequence[int]) -> None:
     longest = max((stored for stored, _ in found), default=0)
     if longest > most:
         raise ValueError(f"a chunk of {size} bytes has {longest} on disk")
-    if table.compression is not None and size > LARGEST_BLIND_BYTES:
+    if h5py.h5z.FILTER_DEFLATE in filters and size > LARGEST_BLIND_BYTES:
         for _, place in found:
             _check_inflated(table, place, size, filters)
 
@@ -321,23 +517,59 @@ def _check_inflated(
         raise ValueError(f"a chunk of {size} bytes is larger when decompressed")
 
 
-def begin(dataset: h5py.Dataset) -> Any:
+def begin(data: h5py.Dataset | np.ndarray) -> Any:
     """Start the SHA-256 of a dataset with its type and shape. Then add its data in C order."""
-    return hashlib.sha256(f"{_type(dataset)} {_shape(dataset)}\n".encode())
+    return hashlib.sha256(f"{_type(data)} {shape_text(data.shape)}\n".encode())
 
 
-def digest(dataset: h5py.Dataset) -> str:
+def digest(data: h5py.Dataset | np.ndarray) -> str:
     """SHA-256 of a dataset's type, shape and data, in hexadecimal digits.
 
     Each text is followed by a zero byte.
+
+    - data: the dataset, or an array with its contents
     """
-    found = begin(dataset)
-    for block in blocks(dataset):
+    found = begin(data)
+    for block in blocks(data) if isinstance(data, h5py.Dataset) else (data,):
         if block.dtype.hasobject:
             found.update(b"".join(text + b"\0" for text in block.flat))
         else:
             found.update(np.ascontiguousarray(block).data)
     return found.hexdigest()
+
+
+class Passed:
+    """Computes the SHA-256 of a table while the caller reads it, so that it is read only once.
+
+    - worker: the thread that computes it
+    """
+
+    def __init__(self, table: h5py.Dataset, worker: Executor):
+        self._table, self._worker = table, worker
+        self._found, self._rows = begin(table), 0
+        self._last: Future | None = None
+
+    def add(self, start: int, block: np.ndarray) -> None:
+        """Add rows from row `start` on. Rows out of order are ignored.
+
+        Waits until the previous rows are processed, to limit memory.
+        """
+        if start == self._rows:
+            self._wait()
+            self._last = self._worker.submit(self._found.update, np.ascontiguousarray(block).data)
+            self._rows += len(block)
+
+    def _wait(self) -> None:
+        if self._last is not None:
+            self._last.result()
+
+    def check(self) -> None:
+        """Raise Wrong if the digest is wrong. Rows that were not added are read now."""
+        self._wait()
+        complete = self._rows == len(self._table)
+        now = self._found.hexdigest() if complete else digest(self._table)
+        if now != _text(self._table.attrs[DIGEST]):
+            raise Wrong(self._table.name, CHANGED)
 
 
 def blocks(dataset: h5py.Dataset, start: tuple[int, ...] = ()) -> Iterator[np.ndarray]:
@@ -365,70 +597,113 @@ def blocks(dataset: h5py.Dataset, start: tuple[int, ...] = ()) -> Iterator[np.nd
         yield dataset[(*start, slice(place, place + step))]
 
 
-def root_digest(found: Mapping[str, Any], digests: Mapping[str, str]) -> str:
-    """SHA-256 of the names, types, shapes, attributes and digests of all objects.
-
-    - found: the objects by path, as `objects` returns them
-    - digests: SHA-256 of each dataset by path
-    """
-    total, names = hashlib.sha256(), _names(found)
-    for path, one in found.items():
-        total.update(_described(names, path, one, digests.get(path, "")))
-    return total.hexdigest()
-
-
 def _names(found: Mapping[str, Any]) -> Names:
     """Object addresses and their paths. HDF5 would search the whole file for a path."""
     return {h5py.h5o.get_info(one.id).addr: path for path, one in found.items()}
 
 
-def _described(names: Names, path: str, one: h5py.Group | h5py.Dataset, sha256: str) -> bytes:
+def _described(
+    names: Names,
+    path: str,
+    one: h5py.Group | h5py.Dataset,
+    sha256: str,
+    known: Mapping[str, str] | None = None,
+) -> bytes:
     """The lines that describe an object in the digest of the root.
 
     - sha256: digest of a dataset; empty for a group
+    - known: its attributes, see `Written`; None: they are read
 
     Raises ValueError if a text is not UTF-8.
     """
-    lines = [f"dataset {path} {_type(one)} {_shape(one)} {sha256}" if sha256 else f"group {path}"]
-    lines += [
-        f"attribute {name} {_value(one, names, one.attrs[name])}"
-        for name in sorted(set(one.attrs) - {DIGEST, ROOT_DIGEST})
-    ]
+    lines = [f"group {path}"]
+    if sha256:
+        lines = [f"dataset {path} {_type(one)} {shape_text(one.shape)} {sha256}"]
+    texts = known or {
+        name.decode(): value_text(one, attribute_of(one, name), names)
+        for name in attribute_names(one)
+        if name not in _NOT_IN_ROOT
+    }
+    lines += [f"attribute {name} {text}" for name, text in sorted(texts.items())]
     return "\n".join([*lines, ""]).encode()
 
 
-def _type(dataset: h5py.Dataset) -> str:
-    return "text" if dataset.dtype.hasobject else dataset.dtype.str
+_NOT_IN_ROOT = (DIGEST.encode(), ROOT_DIGEST.encode())
 
 
-def _shape(dataset: h5py.Dataset) -> str:
-    return "x".join(map(str, dataset.shape)) or "scalar"
+def attribute_of(one: h5py.Group | h5py.Dataset, name: bytes) -> Any:
+    """The same as `one.attrs[name]`, for a single text or number in a third of the time."""
+    attribute = h5a.open(one.id, name)
+    kind = attribute.get_type()
+    if attribute.shape != () or not isinstance(kind, _PLAIN_TYPES):
+        return one.attrs[name]
+    if not isinstance(kind, h5t.TypeStringID) or not kind.is_variable_str():
+        value = np.empty((), kind.dtype)
+        attribute.read(value)
+        return value[()]
+    text = np.empty((), object)
+    attribute.read(text, _TEXT_IN_MEMORY)
+    return text.item().decode("utf-8", "surrogateescape")
 
 
-def _value(one: h5py.Group | h5py.Dataset, names: Names, value: Any) -> str:
+def set_attributes(one: h5py.Group | h5py.Dataset, values: Mapping[str, Any]) -> None:
+    """The same as `one.attrs.update(values)`, in a third of the time."""
+    for name, value in values.items():
+        if h5a.exists(one.id, name.encode()):
+            h5a.delete(one.id, name.encode())
+        array = np.asarray(value, object if isinstance(value, str) else None)
+        disk, memory = types_of(array.dtype)
+        attribute = h5a.create(one.id, name.encode(), disk, h5s.create_simple(array.shape))
+        attribute.write(array, memory)
+
+
+@functools.cache
+def types_of(dtype: np.dtype) -> tuple[h5t.TypeID, h5t.TypeID]:
+    """Return the HDF5 types for the file and for memory. The numpy type `object` means text."""
+    dtype = h5py.string_dtype() if dtype.hasobject else dtype
+    return h5t.py_create(dtype, logical=True), h5t.py_create(dtype)
+
+
+_TEXT_IN_MEMORY = types_of(np.dtype(object))[1]
+
+
+def _type(data: h5py.Dataset | np.ndarray) -> str:
+    dtype = data.dtype
+    return "text" if dtype.hasobject else dtype.str
+
+
+def shape_text(shape: Sequence[int]) -> str:
+    """The lengths of all dimensions as text, or `scalar`."""
+    return "x".join(map(str, shape)) or "scalar"
+
+
+def value_text(one: h5py.Group | h5py.Dataset, value: Any, names: Names | None = None) -> str:
     """The value of an attribute as text.
 
     Texts are JSON, numbers are their type and bytes, references are the path of their target.
+
+    - one: the object with the attribute
+    - names: paths of all objects; None: there are no references
     """
     if isinstance(value, str):
-        value.encode()  # raises UnicodeError if the bytes in the file are not UTF-8
+        if not is_utf8(value):
+            raise ValueError("it has an attribute that is not UTF-8")
         return json.dumps(value)
     if isinstance(value, h5py.Reference):
-        return json.dumps(names[h5py.h5o.get_info(h5py.h5r.dereference(value, one.id)).addr])
+        place = h5py.h5o.get_info(h5py.h5r.dereference(value, one.id)).addr
+        return json.dumps((names or {})[place])
     array = np.asarray(value)
     if isinstance(value, h5py.Empty):
         raise ValueError("it has an empty attribute")
     if array.dtype.names:
         return (
             "["
-            + ", ".join(_value(one, names, item) for row in array.reshape(-1) for item in row)
+            + ", ".join(value_text(one, item, names) for row in array.reshape(-1) for item in row)
             + "]"
         )
     if array.dtype.kind == "O":
-        return "[" + ", ".join(_value(one, names, item) for item in array.reshape(-1)) + "]"
-    return (
-        f"{array.dtype.str} {'x'.join(map(str, array.shape)) or 'scalar'} {array.tobytes().hex()}"
-    )
+        return "[" + ", ".join(value_text(one, item, names) for item in array.reshape(-1)) + "]"
+    return f"{array.dtype.str} {shape_text(array.shape)} {array.tobytes().hex()}"
 
 
 def _text(value: Any) -> str:
@@ -444,13 +719,26 @@ def is_utf8(text: str | bytes) -> bool:
     return True
 
 
+def storable(value: Any) -> Any:
+    r"""The value as an attribute can store it.
+
+    File names can contain bytes that are not UTF-8. They are written as \x.. sequences.
+    """
+    return (
+        value.encode("utf-8", "surrogateescape").decode("utf-8", "backslashreplace")
+        if isinstance(value, str)
+        else value
+    )
+
+
 def table_of(text: str) -> dict[str, Any]:
-    """Parse the JSON of a configuration. Raises ValueError, also for NaN and infinity."""
+    """Parse the JSON of a configuration.
 
-    def refuse(word: str) -> Any:
-        raise ValueError(f"{word} is not valid JSON")
-
-    table = json.loads(text, parse_constant=refuse)
+    Raises ValueError, also for NaN, infinity and repeated names, and RecursionError.
+    """
+    table = json.loads(
+        text, parse_constant=_no_number, parse_float=_finite, object_pairs_hook=_fields
+    )
     if not isinstance(table, dict) or not all(
         isinstance(section, dict) for section in table.values()
     ):
@@ -458,11 +746,25 @@ def table_of(text: str) -> dict[str, Any]:
     return table
 
 
-def printable(text: str, most: int | None = 300) -> str:
-    """The text without control characters, limited to `most` characters."""
-    return "".join(one if one.isprintable() else "?" for one in text[:most])
+def _no_number(word: str) -> NoReturn:
+    raise ValueError(f"{word:.40} is not a finite number")
+
+
+def _finite(digits: str) -> float:
+    value = float(digits)
+    return value if math.isfinite(value) else _no_number(digits)
+
+
+def _fields(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    """Reject repeated names, since JSON readers differ in which value they use."""
+    found = dict(pairs)
+    if len(found) < len(pairs):
+        twice = Counter(name for name, _ in pairs).most_common(1)[0][0]
+        raise ValueError(f"it contains {twice:.40} twice")
+    return found
 
 
 def first_line(error: BaseException) -> str:
     """The first line of an error message."""
-    return str(error).strip().partition("\n")[0] or type(error).__name__
+    said = error.args[0] if isinstance(error, KeyError) and error.args else error
+    return str(said).strip().partition("\n")[0] or type(error).__name__

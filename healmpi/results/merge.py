@@ -9,22 +9,45 @@ parts again gives the same file.
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import shutil
-from collections.abc import Callable
+from collections import defaultdict
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any, NamedTuple
+
+import h5py
+import numpy as np
 
 from healmpi.identity import Identity
-from healmpi.results import assemble
-from healmpi.results.earlier_parts import written_again
-from healmpi.results.files import open_part
+from healmpi.results import merged_file
 from healmpi.results.folder import PartsFolder
 from healmpi.results.info import identity_of
 from healmpi.results.integrity import FAULTS, first_line
-from healmpi.results.parts import FINISHED, EarlierVersion, Run, collect, read_parts
-from healmpi.results.preflight import merged_bytes
-from healmpi.results.schema import ResultsError
+from healmpi.results.parts import (
+    FINISHED,
+    EarlierVersion,
+    Part,
+    Run,
+    collect,
+    examine,
+    open_part,
+    plain_attributes,
+    read_parts,
+)
+from healmpi.results.preflight import MERGED_SHARE, node_bytes
+from healmpi.results.rows import CycleRows, FaultRow, GroupRow
+from healmpi.results.schema import (
+    CYCLE_COLUMNS,
+    FAULT_COLUMNS,
+    GROUP_COLUMNS,
+    PART_FILES,
+    SIMULATED,
+    ResultsError,
+)
+from healmpi.results.writer import PartWriter
 
 
 def merge(
@@ -52,9 +75,7 @@ def merge(
     if not found:
         owner = PartsFolder.owner(out)
         hint = f"; name {owner}" if owner is not None else ""
-        raise ResultsError(
-            f"there are no parts of {out}: no {folder.part_names} in {folder.path}{hint}"
-        )
+        raise ResultsError(f"there are no parts of {out}: no {PART_FILES} in {folder.path}{hint}")
     if out.exists() and not force:
         raise ResultsError(
             f"{out} exists already; the parts are kept, and --force replaces the file"
@@ -67,22 +88,18 @@ def merge(
 
     with contextlib.ExitStack() as until_written:
         try:
-            run = collect(folder)
+            run = collect(folder.path)
         except EarlierVersion:
-            run = collect(until_written.enter_context(written_again(folder, complain)))
+            run = collect(until_written.enter_context(_in_this_version(folder, complain)).path)
         temporary = folder.temporary
         for path, what in [*run.damage.values(), *run.nobodys]:
             complain(f"{path} {what}")
         _check_room(out, run)
         try:
-            assemble.write(temporary, run)
+            merged_file.write(temporary, run)
             os.replace(temporary, out)
         except FAULTS as error:
-            why = (
-                error.strerror
-                if isinstance(error, OSError) and error.strerror
-                else first_line(error)
-            )
+            why = getattr(error, "strerror", None) or first_line(error)
             raise ResultsError(
                 f"{out} cannot be created from its parts ({why}); the parts are kept"
             ) from error
@@ -93,24 +110,26 @@ def merge(
     return out
 
 
+FILLED_SHARE = 0.01
+"""Size of the merged file for nodes of missing parts, relative to its uncompressed size.
+
+These rows repeat the same value.
+"""
+
+
 def _check_room(out: Path, run: Run) -> None:
     """Raise ResultsError if the disk or the memory is too small.
 
     The file must fit on the disk, and a row of its tables into memory.
     """
-    attrs = run.attrs
+    views = max(part.committed["views"] for part in run.parts)
     reports = sum(part.committed["groups"] for part in run.parts)
-    needed, row = merged_bytes(
-        nodes=run.nodes,
-        hosted=sum(part.count for part in run.parts),
-        cycles=len(run.cycles),
-        kinds=len(attrs["kinds"]),
-        ranks=len(run.states),
-        view_width=attrs["view_size"],
-        views=max(part.committed["views"] for part in run.parts),
-        reports=reports,
-        member_width=attrs["hub_count"],
-    )
+    hosted, ranks = sum(part.count for part in run.parts), len(run.states)
+    row, view_bytes = node_bytes(len(run.attrs["kinds"])), 4 * run.attrs["view_size"]
+    of_node = len(run.cycles) * row + views * view_bytes
+    filled = (run.nodes - hosted) * of_node + 4 * reports * run.attrs["hub_count"] + ranks * 1024
+    needed = int(hosted * of_node * MERGED_SHARE + filled * FILLED_SHARE)
+    row = 4 * run.nodes * max(row, view_bytes) + 1024 * ranks
     free, memory = (
         shutil.disk_usage(out.parent).free,
         os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"),
@@ -147,3 +166,162 @@ def state_of_parts(out: Path) -> PartsState | None:
     whole = ended and len(parts) == int(parts[0].attrs["ranks"])
     with open_part(parts[0].path) as file:
         return PartsState(identity_of(file), whole, ended)
+
+
+# Convert parts of a run that was killed under an earlier version.
+
+BLOCK_ROWS = 64
+"""Number of cycles that are in memory at a time."""
+
+
+class _Kind(NamedTuple):
+    name: str
+    carries_model: bool
+
+
+@contextlib.contextmanager
+def _in_this_version(folder: PartsFolder, note: Callable[[str], None]) -> Iterator[PartsFolder]:
+    """Context manager: a temporary folder with the same parts in the current version.
+
+    - note: is called with a sentence for each damaged part
+
+    Raises ResultsError if something cannot be read or written.
+    """
+    copy = PartsFolder(folder.temporary)
+    try:
+        for path in folder.parts():
+            try:
+                known = examine(path)
+            except ResultsError as error:
+                note(str(error))
+                continue
+            if known.damage is not None:
+                note(str(known.damage))
+            try:
+                _write_again(path, known, copy.path / path.name)
+            except FAULTS as error:
+                raise ResultsError(
+                    f"{path} cannot be converted to a part of this version ({first_line(error)})"
+                ) from error
+        yield copy
+    finally:
+        shutil.rmtree(copy.path, ignore_errors=True)
+
+
+def _write_again(path: Path, known: Part, target: Path) -> None:
+    with open_part(path) as file:
+        attrs, config = known.attrs, plain_attributes(file["config"])
+        kinds = [_Kind(name, name in attrs["kinds_carrying_models"]) for name in attrs["kinds"]]
+        first = attrs["first_node"]
+        units, higher = attrs["score_units"], attrs["scores_to_maximize"]
+        scores = [(n, unit, n in higher) for n, unit in zip(attrs["scores"], units, strict=True)]
+        writer = PartWriter(
+            target,
+            rank=attrs["rank"],
+            ranks=attrs["ranks"],
+            nodes=range(first, first + attrs["node_count"]),
+            total_nodes=int(attrs["total_nodes"]),
+            config_json=config["json"],
+            config_toml=config["toml"],
+            config_hash=attrs["config_hash"],
+            title=attrs.get("title") or json.loads(config["json"])["run"]["algorithm"],
+            scenario=attrs.get("scenario", "the plan is not described"),
+            kinds=kinds,  # type: ignore[arg-type]
+            view_size=int(attrs["view_size"]),
+            hub_count=int(attrs["hub_count"]),
+            flush_every=BLOCK_ROWS,
+            provenance=plain_attributes(file["provenance"]),
+            run_id=attrs["run_id"],
+            partition=_partition(file),
+            scores=scores,
+        )
+        try:
+            groups, faults = _groups(file, known.committed), _faults(file, known.committed)
+            for row in _cycles(file, known.committed):
+                writer.append(row, groups[row.cycle], faults[row.cycle])
+            if known.finished:
+                models = file.get("models")
+                # Up to schema 1.1 both are in the root.
+                digests, parameters = (
+                    (models["sha256"], models.get("parameters"))
+                    if isinstance(models, h5py.Group)
+                    else (file["sha256"], models)
+                )
+                writer.finish(
+                    model_digests=[one.decode() for one in digests[:].tolist()],
+                    models=None if parameters is None else parameters[:],
+                    rank_facts=plain_attributes(file["facts"]),
+                    audit=attrs.get("audit", ()),
+                    audited=bool(attrs.get("audited", 0)),
+                    survivors_finished=bool(attrs.get("survivors_finished", 0)),
+                )
+        finally:
+            writer.close()
+
+
+def _partition(file: h5py.File) -> Any:
+    """The partition as PartWriter needs it."""
+    if "partition" not in file:
+        return None
+    group = file["partition"]
+    ends = np.cumsum(group["node_sizes"][:]) if "node_sizes" in group else group["node_offsets"][1:]
+    counts = group["label_counts"][:]
+    # Without the number of test samples of each class there is no accuracy by class.
+    tested = (
+        group["test_counts"][:] if "test_counts" in group else np.zeros(counts.shape[1], np.int64)
+    )
+    return np.split(group["sample_indices"][:], ends[:-1]), counts, tested
+
+
+def _cycles(file: h5py.File, committed: dict[str, int]) -> Iterator[CycleRows]:
+    group, count = file["cycles"], committed["cycles"]
+    recorded = {
+        int(cycle): place for place, cycle in enumerate(file["overlay/cycle"][: committed["views"]])
+    }
+    classes = file["partition/label_counts"].shape[1] if "partition" in file else 0
+    nodes = group["alive"].shape[1]
+    missing = {
+        one.name: np.full((nodes, *[0] * (len(one.dims) - 2)), one.missing, one.dtype)
+        for one in CYCLE_COLUMNS
+    }
+    for start in range(0, count, BLOCK_ROWS):
+        stop = min(count, start + BLOCK_ROWS)
+        there = {name: table[start:stop] for name, table in group.items()}
+        for row in range(stop - start):
+            values = {name: block[row] for name, block in there.items()}
+            columns: dict[str, Any] = missing | {
+                name: value for name, value in values.items() if name in missing
+            }
+            simulated = {name: columns.pop(name) for name in SIMULATED}
+            cycle = int(values["cycle"])
+            yield CycleRows(
+                cycle=cycle,
+                ticks=int(values["ticks"]),
+                time_s=float(values.get("time_s", np.nan)),
+                common_hubs=int(values.get("common_hubs", -1)),
+                class_hits=values.get("class_hits", np.zeros(classes, np.int64)),
+                views=file["overlay/views"][recorded[cycle]] if cycle in recorded else None,
+                simulated=simulated,
+                **columns,
+            )
+
+
+def _groups(file: h5py.File, committed: dict[str, int]) -> dict[int, list[GroupRow]]:
+    """Reports of hub groups by cycle."""
+    found, count = defaultdict(list), committed["groups"]
+    columns = {one.name: file[f"groups/{one.name}"][:count].tolist() for one in GROUP_COLUMNS}
+    ends = np.cumsum(columns.pop("size"), dtype=int)
+    members = np.split(file["groups/members"][: committed["members"]], ends[:-1])
+    for *values, those in zip(*columns.values(), members[:count], strict=True):
+        row = GroupRow(**dict(zip(columns, values, strict=True)), members=tuple(those.tolist()))
+        found[row.cycle].append(row)
+    return found
+
+
+def _faults(file: h5py.File, committed: dict[str, int]) -> dict[int, list[FaultRow]]:
+    """Faults by cycle."""
+    found, count = defaultdict(list), committed["faults"]
+    columns = [file[f"faults/{one.name}"][:count].tolist() for one in FAULT_COLUMNS]
+    for cycle, tick, node, kind, detail in zip(*columns, strict=True):
+        found[cycle].append(FaultRow(cycle, tick, node, kind.decode(), detail.decode()))
+    return found

@@ -17,30 +17,16 @@ from healmpi.results.schema import ROBUST, SIMULATED
 class CycleRows:
     """One cycle of the nodes of a rank.
 
-    L is their number, K the number of message kinds in the run, c the size of a view.
+    The arrays are those of schema.CYCLE_COLUMNS, with a row for each node of the rank. None: they
+    have the value for missing data.
 
     - cycle: its number; warm-up cycles end at 0
     - ticks: number of supersteps
-    - accuracy, loss: float32 [L], on the common test set; NaN: not evaluated
-    - own_accuracy: float32 [L], accuracy weighted by the classes of the node's training samples
-    - train_loss: float32 [L], mean over the training steps; valid only where `trained` is true
-    - trained, alive, is_hub: bool [L]
-    - incarnation: int32 [L], how often the node was replaced
-    - staleness: int32 [L], cycles since the node last used a global model or other nodes' models;
-      -1: never
-    - model_crc32: uint32 [L], of the model's bytes at the end of the cycle; 0: not computed
-    - seconds: float64 [L, phases]
-    - messages_out, bytes_out: int64 [L, K], counted by the sender
-    - messages_in, bytes_in: int64 [L, K], accepted by the receiver
-    - messages_dropped: int64 [L, K], rejected by the receiver's fault boundary, or in transit at
-      the end of the run
     - class_hits: int64 [classes], correctly classified test samples of all evaluated nodes
-    - views: int32 [L, c], padded with -1; None: not recorded in this cycle
-    - simulated: float [L] for each name in schema.SIMULATED; None in lockstep, stored as NaN
+    - views: int32 [nodes, size of a view], padded with -1; None: not recorded in this cycle
+    - simulated: the arrays in schema.SIMULATED, by name; None in lockstep
     - time_s: time at the end of the cycle; NaN in lockstep
     - common_hubs: number of ids in the views of all live nodes; -1: not counted
-    - models_refused, averages_short: int [L]; None: all 0
-    - backdoor_success: float32 [L]; None: all NaN
     """
 
     cycle: int
@@ -69,19 +55,15 @@ class CycleRows:
     models_refused: Sequence[int] | None = None
     averages_short: Sequence[int] | None = None
     backdoor_success: np.ndarray | None = None
+    scores: np.ndarray | None = None
 
     def column(self, name: str) -> np.ndarray:
-        """The data for one of schema.CYCLE_COLUMNS."""
-        if name in ROBUST:
-            found = getattr(self, name)
-            return (
-                np.zeros(len(self.alive), np.int32) if found is None else np.array(found, np.int32)
-            )
-        if name == "backdoor_success" and self.backdoor_success is None:
-            return np.full(len(self.alive), np.nan)
-        if name not in SIMULATED:
-            return getattr(self, name)
-        return np.full(len(self.alive), np.nan) if self.simulated is None else self.simulated[name]
+        """The data for a table of the group `cycles`."""
+        found = (self.simulated or {}).get(name) if name in SIMULATED else getattr(self, name)
+        if found is not None:
+            return np.asarray(found)
+        shape = (len(self.alive), 0) if name == "scores" else len(self.alive)
+        return np.full(shape, 0 if name in ROBUST else np.nan)
 
 
 @dataclass(slots=True)

@@ -13,11 +13,12 @@ from dataclasses import dataclass, replace
 
 import numpy as np
 
-from healmpi.messages import LONGEST_NAME
+from . import ResultsError as ResultsError
+from .scores import ACCURACY, ACCURACY_TARGETS, OWN, StoredScore
 
 SCHEMA = "healmpi-results"
 PART_SCHEMA = "healmpi-results-part"
-SCHEMA_VERSION = "1.11"
+SCHEMA_VERSION = "1.12"
 """A reader must reject files with another major version.
 
 A higher minor version only adds data, which older readers can ignore.
@@ -56,16 +57,15 @@ Files store indices, so their order must not change.
 
 PHASES, GROUP_OUTCOMES, RANK_STATES = (tuple(values) for values in MEANINGS.values())
 
-ACCURACY_TARGETS = ("0.85", "0.90", "0.95")
+KIND_BYTES, DETAIL_BYTES, FACT_BYTES, DIGEST_BYTES, SCORE_BYTES = 16, 128, 128, 64, 32
+"""Longest texts in datasets, in bytes of UTF-8. Longer ones are cut. `messages.LONGEST_NAME` is the
+same as the first.
+"""
 
-KIND_BYTES, DETAIL_BYTES, FACT_BYTES, DIGEST_BYTES = LONGEST_NAME, 128, 128, 64
-"""Longest texts in datasets, in bytes of UTF-8. Longer ones are cut."""
+PART_FILES = "rank-*.h5"
+"""Pattern of the names of part files."""
 
 REASON_CHARACTERS, MOST_REASONS = 500, 100
-
-
-class ResultsError(Exception):
-    """A file that this version cannot read as results. The message is one sentence for the user."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,6 +121,11 @@ SCALES = {
     "node": ("i4", "node", "id of the node"),
     "kind": (f"S{KIND_BYTES}", "text", "kind of message"),
     "phase": (f"S{max(map(len, PHASES))}", "text", "phase of the cycle"),
+    "score": (
+        f"S{SCORE_BYTES}",
+        "text",
+        "score of the task, the main one first; none for classification, which has `accuracy`",
+    ),
     "slot": ("i4", "1", "position in the view"),
     "report": ("i4", "1", "index of the report"),
     "member": ("i4", "1", "position in the list of members"),
@@ -135,11 +140,8 @@ SCALES = {
 
 
 def _scales(*names: str) -> tuple[Column, ...]:
-    return tuple(
-        Column(name, dtype, (name,), unit, 0, doc)
-        for name in names
-        for dtype, unit, doc in [SCALES[name]]
-    )
+    kinds = ((name, *SCALES[name]) for name in names)
+    return tuple(Column(name, dtype, (name,), unit, 0, doc) for name, dtype, unit, doc in kinds)
 
 
 # Cycles and views.
@@ -149,173 +151,43 @@ _KIND = ("cycle", "node", "kind")
 
 CYCLE_COLUMNS = _in_parts(
     "cycles",
-    Column(
-        "accuracy",
-        "f4",
-        _NODE,
-        "1",
-        np.nan,
-        "accuracy of the node's model on the common test set; nan: not evaluated",
-    ),
-    Column(
-        "loss",
-        "f4",
-        _NODE,
-        "nat",
-        np.nan,
-        "mean loss on the common test set; nan although `accuracy` is finite: the model diverged",
-    ),
-    Column(
-        "own_accuracy",
-        "f4",
-        _NODE,
-        "1",
-        np.nan,
-        "accuracy on the common test set with each class weighted by its share in the node's "
-        "training shard; nan: not evaluated",
-    ),
-    Column(
-        "backdoor_success",
-        "f4",
-        _NODE,
-        "1",
-        np.nan,
-        "share of other classes' test samples assigned to the attack's target class when "
-        "they carry the trigger; nan: no backdoor attack",
-    ),
-    Column(
-        "train_loss",
-        "f4",
-        _NODE,
-        "nat",
-        np.nan,
-        "mean training loss over the local steps of the cycle; valid only where `trained` is true",
-    ),
+    Column("accuracy", "f4", _NODE, "1", np.nan, "accuracy of the node's model on the common test set; nan: not evaluated"),
+    Column("loss", "f4", _NODE, "nat", np.nan, "mean loss on the common test set; nan although `accuracy` is finite: the model diverged"),
+    Column("scores", "f4", ("cycle", "node", "score"), "1", np.nan,
+        "scores of the node's model on the common test set; nan: not evaluated"),
+    Column("own_accuracy", "f4", _NODE, "1", np.nan,
+        "accuracy on the common test set with each class weighted by its share in the node's training shard; "
+        "if nodes have the data of owners, accuracy on the test samples of these owners; nan: not evaluated"),
+    Column("backdoor_success", "f4", _NODE, "1", np.nan,
+        "share of other classes' test samples assigned to the attack's target class when they carry the trigger; nan: no backdoor attack"),
+    Column("train_loss", "f4", _NODE, "nat", np.nan,
+        "mean training loss over the local steps of the cycle; valid only where `trained` is true"),
     Column("trained", "i1", _NODE, "bool", 0, "whether the node trained in the cycle"),
     Column("alive", "i1", _NODE, "bool", 0, "whether the node was alive at the end of the cycle"),
-    Column(
-        "is_hub",
-        "i1",
-        _NODE,
-        "bool",
-        0,
-        "whether the node considered itself a hub at the end of the cycle",
-    ),
-    Column(
-        "incarnation", "i4", _NODE, "1", 0, "how often churn has replaced the node with this id"
-    ),
-    Column(
-        "staleness",
-        "i4",
-        _NODE,
-        "cycle",
-        -1,
-        "cycles since the node last received and used a global model or another node's "
-        "model; -1: never",
-    ),
-    Column(
-        "model_crc32",
-        "u4",
-        _NODE,
-        "1",
-        0,
-        "CRC-32 of the model's float32 bytes at the end of the cycle; 0: not computed",
-    ),
-    Column(
-        "seconds",
-        "f8",
-        ("cycle", "node", "phase"),
-        "s",
-        0.0,
-        "wall time that the node spent in each phase",
-    ),
+    Column("is_hub", "i1", _NODE, "bool", 0, "whether the node considered itself a hub at the end of the cycle"),
+    Column("incarnation", "i4", _NODE, "1", 0, "how often churn has replaced the node with this id"),
+    Column("staleness", "i4", _NODE, "cycle", -1,
+        "cycles since the node last received and used a global model or another node's model; -1: never"),
+    Column("model_crc32", "u4", _NODE, "1", 0, "CRC-32 of the model's float32 bytes at the end of the cycle; 0: not computed"),
+    Column("seconds", "f8", ("cycle", "node", "phase"), "s", 0.0, "wall time that the node spent in each phase"),
     Column("messages_out", "i4", _KIND, "message", 0, "messages that the node sent"),
     Column("messages_in", "i4", _KIND, "message", 0, "messages that the node accepted"),
-    Column(
-        "messages_dropped",
-        "i4",
-        _KIND,
-        "message",
-        0,
-        "messages to the node that were lost to faults or still in transit at the end of the run",
-    ),
+    Column("messages_dropped", "i4", _KIND, "message", 0,
+        "messages to the node that were lost to faults or still in transit at the end of the run"),
     Column("bytes_out", "i8", _KIND, "B", 0, "size of `messages_out`, headers included"),
     Column("bytes_in", "i8", _KIND, "B", 0, "size of `messages_in`, headers included"),
     # Only in simulated and real time; NaN in lockstep.
-    Column(
-        "begin_s",
-        "f8",
-        _NODE,
-        "s",
-        np.nan,
-        "time at which the node began the cycle; nan: it did not",
-    ),
-    Column(
-        "end_s",
-        "f8",
-        _NODE,
-        "s",
-        np.nan,
-        "time at which the node completed the cycle; nan: it did not",
-    ),
-    Column(
-        "work_s",
-        "f4",
-        _NODE,
-        "s",
-        np.nan,
-        "duration of the training that the node started in the cycle",
-    ),
-    Column(
-        "uplink_s",
-        "f4",
-        _NODE,
-        "s",
-        np.nan,
-        "time for which models sent in the cycle occupy the node's uplink",
-    ),
-    Column(
-        "downlink_s",
-        "f4",
-        _NODE,
-        "s",
-        np.nan,
-        "time for which models received in the cycle occupy the node's downlink",
-    ),
-    Column(
-        "age_s",
-        "f4",
-        _NODE,
-        "s",
-        np.nan,
-        "mean age of the received models that the node used, since they were sent; nan: none",
-    ),
-    Column(
-        "age_cycles",
-        "f4",
-        _NODE,
-        "cycle",
-        np.nan,
-        "mean difference between the node's cycle and the senders' cycles, over the received "
-        "models that it used; nan: none",
-    ),
-    Column(
-        "models_refused",
-        "i4",
-        _NODE,
-        "model",
-        0,
-        "received models that the node rejected because they contain NaN or infinity",
-    ),
-    Column(
-        "averages_short",
-        "i4",
-        _NODE,
-        "average",
-        0,
-        "averages over too few models to tolerate the expected number of Byzantine nodes",
-    ),
-)
+    Column("begin_s", "f8", _NODE, "s", np.nan, "time at which the node began the cycle; nan: it did not"),
+    Column("end_s", "f8", _NODE, "s", np.nan, "time at which the node completed the cycle; nan: it did not"),
+    Column("work_s", "f4", _NODE, "s", np.nan, "duration of the training that the node started in the cycle"),
+    Column("uplink_s", "f4", _NODE, "s", np.nan, "time for which models sent in the cycle occupy the node's uplink"),
+    Column("downlink_s", "f4", _NODE, "s", np.nan, "time for which models received in the cycle occupy the node's downlink"),
+    Column("age_s", "f4", _NODE, "s", np.nan, "mean age of the received models that the node used, since they were sent; nan: none"),
+    Column("age_cycles", "f4", _NODE, "cycle", np.nan,
+        "mean difference between the node's cycle and the senders' cycles, over the received models that it used; nan: none"),
+    Column("models_refused", "i4", _NODE, "model", 0, "received models that the node rejected because they contain NaN or infinity"),
+    Column("averages_short", "i4", _NODE, "average", 0, "averages over too few models to tolerate the expected number of Byzantine nodes"),
+)  # fmt: skip
 """Data about every node in every cycle: the array fields of rows.CycleRows."""
 
 OF_ALL = ("ticks", "time_s", "common_hubs")
@@ -330,72 +202,36 @@ ROBUST = ("models_refused", "averages_short")
 They count models with NaN or infinity, and averages that cannot tolerate enough Byzantine nodes.
 """
 
-CLASS_ACCURACY = Column(
-    "class_accuracy",
-    "f4",
-    ("cycle", "label"),
-    "1",
-    np.nan,
+CLASS_ACCURACY = Column("class_accuracy", "f4", ("cycle", "label"), "1", np.nan,
     "accuracy on the test samples of one class, mean over the evaluated live nodes; nan: not "
-    "evaluated, or no such samples",
-)
+    "evaluated, or no such samples")  # fmt: skip
 """A quotient of sums over all ranks.
 
 Parts contain whole numbers, so its bits do not depend on the number of ranks.
 """
 
-CLASS_HITS = Column(
-    "class_hits",
-    "i8",
-    ("cycle", "label"),
-    "sample",
-    0,
-    "correctly classified test samples, summed over the evaluated nodes",
-    "cycles",
-)
+CLASS_HITS = Column("class_hits", "i8", ("cycle", "label"), "sample", 0,
+    "correctly classified test samples, summed over the evaluated nodes", "cycles")  # fmt: skip
 
 _CYCLES = (
     *_in_parts(
         "cycles",
         *_scales("cycle"),
-        Column(
-            "ticks",
-            "i4",
-            ("cycle",),
-            "tick",
-            0,
-            "supersteps in the cycle; 0 in simulated and real time",
-        ),
-        Column(
-            "time_s", "f8", ("cycle",), "s", np.nan, "time at the end of the cycle; nan in lockstep"
-        ),
-        Column(
-            "common_hubs",
-            "i4",
-            ("cycle",),
-            "node",
-            -1,
-            "ids that are in the views of all live nodes; counted only in runs of the "
-            "overlay alone, else -1",
-        ),
+        Column("ticks", "i4", ("cycle",), "tick", 0, "supersteps in the cycle; 0 in simulated and real time"),
+        Column("time_s", "f8", ("cycle",), "s", np.nan, "time at the end of the cycle; nan in lockstep"),
+        Column("common_hubs", "i4", ("cycle",), "node", -1,
+            "ids that are in the views of all live nodes; counted only in runs of the overlay alone, else -1"),
     ),
-    *_scales("node", "kind", "phase", "label"),
-    Column(
-        "carries_model", "i1", ("kind",), "bool", 0, "whether messages of this kind carry a model"
-    ),
+    *_scales("node", "kind", "phase", "label", "score"),
+    Column("score_unit", f"S{SCORE_BYTES}", ("score",), "text", b"", "unit of the score"),
+    Column("higher_is_better", "i1", ("score",), "bool", 0, "whether larger values of the score are better"),
+    Column("carries_model", "i1", ("kind",), "bool", 0, "whether messages of this kind carry a model"),
     *CYCLE_COLUMNS,
     CLASS_ACCURACY,
-)
+)  # fmt: skip
 
-VIEWS = Column(
-    "views",
-    "i4",
-    ("cycle", "node", "slot"),
-    "node",
-    -1,
-    "ids in the node's view; in Elevator the preferred ids come first; -1: empty",
-    "views",
-)
+VIEWS = Column("views", "i4", ("cycle", "node", "slot"), "node", -1,
+    "ids in the node's view; in Elevator the preferred ids come first; -1: empty", "views")  # fmt: skip
 
 _OVERLAY = (*_in_parts("views", *_scales("cycle")), *_scales("node", "slot"), VIEWS)
 
@@ -407,70 +243,32 @@ GROUP_COLUMNS = _in_parts(
     "groups",
     Column("cycle", "i4", _REPORT, "cycle", 0, "cycle of the attempt"),
     Column("attempt", "i4", _REPORT, "1", 0, "number of the attempt within the cycle"),
-    Column(
-        "epoch", "i8", _REPORT, "1", 0, "identifies the group; the members of an epoch never change"
-    ),
+    Column("epoch", "i8", _REPORT, "1", 0, "identifies the group; the members of an epoch never change"),
     Column("node", "i4", _REPORT, "node", 0, "the member that reports the attempt"),
     Column("coordinator", "i4", _REPORT, "node", 0, "the member that formed the group"),
     Column("outcome", "i1", _REPORT, "index", 0, "index into the attribute `outcomes`"),
-    Column(
-        "reused", "i1", _REPORT, "bool", 0, "whether the group of the previous cycle was reused"
-    ),
+    Column("reused", "i1", _REPORT, "bool", 0, "whether the group of the previous cycle was reused"),
     Column("weight", "i4", _REPORT, "1", 0, "weight of the reporting member's average"),
-    Column(
-        "seconds",
-        "f8",
-        _REPORT,
-        "s",
-        0.0,
-        "wall time that the reporting member spent on the attempt",
-    ),
+    Column("seconds", "f8", _REPORT, "s", 0.0, "wall time that the reporting member spent on the attempt"),
     Column("size", "i4", _REPORT, "node", 0, "number of members"),
-)
+)  # fmt: skip
 """Fields of rows.GroupRow with one value per report."""
 
-MEMBERS = Column(
-    "members",
-    "i4",
-    ("report", "member"),
-    "node",
-    -1,
-    "ids of the members in ascending order; -1: padding",
-    "members",
-)
+MEMBERS = Column("members", "i4", ("report", "member"), "node", -1,
+    "ids of the members in ascending order; -1: padding", "members")  # fmt: skip
 """Parts contain the concatenated lists, since the largest size is known only at the end."""
 
 FAULT_COLUMNS = _in_parts(
     "faults",
     Column("cycle", "i4", _FAULT, "cycle", 0, "cycle of the fault"),
-    Column(
-        "tick",
-        "i8",
-        _FAULT,
-        "tick",
-        0,
-        "tick of the fault, counted from the start of the run; -1: at the end of the cycle",
-    ),
+    Column("tick", "i8", _FAULT, "tick", 0, "tick of the fault, counted from the start of the run; -1: at the end of the cycle"),
     Column("node", "i4", _FAULT, "node", 0, "the affected node; -1: none"),
-    Column(
-        "kind",
-        f"S{KIND_BYTES}",
-        _FAULT,
-        "text",
-        b"",
-        "'crash', 'churn', 'loss' (of messages), 'partition' or 'byzantine'; 'none': an "
-        "event found too few victims",
-    ),
-    Column(
-        "detail",
-        f"S{DETAIL_BYTES}",
-        _FAULT,
-        "text",
-        b"",
-        "details: point of a crash, incarnation of a newcomer, Byzantine behaviour, messages "
-        "lost, or the event that found too few victims",
-    ),
-)
+    Column("kind", f"S{KIND_BYTES}", _FAULT, "text", b"",
+        "'crash', 'churn', 'loss' (of messages), 'partition' or 'byzantine'; 'none': an event found too few victims"),
+    Column("detail", f"S{DETAIL_BYTES}", _FAULT, "text", b"",
+        "details: point of a crash, incarnation of a newcomer, Byzantine behaviour, messages lost, or the event that found too few "
+        "victims"),
+)  # fmt: skip
 """The fields of rows.FaultRow."""
 
 # Data sets and models of the nodes.
@@ -478,57 +276,19 @@ FAULT_COLUMNS = _in_parts(
 _PARTITION = (
     *_scales("node", "label", "boundary", "sample"),
     # In a part, offsets start at its own first sample.
-    Column(
-        "node_offsets",
-        "i8",
-        ("boundary",),
-        "sample",
-        0,
-        "node n holds `sample_indices[node_offsets[n]:node_offsets[n + 1]]`",
-        ONCE,
-    ),
+    Column("node_offsets", "i8", ("boundary",), "sample", 0, "node n holds `sample_indices[node_offsets[n]:node_offsets[n + 1]]`", ONCE),
     Column("sample_indices", "i8", ("sample",), "1", 0, "indices into the training set", ONCE),
-    Column(
-        "label_counts",
-        "i8",
-        ("node", "label"),
-        "sample",
-        0,
-        "number of training samples by node and label",
-        ONCE,
-    ),
-    Column(
-        "test_counts",
-        "i8",
-        ("label",),
-        "sample",
-        0,
-        "number of samples in the common test set by label",
-        ONCE,
-    ),
-)
+    Column("label_counts", "i8", ("node", "label"), "sample", 0, "number of training samples by node and label", ONCE),
+    Column("test_counts", "i8", ("label",), "sample", 0, "number of samples in the common test set by label", ONCE),
+)  # fmt: skip
 
 _MODELS = (
     *_scales("node", "parameter"),
-    Column(
-        "sha256",
-        f"S{DIGEST_BYTES}",
-        ("node",),
-        "text",
-        b"",
-        "SHA-256 of the final model's float32 bytes, hexadecimal; empty: no model",
-        ONCE,
-    ),
-    Column(
-        "parameters",
-        "f4",
-        ("node", "parameter"),
-        "1",
-        np.nan,
-        "parameters of the final model; only with `results.save_models`; nan: no model",
-        ONCE,
-    ),
-)
+    Column("sha256", f"S{DIGEST_BYTES}", ("node",), "text", b"",
+        "SHA-256 of the final model's float32 bytes, hexadecimal; empty: no model", ONCE),
+    Column("parameters", "f4", ("node", "parameter"), "1", np.nan,
+        "parameters of the final model; only with `results.save_models`; nan: no model", ONCE),
+)  # fmt: skip
 
 # Facts about ranks.
 
@@ -538,53 +298,18 @@ _TEXT = f"S{FACT_BYTES}"
 
 _RANKS = (
     *_scales("rank"),
-    Column(
-        "state",
-        "i1",
-        _RANK,
-        "index",
-        0,
-        "state of the rank's part file: index into the attribute `states`",
-    ),
-    Column(
-        "survivors_finished",
-        "i1",
-        _RANK,
-        "bool",
-        0,
-        "whether all nodes of the rank that had not crashed finished the run",
-    ),
-    Column(
-        "first_node",
-        "i4",
-        _RANK,
-        "node",
-        -1,
-        "first hosted node; the hosted nodes have consecutive ids; -1: no readable part",
-    ),
+    Column("state", "i1", _RANK, "index", 0, "state of the rank's part file: index into the attribute `states`"),
+    Column("survivors_finished", "i1", _RANK, "bool", 0, "whether all nodes of the rank that had not crashed finished the run"),
+    Column("first_node", "i4", _RANK, "node", -1, "first hosted node; the hosted nodes have consecutive ids; -1: no readable part"),
     Column("node_count", "i4", _RANK, "node", 0, "number of hosted nodes; 0: no readable part"),
     Column("cycles", "i4", _RANK, "cycle", 0, "number of cycles that the rank wrote"),
     Column("host", _TEXT, _RANK, "text", b"", "host name"),
     Column("wall_s", "f8", _RANK, "s", np.nan, "wall time of the run, start-up excluded"),
     Column("startup_s", "f8", _RANK, "s", np.nan, "wall time of the start-up"),
     Column("checkpoint_s", "f8", _RANK, "s", np.nan, "wall time of saving checkpoints"),
-    Column(
-        "tail_s",
-        "f8",
-        _RANK,
-        "s",
-        np.nan,
-        "wall time after the last cycle: writing it, and waiting for other ranks that do so",
-    ),
-    Column(
-        "damage",
-        _TEXT,
-        _RANK,
-        "text",
-        b"",
-        "what is wrong with the rank's part file; empty: nothing",
-    ),
-)
+    Column("tail_s", "f8", _RANK, "s", np.nan, "wall time after the last cycle: writing it, and waiting for other ranks that do so"),
+    Column("damage", _TEXT, _RANK, "text", b"", "what is wrong with the rank's part file; empty: nothing"),
+)  # fmt: skip
 
 
 def fact_column(name: str, values: Sequence[str | int | float | None]) -> Column:
@@ -597,124 +322,37 @@ def fact_column(name: str, values: Sequence[str | int | float | None]) -> Column
     declared = next((column for column in _RANKS if column.name == name), None)
     if declared is not None:
         return declared
-    dtype, missing = _fact_type([value for value in values if value is not None])
-    unit = "text" if dtype == _TEXT else "s" if name.endswith("_s") else "1"
-    return Column(name, dtype, _RANK, unit, missing, name.replace("_", " "))
-
-
-def _fact_type(known: Sequence[str | int | float]) -> tuple[str, float | int | bytes]:
-    if any(isinstance(value, str) for value in known):
-        return _TEXT, b""
-    return ("i8", 0) if all(isinstance(value, int) for value in known) else ("f8", np.nan)
+    doc = name.replace("_", " ")
+    if any(isinstance(value, str) for value in values):
+        return Column(name, _TEXT, _RANK, "text", b"", doc)
+    whole = all(isinstance(value, int) for value in values if value is not None)
+    dtype, missing = ("i8", 0) if whole else ("f8", np.nan)
+    return Column(name, dtype, _RANK, "s" if name.endswith("_s") else "1", missing, doc)
 
 
 # Figures of merit.
 
-FIGURES = {
-    "accuracy_mean": ("1", "mean accuracy of the live nodes in the last evaluated cycle"),
-    "accuracy_std": ("1", "standard deviation of the accuracy over the nodes of `accuracy_mean`"),
-    "accuracy_min": ("1", "lowest accuracy of the nodes of `accuracy_mean`"),
-    "own_accuracy_mean": (
-        "1",
-        (
-            "mean `own_accuracy` of the nodes of `accuracy_mean`: test classes are weighted as "
-            "in each node's training shard"
-        ),
-    ),
-    "loss_mean": ("nat", "mean test loss of the nodes of `accuracy_mean`"),
-    **{
-        f"cycles_to_{target}": (
-            "cycle",
-            f"first evaluated cycle with a mean accuracy of at least {target}",
-        )
-        for target in ACCURACY_TARGETS
-    },
-    **{
-        f"seconds_to_{target}": (
-            "s",
-            (
-                "time until the end of the first evaluated cycle with a mean accuracy of at "
-                f"least {target}"
-            ),
-        )
-        for target in ACCURACY_TARGETS
-    },
-    "recovery_s": (
-        "s",
-        (
-            "time from the last fault until the mean accuracy is back at its value before the "
-            "first fault; 0: it never fell below"
-        ),
-    ),
-    "noticed_ms": (
-        "ms",
-        (
-            "time from the death of the first killed rank until all surviving ranks had detected "
-            "it; only if ranks were killed"
-        ),
-    ),
-    "healed_ms": (
-        "ms",
-        (
-            "time from the death of the first killed rank until hubs first averaged without the "
-            "dead nodes; only if ranks were killed"
-        ),
-    ),
-    "idle_share": (
-        "1",
-        "share of the time in which live nodes did not train, over the learning cycles",
-    ),
-    "hub_uplink_share": (
-        "1",
-        (
-            "load of the uplinks of hubs and servers by models, over the learning cycles; above "
-            "1 a queue grows"
-        ),
-    ),
-    "honest_accuracy_mean": (
-        "1",
-        (
-            "`accuracy_mean` over the nodes that are not Byzantine; only if the run has "
-            "Byzantine nodes"
-        ),
-    ),
-    "honest_accuracy_min": (
-        "1",
-        "`accuracy_min` over the nodes that are not Byzantine; only if the run has Byzantine nodes",
-    ),
-    "backdoor_success_mean": (
-        "1",
-        (
-            "mean `backdoor_success` over the nodes that are not Byzantine; only with a backdoor "
-            "attack"
-        ),
-    ),
-    "cycles_to_hubs": (
-        "cycle",
-        (
-            "first cycle in which the views of all live nodes had `hub_count` ids in common; "
-            "only in runs of the overlay alone"
-        ),
-    ),
-    "common_hubs": (
-        "node",
-        (
-            "ids in the views of all live nodes that are not Byzantine, when views were last "
-            "recorded; only if the run has Byzantine nodes"
-        ),
-    ),
+_AFTER_FAULTS = {
+    "recovery_s": ("s",
+        "time from the last fault until the mean accuracy is back at its value before the first fault; 0: it never fell below"),
+    "noticed_ms": ("ms",
+        "time from the death of the first killed rank until all surviving ranks had detected it; only if ranks were killed"),
+    "healed_ms": ("ms",
+        "time from the death of the first killed rank until hubs first averaged without the dead nodes; only if ranks were killed"),
+    "idle_share": ("1", "share of the time in which live nodes did not train, over the learning cycles"),
+    "hub_uplink_share": ("1", "load of the uplinks of hubs and servers by models, over the learning cycles; above 1 a queue grows"),
+}  # fmt: skip
+
+_OTHER_FIGURES = {
+    "backdoor_success_mean": ("1", "mean `backdoor_success` over the nodes that are not Byzantine; only with a backdoor attack"),
+    "cycles_to_hubs": ("cycle",
+        "first cycle in which the views of all live nodes had `hub_count` ids in common; only in runs of the overlay alone"),
+    "common_hubs": ("node",
+        "ids in the views of all live nodes that are not Byzantine, when views were last recorded; only if the run has Byzantine nodes"),
     "lying_hubs": ("node", "number of Byzantine nodes among the `common_hubs`"),
-    "models_refused": (
-        "model",
-        "models rejected because they contain NaN or infinity; only if there were any",
-    ),
-    "averages_short": (
-        "average",
-        (
-            "averages over too few models to tolerate the expected number of Byzantine nodes; "
-            "only if there were any"
-        ),
-    ),
+    "models_refused": ("model", "models rejected because they contain NaN or infinity; only if there were any"),
+    "averages_short": ("average",
+        "averages over too few models to tolerate the expected number of Byzantine nodes; only if there were any"),
     "live_nodes": ("node", "number of live nodes in the last cycle"),
     "hubs": ("node", "number of live nodes that considered themselves hubs in the last cycle"),
     "wall_s": ("s", "longest wall time of a rank, start-up excluded"),
@@ -733,27 +371,48 @@ FIGURES = {
     "messages_per_cycle": ("message", "messages sent, of all kinds, per recorded cycle"),
     "model_messages_per_cycle": ("message", "messages sent that carry a model, per learning cycle"),
     "bytes_per_cycle": ("B", "bytes sent, in messages of all kinds, per recorded cycle"),
-    "groups_created": (
-        "group",
-        "newly formed hub groups that completed an average, or had no model to average",
-    ),
-    "groups_reused": (
-        "group",
-        (
-            "hub groups reused from the previous cycle that completed an average, or had no "
-            "model to average"
-        ),
-    ),
+    "groups_created": ("group", "newly formed hub groups that completed an average, or had no model to average"),
+    "groups_reused": ("group", "hub groups reused from the previous cycle that completed an average, or had no model to average"),
     "groups_abandoned": ("group", "hub groups that at least one member abandoned"),
-    "groups_split": (
-        "group",
-        (
-            "hub groups whose members detected that the coordinator had given them different "
-            "member lists; only if there were any"
-        ),
-    ),
-}
-"""Unit and meaning of the figures of merit, in their order.
+    "groups_split": ("group",
+        "hub groups whose members detected that the coordinator had given them different member lists; only if there were any"),
+}  # fmt: skip
+
+
+def figures_of(scores: Sequence[StoredScore], goals: Sequence[str]) -> dict[str, Column]:
+    """The figures of merit that a run can have, by name, in their order.
+
+    - scores: those of the run, the main one first
+    - goals: values of the main score for which the file contains when they were reached
+    """
+    (main, *others), worst = scores, "lowest" if scores[0].higher_is_better else "highest"
+    mean, last, goal = f"{main.name}_mean", main.worst_name, f"mean {main.name} of at "
+    goal += "least" if main.higher_is_better else "most"
+    only = "only if the run has Byzantine nodes"
+    declared = {
+        mean: (main.unit, f"mean {main.name} of the live nodes in the last evaluated cycle"),
+        f"{main.name}_std": (main.unit, f"standard deviation of the {main.name} over the nodes of `{mean}`"),
+        f"{main.name}_{last}": (main.unit, f"{worst} {main.name} of the nodes of `{mean}`"),
+        **{f"{one.name}_mean": (one.unit, f"mean {one.name} of the nodes of `{mean}`") for one in others},
+        **{f"{one.name}_{last}": (one.unit, f"{worst} {one.name} of the nodes of `{mean}`") for one in others if one.name.startswith(OWN)},
+        "own_accuracy_mean": ("1",
+            "mean `own_accuracy` of the nodes of `accuracy_mean`: test classes are weighted as in each node's training shard"),
+        "own_accuracy_min": ("1", "lowest `own_accuracy` of these nodes; only if nodes have the data of owners"),
+        "loss_mean": (main.loss_unit, f"mean test loss of the nodes of `{mean}`"),
+        **{f"cycles_to_{one}": ("cycle", f"first evaluated cycle with a {goal} {one}") for one in goals},
+        **{f"seconds_to_{one}": ("s", f"time until the end of the first evaluated cycle with a {goal} {one}") for one in goals},
+        **{name: (unit, doc.replace("accuracy", main.name)) for name, (unit, doc) in _AFTER_FAULTS.items()},
+        f"honest_{mean}": (main.unit, f"`{mean}` over the nodes that are not Byzantine; {only}"),
+        f"honest_{main.name}_{last}": (main.unit, f"`{main.name}_{last}` over the nodes that are not Byzantine; {only}"),
+        **_OTHER_FIGURES,
+    }  # fmt: skip
+    return {
+        name: Column(name, "f8", (), unit, np.nan, doc) for name, (unit, doc) in declared.items()
+    }
+
+
+FIGURES = figures_of((ACCURACY,), ACCURACY_TARGETS)
+"""The figures of merit of classification, in their order.
 
 A file contains only those that apply to the run.
 """
@@ -768,9 +427,7 @@ TABLES: dict[str, tuple[Column, ...]] = {
     "partition": _PARTITION,
     "models": _MODELS,
     "ranks": _RANKS,
-    "summary": tuple(
-        Column(name, "f8", (), unit, np.nan, doc) for name, (unit, doc) in FIGURES.items()
-    ),
+    "summary": tuple(FIGURES.values()),
 }
 """Every dataset of a merged file by group. `fact_column` declares further facts about ranks.
 
@@ -786,7 +443,31 @@ PART_TABLES: dict[str, tuple[Column, ...]] = {
     )
     for group, columns in TABLES.items()
 }
-"""Every dataset of a part by group, except `committed`."""
+"""Every dataset of a part by group, except `committed` and `flushes`."""
+
+GROWING = {
+    f"{group}/{one.name}": one
+    for group, columns in PART_TABLES.items()
+    for one in columns
+    if one.in_parts in COMMITTED
+}
+"""The growing tables of a part, by path."""
+
+SINCE = {
+    "cycles/carries_model": 2, "cycles/own_accuracy": 3, "cycles/class_accuracy": 3, "cycles/label": 3, "partition/test_counts": 3,
+    "cycles/class_hits": 3, **dict.fromkeys((f"cycles/{name}" for name in (*SIMULATED, "time_s")), 6),
+    **dict.fromkeys((f"cycles/{name}" for name in ROBUST), 8), "cycles/backdoor_success": 9, "cycles/common_hubs": 11,
+    **dict.fromkeys(("cycles/score", "cycles/score_unit", "cycles/higher_is_better", "cycles/scores"), 12),
+}  # fmt: skip
+"""Minor version that introduced each table. Tables that are not listed have always existed."""
+
+SEALED_SINCE = 5
+"""Minor version of the first schema with digests."""
+
+
+def minor_of(version: str) -> int:
+    """The minor version of a schema version 'major.minor'. Raises ValueError."""
+    return int(version.partition(".")[2])
 
 
 def column(path: str) -> Column:

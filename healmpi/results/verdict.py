@@ -8,54 +8,63 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 import h5py
 import numpy as np
 
-from healmpi.results import liars
-from healmpi.results.files import reason_array
+from healmpi.faults.kinds import ATTACK_ENDED, Byzantine
+from healmpi.results.integrity import Opened
 from healmpi.results.schema import (
-    ACCURACY_TARGETS,
-    FIGURES,
     GROUP_OUTCOMES,
     PHASES,
     RANK_STATES,
     ROBUST,
     FigureOfMerit,
     bounded,
-    column,
+    figures_of,
 )
+from healmpi.results.scores import (
+    StoredScore,
+    goals_of,
+    has_owners,
+    main_values,
+    scores_of,
+)
+from healmpi.results.writer import BLOCK_BYTES, row_ranges
 
-BLOCK_BYTES = 64 * 1024 * 1024
 MOST_NAMED = 5
 
 
-def conclude(file: h5py.File) -> None:
-    """Write the verdict and the figures of merit to the group `summary`."""
+class Conclusion(NamedTuple):
+    """What follows from the tables of a merged file.
+
+    - reasons: why it is INVALID, one sentence each; empty: it is VALID
+    - notes: remarks that do not affect the verdict
+    - figures: the figures of merit that the run has, in the order of schema.FIGURES
+    """
+
+    reasons: list[str]
+    notes: list[str]
+    figures: list[FigureOfMerit]
+
+
+def conclude(file: h5py.File) -> Conclusion:
+    """Evaluate an open merged file, which need not have a group `summary` yet."""
+    file = Opened(file)
     survey = _survey(file)
-    reasons = _reasons(file, survey)
-    group = file.create_group("summary")
-    group.attrs["verdict"] = "INVALID" if reasons else "VALID"
-    group.attrs["reasons"] = reason_array(reasons)
-    if notes := _notes(file, survey):
-        group.attrs["notes"] = reason_array(notes)
-    for figure in _figures(file, survey):
-        declared = column(f"summary/{figure.name}")
-        group.create_dataset(declared.name, data=figure.value, dtype=declared.dtype)
-        group[declared.name].attrs.update({"unit": declared.unit, "long_name": declared.doc})
+    diverged, notes = _diverged(file, survey)
+    return Conclusion(_reasons(file, survey, diverged), notes, _figures(file, survey))
 
 
 def judge(file: h5py.File) -> list[str]:
-    """The reasons why an open merged file is INVALID, one sentence each; empty: it is VALID."""
-    return _reasons(file, _survey(file))
+    """The reasons why an open merged file is INVALID, see `Conclusion`."""
+    return conclude(file).reasons
 
 
 def summarise(file: h5py.File) -> list[FigureOfMerit]:
-    """The figures of merit in the order of schema.FIGURES.
-
-    Those that the run does not have are missing.
-    """
-    return _figures(file, _survey(file))
+    """The figures of merit of an open merged file, see `Conclusion`."""
+    return conclude(file).figures
 
 
 # Read all cycles once.
@@ -68,9 +77,9 @@ class _Survey:
     - sent, accepted, dropped: int64 [K], messages by kind
     - robust: sum of each table in schema.ROBUST
     - seconds: sum of each phase
-    - live, hubs, judged: for each cycle the numbers of live nodes, live hubs and evaluated live
+    - live, hubs, evaluated: for each cycle the numbers of live nodes, live hubs and evaluated live
       nodes
-    - accuracy: for each cycle the mean over the evaluated live nodes
+    - score: for each cycle the mean of the main score over the evaluated live nodes
     - diverged: a few losses that are NaN or infinity: (table, index of the cycle, node)
     """
 
@@ -82,8 +91,8 @@ class _Survey:
     seconds: np.ndarray = field(default_factory=lambda: np.zeros(len(PHASES)))
     live: list[int] = field(default_factory=list)
     hubs: list[int] = field(default_factory=list)
-    judged: list[int] = field(default_factory=list)
-    accuracy: list[float] = field(default_factory=list)
+    evaluated: list[int] = field(default_factory=list)
+    score: list[float] = field(default_factory=list)
     diverged: list[tuple[str, int, int]] = field(default_factory=list)
     diverged_count: int = 0
 
@@ -106,30 +115,26 @@ def _survey(file: h5py.File) -> _Survey:
 
 
 def _blocks(group: h5py.Group) -> Iterator[slice]:
-    """Ranges of cycles of about BLOCK_BYTES that consist of whole chunks."""
-    tables = [table for table in group.values() if table.ndim > 1]
-    row_bytes = sum(int(np.prod(table.shape[1:])) * table.dtype.itemsize for table in tables)
-    longest = max(table.chunks[0] if table.compression else 1 for table in tables)
-    step = max(1, BLOCK_BYTES // max(1, row_bytes) // longest) * longest
-    for start in range(0, tables[0].shape[0], step):
-        yield slice(start, start + step)
+    """Ranges of cycles."""
+    for start, stop in row_ranges([table for table in group.values() if table.ndim > 1]):
+        yield slice(start, stop)
 
 
 def _survey_learning(survey: _Survey, group: h5py.Group, block: slice) -> None:
     alive = group["alive"][block] != 0
-    accuracy, loss = group["accuracy"][block], group["loss"][block]
-    judged = alive & ~np.isnan(accuracy)
+    score, loss = main_values(group, block), group["loss"][block]
+    evaluated = alive & ~np.isnan(score)
     survey.live += alive.sum(axis=1).tolist()
     survey.hubs += (alive & (group["is_hub"][block] != 0)).sum(axis=1).tolist()
-    counts = judged.sum(axis=1)
-    survey.judged += counts.tolist()
-    totals = np.where(judged, accuracy, 0.0).sum(axis=1, dtype=np.float64)
-    survey.accuracy += np.divide(
+    counts = evaluated.sum(axis=1)
+    survey.evaluated += counts.tolist()
+    totals = np.where(evaluated, score, 0.0).sum(axis=1, dtype=np.float64)
+    survey.score += np.divide(
         totals, counts, out=np.full(len(counts), np.nan), where=counts > 0
     ).tolist()
     trained = alive & (group["trained"][block] != 0)
     for what, wrong in (
-        ("loss", judged & ~np.isfinite(loss)),
+        ("loss", evaluated & ~np.isfinite(loss)),
         ("train_loss", trained & ~np.isfinite(group["train_loss"][block])),
     ):
         survey.diverged_count += int(wrong.sum())
@@ -140,7 +145,7 @@ def _survey_learning(survey: _Survey, group: h5py.Group, block: slice) -> None:
 # Decide on the verdict.
 
 
-def _reasons(file: h5py.File, survey: _Survey) -> list[str]:
+def _reasons(file: h5py.File, survey: _Survey, diverged: list[str]) -> list[str]:
     # After an interruption or the death of a rank, the parts end at different points. Then
     # different sums are normal.
     unbalanced = (
@@ -151,18 +156,15 @@ def _reasons(file: h5py.File, survey: _Survey) -> list[str]:
         *_unfinished(file),
         *unbalanced,
         *_contradictions(file),
-        *_diverged(file, survey),
+        *diverged,
     ]
     return bounded([*found, *(f"audit: {reason}" for reason in file.attrs["audit_reasons"])])
 
 
 def _killed(file: h5py.File) -> np.ndarray:
     """Which ranks were killed while the others continued: bool [ranks]."""
-    return (
-        file["ranks/killed"][:] == 1
-        if "killed" in file["ranks"]
-        else np.zeros(len(file["ranks/state"]), bool)
-    )
+    killed = file["ranks"].get("killed", np.zeros(len(file["ranks/state"])))
+    return killed[:] == 1
 
 
 def _incomplete(file: h5py.File) -> list[str]:
@@ -175,12 +177,9 @@ def _incomplete(file: h5py.File) -> list[str]:
         if (ranks := np.flatnonzero(states == RANK_STATES.index(state))).size:
             found.append(f"{_named('rank', ranks)} {text}")
     # This table exists since version 1.5, and only if a part is damaged.
-    known = file["ranks/damage"][:].tolist() if "damage" in file["ranks"] else []
-    found += [
-        f"the part of rank {rank} {what.decode(errors='replace')}"
-        for rank, what in enumerate(known)
-        if what
-    ]
+    for rank, what in enumerate(file["ranks"].get("damage", np.zeros(0))[:].tolist()):
+        if what:
+            found.append(f"the part of rank {rank} {what.decode(errors='replace')}")
     if (lost := file.attrs["nodes"] - int(counts.sum())) > 0:
         found.append(f"{lost} of {file.attrs['nodes']} nodes are in no part")
     if not file.attrs["complete"]:
@@ -249,37 +248,22 @@ def _contradictions(file: h5py.File) -> list[str]:
     return [f"group {_list(list(wrong))} is reported with different members"] if wrong else []
 
 
-def _diverged(file: h5py.File, survey: _Survey) -> list[str]:
-    """Losses that are NaN or infinity.
+def _diverged(file: h5py.File, survey: _Survey) -> tuple[list[str], list[str]]:
+    """Losses that are NaN or infinity, as reasons for INVALID or as notes.
 
-    They do not count after a Byzantine node has been active, since attacks can destroy models.
+    They are notes after a Byzantine node has been active, since attacks can destroy models.
     """
-    return [] if _notes(file, survey) else _losses(file, survey)
-
-
-def _notes(file: h5py.File, survey: _Survey) -> list[str]:
-    """Remarks about the run that do not affect the verdict."""
     if not survey.diverged:
-        return []
-    cycle = int(file["cycles/cycle"][min(row for _, row, _ in survey.diverged)])
-    return (
-        [f"{one}, after there were Byzantine nodes" for one in _losses(file, survey)]
-        if liars.has_lied(file, cycle)
-        else []
-    )
-
-
-def _losses(file: h5py.File, survey: _Survey) -> list[str]:
-    if not survey.diverged:
-        return []
+        return [], []
     cycles = file["cycles/cycle"]
     what, row, node = survey.diverged[0]
-    return [
-        (
-            f"{survey.diverged_count} losses of live nodes are not finite, the first is {what} of "
-            f"node {node} in cycle {cycles[row]}"
-        )
-    ]
+    text = (
+        f"{survey.diverged_count} losses of live nodes are not finite, the first is {what} of "
+        f"node {node} in cycle {cycles[row]}"
+    )
+    if _had_byzantine(file, cycles[min(row for _, row, _ in survey.diverged)]):
+        return [], [f"{text}, after there were Byzantine nodes"]
+    return [text], []
 
 
 def _named(word: str, numbers: Sequence[int] | np.ndarray) -> str:
@@ -304,56 +288,66 @@ def _figures(file: h5py.File, survey: _Survey) -> list[FigureOfMerit]:
         | _deaths(file)
         | _work(file, survey)
         | _groups(file)
-        | liars.figures(file)
     )
+    if _had_byzantine(file, np.inf):
+        values |= _honest_learning(file) | _honest_hubs(file)
     return [
-        FigureOfMerit(name, float(values[name]), unit)
-        for name, (unit, _) in FIGURES.items()
+        FigureOfMerit(name, float(values[name]), one.unit)
+        for name, one in figures_of(scores_of(file["cycles"]), goals_of(file)).items()
         if name in values
     ]
 
 
 def _learning(file: h5py.File, survey: _Survey) -> dict[str, float]:
-    evaluated = np.flatnonzero(survey.judged)
+    evaluated = np.flatnonzero(survey.evaluated)
     if not evaluated.size:
         return {}
     group, row = file["cycles"], int(evaluated[-1])
-    accuracy, loss = (
-        group["accuracy"][row].astype(np.float64),
+    score, loss = (
+        main_values(group, row).astype(np.float64),
         group["loss"][row].astype(np.float64),
     )
-    judged = (group["alive"][row] != 0) & ~np.isnan(accuracy)
-    accuracy, loss = accuracy[judged], loss[judged]
-    found = {}
+    scored = (group["alive"][row] != 0) & ~np.isnan(score)
+    score, loss = score[scored], loss[scored]
+    found, (main, *others) = {}, scores_of(group)
     if survey.live[-1]:  # otherwise no node has a model
-        found = {
-            "accuracy_mean": accuracy.mean(),
-            "accuracy_std": accuracy.std(),
-            "accuracy_min": accuracy.min(),
-            "loss_mean": loss.mean(),
-        }
+        with np.errstate(invalid="ignore"):  # infinite scores of models that have diverged
+            found = _of_nodes(main, score) | {"loss_mean": loss.mean()}
+            for place, other in enumerate(others, 1):
+                values = group["scores"][row, :, place].astype(np.float64)[scored]
+                values = values[~np.isnan(values)]  # of nodes without test samples of their own
+                if values.size:
+                    found |= _of_nodes(other, values)
         # This table exists since version 1.3. It is NaN if the test set has none of a node's
         # classes.
-        own = (
-            group["own_accuracy"][row].astype(np.float64)[judged]
-            if "own_accuracy" in group
-            else np.array([])
-        )
-        if np.isfinite(own).any():
-            found["own_accuracy_mean"] = np.nanmean(own)
-    cycles, means = group["cycle"][:], np.array(survey.accuracy)
-    for target in ACCURACY_TARGETS:
-        # Accuracies are float32, so a mean of 0.9 can be slightly smaller or larger.
-        reached = evaluated[means[evaluated] >= float(target) - 1e-7]
+        if "own_accuracy" in group:
+            own = group["own_accuracy"][row].astype(np.float64)[scored]
+            if np.isfinite(own).any():
+                found["own_accuracy_mean"] = np.nanmean(own)
+                if has_owners(file):
+                    found["own_accuracy_min"] = np.nanmin(own)
+    cycles, means = group["cycle"][:], np.array(survey.score)
+    for target in goals_of(file):
+        reached = evaluated[main.reached(means[evaluated], float(target))]
         if reached.size:
             found[f"cycles_to_{target}"] = cycles[reached[0]]
     return found
 
 
+def _of_nodes(score: StoredScore, values: np.ndarray) -> dict[str, float]:
+    """Mean, standard deviation and worst value of a score over nodes."""
+    worst = values.min() if score.higher_is_better else values.max()
+    return {
+        f"{score.name}_mean": values.mean(),
+        f"{score.name}_std": values.std(),
+        f"{score.name}_{score.worst_name}": worst,
+    }
+
+
 def _hubs(file: h5py.File) -> dict[str, float]:
     """Cycles until there were enough common hubs, if they were counted."""
     group, wanted = file["cycles"], int(file.attrs["hub_count"])
-    counted = group["common_hubs"][:] if "common_hubs" in group else np.array([], np.int32)
+    counted = group.get("common_hubs", np.zeros(0, np.int32))[:]
     reached = np.flatnonzero(counted >= wanted) if wanted else np.array([])
     return {"cycles_to_hubs": float(group["cycle"][reached[0]])} if reached.size else {}
 
@@ -366,7 +360,7 @@ def _simulated(file: h5py.File, survey: _Survey, learnt: dict[str, float]) -> di
     In lockstep and in files before version 1.6 there are none.
     """
     group = file["cycles"]
-    times = group["time_s"][:] if "time_s" in group else np.array([])
+    times = group.get("time_s", np.zeros(0))[:]
     if not np.isfinite(times).any():
         return {}
     cycles, found = group["cycle"][:], {}
@@ -389,18 +383,18 @@ def _simulated(file: h5py.File, survey: _Survey, learnt: dict[str, float]) -> di
 
 
 def _recovery(file: h5py.File, survey: _Survey, times: np.ndarray) -> dict[str, float]:
-    """Time until the accuracy was as high as before the faults.
+    """Time until the main score was as good as before the faults.
 
     Empty if this was not reached, or if there were no faults.
     """
-    cycles, means = file["cycles/cycle"][:], np.array(survey.accuracy)
+    cycles, means = file["cycles/cycle"][:], np.array(survey.score)
     hit = file["faults/cycle"][:][file["faults/kind"][:] != b"none"]
-    judged = np.flatnonzero(survey.judged)
-    before = judged[cycles[judged] < hit.min()] if hit.size else judged[:0]
+    evaluated = np.flatnonzero(survey.evaluated)
+    before = evaluated[cycles[evaluated] < hit.min()] if hit.size else evaluated[:0]
     if not before.size:
         return {}
-    after = judged[cycles[judged] >= hit.max()]
-    back = after[means[after] >= means[before[-1]] - 1e-7]
+    after = evaluated[cycles[evaluated] >= hit.max()]
+    back = after[scores_of(file["cycles"])[0].reached(means[after], means[before[-1]])]
     return (
         {"recovery_s": float(times[back[0]] - times[cycles == hit.max()][0])} if back.size else {}
     )
@@ -420,7 +414,7 @@ def _deaths(file: h5py.File) -> dict[str, float]:
         ("noticed_ms", "noticed_us", np.max),
         ("healed_ms", "healed_us", np.min),
     ):
-        ticks = ranks[fact][:][~killed] if fact in ranks else np.zeros(0, np.int64)
+        ticks = ranks.get(fact, np.zeros(len(killed), np.int64))[:][~killed]
         if (ticks > first).any():
             found[name] = float(last(ticks[ticks > first]) - first) / 1000
     return found
@@ -431,7 +425,7 @@ def _work(file: h5py.File, survey: _Survey) -> dict[str, float]:
     if not len(cycles):
         return {}
     found: dict[str, float] = {"live_nodes": survey.live[-1], "hubs": survey.hubs[-1]}
-    walls = file["ranks/wall_s"][:] if "wall_s" in file["ranks"] else np.array([])
+    walls = file["ranks"].get("wall_s", np.zeros(0))[:]
     wall_s = float(np.nanmax(walls)) if np.isfinite(walls).any() else 0.0
     if wall_s > 0:
         found |= {"wall_s": wall_s, "cycles_per_s": len(cycles) / wall_s}
@@ -459,9 +453,7 @@ def _groups(file: h5py.File) -> dict[str, float]:
         [group[name][:].astype(np.int64) for name in ("cycle", "attempt", "epoch")], axis=1
     )
     outcome, reused = group["outcome"][:], group["reused"][:] != 0
-    averaged = (outcome == GROUP_OUTCOMES.index("averaged")) | (
-        outcome == GROUP_OUTCOMES.index("empty")
-    )
+    averaged = np.isin(outcome, [GROUP_OUTCOMES.index(one) for one in ("averaged", "empty")])
     chosen = {
         "groups_created": averaged & ~reused,
         "groups_reused": averaged & reused,
@@ -474,3 +466,88 @@ def _groups(file: h5py.File) -> dict[str, float]:
     split = outcome == GROUP_OUTCOMES.index("split")
     keys[:, 2] = group["coordinator"][:]
     return found | ({"groups_split": len(np.unique(keys[split], axis=0))} if split.any() else {})
+
+
+# Byzantine nodes, and figures of merit of the others.
+
+_BYZANTINE, _ENDED = Byzantine.name.encode(), ATTACK_ENDED.encode()
+
+
+def byzantine_nodes(file: h5py.File, cycle: int) -> np.ndarray:
+    """Ids of the nodes that are Byzantine at the end of a cycle, ascending.
+
+    A node that replaces another one is not Byzantine.
+    """
+    faults = file["faults"]
+    found: set[int] = set()
+    for when, node, kind, detail in zip(
+        *(faults[name][:].tolist() for name in ("cycle", "node", "kind", "detail")), strict=True
+    ):
+        if when > cycle:
+            break
+        if kind == _BYZANTINE and detail != _ENDED:
+            found.add(node)
+        elif kind in (_BYZANTINE, b"churn"):
+            found.discard(node)
+    return np.array(sorted(found), np.int64)
+
+
+def _had_byzantine(file: h5py.File, cycle: float) -> bool:
+    """Whether there has been a Byzantine node by the end of the cycle."""
+    faults = file["faults"]
+    return bool(((faults["kind"][:] == _BYZANTINE) & (faults["cycle"][:] <= cycle)).any())
+
+
+def _honest(file: h5py.File, row: int) -> np.ndarray:
+    """Whether each node is alive and not Byzantine: bool [nodes].
+
+    - row: index in /cycles
+    """
+    found: np.ndarray = file["cycles/alive"][row] != 0
+    found[byzantine_nodes(file, int(file["cycles/cycle"][row]))] = False
+    return found
+
+
+def _honest_learning(file: h5py.File) -> dict[str, float]:
+    main = scores_of(file["cycles"])[0]
+    for row in range(file["cycles/accuracy"].shape[0] - 1, -1, -1):
+        scores = main_values(file["cycles"], row)
+        if not np.isnan(scores).all():
+            chosen = _honest(file, row) & ~np.isnan(scores)
+            if not chosen.any():
+                return {}
+            figures = _of_nodes(main, scores[chosen].astype(np.float64))
+            del figures[f"{main.name}_std"]
+            found = {f"honest_{name}": one for name, one in figures.items()}
+            if "backdoor_success" in file["cycles"]:  # since version 1.9
+                success = file["cycles/backdoor_success"][row][chosen].astype(np.float64)
+                if np.isfinite(success).all():
+                    found["backdoor_success_mean"] = success.mean()
+            return found
+    return {}
+
+
+def _honest_hubs(file: h5py.File) -> dict[str, float]:
+    """Number of hubs that all nodes that are not Byzantine know, and of Byzantine ones among them.
+
+    Such a hub is in the views of all these nodes, as recorded last.
+    """
+    overlay = file["overlay"]
+    if not overlay["views"].shape[0]:
+        return {}
+    cycle = int(overlay["cycle"][-1])
+    correct = np.flatnonzero(
+        _honest(file, int(np.flatnonzero(file["cycles/cycle"][:] == cycle)[0]))
+    )
+    views = overlay["views"][-1][correct]
+    known = [np.unique(view[view >= 0]) for view in views]
+    counts = (
+        np.bincount(np.concatenate(known), minlength=file["cycles/alive"].shape[1])
+        if known
+        else np.zeros(0, np.int64)
+    )
+    common = np.flatnonzero(counts == len(correct)) if len(correct) else np.zeros(0, np.int64)
+    return {
+        "common_hubs": len(common),
+        "lying_hubs": len(np.intersect1d(common, byzantine_nodes(file, cycle))),
+    }

@@ -9,10 +9,10 @@ from typing import NamedTuple
 import h5py
 
 from healmpi.results import integrity
-from healmpi.results.files import open_file, open_results, refuse_foreign_bytes
 from healmpi.results.folder import PartsFolder
-from healmpi.results.heaps import check_heaps
-from healmpi.results.schema import PART_SCHEMA, ResultsError
+from healmpi.results.parts import check_part
+from healmpi.results.reader import open_results, schema_of
+from healmpi.results.schema import PART_FILES, PART_SCHEMA, ResultsError
 
 
 class Finding(NamedTuple):
@@ -51,28 +51,19 @@ def look(path: Path) -> Iterator[Finding]:
 
 def _finding(path: Path) -> Finding:
     try:
-        return Finding(True, f"{path}: {_part(path) if is_part(path) else _whole(path)}")
+        return Finding(True, f"{path}: {check_part(path) if is_part(path) else _whole(path)}")
     except ResultsError as error:
         return Finding(False, str(error))
 
 
 def is_part(path: Path) -> bool:
     """Whether a file is the part of a rank, by its place or by its attributes."""
-    if path.match(PartsFolder.part_names) and PartsFolder.owner(path.absolute().parent) is not None:
+    if path.match(PART_FILES) and PartsFolder.owner(path.absolute().parent) is not None:
         return True
     try:
-        refuse_foreign_bytes(path)
-        check_heaps(path)
-        with open_file(path, "r") as file:
-            return integrity.root_text(file, "schema") == PART_SCHEMA
+        return schema_of(path) == PART_SCHEMA
     except (ResultsError, *integrity.FAULTS):
         return False
-
-
-def _part(path: Path) -> str:
-    from healmpi.results.part_integrity import check_part
-
-    return check_part(path)
 
 
 def _whole(path: Path) -> str:

@@ -3,42 +3,44 @@
     static facts, partition | block of cycles | block of cycles | ... | final facts, `finished`
                             ^ flushed         ^ flushed               ^ flushed
 
-Datasets are longer than the recorded data (growing.py). The dataset `committed` contains the number
-of valid rows and is written after the rows are on disk. All data are part of a chain of SHA-256
-(part_integrity.py).
+Datasets are longer than the recorded data, see `Growing`. The dataset `committed` contains the
+number of valid rows and is written after the rows are on disk. All data are part of a chain of
+SHA-256 (part_integrity.py).
 """
 
 from __future__ import annotations
 
+import contextlib
 import errno
+import functools
+import math
 import os
 import shutil
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import h5py
 import numpy as np
+from h5py import h5d, h5p, h5s
 
 from healmpi.config import hash_of
 from healmpi.messages import Kind
-from healmpi.results.files import (
-    close_trimmed,
-    open_file,
-    reason_array,
-    reserve,
+from healmpi.results.integrity import (
+    FAULTS,
+    Damage,
+    digest,
+    first_line,
+    set_attributes,
     storable,
-    text_array,
+    types_of,
 )
-from healmpi.results.growing import Growing
-from healmpi.results.integrity import FAULTS, Damage, first_line
-from healmpi.results.part_checks import GROWING, growing_shape
 from healmpi.results.part_integrity import (
     END_ATTRIBUTES,
     END_DIGEST,
     FLUSHES,
     ROW,
-    Head,
-    array_digest,
     chain_again,
     end_digest,
     first_row,
@@ -46,6 +48,8 @@ from healmpi.results.part_integrity import (
     heads,
     next_row,
 )
+from healmpi.results.parts import examine, growing_shape
+from healmpi.results.reader import open_file
 from healmpi.results.rows import CycleRows, FaultRow, GroupRow
 from healmpi.results.schema import (
     CLASS_HITS,
@@ -54,11 +58,14 @@ from healmpi.results.schema import (
     DIGEST_BYTES,
     FAULT_COLUMNS,
     GROUP_COLUMNS,
+    GROWING,
     OF_ALL,
     PART_SCHEMA,
     PHASES,
     SCHEMA_VERSION,
+    SIMULATED,
     Column,
+    bounded,
     column,
     fixed,
 )
@@ -80,6 +87,167 @@ class; and int [classes], the same for the test set.
 """
 
 
+# Write to HDF5 files. merged_file.py uses these functions, too.
+
+METADATA_BYTES = 512 * 1024
+"""Space for HDF5's own structures when a file grows: indices of all tables, object headers."""
+
+
+BLOCK_BYTES = 64 * 1024 * 1024
+"""Size of the part of a table that is in memory at a time."""
+
+
+def row_ranges(tables: Sequence[h5py.Dataset]) -> Iterator[tuple[int, int]]:
+    """Ranges of rows for tables of equal length, about BLOCK_BYTES for all tables together.
+
+    A range consists of whole chunks, so that each chunk is compressed only once.
+    """
+    row_bytes = sum(int(np.prod(table.shape[1:])) * table.dtype.itemsize for table in tables)
+    # A small table is a single chunk, which stays in memory.
+    longest = max(table.chunks[0] if table.compression else 1 for table in tables)
+    step = max(1, BLOCK_BYTES // max(1, row_bytes) // longest) * longest
+    rows = tables[0].shape[0]
+    for start in range(0, rows, step):
+        yield start, min(rows, start + step)
+
+
+def reserve(file: h5py.File, growth_bytes: int) -> None:
+    """Reserve disk space before the file grows.
+
+    Raises OSError if the disk is full or a quota or size limit is reached. If a write fails inside
+    HDF5 instead, the file can no longer be opened, since it claims a length that it does not have,
+    and the process may crash when it exits.
+    """
+    size = file.id.get_filesize()
+    try:
+        os.posix_fallocate(
+            file.id.get_vfd_handle(), size, growth_bytes + growth_bytes // 64 + METADATA_BYTES
+        )
+    except OSError as error:
+        raise OSError(error.errno, error.strerror, file.filename) from None
+
+
+_END_AT = {0: 40, 1: 44, 2: 28, 3: 28}
+"""Where a superblock of each version stores the file's length (HDF5 specification, II.A)."""
+
+
+def close_trimmed(file: h5py.File, path: Path) -> None:
+    """Flush and close the file, and release reserved space that was not needed. Raises OSError."""
+    file.flush()
+    file.close()
+    with path.open("rb") as stream:
+        start = stream.read(64)
+    os.truncate(path, int.from_bytes(start[_END_AT[start[8]] :][:8], "little"))
+
+
+def create_table(
+    group: h5py.Group,
+    name: str,
+    dtype: np.dtype,
+    shape: tuple[int, ...],
+    chunk: tuple[int, ...] | None = None,
+    missing: float | bytes | None = None,
+    filters: int = 0,
+    grows: bool = False,
+) -> h5py.Dataset:
+    """The same as `group.create_dataset`, in half the time.
+
+    - chunk, missing, filters: see `_creation`
+    - grows: whether rows can be appended
+    """
+    space = h5s.create_simple(shape, (h5s.UNLIMITED, *shape[1:]) if grows else None)
+    creation = _creation(chunk, missing, filters)
+    made = h5d.create(group.id, name.encode(), types_of(dtype)[0], space, creation)
+    return h5py.Dataset(made)
+
+
+CHECKED, COMPRESSED = 1, 2
+
+
+@functools.cache
+def _creation(
+    chunk: tuple[int, ...] | None, missing: float | bytes | None, filters: int
+) -> h5p.PropDCID:
+    """How a table is stored.
+
+    - chunk: shape of a chunk; None: the table is stored in one piece
+    - missing: value of rows that are not written; None: 0 or an empty text
+    - filters: CHECKED, with a checksum (fletcher32); COMPRESSED; or the sum of both
+    """
+    found = h5p.create(h5p.DATASET_CREATE)
+    found.set_obj_track_times(False)
+    if chunk is not None:
+        found.set_chunk(chunk)
+    if filters & COMPRESSED:
+        found.set_shuffle()
+        found.set_deflate(1)
+    if filters & CHECKED:
+        found.set_fletcher32()
+    if missing is not None:
+        found.set_fill_value(np.array(missing))
+    return found
+
+
+def text_array(texts: Sequence[str]) -> np.ndarray:
+    """Texts as an attribute: an array of strings of any length."""
+    return np.array([storable(text) for text in texts], dtype=h5py.string_dtype())
+
+
+def reason_array(reasons: Sequence[str]) -> np.ndarray:
+    """Sentences for the user as an attribute, limited in number and length."""
+    return text_array(bounded(reasons))
+
+
+class Growing:
+    """Appends rows to a table of a part file.
+
+    Tables grow by whole chunks, so that most flushes do not change HDF5's own structures. Properties
+    of the table are stored here, since HDF5 takes longer to return a shape than to write a few rows.
+
+    - table: an open dataset with chunks
+    """
+
+    def __init__(self, table: h5py.Dataset):
+        self.table, self._id, self._dtype = table, table.id, table.dtype
+        (self._length, *row), (self._chunk, *pieces) = table.shape, table.chunks
+        self._row = tuple(row)
+        whole = (-(-length // piece) * piece for length, piece in zip(row, pieces, strict=True))
+        self._chunk_bytes = self._chunk * math.prod(whole) * self._dtype.itemsize
+
+    def growth_bytes(self, start: int, rows: int) -> int:
+        """Number of bytes by which the file grows if rows are written from row `start` on."""
+        return (
+            max(0, -(-(start + rows) // self._chunk) - self._length // self._chunk)
+            * self._chunk_bytes
+        )
+
+    def put(self, start: int, block: np.ndarray) -> np.ndarray:
+        """Write rows from row `start` on.
+
+        Returns the written data in the type of the table. Raises OSError.
+        """
+        # HDF5 would repeat values to fit another shape, and limit numbers that are too large.
+        assert block.shape[1:] == self._row, (
+            f"{self.table.name}: rows have the shape {block.shape[1:]} instead of {self._row}"
+        )
+        if self._dtype == np.int32 and block.dtype == np.int64:
+            assert not block.size or abs(block).max() < 2**31, (
+                f"{self.table.name}: {abs(block).max()} does not fit"
+            )
+        block, stop = np.ascontiguousarray(block, self._dtype), start + len(block)
+        if stop > self._length:
+            self._length = -(-stop // self._chunk) * self._chunk
+            self.table.resize(self._length, axis=0)
+        if len(block):
+            space = self._id.get_space()
+            space.select_hyperslab((start, *(0 for _ in self._row)), block.shape)
+            self._id.write(h5py.h5s.create_simple(block.shape), space, block)
+        return block
+
+
+# Write a part.
+
+
 class PartWriter:
     """Writes the part file of a rank."""
 
@@ -87,12 +255,6 @@ class PartWriter:
     _groups: list[GroupRow]
     _faults: list[FaultRow]
     _last_cycle: int | None
-    _tables: dict[str, Growing]
-    _heads: list[Head]
-    _flushes: Growing
-    _committed: h5py.Dataset
-    _flushed: int
-    _last_row: np.ndarray
 
     def __init__(
         self,
@@ -115,6 +277,7 @@ class PartWriter:
         partition: Partition | None = None,
         run_id: str = "",
         config_changed: str = "{}",
+        scores: Sequence[tuple[str, str, bool]] = (),
     ):
         """Create the file, write everything that is known before the first cycle, and flush it.
 
@@ -127,6 +290,7 @@ class PartWriter:
         - partition: the training samples of the nodes; None: nothing is learned
         - run_id: id that all parts of a run share
         - config_changed: options that differ from their defaults, as canonical JSON
+        - scores: name, unit and `higher_is_better` of each score in CycleRows.scores
 
         Raises ValueError if the nodes are not consecutive, FileExistsError if the part exists, and
         OSError if it cannot be written.
@@ -134,31 +298,38 @@ class PartWriter:
         if list(nodes) != list(range(nodes[0], nodes[0] + len(nodes))):
             raise ValueError(f"a rank hosts nodes with consecutive ids, not {list(nodes)}")
         path.parent.mkdir(exist_ok=True)
-        self._begin(path, "x", len(nodes), flush_every)
-        self._reserve_start(4 * len(config_json + config_toml) + _partition_bytes(partition))
+        self._count, self._flush_every = len(nodes), flush_every
+        self._begin(path, "x")
+        indices, label_counts, _ = partition or ((), np.zeros(0), None)
+        samples = sum(map(len, indices)) + len(indices) + label_counts.size
+        try:
+            self._reserve(4 * len(config_json + config_toml) + 8 * samples)
+        except OSError:
+            self._file.close()
+            self._path.unlink()
+            raise
         attrs = {"rank": rank, "ranks": ranks, "first_node": nodes[0], "node_count": len(nodes), "total_nodes": total_nodes,
                  "view_size": view_size, "hub_count": hub_count, "config_hash": config_hash, "run_id": run_id,
                  "title": title, "scenario": scenario, "kinds": text_array([kind.name for kind in kinds]),
-                 "kinds_carrying_models": text_array([kind.name for kind in kinds if kind.carries_model])}  # fmt: skip
-        self._file.attrs.update({"schema": PART_SCHEMA, "schema_version": SCHEMA_VERSION} | attrs)
-        self._file.create_group("config").attrs.update(
-            {"json": config_json, "toml": config_toml, "changed": config_changed}
+                 "kinds_carrying_models": text_array([kind.name for kind in kinds if kind.carries_model]),
+                 "scores": text_array([name for name, _, _ in scores]), "score_units": text_array([unit for _, unit, _ in scores]),
+                 "scores_to_maximize": text_array([name for name, _, higher in scores if higher])}  # fmt: skip
+        set_attributes(
+            self._file, {"schema": PART_SCHEMA, "schema_version": SCHEMA_VERSION} | attrs
         )
-        self._file.create_group("provenance").attrs.update(
-            {name: storable(value) for name, value in provenance.items()}
+        set_attributes(
+            self._file.create_group("config"),
+            {"json": config_json, "toml": config_toml, "changed": config_changed},
+        )
+        set_attributes(
+            self._file.create_group("provenance"),
+            {name: storable(value) for name, value in provenance.items()},
         )
         digests = self._write_partition(partition)
         classes = 0 if partition is None else len(partition[2])
-        self._create_tables(
-            {
-                "node": len(nodes),
-                "phase": len(PHASES),
-                "kind": len(kinds),
-                "slot": view_size,
-                "label": classes,
-            },
-            digests,
-        )
+        widths = {"node": len(nodes), "phase": len(PHASES), "kind": len(kinds)}
+        widths |= {"slot": view_size, "label": classes, "score": len(scores)}
+        self._create_tables(widths, digests)
         self._file.flush()
 
     @classmethod
@@ -181,9 +352,8 @@ class PartWriter:
         """
         writer = cls.__new__(cls)
         try:
-            writer._begin(path, "r+", len(nodes), flush_every)
-            writer._done, writer._last_cycle = dict(done), last_cycle
-            writer._go_back()
+            writer._count, writer._flush_every = len(nodes), flush_every
+            writer._open_again(path, done, last_cycle)
             if config is not None and any(
                 writer._file["config"].attrs.get(name) != text for name, text in config.items()
             ):
@@ -207,46 +377,38 @@ class PartWriter:
         return self.progress(), self._last_cycle
 
     def write_again(self, mark: tuple[dict[str, int], int | None], cycles: Iterable[Cycle]) -> None:
-        """Replace everything written since `mark` by other values.
-
-        If the process is killed meanwhile, the part contains either the old or the new values.
-        Raises OSError.
-        """
+        """Replace everything written since `mark` by other values. Raises OSError."""
         self.flush()
-        place, copy = self._path, self._path.with_name(f"{self._path.name}.new")
-        self._file.close()
-        shutil.copyfile(place, copy)
-        self._open_again(copy, *mark)
-        for rows, groups, faults in cycles:
-            self.append(rows, groups, faults)
-        done = self.mark()
-        self._file.close()
-        os.replace(copy, place)
-        self._open_again(place, *done)
+        with self._copied() as copy:
+            self._open_again(copy, *mark)
+            for rows, groups, faults in cycles:
+                self.append(rows, groups, faults)
+            self.flush()
 
     def _configure(self, config: Mapping[str, str]) -> None:
-        """Replace the configuration.
-
-        If the process is killed meanwhile, the part contains either the old or the new one. Raises
-        OSError.
-        """
-        place, copy, done = (
-            self._path,
-            self._path.with_name(f"{self._path.name}.new"),
-            (dict(self._done), self._last_cycle),
-        )
-        self._file.close()
-        shutil.copyfile(place, copy)
-        with open_file(copy, "r+") as file:
+        """Replace the configuration. Raises OSError."""
+        with self._copied() as copy, open_file(copy, "r+") as file:
             file["config"].attrs.update(config)
             file.attrs["config_hash"] = hash_of(config["json"])
             chain_again(file, self._flushed)
+
+    @contextlib.contextmanager
+    def _copied(self) -> Iterator[Path]:
+        """Context manager: a copy of the part, which replaces it at the end.
+
+        If the process is killed meanwhile, the part has either the old or the new contents.
+        """
+        place, copy = self._path, self._path.with_name(f"{self._path.name}.new")
+        self._file.close()
+        shutil.copyfile(place, copy)
+        yield copy
+        self._file.close()
         os.replace(copy, place)
-        self._open_again(place, *done)
+        self._open_again(place, self._done, self._last_cycle)
 
     def _open_again(self, path: Path, done: Mapping[str, int], last_cycle: int | None) -> None:
         """Open the part in an earlier state."""
-        self._begin(path, "r+", self._count, self._flush_every)
+        self._begin(path, "r+")
         self._done, self._last_cycle = dict(done), last_cycle
         self._go_back()
 
@@ -278,17 +440,11 @@ class PartWriter:
         # Tables without a width do not exist, for example if the run sends no messages.
         blocks = {name: block for name, block in blocks.items() if name in self._tables}
         places = {name: self._done[GROWING[name].in_parts] for name in blocks}
-        self._reserve(
-            CHUNK_BYTES
-            + sum(
-                self._tables[name].growth_bytes(places[name], len(block))
-                for name, block in blocks.items()
-            )
+        growth = (
+            self._tables[name].growth_bytes(places[name], len(blocks[name])) for name in blocks
         )
-        blocks = {
-            name: self._tables[name].put(places[name], block) for name, block in blocks.items()
-        }
-        self._commit(blocks)
+        self._reserve(CHUNK_BYTES + sum(growth))
+        self._commit({name: self._tables[name].put(places[name], blocks[name]) for name in blocks})
         self._forget()
 
     def finish(
@@ -322,16 +478,14 @@ class PartWriter:
         written = self._store("models/sha256", [one.encode() for one in digests])
         if models is not None:
             written |= self._store("models/parameters", models)
-        self._file.create_group("facts").attrs.update(
-            {name: storable(value) for name, value in rank_facts.items()}
-        )
-        self._file.attrs["audit"] = reason_array(audit)
-        self._file.attrs.update(
-            {"audited": int(audited), "survivors_finished": int(survivors_finished)}
-        )
-        self._file.attrs[END_DIGEST] = np.bytes_(end_digest(self._file, self._last_row, written))
+        facts = {name: storable(value) for name, value in rank_facts.items()}
+        set_attributes(self._file.create_group("facts"), facts)
+        ending = {"audit": reason_array(audit), "audited": int(audited)}
+        set_attributes(self._file, ending | {"survivors_finished": int(survivors_finished)})
+        end = np.bytes_(end_digest(self._file, self._last_row, written))
+        set_attributes(self._file, {END_DIGEST: end})
         self._file.flush()
-        self._file.attrs["finished"] = 1
+        set_attributes(self._file, {"finished": 1})
         self._file.flush()
 
     def close(self) -> None:
@@ -349,8 +503,8 @@ class PartWriter:
 
     # Create or open the file.
 
-    def _begin(self, path: Path, mode: str, count: int, flush_every: int) -> None:
-        self._path, self._count, self._flush_every = path, count, flush_every
+    def _begin(self, path: Path, mode: str) -> None:
+        self._path = path
         self._done = dict.fromkeys(COMMITTED, 0)
         self._last_cycle = None
         self._forget()
@@ -384,14 +538,6 @@ class PartWriter:
     def _forget(self) -> None:
         self._rows, self._groups, self._faults = [], [], []
 
-    def _reserve_start(self, growth_bytes: int) -> None:
-        try:
-            self._reserve(growth_bytes)
-        except OSError:
-            self._file.close()
-            self._path.unlink()
-            raise
-
     def _reserve(self, growth_bytes: int) -> None:
         try:
             reserve(self._file, growth_bytes)
@@ -408,26 +554,21 @@ class PartWriter:
             return {}
         indices, label_counts, test_counts = partition
         assert len(indices) == len(label_counts) == self._count
-        offsets = np.cumsum([0, *(len(one) for one in indices)])
-        known = {
-            "node_offsets": offsets,
-            "sample_indices": np.concatenate(indices),
-            "label_counts": label_counts,
-            "test_counts": test_counts,
-        }
-        return {
-            path: one
-            for name, values in known.items()
-            for path, one in self._store(f"partition/{name}", values).items()
-        }
+        return (
+            self._store("partition/node_offsets", np.cumsum([0, *map(len, indices)]))
+            | self._store("partition/sample_indices", np.concatenate(indices))
+            | self._store("partition/label_counts", label_counts)
+            | self._store("partition/test_counts", test_counts)
+        )
 
     def _store(self, name: str, values: np.ndarray | Sequence[bytes]) -> dict[str, str]:
         """Write a dataset. Returns its digest by path."""
         self._file[name] = array = np.asarray(values, column(name).dtype)
-        return {name: array_digest(array)}
+        return {name: digest(array)}
 
     def _create_tables(self, widths: Mapping[str, int], digests: Mapping[str, str]) -> None:
         """Create the growing tables. digests: those of the partition."""
+        tables = {}
         for name, one in GROWING.items():
             row = growing_shape(one, widths)
             if 0 in row:
@@ -441,23 +582,21 @@ class PartWriter:
                 rows,
                 *(-(-length // pieces) if axis == 0 else length for axis, length in enumerate(row)),
             )
-            self._file.create_dataset(
-                name, (0, *row), one.dtype, maxshape=(None, *row), chunks=chunk
+            if (group := name.partition("/")[0]) not in self._file:
+                self._file.create_group(group)
+            tables[name] = create_table(
+                self._file, name, np.dtype(one.dtype), (0, *row), chunk, grows=True
             )
-        self._file.create_dataset(
-            FLUSHES, (0, ROW), "<i8", maxshape=(None, ROW), chunks=(FLUSHES_CHUNK_ROWS, ROW)
-        )
-        tables = growing(self._file)
+        chunk = (FLUSHES_CHUNK_ROWS, ROW)
+        create_table(self._file, FLUSHES, np.dtype("<i8"), (0, ROW), chunk, grows=True)
         self._file["committed"] = self._last_row = first_row(self._file, digests, tables)
         self._keep_tables_open(tables)
         self._put_flush(0)
 
     def _keep_tables_open(self, tables: Mapping[str, h5py.Dataset]) -> None:
         # Looking up a dataset takes as long as writing it.
-        self._tables, self._heads = (
-            {name: Growing(table) for name, table in tables.items()},
-            heads(tables),
-        )
+        self._tables = {name: Growing(table) for name, table in tables.items()}
+        self._heads = heads(tables)
         self._flushes, self._committed = Growing(self._file[FLUSHES]), self._file["committed"]
 
     def _go_back(self) -> None:
@@ -487,26 +626,16 @@ class PartWriter:
     # Collect the new rows of each table.
 
     def _cycle_blocks(self) -> dict[str, np.ndarray]:
-        rows = self._rows
-        blocks = {
-            f"cycles/{name}": np.array([getattr(one, name) for one in rows])
-            for name in ("cycle", *OF_ALL)
-        }
-        return blocks | {
-            f"cycles/{one.name}": np.stack([row.column(one.name) for row in rows])
-            for one in (*CYCLE_COLUMNS, CLASS_HITS)
+        names = ("cycle", *OF_ALL, *(one.name for one in CYCLE_COLUMNS), CLASS_HITS.name)
+        return {
+            f"cycles/{name}": np.stack([row.column(name) for row in self._rows]) for name in names
         }
 
     def _view_blocks(self) -> dict[str, np.ndarray]:
         views = {one.cycle: one.views for one in self._rows if one.views is not None}
-        return (
-            {
-                "overlay/cycle": np.array(list(views)),
-                "overlay/views": np.stack(list(views.values())),
-            }
-            if views
-            else {}
-        )
+        if not views:
+            return {}
+        return {"overlay/cycle": np.array([*views]), "overlay/views": np.stack([*views.values()])}
 
     def _group_blocks(self) -> dict[str, np.ndarray]:
         if not self._groups:
@@ -518,21 +647,17 @@ class PartWriter:
         return _column_blocks("faults", FAULT_COLUMNS, self._faults) if self._faults else {}
 
     def _commit(self, blocks: Mapping[str, np.ndarray]) -> None:
-        written = (
-            len(self._rows),
-            sum(one.views is not None for one in self._rows),
-            len(self._groups),
-        )
+        views = sum(one.views is not None for one in self._rows)
         members = sum(one.size for one in self._groups)
-        for name, count in zip(COMMITTED, (*written, members, len(self._faults)), strict=True):
+        written = (len(self._rows), views, len(self._groups), members, len(self._faults))
+        for name, count in zip(COMMITTED, written, strict=True):
             self._done[name] += count
         counts = [self._done[name] for name in COMMITTED]
-        self._last_row = next_row(
-            self._last_row,
-            counts,
-            self._heads,
-            lambda name, start, stop: [blocks[name]] if stop > start else [],
-        )
+
+        def rows(name: str, start: int, stop: int) -> list[np.ndarray]:
+            return [blocks[name]] if stop > start else []
+
+        self._last_row = next_row(self._last_row, counts, self._heads, rows)
         self._put_flush(self._flushed + 1)
         self._write_committed()
 
@@ -558,9 +683,62 @@ def _column_blocks(
     return blocks
 
 
-def _partition_bytes(partition: Partition | None) -> int:
-    return (
-        0
-        if partition is None
-        else 8 * (sum(len(one) for one in partition[0]) + len(partition[0]) + partition[1].size)
+# Complete the part of a killed rank.
+
+
+def finish_dead_rank(
+    path: Path,
+    cycles: Sequence[CycleRows],
+    facts: Mapping[str, int | float | str],
+    audit: Sequence[str],
+    audited: bool,
+    model_size: int,
+) -> None:
+    """Complete the part of a killed rank. Its nodes count as crashed from then on.
+
+    - path: the part file
+    - cycles: all cycles of the run, as a surviving rank recorded them
+    - facts: facts about the killed rank
+    - audit, audited: result of the audit, needed if this is the first rank
+    - model_size: number of floats in a final model; 0: models are not stored
+
+    Raises ResultsError if the part cannot be read, and OSError.
+    """
+    part = examine(path)
+    last = cycles[0].cycle - 1 if part.last_cycle is None else part.last_cycle
+    writer = PartWriter.reopen(
+        path, range(part.first, part.first + part.count), len(cycles), part.committed, last
+    )
+    try:
+        for row in cycles:
+            if row.cycle > last:
+                writer.append(_crashed(row, part.count), [], [])
+        models = np.full((part.count, model_size), np.nan, np.float32) if model_size else None
+        writer.finish(
+            model_digests=[],
+            models=models,
+            rank_facts=facts,
+            audit=audit,
+            audited=audited,
+            survivors_finished=True,
+        )
+    finally:
+        writer.close()
+
+
+def _crashed(row: CycleRows, count: int) -> CycleRows:
+    """The rows of a cycle for `count` crashed nodes.
+
+    - row: the same cycle on another rank
+    """
+    columns: dict[str, Any] = {
+        one.name: np.full((count, *row.column(one.name).shape[1:]), one.missing, one.dtype)
+        for one in CYCLE_COLUMNS
+    }
+    return replace(
+        row,
+        simulated={name: columns.pop(name) for name in SIMULATED},
+        class_hits=np.zeros_like(row.class_hits),
+        views=None if row.views is None else np.full((count, row.views.shape[1]), -1, np.int32),
+        **columns,
     )

@@ -63,7 +63,7 @@ launch() {
         # srun of Slurm 22.05 and 23.02 ignores sbatch's --cpus-per-task. --wait ends the other
         # ranks after one was killed.
         srun) srun --mpi="$mpi_type" --cpus-per-task="$cpus" --wait=60 "${srun_options[@]}" --ntasks="$ranks" "${wrap[@]}" "$@" ;;
-        *) echo "jobs/site.sh: launcher = '$launcher' is not allowed: mpirun or srun" >&2; return 2 ;;
+        *) echo "jobs/site.sh: launcher = '$launcher' is not allowed: expected mpirun or srun" >&2; return 2 ;;
     esac
 }
 
@@ -104,10 +104,10 @@ stoppable() {
     while true; do
         code=0
         wait "$child" || code=$?
-        [ -n "$signalled" ] && [ "$code" -gt 128 ] || break
+        if [ -z "$signalled" ] || [ "$code" -le 128 ]; then break; fi
         signalled=""  # the signal interrupted `wait`, and the run continues
     done
-    trap - USR1
+    trap : USR1  # a late signal must not end this script; the next run knows when the job ends
     remove_ours "$stop"
     if [ "$code" = 75 ]; then again "$stop"; fi
     return "$code"

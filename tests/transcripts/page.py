@@ -11,7 +11,7 @@ from typing import Any
 from transcripts.watching import Names, Notes
 from transcripts.wording import OWN, Wording, ids
 
-from healmpi.algorithms.served import Served
+from healmpi.algorithms.asynchronous_server import AsynchronousServer
 from healmpi.config import Config
 from healmpi.messages import Message, numbered
 from healmpi.results.rows import FaultRow
@@ -79,7 +79,7 @@ class Page:
         cycle = notes.cycle
         self._dead |= {row.node for row in faults if row.kind == "crash"}
         if cycle < 1:
-            self.lines += _wrapped(f"warm-up {cycle:>2}  ", _beliefs(nodes, self._dead), ", ")
+            self.lines += _wrapped(f"warm-up {cycle:>2}  ", _hubs_by_view(nodes, self._dead), ", ")
             if cycle == 0:
                 self.start(nodes, notes.names)
             return
@@ -94,7 +94,7 @@ class Page:
             "with weight"
             if hasattr(chosen.rule_settings, "weighting")
             else "of version"
-            if issubclass(chosen.rule, Served)
+            if issubclass(chosen.rule, AsynchronousServer)
             else "of age"
         )
         wordings = {
@@ -118,18 +118,18 @@ class Page:
     ) -> None:
         """Write the events of a tick. Nodes with equal events share a line."""
         in_round = tick - notes.start >= self._config.chosen.overlay_ticks
-        said: dict[tuple[bool, tuple[str, ...]], list[int]] = {}
+        shown: dict[tuple[bool, tuple[str, ...]], list[int]] = {}
         for node in sorted(node for at, node in notes.moments if at == tick):
             moment = notes.moments[tick, node]
             phrases = tuple(wordings[node].phrases(moment))
             if phrases:
-                hub = in_round and moment.hub and (bool(moment.told) or node not in self._dead)
-                said.setdefault((hub, phrases), []).append(node)
+                hub = in_round and moment.hub and (bool(moment.received) or node not in self._dead)
+                shown.setdefault((hub, phrases), []).append(node)
         rows = _struck(row for row in struck if row.detail == "start")
         rows += [("", [f"{name} = {how}"]) for name, how in notes.groups.get(tick, [])]
         rows += [
             (("hub " if hub else "") + ids(found), _owned(phrases, found))
-            for (hub, phrases), found in said.items()
+            for (hub, phrases), found in shown.items()
         ]
         rows += _struck(row for row in struck if row.detail != "start")
         self._rows(str(tick - notes.start), rows)
@@ -154,14 +154,14 @@ class Page:
 
     def _stand(self, nodes: dict[int, Any], names: Names, cycle: int | None) -> None:
         """Write the state of all nodes after this cycle, or before the first one (None)."""
-        said: dict[tuple[str, ...], list[int]] = {}
+        shown: dict[tuple[str, ...], list[int]] = {}
         for node, one in nodes.items():
             wording = Wording(node, names, frozenset(), (), ())
             phrases = ["crashed"] if node in self._dead else _standing(one, wording, cycle)
-            said.setdefault(tuple(phrases), []).append(node)
+            shown.setdefault(tuple(phrases), []).append(node)
         self._rows(
             "end" if cycle else "",
-            [(ids(found), _owned(phrases, found)) for phrases, found in said.items()],
+            [(ids(found), _owned(phrases, found)) for phrases, found in shown.items()],
         )
 
 
@@ -207,7 +207,7 @@ def _standing(node: Any, wording: Wording, cycle: int | None) -> list[str]:
     return phrases
 
 
-def _beliefs(nodes: dict[int, Any], dead: set[int]) -> list[str]:
+def _hubs_by_view(nodes: dict[int, Any], dead: set[int]) -> list[str]:
     """Return each set of hubs that nodes have in their views, and the number of these nodes."""
     counts = Counter(
         tuple(sorted(one.overlay.hubs())) for node, one in nodes.items() if node not in dead

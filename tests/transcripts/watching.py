@@ -1,7 +1,7 @@
 """Records what happens in a run, without changing it.
 
 - `Watched` wraps a node and records its events and actions.
-- `Tap` wraps the world, below the fault boundary, and records the messages that are sent and that
+- `Tap` wraps the transport, below the fault boundary, and records the messages that are sent and that
   arrive.
 - `Named` wraps the averaging rule and records averages.
 
@@ -31,6 +31,10 @@ class Names:
     def give(self, vector: np.ndarray, name: str) -> None:
         self._named.setdefault(id(vector), (vector, name))
 
+    def knows(self, name: str) -> bool:
+        """Return whether a vector has this name."""
+        return any(name == given for _, given in self._named.values())
+
     def of(self, vector: np.ndarray | None) -> str:
         return (
             self._named[id(vector)][1]
@@ -42,18 +46,18 @@ class Names:
 class Named(Average):
     """An averaging rule that records its averages."""
 
-    def __init__(self, rule: Average, told: Any):
+    def __init__(self, rule: Average, record: Any):
         super().__init__(rule.settings)
-        self._rule, self._told, self.elementwise = rule, told, rule.elementwise
+        self._rule, self._record, self.elementwise = rule, record, rule.elementwise
 
     def average(self, vectors: Sequence[np.ndarray], weights: Sequence[int]) -> np.ndarray:
         result = self._rule.average(vectors, weights)
-        self._told(result, vectors, weights)
+        self._record(result, vectors, weights)
         return result
 
     def combine(self, vectors: Sequence[np.ndarray], shares: Sequence[float]) -> np.ndarray:
         result = self._rule.combine(vectors, shares)
-        self._told(result, vectors, shares, "sum")
+        self._record(result, vectors, shares, "sum")
         return result
 
     def serial(self, vectors: Sequence[np.ndarray], weights: Sequence[int]) -> np.ndarray | None:
@@ -74,27 +78,24 @@ class Watched:
 
 
 class Tap:
-    """A world whose messages are recorded when they are sent and when they arrive."""
+    """A transport whose messages are recorded when they are sent and when they arrive."""
 
-    def __init__(self, world: Any, notes: Notes):
-        self._world, self._notes = world, notes
+    def __init__(self, transport: Any, notes: Notes):
+        self._transport, self._notes = transport, notes
 
     def __getattr__(self, name: str) -> Any:
-        return getattr(self._world, name)
+        return getattr(self._transport, name)
 
     def act(self, node: int, tick: int, actions: list[Action]) -> list[Action]:
         self._notes.left(node, actions)
-        return self._world.act(node, tick, actions)
-
-    def deliver(self, node: int) -> list[Message]:
-        messages = self._world.deliver(node)
-        self._notes.arrived(node, messages)
-        return messages
+        return self._transport.act(node, tick, actions)
 
     def advance(self, tick: int, wake: int, end: int = NEVER) -> Any:
         self._notes.between(tick)
-        closed = self._world.advance(tick, wake, end)
+        closed = self._transport.advance(tick, wake, end)
         self._notes.tick = closed.tick
+        for node, messages in closed.inbox.items():
+            self._notes.arrived(node, messages)
         return closed
 
 
@@ -102,7 +103,7 @@ class Tap:
 class Moment:
     """The events of a node in a tick.
 
-    - told: events that the node received.
+    - received: events that the node received.
     - made: averages, as (name, formula).
     - decided: actions that the node returned.
     - left: actions that passed the fault boundary.
@@ -110,7 +111,7 @@ class Moment:
     - hub: whether the node considers itself a hub afterwards.
     """
 
-    told: list[Event] = field(default_factory=list)
+    received: list[Event] = field(default_factory=list)
     made: list[tuple[str, str]] = field(default_factory=list)
     decided: list[Action] = field(default_factory=list)
     hub: bool = False
@@ -122,7 +123,7 @@ class Moment:
         """Messages that reached the fault boundary but not the node."""
         received = {
             id(message)
-            for event in self.told
+            for event in self.received
             if isinstance(event, Step)
             for message in event.messages
         }
@@ -171,8 +172,13 @@ class Notes:
             self.names.give(event.model, f"m{node.id}.{self.cycle}")
         self.tick, self._acting = event.tick, node.id
         actions = node.handle(event)
+        for action in actions:
+            if isinstance(action, Message) and isinstance(action.payload, np.ndarray):
+                self.names.give(action.payload, f"e{node.id}.{self.cycle}")
+        if node.model is not None:
+            self.names.give(node.model, f"m{node.id}.{self.cycle}'")
         moment = self._moment(node.id)
-        moment.told.append(event)
+        moment.received.append(event)
         moment.decided += actions
         moment.hub = self.hubs[node.id] = node.is_hub
         return actions
@@ -195,6 +201,8 @@ class Notes:
             self.groups.setdefault(self.tick, []).append((name, how))
         else:
             name = f"a{self._acting}.{self.cycle}"
+            while self.names.knows(name):
+                name += "'"
             self._moment(self._acting).made.append((name, how))
         self.names.give(result, name)
 

@@ -26,7 +26,7 @@ OWN = "\0"
 line.
 """
 
-SAID_ONCE = ("group_propose", "group_commit", "news_request", "news_reply")
+SHOWN_ONCE = ("group_propose", "group_commit", "news_request", "news_reply")
 """Message kinds whose content is shown only where they are sent."""
 
 
@@ -83,23 +83,23 @@ class Wording:
         own = f"{self._node}."
         return (
             f"{name[0]}{OWN}.{name[1:].removeprefix(own)}"
-            if name[1:].startswith(own) and name[0] in "ma"
+            if name[1:].startswith(own) and name[0] in "mae"
             else name
         )
 
     def phrases(self, moment: Moment) -> Iterator[str]:
-        for event in moment.told:
+        for event in moment.received:
             if isinstance(event, Step):
-                yield from self._heard(event.messages)
+                yield from self._received(event.messages)
             elif isinstance(event, GroupAveraged):
                 yield f"<- group {event.epoch} averaged: {self.model(event.vector)}"
             elif isinstance(event, GroupAbandoned):
                 yield f"<- group {event.epoch} abandoned"
-        yield from self._not_heard(moment.missing)
+        yield from self._not_received(moment.missing)
         for name, how in moment.made:
             yield f"{name[0]}{OWN}.{name.partition('.')[2]} = {how}"
-        trained = [event.model for event in moment.told if isinstance(event, Trained)]
-        actions = moment.left if moment.told else []
+        trained = [event.model for event in moment.received if isinstance(event, Trained)]
+        actions = moment.left if moment.received else []
         for action in actions:
             if isinstance(action, Train):
                 yield f"trains {self.model(action.model)}" + (
@@ -131,18 +131,18 @@ class Wording:
         for (kind, content), found in targets.items():
             yield f"{arrow} {kind} to {ids(found)}" + (f": {content}" if content else "")
 
-    def _heard(self, messages: Iterable[Message]) -> Iterator[str]:
+    def _received(self, messages: Iterable[Message]) -> Iterator[str]:
         for kind, found in self._by_kind(messages).items():
             contents = (
-                [self._content(message) for message in found] if kind not in SAID_ONCE else [""]
+                [self._content(message) for message in found] if kind not in SHOWN_ONCE else [""]
             )
-            said = contents[:1] if len(set(contents)) == 1 else contents
-            text = self._tally(found) if kind == "cache_reply" else ", ".join(said)
+            shown = contents[:1] if len(set(contents)) == 1 else contents
+            text = self._tally(found) if kind == "cache_reply" else ", ".join(shown)
             yield f"<- {kind} from {ids(message.source for message in found)}" + (
                 f": {text}" if text else ""
             )
 
-    def _not_heard(self, messages: list[Message]) -> Iterator[str]:
+    def _not_received(self, messages: list[Message]) -> Iterator[str]:
         for kind, found in self._by_kind(messages).items():
             yield f"NOT RECEIVED <- {kind} from {ids(message.source for message in found)}"
 

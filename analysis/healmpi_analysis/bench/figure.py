@@ -6,28 +6,20 @@ own panel.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 import pandas as pd
 from matplotlib.axes import Axes
+from matplotlib.figure import Figure
 from matplotlib.ticker import NullLocator
 
-from healmpi_analysis.bench.lines import Panel, panels
-from healmpi_analysis.bench.reading import KEY, Bench
-from healmpi_analysis.figures.style import (
-    Palette,
-    Picture,
-    chunks,
-    few_numbers,
-    new_figure,
-    numbered,
-    shared_legend,
-    wrapped,
-)
-from healmpi_analysis.text import binary
+from healmpi_analysis.bench.reading import KEY, Bench, Panel, panels
+from healmpi_analysis.figures import style
+from healmpi_analysis.figures.picture import Picture, pictures
+from healmpi_analysis.formatting import binary
 
-MOST_PANELS, COLUMNS = 6, 2
+MOST_PANELS = 6
 TICKS = {1: 6, 2: 3}
 """Largest number of ticks, by the number of panels next to each other."""
 AXES = {"bytes": "bytes of a message", "ranks": "ranks", "degree": "messages"}
@@ -36,95 +28,62 @@ DRAWN = ["figure", "low", "high", "p95", "p99", "least"]
 """Columns in the unit of the figure."""
 
 
-def together(benches: Sequence[Bench]) -> pd.DataFrame:
-    """Return all valid cases, with the name of their file in the column `file`."""
-    return pd.concat([one.sound.assign(file=one.name) for one in benches], ignore_index=True)
-
-
-def pictures(benchmark: str, title: str, benches: Sequence[Bench]) -> list[Picture]:
+def figures(benchmark: str, title: str, benches: Sequence[Bench]) -> Iterator[Picture]:
     """Draw the figures of one benchmark; none if it has no valid case."""
-    cases = together(benches)
+    cases = pd.concat([one.sound.assign(file=one.name) for one in benches], ignore_index=True)
     cases = cases[(cases["benchmark"] == benchmark) & (cases["figure"] > 0)]
     if cases.empty:
-        return []
-    series = "file" if len(benches) > 1 else "variant"
-    looks = Palette(
-        [one.name for one in benches] if series == "file" else cases["variant"].unique().tolist()
-    )
-    pieces = chunks(panels(cases, ("variant",) if series == "file" else ()), MOST_PANELS)
-    made = []
-    for index, piece in enumerate(pieces):
-        name, heading = numbered(benchmark, title, index, len(pieces))
+        return iter(())
+    if len(benches) > 1:
+        series, apart, names = "file", ["variant"], [one.name for one in benches]
+    else:
+        series, apart, names = "variant", [], cases["variant"].unique().tolist()
+    looks = style.Palette(names)
+
+    def drawn(piece: Sequence[Panel]) -> Picture:
         frame = pd.concat([panel.cases for panel in piece])[["file", *KEY, "unit", *DRAWN]]
-        made.append(
-            Picture(
-                name, heading, _caption(frame, cases), _figure(piece, series, looks), frame=frame
-            )
-        )
-    return made
+        return Picture(_figure(piece, series, looks), _caption(frame, cases), frame=frame)
+
+    return pictures(benchmark, title, style.chunks(panels(cases, apart), MOST_PANELS), drawn)
 
 
 def _caption(frame: pd.DataFrame, cases: pd.DataFrame) -> str:
     bounds = "; ".join(cases.loc[cases["least"].notna(), "bound"].unique())
-    known = (
-        f" Dotted lines: the bound ({bounds})." if bounds and frame["least"].notna().any() else ""
-    )
-    return f"Median with its 95 % interval; band: p95 to p99.{known} Both axes are logarithmic."
+    known = bounds and frame["least"].notna().any()
+    dotted = f" Dotted lines: the bound ({bounds})." if known else ""
+    return f"Median with its 95 % interval; band: p95 to p99.{dotted} Both axes are logarithmic."
 
 
-def _figure(piece: Sequence[Panel], series: str, looks: Palette) -> Any:
-    columns = min(COLUMNS, len(piece))
-    rows = -(-len(piece) // columns)
+def _figure(piece: Sequence[Panel], series: str, looks: style.Palette) -> Figure:
     names = {name for panel in piece for name in panel.cases[series]}
-    figure = new_figure(rows * (2.1 if columns > 1 else 2.7) + 0.16 * (len(names) + 1) + 0.4)
     units = {panel.cases["unit"].iloc[0] for panel in piece}
+    legend_in = 0.16 * (len(names) + 1) + 0.4
+    figure, grid, columns = style.grid(len(piece), (2.7, 2.1), legend_in, sharey=len(units) == 1)
     places = _places(piece)
-    grid = (
-        figure.subplots(rows, columns, sharex=True, sharey=len(units) == 1, squeeze=False)
-        .flatten()
-        .tolist()
-    )
-    for index, (axes, panel) in enumerate(zip(grid, piece, strict=False)):
+    for index, (axes, panel) in enumerate(zip(grid, piece, strict=True)):
         for name, mine in panel.cases.groupby(series, sort=False):
-            _line(axes, mine[panel.across].map(places), mine, str(name), looks)
-        axes.set_title(wrapped(panel.title, 34 if columns > 1 else 60))
+            _line(axes, mine[panel.across].map(places), mine, str(name), looks[str(name)])
+        axes.set_title(style.wrapped(panel.title, 34 if columns > 1 else 60))
         if index % columns == 0 or len(units) > 1:
             axes.set_ylabel(f"{panel.cases['unit'].iloc[0]}, logarithmic")
-        if index + columns >= len(piece):
-            axes.tick_params(labelbottom=True)
-            axes.set_xlabel(f"{AXES[panel.across]}, logarithmic")
-    for axes in grid[len(piece) :]:
-        axes.set_visible(False)
-    _scale(grid[: len(piece)], piece, places, shared=len(units) == 1)
-    shared_legend(figure, grid[: len(piece)])
+    style.label_below(grid, columns, f"{AXES[piece[0].across]}, logarithmic")
+    _scale(grid, piece, places, shared=len(units) == 1)
+    style.legend_below(figure, grid, columns=0)
     return figure
 
 
-def _line(axes: Axes, x: pd.Series, cases: pd.DataFrame, name: str, looks: Palette) -> None:
+def _line(axes: Axes, x: pd.Series, cases: pd.DataFrame, name: str, look: style.Look) -> None:
     """Draw the cases of one variant or file. x: their positions."""
-    colour = looks.colour(name)
     if len(cases) > 1:
-        axes.fill_between(x, cases["p95"], cases["p99"], color=colour, alpha=0.18, linewidth=0)
+        axes.fill_between(x, cases["p95"], cases["p99"], color=look.colour, alpha=0.18, linewidth=0)
     else:
-        axes.vlines(x, cases["p95"], cases["p99"], color=colour, alpha=0.25, linewidth=7)
-    axes.plot(
-        x,
-        cases["figure"],
-        marker=looks.marker(name),
-        markersize=4.5,
-        label=name,
-        **looks.line(name),
-    )
-    axes.vlines(x, cases["low"], cases["high"], color=colour, linewidth=1.3)
+        axes.vlines(x, cases["p95"], cases["p99"], color=look.colour, alpha=0.25, linewidth=7)
+    axes.plot(x, cases["figure"], marker=look.marker, markersize=4.5, label=name, **look.line)
+    axes.vlines(x, cases["low"], cases["high"], color=look.colour, linewidth=1.3)
     if cases["least"].notna().any():
-        look: dict[str, Any] = {
-            "color": colour,
-            "linewidth": 1.1,
-            "linestyle": (0, (1, 1.6)),
-            "marker": "_",
-            "markersize": 6,
-        }
-        axes.plot(x, cases["least"], label=BOUND, **look)
+        dots: dict[str, Any] = {"linewidth": 1.1, "linestyle": (0, (1, 1.6))}
+        dots |= {"marker": "_", "markersize": 6, "color": look.colour}
+        axes.plot(x, cases["least"], label=BOUND, **dots)
 
 
 def _places(piece: Sequence[Panel]) -> dict[int, float]:
@@ -145,11 +104,11 @@ def _scale(
 
     Ticks are measured values. shared: all panels have the same vertical axis.
     """
-    chosen = list(places)[:: -(-len(places) // TICKS[min(COLUMNS, len(piece))])]
+    chosen = list(places)[:: -(-len(places) // TICKS[min(2, len(piece))])]
     labels = [binary(value) if piece[0].across == "bytes" else str(value) for value in chosen]
     for axes, panel in zip(grid, piece, strict=True):
         axes.set(xscale="log", yscale="log")
         axes.set_xticks([places[value] for value in chosen], labels)
         axes.xaxis.set_minor_locator(NullLocator())
         drawn = pd.concat([one.cases for one in (piece if shared else [panel])])[DRAWN]
-        few_numbers(axes.yaxis, drawn.min(axis=None), drawn.max(axis=None))
+        style.few_numbers(axes.yaxis, drawn.min(axis=None), drawn.max(axis=None))

@@ -1,4 +1,6 @@
-"""Read files of `healmpi bench`, schema 1.x, with all values of a case in the unit of its figure.
+"""Read files of `healmpi bench`, schema 1.x, and distribute their cases to panels.
+
+All values of a case get the unit of its figure.
 
 A file contains the figure of a case in microseconds or MB/s, and its percentiles, interval and
 bound in seconds. These are converted in proportion if the figure is a time, and inversely if it is
@@ -11,34 +13,24 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import h5py
 import numpy as np
 import pandas as pd
 
-from healmpi_analysis import hdf5, integrity
-from healmpi_analysis.contract import VERDICTS, text
 from healmpi_analysis.errors import AnalysisError
+from healmpi_analysis.formatting import binary, plural
+from healmpi_analysis.results.integrity import damage_of, plain_objects, root_text
+from healmpi_analysis.results.reader import open_unchecked
+from healmpi_analysis.source import printable, text
 
 FORMAT, MAJOR = "healmpi-bench", "1"
 
 TEXTS = ("benchmark", "variant", "unit", "bound", "remark")
 NUMBERS = (
-    "bytes",
-    "ranks",
-    "degree",
-    "figure",
-    "p50_s",
-    "p95_s",
-    "p99_s",
-    "low_s",
-    "high_s",
-    "bound_s",
-    "samples",
-    "warmup",
-    "valid",
-)
+    "bytes", "ranks", "degree", "figure", "p50_s", "p95_s", "p99_s", "low_s", "high_s", "bound_s", "samples", "warmup", "valid",
+)  # fmt: skip
 """Datasets of /cases."""
 
 MEASURED = ("ranks", "hosts", "duration_s", "clock_resolution_s", "clock_cost_s")
@@ -75,10 +67,10 @@ class Bench:
 
 def read(path: Path) -> Bench:
     """Read a file. Raises AnalysisError if it does not exist, is damaged, or is of another kind."""
-    file, longest = hdf5.begun(path)
+    file, longest = open_unchecked(path)
     with file:
-        with hdf5.damage_of(path):
-            found, schema = (integrity.root_text(file, name) for name in ("format", "schema"))
+        with damage_of(path):
+            found, schema = (text(root_text(file, name)) for name in ("format", "schema"))
         if found != FORMAT:
             raise AnalysisError(
                 f"{path} is an HDF5 file, but was not written by `healmpi bench` (its attribute "
@@ -86,19 +78,19 @@ def read(path: Path) -> Bench:
             )
         if schema.partition(".")[0] != MAJOR:
             raise AnalysisError(f"{path} has schema version {schema}; this package reads {MAJOR}.x")
-        integrity.check(path, file, False, longest=longest)
-        with hdf5.damage_of(path, "/cases"):
+        plain_objects(file, path, longest)
+        with damage_of(path, "/cases"):
             cases = _cases(file["cases"])
-        with hdf5.damage_of(path):
+        with damage_of(path):
             verdict = text(file.attrs["verdict"])
-            if verdict not in VERDICTS:
+            if verdict not in ("VALID", "INVALID"):
                 raise ValueError(f"its verdict is {verdict!r}")
             reasons, warnings = (_lines(file.attrs[name]) for name in ("reasons", "warnings"))
-            facts = hdf5.attributes(file)
+            facts = printable(dict(file.attrs))
             facts |= {name: _number(facts, name) for name in MEASURED} | {
                 "started": text(facts["started"])
             }
-            return Bench(path, path.stem, verdict == VERDICTS[0], reasons, warnings, facts, cases)
+            return Bench(path, path.stem, verdict == "VALID", reasons, warnings, facts, cases)
 
 
 def read_all(paths: Sequence[Path]) -> list[Bench]:
@@ -112,24 +104,21 @@ def named(benches: Sequence[Bench]) -> list[Bench]:
         names = [name(one) for one in benches]
         if len(set(names)) == len(names):
             return [replace(one, name=name) for one, name in zip(benches, names, strict=True)]
-    raise AnalysisError(
-        f"{benches[0].path} is given more than once"
-        if len(benches) == 2
-        else "a file is given more than once"
-    )
+    which = benches[0].path if len(benches) == 2 else "a file"
+    raise AnalysisError(f"{which} is given more than once")
 
 
 def library(bench: Bench) -> str:
     """Return name and version of the MPI library, without additions."""
-    said = " ".join(str(bench.facts.get("mpi", "")).split())
-    short = re.match(r"\D*\d[\w.]*", said)
-    return short.group().replace("Version: ", "") if short else said or "MPI"
+    whole = " ".join(str(bench.facts.get("mpi", "")).split())
+    short = re.match(r"\D*\d[\w.]*", whole)
+    return short.group().replace("Version: ", "") if short else whole or "MPI"
 
 
 def _number(facts: dict[str, Any], name: str) -> float:
     """Return a number that must be finite and not negative.
 
-    Raises errors that hdf5.damage_of converts.
+    Raises errors that damage_of converts.
     """
     if not np.isfinite(float(facts[name])) or facts[name] < 0:
         raise ValueError(f"its {name} is {facts[name]!r}")
@@ -143,15 +132,13 @@ def _lines(value: Any) -> tuple[str, ...]:
 
 
 def _cases(group: h5py.Group) -> pd.DataFrame:
-    """Read /cases. Raises errors that hdf5.damage_of converts."""
+    """Read /cases. Raises errors that damage_of converts."""
     columns: dict[str, Any] = {name: [text(value) for value in group[name][:]] for name in TEXTS}
     for name in NUMBERS:
         if group[name].dtype.kind not in "biuf":
             raise ValueError(f"{name} does not contain numbers")
         columns[name] = group[name][:]
-    if len({len(values) for values in columns.values()}) > 1 or any(
-        np.ndim(values) != 1 for values in columns.values()
-    ):
+    if len({np.shape(values) for values in columns.values()}) > 1 or np.ndim(columns["unit"]) != 1:
         raise ValueError("its columns do not have the same length")
     frame = pd.DataFrame(columns)
     if (frame[list(FIELDS)] < 0).any(axis=None):
@@ -160,19 +147,55 @@ def _cases(group: h5py.Group) -> pd.DataFrame:
     # Missing values are 0 seconds or nan. Neither can be shown on a logarithmic axis.
     middle = frame["p50_s"].where(frame["p50_s"] > 0)
     is_rate = np.array([unit.endswith("/s") for unit in frame["unit"]], bool)
-    for name, seconds in (
-        ("low", "low_s"),
-        ("high", "high_s"),
-        ("p95", "p95_s"),
-        ("p99", "p99_s"),
-        ("least", "bound_s"),
-    ):
-        share = frame[seconds].where(frame[seconds] > 0) / middle
+    for name in ("low", "high", "p95", "p99", "least"):
+        seconds = frame["bound_s" if name == "least" else f"{name}_s"]
+        share = seconds.where(seconds > 0) / middle
         frame[name] = frame["figure"] * (1 / share).where(is_rate, share)
     # For a rate, the shortest time is the highest value.
-    frame["low"], frame["high"] = (
-        frame[["low", "high"]].min(axis=1),
-        frame[["low", "high"]].max(axis=1),
-    )
+    ends = frame[["low", "high"]]
+    frame["low"], frame["high"] = ends.min(axis=1), ends.max(axis=1)
     frame["over"] = middle / frame["bound_s"].where(frame["bound_s"] > 0)
     return frame
+
+
+# Panels of figures and sentences.
+
+
+class Panel(NamedTuple):
+    """Cases that differ only in `across`, variant and file.
+
+    title: what distinguishes them from other panels; may be empty.
+    """
+
+    across: str
+    title: str
+    cases: pd.DataFrame
+
+
+def panels(cases: pd.DataFrame, apart: Sequence[str] = ()) -> list[Panel]:
+    """Return the panels of one benchmark.
+
+    apart: further columns that separate panels, such as the variant.
+    """
+    across = max(
+        [name for name in FIELDS if cases[name].any()] or ["ranks"],
+        key=lambda name: cases[name].nunique(),
+    )
+    # In a burst, the number of messages depends on their size, so it does not separate panels.
+    several = cases.groupby(across)[[name for name in FIELDS if name != across]].nunique() > 1
+    others = several.columns[several.any()]
+    shared = [*(name for name in ("unit", *apart) if cases[name].nunique() > 1), *others]
+    if not shared:
+        return [Panel(across, "", cases.sort_values(across))]
+    return [
+        Panel(across, ", ".join(map(in_words, shared, key)), mine.sort_values(across))
+        for key, mine in cases.groupby(shared, sort=True)
+    ]
+
+
+def in_words(name: str, value: Any) -> str:
+    """Format a value of KEY: '64 KiB', '4 ranks', '3 messages'."""
+    if name == "bytes":
+        return binary(int(value))
+    units = {"ranks": "rank", "degree": "message"}
+    return plural(int(value), units[name]) if name in units else str(value)

@@ -15,9 +15,8 @@ from collections.abc import Iterator, Sequence
 
 import pandas as pd
 
-from healmpi_analysis.bench.lines import in_words, panels
-from healmpi_analysis.bench.reading import FIELDS, KEY, Bench
-from healmpi_analysis.text import binary, short
+from healmpi_analysis.bench.reading import FIELDS, KEY, Bench, in_words, panels
+from healmpi_analysis.formatting import binary, short
 
 APART = ("healing", "overlap")
 """Benchmarks whose variants do different work, so that comparing their times makes no sense."""
@@ -43,26 +42,19 @@ def sentence(benchmark: str, benches: Sequence[Bench]) -> str:
     if not found:
         return f"{benchmark}: no case is valid."
     name, cases = found[0]
+    file = name if len(benches) > 1 else ""
     if benchmark in APART:
-        about = f" ({name})" if len(benches) > 1 else ""
-        return " ".join([f"{benchmark}{about}: {'; '.join(_apart(cases))}.", *_files(found)])
-    variant = cases["variant"].iloc[0]
-    mine = cases[cases["variant"] == variant]
-    line = max(panels(mine), key=lambda panel: len(panel.cases))
-    told = [
-        name if len(benches) > 1 else "",
-        variant if cases["variant"].nunique() > 1 else "",
-        line.title,
-    ]
-    about = f" ({', '.join(filter(None, told))})" if any(told) else ""
-    is_rate = line.cases["unit"].iloc[0].endswith("/s")
-    lead = (_rate if is_rate else _time)(line.across, line.cases)
-    return " ".join(
-        [
-            f"{benchmark}{about}: {'; '.join([lead, *_variants(mine, cases, variant)])}.",
-            *_files(found),
-        ]
-    )
+        parts, facts = list(_apart(cases)), [file]
+    else:
+        variant = cases["variant"].iloc[0]
+        mine = cases[cases["variant"] == variant]
+        line = max(panels(mine), key=lambda panel: len(panel.cases))
+        is_rate = line.cases["unit"].iloc[0].endswith("/s")
+        lead = (_rate if is_rate else _time)(line.across, line.cases)
+        parts = [lead, *_variants(mine, cases, variant)]
+        facts = [file, variant if cases["variant"].nunique() > 1 else "", line.title]
+    about = f" ({', '.join(filter(None, facts))})" if any(facts) else ""
+    return " ".join([f"{benchmark}{about}: {'; '.join(parts)}.", *_files(found)])
 
 
 def _apart(cases: pd.DataFrame) -> Iterator[str]:
@@ -82,14 +74,14 @@ def _least(case: pd.Series) -> str:
 
 def _time(across: str, cases: pd.DataFrame) -> str:
     first, last = cases.iloc[0], cases.iloc[-1]
-    said = _takes(across, first) + _least(first)
+    text = _takes(across, first) + _least(first)
     if len(cases) == 1:
-        return said
+        return text
     close = _from(across, cases, cases["over"] <= CLOSE)
     if close is not None and close > first[across]:
         most = cases.loc[cases[across] >= close, "over"].max()
-        return f"{said}; from {in_words(across, close)} on at most {short(max(1.0, most), 2)} times"
-    return f"{said}; {_takes(across, last)}{_least(last).removesuffix(' the least possible')}"
+        return f"{text}; from {in_words(across, close)} on at most {short(max(1.0, most), 2)} times"
+    return f"{text}; {_takes(across, last)}{_least(last).removesuffix(' the least possible')}"
 
 
 def _takes(across: str, case: pd.Series) -> str:
@@ -99,15 +91,13 @@ def _takes(across: str, case: pd.Series) -> str:
 
 def _rate(across: str, cases: pd.DataFrame) -> str:
     best = cases.loc[cases["figure"].idxmax()]
-    said = f"at most {short(best['figure'])} {best['unit']}, with {in_words(across, best[across])}"
+    text = f"at most {short(best['figure'])} {best['unit']}, with {in_words(across, best[across])}"
     if best["over"] > 0:
-        said += f", {100 / best['over']:.0f} % of the maximum" if best["over"] >= NOISY else NOISE
+        text += f", {100 / best['over']:.0f} % of the maximum" if best["over"] >= NOISY else NOISE
     half = _from(across, cases, cases["figure"] >= best["figure"] / 2)
-    return (
-        said
-        if half is None or half == cases[across].min()
-        else f"{said}; half of it or more from {in_words(across, half)} on"
-    )
+    if half is None or half == cases[across].min():
+        return text
+    return f"{text}; half of it or more from {in_words(across, half)} on"
 
 
 def _from(across: str, cases: pd.DataFrame, holds: pd.Series) -> float | None:

@@ -1,7 +1,6 @@
-"""Figures of the overlay: graphs around the death of hubs, and measures over cycles.
+"""Figures of hubs and of the overlay: who was a hub or dead, the graph, and measures over cycles.
 
-Only cycles whose views were recorded can be drawn. Nodes have the same position in all graphs of a
-figure; those that were a hub in any of them are on the inner circle.
+Graphs and measures exist only for cycles whose views were recorded.
 """
 
 from __future__ import annotations
@@ -12,121 +11,197 @@ from typing import Any
 
 import numpy as np
 import pandas as pd
+from matplotlib.axes import Axes
 from matplotlib.collections import LineCollection
+from matplotlib.colors import ListedColormap
+from matplotlib.patches import Patch
 
-from healmpi_analysis.figures.accuracy import by_scenario
+from healmpi_analysis.figures.picture import Picture, by_scenario, one_panel_each, pictures
 from healmpi_analysis.figures.style import (
     COLOURS,
     FAULT,
     GREY,
+    PALE,
     Palette,
-    Picture,
     evenly,
     label_cycles,
     legend_below,
     logarithmic,
     new_figure,
-    numbered,
     stacked,
     wrapped,
 )
 from healmpi_analysis.groups import Group
-from healmpi_analysis.moments import Moment, moment_of, recorded
 from healmpi_analysis.records import Record
 from healmpi_analysis.recovery import episodes, recoveries
-from healmpi_analysis.sources import open_source
-from healmpi_analysis.topology import Measures
+from healmpi_analysis.source import Source, open_source
+from healmpi_analysis.topology import Measures, Moment, moment_of, recorded
 from healmpi_analysis.topology import measures as measures_of
 
-MOST_SAMPLES = 24
-"""Number of recorded cycles per run for which measures are computed."""
+# Which nodes were hubs or dead in which cycle. In long runs, several cycles share a column. A node
+# that was a hub in any of them is shown as a hub, and a node that was replaced in any of them as
+# replaced.
+
+MOST_ROWS, MOST_COLUMNS = 48, 1000
+LIVE, DEAD, HUB, REPLACED = 0, 1, 2, 3
+
+
+def hub_membership(groups: Sequence[Group]) -> Iterator[Picture]:
+    """One figure per group that had hubs."""
+
+    def drawn(group: Group) -> Picture:
+        run = group.one_of_each_seed[0]
+        nodes, states, more = states_of_hubs(run)
+        figure = new_figure(1.9 + 0.105 * len(nodes) + 0.15 * wrapped(group.label).count("\n"))
+        heights = [0.105 * len(nodes) + 0.2, 1.0]
+        top, bottom = figure.subplots(2, 1, sharex=True, gridspec_kw={"height_ratios": heights})
+        _draw_states(top, run, nodes, states)
+        top.set_title(wrapped(group.label))
+        bottom.plot(run.cycles, run.series["hubs"], color=COLOURS[0], label="hubs")
+        look: dict[str, Any] = {"color": COLOURS[1], "linestyle": (0, (4, 2)), "linewidth": 1.1}
+        intended = bottom.axhline(run.facts.hub_count, label="intended number of hubs", **look)
+        label_cycles(bottom)
+        bottom.set(ylabel="hubs", ylim=(0, _highest(run)))
+        patches = [Patch(color=COLOURS[0], label="hub"), Patch(facecolor=PALE, label="live")]
+        patches.append(Patch(color=GREY, label="dead"))
+        if (states == REPLACED).any():
+            patches.append(Patch(color=COLOURS[4], label="replaced"))
+        room: dict[str, Any] = {"ncols": 5, "columnspacing": 1.2, "handlelength": 1.6}
+        figure.legend(handles=[*patches, intended], loc="outside lower left", **room)
+        left_out = f"; {more} nodes that were hubs for fewer cycles are left out" if more else ""
+        return Picture(
+            figure,
+            f"Seed {run.seed}. Top: all nodes that were a hub at any time, sorted by the first "
+            f"time{left_out}. Bottom: number of nodes that considered themselves hubs.",
+        )
+
+    with_hubs = [group for group in groups if group.runs[0].series["hubs"].sum() > 0]
+    return pictures("hub_membership", "Hubs and dead nodes", with_hubs, drawn)
+
+
+def _highest(run: Record) -> float:
+    """Return the upper limit of the axis.
+
+    It cuts off peaks in which nearly all nodes consider themselves hubs.
+    """
+    most = max(float(run.series["hubs"].max()), run.facts.hub_count, 1)
+    return 1.15 * (min(most, 3 * run.facts.hub_count) if run.facts.hub_count else most)
+
+
+def states_of_hubs(run: Record) -> tuple[np.ndarray, np.ndarray, int]:
+    """Return (ids [rows], states [rows, columns], number of nodes left out).
+
+    States are LIVE, DEAD, HUB and REPLACED.
+    """
+    per_column = max(1, -(-len(run.cycles) // MOST_COLUMNS))
+    with open_source(run.path) as source:
+        # Read the file twice, so that no complete table of nodes and cycles is in memory.
+        cycles_as_hub = np.sum([hub.sum(axis=0) for hub, *_ in _blocks(source)], axis=0)
+        ever = np.flatnonzero(cycles_as_hub)
+        kept = ever[np.argsort(-cycles_as_hub[ever], kind="stable")[:MOST_ROWS]]
+        pieces = [[table[:, kept] for table in tables] for tables in _blocks(source)]
+    hubs, dead, replaced = (np.concatenate(tables) for tables in zip(*pieces, strict=True))
+    order = np.lexsort([kept, hubs.argmax(axis=0)])
+    starts = np.arange(0, len(hubs), per_column)
+    hubs, dead, replaced = (
+        np.logical_or.reduceat(table[:, order], starts, axis=0) for table in (hubs, dead, replaced)
+    )
+    states = np.select([replaced, hubs, dead], [REPLACED, HUB, DEAD], LIVE)
+    return kept[order], states.T, len(ever) - len(kept)
+
+
+def _blocks(source: Source) -> Iterator[tuple[np.ndarray, np.ndarray, np.ndarray]]:
+    """Yield (live hubs, dead nodes, nodes replaced in that cycle) for blocks of cycles.
+
+    Each is bool [cycles, nodes].
+    """
+    last = np.zeros((1, source.facts.nodes), np.int32)
+    for start, stop in source.blocks(("alive", "is_hub", "incarnation")):
+        alive, hub = (source.read(name, start, stop) != 0 for name in ("alive", "is_hub"))
+        incarnation = np.zeros(alive.shape, np.int32)
+        if source.has("incarnation"):
+            incarnation = source.read("incarnation", start, stop)
+        replaced = np.diff(incarnation, axis=0, prepend=last) != 0
+        last = incarnation[-1:]
+        yield hub & alive, ~alive, replaced
+
+
+def _draw_states(axes: Axes, run: Record, nodes: np.ndarray, states: np.ndarray) -> None:
+    colours = ListedColormap([PALE, GREY, COLOURS[0], COLOURS[4]])
+    extent = (run.cycles[0] - 0.5, run.cycles[-1] + 0.5, len(nodes) - 0.5, -0.5)
+    axes.imshow(states, cmap=colours, vmin=0, vmax=3, aspect="auto", extent=extent)
+    axes.grid(visible=False)
+    for row in range(1, len(nodes)):
+        axes.axhline(row - 0.5, color="white", linewidth=0.8)
+    axes.set_ylabel("node")
+    axes.set_yticks(range(len(nodes)), [str(node) for node in nodes], fontsize=7)
+    axes.tick_params(length=0)
+
+
+# The graph. Nodes have the same position in all graphs of a figure; those that were a hub in any of
+# them are on the inner circle.
 
 MOST_EDGES = 1500
 
 
-# The graphs.
-
-
 def graphs(groups: Sequence[Group]) -> Iterator[Picture]:
     """One figure per group with recorded views, around the death of hubs if there was one."""
-    drawn = [(group, titled) for group in groups if (titled := _titled(group.one_of_each_seed[0]))]
-    for index, (group, titled) in enumerate(drawn):
-        record = group.one_of_each_seed[0]
-        with open_source(record.path) as source:
-            moments = [(title, moment_of(source, place)) for title, place in titled]
+
+    def drawn(piece: tuple[Group, list[tuple[str, int]]]) -> Picture:
+        group, titled = piece
+        run = group.one_of_each_seed[0]
+        with open_source(run.path) as source:
+            moments = [moment_of(source, place) for _, place in titled]
         figure = new_figure(2.85 if len(moments) > 1 else 3.1, width_in=2.5 * max(2, len(moments)))
         panels = figure.subplots(1, len(moments), squeeze=False)[0]
-        central = np.array(
-            list(
-                dict.fromkeys(
-                    node for _, moment in moments for node in np.flatnonzero(moment.is_hub).tolist()
-                )
-            ),
-            int,
-        )
-        places = _places(record.facts.nodes, central)
-        for axes, (title, moment) in zip(panels, moments, strict=True):
-            _graph(axes, moment, places, central)
+        ever = np.concatenate([np.flatnonzero(moment.is_hub) for moment in moments])
+        central = np.array(list(dict.fromkeys(ever.tolist())), int)
+        places = _places(run.facts.nodes, central)
+        for axes, (title, _), moment in zip(panels, titled, moments, strict=True):
+            _draw_graph(axes, moment, places, name_hubs=len(central) <= 24)
             axes.set_title(f"{title}, cycle {moment.cycle}", fontsize=9)
         figure.suptitle(wrapped(group.label, 34 * len(moments)), fontsize=9.5, x=0.01, ha="left")
-        name, title = numbered("overlay", "The overlay as a graph", index, len(drawn))
-        caption = (
-            f"Seed {record.seed}. Orange diamonds: hubs with their ids. Crosses: dead nodes. Blue "
+        most = max(len(moment.graph.edges) for moment in moments)
+        return Picture(
+            figure,
+            f"Seed {run.seed}. Orange diamonds: hubs with their ids. Crosses: dead nodes. Blue "
             "lines: views that contain a hub. Grey lines: other entries of "
-            f"views{_of_many(moments)}."
+            f"views{', a sample' if most > MOST_EDGES else ''}.",
+            wide=len(moments) > 2,
+            dpi=140,
+            frame=pd.concat([_edge_table(moment) for moment in moments], ignore_index=True),
         )
-        frame = pd.concat([_edges(moment) for _, moment in moments], ignore_index=True)
-        yield Picture(name, title, caption, figure, wide=len(moments) > 2, dpi=140, frame=frame)
+
+    found = [(group, _moments_to_draw(group.one_of_each_seed[0])) for group in groups]
+    return pictures("overlay", "The overlay as a graph", [one for one in found if one[1]], drawn)
 
 
-def _edges(moment: Moment) -> pd.DataFrame:
+def _edge_table(moment: Moment) -> pd.DataFrame:
     """Return one row per entry of a live node's view."""
-    edges = (
-        moment.graph.live[moment.graph.edges] if len(moment.graph.edges) else np.empty((0, 2), int)
-    )
-    return pd.DataFrame(
-        {
-            "cycle": moment.cycle,
-            "node": edges[:, 0],
-            "knows": edges[:, 1],
-            "who_is_hub": moment.is_hub[edges[:, 1]],
-        }
-    )
+    nodes, known = moment.edges.T
+    columns = {"cycle": moment.cycle, "node": nodes, "knows": known}
+    return pd.DataFrame(columns | {"who_is_hub": moment.is_hub[known]})
 
 
-def _of_many(moments) -> str:
-    return (
-        ", a sample" if max(len(moment.graph.edges) for _, moment in moments) > MOST_EDGES else ""
-    )
-
-
-def _titled(record: Record) -> list[tuple[str, int]]:
+def _moments_to_draw(run: Record) -> list[tuple[str, int]]:
     """Return (title, index) of the recorded cycles to draw, in order of time."""
-    with open_source(record.path) as source:
+    with open_source(run.path) as source:
         places = recorded(source)
         cycles = source.view_cycles()[places]
     if not len(places):
         return []
-    hit = [one for one in recoveries(record) if one.episode.hubs and one.episode.kind != "churn"]
+    hit = [one for one in recoveries(run) if one.episode.hubs and one.episode.kind != "churn"]
     wanted = [("start", cycles[0]), ("end", cycles[-1])]
     if hit:
-        first = hit[0]
-        back = (
-            first.episode.last + first.hub_cycles if np.isfinite(first.hub_cycles) else cycles[-1]
-        )
-        wanted = [
-            ("before", first.episode.first - 1),
-            ("during", first.episode.first),
-            ("after", max(back, first.episode.last + 1)),
-        ]
+        fault, taken = hit[0].episode, hit[0].hub_cycles
+        back = fault.last + taken if np.isfinite(taken) else cycles[-1]
+        wanted = [("before", fault.first - 1), ("during", fault.first)]
+        wanted.append(("after", max(back, fault.last + 1)))
     found: dict[int, str] = {}
     for title, cycle in wanted:
         # 'Before' uses the last recorded cycle before the fault, the others the next one.
-        later = (
-            np.searchsorted(cycles, cycle, side="right") - 1
-            if title == "before"
-            else np.searchsorted(cycles, cycle)
-        )
+        later = np.searchsorted(cycles, cycle, side="right" if title == "before" else "left")
+        later -= title == "before"
         found.setdefault(int(places[np.clip(later, 0, len(places) - 1)]), title)
     return [
         (title if len(found) > 1 else "recorded", place) for place, title in sorted(found.items())
@@ -141,60 +216,42 @@ def _places(nodes: int, central: np.ndarray) -> np.ndarray:
     """
     places = np.zeros((nodes, 2))
     others = np.setdiff1d(np.arange(nodes), central)
-    for ids, low in ((central, 0.36), (others, 1.0)):
+    for ids, radius, step, start in (
+        # Steps of the golden ratio distribute neighbours in the list, such as the hubs of one cycle,
+        # around the circle.
+        (central, 0.36 if len(central) != 1 else 0.0, 0.618034, 0.0),
+        (others, 1.0, 1 / max(1, len(others)), 0.3 / (2 * np.pi)),
+    ):
+        number = np.arange(len(ids))
+        angle = 2 * np.pi * (step * number + start)
         rings = 1 if len(ids) <= 160 else min(4, -(-len(ids) // 160))
-        # Steps of the golden ratio distribute neighbours in the list, such as the hubs of one
-        # cycle, around the circle.
-        turns = (
-            0.618034 * np.arange(len(ids)) % 1.0
-            if low < 0.5
-            else np.arange(len(ids)) / max(1, len(ids)) + 0.3 / (2 * np.pi)
-        )
-        angle = 2 * np.pi * turns
-        radius = (low if len(ids) != 1 or low > 0.5 else 0.0) * (
-            1 + 0.09 * (np.arange(len(ids)) % rings)
-        )
-        places[ids] = np.stack([radius * np.cos(angle), radius * np.sin(angle)], axis=1)
+        circle = np.stack([np.cos(angle), np.sin(angle)], axis=1)
+        places[ids] = circle * (radius * (1 + 0.09 * (number % rings)))[:, None]
     return places
 
 
-def _graph(axes, moment: Moment, places: np.ndarray, central: np.ndarray) -> None:
-    edges = (
-        moment.graph.live[moment.graph.edges] if len(moment.graph.edges) else np.empty((0, 2), int)
-    )
-    to_hub = moment.is_hub[edges[:, 1]]
+def _draw_graph(axes: Axes, moment: Moment, places: np.ndarray, *, name_hubs: bool) -> None:
+    to_hub = moment.is_hub[moment.edges[:, 1]]
     for which, colour, width, alpha in ((~to_hub, GREY, 0.3, 0.35), (to_hub, COLOURS[0], 0.4, 0.5)):
-        segments = places[evenly(edges[which], MOST_EDGES)]
-        axes.add_collection(
-            LineCollection(segments, colors=colour, linewidths=width, alpha=alpha, rasterized=True)
-        )
-    ordinary, dead = moment.alive & ~moment.is_hub, ~moment.alive
+        lines = places[evenly(moment.edges[which], MOST_EDGES)]
+        look: dict[str, Any] = {"colors": colour, "linewidths": width, "alpha": alpha}
+        axes.add_collection(LineCollection(lines, rasterized=True, **look))
     small = 12 if len(places) <= 160 else 4
-    axes.scatter(*places[ordinary].T, s=small, color="#404040", zorder=2, linewidths=0)
-    axes.scatter(*places[dead].T, s=3 * small, marker="x", color=FAULT, zorder=3, linewidths=1.2)
-    axes.scatter(
-        *places[moment.is_hub].T,
-        s=46,
-        marker="D",
-        color=COLOURS[1],
-        zorder=4,
-        edgecolors="white",
-        linewidths=0.6,
-    )
-    if len(central) <= 24:
-        for node in np.flatnonzero(moment.is_hub):
-            box = {"facecolor": "white", "alpha": 0.75, "edgecolor": "none", "pad": 0.6}
-            axes.annotate(
-                str(node),
-                places[node],
-                (0, 6),
-                textcoords="offset points",
-                ha="center",
-                va="bottom",
-                fontsize=7.5,
-                zorder=5,
-                bbox=box,
-            )
+    orange: dict[str, Any] = {"color": COLOURS[1], "edgecolors": "white", "linewidths": 0.6}
+    for order, (which, marker, area, colours) in enumerate(
+        (
+            (moment.alive & ~moment.is_hub, "o", small, {"color": "#404040", "linewidths": 0}),
+            (~moment.alive, "x", 3 * small, {"color": FAULT, "linewidths": 1.2}),
+            (moment.is_hub, "D", 46, orange),
+        ),
+        2,
+    ):
+        x, y = places[which].T
+        axes.scatter(x, y, s=area, marker=marker, zorder=order, **colours)
+    box = {"facecolor": "white", "alpha": 0.75, "edgecolor": "none", "pad": 0.6}
+    text: dict[str, Any] = {"ha": "center", "va": "bottom", "fontsize": 7.5, "bbox": box}
+    for node in np.flatnonzero(moment.is_hub) if name_hubs else ():
+        axes.annotate(str(node), places[node], (0, 6), textcoords="offset points", zorder=5, **text)
     limit = 1.12 * np.abs(places).max()
     axes.set(xlim=(-limit, limit), ylim=(-limit, limit), aspect="equal")
     axes.axis("off")
@@ -202,28 +259,26 @@ def _graph(axes, moment: Moment, places: np.ndarray, central: np.ndarray) -> Non
 
 # Measures over cycles.
 
+MOST_SAMPLES = 24
+"""Number of recorded cycles per run for which measures are computed."""
+
+
+def _samples(run: Record) -> tuple[tuple[int, Measures], ...]:
+    """Return (cycle, measures) of evenly spaced recorded cycles, and of those around faults."""
+    faults = episodes(run)[:4]
+    around = {one.first + more for one in faults for more in (-1, 0)}
+    around |= {one.last + more for one in faults for more in (0, 1, 3)}
+    return _sampled(str(run.path), tuple(sorted(around)))
+
 
 @functools.lru_cache(maxsize=64)
 def _sampled(path: str, wanted: tuple[int, ...]) -> tuple[tuple[int, Measures], ...]:
-    """Return (cycle, measures) of evenly spaced recorded cycles, including those of `wanted`."""
     with open_source(path) as source:
         places = recorded(source)
-        chosen = np.union1d(
-            evenly(places, MOST_SAMPLES), places[np.isin(source.view_cycles()[places], wanted)]
-        ).astype(int)
+        around = places[np.isin(source.view_cycles()[places], wanted)]
+        chosen = np.union1d(evenly(places, MOST_SAMPLES), around).astype(int)
         moments = [moment_of(source, place) for place in chosen]
     return tuple((one.cycle, measures_of(one.graph)) for one in moments)
-
-
-def _samples(record: Record) -> tuple[tuple[int, Measures], ...]:
-    around = sorted(
-        {
-            cycle
-            for one in episodes(record)[:4]
-            for cycle in (one.first - 1, one.first, one.last, one.last + 1, one.last + 3)
-        }
-    )
-    return _sampled(str(record.path), tuple(around))
 
 
 def measures(groups: Sequence[Group], looks: Palette) -> Iterator[Picture]:
@@ -234,49 +289,37 @@ def measures(groups: Sequence[Group], looks: Palette) -> Iterator[Picture]:
     found = {
         group.label: samples for group in groups if (samples := _samples(group.one_of_each_seed[0]))
     }
-    pieces = by_scenario([group for group in groups if group.label in found])
-    for index, (scenario, piece) in enumerate(pieces):
-        figure, panels = stacked(4, 1.25, legend_rows=len(piece) + 1)
-        fields = (
-            ("in_degree_max", "largest\nin-degree"),
-            ("clustering", "clustering"),
-            ("path", "mean path"),
-            ("diameter", "diameter"),
-        )
-        for axes, (field, label) in zip(panels, fields, strict=True):
-            for group in piece:
-                values = [getattr(one, field) for _, one in found[group.label]]
-                values = [value if np.isfinite(value) else np.nan for value in values]
-                look: dict[str, Any] = looks.line(group.variant) | {
-                    "marker": looks.marker(group.variant),
-                    "markersize": 3,
-                }
-                axes.plot(
-                    [cycle for cycle, _ in found[group.label]], values, label=group.variant, **look
-                )
+    fields = {"in_degree_max": "largest\nin-degree", "clustering": "clustering"}
+    fields |= {"path": "mean path", "diameter": "diameter"}
+
+    def drawn(piece: tuple[str, Sequence[Group]]) -> Picture:
+        scenario, mine = piece
+        figure, panels = stacked(4, 1.25, legend_rows=len(mine) + 1)
+        for axes, (field, label) in zip(panels, fields.items(), strict=True):
+            for group in mine:
+                cycles = [cycle for cycle, _ in found[group.label]]
+                values = np.array([getattr(one, field) for _, one in found[group.label]])
+                values[np.isinf(values)] = np.nan
+                look = looks[group.variant]
+                marks: dict[str, Any] = {"marker": look.marker, "markersize": 3}
+                axes.plot(cycles, values, label=group.variant, **look.line, **marks)
             axes.set_ylabel(label)
             # Leave a margin; otherwise the edge would cut the marks of the largest value.
-            axes.set_ylim(
-                0,
-                1.03
-                if field == "clustering"
-                else 1.12 * axes.dataLim.ymax
-                if np.isfinite(axes.dataLim.ymax)
-                else 1,
-            )
+            most = 1.12 * axes.dataLim.ymax if np.isfinite(axes.dataLim.ymax) else 1
+            axes.set_ylim(0, 1.03 if field == "clustering" else most)
         panels[0].set_title(wrapped(scenario))
         label_cycles(panels[-1])
         figure.align_ylabels(panels)
-        legend_below(figure, panels[0])
-        name, title = numbered(
-            "topology", "Measures of the overlay over cycles", index, len(pieces)
-        )
-        caption = (
+        legend_below(figure, panels[:1])
+        return Picture(
+            figure,
             "First seed of each group; live nodes; a sample of the recorded cycles. Distances and "
             "clustering use the undirected graph. Gaps in path and diameter: the graph was not "
-            "connected."
+            "connected.",
         )
-        yield Picture(name, title, caption, figure)
+
+    pieces = by_scenario([group for group in groups if group.label in found])
+    return pictures("topology", "Measures of the overlay over cycles", pieces, drawn)
 
 
 def in_degrees(groups: Sequence[Group], looks: Palette) -> Iterator[Picture]:
@@ -287,32 +330,19 @@ def in_degrees(groups: Sequence[Group], looks: Palette) -> Iterator[Picture]:
             places = recorded(source)
             if len(places):
                 found[group.label] = moment_of(source, int(places[-1])).graph.in_degree
-    pieces = by_scenario([group for group in groups if group.label in found])
-    for index, (scenario, piece) in enumerate(pieces):
-        figure = new_figure(2.7 + 0.2 * len(piece))
-        axes = figure.subplots()
-        for group in piece:
+
+    def draw(axes: Axes, mine: Sequence[Group]) -> str:
+        for group in mine:
             values = np.sort(found[group.label])
-            axes.step(
-                values,
-                np.arange(len(values), 0, -1),
-                where="pre",
-                label=group.variant,
-                **looks.line(group.variant),
-            )
+            counts = np.arange(len(values), 0, -1)
+            look = looks[group.variant]
+            axes.step(values, counts, where="pre", label=group.variant, **look.line)
         logarithmic(axes, y=True)
-        axes.set(
-            xlabel="in-degree",
-            ylabel="nodes with at least\nthis in-degree",
-            ylim=(0.8, None),
-            title=wrapped(scenario),
-        )
-        legend_below(figure, axes)
-        name, title = numbered("in_degree", "In-degree distribution", index, len(pieces))
-        yield Picture(
-            name,
-            title,
+        axes.set(xlabel="in-degree", ylabel="nodes with at least\nthis in-degree", ylim=(0.8, None))
+        return (
             "First seed of each group; live nodes in the last recorded cycle. Hubs are on the "
-            "right.",
-            figure,
+            "right."
         )
+
+    pieces = by_scenario([group for group in groups if group.label in found])
+    return one_panel_each("in_degree", "In-degree distribution", pieces, draw, 2.7)

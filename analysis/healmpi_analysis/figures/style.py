@@ -3,88 +3,62 @@
 Figures are as wide as a column of a paper or the screen of a phone, so the text is readable on
 both. Figures with more content are higher, not wider. Names of groups are above their rows, or
 below the axes.
+
+An algorithm has the same colour, dash and marker in all figures and reports. They come from
+algorithms.toml or, for other algorithms, from a hash of the name. Variants of an algorithm have the
+same colour in other shades and with other dashes. If all groups use one algorithm, its variants get
+different colours.
 """
 
 from __future__ import annotations
 
 import contextlib
-import io
 import textwrap
 import warnings
+import zlib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 import matplotlib
 import numpy as np
-import pandas as pd
 from matplotlib.artist import Artist
 from matplotlib.axes import Axes
 from matplotlib.axis import Axis
 from matplotlib.backends.backend_agg import FigureCanvasAgg
+from matplotlib.colors import to_hex, to_rgb
 from matplotlib.figure import Figure
 from matplotlib.ticker import LogFormatter, LogLocator, MaxNLocator, NullLocator
 
-from healmpi_analysis.figures.numbers import numbers_of
+from healmpi_analysis.formatting import NEVER
+from healmpi_analysis.groups import Group, is_central, known_algorithms
 
 WIDTH_IN = 5.2
-DPI = 200
 
-COLOURS = (
-    "#0072B2",
-    "#D55E00",
-    "#009E73",
-    "#CC79A7",
-    "#E69F00",
-    "#56B4E9",
-    "#000000",
-    "#882255",
-    "#7a7a7a",
-)
+# fmt: off
+COLOURS = ("#0072B2", "#D55E00", "#009E73", "#CC79A7", "#E69F00", "#56B4E9", "#000000", "#882255", "#7a7a7a")
 """Colours of Okabe and Ito without yellow, which is hard to see on white; then wine red and
 grey."""
 
 DASHES = (
-    "-",
-    (0, (5, 1.5)),
-    (0, (7, 1.5, 1.5, 1.5)),
-    (0, (2.2, 1)),
-    (0, (4, 1, 1, 1, 1, 1)),
-    (0, (9, 2)),
-    (0, (1.2, 1)),
+    "-", (0, (5, 1.5)), (0, (7, 1.5, 1.5, 1.5)), (0, (2.2, 1)), (0, (4, 1, 1, 1, 1, 1)), (0, (9, 2)), (0, (1.2, 1)),
 )
 MARKERS = ("o", "s", "^", "D", "v", "P", "X", "<", "*")
+HATCHES = ("", "///", "...", "xx", "\\\\\\", "++")
 GREY, PALE, FAULT = "#8a8a8a", "#d9d9d9", "#a0182d"
 
-MOST_LINES = 8
-"""Lines in one figure. Further groups get more figures."""
-
 RC: Any = {
-    "font.family": "DejaVu Sans",
-    "font.size": 9,
-    "axes.titlesize": 9.5,
-    "axes.labelsize": 9,
-    "legend.fontsize": 8.5,
-    "xtick.labelsize": 8.5,
-    "ytick.labelsize": 8.5,
-    "axes.spines.top": False,
-    "axes.spines.right": False,
-    "axes.grid": True,
-    "grid.color": "#e4e4e4",
-    "grid.linewidth": 0.6,
-    "axes.axisbelow": True,
-    "lines.linewidth": 1.6,
-    "axes.titlelocation": "left",
-    "legend.frameon": False,
-    "figure.dpi": 100,
-    "svg.hashsalt": "healmpi",
-    "svg.fonttype": "path",
-    "axes.formatter.useoffset": False,
-    "path.simplify": True,
-    "image.interpolation": "none",
+    "font.family": "DejaVu Sans", "font.size": 9, "axes.titlesize": 9.5, "axes.labelsize": 9, "legend.fontsize": 8.5,
+    "xtick.labelsize": 8.5, "ytick.labelsize": 8.5, "axes.spines.top": False, "axes.spines.right": False,
+    "axes.grid": True, "grid.color": "#e4e4e4", "grid.linewidth": 0.6, "axes.axisbelow": True, "lines.linewidth": 1.6,
+    "axes.titlelocation": "left", "legend.frameon": False, "figure.dpi": 100, "svg.hashsalt": "healmpi",
+    "svg.fonttype": "path", "axes.formatter.useoffset": False, "path.simplify": True, "image.interpolation": "none",
     # Names and scenarios come from files; a dollar sign in them does not start a formula.
     "text.parse_math": False,
 }
+# fmt: on
+
+MOST_LINES = 8
+"""Lines in one figure. Further groups get more figures."""
 
 
 @contextlib.contextmanager
@@ -94,12 +68,9 @@ def house_style() -> Iterator[None]:
         warnings.simplefilter("ignore", matplotlib.MatplotlibDeprecationWarning)
         # Keep the backend: figures are drawn without one, and the calling program may have chosen
         # it.
-        own: Any = {
-            name: value
-            for name, value in matplotlib.rcParamsDefault.items()
-            if not name.startswith("backend")
-        }
-        context = matplotlib.rc_context(own | RC)
+        defaults = matplotlib.rcParamsDefault.items()
+        kept: Any = {name: value for name, value in defaults if not name.startswith("backend")}
+        context = matplotlib.rc_context(kept | RC)
         context.__enter__()
     try:
         yield
@@ -107,90 +78,107 @@ def house_style() -> Iterator[None]:
         context.__exit__(None, None, None)
 
 
-@dataclass(frozen=True, slots=True)
-class Picture:
-    """One figure.
-
-    name: of its files. title, caption: shown with it. wide: needs a wide screen; on a phone it
-    scrolls. dpi: resolution of the PNG, and of rasterized parts of the SVG. frame: the numbers of
-    the figure; by default they are extracted from its lines and bars (numbers.py).
-    """
-
-    name: str
-    title: str
-    caption: str
-    figure: Figure
-    wide: bool = False
-    dpi: int = DPI
-    frame: pd.DataFrame | None = None
-
-    def csv(self) -> bytes:
-        """Return the numbers of the figure."""
-        frame = numbers_of(self.figure) if self.frame is None else self.frame
-        return frame.to_csv(index=False, lineterminator="\n", float_format="%.10g").encode()
-
-    def png(self) -> bytes:
-        return self._saved("png", dpi=self.dpi, metadata={"Software": None})
-
-    def svg(self) -> bytes:
-        """Return an SVG whose text is outlined, so it looks the same everywhere.
-
-        Equal figures give equal bytes.
-        """
-        return self._saved("svg", dpi=self.dpi, metadata={"Date": None, "Creator": None})
-
-    def _saved(self, kind: str, **options) -> bytes:
-        buffer = io.BytesIO()
-        with house_style():
-            # Compute the layout once: PNG and SVG then look the same, in half the time.
-            if self.figure.get_layout_engine() is not None:
-                self.figure.draw_without_rendering()
-                self.figure.set_layout_engine("none")
-            self.figure.savefig(buffer, format=kind, **options)
-        return buffer.getvalue()
+# Colours, dashes and markers.
 
 
 class Look(NamedTuple):
-    """dash: in matplotlib's format."""
+    """The colour, dash and marker of a line. dash: in matplotlib's format."""
 
     colour: str
     dash: Any
     marker: str
 
+    @property
+    def line(self) -> dict[str, Any]:
+        """Keyword arguments for a line."""
+        return {"color": self.colour, "linestyle": self.dash}
+
+    @property
+    def mark(self) -> dict[str, Any]:
+        """Keyword arguments for single marks without a line."""
+        return {"color": self.colour, "marker": self.marker, "linestyle": "none"}
+
 
 class Palette:
-    """Assigns a look to each name, the same in all figures.
+    """Assigns a look to each name, the same in all figures. palette[name] returns it.
 
-    names: in order. looks: of names with a fixed look (looks.py).
+    names: in order. looks: of names with a fixed look.
     """
 
-    def __init__(self, names: Sequence[str], looks: Mapping[str, Look] | None = None):
+    def __init__(self, names: Iterable[str], looks: Mapping[str, Look] | None = None):
         # Colour and dash change together, for prints in grey. When the colours repeat, the dashes
         # differ.
-        self._looks = {
-            name: look_at(index) for index, name in enumerate(dict.fromkeys(names))
-        } | dict(looks or {})
+        self._looks = {name: _look_at(index) for index, name in enumerate(dict.fromkeys(names))}
+        self._looks |= dict(looks or {})
 
-    def _look(self, name: str) -> Look:
-        return self._looks.get(name) or look_at(0)
-
-    def colour(self, name: str) -> str:
-        return self._look(name).colour
-
-    def marker(self, name: str) -> str:
-        return self._look(name).marker
-
-    def line(self, name: str) -> dict[str, Any]:
-        """Return keyword arguments for a line."""
-        return {"color": self.colour(name), "linestyle": self._look(name).dash}
+    def __getitem__(self, name: str) -> Look:
+        return self._looks.get(name) or _look_at(0)
 
 
-def look_at(index: int) -> Look:
+def _look_at(index: int) -> Look:
     """Return a look. Consecutive indices differ in colour, dash and marker."""
     place = index + index // len(COLOURS)
     return Look(
         COLOURS[index % len(COLOURS)], DASHES[place % len(DASHES)], MARKERS[place % len(MARKERS)]
     )
+
+
+def looks_of(groups: Sequence[Group]) -> Palette:
+    """Return the look of each group, by variant."""
+    variants: dict[str, list[str]] = {}
+    for group in groups:
+        mine = variants.setdefault(group.runs[0].algorithm, [])
+        if group.variant not in mine:
+            mine.append(group.variant)
+    distributed = {group.runs[0].algorithm for group in groups if not is_central(group)}
+    looks: dict[str, Look] = {}
+    for algorithm, mine in variants.items():
+        if len(distributed) > 1 or algorithm not in distributed or len(mine) == 1:
+            looks |= {
+                variant: _varied(look_of(algorithm), index)
+                for index, variant in enumerate(sorted(mine, key=len))
+            }
+    return Palette([name for names in variants.values() for name in names], looks)
+
+
+def look_of(algorithm: str) -> Look:
+    """Return the look of an algorithm, which is the same in every report."""
+    if known := known_algorithms().get(algorithm):
+        dash = (0, tuple(known["dash"])) if known["dash"] else "-"
+        return Look(known["colour"], dash, known["marker"])
+    number = zlib.crc32(algorithm.encode())
+    # These dashes do not occur in algorithms.toml, so two algorithms with the same colour still
+    # differ.
+    dash = (0, (3 + number % 5, 1.2, 1, 1.2, 1, 1.2, 1, 1.2))
+    return Look(COLOURS[number // 7 % len(COLOURS)], dash, MARKERS[number // 64 % len(MARKERS)])
+
+
+_SHADES = (0.0, 0.45, -0.45)
+"""How far the variants of an algorithm are mixed with white (positive) or black (negative)."""
+
+
+def _varied(look: Look, index: int) -> Look:
+    """Return the look of a variant. index: 0 for the algorithm's own look.
+
+    The first 21 variants differ in shade and dash, and in shade and marker.
+    """
+    if not index:
+        return look
+    dashes = [look.dash, *(dash for dash in DASHES if dash != look.dash)]
+    markers = [look.marker, *(marker for marker in MARKERS if marker != look.marker)]
+    shade = _SHADES[index % len(_SHADES)]
+    if shade < 0 and max(to_rgb(look.colour)) < 0.3:
+        shade = 0.7  # black cannot become darker
+    target, share = float(shade > 0), abs(shade)
+    red, green, blue = ((1 - share) * part + share * target for part in to_rgb(look.colour))
+    return Look(
+        to_hex((red, green, blue)),
+        dashes[index % len(dashes)],
+        markers[(index + index // len(markers)) % len(markers)],
+    )
+
+
+# Figures and legends.
 
 
 def new_figure(height_in: float, *, width_in: float = WIDTH_IN) -> Figure:
@@ -209,39 +197,40 @@ def stacked(
     return figure, list(axes)
 
 
-def legend_below(figure: Figure, axes: Axes, *, columns: int = 1) -> None:
-    """Add a legend below the axes, with each name once."""
-    handles: dict[str, Artist] = {}
-    for handle, label in zip(*axes.get_legend_handles_labels(), strict=True):
-        handles.setdefault(wrapped(label, 66), handle)
-    if handles:
-        figure.legend(
-            handles.values(),
-            handles.keys(),
-            loc="outside lower left",
-            ncols=columns,
-            borderaxespad=0.2,
-            handlelength=3.2,
-        )
+def grid(
+    count: int, panels_in: tuple[float, float], legend_in: float, *, sharey: bool = True
+) -> tuple[Figure, list[Axes], int]:
+    """Return a figure with panels side by side, the panels, and the number of columns.
+
+    panels_in: height of a panel in one and in two columns. legend_in: room below the panels.
+    """
+    columns = min(2, count)
+    rows = -(-count // columns)
+    figure = new_figure(rows * panels_in[columns - 1] + legend_in)
+    axes = figure.subplots(rows, columns, sharex=True, sharey=sharey, squeeze=False)
+    panels = axes.flatten().tolist()
+    for unused in panels[count:]:
+        unused.set_visible(False)
+    return figure, panels[:count], columns
 
 
-def shared_legend(figure: Figure, panels: Sequence[Axes]) -> None:
-    """Add one legend below all panels, with each name once."""
+def label_below(panels: Sequence[Axes], columns: int, label: str) -> None:
+    """Label the horizontal axes of the lowest panels of a grid."""
+    for axes in panels[-columns:]:
+        axes.tick_params(labelbottom=True)
+        axes.set_xlabel(wrapped(label, 34 if columns > 1 else 80))
+
+
+def legend_below(figure: Figure, panels: Sequence[Axes], *, columns: int = 1) -> None:
+    """Add one legend below the panels, with each name once. columns: 0: as many as fit."""
     found: dict[str, Artist] = {}
     for axes in panels:
-        found |= {
-            label: handle
-            for handle, label in zip(*axes.get_legend_handles_labels(), strict=True)
-            if label not in found
-        }
-    figure.legend(
-        found.values(),
-        found.keys(),
-        loc="outside lower left",
-        ncols=columns_of(found),
-        borderaxespad=0.2,
-        handlelength=3.2,
-    )
+        for handle, label in zip(*axes.get_legend_handles_labels(), strict=True):
+            found.setdefault(wrapped(label, 66), handle)
+    if found:
+        room: dict[str, Any] = {"borderaxespad": 0.2, "handlelength": 3.2}
+        room["ncols"] = columns or columns_of(found)
+        figure.legend(found.values(), found.keys(), loc="outside lower left", **room)
 
 
 def columns_of(labels: Iterable[str]) -> int:
@@ -256,6 +245,26 @@ def wrapped(label: str, width: int = 60) -> str:
     return "\n".join(textwrap.wrap(label, width)) or label
 
 
+def stacked_bars(
+    axes: Axes, parts: Mapping[str, np.ndarray], height: float, *, empty: bool = True
+) -> None:
+    """Draw one horizontal bar per row, divided into parts.
+
+    parts: name -> length in each row. empty: whether parts that are 0 in all rows are in the
+    legend.
+    """
+    left = np.zeros(len(next(iter(parts.values()))))
+    for place, (name, lengths) in enumerate(parts.items()):
+        if empty or lengths.any():
+            look: dict[str, Any] = {"edgecolor": "white", "linewidth": 0.4, "label": name}
+            look |= {"color": COLOURS[place % len(COLOURS)], "hatch": HATCHES[place % len(HATCHES)]}
+            axes.barh(range(len(lengths)), lengths, height, left, **look)
+            left = left + lengths
+
+
+# Axes.
+
+
 def name_rows(axes: Axes, labels: Sequence[str]) -> None:
     """Name rows 0, 1, ... from the top; each name is in the figure, above its row."""
     axes.set_ylim(len(labels) - 0.4, -0.75)
@@ -264,16 +273,11 @@ def name_rows(axes: Axes, labels: Sequence[str]) -> None:
     axes.tick_params(axis="y", left=False, labelleft=False)
     axes.spines["left"].set_visible(False)
     axes.grid(axis="y", visible=False)
+    box = {"facecolor": "white", "edgecolor": "none", "pad": 0.6, "alpha": 0.8}
+    look: dict[str, Any] = {"ha": "left", "va": "bottom", "fontsize": 8.5, "bbox": box}
     for row, label in enumerate(labels):
-        box = {"facecolor": "white", "edgecolor": "none", "pad": 0.6, "alpha": 0.8}
-        look: dict[str, Any] = {
-            "ha": "left",
-            "va": "bottom",
-            "fontsize": 8.5,
-            "zorder": 1.5,
-            "bbox": box,
-        }
-        axes.text(0.0, row - 0.28, shortened(label), transform=axes.get_yaxis_transform(), **look)
+        short = label if len(label) <= 74 else f"{label[:73]}…"
+        axes.text(0.0, row - 0.28, short, transform=axes.get_yaxis_transform(), zorder=1.5, **look)
         axes.axhline(row, color="#ececec", linewidth=0.8, zorder=0)
 
 
@@ -299,11 +303,10 @@ class Powers(LogFormatter):
 def logarithmic(axes: Axes, *, x: bool = False, y: bool = False) -> None:
     """Make axes logarithmic, with ticks labelled by Powers."""
     for wanted, name, axis in ((x, "xscale", axes.xaxis), (y, "yscale", axes.yaxis)):
-        if not wanted:
-            continue
-        axes.set(**{name: "log"})
-        axis.set_major_formatter(Powers())
-        axis.set_minor_formatter(Powers())
+        if wanted:
+            axes.set(**{name: "log"})
+            axis.set_major_formatter(Powers())
+            axis.set_minor_formatter(Powers())
 
 
 def few_numbers(axis: Axis, low: float, high: float) -> None:
@@ -312,15 +315,12 @@ def few_numbers(axis: Axis, low: float, high: float) -> None:
     low, high: range of the data.
     """
     decades = np.log10(high / low) if high > low > 0 else 1.0
-    steps = (
-        (1.0,) if decades > 1.6 else (1.0, 3.0) if decades > 0.7 else (1.0, 1.5, 2.0, 3.0, 5.0, 7.0)
-    )
+    steps = [1.0, 1.5, 2.0, 3.0, 5.0, 7.0]
+    if decades > 0.7:
+        steps = [1.0] if decades > 1.6 else [1.0, 3.0]
     axis.set_major_locator(LogLocator(subs=steps))
     axis.set_major_formatter(lambda value, _: f"{value:,.10g}")
     axis.set_minor_locator(NullLocator())
-
-
-NEVER_LABEL = "never"
 
 
 def never_column(axes: Axes, whole: bool) -> float:
@@ -334,33 +334,23 @@ def never_column(axes: Axes, whole: bool) -> float:
     ticks = [tick for tick in locator.tick_values(0, most) if -1e-9 <= tick <= 1.02 * most]
     place = 1.14 * most
     axes.axvline(1.06 * most, color=GREY, linewidth=0.8, linestyle=(0, (1, 2)), zorder=0)
-    axes.set_xticks([*ticks, place], [*(f"{tick:g}" for tick in ticks), NEVER_LABEL])
+    axes.set_xticks([*ticks, place], [*(f"{tick:g}" for tick in ticks), NEVER])
     axes.set_xlim(-0.03 * most, 1.22 * most)
     return place
 
 
-def shortened(label: str, most: int = 74) -> str:
-    return label if len(label) <= most else f"{label[: most - 1]}…"
+# Selections.
 
 
 def chunks(items: Sequence, most: int = MOST_LINES) -> list[Sequence]:
     """Split items into pieces of at most `most`, of nearly equal size."""
     pieces = -(-len(items) // most)
-    if not pieces:
-        return []
-    size = -(-len(items) // pieces)
-    return [items[start : start + size] for start in range(0, len(items), size)]
+    size = -(-len(items) // max(1, pieces))
+    return [items[start : start + size] for start in range(0, len(items), max(1, size))]
 
 
 def evenly(items: np.ndarray, most: int) -> np.ndarray:
     """Return at most `most` items, evenly spaced, including the first and the last."""
-    return (
-        items[np.unique(np.linspace(0, len(items) - 1, min(len(items), most)).astype(int))]
-        if len(items)
-        else items
-    )
-
-
-def numbered(name: str, title: str, index: int, of: int) -> tuple[str, str]:
-    """Return name and title of one of several figures of the same kind."""
-    return (name, title) if of == 1 else (f"{name}-{index + 1}", f"{title} ({index + 1} of {of})")
+    if not len(items):
+        return items
+    return items[np.unique(np.linspace(0, len(items) - 1, min(len(items), most)).astype(int))]

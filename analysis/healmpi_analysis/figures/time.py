@@ -1,87 +1,161 @@
-"""Figure of the time that each rank spends in each phase of a cycle.
-
-Each group has its own scale. With more than 32 ranks, evenly spaced ones are shown.
-"""
+"""Figures of time: per rank and phase, by number of ranks, and in simulated time."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from typing import Any
 
 import numpy as np
+from matplotlib.axes import Axes
+from matplotlib.figure import Figure
 
-from healmpi_analysis.figures.style import (
-    COLOURS,
-    Picture,
-    chunks,
-    evenly,
-    new_figure,
-    numbered,
-    wrapped,
-)
-from healmpi_analysis.figures.traffic import HATCHES
+from healmpi_analysis import statistics
+from healmpi_analysis.figures import style
+from healmpi_analysis.figures.picture import Picture, pictures
+from healmpi_analysis.formatting import bars
 from healmpi_analysis.groups import Group
+from healmpi_analysis.records import by
+from healmpi_analysis.timing import Point
+from healmpi_analysis.timing import scaling as points_of
 
 MOST_RANKS = 32
+"""With more ranks, evenly spaced ones are shown."""
 
 
 def per_rank(timed: Sequence[Group], detailed: int) -> Iterator[Picture]:
-    """One panel per group, one bar per rank, divided into phases."""
-    groups = [group for group in timed if len(group.runs[0].series)][: 2 * detailed]
-    pieces = chunks(groups, 4)
-    for index, piece in enumerate(pieces):
-        shown = [_ranks(group) for group in piece]
+    """One panel per group with its own scale, one bar per rank, divided into phases."""
+
+    def drawn(groups: Sequence[Group]) -> Picture:
+        ranks = [_ranks(group) for group in groups]
         heights = [
-            0.75 + 0.2 * len(ranks) + 0.16 * wrapped(group.label).count("\n")
-            for group, ranks in zip(piece, shown, strict=True)
+            0.75 + 0.2 * len(mine) + 0.16 * style.wrapped(group.label).count("\n")
+            for group, mine in zip(groups, ranks, strict=True)
         ]
-        figure = new_figure(sum(heights) + 0.5)
-        panels = figure.subplots(
-            len(piece), 1, squeeze=False, gridspec_kw={"height_ratios": heights}
-        )[:, 0]
-        for axes, group, ranks in zip(panels, piece, shown, strict=True):
-            _panel(axes, group, ranks)
-        handles, labels = panels[0].get_legend_handles_labels()
-        figure.legend(handles, labels, loc="outside lower left", ncols=3)
-        name, title = numbered("time_ranks", "Time per rank and phase", index, len(pieces))
-        yield Picture(
-            name,
-            title,
+        figure = style.new_figure(sum(heights) + 0.5)
+        panels = figure.subplots(len(groups), 1, squeeze=False, height_ratios=heights)[:, 0]
+        for axes, group, mine in zip(panels, groups, ranks, strict=True):
+            _draw_ranks(axes, group, mine)
+        figure.legend(*panels[0].get_legend_handles_labels(), loc="outside lower left", ncols=3)
+        return Picture(
+            figure,
             "First run of each group; mean over its cycles. wait: for other ranks within a tick. "
             "group: averaging among hubs. harness: recording and other work of the benchmark.",
-            figure,
         )
+
+    groups = [group for group in timed if len(group.runs[0].series)][: 2 * detailed]
+    return pictures("time_ranks", "Time per rank and phase", style.chunks(groups, 4), drawn)
 
 
 def _ranks(group: Group) -> np.ndarray:
     """Return ranks with recorded times, evenly spaced."""
     known = np.flatnonzero(np.isfinite(group.runs[0].rank_seconds).all(axis=1))
-    return evenly(known, MOST_RANKS)
+    return style.evenly(known, MOST_RANKS)
 
 
-def _panel(axes, group: Group, ranks: np.ndarray) -> None:
+def _draw_ranks(axes: Axes, group: Group, ranks: np.ndarray) -> None:
     run = group.runs[0]
     milliseconds = 1000 * run.rank_seconds[ranks] / len(run.series)
-    left = np.zeros(len(ranks))
-    for place, phase in enumerate(run.facts.phases):
-        colour, hatch = COLOURS[place % len(COLOURS)], HATCHES[place % len(HATCHES)]
-        bars = axes.barh(
-            range(len(ranks)),
-            milliseconds[:, place],
-            left=left,
-            height=0.7,
-            color=colour,
-            label=phase,
-            edgecolor="white",
-            linewidth=0.4,
-        )
-        for bar in bars:
-            bar.set_hatch(hatch)
-        left += milliseconds[:, place]
-    axes.set(
-        xlabel="ms per cycle",
-        xlim=(0, None),
-        title=wrapped(group.label),
-        ylim=(len(ranks) - 0.4, -0.6),
-    )
+    style.stacked_bars(axes, dict(zip(run.facts.phases, milliseconds.T, strict=True)), 0.7)
+    axes.set(xlabel="ms per cycle", xlim=(0, None), ylim=(len(ranks) - 0.4, -0.6))
+    axes.set_title(style.wrapped(group.label))
     axes.grid(axis="y", visible=False)
     axes.set_yticks(range(len(ranks)), [f"rank {rank}" for rank in ranks], fontsize=8)
+
+
+# Scaling.
+
+
+def scaling(timed: Sequence[Group]) -> Iterator[Picture]:
+    """Strong, then weak scaling; nothing if only one number of ranks was run.
+
+    The ideal line starts at the measured time of the fewest ranks, which need not be one.
+    """
+    yield from _scaling("strong", "The same nodes on more ranks", timed)
+    yield from _scaling("weak", "The same number of nodes per rank", timed)
+
+
+def _scaling(kind: str, what: str, timed: Sequence[Group]) -> Iterator[Picture]:
+    series = by(points_of(timed, kind), lambda point: point.series)
+
+    def drawn(names: Sequence[str]) -> Picture:
+        mine = {name: series[name] for name in names}
+        counts = [point.n for some in mine.values() for point in some]
+        return Picture(
+            _scaling_figure(mine, style.Palette(series), strong=kind == "strong"),
+            f"{what}. Median seconds per cycle over runs, without evaluation and recording; "
+            f"{bars(counts)}. Efficiency: relative to the fewest ranks.",
+        )
+
+    return pictures(
+        f"scaling_{kind}", f"{kind.capitalize()} scaling", style.chunks(list(series)), drawn
+    )
+
+
+def _scaling_figure(
+    series: dict[str, list[Point]], looks: style.Palette, *, strong: bool
+) -> Figure:
+    figure, (top, bottom) = style.stacked(2, 1.8, legend_rows=len(series) + 1)
+    ideal_look: dict[str, Any] = {"color": style.GREY, "linewidth": 1.0, "linestyle": (0, (2, 2))}
+    for name, points in series.items():
+        look = looks[name]
+        ranks, seconds, low, high, efficiency = np.array(
+            [(one.ranks, one.seconds, one.low, one.high, one.efficiency) for one in points]
+        ).T
+        ideal = seconds[0] * (ranks[0] / ranks if strong else np.ones(len(ranks)))
+        top.plot(ranks, ideal, label="ideal", **ideal_look)
+        top.plot(ranks, seconds, marker=look.marker, markersize=5, label=name, **look.line)
+        top.vlines(ranks, low, high, color=look.colour, linewidth=1.3)
+        bottom.plot(ranks, efficiency, marker=look.marker, markersize=5, **look.line)
+    bottom.axhline(1.0, **ideal_look)
+    everything = [point for points in series.values() for point in points]
+    most = max(1.15, 1.1 * max(point.efficiency for point in everything))
+    ticks = sorted({point.ranks for point in everything})
+    style.logarithmic(top, x=True, y=True)
+    top.set_ylabel("s per cycle")
+    bottom.set(xlabel="ranks", ylabel="efficiency", ylim=(0, most))
+    bottom.set_xticks(ticks, [str(tick) for tick in ticks], minor=False)
+    bottom.set_xticks([], minor=True)
+    top.yaxis.set_major_formatter(lambda value, _: f"{value:g}")
+    top.yaxis.set_minor_formatter(lambda value, _: f"{value:g}" if f"{value:e}"[0] in "25" else "")
+    style.legend_below(figure, [top])
+    return figure
+
+
+# Simulated time.
+
+# Title of each panel; (column of Record.series, name, marker, colour) of its marks; scale, unit.
+# fmt: off
+_PANELS = (
+    ("time that a node trains", [("working", "a node", "o", 0)], 100, "%"),
+    ("time that an uplink sends models",
+     [("hub_uplink", "of a hub", "D", 1), ("other_uplink", "of another node", "o", 0)], 100, "%"),
+    ("age of the models that a node receives", [("age_s", "since they were sent", "s", 2)], 1, "s"),
+)
+# fmt: on
+
+
+def simulated_time(groups: Sequence[Group]) -> Iterator[Picture]:
+    """How long nodes train, load of uplinks, and age of models; one row per group."""
+
+    def drawn(mine: Sequence[Group]) -> Picture:
+        figure, panels = style.stacked(
+            len(_PANELS), 0.75 + 0.34 * len(mine), share=False, legend_rows=2
+        )
+        for axes, (title, marks, scale, unit) in zip(panels, _PANELS, strict=True):
+            for row, group in enumerate(mine):
+                for name, label, marker, colour in marks:
+                    # Learning starts with cycle 1.
+                    means = [run.series.loc[1:, name].mean() for run in group.one_of_each_seed]
+                    look: dict[str, Any] = {
+                        "color": style.COLOURS[colour],
+                        "label": None if row else label,
+                    }
+                    axes.plot(scale * statistics.mean(means), row, marker, markersize=6, **look)
+            style.name_rows(axes, [group.label for group in mine])
+            axes.set(xlabel=f"{title}, {unit}", xlim=(0, None))
+        style.legend_below(figure, panels, columns=2)
+        return Picture(figure, "Mean over live nodes, learning cycles and seeds.")
+
+    pieces = style.chunks([group for group in groups if group.runs[0].simulated], 10)
+    title = "Training, uplinks and age of models in simulated time"
+    return pictures("simulated_time", title, pieces, drawn)

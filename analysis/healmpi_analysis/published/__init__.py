@@ -1,6 +1,7 @@
 """The command `healmpi-report published`: compare published numbers with measured ones.
 
-    results files -> measures.py -> runs.csv, one row per run -> Library -> tables -> Markdown pages
+    results files -> measures.py -> runs.csv, one row per run -> runs.py -> tables.py, overlays.py,
+    claims.py, figure.py -> Markdown pages
 
 PAGE.md has the claims with verdicts, and links to the pages in the folder PAGE, next to runs.csv
 and a figure. Each call adds its runs to runs.csv. published.toml contains the published numbers and
@@ -16,15 +17,29 @@ from importlib import resources
 from pathlib import Path
 
 from healmpi_analysis.errors import AnalysisError
-from healmpi_analysis.published.glance import glance
-from healmpi_analysis.published.library import Library
+from healmpi_analysis.figures.picture import Picture
+from healmpi_analysis.formatting import plural
+from healmpi_analysis.published.claims import claims, in_detail
+from healmpi_analysis.published.figure import glance
 from healmpi_analysis.published.measures import Taken, take
-from healmpi_analysis.published.pages import entrance, part
-from healmpi_analysis.published.runs import from_csv, merged, read_csv, to_csv
+from healmpi_analysis.published.overlays import cycles_until_hubs, last_cycle
+from healmpi_analysis.published.runs import Library, from_csv, merged, read_csv, to_csv
+from healmpi_analysis.published.tables import (
+    churn,
+    crashes,
+    death,
+    fault_free,
+    hub_sweep,
+    models_sent,
+    variants,
+)
 from healmpi_analysis.records import Reading, read_all, without_damaged
 
 ROWS, PAGE = "runs.csv", "reproduction"
 """The file with all runs, and the default name of the page."""
+
+SECTIONS = (fault_free, variants, models_sent, crashes, death, churn, hub_sweep, in_detail)
+"""Sections of a page, for each of its tasks that learns."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,12 +60,8 @@ class Pages:
     @property
     def whole(self) -> str:
         """All pages, one after another."""
-        return "\n".join(
-            [
-                self.text,
-                *(content.decode() for name, content in self.files.items() if name.endswith(".md")),
-            ]
-        )
+        more = [text.decode() for name, text in self.files.items() if name.endswith(".md")]
+        return "\n".join([self.text, *more])
 
 
 def make_pages(places: Sequence[Path], folder: Path | None = None, *, quiet: bool = True) -> Pages:
@@ -70,12 +81,16 @@ def make_pages(places: Sequence[Path], folder: Path | None = None, *, quiet: boo
     # Use the rounded numbers of the rows, so that the pages are the same without the results files.
     library = Library(from_csv(rows), data)
     page = folder.name if folder else PAGE
-    parts = {name: part(library, name, page) for name in data["parts"] if library.of_part(name)}
-    files = {f"{name}.md": text.encode() for name, text in parts.items()} | {ROWS: rows.encode()}
+    files = {
+        f"{name}.md": _part(library, name, page).encode()
+        for name in data["parts"]
+        if library.of_part(name)
+    }
+    files[ROWS] = rows.encode()
     picture = glance(library)
     if picture is not None:
         files[f"{picture.name}.png"] = picture.png()
-    text = entrance(library, page, picture, _shipped("published-comments.md"))
+    text = _main_page(library, page, picture, _shipped("published-comments.md"))
     return Pages(text, files, len(taken.runs), len(library.runs), taken.left_out)
 
 
@@ -91,3 +106,45 @@ def _taken(places: Sequence[Path], data: dict, quiet: bool) -> Taken:
 
 def _shipped(name: str) -> str:
     return resources.files("healmpi_analysis").joinpath(name).read_text(encoding="utf-8")
+
+
+def _main_page(library: Library, folder: str, picture: Picture | None, comments: str) -> str:
+    """folder: location of the other pages. comments: explanations, in which {folder} is replaced."""
+    data = library.data
+    parts = [
+        f"- [{one['title']}]({folder}/{name}.md): {plural(len(runs), 'run')}"
+        for name, one in data["parts"].items()
+        if (runs := library.of_part(name))
+    ]
+    introduction = data["introduction"].format(
+        runs=plural(len(library.runs), "run"), parts="\n".join(parts), folder=folder
+    )
+    lines = ["# Published and measured", ""]
+    if picture is not None:
+        lines += [f"![{picture.title}]({folder}/{picture.name}.png)", "", picture.caption, ""]
+    lines += [introduction.strip(), "", "## Claims", "", *claims(library)]
+    lines += [data["verdicts"].strip(), "", comments.rstrip().replace("{folder}", folder)]
+    return "\n".join(lines) + "\n"
+
+
+def _part(library: Library, name: str, page: str) -> str:
+    """Return the page of a data set or overlay.
+
+    name: its key in published.toml. page: name of the main page.
+    """
+    data = library.data["parts"][name]
+    introduction = library.data["part_introduction"].format(
+        runs=plural(len(library.of_part(name)), "run"),
+        page=page,
+        text=data.get("text", library.data["part_text"]).strip(),
+    )
+    commands = ["    " + line for line in data["commands"].strip().splitlines()]
+    title = f"# {data['title']}: published and measured"
+    lines = [title, "", introduction.strip(), "", *commands, ""]
+    overlays = [task for task in data["tasks"] if library.data["tasks"][task].get("overlay")]
+    if overlays:
+        lines += [*cycles_until_hubs(library, overlays), *last_cycle(library, overlays)]
+    for task in data["tasks"]:
+        if task not in overlays:
+            lines += [line for make in SECTIONS for line in make(library, task)]
+    return "\n".join(lines).rstrip() + "\n"

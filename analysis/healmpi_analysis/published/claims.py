@@ -8,14 +8,11 @@ from dataclasses import dataclass
 import numpy as np
 
 from healmpi_analysis import statistics
-from healmpi_analysis.published.library import Library
-from healmpi_analysis.published.runs import Run
-from healmpi_analysis.published.texts import table
+from healmpi_analysis.formatting import DASH
+from healmpi_analysis.published.runs import Library, Run
+from healmpi_analysis.published.tables import section, table
 from healmpi_analysis.scenario import FAULT_FREE
-from healmpi_analysis.text import DASH
-
-FEWEST = 3
-"""Seeds that are needed for a verdict."""
+from healmpi_analysis.statistics import FEWEST_SEEDS
 
 HOLDS, FAILS = "**holds**", "**does not hold**"
 
@@ -29,7 +26,7 @@ class Effect:
 
     def verdict(self, low: float, high: float) -> str:
         """low, high: the range in which the effect lies if the claim is true."""
-        if len(self.values) < FEWEST:
+        if len(self.values) < FEWEST_SEEDS:
             return "open: too few runs" if self.values else "not run"
         least, most, _ = statistics.of_mean(self.values)
         if low <= least and most <= high:
@@ -40,49 +37,38 @@ class Effect:
         """Format the mean and its interval."""
         if not self.values:
             return DASH
-        low, high, kind = statistics.of_mean(self.values)
-        mean, low_text, high_text = (
-            f"{one:{'+' if signed else ''}.{digits}f}"
-            for one in (statistics.mean(self.values), low, high)
-        )
-        return (
-            f"{mean} [{low_text}, {high_text}]"
-            if kind == statistics.INTERVAL
-            else f"{mean} in all seeds"
-            if kind
-            else mean
-        )
+        *bounds, kind = statistics.of_mean(self.values)
+        form = f"{'+' if signed else ''}.{digits}f"
+        texts = [f"{one:{form}}" for one in (statistics.mean(self.values), *bounds)]
+        if kind == statistics.INTERVAL:
+            return "{} [{}, {}]".format(*texts)
+        return f"{texts[0]} in all seeds" if kind else texts[0]
+
+
+_RESULT = ["verdict", "effect", "true if", "seeds", "runs"]
+"""Headings of the last columns."""
 
 
 def claims(library: Library) -> list[str]:
     """Return how many claims hold, and a table with one row per claim and task."""
-    rows, judged = [], []
+    rows, verdicts = [], []
     for claim in library.data["claims"]:
-        found = {
+        effects = {
             task: _effect(library, claim, task, _scenarios(claim, task) or [""])
             for task in claim["tasks"]
         }
-        found = {task: effect for task, effect in found.items() if effect.values} or {
-            "": Effect((), 0)
-        }
-        for task, effect in found.items():
+        effects = {task: one for task, one in effects.items() if one.values}
+        for task, effect in (effects or {"": Effect((), 0)}).items():
             title = library.data["tasks"][task]["title"] if task else DASH
-            rows.append([claim["text"], claim["published"], title, *_told(claim, effect)])
-        if verdicts := {
-            effect.verdict(*claim["range"])
-            for effect in found.values()
-            if len(effect.values) >= FEWEST
-        }:
-            judged.append(verdicts)
+            rows.append([claim["text"], claim["published"], title, *_result(claim, effect)])
+        tested = [one for one in effects.values() if len(one.values) >= FEWEST_SEEDS]
+        if tested:
+            verdicts.append({one.verdict(*claim["range"]) for one in tested})
     tally = library.data["tally"].format(
-        claims=len(judged), hold=judged.count({HOLDS}), fail=judged.count({FAILS})
+        claims=len(verdicts), hold=verdicts.count({HOLDS}), fail=verdicts.count({FAILS})
     )
-    return [
-        *([tally, ""] if judged else []),
-        *table(
-            ["claim", "published", "data", "verdict", "effect", "true if", "seeds", "runs"], rows
-        ),
-    ]
+    lines = table(["claim", "published", "data", *_RESULT], rows)
+    return [tally, "", *lines] if verdicts else lines
 
 
 def in_detail(library: Library, task: str) -> list[str]:
@@ -92,19 +78,10 @@ def in_detail(library: Library, task: str) -> list[str]:
         for scenario in _scenarios(claim, task) if task in claim["tasks"] else []:
             effect = _effect(library, claim, task, [scenario])
             if effect.values:
-                what = " - ".join(
-                    claim[side]["algorithm"] for side in ("of", "less") if side in claim
-                )
-                rows.append(
-                    [
-                        what,
-                        scenario,
-                        library.data["measures"][claim["measure"]],
-                        *_told(claim, effect),
-                    ]
-                )
-    head = ["", "faults", "measure", "verdict", "effect", "true if", "seeds", "runs"]
-    return ["## Claims by fault", "", *table(head, rows)] if rows else []
+                sides = [claim[side]["algorithm"] for side in ("of", "less") if side in claim]
+                measure = library.data["measures"][claim["measure"]]
+                rows.append([" - ".join(sides), scenario, measure, *_result(claim, effect)])
+    return section("Claims by fault", "", ["", "faults", "measure", *_RESULT], rows)
 
 
 def _scenarios(claim: dict, task: str) -> Sequence[str]:
@@ -112,16 +89,11 @@ def _scenarios(claim: dict, task: str) -> Sequence[str]:
     return claim.get("scenarios_of", {}).get(task, claim.get("scenarios", []))
 
 
-def _told(claim: dict, effect: Effect) -> list[str]:
+def _result(claim: dict, effect: Effect) -> list[str]:
     low, high = claim["range"]
     text = effect.text(claim.get("digits", 3), "less" in claim)
-    return [
-        effect.verdict(low, high),
-        text,
-        _range(low, high),
-        str(len(effect.values)),
-        str(effect.runs),
-    ]
+    counts = [str(len(effect.values)), str(effect.runs)]
+    return [effect.verdict(low, high), text, _range(low, high), *counts]
 
 
 def _range(low: float, high: float) -> str:

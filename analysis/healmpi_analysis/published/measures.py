@@ -13,6 +13,7 @@ from healmpi_analysis.published.overlays import can_be_measured, overlay_numbers
 from healmpi_analysis.published.runs import Run, Value, agrees
 from healmpi_analysis.records import Record
 from healmpi_analysis.recovery import episodes
+from healmpi_analysis.results.scores import ACCURACY
 from healmpi_analysis.scenario import FAULT_FREE
 
 CHURN = "churn"
@@ -38,7 +39,7 @@ def take(records: Sequence[Record], data: dict) -> Taken:
     that was evaluated most often.
     """
     runs, left_out = [], []
-    for record in sorted(records, key=lambda one: len(one.judged)):
+    for record in sorted(records, key=lambda one: len(one.accuracy)):
         reason = _refused(record, data)
         if reason:
             left_out.append(f"{record.path} {reason}")
@@ -51,6 +52,8 @@ def _refused(record: Record, data: dict) -> str:
     """Return why the run cannot be compared with a published one; empty if it can."""
     if not record.valid:
         return f"is {record.facts.verdict}"
+    if record.score != ACCURACY:
+        return f"is scored by its {record.score.name}, not by its accuracy"
     task, differing = _task(record, data)
     if differing:
         name, value = next(iter(differing.items()))
@@ -59,35 +62,27 @@ def _refused(record: Record, data: dict) -> str:
             f"{value}"
         )
     if data["tasks"][task].get("overlay"):
-        return (
-            ""
-            if can_be_measured(record)
-            else "is a run of the overlay without recorded views or hub counts"
-        )
+        unknown = "is a run of the overlay without recorded views or hub counts"
+        return "" if can_be_measured(record) else unknown
     if record.algorithm not in data["algorithms"]:
         return f"uses an algorithm without published numbers ({record.algorithm})"
-    return (
-        ""
-        if record.scenario in _scenarios(data)
-        else f"has faults without published numbers ({record.scenario})"
-    )
+    if record.scenario not in _scenarios(data):
+        return f"has faults without published numbers ({record.scenario})"
+    return ""
 
 
 def _task(record: Record, data: dict) -> tuple[str, dict]:
     """Return the task that the run matches best, and the options in which it differs from that."""
-    found = {}
+    found = []
     for name, task in data["tasks"].items():
         wanted = task["runs"] | ({} if task.get("overlay") else data["learning"])
-        found[name] = {
-            field: value
-            for field, value in wanted.items()
-            if not agrees(record.config, {field: value})
+        differing = {
+            one: wanted[one] for one in wanted if not agrees(record.config, {one: wanted[one]})
         }
-    # The first option defines the kind of run, so a difference there counts most.
-    return min(
-        found.items(),
-        key=lambda one: (next(iter(data["tasks"][one[0]]["runs"])) in one[1], len(one[1])),
-    )
+        # The first option defines the kind of run, so a difference there counts most.
+        found.append((next(iter(wanted)) in differing, len(differing), name, differing))
+    _, _, name, differing = min(found, key=lambda one: one[:2])
+    return name, differing
 
 
 def _scenarios(data: dict) -> set[str]:
@@ -100,25 +95,19 @@ def _scenarios(data: dict) -> set[str]:
 
 def _run(record: Record, data: dict) -> Run:
     task, _ = _task(record, data)
-    fields: dict[str, Value] = {
-        "task": task,
-        "algorithm": record.algorithm,
-        "scenario": record.scenario,
-    }
+    fields: dict[str, Value] = {"task": task}
+    fields |= {"algorithm": record.algorithm, "scenario": record.scenario}
     fields |= {name: record.config[name] for name in data["fields"] if name in record.config}
     if data["tasks"][task].get("overlay"):
         numbers, curve = overlay_numbers(record, data["elevator"]["faults"]["watched_cycles"]), None
     else:
         numbers = _numbers(record, data)
-        curve = _curve(record, fields, data["glance"])
+        lines = data["glance"]["lines"] if task == data["glance"]["task"] else ()
+        drawn = any(agrees(fields, line["fields"]) for line in lines)
+        curve = (
+            {int(one): float(value) for one, value in record.accuracy.items()} if drawn else None
+        )
     return Run(fields, record.seed, numbers, str(record.facts.provenance.get("healmpi", "")), curve)
-
-
-def _curve(record: Record, fields: dict, glance: dict) -> dict[int, float] | None:
-    drawn = fields["task"] == glance["task"] and any(
-        agrees(fields, line["fields"]) for line in glance["lines"]
-    )
-    return {int(cycle): float(value) for cycle, value in record.judged.items()} if drawn else None
 
 
 # Numbers of runs that learn.
@@ -136,33 +125,29 @@ def _numbers(record: Record, data: dict) -> dict[str, float]:
     drop_settled: the same without newcomers.
     alone: fraction of live nodes that received no other node's model in the last cycle.
     """
-    judged, window = record.judged, data["models_sent"]
+    window = data["models_sent"]
+    taken = {target: metrics.cycles_to(record, target) for target in data["targets"]}
+    never = np.inf if len(record.accuracy) else np.nan
     faults = episodes(record)[:1]
     return {
         "accuracy": metrics.final_accuracy(record),
-        "mean": float(judged.mean()) if len(judged) else np.nan,
-        **{f"to_{round(100 * target)}": _reached(record, target) for target in data["targets"]},
+        "mean": float(record.accuracy.mean()),
+        **{
+            f"to_{round(100 * one)}": taken[one] if np.isfinite(taken[one]) else never
+            for one in taken
+        },
         "models": _models(record, window["first_cycle"], window["cycles"]),
-        "before": _accuracy_at(record, faults[0].first - 1) if faults else np.nan,
+        "before": metrics.score_before(record, faults[0].first) if faults else np.nan,
         "drop": _drop(record, record.series["accuracy"]),
         "drop_settled": _drop(record, record.series["accuracy_settled"]),
         "alone": metrics.share_alone(record),
     }
 
 
-def _reached(record: Record, target: float) -> float:
-    cycles = metrics.cycles_to(record, target)
-    return np.inf if np.isnan(cycles) and len(record.judged) else cycles
-
-
 def _models(record: Record, first: int, cycles: int) -> float:
     """Return the mean over `cycles` cycles from `first` on, or the last cycle of a shorter run."""
     sent = record.series["model_messages"]
-    return (
-        float(sent[sent.index >= min(first, sent.index[-1])][:cycles].mean())
-        if len(sent)
-        else np.nan
-    )
+    return float(sent[sent.index >= min(first, sent.index.max())][:cycles].mean())
 
 
 def _drop(record: Record, accuracies: pd.Series) -> float:
@@ -170,15 +155,5 @@ def _drop(record: Record, accuracies: pd.Series) -> float:
     cycles = record.faults["cycle"][record.faults["kind"] == CHURN]
     if cycles.empty:
         return np.nan
-    inside = accuracies.loc[cycles.min() : cycles.max()].dropna()
-    return (
-        _accuracy_at(record, int(cycles.min()) - 1) - float(inside.mean())
-        if len(inside)
-        else np.nan
-    )
-
-
-def _accuracy_at(record: Record, cycle: int) -> float:
-    """Return the accuracy in the last evaluated cycle up to this one; nan if there is none."""
-    earlier = record.judged[record.judged.index <= cycle]
-    return float(earlier.iloc[-1]) if len(earlier) else np.nan
+    inside = accuracies.loc[cycles.min() : cycles.max()].mean()
+    return metrics.score_before(record, cycles.min()) - float(inside)

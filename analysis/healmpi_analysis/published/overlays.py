@@ -10,16 +10,14 @@ from collections.abc import Container, Sequence
 import numpy as np
 
 from healmpi_analysis import statistics
-from healmpi_analysis.moments import moment_of, recorded
-from healmpi_analysis.published.library import Library
-from healmpi_analysis.published.runs import Run
-from healmpi_analysis.published.texts import table, whole
+from healmpi_analysis.formatting import DASH, extent
+from healmpi_analysis.published.runs import Library, Run
+from healmpi_analysis.published.tables import section, whole
 from healmpi_analysis.records import Record
 from healmpi_analysis.recovery import episodes
 from healmpi_analysis.scenario import FAULT_FREE
-from healmpi_analysis.sources import open_source
-from healmpi_analysis.text import DASH
-from healmpi_analysis.topology import Overlay, measures
+from healmpi_analysis.source import open_source
+from healmpi_analysis.topology import Overlay, measures, moment_of, recorded
 
 # Numbers of a run.
 
@@ -76,113 +74,70 @@ def _hubs_after(hubs: dict[int, int], cycle: int, wanted: int) -> float:
 def _in_degrees(graph: Overlay) -> dict[str, float]:
     rest = graph.in_degree[~_everywhere(graph)]
     found = (rest.mean(), rest.std(), rest.max()) if rest.size else (np.nan,) * 3
-    return dict(
-        zip(("in_degree", "in_degree_deviation", "in_degree_most"), map(float, found), strict=True)
-    )
+    names = ("in_degree", "in_degree_deviation", "in_degree_most")
+    return dict(zip(names, map(float, found), strict=True))
 
 
 def _everywhere(graph: Overlay) -> np.ndarray:
     return graph.in_degree == len(graph.live)
 
 
-# Tables.
+# Tables, for all clocks on one page. tasks: one per clock.
 
 
-def elevator(library: Library, tasks: Sequence[str]) -> list[str]:
-    """Cycles until the hubs have emerged, and the final graph. One column per clock."""
-    return [*_settling(library, tasks), *_last_cycle(library, tasks)]
-
-
-def _settling(library: Library, tasks: Sequence[str]) -> list[str]:
-    section = library.data["elevator"]
-    rows = []
-    for published in section["settling"]:
-        nodes, view_size, hub_count = (
-            published[name] for name in ("nodes", "view_size", "hub_count")
-        )
-        sizes = {
-            "run.nodes": nodes,
-            "topology.view_size": view_size,
-            "elevator.hub_count": hub_count,
-        }
-        runs = [library.where(task, sizes | {"scenario": FAULT_FREE}) for task in tasks]
+def cycles_until_hubs(library: Library, tasks: Sequence[str]) -> list[str]:
+    """Cycles until the hubs are in all views; one row per size, one column per clock."""
+    data, rows = library.data["elevator"], []
+    for published in data["settling"]:
+        nodes, view_size, hubs = (published[name] for name in ("nodes", "view_size", "hub_count"))
+        options = {"run.nodes": nodes, "topology.view_size": view_size}
+        options |= {"elevator.hub_count": hubs, "scenario": FAULT_FREE}
+        runs = [library.where(task, options) for task in tasks]
         if any(runs):
-            told = whole(published["cycles"]) if "cycles" in published else DASH
+            known = whole(published["cycles"]) if "cycles" in published else DASH
             # Runs with the same seed that differ only in length begin identically, so they count
             # once.
             found = [list({run.seed: run["settled"] for run in some}.values()) for some in runs]
-            rows.append([f"{nodes}, {view_size}, {hub_count}", told, *map(_middle, found)])
+            rows.append([f"{nodes}, {view_size}, {hubs}", known, *map(_middle, found)])
     head = ["n, c, h", "published", *(library.data["tasks"][task]["title"] for task in tasks)]
-    return (
-        ["## Cycles until the hubs are in all views", "", section["text"], "", *table(head, rows)]
-        if rows
-        else []
-    )
+    return section("Cycles until the hubs are in all views", data["text"], head, rows)
 
 
 def _middle(values: Sequence[float]) -> str:
     """Format median, range and number of values: '7 (5 to 10; 20)'."""
     if not values:
         return DASH
-    low, high = min(values), max(values)
-    span = f"{low:g}" if low == high else f"{low:g} to {high:g}"
+    span = extent(values, "g")
     return f"{np.median(values):g} ({span}; {len(values)})".replace("inf", "never")
 
 
-def _last_cycle(library: Library, tasks: Sequence[str]) -> list[str]:
-    section = library.data["elevator"]["faults"]
-    rows = []
-    for scenario in section["scenarios"]:
+def last_cycle(library: Library, tasks: Sequence[str]) -> list[str]:
+    """The overlay in the last cycle; one row per scenario and clock."""
+    data, rows = library.data["elevator"]["faults"], []
+    for scenario in data["scenarios"]:
         for task in tasks:
-            runs = [
-                run
-                for run in library.where(task, {"scenario": scenario})
-                if not np.isnan(run["in_degree"])
-            ]
+            found = library.where(task, {"scenario": scenario})
+            runs = [run for run in found if not np.isnan(run["in_degree"])]
             if runs:
-                rows.append(
-                    [scenario, library.data["tasks"][task]["title"], str(len(runs)), *_cells(runs)]
-                )
-    head = [
-        "faults",
-        "",
-        "seeds",
-        "cycles until h hubs again",
-        "hubs",
-        "in-degree of other nodes",
-        "diameter",
-        "largest diameter",
-        "mean path",
-        "clustering",
-    ]
-    return (
-        ["## The overlay in the last cycle", "", section["text"].strip(), "", *table(head, rows)]
-        if rows
-        else []
-    )
+                title = library.data["tasks"][task]["title"]
+                rows.append([scenario, title, str(len(runs)), *_cells(runs)])
+    head = ["faults", "", "seeds", "cycles until h hubs again", "hubs", "in-degree of other nodes"]
+    head += ["diameter", "largest diameter", "mean path", "clustering"]
+    return section("The overlay in the last cycle", data["text"], head, rows)
 
 
 def _cells(runs: Sequence[Run]) -> list[str]:
     again = [run["again"] for run in runs if not np.isnan(run["again"])]
-    degree, deviation = (
-        statistics.mean([run[name] for run in runs])
-        for name in ("in_degree", "in_degree_deviation")
-    )
+    degree = statistics.mean([run["in_degree"] for run in runs])
+    deviation = statistics.mean([run["in_degree_deviation"] for run in runs])
+
+    def over_runs(name: str, digits: int) -> str:
+        return extent([run[name] for run in runs], f".{digits}f")
+
+    rest = (("diameter", 0), ("widest", 0), ("path", 2), ("clustering", 2))
     return [
         _middle(again) if again else "",
-        _range(runs, "hubs", 0),
+        over_runs("hubs", 0),
         f"{degree:.1f} +- {deviation:.1f}",
-        *(
-            _range(runs, name, digits)
-            for name, digits in (("diameter", 0), ("widest", 0), ("path", 2), ("clustering", 2))
-        ),
+        *(over_runs(name, digits) for name, digits in rest),
     ]
-
-
-def _range(runs: Sequence[Run], name: str, digits: int) -> str:
-    """Format the smallest and largest value, or the only one."""
-    ends = (
-        f"{end:.{digits}f}"
-        for end in (min(run[name] for run in runs), max(run[name] for run in runs))
-    )
-    return " to ".join(dict.fromkeys(ends))

@@ -1,14 +1,14 @@
-"""A run for comparison with published numbers: its options and a few measures, a row of runs.csv.
+"""The runs that are compared with published numbers: their options and a few measures.
 
-The rows are stored next to the pages, so that these can be rewritten and extended without the
-results files.
+Each is a row of runs.csv, which is stored next to the pages, so that these can be rewritten and
+extended without the results files.
 """
 
 from __future__ import annotations
 
 import csv
 import io
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -63,10 +63,8 @@ class Run:
     @property
     def key(self) -> tuple:
         """Identifies a run; equal if it is repeated."""
-        others = tuple(
-            sorted((name, str(value)) for name, value in self.fields.items() if name not in _NAMES)
-        )
-        return (*(str(self.fields[name]) for name in _NAMES), others, self.seed)
+        others = sorted((one, str(self.fields[one])) for one in self.fields if one not in _NAMES)
+        return (*(str(self.fields[name]) for name in _NAMES), tuple(others), self.seed)
 
 
 def merged(older: Sequence[Run], newer: Sequence[Run]) -> list[Run]:
@@ -86,12 +84,33 @@ def longest(runs: Sequence[Run]) -> list[Run]:
     return [run for run in runs if run.cycles == most]
 
 
-def by(runs: Iterable[Run], key: Callable[[Run], object]) -> dict:
-    """Group runs by a key."""
-    found: dict = {}
-    for run in runs:
-        found.setdefault(key(run), []).append(run)
-    return found
+class Library:
+    """All runs of the pages. data: published.toml."""
+
+    def __init__(self, runs: Sequence[Run], data: dict):
+        self.runs, self.data = list(runs), data
+
+    @property
+    def algorithms(self) -> list[str]:
+        """The algorithms of published.toml, in its order."""
+        return self.data["algorithms"]
+
+    def of_part(self, part: str) -> list[Run]:
+        """Return all runs of one of the pages."""
+        return [run for run in self.runs if run.task in self.data["parts"][part]["tasks"]]
+
+    def where(self, task: str, fields: dict, *, free: Collection[str] = ()) -> list[Run]:
+        """Return the runs of a task with these options, and otherwise the published ones.
+
+        free: options that may have any value.
+        """
+        mine = [run for run in self.runs if run.task == task]
+        return [run for run in mine if agrees(run.fields, self._wanted(run, fields, free))]
+
+    def _wanted(self, run: Run, fields: dict, free: Collection[str]) -> dict:
+        usual = self.data["setting"] | self.data["tasks"][run.task]["setting"]
+        wanted = usual | self.data["setting_of"].get(run.algorithm, {}) | fields
+        return {name: value for name, value in wanted.items() if name not in free}
 
 
 # As a file.
@@ -100,19 +119,15 @@ def by(runs: Iterable[Run], key: Callable[[Run], object]) -> dict:
 def to_csv(runs: Sequence[Run]) -> str:
     """Return one row per run, with empty cells for missing values. Equal runs give equal text."""
     fields = sorted({name for run in runs for name in run.fields} - set(_NAMES))
-    measures = sorted(
-        {name for run in runs for name, value in run.numbers.items() if not np.isnan(value)}
-    )
+    measures = sorted({one for run in runs for one in run.numbers if not np.isnan(run[one])})
     buffer = io.StringIO()
     writer = csv.writer(buffer, lineterminator="\n")
     writer.writerow([*_FIRST, *fields, *measures, *_LAST])
     for run in runs:
         numbers = ["" if np.isnan(run[name]) else f"{run[name]:.6g}" for name in measures]
         curve = " ".join(f"{cycle}:{accuracy:.4f}" for cycle, accuracy in (run.curve or {}).items())
-        mine = [run.fields.get(name, "") for name in (*_NAMES, *fields)]
-        writer.writerow(
-            [*mine[: len(_NAMES)], run.seed, *mine[len(_NAMES) :], *numbers, run.version, curve]
-        )
+        names, options = ([run.fields.get(name, "") for name in some] for some in (_NAMES, fields))
+        writer.writerow([*names, run.seed, *options, *numbers, run.version, curve])
     return buffer.getvalue()
 
 

@@ -1,1 +1,1 @@
-"""The averaging rules, a file for each; `rule.average` names one."""
+"""The averaging rules. `rule.average` names one."""

@@ -14,7 +14,7 @@ class Mean(Average):
     """The weighted mean."""
 
     name: ClassVar[str] = "mean"
-    shows: ClassVar[bool] = True
+    propagates_nan: ClassVar[bool] = True
 
     def average(self, vectors: Sequence[np.ndarray], weights: Sequence[int]) -> np.ndarray:
         result = sum_in_order(vectors, weights)

@@ -12,66 +12,58 @@ from typing import Any
 import numpy as np
 from mpi4py import MPI
 
-from healmpi.bench import payload
+from healmpi.bench import buffers
 from healmpi.bench.case import MODEL_BYTES, Bound, Case, Setting
-from healmpi.bench.floors import Copy, Sum
-from healmpi.bench.groups import backend, reduction
+from healmpi.bench.shared import Copy, Sum, hub_groups, reduction
 
 FLOAT_BYTES = 4
 
 
-class Average(Case):
-    """An average over all ranks of the case."""
+class AverageCase(Case):
+    """An average over all ranks of the case. divides: False if the result is the sum."""
 
-    benchmark, awaits = "average", "a member's part of a vector"
+    benchmark, awaits, divides = "average", "a member's part of a vector", True
 
-    def __init__(self, variant: str, size: int, ranks: int):
-        super().__init__(variant, size, ranks, needs=[Sum(ranks), Copy(size)])
+    def __init__(self, size: int, ranks: int, needs: Sequence[Case] = ()):
+        super().__init__(size, ranks, needs=needs or [Sum(ranks=ranks), Copy(size)])
         self._floats = size // FLOAT_BYTES
 
     def fill(self, first: int) -> None:
         self._vectors = [
-            payload.vector(self.rank, self.key.ranks, number, self._floats)
+            buffers.vector(self.rank, self.key.ranks, number, self._floats)
             for number in range(first, first + self.steps)
         ]
         self._results: list[np.ndarray | None] = []
 
-    def expected(self, number: int) -> np.ndarray:
-        """Return the expected result, float32 [floats]."""
-        return payload.total(self.key.ranks, number, self._floats)
-
     def check(self, first: int) -> str:
-        found = (
-            payload.differs(one, self.expected(number), f"average {number}")
-            for number, one in enumerate(self._results, first)
-        )
-        return next(filter(None, found), "")
+        ranks = self.key.ranks
+        for number, one in enumerate(self._results, first):
+            expected = buffers.total(ranks, number, self._floats)
+            expected /= np.float32(ranks if self.divides else 1)
+            if wrong := buffers.difference(one, expected, f"average {number}"):
+                return wrong
+        return ""
 
     def end(self) -> None:
         self._vectors, self._results = [], []
 
     def bound(self, least: Callable[[Case], float]) -> Bound:
         ranks, (one_number, copy) = self.key.ranks, map(least, self.needs)
-        what = (
-            "the longer of an MPI_Allreduce of one number, and 2 (n - 1) / n of the bytes copied "
-            "once"
-        )
-        return Bound(max(one_number, 2 * (ranks - 1) / ranks * copy), what)
+        what = "the longer of an MPI_Allreduce of one number, and 2 (n - 1) / n of the bytes copied"
+        return Bound(max(one_number, 2 * (ranks - 1) / ranks * copy), f"{what} once")
 
 
-class Healmpi(Average):
+class Healmpi(AverageCase):
     """healmpi's hub group: scatter slices, average them in the order of ranks, gather.
 
     The communicator exists already.
     """
 
-    def __init__(self, size: int, ranks: int, timeout_s: float):
-        super().__init__("healmpi", size, ranks)
-        self._timeout_s = timeout_s
+    variant = "healmpi"
 
-    def open(self, comm: Any) -> None:
-        super().open(comm)
-        self._groups = backend(comm, self._timeout_s)
+    def open(self, comm: Any, timeout_s: float) -> None:
+        super().open(comm, timeout_s)
+        self._groups = hub_groups(comm, timeout_s)
 
     def step(self, place: int) -> None:
         groups, mine = self._groups, reduction(self.comm, 0, self._vectors[place])
@@ -80,18 +72,14 @@ class Healmpi(Average):
         groups.gather(mine)
         self._results.append(groups.result(mine))
 
-    def expected(self, number: int) -> np.ndarray:
-        return super().expected(number) / np.float32(self.key.ranks)
-
     def close(self) -> None:
         self._groups.close()
 
 
-class Allreduce(Average):
+class Allreduce(AverageCase):
     """MPI_Allreduce with MPI_SUM into a new array."""
 
-    def __init__(self, size: int, ranks: int):
-        super().__init__("allreduce", size, ranks)
+    variant, divides = "allreduce", False
 
     def step(self, place: int) -> None:
         result = np.empty(self._floats, np.float32)
@@ -101,9 +89,5 @@ class Allreduce(Average):
 
 def cases(setting: Setting) -> Sequence[Case]:
     """Both variants, for all ranks."""
-    sizes, ranks = setting.sizes_or(MODEL_BYTES), setting.size
-    return [
-        case
-        for size in sizes
-        for case in (Healmpi(size, ranks, setting.timeout_s), Allreduce(size, ranks))
-    ]
+    sizes = setting.sizes_or(MODEL_BYTES)
+    return [kind(size, setting.size) for size in sizes for kind in (Healmpi, Allreduce)]

@@ -1,6 +1,6 @@
 """Benchmark `communicator`: create, reuse and free the communicator of a group.
 
-It measures healmpi's hub groups (worlds/hub_group.py), which use MPI_Comm_create_group.
+It measures healmpi's hub groups (transport/mpi_hub_groups.py), which use MPI_Comm_create_group.
 """
 
 from __future__ import annotations
@@ -9,32 +9,23 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from healmpi.bench.case import Bound, Case, Setting
-from healmpi.bench.floors import Sum
-from healmpi.bench.groups import backend, forget, reduction
+from healmpi.bench.shared import Sum, free_communicators, hub_groups, reduction
 
 MADE_AT_ONCE = 8
 """Communicators per block. An MPI library supports only some thousands."""
 
 
-class Groups(Case):
+class GroupCase(Case):
     """A group of all ranks of the case."""
 
     benchmark, awaits = "communicator", "a member that does not come to its group"
 
-    def __init__(
-        self,
-        variant: str,
-        ranks: int,
-        timeout_s: float,
-        needs: Sequence[Case] = (),
-        steps: int = MADE_AT_ONCE,
-    ):
-        super().__init__(variant, ranks=ranks, needs=needs, steps=steps)
-        self._timeout_s = timeout_s
+    def __init__(self, ranks: int, needs: Sequence[Case] = (), steps: int = MADE_AT_ONCE):
+        super().__init__(ranks=ranks, needs=needs, steps=steps)
 
-    def open(self, comm: Any) -> None:
-        super().open(comm)
-        self._groups = backend(comm, self._timeout_s)
+    def open(self, comm: Any, timeout_s: float) -> None:
+        super().open(comm, timeout_s)
+        self._groups = hub_groups(comm, timeout_s)
 
     def fill(self, first: int) -> None:
         self._made = [reduction(self.comm, epoch) for epoch in range(first, first + self.steps)]
@@ -43,52 +34,50 @@ class Groups(Case):
         self._groups.prepare(self._made[place], self.key.ranks)
 
     def check(self, first: int) -> str:
-        ranks = list(range(self.key.ranks))
         for one in self._made:
-            if (
-                one.handle.comm.Get_rank() != self.rank
-                or one.handle.comm.allgather(self.rank) != ranks
-            ):
-                return (
-                    f"the communicator of group {one.epoch} does not contain the right members in "
-                    "the right order"
-                )
+            comm, whole = one.handle.comm, list(range(self.key.ranks))
+            if comm.Get_rank() != self.rank or comm.allgather(self.rank) != whole:
+                what = "does not contain the right members in the right order"
+                return f"the communicator of group {one.epoch} {what}"
         return ""
 
     def close(self) -> None:
         self._groups.close()
 
 
-class Create(Groups):
+class Create(GroupCase):
     """Create a communicator with MPI_Comm_create_group."""
 
-    def __init__(self, ranks: int, timeout_s: float):
-        super().__init__("create", ranks, timeout_s, [Sum(ranks)])
+    variant = "create"
+
+    def __init__(self, ranks: int):
+        super().__init__(ranks, [Sum(ranks=ranks)])
 
     def check(self, first: int) -> str:
         found = super().check(first)
-        forget(self._groups)
+        free_communicators(self._groups)
         return found
 
     def bound(self, least: Callable[[Case], float]) -> Bound:
         return Bound(least(self.needs[0]), "its members agree on one number: an MPI_Allreduce")
 
 
-class Reuse(Groups):
+class Reuse(GroupCase):
     """Use the communicator of the same members again. Nothing is sent."""
 
-    def __init__(self, ranks: int, timeout_s: float):
-        super().__init__("reuse", ranks, timeout_s)
+    variant = "reuse"
 
     def fill(self, first: int) -> None:
         self._made = [reduction(self.comm, 0) for _ in range(self.steps)]
 
 
-class Free(Groups):
+class Free(GroupCase):
     """Free a communicator that was not used for a cycle."""
 
-    def __init__(self, ranks: int, timeout_s: float):
-        super().__init__("free", ranks, timeout_s, steps=1)
+    variant = "free"
+
+    def __init__(self, ranks: int):
+        super().__init__(ranks, steps=1)
 
     def fill(self, first: int) -> None:
         super().fill(first)
@@ -103,15 +92,9 @@ class Free(Groups):
         return self._wrong
 
 
-def sizes_of_groups(size: int) -> list[int]:
-    """Return 2, 4, 8, ... and the number of all ranks."""
-    return [*(2**power for power in range(1, size.bit_length()) if 2**power < size), size]
-
-
 def cases(setting: Setting) -> Sequence[Case]:
-    """All variants for groups of 2 ranks up to all."""
-    return [
-        kind(ranks, setting.timeout_s)
-        for kind in (Create, Reuse, Free)
-        for ranks in sizes_of_groups(setting.size)
-    ]
+    """All variants for groups of 2, 4, 8, ... and of all ranks."""
+    sizes = sorted(
+        {min(2**power, setting.size) for power in range(1, setting.size.bit_length() + 1)}
+    )
+    return [kind(ranks) for kind in (Create, Reuse, Free) for ranks in sizes]

@@ -13,20 +13,17 @@ from typing import Any
 import numpy as np
 from mpi4py import MPI
 
-from healmpi.bench import payload
-from healmpi.bench.benchmarks.latency import Latency
+from healmpi.bench import buffers
+from healmpi.bench.benchmarks.messages import Latency
+from healmpi.bench.buffers import HostMemory
 from healmpi.bench.case import MODEL_BYTES, Bound, Case, Setting
-from healmpi.bench.floors import Copy
-from healmpi.bench.memory import Host
-from healmpi.bench.ticks import Ticks
+from healmpi.bench.shared import Copy, TransportNode
 
 BURST, BURST_BYTES = 16, 2**24
 """Number of models in a burst. Bursts of large models are shorter, but have at least two."""
 
-BOTH = ", both ways"
 
-
-class Exchange(Case):
+class ModelExchange(Case):
     """Models between two ranks.
 
     both: both ranks send at the same time, otherwise one after the other.
@@ -34,24 +31,19 @@ class Exchange(Case):
 
     benchmark, awaits = "exchange", "a model"
 
-    def __init__(self, variant: str, size: int, degree: int, both: bool):
-        super().__init__(
-            variant + BOTH * both,
-            size,
-            2,
-            degree,
-            [Latency(Host(), payload.WORD_BYTES, moves=False), Copy(size)],
-        )
+    def __init__(self, size: int, degree: int, both: bool):
+        self.variant += ", both ways" * both
+        calls = Latency(HostMemory(), buffers.WORD_BYTES, moves=False)
+        super().__init__(size, 2, degree, [calls, Copy(size)])
         self._both, self.by_first, self.parts = both, not both, degree * (1 if both else 2)
 
     def begin(self) -> None:
-        self._out = np.zeros(
-            (self.steps * self.key.degree, self.key.bytes // payload.WORD_BYTES), np.uint64
-        )
+        shape = self.steps * self.key.degree, self.key.bytes // buffers.WORD_BYTES
+        self._out = np.zeros(shape, np.uint64)
         self._models = list(self._out.view(np.float32))
 
     def fill(self, first: int) -> None:
-        payload.write(self._out, self.rank, first * self.key.degree)
+        buffers.write(self._out, self.rank, first * self.key.degree)
 
     def _burst(self, place: int) -> list[np.ndarray]:
         """Return the models that this rank sends in a step, float32 [floats] each."""
@@ -61,22 +53,18 @@ class Exchange(Case):
         del self._out, self._models
 
     def bound(self, least: Callable[[Case], float]) -> Bound:
-        return Bound(
-            sum(map(least, self.needs)),
-            "one call of mpi4py that moves nothing, and the bytes copied once",
-        )
+        what = "one call of mpi4py that moves nothing, and the bytes copied once"
+        return Bound(sum(map(least, self.needs)), what)
 
 
-class World(Exchange):
+class HealmpiExchange(ModelExchange):
     """healmpi's transport: one tick for models in each direction."""
 
-    def __init__(self, size: int, degree: int, both: bool, timeout_s: float, checks: bool = False):
-        super().__init__("world with sums" if checks else "world", size, degree, both)
-        self._timeout_s, self._checks = timeout_s, checks
+    variant, checks = "world", False
 
-    def open(self, comm: Any) -> None:
-        super().open(comm)
-        self._ticks = Ticks(comm, self._timeout_s, checks=self._checks)
+    def open(self, comm: Any, timeout_s: float) -> None:
+        super().open(comm, timeout_s)
+        self._node = TransportNode(comm, timeout_s, checks=self.checks)
 
     def begin(self) -> None:
         super().begin()
@@ -91,10 +79,10 @@ class World(Exchange):
     def step(self, place: int) -> None:
         sent = self._sent[place]
         if self._both:
-            self._got.append(self._ticks.exchange(sent))
+            self._got.append(self._node.exchange(sent))
         else:
-            there = self._ticks.exchange(() if self.rank else sent)
-            back = self._ticks.exchange(sent if self.rank else ())
+            there = self._node.exchange(() if self.rank else sent)
+            back = self._node.exchange(sent if self.rank else ())
             self._got.append(there or back)
 
     def check(self, first: int) -> str:
@@ -103,7 +91,7 @@ class World(Exchange):
             if len(came) != degree:
                 return f"{len(came)} of {degree} models came from rank {other} in exchange {number}"
             found = np.stack([one.payload for one in came]).view(np.uint64)
-            if wrong := payload.fault(found, other, number * degree):
+            if wrong := buffers.first_error(found, other, number * degree):
                 return wrong
         return ""
 
@@ -112,14 +100,19 @@ class World(Exchange):
         self._got, self._sent = [], []
 
     def close(self) -> None:
-        self._ticks.close()
+        self._node.close()
 
 
-class Raw(Exchange):
+class CheckedExchange(HealmpiExchange):
+    """The same with checksums."""
+
+    variant, checks = "world with sums", True
+
+
+class PlainExchange(ModelExchange):
     """Plain MPI: Send and Recv, or Sendrecv on both ranks."""
 
-    def __init__(self, size: int, degree: int, both: bool):
-        super().__init__("raw", size, degree, both)
+    variant = "raw"
 
     def begin(self) -> None:
         super().begin()
@@ -143,7 +136,7 @@ class Raw(Exchange):
                     self.comm.Recv([array, MPI.BYTE], other)
 
     def check(self, first: int) -> str:
-        return payload.fault(np.stack(self._arrays), 1 - self.rank, first * self.key.degree)
+        return buffers.first_error(np.stack(self._arrays), 1 - self.rank, first * self.key.degree)
 
     def end(self) -> None:
         super().end()
@@ -156,6 +149,6 @@ def cases(setting: Setting) -> Sequence[Case]:
     for size in setting.sizes_or(MODEL_BYTES):
         burst = max(2, min(BURST, BURST_BYTES // size))
         for degree, both in ((1, False), (burst, False), (burst, True)):
-            found += [World(size, degree, both, setting.timeout_s), Raw(size, degree, both)]
-        found.append(World(size, 1, False, setting.timeout_s, checks=True))
+            found += [kind(size, degree, both) for kind in (HealmpiExchange, PlainExchange)]
+        found.append(CheckedExchange(size, 1, False))
     return found

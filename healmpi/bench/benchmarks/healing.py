@@ -11,16 +11,13 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-import numpy as np
-
 from healmpi.algorithms.agreement import Agreement
-from healmpi.bench import payload
-from healmpi.bench.benchmarks.average import FLOAT_BYTES, Healmpi
+from healmpi.bench.benchmarks.average import AverageCase, Healmpi
 from healmpi.bench.benchmarks.communicator import Create
-from healmpi.bench.benchmarks.latency import Latency
+from healmpi.bench.benchmarks.messages import Latency
+from healmpi.bench.buffers import WORD_BYTES, HostMemory
 from healmpi.bench.case import MODEL_BYTES, Bound, Case, Setting
-from healmpi.bench.memory import Host
-from healmpi.bench.ticks import Ticks
+from healmpi.bench.shared import TransportNode
 from healmpi.node import Action, EnterGroup, GroupAveraged, GroupReport, Overlay
 
 HOPS = 3
@@ -37,55 +34,41 @@ class _Hubs(Overlay):
         return self._all
 
 
-class Agree(Case):
+class Agree(AverageCase):
     """Measures the time until all members know that they form a group."""
 
-    benchmark, awaits = "healing", "a hub that does not answer"
+    benchmark, variant, awaits = "healing", "agreement", "a hub that does not answer"
 
-    def __init__(
-        self,
-        ranks: int,
-        timeout_s: float,
-        variant: str = "agreement",
-        size: int = 0,
-        needs: Sequence[Case] = (),
-    ):
-        super().__init__(variant, size, ranks, needs=needs or [Latency(Host(), payload.WORD_BYTES)])
-        self._timeout_s, self._floats = timeout_s, size // FLOAT_BYTES
+    def __init__(self, ranks: int, size: int = 0, needs: Sequence[Case] = ()):
+        super().__init__(size, ranks, needs or [Latency(HostMemory(), WORD_BYTES)])
 
-    def open(self, comm: Any) -> None:
-        super().open(comm)
-        self._ticks, self._overlay = (
-            Ticks(comm, self._timeout_s, self._floats),
-            _Hubs(self.key.ranks),
-        )
+    def open(self, comm: Any, timeout_s: float) -> None:
+        super().open(comm, timeout_s)
+        self._node = TransportNode(comm, timeout_s, self._floats)
+        self._overlay = _Hubs(self.key.ranks)
 
     def fill(self, first: int) -> None:
+        super().fill(first)
         self._first, self._groups = first, []  # type: int, list[tuple[int, ...]]
-        self._vectors = [
-            payload.vector(self.rank, self.key.ranks, number, self._floats)
-            for number in range(first, first + self.steps)
-        ]
-        self._results: list[np.ndarray | None] = []
 
     def step(self, place: int) -> None:
-        ticks, world, me = self._ticks, self._ticks.world, self.rank
+        node, transport, me = self._node, self._node.transport, self.rank
         hub = Agreement(me, self.key.ranks, 1, self._overlay)
         actions: list[Action] = hub.begin(
-            ticks.now, self._first + place, self._vectors[place], 1, self._floats
+            node.now, self._first + place, self._vectors[place], 1, self._floats
         )
         while not self._is_done(actions):
-            world.act(me, ticks.now, actions)
-            closed = world.advance(ticks.now, hub.wake)
-            now = ticks.now = closed.tick
+            transport.act(me, node.now, actions)
+            closed = transport.advance(node.now, hub.wake)
+            now = node.now = closed.tick
             actions = [
                 one
                 for _, event in closed.outcomes
                 if isinstance(event, GroupAveraged)
                 for one in hub.averaged(event)
             ]
-            if me in closed.targets:
-                actions += hub.receive(now, world.deliver(me))
+            if me in closed.inbox:
+                actions += hub.receive(now, closed.inbox[me])
             if hub.wake <= now:
                 actions += hub.alarm(now)
         self._results.append(hub.result)
@@ -99,31 +82,26 @@ class Agree(Case):
         whole = tuple(range(self.key.ranks))
         wrong = [number for number, members in enumerate(self._groups, first) if members != whole]
         if wrong or len(self._groups) != self.steps:
-            return (
-                "the hubs did not agree on one group of all in attempt "
-                f"{wrong[0] if wrong else first + len(self._groups)}"
-            )
-        return ""
-
-    def end(self) -> None:
-        self._vectors, self._results = [], []
+            attempt = wrong[0] if wrong else first + len(self._groups)
+            return f"the hubs did not agree on one group of all in attempt {attempt}"
+        return super().check(first) if self._floats else ""
 
     def close(self) -> None:
-        self._ticks.close()
+        self._node.close()
 
     def bound(self, least: Callable[[Case], float]) -> Bound:
         # The first rank has the smallest id, so it proposes the group, also to the last rank.
-        return Bound(
-            HOPS * least(self.needs[0]), "three messages of 8 bytes, each after the last one"
-        )
+        what = "three messages of 8 bytes, each after the last one"
+        return Bound(HOPS * least(self.needs[0]), what)
 
 
 class Heal(Agree):
     """Measures the time until all members have the average."""
 
-    def __init__(self, size: int, ranks: int, timeout_s: float):
-        alone = [Agree(ranks, timeout_s), Create(ranks, timeout_s), Healmpi(size, ranks, timeout_s)]
-        super().__init__(ranks, timeout_s, "to the first average", size, alone)
+    variant = "to the first average"
+
+    def __init__(self, ranks: int, size: int):
+        super().__init__(ranks, size, [Agree(ranks), Create(ranks), Healmpi(size, ranks)])
         self.steps = min(self.steps, 8)  # each step creates a communicator
 
     def _is_done(self, actions: Sequence[Action]) -> bool:
@@ -132,16 +110,8 @@ class Heal(Agree):
 
     def check(self, first: int) -> str:
         for _ in range(2):  # communicators are kept for one cycle without use
-            self._ticks.world.end_cycle(self._ticks.now)
-        if wrong := super().check(first):
-            return wrong
-        for number, one in enumerate(self._results, first):
-            expected = payload.total(self.key.ranks, number, self._floats) / np.float32(
-                self.key.ranks
-            )
-            if wrong := payload.differs(one, expected, f"average {number}"):
-                return wrong
-        return ""
+            self._node.transport.end_cycle(self._node.now)
+        return super().check(first)
 
     def bound(self, least: Callable[[Case], float]) -> Bound:
         return Bound(sum(map(least, self.needs)), "agreement, creation and average by themselves")
@@ -150,7 +120,4 @@ class Heal(Agree):
 def cases(setting: Setting) -> Sequence[Case]:
     """All variants, for all ranks."""
     ranks, sizes = setting.size, setting.sizes_or(MODEL_BYTES)
-    return [
-        Agree(ranks, setting.timeout_s),
-        *(Heal(size, ranks, setting.timeout_s) for size in sizes),
-    ]
+    return [Agree(ranks), *(Heal(ranks, size) for size in sizes)]

@@ -17,9 +17,9 @@ from collections.abc import Callable, Sequence
 import numpy as np
 from mpi4py import MPI
 
-from healmpi.bench import payload
+from healmpi.bench import buffers
 from healmpi.bench.case import MODEL_BYTES, Bound, Case, Setting
-from healmpi.bench.floors import Copy
+from healmpi.bench.shared import Copy
 
 SIZES = MODEL_BYTES[1:]
 
@@ -39,10 +39,8 @@ class Training:
 
     def __init__(self, size: int) -> None:
         self._weights = np.full((SIDE, SIDE), 0.01, np.float32)
-        self._samples, self._out = (
-            np.ones((SIDE, SIDE), np.float32),
-            np.empty((SIDE, SIDE), np.float32),
-        )
+        self._samples = np.ones((SIDE, SIDE), np.float32)
+        self._out = np.empty((SIDE, SIDE), np.float32)
         self.steps = max(1, size // STEP_BYTES)
 
     def step(self) -> None:
@@ -53,24 +51,26 @@ class Training:
 class Overlap(Case):
     """Messages, training, or both.
 
-    trains, sends: which of them. looks: call MPI between training steps. pieces: send the model in
+    trains, sends: which of them. calls_mpi: call MPI between training steps. pieces: send the model in
     several messages.
     """
 
     benchmark, awaits = "overlap", "a model"
 
-    def __init__(self, variant: str, size: int, training: Training, *, trains: bool = True, sends: bool = True, looks: bool = False,
+    def __init__(self, variant: str, size: int, training: Training, *, trains: bool = True, sends: bool = True, calls_mpi: bool = False,
                  pieces: bool = False, needs: Sequence[Case] = ()):  # fmt: skip
-        super().__init__(variant, size, needs=needs or [Copy(size)])
-        self._training, self._trains, self._sends, self._looks = training, trains, sends, looks
-        self._words = PIECE_WORDS if pieces else size // payload.WORD_BYTES
+        self.variant = variant
+        super().__init__(size, needs=needs or [Copy(size)])
+        self._training, self._trains = training, trains
+        self._sends, self._calls_mpi = sends, calls_mpi
+        self._words = PIECE_WORDS if pieces else size // buffers.WORD_BYTES
 
     def begin(self) -> None:
-        shape = self.steps, self.key.bytes // payload.WORD_BYTES
+        shape = self.steps, self.key.bytes // buffers.WORD_BYTES
         self._out, self._into = np.zeros(shape, np.uint64), np.ones(shape, np.uint64)
 
     def fill(self, first: int) -> None:
-        payload.write(self._out, self.rank, first)
+        buffers.write(self._out, self.rank, first)
 
     def step(self, place: int) -> None:
         requests = self._started(place) if self._sends else []
@@ -78,25 +78,21 @@ class Overlap(Case):
             step, testall = self._training.step, MPI.Request.Testall
             for _ in range(self._training.steps):
                 step()
-                if self._looks and requests and testall(requests):
+                if self._calls_mpi and requests and testall(requests):
                     requests = []
         MPI.Request.Waitall(requests)
 
     def _started(self, place: int) -> list[MPI.Request]:
         """Start to send this rank's model and to receive the other one."""
         comm, other, words = self.comm, 1 - self.rank, self._words
-        starts = range(0, self._out.shape[1], words)
-        requests = [
-            comm.Irecv([self._into[place, start : start + words], MPI.BYTE], other)
-            for start in starts
-        ]
-        return requests + [
-            comm.Isend([self._out[place, start : start + words], MPI.BYTE], other)
-            for start in starts
+        return [
+            call([array[place, start : start + words], MPI.BYTE], other)
+            for call, array in ((comm.Irecv, self._into), (comm.Isend, self._out))
+            for start in range(0, array.shape[1], words)
         ]
 
     def check(self, first: int) -> str:
-        return payload.fault(self._into, 1 - self.rank, first) if self._sends else ""
+        return buffers.first_error(self._into, 1 - self.rank, first) if self._sends else ""
 
     def end(self) -> None:
         del self._out, self._into
@@ -106,9 +102,8 @@ class Overlap(Case):
             return super().bound(least)
         if not self._trains:
             return Bound(least(self.needs[0]), "the bytes copied once")
-        return Bound(
-            max(map(least, self.needs)), "the longer of training and message by themselves"
-        )
+        what = "the longer of training and message by themselves"
+        return Bound(max(map(least, self.needs)), what)
 
 
 def cases(setting: Setting) -> Sequence[Case]:
@@ -120,10 +115,10 @@ def cases(setting: Setting) -> Sequence[Case]:
             Overlap("training alone", size, training, sends=False),
             Overlap("message alone", size, training, trains=False),
         ]
-        found += alone
-        found.append(Overlap("left alone", size, training, needs=alone))
-        found.append(Overlap("looked after", size, training, looks=True, needs=alone))
-        found.append(
-            Overlap("sent in pieces", size, training, looks=True, pieces=True, needs=alone)
-        )
+        found += [
+            *alone,
+            Overlap("left alone", size, training, needs=alone),
+            Overlap("looked after", size, training, calls_mpi=True, needs=alone),
+            Overlap("sent in pieces", size, training, calls_mpi=True, pieces=True, needs=alone),
+        ]
     return found

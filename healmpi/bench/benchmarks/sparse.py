@@ -3,7 +3,7 @@
 - consensus: NBX (Hoefler, Siebert and Lumsdaine, PPoPP 2010). Sends are synchronous; a rank enters
   a non-blocking barrier when its messages have been received.
 - alltoallv: exchange the sizes with MPI_Alltoall, then the data with MPI_Alltoallv.
-- healmpi: close a tick (worlds/mpi.py). Messages are sent immediately, and then all ranks exchange
+- healmpi: close a tick (transport/mpi.py). Messages are sent immediately, and then all ranks exchange
   the numbers of sent messages.
 """
 
@@ -15,12 +15,11 @@ from typing import Any
 import numpy as np
 from mpi4py import MPI
 
-from healmpi.bench import payload
+from healmpi.bench import buffers
 from healmpi.bench.case import Bound, Case, Setting
-from healmpi.bench.floors import Barrier, Copy
-from healmpi.bench.ticks import Ticks
-from healmpi.worlds.mpi import cores_are_shared
-from healmpi.worlds.patience import Patience
+from healmpi.bench.shared import Barrier, Copy, TransportNode
+from healmpi.transport.backoff import Backoff
+from healmpi.transport.mpi import cores_are_shared
 
 SIZES = (8, 4096, 2**18)
 DEGREES = (1, 4, 16)
@@ -34,22 +33,21 @@ class Sparse(Case):
 
     benchmark, awaits = "sparse", "a message, or a rank that does not close the exchange"
 
-    def __init__(self, variant: str, size: int, ranks: int, degree: int):
-        super().__init__(variant, size, ranks, degree, [Barrier(ranks), Copy(size)])
+    def __init__(self, size: int, ranks: int, degree: int):
+        super().__init__(size, ranks, degree, [Barrier(ranks=ranks), Copy(size)])
 
     def begin(self) -> None:
-        shape = self.steps, self.key.degree, self.key.bytes // payload.WORD_BYTES
+        shape = self.steps, self.key.degree, self.key.bytes // buffers.WORD_BYTES
         self.out, self.into = np.zeros(shape, np.uint64), np.ones(shape, np.uint64)
 
     def fill(self, first: int) -> None:
         degree, ranks = self.key.degree, self.key.ranks
-        rng = np.random.default_rng([payload.SEED, first])
+        rng = np.random.default_rng([buffers.SEED, first])
         self.ways = [rng.choice(ranks - 1, degree, replace=False) + 1 for _ in range(self.steps)]
         self.targets = [sorted((self.rank + ways) % ranks) for ways in self.ways]
-        self.sources: list[
-            list[int]
-        ] = []  # senders of the received messages, in the order of `into`
-        payload.write(self.out.reshape(self.steps * degree, -1), self.rank, first * degree)
+        # Senders of the received messages, in the order of `into`.
+        self.sources: list[list[int]] = []
+        buffers.write(self.out.reshape(self.steps * degree, -1), self.rank, first * degree)
 
     def check(self, first: int) -> str:
         degree, ranks = self.key.degree, self.key.ranks
@@ -61,12 +59,10 @@ class Sparse(Case):
                     f"instead of {sorted(expected)}"
                 )
             for row, source in enumerate(sources):
-                number = sorted((source + self.ways[place]) % ranks).index(
-                    self.rank
-                )  # position among the messages of this sender
-                if wrong := payload.fault(
-                    self.into[place, row : row + 1], source, (first + place) * degree + number
-                ):
+                # The position among the messages of this sender.
+                number = sorted((source + self.ways[place]) % ranks).index(self.rank)
+                got, sent = self.into[place, row : row + 1], (first + place) * degree + number
+                if wrong := buffers.first_error(got, source, sent):
                     return wrong
         return ""
 
@@ -76,22 +72,19 @@ class Sparse(Case):
     def bound(self, least: Callable[[Case], float]) -> Bound:
         # Copying overlaps with waiting for the barrier.
         barrier, copy = map(least, self.needs)
-        return Bound(
-            max(barrier, self.key.degree * copy),
-            "the longer of a barrier and a rank's bytes copied once",
-        )
+        what = "the longer of a barrier and a rank's bytes copied once"
+        return Bound(max(barrier, self.key.degree * copy), what)
 
 
 class Consensus(Sparse):
     """Non-blocking consensus (NBX)."""
 
-    def __init__(self, size: int, ranks: int, degree: int, timeout_s: float):
-        super().__init__("consensus", size, ranks, degree)
-        self._timeout_s = timeout_s
+    variant = "consensus"
 
-    def open(self, comm: Any) -> None:
-        super().open(comm)
+    def open(self, comm: Any, timeout_s: float) -> None:
+        super().open(comm, timeout_s)
         self._shared, self._status = cores_are_shared(comm), MPI.Status()
+        self._timeout_s = timeout_s
 
     def begin(self) -> None:
         super().begin()
@@ -105,7 +98,7 @@ class Consensus(Sparse):
             for row, rank in zip(self.out[place], self.targets[place], strict=True)
         ]
         sources: list[int] = []
-        barrier, patience = None, Patience(self._shared, self._timeout_s, self.rank)
+        barrier, patience = None, Backoff(self._shared, self._timeout_s, self.rank)
         while True:
             message = comm.Improbe(MPI.ANY_SOURCE, tag, status)
             if message is not None:
@@ -126,8 +119,7 @@ class Consensus(Sparse):
 class Alltoallv(Sparse):
     """MPI_Alltoall of the sizes, then MPI_Alltoallv."""
 
-    def __init__(self, size: int, ranks: int, degree: int):
-        super().__init__("alltoallv", size, ranks, degree)
+    variant = "alltoallv"
 
     def fill(self, first: int) -> None:
         super().fill(first)
@@ -135,17 +127,15 @@ class Alltoallv(Sparse):
         self._counts = np.zeros((self.steps, ranks), np.int32)
         for counts, targets in zip(self._counts, self.targets, strict=True):
             counts[targets] = words
-        self._told = np.zeros((self.steps, ranks), np.int32)
+        self._received_counts = np.zeros((self.steps, ranks), np.int32)
 
     def step(self, place: int) -> None:
-        tell, told = self._counts[place], self._told[place]
-        self.comm.Alltoall([tell, MPI.INT32_T], [told, MPI.INT32_T])
-        sent, came = (
-            (self.out[place], (tell, _offsets(tell))),
-            (self.into[place], (told, _offsets(told))),
-        )
-        self.comm.Alltoallv([*sent, MPI.UINT64_T], [*came, MPI.UINT64_T])
-        self.sources.append([int(rank) for rank in np.flatnonzero(told)])
+        sent_counts, received_counts = self._counts[place], self._received_counts[place]
+        self.comm.Alltoall([sent_counts, MPI.INT32_T], [received_counts, MPI.INT32_T])
+        sent = self.out[place], (sent_counts, _offsets(sent_counts)), MPI.UINT64_T
+        received = self.into[place], (received_counts, _offsets(received_counts)), MPI.UINT64_T
+        self.comm.Alltoallv(sent, received)
+        self.sources.append([int(rank) for rank in np.flatnonzero(received_counts)])
 
 
 def _offsets(counts: np.ndarray) -> np.ndarray:
@@ -155,24 +145,19 @@ def _offsets(counts: np.ndarray) -> np.ndarray:
 class Tick(Sparse):
     """A tick of healmpi's transport."""
 
-    def __init__(self, size: int, ranks: int, degree: int, timeout_s: float):
-        super().__init__("healmpi", size, ranks, degree)
-        self._timeout_s = timeout_s
+    variant = "healmpi"
 
-    def open(self, comm: Any) -> None:
-        super().open(comm)
-        self._ticks = Ticks(comm, self._timeout_s)
+    def open(self, comm: Any, timeout_s: float) -> None:
+        super().open(comm, timeout_s)
+        self._node = TransportNode(comm, timeout_s)
 
     def fill(self, first: int) -> None:
         super().fill(first)
         self._got: list[list[Any]] = []
 
     def step(self, place: int) -> None:
-        self._got.append(
-            self._ticks.exchange(
-                list(zip(self.targets[place], self.out[place].view(np.float32), strict=True))
-            )
-        )
+        sent = zip(self.targets[place], self.out[place].view(np.float32), strict=True)
+        self._got.append(self._node.exchange(list(sent)))
 
     def check(self, first: int) -> str:
         for place, messages in enumerate(self._got):
@@ -186,18 +171,14 @@ class Tick(Sparse):
         self._got = []
 
     def close(self) -> None:
-        self._ticks.close()
+        self._node.close()
 
 
 def cases(setting: Setting) -> Sequence[Case]:
     """All variants with 1, 4 and 16 receivers per rank, if there are so many ranks."""
-    ranks, timeout_s = setting.size, setting.timeout_s
-    found: list[Case] = []
-    for degree in sorted({min(degree, ranks - 1) for degree in DEGREES}):
-        for size in setting.sizes_or(SIZES):
-            found += [
-                Consensus(size, ranks, degree, timeout_s),
-                Alltoallv(size, ranks, degree),
-                Tick(size, ranks, degree, timeout_s),
-            ]
-    return found
+    return [
+        kind(size, setting.size, degree)
+        for degree in sorted({min(degree, setting.size - 1) for degree in DEGREES})
+        for size in setting.sizes_or(SIZES)
+        for kind in (Consensus, Alltoallv, Tick)
+    ]

@@ -1,7 +1,7 @@
-"""Hubs and servers that poison models, equivocate or withhold answers.
+"""Attacks by hubs and servers, and by nodes that count more than once. All are healmpi's own.
 
-As a client such a node is honest. These attacks are healmpi's own: we know of no published attack
-by hubs that an overlay has elected. The altered model is
+Hubs poison models, equivocate or withhold answers; as a client such a node is honest. We know of no
+published attack by hubs that an overlay has elected. The poisoned model is
 
     average of the hub's clients + push * change
 
@@ -9,6 +9,8 @@ by hubs that an overlay has elected. The altered model is
 sent, taken the first time that both exist. So the first model that a node sends is honest. The
 change then stays fixed: clients continue from poisoned models, so if it were computed anew, the
 attack would reverse its own effect every second time.
+
+`heavy` and `everywhere` give a node more influence on averages, and `split` divides a hub group.
 """
 
 from __future__ import annotations
@@ -18,10 +20,13 @@ from typing import Any, ClassVar
 
 import numpy as np
 
-from healmpi.faults.behaviour import STRENGTH, Band, Behaviour
-from healmpi.messages import CLIENTS, HUBS, Message, numbered
+from healmpi.faults.behaviours import STRENGTH, AttackGroup, Behaviour
+from healmpi.messages import CLIENTS, HUBS, MODEL, Message, numbered
 from healmpi.node import Action, EnterGroup
 from healmpi.streams import Picker
+
+HUGE = 2**31 - 1
+"""Largest weight that fits into a message, where weights are sent like ids."""
 
 
 class Poison(Behaviour):
@@ -35,13 +40,13 @@ class Poison(Behaviour):
     """
 
     name: ClassVar[str] = "poison"
-    only_tells: ClassVar[bool] = False
-    lies_to: ClassVar[frozenset[str]] = frozenset((CLIENTS, HUBS))
+    alters_only_views: ClassVar[bool] = False
+    receivers: ClassVar[frozenset[str]] = frozenset((CLIENTS, HUBS))
     options: ClassVar[frozenset[str]] = frozenset((STRENGTH,))
     strength: ClassVar[float] = 10.0
 
-    def __init__(self, node: int, band: Band, rng: Picker):
-        super().__init__(node, band, rng)
+    def __init__(self, node: int, group: AttackGroup, rng: Picker):
+        super().__init__(node, group, rng)
         self.learnt: Any = None
         self.sent: Any = None
         self.change: Any = None
@@ -74,22 +79,21 @@ class Poison(Behaviour):
     def _poisoned(self, action: Action, made: dict[float, np.ndarray]) -> Action:
         if self.change is None:
             return action
-        if type(action) is EnterGroup:
-            lies = HUBS in self.lies_to and self._brings(action)
-            return action._replace(vector=self._lie(-self.force, made)) if lies else action
+        if type(action) is EnterGroup and HUBS in self.receivers and self._brings(action):
+            return action._replace(vector=self._poisoned_model(-self.factor, made))
         if (
-            type(action) is not Message
-            or action.payload is None
-            or numbered(action.kind).serves not in self.lies_to
+            type(action) is Message
+            and action.payload is not None
+            and numbered(action.kind).serves in self.receivers
         ):
-            return action
-        return action._replace(payload=self._lie(self.push(action.target), made))
+            return action._replace(payload=self._poisoned_model(self.push(action.target), made))
+        return action
 
     def push(self, target: int) -> float:
         """Return the factor of the change in what this node receives."""
-        return -self.force
+        return -self.factor
 
-    def _lie(self, push: float, made: dict[float, np.ndarray]) -> np.ndarray:
+    def _poisoned_model(self, push: float, made: dict[float, np.ndarray]) -> np.ndarray:
         if push not in made:
             made[push] = self.learnt + np.float32(push) * self.change
             made[push].setflags(write=False)
@@ -100,14 +104,14 @@ class PoisonClients(Poison):
     """Poison only what clients receive."""
 
     name: ClassVar[str] = "poison_clients"
-    lies_to: ClassVar[frozenset[str]] = frozenset((CLIENTS,))
+    receivers: ClassVar[frozenset[str]] = frozenset((CLIENTS,))
 
 
 class PoisonHubs(Poison):
     """Poison only what other hubs receive."""
 
     name: ClassVar[str] = "poison_hubs"
-    lies_to: ClassVar[frozenset[str]] = frozenset((HUBS,))
+    receivers: ClassVar[frozenset[str]] = frozenset((HUBS,))
 
 
 class Equivocate(Poison):
@@ -120,7 +124,7 @@ class Equivocate(Poison):
     name: ClassVar[str] = "equivocate"
 
     def push(self, target: int) -> float:
-        return self.force if target % 2 else -self.force
+        return self.factor if target % 2 else -self.factor
 
     def _poisoned(self, action: Action, made: dict[float, np.ndarray]) -> Action:
         return action if type(action) is EnterGroup else super()._poisoned(action, made)
@@ -130,7 +134,7 @@ class Withhold(Behaviour):
     """Answer no client, but cooperate with other hubs."""
 
     name: ClassVar[str] = "withhold"
-    only_tells: ClassVar[bool] = False
+    alters_only_views: ClassVar[bool] = False
 
     def __call__(self, actions: Sequence[Action]) -> list[Action]:
         return [
@@ -138,3 +142,98 @@ class Withhold(Behaviour):
             for one in super().__call__(actions)
             if type(one) is not Message or numbered(one.kind).serves != CLIENTS
         ]
+
+
+class Heavy(Behaviour):
+    """Send the largest possible number with each model.
+
+    This number is the weight of the model, or in gossip its age. Models with weight 0 keep it. As
+    the coordinator of a hub group, the node also raises its weight in the commits.
+    """
+
+    name: ClassVar[str] = "heavy"
+    alters_only_views: ClassVar[bool] = False
+
+    def __init__(self, node: int, group: AttackGroup, rng: Picker):
+        super().__init__(node, group, rng)
+        # Epoch and weights of the last group that it has committed.
+        self.committed: tuple[int, tuple[int, ...]] = (-1, ())
+
+    def __call__(self, actions: Sequence[Action]) -> list[Action]:
+        return [self._weighed(action) for action in super().__call__(actions)]
+
+    def _weighed(self, action: Action) -> Action:
+        if type(action) is EnterGroup:
+            epoch, weights = self.committed
+            return action._replace(weights=weights) if epoch == action.epoch else action
+        if type(action) is not Message:
+            return action
+        kind = numbered(action.kind)
+        if kind.commitment is not None:
+            epoch, members, weights, *_ = kind.commitment(action)
+            weights = tuple(
+                HUGE if one == self.node and weight else weight
+                for one, weight in zip(members, weights, strict=True)
+            )
+            self.committed = epoch, weights
+            return action._replace(payload=members + weights)
+        return (
+            action._replace(number=HUGE)
+            if action.number > 0 and (kind.weighs or action.kind == MODEL)
+            else action
+        )
+
+
+class Everywhere(Behaviour):
+    """Send the model to all known hubs or servers, not only to `rule.fanout` of them."""
+
+    name: ClassVar[str] = "everywhere"
+    alters_only_views: ClassVar[bool] = False
+
+    def __call__(self, actions: Sequence[Action]) -> list[Action]:
+        found = super().__call__(actions)
+        votes = [one for one in found if type(one) is Message and one.kind == MODEL]
+        reached = {self.node, *(vote.target for vote in votes)}
+        return (
+            found
+            + [votes[0]._replace(target=hub) for hub in sorted(self.hubs()) if hub not in reached]
+            if votes
+            else found
+        )
+
+
+class Split(Behaviour):
+    """As the coordinator of a hub group, send different member lists.
+
+    Every second member gets a list without the first one. The members would then wait for ever in a
+    collective, so `rule.confirm_commits` is required.
+    """
+
+    name: ClassVar[str] = "split"
+    alters_only_views: ClassVar[bool] = False
+    needs: ClassVar[tuple[tuple[str, str], ...]] = (("rule", "confirm_commits"),)
+
+    def __call__(self, actions: Sequence[Action]) -> list[Action]:
+        found = super().__call__(actions)
+        commits = [
+            (place, one)
+            for place, one in enumerate(found)
+            if type(one) is Message and numbered(one.kind).commitment is not None
+        ]
+        for place, commit in commits[1::2]:
+            found[place] = self._without(commit, commits[0][1].target)
+        return found
+
+    def _without(self, commit: Message, left_out: int) -> Message:
+        """Return the commit for a group without this member."""
+        read = numbered(commit.kind).commitment
+        assert read is not None
+        _, members, weights, *_ = read(commit)
+        rest = [
+            (member, weight)
+            for member, weight in zip(members, weights, strict=True)
+            if member != left_out
+        ]
+        return commit._replace(
+            payload=(*(member for member, _ in rest), *(weight for _, weight in rest))
+        )

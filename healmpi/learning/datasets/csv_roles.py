@@ -6,56 +6,38 @@ Columns that assign samples to a part or client are neither features nor labels.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
-TRAINING = frozenset({"train", "training", "trn"})
-TESTING = frozenset(
-    {"test", "testing", "tst", "val", "valid", "validation", "dev", "eval", "evaluation", "holdout"}
+from healmpi.learning.user_files import part_of
+
+LABEL_NAMES = frozenset(
+    {
+        *("label", "labels", "class", "classes", "target", "targets", "y"),
+        *("species", "category", "diagnosis", "outcome", "survived"),
+        *("klasse", "kategorie", "etikett", "ziel", "clase", "etiqueta", "classe", "étiquette"),
+        "cible",
+    }
 )
-"""Values of a column that assigns samples to parts, in lower case."""
+"""Names of label columns, in lower case."""
+
+_ID = re.compile(
+    r"(?:^|[^a-z])(?:id|ids|uuid|guid|index|idx|row|rows|row ?names?|nr|no|unnamed: \d+)\.?$|^#$|^$"
+)
+"""Endings of the names of columns that number or name the samples, in lower case."""
 
 FLAGS = frozenset(
     {
-        "train",
-        "istrain",
-        "istraining",
-        "intrain",
-        "istest",
-        "istesting",
-        "intest",
-        "isval",
-        "isvalid",
-        "isvalidation",
+        *("train", "istrain", "istraining", "intrain", "istest", "istesting", "intest"),
+        *("isval", "isvalid", "isvalidation"),
     }
 )
 FOLDS = frozenset({"fold", "folds", "kfold", "cvfold"})
 CLIENTS = frozenset(
     {
-        *(
-            "client",
-            "user",
-            "username",
-            "participant",
-            "subject",
-            "patient",
-            "person",
-            "customer",
-            "worker",
-            "writer",
-            "speaker",
-        ),
-        *(
-            "hospital",
-            "clinic",
-            "site",
-            "center",
-            "centre",
-            "institution",
-            "station",
-            "silo",
-            "node",
-            "device",
-        ),
+        *("client", "user", "username", "participant", "subject", "patient", "person", "customer"),
+        *("worker", "writer", "speaker"),
+        *("hospital", "clinic", "site", "center", "centre", "institution", "station", "silo"),
+        *("node", "device"),
     }
 )
 """Names of such columns, in lower case and without spaces or punctuation."""
@@ -67,7 +49,10 @@ _IDS = frozenset({"id", "ids", "uid", "uuid", "guid", "nr", "no", "nbr"})
 _GROUPS = frozenset({"id", "uid", "uuid", "guid"})
 """Columns that name a group of samples. With one sample per value they would name the samples."""
 
-_TRUTHS = frozenset({"0", "1", "t", "f", "true", "false", "y", "n", "yes", "no"})
+PART, FOLD = "the part of a sample, training or test", "the cross-validation fold of a sample"
+
+_YES = frozenset({"1", "t", "true", "y", "yes"})
+_TRUTHS = _YES | {"0", "f", "false", "n", "no"}
 
 _LEAST_SHARE = 0.05
 """Clients and folds have similar numbers of samples.
@@ -105,6 +90,11 @@ _NUMBERED = frozenset({"case", "record", "medical", "sample", "order", "invoice"
 """Words for what has an id. Those of _NUMBERED need a word such as `number`, too."""
 
 
+def is_id(name: str) -> bool:
+    """Whether a column with this name numbers or names the samples."""
+    return bool(_ID.search(re.sub(r"(?<=[a-z])(?=[A-Z])", " ", name).casefold()))
+
+
 def like_label(name: str) -> bool:
     """Whether a name contains one word for labels and otherwise only qualifiers."""
     words = _words(_ADDED.sub("", name))
@@ -135,6 +125,23 @@ def may_have_role(name: str) -> bool:
     return "".join(words) in FLAGS | FOLDS or _client(words) != ""
 
 
+def parts(name: str, values: Collection[str]) -> dict[str, str]:
+    """'train', 'test' or 'val' for each value of a column that clearly assigns samples to parts.
+
+    Empty if it does not.
+    """
+    found = {value: part_of(re.sub(r"[\W\d_]", "", value)) for value in values}
+    if "train" in found.values() and "" not in found.values() and len({*found.values()}) > 1:
+        return found
+    called = "".join(_words(name))
+    # A column called `train` can also be about trains.
+    if called in FLAGS - {"train"} and len(found) == 2 and {*map(str.casefold, found)} <= _TRUTHS:
+        yes = "train" if "train" in called else "test"
+        no = "test" if yes == "train" else "train"
+        return {value: yes if value.casefold() in _YES else no for value in values}
+    return {}
+
+
 def role(name: str, counts: Mapping[str, int]) -> str:
     """What a column names, such as "the client of a sample"; empty: it can be a feature.
 
@@ -143,15 +150,13 @@ def role(name: str, counts: Mapping[str, int]) -> str:
     """
     if not counts:
         return ""
-    parts = {re.sub(r"[\W\d_]", "", value).casefold() for value in counts}
-    if parts & TRAINING and parts & TESTING and parts <= TRAINING | TESTING:
-        return "the part of a sample, training or test"
     words, values = _words(name), {value.casefold() for value in counts}
     called = "".join(words)
-    if called in FLAGS and len(counts) == 2 and values <= _TRUTHS:
-        return "the part of a sample, training or test"
+    is_flag = called in FLAGS and len(counts) == 2 and values <= _TRUTHS
+    if is_flag or parts(name, counts):
+        return PART
     if called in FOLDS and _are_numbered(counts):
-        return "the cross-validation fold of a sample"
+        return FOLD
     client = _client(words)
     if client and len(counts) > 1:
         named = (

@@ -6,7 +6,7 @@
                                        train_labels ...
     arr_0, arr_1                       samples and labels, as numpy.savez(FILE, x, y) names them
 
-Samples have 2 axes, [samples, features]; 3, [samples, rows, columns]; or 4, [samples, channels,
+Token ids are called tokens or input_ids. Samples have 2 axes, [samples, features]; 3, [samples, rows, columns]; or 4, [samples, channels,
 rows, columns] or with the channels last. Images of type uint8 keep their type, everything else
 becomes float32. Labels are whole numbers, texts or booleans, one per sample, or one-hot. Pickled
 objects are never loaded, so a file cannot run code.
@@ -18,7 +18,7 @@ import re
 import zipfile
 import zlib
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import ClassVar, NamedTuple
 
@@ -26,31 +26,32 @@ import numpy as np
 
 from healmpi import tables
 from healmpi.learning.data import (
-    Data,
+    PREDICTS,
     Dataset,
     dataset,
-    drop_option,
-    existing_file,
-    file_option,
+    imprecision,
     numbered,
     origins,
     split,
     test_fraction_option,
 )
+from healmpi.learning.task import FLAGS, NUMBERS, TOKENS
+from healmpi.learning.user_files import (
+    UserData,
+    UserFiles,
+    drop_option,
+    file_option,
+    folder_option,
+    in_order,
+    owner_option,
+)
 from healmpi.settings import Section, UsageError, option
 
 SAMPLES = (
-    "x",
-    "image",
-    "images",
-    "data",
-    "feature",
-    "features",
-    "input",
-    "inputs",
-    "sample",
-    "samples",
+    *("x", "data", "image", "images", "feature", "features"),
+    *("input", "inputs", "sample", "samples"),
 )
+TOKEN_IDS = ("token", "tokens", "input_ids")
 LABELS = ("y", "label", "labels", "target", "targets", "class", "classes")
 """Names of arrays, in lower case. Upper case is accepted as well."""
 
@@ -60,7 +61,7 @@ PARTS |= dict.fromkeys(("val", "valid", "validation", "dev"), "val")
 
 _PART = "|".join(filter(None, PARTS))
 _NAME = re.compile(
-    rf"(?P<before>{_PART})?_?(?P<what>{'|'.join((*SAMPLES, *LABELS))})_?(?P<behind>{_PART})?"
+    rf"(?P<before>{_PART})?_?(?P<what>{'|'.join((*SAMPLES, *TOKEN_IDS, *LABELS))})_?(?P<behind>{_PART})?"
 )
 
 FIRST, LAST = "first", "last"
@@ -70,13 +71,14 @@ _UNREADABLE = (OSError, EOFError, ValueError, RuntimeError, zipfile.BadZipFile, 
 
 
 class _Pair(NamedTuple):
-    """Names of the arrays with samples and their labels."""
+    """Names of the arrays with samples, their labels, and their owners; '': unknown."""
 
     x: str
     y: str
+    owner: str = ""
 
 
-class Npz(Data):
+class Npz(UserData):
     """Custom arrays in an npz file."""
 
     @dataclass(frozen=True, slots=True)
@@ -85,6 +87,8 @@ class Npz(Data):
 
         title: ClassVar[str] = "data"
         file: str = file_option()
+        folder: str = folder_option()
+        owner: str | int = owner_option()
         drop: tuple[str | int, ...] = drop_option()
         channels: str = option(
             "",
@@ -96,104 +100,132 @@ class Npz(Data):
 
     name: ClassVar[str] = "npz"
     suffixes: ClassVar[tuple[str, ...]] = (".npz", ".npy")
+    endings = (".npz",)
     images: ClassVar[bool] = True
     settings: Settings
 
     def load(self, seed: int) -> Dataset:
         """Load the samples: images as uint8, or float32."""
-        pairs, arrays, left = self._read(labels_only=False)
+        found = self.found()
+        pairs, arrays, left = self._read(found, labels_only=False)
+        owners, names = self._owners(pairs, arrays, found.owners)
         x = [self._samples(pair, arrays) for pair in pairs]
         channels_last = self._channels_last(pairs[0].x, x[0])
         if channels_last:
             x = [np.ascontiguousarray(np.moveaxis(part, -1, 1)) for part in x]
-        if len(pairs) == 2 and x[0].shape[1:] != x[1].shape[1:]:
-            raise self._refused(
-                f"samples of equal shape; {pairs[0].x} has {x[0].shape[1:]} and "
-                f"{pairs[1].x} has {x[1].shape[1:]}"
-            )
-        y, labels = self._classes(pairs, [self._labels(pair, arrays) for pair in pairs])
+        sizes = " and ".join(f"{p.x} has {one.shape[1:]}" for p, one in zip(pairs, x, strict=True))
+        self.require(x[0].shape[1:] == x[-1].shape[1:], f"expected samples of equal shape; {sizes}")
+        y, labels = self._targets(pairs, arrays)
+        classes = len(labels)
+        if self.wanted == TOKENS:
+            x, y, classes = self._next_tokens(pairs, x, y)
 
-        source = [
-            f"samples: {' and '.join(pair.x for pair in pairs)}",
-            f"labels: {' and '.join(pair.y for pair in pairs)}",
-        ]
-        source += ["channels last"] if channels_last else []
-        source += [f"left out: {', '.join(left)}"] if left else []
-        said = "; ".join(source)
-        x = self._stored(pairs, x)
+        said = f"samples: {' and '.join(pair.x for pair in pairs)}"
+        said += f"; labels: {' and '.join(pair.y for pair in pairs)}"
+        said += "; channels last" if channels_last else ""
+        said += f"; left out: {', '.join(left)}" if left else ""
+        x, origin = self._stored(pairs, x)
         if len(pairs) == 2:
-            return dataset(self.name, x[0], y[0], x[1], y[1], len(labels), labels, said)
-        return split(
-            self.name, x[0], y[0], len(labels), self.settings.test_fraction, seed, labels, said
-        )
-
-    def files(self) -> tuple[Path, ...]:
-        """The file."""
-        return (existing_file(self.settings),)
+            data = dataset(self.name, x[0], y[0], x[1], y[1], classes, labels, said)
+            data = data if owners[0] is None else data.owned_by(names, owners[0], owners[1])
+        else:
+            share = self.settings.test_fraction
+            data = split(
+                self.name, x[0], y[0], classes, share, seed, labels, said, owners[0], names
+            )
+        return replace(data, origin=origin)
 
     def samples(self) -> int:
         """The number of labels; 0 if the file cannot be used. `load` then reports the reason."""
         try:
-            pairs, arrays, _ = self._read(labels_only=True)
+            pairs, arrays, _ = self._read(self.found(), labels_only=True)
         except UsageError:
             return 0
         return max(arrays[pairs[0].y].shape, default=0)
 
     # Select the arrays.
 
-    def _read(self, labels_only: bool) -> tuple[list[_Pair], dict[str, np.ndarray], list[str]]:
-        """Read the arrays.
+    def _read(
+        self, found: UserFiles, labels_only: bool
+    ) -> tuple[list[_Pair], dict[str, np.ndarray], list[str]]:
+        """Read the arrays of all files.
 
         Returns the names of samples and labels of each part, these arrays, and the names of unused
         ones.
         """
-        path = existing_file(self.settings)
+        if not self.settings.folder:
+            return self._read_file(found.files[0].path, labels_only)
+        parts: dict[int, list[tuple[np.ndarray, ...]]] = {}
+        left = dict.fromkeys(found.left)
+        for one in found.files:
+            pairs, arrays, others = self._read_file(one.path, labels_only)
+            left |= dict.fromkeys(others)
+            is_one = one.is_test is None or len(pairs) == 1
+            self.require(is_one, f"expected training or test samples in {one.path.name}, not both")
+            for place, pair in enumerate(pairs):
+                x, y = (arrays[name] for name in ((pair.y,) * 2 if labels_only else pair[:2]))
+                owner = found.owners.index(one.owner) if found.owners else -1
+                part = parts.setdefault(place if one.is_test is None else int(one.is_test), [])
+                part.append((x, y, np.full(len(y), owner)))
+                self.require(
+                    [*map(_type, part[0])] == [*map(_type, part[-1])],
+                    "expected arrays of the same type and shape in all files; those in "
+                    f"{one.path.name} differ from those in {found.files[0].path.name}",
+                )
+        named = [_Pair("x", "y", "owner"), _Pair("x (test)", "y (test)", "owner (test)")]
+        joined = {
+            name: np.concatenate(arrays_of)
+            for place in sorted(parts)
+            for name, arrays_of in zip(named[place], zip(*parts[place], strict=True), strict=True)
+        }
+        return [named[place] for place in sorted(parts)], joined, [*left]
+
+    def _read_file(
+        self, path: Path, labels_only: bool
+    ) -> tuple[list[_Pair], dict[str, np.ndarray], list[str]]:
+        """The same for one file."""
         if not zipfile.is_zipfile(path):
             with path.open("rb") as raw:
                 begin = raw.read(64)
             what = tables.what_begins_with(begin) or "none"
             if begin.startswith(b"\x93NUMPY"):
-                what = (
-                    "one array, as numpy.save writes it; save samples and labels with "
-                    "numpy.savez(FILE, x=..., y=...)"
-                )
-            raise self._refused(f"an npz file, as numpy.savez writes it; this is {what}")
+                what = "one array, as numpy.save writes it; save samples and labels with "
+                what += "numpy.savez(FILE, x=..., y=...)"
+            raise self.refused(f"expected an npz file, as numpy.savez writes it; this is {what}")
         try:
             with np.load(path, allow_pickle=False) as stored:
                 names = [name for name in stored.files if name not in map(str, self.settings.drop)]
                 pairs = self._positional(stored, names) or self._pairs(names)
-                used = [name for pair in pairs for name in ((pair.y,) if labels_only else pair)]
-                return (
-                    pairs,
-                    {name: self._array(stored, name) for name in used},
-                    [name for name in stored.files if name not in used],
-                )
+                pairs = self._with_owners(pairs, names)
+                used = [name for pair in pairs for name in (pair[1:2] if labels_only else pair)]
+                arrays = {name: self._array(stored, name) for name in used if name}
+                return pairs, arrays, [name for name in stored.files if name not in used]
         except UsageError:
             raise
         except _UNREADABLE as error:
-            raise self._refused(f"a readable, complete file ({error})") from error
+            raise self.refused(f"expected a readable, complete file ({error})") from error
 
     def _pairs(self, found: Sequence[str]) -> list[_Pair]:
-        samples, labels = _by_part(found, SAMPLES), _by_part(found, LABELS)
+        samples = _by_part(found, SAMPLES) or _by_part(found, TOKEN_IDS)
+        labels = _by_part(found, LABELS)
+        if self.wanted == TOKENS and not labels:
+            labels = samples
         several = [names for one in (samples, labels) for names in one.values() if len(names) > 1]
         parts = [part for part in samples if part in labels]
         if "train" in parts and "test" in parts and not several:
             parts = [part for part in parts if part]
         if several or ("" in parts and len(parts) > 1):
             listed = ", ".join(
-                sorted({*several[0]} if several else {samples[part][0] for part in parts})
+                sorted(several[0] if several else {samples[one][0] for one in parts})
             )
-            raise self.settings.refusal(
-                "drop", f"a list of all but one of these arrays with this file: {listed}"
-            )
+            allowed = f"expected a list of all but one of these arrays with this file: {listed}"
+            raise self.settings.refusal("drop", allowed)
         pairs = {part: _Pair(samples[part][0], labels[part][0]) for part in parts}
         main = pairs.get("") or pairs.get("train")
         if main is None:
-            allowed = (
-                "x, y; or images, labels; or data, target; or x_train, y_train, x_test, y_test"
-            )
-            raise self._refused(
-                f"a file with the arrays {allowed}; there are {', '.join(sorted(found)) or 'none'}"
+            raise self.refused(
+                "expected a file with the arrays x, y; or images, labels; or data, target; or x_train, "
+                f"y_train, x_test, y_test; there are {', '.join(sorted(found)) or 'none'}"
             )
         other = pairs.get("test") or pairs.get("val")
         return [main, other] if other else [main]
@@ -202,54 +234,81 @@ class Npz(Data):
         """If two arrays have no names, the one with more axes contains the samples."""
         if sorted(names) != ["arr_0", "arr_1"]:
             return []
-        return [
-            _Pair("arr_1", "arr_0")
-            if self._array(stored, "arr_0").ndim < self._array(stored, "arr_1").ndim
-            else _Pair("arr_0", "arr_1")
-        ]
+        y, x = sorted(["arr_1", "arr_0"], key=lambda name: self._array(stored, name).ndim)
+        return [_Pair(x, y)]
 
     def _array(self, stored: Mapping[str, np.ndarray], name: str) -> np.ndarray:
         try:
             array = stored[name]
         except ValueError as error:
             how = "save texts with array.astype(str), and numbers as numbers"
-            raise self._refused(
-                f"arrays that can be read without pickle; {name} cannot ({error}): {how}"
+            raise self.refused(
+                f"expected arrays that can be read without pickle; {name} cannot ({error}): {how}"
             ) from error
         if not isinstance(array, np.ndarray) or array.dtype.kind not in "buifUS":
             kind = array.dtype if isinstance(array, np.ndarray) else "no array"
-            raise self._refused(f"numbers; {name} is {kind}")
+            raise self.refused(f"expected numbers; {name} is {kind}")
         return array
+
+    def _with_owners(self, pairs: Sequence[_Pair], found: Sequence[str]) -> list[_Pair]:
+        """The pairs with the names of the arrays that contain the owners."""
+        if not (owner := str(self.settings.owner)):
+            return [*pairs]
+        names = [[owner], []] if len(pairs) == 1 or owner in found else [[], []]
+        for one, part in zip(names, ("train", "test"), strict=True):
+            one += [f"{owner}_{part}", f"{part}_{owner}"]
+        there = [next((name for name in one if name in found), "") for one in names]
+        if not there[0]:
+            listed = ", ".join(sorted({*found} - {name for pair in pairs for name in pair}))
+            raise self.settings.refusal(
+                "owner", f"expected one of the other arrays: {listed or 'none'}"
+            )
+        return [pair._replace(owner=name) for pair, name in zip(pairs, there, strict=False)]
+
+    def _owners(
+        self, pairs: Sequence[_Pair], arrays: Mapping[str, np.ndarray], names: Sequence[str]
+    ) -> tuple[list[np.ndarray | None], tuple[str, ...]]:
+        """The owners of the samples of each part, int64 [samples], and their names.
+
+        - names: of the owners of files
+        """
+        found = [arrays[pair.owner] if pair.owner else None for pair in pairs]
+        if self.settings.folder:
+            return (found, tuple(names)) if names else ([None, None], ())
+        if found[0] is None:
+            return found, ()
+        for pair, owners in zip(pairs, found, strict=True):
+            if owners is not None:
+                count, shape = len(arrays[pair.x]), owners.shape
+                allowed = f"expected an owner for each of {count} samples"
+                self.require(shape == (count,), f"{allowed}; {pair.owner} has the shape {shape}")
+        texts = [owners.astype(str) for owners in found if owners is not None]
+        known, codes = np.unique(np.concatenate(texts), return_inverse=True)
+        order = sorted(range(len(known)), key=lambda code: in_order(known[code]))
+        parts = np.split(np.argsort(order)[codes.reshape(-1)], [len(texts[0])])
+        return [parts[0], parts[1] if len(texts) > 1 else None], tuple(map(str, known[order]))
 
     # Check the arrays.
 
     def _samples(self, pair: _Pair, arrays: Mapping[str, np.ndarray]) -> np.ndarray:
         """The samples as stored. Raises UsageError if their shape cannot be used."""
         (name, x), y = (pair.x, arrays[pair.x]), arrays[pair.y]
-        if x.dtype.kind in "US":
-            raise self._refused(f"numbers; {name} is {x.dtype}")
-        if x.ndim not in (2, 3, 4):
-            how = f"; {name}.reshape(-1, 1) has one feature" if x.ndim == 1 else ""
-            raise self._refused(
-                f"samples with one to three axes each; {name} has the shape {x.shape}{how}"
-            )
-        if x.size == 0:
-            raise self._refused(
-                f"at least one sample of at least one feature; {name} has the shape {x.shape}"
-            )
+        self.require(x.dtype.kind not in "US", f"expected numbers; {name} is {x.dtype}")
+        has = f"{name} has the shape {x.shape}"
+        how = f"; {name}.reshape(-1, 1) has one feature" if x.ndim == 1 else ""
+        self.require(
+            x.ndim in (2, 3, 4), f"expected samples with one to three axes each; {has}{how}"
+        )
+        self.require(x.size, f"at least one sample of at least one feature; {has}")
         count = max(y.shape[:2], default=0) if 1 in y.shape[:2] else len(y) if y.ndim else 0
         if y.ndim and count != len(x):
-            last = (
-                (
-                    f"; its last axis contains the samples, numpy.moveaxis({name}, -1, 0) "
-                    "makes it the first"
-                )
-                if x.shape[-1] == count
-                else ""
+            allowed = (
+                f"expected as many labels as samples; {name} has {len(x)} and {pair.y} {count}"
             )
-            raise self._refused(
-                f"as many labels as samples; {name} has {len(x)} and {pair.y} {count}{last}"
-            )
+            if x.shape[-1] == count:
+                allowed += "; its last axis contains the samples, "
+                allowed += f"numpy.moveaxis({name}, -1, 0) makes it the first"
+            raise self.refused(allowed)
         return x
 
     def _channels_last(self, name: str, x: np.ndarray) -> bool:
@@ -259,82 +318,147 @@ class Npz(Data):
         first, middle, last = x.shape[1:]
         if last in _CHANNELS and first in _CHANNELS and first != middle and middle != last:
             raise self.settings.refusal(
-                "channels", f"'first' or 'last' with this file: {name} has the shape {x.shape}"
+                "channels",
+                f"expected 'first' or 'last' with this file: {name} has the shape {x.shape}",
             )
         return last in _CHANNELS and (
             first not in _CHANNELS or (first == middle and middle != last)
         )
 
-    def _stored(self, pairs: Sequence[_Pair], x: Sequence[np.ndarray]) -> list[np.ndarray]:
-        """The samples of all parts in the types of a Dataset."""
+    def _stored(
+        self, pairs: Sequence[_Pair], x: Sequence[np.ndarray]
+    ) -> tuple[list[np.ndarray], np.ndarray | float]:
+        """The samples of all parts in the types of a Dataset, and its `origin`."""
         if x[0].ndim > 2 and all(part.dtype == np.uint8 for part in x):
-            return [np.ascontiguousarray(part) for part in x]
+            return [np.ascontiguousarray(part) for part in x], 0.0
+        tokens = self.keeps_tokens or bool(_by_part([pairs[0].x], TOKEN_IDS))
+        if tokens and x[0].ndim == 2 and all(part.dtype.kind in "iu" for part in x):
+            return [np.ascontiguousarray(part, np.int64) for part in x], 0.0
         found = [self._floats(pair.x, part) for pair, part in zip(pairs, x, strict=True)]
-        if x[0].ndim == 2 and x[0].dtype != np.float32 and x[0].dtype.itemsize >= 4:
+        is_precise = x[0].dtype != np.float32 and x[0].dtype.itemsize >= 4
+        if x[0].ndim == 2 and is_precise and not self.unscaled:
             taken = origins(x[0].astype(np.float64))
             for stored, part in zip(found, x, strict=True):
                 for feature in np.flatnonzero(taken):
                     stored[:, feature] = part[:, feature].astype(np.float64) - taken[feature]
-        return found
+            return found, taken
+        return found, 0.0
 
     def _floats(self, name: str, x: np.ndarray) -> np.ndarray:
         with np.errstate(over="ignore"):
             values = np.ascontiguousarray(x, np.float32)
         if not np.isfinite(values).all():
             place = tuple(int(at) for at in np.argwhere(~np.isfinite(values))[0])
-            raise self._refused(
-                f"numbers that are finite in float32; {name}{list(place)} is {x[place]}"
+            raise self.refused(
+                f"expected numbers that are finite in float32; {name}{list(place)} is {x[place]}"
             )
         return values
+
+    def _targets(
+        self, pairs: Sequence[_Pair], arrays: Mapping[str, np.ndarray]
+    ) -> tuple[list[np.ndarray], tuple[str, ...]]:
+        """The targets of each part, as the task needs them, and the names of the classes."""
+        if self.wanted in (NUMBERS, FLAGS):
+            return [self._numbers(pair, arrays) for pair in pairs], ()
+        if self.wanted == TOKENS:
+            return [arrays[pair.y] for pair in pairs], ()
+        return self._classes(pairs, [self._labels(pair, arrays) for pair in pairs])
+
+    def _numbers(self, pair: _Pair, arrays: Mapping[str, np.ndarray]) -> np.ndarray:
+        """The numbers or flags of each sample: float32 [samples, targets]."""
+        name, y, count = pair.y, arrays[pair.y], len(arrays[pair.x])
+        self.require(y.dtype.kind not in "US", f"expected numbers to predict; {name} is {y.dtype}")
+        if y.ndim == 1 or y.shape == (1, count):
+            y = y.reshape(-1, 1)
+        allowed = f"expected one or several numbers for each sample; {name} has the shape {y.shape}"
+        self.require(y.ndim >= 2 and len(y) == count, allowed)
+        if self.wanted == FLAGS and len(wrong := y[~np.isin(y, (0, 1))]):
+            raise self.refused(
+                f"expected 0 or 1 for each label of a sample with task.name = 'multi-label'; {name} "
+                f"contains {wrong[0]}"
+            )
+        values, reason = self._floats(name, y), imprecision(y)
+        self.require(not reason, reason)
+        return values
+
+    def _next_tokens(
+        self, pairs: Sequence[_Pair], x: Sequence[np.ndarray], y: Sequence[np.ndarray]
+    ) -> tuple[list[np.ndarray], list[np.ndarray], int]:
+        """Tokens and the next token at each position, of each part, and the number of tokens.
+
+        If samples and labels are the same array, the labels are not shifted yet.
+        """
+        inputs, targets = [], []
+        for pair, tokens, following in zip(pairs, x, y, strict=True):
+            for name, array in zip(pair[:2], (tokens, following), strict=True):
+                what = f"{array.dtype} with the shape {array.shape}"
+                if array.dtype.kind in "iu" and array.ndim == 2:
+                    if array.min() >= 0:
+                        continue
+                    what = f"{array.min()} in some places"
+                raise self.refused(
+                    "expected tokens, whole numbers from 0 with the shape [samples, positions], with "
+                    f"task.name = 'next-token'; {name} is {what}"
+                )
+            self.require(
+                tokens.shape == following.shape,
+                f"expected a next token for each position; {pair.x} has the shape {tokens.shape} and "
+                f"{pair.y} {following.shape}",
+            )
+            shift = np.array_equal(tokens, following)
+            allowed = f"at least two tokens in a sample; {pair.x} has one"
+            self.require(not shift or tokens.shape[1] > 1, allowed)
+            inputs.append(tokens[:, :-1] if shift else tokens)
+            targets.append((following[:, 1:] if shift else following).astype(np.int64))
+        allowed = f"expected samples of one length; {' and '.join(pair.y for pair in pairs)} differ"
+        self.require(inputs[0].shape[1] == inputs[-1].shape[1], allowed)
+        return inputs, targets, 1 + max(int(part.max()) for part in (*inputs, *targets))
 
     def _labels(self, pair: _Pair, arrays: Mapping[str, np.ndarray]) -> np.ndarray:
         """One label per sample, as numbers or texts."""
         y, count = arrays[pair.y], len(arrays[pair.x])
         if y.ndim == 2 and 1 in y.shape:
             y = y.reshape(-1)
-        elif (
-            y.ndim == 2
-            and y.dtype.kind in "buif"
-            and ((y == 0) | (y == 1)).all()
-            and (y.sum(axis=1) == 1).all()
-        ):
+        elif y.ndim == 2 and np.isin(y, (0, 1)).all() and (y.sum(axis=1) == 1).all():
             y = y.argmax(axis=1)
-        if y.shape != (count,):
-            raise self._refused(
-                f"one label per sample, as an array with one axis or one-hot; {pair.y} "
-                f"has the shape {arrays[pair.y].shape}"
-            )
+        self.require(
+            y.shape == (count,),
+            f"expected one label per sample, as an array with one axis or one-hot; {pair.y} "
+            f"has the shape {arrays[pair.y].shape}; task.name = 'multi-label' or 'regression' "
+            "takes several",
+        )
         if y.dtype.kind == "S":
             return np.char.decode(y, "utf-8", "replace")
-        if y.dtype.kind == "f" and not (np.isfinite(y) & (y == np.floor(y))).all():
-            wrong = int(np.flatnonzero(~(np.isfinite(y) & (y == np.floor(y))))[0])
-            raise self._refused(
-                f"labels that are whole numbers or texts; {pair.y}[{wrong}] is {y[wrong]}"
+        if y.dtype.kind == "f" and not (whole := np.isfinite(y) & (y == np.floor(y))).all():
+            place = int(whole.argmin())
+            allowed = (
+                f"expected labels that are whole numbers or texts; {pair.y}[{place}] is {y[place]}"
             )
+            raise self.refused(f"{allowed}; {PREDICTS}")
         return y
 
     def _classes(
         self, pairs: Sequence[_Pair], labels: Sequence[np.ndarray]
     ) -> tuple[list[np.ndarray], tuple[str, ...]]:
         """The classes of each part, int64 [samples], and their names."""
-        if len({one.dtype.kind in "US" for one in labels}) > 1:
-            raise self._refused(
-                f"labels of one type; {pairs[0].y} is {labels[0].dtype} and "
-                f"{pairs[1].y} is {labels[1].dtype}"
-            )
+        types = " and ".join(f"{p.y} is {y.dtype}" for p, y in zip(pairs, labels, strict=True))
+        is_same = len({one.dtype.kind in "US" for one in labels}) == 1
+        self.require(is_same, f"expected labels of one type; {types}")
         try:
             classes, names = numbered(np.concatenate(labels))
         except ValueError as error:
-            raise self._refused(f"{error} ({' and '.join(pair.y for pair in pairs)})") from error
+            raise self.refused(f"{error} ({' and '.join(pair.y for pair in pairs)})") from error
         parts = np.split(classes, [len(labels[0])])[: len(labels)]
-        if len(parts) == 2 and not np.isin(parts[1], parts[0]).any():
-            raise self._refused(
-                f"the same classes in both parts; no label of {pairs[1].y} is in {pairs[0].y}"
-            )
+        allowed = (
+            f"expected the same classes in both parts; no label of {pairs[-1].y} is in {pairs[0].y}"
+        )
+        self.require(np.isin(parts[-1], parts[0]).any(), allowed)
         return parts, names
 
-    def _refused(self, allowed: str) -> UsageError:
-        return self.settings.refusal("file", allowed)
+
+def _type(array: np.ndarray) -> object:
+    """Type and shape of an array's entries. Texts of all lengths have the same."""
+    return array.dtype.kind if array.dtype.kind in "US" else array.dtype, array.shape[1:]
 
 
 def _by_part(found: Sequence[str], words: Sequence[str]) -> dict[str, list[str]]:

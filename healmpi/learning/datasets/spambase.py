@@ -32,14 +32,8 @@ class Spambase(Data):
         stored = importlib.resources.files("healmpi").joinpath("data", "spambase.csv.gz")
         with stored.open("rb") as packed, gzip.open(packed, "rt", encoding="ascii") as lines:
             table = np.loadtxt(lines, delimiter=",", dtype=np.float32)
-        return split(
-            self.name,
-            table[:, :-1],
-            table[:, -1].astype(np.int64),
-            2,
-            self.settings.test_fraction,
-            seed,
-        )
+        x, y = table[:, :-1], table[:, -1].astype(np.int64)
+        return split(self.name, x, y, 2, self.settings.test_fraction, seed)
 
     def samples(self) -> int:
         """The number of training samples with the default test set."""

@@ -52,7 +52,7 @@ class Synthetic(Data):
         samples += centres[labels]
         return split(self.name, samples, labels, given.classes, given.test_fraction, seed)
 
-    def summary(self, seed: int) -> str:
+    def summary(self) -> str:
         """Describe the data set without generating it, since it can be larger than the memory."""
         given = self.settings
         sizes = [len(range(label, given.samples, given.classes)) for label in range(given.classes)]

@@ -3,6 +3,9 @@
 Nodes send and average this vector. The technique is that of the gradient buckets of torch's
 DistributedDataParallel and of the flat master parameters of Apex.
 
+Frozen parameters (requires_grad = False) are not part of the vector. All nodes of a rank use those
+of the module, so they are neither sent nor stored for each node.
+
 Floating-point buffers, such as BatchNorm's running statistics, are part of the vector, so they are
 sent and averaged like parameters. Other buffers (integers, booleans, complex numbers) are not. They
 are reset to their initial values before each training and before each batch of an evaluation.
@@ -11,7 +14,7 @@ are reset to their initial values before each training and before each batch of 
 from __future__ import annotations
 
 import functools
-from collections.abc import Collection
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from healmpi.settings import UsageError
@@ -25,9 +28,9 @@ class FlatModel:
     """A module whose parameters are stored in one vector.
 
     - module: the module; its parameters and floating-point buffers are views into `vector`, its
-      gradients are views into `gradient`
-    - vector: float32 [size]: trainable parameters, then frozen and unused ones, then floating-point
-      buffers, each in the module's order; shared ones occur once
+      gradients are views into `gradient`; frozen parameters keep their own memory
+    - vector: float32 [size]: trained parameters, then unused ones, then floating-point buffers,
+      each in the module's order; shared ones occur once
     - gradient: float32 [number of trainable values]; the backward pass adds to it, so it must be
       set to zero before
     - parameters_view: the trainable part of `vector` as one parameter for torch.optim, with
@@ -36,9 +39,10 @@ class FlatModel:
     """
 
     def __init__(self, module: nn.Module, unused: Collection[str] = ()):
-        """unused: names of parameters that never get a gradient.
+        """unused: names of parameters that never get a gradient, but are part of the vector.
 
-        As in torch, they are not optimized.
+        As in torch, they are not optimized. Frozen parameters can be among them: those that the
+        module itself changes.
         """
         import torch
 
@@ -47,18 +51,22 @@ class FlatModel:
             name: p for name, p in named.items() if p.requires_grad and name not in unused
         }
         trainable = list(self._trainable.values())
-        frozen = [p for name, p in named.items() if not p.requires_grad or name in unused]
+        others = [p for name, p in named.items() if name in unused]
         buffers = list(module.buffers())
         floats = [b for b in buffers if b.is_floating_point()]
 
         self.module = module
-        self.size = sum(t.numel() for t in (*trainable, *frozen, *floats))
+        self.size = sum(t.numel() for t in (*trainable, *others, *floats))
         device = trainable[0].device
         self.vector = torch.empty(self.size, device=device)
         count = sum(p.numel() for p in trainable)
         self.gradient = torch.zeros(count, device=device)
-        _move(trainable + frozen + floats, self.vector)
-        self._give_gradients(trainable)
+        # The tensor objects stay the same, so tied parameters stay tied.
+        for tensor, view in _views(trainable + others + floats, self.vector):
+            view.copy_(tensor.detach())
+            tensor.data = view
+        for tensor, view in _views(trainable, self.gradient):
+            tensor.grad = view
         # The backward pass never uses this parameter. Without requires_grad, an optimizer can
         # change it in place in any autograd mode.
         self.parameters_view = torch.nn.Parameter(self.vector[:count], requires_grad=False)
@@ -70,15 +78,17 @@ class FlatModel:
         ]
         self._parameters = [(name, p.data_ptr()) for name, p in named.items()]
         self._unused = [(name, named[name]) for name in unused]
+        self._frozen = [
+            (name, p, _changes(p))
+            for name, p in named.items()
+            if not p.requires_grad and name not in unused
+        ]
         self._counts: dict[str, int] = {}
 
-    def _give_gradients(self, trainable: list[nn.Parameter]) -> None:
-        offset = 0
-        for parameter in trainable:
-            parameter.grad = self.gradient[offset : offset + parameter.numel()].view(
-                parameter.shape
-            )
-            offset += parameter.numel()
+    @property
+    def trainable(self) -> list[nn.Parameter]:
+        """The module's parameters that are trained, in the order of `vector`."""
+        return list(self._trainable.values())
 
     def reset_others(self) -> None:
         """Reset buffers that are not in the vector, so that nodes do not influence each other."""
@@ -86,27 +96,26 @@ class FlatModel:
 
     def check_views(self) -> None:
         """Raise UsageError if the module has replaced a buffer, which then is not in the vector."""
-        if not self._names:
-            return
-        now = dict(self.module.named_buffers())
-        for name, address in self._names:
-            if name not in now or now[name].data_ptr() != address:
-                raise self._refusal(
-                    f"a module that changes buffer {name} in place instead of replacing it"
-                )
+        if self._names:
+            self._check_places("buffer", self._names, dict(self.module.named_buffers()))
 
     def check_parameters(self) -> None:
         """Raise UsageError if a parameter was replaced, or if an unused one got a gradient."""
-        now = dict(self.module.named_parameters())
-        for name, address in self._parameters:
-            if name not in now or now[name].data_ptr() != address:
-                raise self._refusal(
-                    f"a module that changes parameter {name} in place instead of replacing it"
-                )
+        self._check_places("parameter", self._parameters, dict(self.module.named_parameters()))
         self.check_unused()
 
+    def _check_places(
+        self, kind: str, places: Iterable[tuple[str, int]], now: Mapping[str, torch.Tensor]
+    ) -> None:
+        for name, address in places:
+            if name not in now or now[name].data_ptr() != address:
+                allowed = (
+                    f"expected a module that changes {kind} {name} in place instead of replacing it"
+                )
+                raise self._refusal(allowed)
+
     def count_gradients(self) -> None:
-        """Start to count the gradients of each parameter for `check_used`.
+        """Start to count the gradients of each parameter for `check_training`.
 
         This takes a microsecond for each gradient.
         """
@@ -117,21 +126,22 @@ class FlatModel:
     def _count(self, name: str, parameter: torch.Tensor) -> None:
         self._counts[name] += 1
 
-    def check_used(self, steps: int) -> None:
-        """Raise UsageError if a trainable parameter got no gradient in one of the latest steps.
+    def check_training(self, steps: int) -> None:
+        """Raise UsageError if the module has not trained as `model_checks` expect.
 
         - steps: number of steps since the last call
-
-        Torch does not update a parameter without a gradient. Here it would have a gradient of zero,
-        and Adam or weight decay would change it.
         """
+        self.check_views()
+        self.check_unused()
+        self.check_frozen()
+        # Torch does not update a parameter without a gradient. Here it would have a gradient of
+        # zero, and Adam or weight decay would change it.
         for name, count in self._counts.items():
             self._counts[name] = 0
             if count < steps:
-                allowed = "a module that uses the same parameters in each step"
                 raise self._refusal(
-                    f"{allowed}; {name} got a gradient in only {count} of the {steps} "
-                    "steps of a node's training"
+                    f"expected a module that uses the same parameters in each step; {name} got a gradient "
+                    f"in only {count} of the {steps} steps of a node's training"
                 )
 
     def check_unused(self) -> None:
@@ -139,8 +149,17 @@ class FlatModel:
         for name, parameter in self._unused:
             if parameter.grad is not None:
                 raise self._refusal(
-                    f"a module that uses the same parameters in each step; {name} is "
+                    f"expected a module that uses the same parameters in each step; {name} is "
                     "used only in some steps"
+                )
+
+    def check_frozen(self) -> None:
+        """Raise UsageError if a frozen parameter was changed, since all nodes of a rank use it."""
+        for name, parameter, changes in self._frozen:
+            if _changes(parameter) != changes:
+                raise self._refusal(
+                    f"expected a module that changes frozen parameters in each step or never; {name} was "
+                    "changed only later"
                 )
 
     def _refusal(self, allowed: str) -> UsageError:
@@ -170,14 +189,16 @@ class OtherBuffers:
             buffer.copy_(first)
 
 
-def _move(tensors: list[torch.Tensor], vector: torch.Tensor) -> None:
-    """Make the tensors views into `vector`, one after another, and keep their values.
+def _changes(tensor: torch.Tensor) -> int:
+    """How often torch has changed a tensor in place; 0 if torch does not count."""
+    return 0 if tensor.is_inference() else tensor._version
 
-    The tensor objects stay the same, so tied parameters stay tied.
-    """
-    offset = 0
+
+def _views(
+    tensors: Sequence[torch.Tensor], vector: torch.Tensor
+) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
+    """Each tensor, and a part of `vector` with its shape, one after another."""
+    end = 0
     for tensor in tensors:
-        view = vector[offset : offset + tensor.numel()].view(tensor.shape)
-        view.copy_(tensor.detach())
-        tensor.data = view
-        offset += tensor.numel()
+        start, end = end, end + tensor.numel()
+        yield tensor, vector[start:end].view(tensor.shape)

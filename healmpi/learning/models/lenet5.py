@@ -9,7 +9,7 @@ from collections import OrderedDict
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, ClassVar
 
-from healmpi.learning.models.kind import Model
+from healmpi.learning.model import Model
 from healmpi.settings import Section, UsageError, option
 
 if TYPE_CHECKING:
@@ -42,48 +42,35 @@ class Lenet5(Model):
     def build(self, input_shape: tuple[int, ...], classes: int) -> nn.Module:
         from torch import nn
 
-        from healmpi.learning.convolutions import ByHand, Full, Largest, Mean, PooledConv2d
+        from healmpi.learning.convolutions import (
+            AveragePooled,
+            FullyConnected,
+            MaxPooled,
+            PooledConv2d,
+            WithoutAutograd,
+        )
 
         if tuple(input_shape) != _SHAPE:
-            allowed = (
-                f"another model: lenet5 needs samples of shape {_SHAPE}, not {tuple(input_shape)}"
-            )
-            raise UsageError("model.name", "lenet5", allowed)
+            allowed = f"expected another model: lenet5 needs samples of shape {_SHAPE}"
+            raise UsageError("model.name", "lenet5", f"{allowed}, not {tuple(input_shape)}")
         average = self.settings.pooling == AVERAGE
         convolution = PooledConv2d if average else nn.Conv2d
         conv1, conv2 = convolution(1, 6, 5, padding=2), convolution(6, 16, 5)
         full3, full4, full5 = nn.Linear(400, 120), nn.Linear(120, 84), nn.Linear(84, classes)
-        classifier = OrderedDict(
-            flatten=nn.Flatten(),
-            full3=full3,
-            relu3=nn.ReLU(),
-            full4=full4,
-            relu4=nn.ReLU(),
-            full5=full5,
-        )
-        pooled = Mean if average else Largest
+        pooled = AveragePooled if average else MaxPooled
         layers = [
             pooled(conv1, first=True),
             pooled(conv2),
-            Full(full3),
-            Full(full4),
-            Full(full5, last=True),
+            FullyConnected(full3),
+            FullyConnected(full4),
+            FullyConnected(full5, last=True),
         ]
-        if average:
-            return ByHand(
-                OrderedDict(
-                    conv1=conv1, relu1=nn.ReLU(), conv2=conv2, relu2=nn.ReLU(), **classifier
-                ),
-                layers,
-            )
         # ReLU after the pooling gives the same values as before it, at a quarter of the cost, since
         # both are monotonic.
-        features = OrderedDict(
-            conv1=conv1,
-            pool1=nn.MaxPool2d(2),
-            relu1=nn.ReLU(),
-            conv2=conv2,
-            pool2=nn.MaxPool2d(2),
-            relu2=nn.ReLU(),
-        )
-        return ByHand(features | classifier, layers)
+        modules = OrderedDict(conv1=conv1, pool1=nn.MaxPool2d(2), relu1=nn.ReLU())
+        modules |= OrderedDict(conv2=conv2, pool2=nn.MaxPool2d(2), relu2=nn.ReLU())
+        if average:
+            del modules["pool1"], modules["pool2"]  # PooledConv2d contains them
+        modules |= OrderedDict(flatten=nn.Flatten(), full3=full3, relu3=nn.ReLU())
+        modules |= OrderedDict(full4=full4, relu4=nn.ReLU(), full5=full5)
+        return WithoutAutograd(modules, layers)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, ClassVar
 
-from healmpi.learning.models.kind import Model
+from healmpi.learning.model import Model
 from healmpi.learning.models.mlp import perceptron
 
 if TYPE_CHECKING:

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, ClassVar
 
-from healmpi.learning.models.kind import Model
+from healmpi.learning.model import Model
 from healmpi.settings import Section, option
 
 if TYPE_CHECKING:
@@ -43,15 +43,12 @@ class Mlp(Model):
     def build(self, input_shape: tuple[int, ...], classes: int) -> nn.Module:
         """Create the network. Raises UsageError if the machine has too little memory."""
         widths = (math.prod(input_shape), *self.settings.hidden, classes)
-        needed = (
-            COPIES
-            * 4
-            * sum((inside + 1) * outside for inside, outside in itertools.pairwise(widths))
-        )
+        size = sum((inside + 1) * outside for inside, outside in itertools.pairwise(widths))
+        needed = COPIES * 4 * size
         there = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
         if needed > there:
             allowed = (
-                "widths of a network that fits into memory; training this one takes "
+                "expected widths of a network that fits into memory; training this one takes "
                 f"{needed / 1e9:.3g} GB, the machine has {there / 1e9:.3g} GB"
             )
             raise self.settings.refusal("hidden", allowed)

@@ -1,0 +1,85 @@
+"""All figures of a report.
+
+`makers` lists them by name, and `all_pictures` draws those for which the runs have data. Figures of
+single nodes, such as the overlay graph, show the first seed of a limited number of groups, starting
+with those whose hubs were hit first.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+
+from healmpi_analysis.figures import by_fault, learning, network, time, time_until, traffic
+from healmpi_analysis.figures.picture import Picture
+from healmpi_analysis.figures.style import house_style, looks_of
+from healmpi_analysis.groups import DETAILED, Group, by_ranks, is_central
+from healmpi_analysis.recovery import episodes
+
+ANSWERS = {
+    "survive": ("survive",),
+    "cost": ("costs", "load"),
+    "heal": ("heal", "recovery", "topology"),
+    "machine": ("time_ranks",),
+}
+"""Question -> names of the figures that answer it."""
+
+OF_ONE_TASK = ("survive", "costs", "heal")
+"""Figures that are drawn for one task at a time."""
+
+
+def all_pictures(groups: Sequence[Group], *, detailed: int = DETAILED) -> Iterator[Picture]:
+    """Yield every figure except those of OF_ONE_TASK, in the order of a report.
+
+    Raises AnalysisError if a file is damaged.
+    """
+    for name, make in makers(groups, detailed).items():
+        if name not in OF_ONE_TASK:
+            yield from styled(make)
+
+
+def styled(make: Callable[[], Iterator[Picture]]) -> list[Picture]:
+    """Draw the figures of one maker in the common style."""
+    with house_style():
+        return list(make())
+
+
+def makers(
+    groups: Sequence[Group], detailed: int = DETAILED
+) -> dict[str, Callable[[], Iterator[Picture]]]:
+    """Return the functions that draw the figures, by name, in the order of a report."""
+    timed = by_ranks(groups)
+    looks, timed_looks = looks_of(groups), looks_of(timed)
+    # The central baseline sends nothing, so it is left out of figures about communication.
+    networks = [group for group in groups if not is_central(group)] or list(groups)
+    detailed_groups = _hit_first(networks, detailed)
+    return {
+        "survive": lambda: by_fault.survival(groups, looks),
+        "costs": lambda: by_fault.costs(groups, looks),
+        "heal": lambda: by_fault.around_the_fault(groups, looks),
+        "score_cycles": lambda: learning.over_cycles(groups, looks),
+        "score_scenarios": lambda: learning.over_scenarios(groups),
+        "score_seconds": lambda: learning.over_seconds(timed, timed_looks),
+        "score_bytes": lambda: learning.over_bytes(groups, looks),
+        "score_own": lambda: learning.on_own_data(groups, looks),
+        "accuracy_classes": lambda: learning.by_class(groups, looks),
+        "time_to_goals": lambda: time_until.time_to_goals(timed),
+        "recovery": lambda: time_until.recovery(timed),
+        "simulated_time": lambda: time.simulated_time(groups),
+        "hub_membership": lambda: network.hub_membership(detailed_groups),
+        "overlay": lambda: network.graphs(detailed_groups),
+        "topology": lambda: network.measures(detailed_groups, looks),
+        "in_degree": lambda: network.in_degrees(detailed_groups, looks),
+        "traffic_cycles": lambda: traffic.per_cycle(networks, looks),
+        "traffic_kinds": lambda: traffic.by_kind(networks),
+        "load": lambda: traffic.load(groups),
+        "time_ranks": lambda: time.per_rank(timed, detailed),
+        "scaling": lambda: time.scaling(timed),
+        "distinct_models": lambda: learning.distinct_models(networks, looks),
+    }
+
+
+def _hit_first(groups: Sequence[Group], most: int) -> list[Group]:
+    """Return at most so many groups, preferring those whose hubs were hit, in their order."""
+    hit = [any(one.hubs for one in episodes(group.runs[0])) for group in groups]
+    order = sorted(range(len(groups)), key=lambda index: (not hit[index], index))
+    return [groups[index] for index in sorted(order[:most])]

@@ -1,0 +1,238 @@
+"""Format numbers for people, and tables as CSV, Markdown and LaTeX.
+
+Sizes are decimal: 1 kB is 1000 B. Only the message sizes of benchmarks are in powers of two.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Collection, Iterable
+from dataclasses import dataclass
+
+import pandas as pd
+
+from healmpi_analysis.results.scores import ACCURACY, StoredScore
+from healmpi_analysis.statistics import FEWEST_FOR_MEDIAN, INTERVAL, Bounds
+
+DASH = "-"
+"""Shown for a number that does not exist: it was not measured, or a single run has no interval."""
+
+NEVER = "never"
+"""Shown for the time until something that did not happen. Its number is infinity."""
+
+
+def number(value: float, digits: int) -> str:
+    """Round; nan becomes a dash."""
+    if value is None or math.isnan(value):
+        return DASH
+    return f"{value:.{digits}f}" if math.isfinite(value) else "infinite"
+
+
+def decimals(scale: float, digits: int) -> int:
+    """Return how many decimals to show of numbers of this size.
+
+    digits: decimals of numbers around 1; larger numbers get fewer, smaller ones more.
+    """
+    if not 0 < scale < math.inf:
+        return digits
+    return max(0, digits - math.floor(math.log10(scale)))
+
+
+def score_number(score: StoredScore, value: float, digits: int) -> str:
+    """Format a value of a score, accuracy with so many decimals."""
+    return number(value, decimals(score.scale(value), digits))
+
+
+def with_unit(score: StoredScore) -> str:
+    """Return the name of a score for an axis or a heading: 'accuracy', 'error (EUR)'."""
+    return score.name if score.unit == "1" else f"{score.name} ({score.unit})"
+
+
+def near(score: StoredScore) -> str:
+    """Return the difference up to which a score has recovered: recovery.TOLERANCE in words."""
+    return "0.005" if ends_at_1(score) else "a 200th"
+
+
+def ends_at_1(score: StoredScore) -> bool:
+    """Whether differences are absolute, as those of accuracy, and not relative to the value."""
+    return score.scale(0.0) == 1.0
+
+
+def to_goal(score: StoredScore) -> str:
+    """Describe the time until a score reaches a goal."""
+    return "to an accuracy" if score == ACCURACY else f"until {score.name} reaches a goal"
+
+
+def file_name(text: str, score: StoredScore) -> str:
+    """Return the name of a figure or table about a score. text: such as '{}_cycles'.
+
+    Scores other than accuracy are called 'score', so that programs find the file.
+    """
+    return text.format("accuracy" if score == ACCURACY else "score")
+
+
+def heading(text: str, score: StoredScore) -> str:
+    """Return the title of a figure about a score. text: such as '{} over cycles'."""
+    return capitalized(text.format(score.name))
+
+
+def capitalized(text: str) -> str:
+    return text[:1].upper() + text[1:]
+
+
+def time_until(value: float, digits: int) -> str:
+    """Round; infinity becomes 'never', nan a dash."""
+    return NEVER if value == math.inf else number(value, digits)
+
+
+def span(bounds: Bounds, show: Callable[[float], str]) -> str:
+    """Format bounds: ' [low, high]', ' (range low to high)' or ' (all alike)'.
+
+    Empty for a single run.
+    """
+    low, high, kind = bounds
+    if not kind:
+        return ""
+    if kind == INTERVAL:
+        return f" [{show(low)}, {show(high)}]"
+    return " (all alike)" if low == high else f" (range {show(low)} to {show(high)})"
+
+
+def bars(counts: Iterable[int]) -> str:
+    """Explain the error bars of medians in a caption. counts: number of values per median."""
+    known = {count >= FEWEST_FOR_MEDIAN for count in counts if count > 1}
+    if known == {True}:
+        return "bars: 95 % intervals"
+    some = f", or 95 % intervals from {FEWEST_FOR_MEDIAN} runs on" if True in known else ""
+    return f"bars: range of the runs{some}"
+
+
+def size(count: float) -> str:
+    """Format bytes with a unit and three digits; infinity becomes 'never'."""
+    if not math.isfinite(count):
+        return NEVER if count > 0 else DASH
+    for unit in ("B", "kB", "MB", "GB"):
+        if abs(count) < 999.5:
+            return f"{count:.3g} {unit}"
+        count /= 1000
+    return f"{count:.3g} TB"
+
+
+def binary(count: int) -> str:
+    """Format message sizes in powers of two, such as '64 KiB'; others as in `size`."""
+    if count < 1024 or count % 1024:
+        return size(count)
+    for unit in ("KiB", "MiB"):
+        count //= 1024
+        if count < 1024 or count % 1024:
+            return f"{count} {unit}"
+    return f"{count // 1024} GiB"
+
+
+def short(value: float, digits: int = 3) -> str:
+    """Format with at least so many digits and no exponent: '0.906', '12.3', '1,234'.
+
+    nan becomes a dash.
+    """
+    if not math.isfinite(value):
+        return number(value, digits)
+    places = digits - 1 - math.floor(math.log10(abs(value))) if value else 0
+    return f"{value:,.{max(0, places)}f}"
+
+
+def plural(count: int, what: str) -> str:
+    """Format a number of things: '1 run', '2 runs'."""
+    return f"{count} {what}{'s' * (count != 1)}"
+
+
+def extent(values: Collection[float], form: str = "") -> str:
+    """Format the smallest and largest value, '3 to 5', or the only one. form: as in `format`."""
+    return " to ".join(dict.fromkeys(format(end, form) for end in (min(values), max(values))))
+
+
+# Tables.
+
+
+@dataclass(frozen=True, slots=True)
+class Column:
+    """One column for people.
+
+    show: converts a row (a dict of the frame's columns) to text. numeric: align right.
+    """
+
+    header: str
+    show: Callable[[dict], str]
+    numeric: bool = True
+
+
+@dataclass(frozen=True, slots=True)
+class Table:
+    """A table with the numbers in full precision, and with rounded ones for people.
+
+    name: of its files. title, note: shown with it. frame: the numbers, which become the CSV.
+    columns: for people. scores: columns of the frame in which infinity is not a time, but the score
+    of a model that diverged.
+    """
+
+    name: str
+    title: str
+    note: str
+    frame: pd.DataFrame
+    columns: tuple[Column, ...]
+    scores: tuple[str, ...] = ()
+
+    def rows(self) -> list[list[str]]:
+        """Return the texts, row by row."""
+        rows = self.frame.to_dict("records")
+        return [[column.show(row) for column in self.columns] for row in rows]
+
+    def files(self) -> dict[str, str]:
+        """Return the ending and content of each file."""
+        return {"csv": self.csv(), "md": self.markdown(), "tex": self.latex()}
+
+    def csv(self) -> str:
+        """Return all columns in full precision.
+
+        An infinite time becomes 'never', a missing number an empty cell.
+        """
+        frame = self.frame.copy()
+        for name in frame.select_dtypes("number").columns.difference(self.scores, sort=False):
+            if (never := frame[name] == math.inf).any():
+                frame[name] = frame[name].astype(object).mask(never, NEVER)
+        return frame.to_csv(index=False, lineterminator="\n")
+
+    def markdown(self) -> str:
+        """Return a pipe table with title and note."""
+        rule = ["---:" if column.numeric else "---" for column in self.columns]
+        headers, *rows = [
+            [text.replace("\\", "\\\\").replace("|", "\\|").replace("\n", " ") for text in row]
+            for row in ([column.header for column in self.columns], *self.rows())
+        ]
+        body = "\n".join(f"| {' | '.join(line)} |" for line in (headers, rule, *rows))
+        return f"## {self.title}\n\n{body}\n\n{self.note}\n"
+
+    def latex(self) -> str:
+        """Return a `table` environment for booktabs, with title and note as its caption."""
+        alignment = "".join("r" if column.numeric else "l" for column in self.columns)
+        headers, *rows = [
+            " & ".join(map(_latex, row)) + r" \\"
+            for row in ([column.header for column in self.columns], *self.rows())
+        ]
+        caption = rf"\caption{{{_latex(self.title)}. {_latex(self.note)}}}"
+        label = rf"\label{{tab:{self.name.replace('_', '-')}}}"
+        begin = ["% needs \\usepackage{booktabs}", r"\begin{table}", r"\centering", caption, label]
+        head = [rf"\begin{{tabular}}{{{alignment}}}", r"\toprule", headers, r"\midrule"]
+        end = [r"\bottomrule", r"\end{tabular}", r"\end{table}", ""]
+        return "\n".join([*begin, *head, *rows, *end])
+
+
+_LATEX = str.maketrans(
+    {
+        "\\": r"\textbackslash{}", "&": r"\&", "%": r"\%", "$": r"\$", "#": r"\#", "_": r"\_", "{": r"\{", "}": r"\}",
+        "~": r"\textasciitilde{}", "^": r"\textasciicircum{}", "\n": " ",
+    }
+)  # fmt: skip
+
+
+def _latex(text: str) -> str:
+    return text.translate(_LATEX)

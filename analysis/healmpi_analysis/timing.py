@@ -1,0 +1,170 @@
+"""Evaluate times: strong and weak scaling, and signs that they are unreliable.
+
+Weak scaling compares runs with equal numbers of nodes per rank. They may also differ in options
+that depend on the number of nodes, such as the view size. Everything else must be equal.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+
+import numpy as np
+
+from healmpi_analysis import metrics, statistics
+from healmpi_analysis.groups import Group, by_ranks
+from healmpi_analysis.records import Record
+
+_BY_SIZE = ("run.nodes", "view_size", "hub_count", "degree")
+"""Options, or ends of their names, that may change with the number of nodes."""
+
+
+@dataclass(frozen=True, slots=True)
+class Point:
+    """One number of ranks in a series.
+
+    seconds: median per cycle over n runs, with its bounds low and high. base_ranks, base_seconds:
+    the fewest ranks of the series, and their time. efficiency: 1 is ideal.
+    """
+
+    series: str
+    ranks: int
+    nodes: int
+    n: int
+    seconds: float
+    low: float
+    high: float
+    bounds: str
+    base_ranks: int
+    base_seconds: float
+    speed_up: float
+    efficiency: float
+
+
+def scaling(timed: Sequence[Group], kind: str) -> list[Point]:
+    """Compare numbers of ranks: of one configuration, or with equal numbers of nodes per rank.
+
+    timed: groups split by ranks. kind: 'strong' or 'weak'.
+    """
+    strong = kind == "strong"
+    by_size = () if strong else _BY_SIZE
+    series: dict[tuple, list[Group]] = {}
+    for group in timed:
+        options = [
+            (name, repr(value))
+            for name, value in group.config.items()
+            if not name.endswith(by_size)
+        ]
+        share = 0.0 if strong else group.runs[0].facts.nodes / group.ranks[0]
+        series.setdefault((share, *sorted(options)), []).append(group)
+    return [
+        point
+        for groups in series.values()
+        if len({group.ranks[0] for group in groups}) > 1
+        for point in _of_series(sorted(groups, key=lambda group: group.ranks[0]), strong)
+    ]
+
+
+def _of_series(groups: list[Group], strong: bool) -> Iterator[Point]:
+    """groups: sorted by ranks."""
+    first, base = groups[0].runs[0], groups[0].ranks[0]
+    # Groups that were split by ranks have the number at the end of their names. A series has none.
+    name = groups[0].label.removesuffix(f", {base} ranks").removesuffix(", 1 rank")
+    if not strong:
+        nodes = f"{first.facts.nodes / base:g} nodes per rank"
+        name = f"{first.algorithm}, {groups[0].scenario}, {nodes}"
+    times = [[metrics.seconds_per_cycle(run) for run in group.runs] for group in groups]
+    base_seconds = statistics.median(times[0])
+    for group, mine in zip(groups, times, strict=True):
+        seconds, ranks = statistics.median(mine), group.ranks[0]
+        ratio, growth = base_seconds / seconds if seconds else np.nan, ranks / base
+        gains = (ratio, ratio / growth) if strong else (ratio * growth, ratio)
+        size = (ranks, group.runs[0].facts.nodes, len(mine))
+        low, high, kind = statistics.of_median(mine)
+        yield Point(name, *size, seconds, low, high, kind, base, base_seconds, *gains)
+
+
+# Signs that times are unreliable, such as a busy machine.
+
+UNEVEN = 1.5
+"""If the slowest of several runs with equal work takes more than this many times as long as the
+fastest, the machine was busy."""
+
+WAITING = 0.3
+"""Share of time that ranks wait for each other, from which on it is reported."""
+
+
+def warnings(groups: Sequence[Group]) -> list[str]:
+    """Return one sentence per sign; an empty list if there is none."""
+    runs = [run for group in groups for run in group.runs]
+    found = [_oversubscribed(runs), _busy(groups), _waiting(runs), _few(groups)]
+    return [sentence for sentence in found if sentence]
+
+
+def _oversubscribed(runs: Sequence[Record]) -> str:
+    loads = [load for run in runs for load in threads_and_cores(run)]
+    crowded = [(threads, cores, host) for threads, cores, host in loads if threads > cores]
+    if not crowded:
+        return ""
+    threads, cores, host = max(crowded, key=lambda one: one[0] / one[1])
+    return (
+        f"Oversubscribed: up to {threads} threads shared {cores} core{'s' * (cores > 1)} ({host}). "
+        "Ranks waited for a core, so the times are not meaningful."
+    )
+
+
+def threads_and_cores(run: Record) -> list[tuple[int, int, str]]:
+    """Return (compute threads, allowed cores, host name) of each machine, if the file has them."""
+    table = run.rank_table
+    if not {"host", "threads", "cores"} <= set(table):
+        return []
+    found = []
+    for host, ranks in table.dropna(subset=["threads", "cores"]).groupby("host"):
+        named = {core for text in ranks.get("binding", []) for core in _cores(text)}
+        found.append(
+            (int(ranks["threads"].sum()), len(named) or int(ranks["cores"].max()), str(host))
+        )
+    return [(threads, cores, host) for threads, cores, host in found if cores > 0]
+
+
+def _cores(ranges: object) -> set[int]:
+    """Parse a text such as '0-3,8'; return an empty set for anything else."""
+    found: set[int] = set()
+    for piece in str(ranges or "").split(","):
+        first, _, last = piece.partition("-")
+        if first.isdecimal() and (last or first).isdecimal() and len(first + last) < 12:
+            found |= set(range(int(first), min(int(last or first), int(first) + 4096) + 1))
+    return found
+
+
+def _busy(groups: Sequence[Group]) -> str:
+    """Compare the runs of each group, which do the same work with different seeds."""
+    ratios = []
+    for group in by_ranks(groups):
+        real = [run for run in group.runs if not run.simulated]
+        times = statistics.finite([metrics.seconds_per_cycle(run) for run in real])
+        if times.size > 1 and times.min() > 0:
+            ratios.append((float(times.max() / times.min()), group.label))
+    uneven = [one for one in ratios if one[0] > UNEVEN]
+    if not uneven:
+        return ""
+    ratio, label = max(uneven)
+    return (
+        f"The machine was busy: in {len(uneven)} of {len(ratios)} groups the slowest run took more "
+        f"than {UNEVEN} times as long as the fastest for the same work (up to {ratio:.1f} times: "
+        f"{label}). Other programs probably ran at the same time."
+    )
+
+
+def _waiting(runs: Sequence[Record]) -> str:
+    shares = [metrics.phase_shares(run).get("wait", np.nan) for run in runs if run.facts.ranks > 1]
+    text = "Ranks waited for each other {:.0f} % of the time (mean over runs with several ranks)."
+    share = statistics.mean(shares)
+    return text.format(100 * share) if share > WAITING else ""
+
+
+def _few(groups: Sequence[Group]) -> str:
+    needed = statistics.FEWEST_SEEDS
+    few = sum(len(group.one_of_each_seed) < needed for group in groups)
+    text = f"Few seeds: {few} of {len(groups)} groups have fewer than {needed} seeds, so their "
+    return f"{text}intervals are wide or missing." if few else ""

@@ -1,0 +1,203 @@
+"""Algorithms with a server that never waits: FedAsync and FedBuff.
+
+    client                                    server
+    0           train, MODEL to the server    `take` it immediately, answer with GLOBAL_MODEL
+    last        take over the answer, or keep the own model
+
+A client that does not take part in a round (participation.py) requests the server's model instead
+of training.
+
+Each change of the server's model is a new version, and clients report the version on which they
+have trained. The difference to the current version is the staleness of a model.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any, ClassVar
+
+import numpy as np
+
+from healmpi.algorithms.central import GLOBAL_MODEL
+from healmpi.algorithms.participation import MODEL_REQUEST, participation_option
+from healmpi.messages import MODEL, Kind, Message
+from healmpi.node import HUBS, NEVER, Action, Rule, Setup, Train, Trained
+from healmpi.settings import Section, option
+
+
+class AsynchronousServer(Rule):
+    """One node: a client, or the server.
+
+    - version: version of its model
+    - start: the model with which its training began
+    """
+
+    needs: ClassVar[str] = HUBS
+    kinds: ClassVar[tuple[Kind, ...]] = (MODEL, GLOBAL_MODEL)
+    ticks: ClassVar[int] = 2
+    asynchronous: ClassVar[bool] = True
+    keeps_record: ClassVar[bool] = False
+
+    @classmethod
+    def most_averaged(cls, settings: Any, topology: Any, senders: int) -> dict[str, int]:
+        return {}
+
+    def __init__(self, setup: Setup):
+        super().__init__(setup)
+        self.version, self.start = 0, setup.model
+
+    # Methods for subclasses.
+
+    def take(self, vector: Any, staleness: int) -> None:
+        """Use a client's vector, float32 [size].
+
+        staleness: versions since the model it is based on.
+        """
+        raise NotImplementedError
+
+    def offered(self, model: np.ndarray) -> np.ndarray:
+        """Return what a client sends after its training, float32 [size]; by default the model."""
+        return model
+
+    # The round.
+
+    def begin(self, tick: int, cycle: int) -> list[Action]:
+        self._cycle = cycle
+        if self.overlay.is_hub():
+            return []
+        self.start = self.model
+        return (
+            [Train(self.model)]
+            if self.takes_part(cycle)
+            else self._turn_to_server(tick, MODEL_REQUEST, None)
+        )
+
+    def trained(self, event: Trained) -> list[Action]:
+        """Client: send the result to the server, and wait for its model."""
+        self.model = event.model
+        return self._turn_to_server(event.tick, MODEL, self.offered(event.model))
+
+    def _turn_to_server(self, tick: int, kind: Kind, vector: np.ndarray | None) -> list[Action]:
+        self.wake = tick + 2 * max(self.pace.gather, self.pace.scatter)
+        return [
+            Message(kind, self.node, hub, self._cycle, tick, vector, self.version)
+            for hub in self.overlay.hubs()[:1]
+        ]
+
+    def receive(self, tick: int, messages: Sequence[Message]) -> list[Action]:
+        """Server: use each model and answer it. Client: take over the server's model."""
+        answers: list[Action] = []
+        for message in messages:
+            if message.kind in (MODEL, MODEL_REQUEST) and self.overlay.is_hub():
+                if message.kind == MODEL and self.average.takes(message.payload):
+                    self.take(message.payload, self.version - message.number)
+                    self.record_update(tick, self._cycle, [message])
+                answers.append(
+                    Message(
+                        GLOBAL_MODEL,
+                        self.node,
+                        message.source,
+                        message.cycle,
+                        tick,
+                        self.model,
+                        self.version,
+                    )
+                )
+            elif (
+                message.kind == GLOBAL_MODEL and self.wake != NEVER and message.cycle == self._cycle
+            ):
+                self.wake = NEVER
+                if self.average.takes(message.payload):
+                    self.model, self.version = message.payload, message.number
+                    self.record_update(tick, self._cycle, [message])
+        return answers
+
+    def alarm(self, tick: int) -> list[Action]:
+        """Continue with the own model, because no answer has arrived."""
+        self.wake = NEVER
+        return []
+
+
+@dataclass(frozen=True, slots=True)
+class FedAsyncSettings(Section):
+    """Options of FedAsync."""
+
+    title: ClassVar[str] = "rule"
+    mixing: float = option(
+        0.6,
+        "FedAsync's alpha: weight of a received model that is based on the server's newest one.",
+        above=0.0,
+        high=1.0,
+    )
+    staleness_power: float = option(
+        0.5,
+        "FedAsync's a: the weight of an older model is multiplied by (1 + staleness)^-a.",
+        low=0.0,
+        high=100.0,
+    )
+    participation: float = participation_option()
+
+
+class FedAsync(AsynchronousServer):
+    """The server mixes each model into its own when it arrives.
+
+    Older models count less. Source: Xie, Koyejo, Gupta, "Asynchronous federated optimization", 2019
+    (arXiv 1903.03934), algorithm 1 with the polynomial weight:
+
+        x <- (1 - alpha_t) x + alpha_t x_new,    alpha_t = alpha (1 + staleness) ^ -a
+    """
+
+    name: ClassVar[str] = "fedasync"
+    Settings: ClassVar[type[Section]] = FedAsyncSettings
+
+    def take(self, vector: Any, staleness: int) -> None:
+        alpha = self.settings.mixing * (1.0 + max(0, staleness)) ** -self.settings.staleness_power
+        self.model = self.average.combine((self.model, vector), (1.0 - alpha, alpha))
+        self.version += 1
+
+
+@dataclass(frozen=True, slots=True)
+class FedBuffSettings(Section):
+    """Options of FedBuff."""
+
+    title: ClassVar[str] = "rule"
+    buffer_size: int = option(
+        10, "FedBuff's K: number of updates per step of the server.", low=1, high=1_000_000
+    )
+    server_rate: float = option(1.0, "FedBuff's global learning rate.", above=0.0, high=1e3)
+    participation: float = participation_option()
+
+
+class FedBuff(AsynchronousServer):
+    """The server collects updates, and changes its model when there are enough.
+
+    Source: Nguyen et al., "Federated learning with buffered asynchronous aggregation", 2022 (arXiv
+    2106.06639), algorithm 1:
+
+        client    D = y - x, the model after its training minus the one before
+        server    x <- x + rate / K * sum over K of D / sqrt(1 + staleness)
+    """
+
+    name: ClassVar[str] = "fedbuff"
+    Settings: ClassVar[type[Section]] = FedBuffSettings
+    sends_updates: ClassVar[bool] = True
+
+    def __init__(self, setup: Setup):
+        super().__init__(setup)
+        self._buffer: list[tuple[np.ndarray, float]] = []  # updates and their weights
+
+    def offered(self, model: np.ndarray) -> np.ndarray:
+        return self.average.combine((model, self.start), (1.0, -1.0))
+
+    def take(self, vector: Any, staleness: int) -> None:
+        self._buffer.append((vector, 1.0 / math.sqrt(1.0 + max(0, staleness))))
+        if len(self._buffer) < self.settings.buffer_size:
+            return
+        step = self.settings.server_rate / len(self._buffer)
+        vectors, shares = zip(*self._buffer, strict=True)
+        self.model = self.average.combine(
+            (self.model, *vectors), (1.0, *(step * share for share in shares))
+        )
+        self._buffer, self.version = [], self.version + 1

@@ -1,0 +1,72 @@
+"""SPARTA: after each round a few random entries of the models are averaged, others in each cycle.
+
+Source: Beton et al. 2025, "Improving the efficiency of distributed training using sparse parameter
+averaging". There each entry is averaged with probability p after each optimizer step, which is
+`learner.local_steps = 1`. Here a cycle averages p of all entries, rounded, but at least one.
+
+All nodes compute the same choice from the seed, so only the values are sent.
+"""
+
+from __future__ import annotations
+
+import functools
+from dataclasses import dataclass
+from typing import ClassVar
+
+import numpy as np
+
+from healmpi import streams
+from healmpi.algorithms.peer_round import PeerRound
+from healmpi.node import Setup
+from healmpi.settings import Section, option
+
+
+@dataclass(frozen=True, slots=True)
+class SpartaSettings(Section):
+    """Options of SPARTA."""
+
+    title: ClassVar[str] = "rule"
+    entries: float = option(
+        0.005,
+        "SPARTA: p, share of a model's entries that are sent and averaged in a cycle, at least one.",
+        above=0.0,
+        high=1.0,
+    )
+
+
+@functools.lru_cache(maxsize=4)
+def chosen(seed: int, cycle: int, size: int, count: int) -> np.ndarray:
+    """Return which entries of a model are averaged in a cycle, ascending: int64 [count]."""
+    places = streams.generator(seed, "sparta", cycle).choice(size, count, replace=False)
+    return np.sort(places)
+
+
+class Sparta(PeerRound):
+    """Average a few random entries with all peers."""
+
+    name: ClassVar[str] = "sparta"
+    Settings: ClassVar[type[Section]] = SpartaSettings
+    sends_entries: ClassVar[bool] = True
+
+    @classmethod
+    def vector_size(cls, settings: SpartaSettings, model_size: int) -> int:
+        return max(1, round(settings.entries * model_size))
+
+    def __init__(self, setup: Setup):
+        super().__init__(setup)
+        self._seed = setup.seed
+        self._count = self.vector_size(setup.settings, len(setup.model))
+
+    def _places(self) -> np.ndarray:
+        return chosen(self._seed, self._cycle, len(self.model), self._count)
+
+    def offered(self, start: np.ndarray) -> np.ndarray:
+        return self.model[self._places()]
+
+    def merged(self, average: np.ndarray | None) -> np.ndarray:
+        if average is None:
+            return self.model
+        model = self.model.copy()
+        model[self._places()] = average
+        model.flags.writeable = False
+        return model

@@ -1,0 +1,235 @@
+"""The messages of benchmarks: buffers in host or GPU memory, and content that the receiver can check.
+
+MPI libraries report by MPIX_Query_cuda_support (Open MPI and MPICH have it) whether they can access
+a GPU's memory. With other libraries, messages are copied through host memory. This is included in
+the measured time, since a program would have to do it.
+
+Every message has different bytes: a table of random numbers plus a key, which is computed from its
+sender and number. So a lost, duplicated or reordered message differs in nearly all bytes, and a
+damaged one only where it is damaged.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import functools
+from typing import Any
+
+import numpy as np
+from mpi4py import MPI
+
+from healmpi.settings import UsageError
+
+# Memory.
+
+
+class Buffers:
+    """Messages of a block in host memory.
+
+    - words: uint64 [messages, words]
+    - parts: buffers for MPI, one per message
+    """
+
+    def __init__(self, messages: int, words: int):
+        self.words = np.zeros((messages, words), np.uint64)
+        self.words.fill(1)  # touch all pages before the measurement
+        self.parts: list[Any] = [[row, MPI.BYTE] for row in self.words]
+
+    def copy_in(self) -> None:
+        """Called after `words` was written.
+
+        Copies it to the memory from which messages are sent.
+        """
+
+    def copy_back(self) -> None:
+        """Called after messages were received. Copies them to `words`."""
+
+    def before_send(self, place: int) -> None:
+        """Called before sending a message, inside the timed step.
+
+        Copies it to memory that MPI can access.
+        """
+
+    def after_receive(self, place: int) -> None:
+        """The same after receiving a message."""
+
+
+class HostMemory:
+    """Host memory. staged: whether `before_send` and `after_receive` must be called."""
+
+    name, staged = "host", False
+
+    def allocate(self, messages: int, words: int) -> Buffers:
+        """Allocate memory for messages."""
+        return Buffers(messages, words)
+
+
+class _GpuBuffers(Buffers):
+    """Messages of a block in GPU memory.
+
+    staged: MPI uses host memory, and each message is copied in the timed step.
+    """
+
+    def __init__(self, messages: int, words: int, device: Any, staged: bool):
+        import torch
+
+        super().__init__(messages, words)
+        self._cuda = torch.cuda
+        if staged:  # copies between GPU and pinned memory are the fastest
+            self.words = (
+                torch.empty((messages, words), dtype=torch.int64, pin_memory=True)
+                .numpy()
+                .view(np.uint64)
+            )
+            self.parts = [[row, MPI.BYTE] for row in self.words]
+        self._host = torch.from_numpy(self.words.view(np.int64))
+        self._there = torch.zeros((messages, words), dtype=torch.int64, device=device)
+        if not staged:
+            self.parts = [[row, MPI.BYTE] for row in self._there]  # by its __cuda_array_interface__
+
+    def copy_in(self) -> None:
+        self._there.copy_(self._host)
+        self._cuda.synchronize()
+
+    def copy_back(self) -> None:
+        self._host.copy_(self._there)
+
+    def before_send(self, place: int) -> None:
+        self._host[place].copy_(self._there[place])
+
+    def after_receive(self, place: int) -> None:
+        self._there[place].copy_(self._host[place])
+        self._cuda.synchronize()
+
+
+class GpuMemory:
+    """Memory of torch's current GPU."""
+
+    def __init__(self, device: Any, staged: bool):
+        self._device, self.staged = device, staged
+        self.name = "cuda, through the host" if staged else "cuda"
+
+    def allocate(self, messages: int, words: int) -> Buffers:
+        """Allocate memory for messages."""
+        return _GpuBuffers(messages, words, self._device, self.staged)
+
+
+def supports_gpus() -> bool:
+    """Whether the MPI library reports that it can access GPU memory."""
+    query = getattr(ctypes.CDLL(MPI.__file__), "MPIX_Query_cuda_support", None)
+    return query is not None and bool(query())
+
+
+def memory(name: str) -> HostMemory | GpuMemory:
+    """Return the memory called 'host' or 'cuda'. Raises UsageError if there is no GPU."""
+    if name == "host":
+        return HostMemory()
+    import torch
+
+    if not torch.cuda.is_available():
+        raise UsageError(
+            "--memory", name, f"expected 'host': torch {torch.__version__} finds no GPU"
+        )
+    return GpuMemory(torch.device("cuda"), not supports_gpus())
+
+
+# Content.
+
+
+SEED = 20_261_218
+
+WORD_BYTES = 8
+
+_OF_NUMBER, _OF_SENDER = 0x9E3779B97F4A7C15, 0xC2B2AE3D27D4EB4F
+"""Odd numbers, so that different messages, and different senders, have different keys."""
+
+
+@functools.cache
+def _table(words: int) -> np.ndarray:
+    """Random numbers, uint64 [words]."""
+    return np.random.default_rng(SEED).integers(0, 2**64 - 1, words, np.uint64, endpoint=True)
+
+
+def _keys(sender: int | np.ndarray, first: int, count: int = 1) -> np.ndarray:
+    """Return the keys of `count` messages from `first` on, or of one message per sender.
+
+    uint64 [count or senders].
+    """
+    numbers = np.arange(first, first + count, dtype=np.uint64)
+    return (numbers + np.uint64(1)) * np.uint64(_OF_NUMBER) + np.atleast_1d(
+        np.asarray(sender, np.uint64)
+    ) * np.uint64(_OF_SENDER)
+
+
+def write(out: np.ndarray, sender: int, first: int) -> None:
+    """Write the messages `first`, `first` + 1, ...
+
+    of a sender into out, uint64 [messages, words].
+    """
+    np.add(_table(out.shape[1]), _keys(sender, first, len(out))[:, None], out=out)
+
+
+def first_error(found: np.ndarray, sender: int, first: int) -> str:
+    """Check received messages, uint64 [messages, words].
+
+    Returns a description of the first error, or ''.
+    """
+    expected = np.empty_like(found)
+    write(expected, sender, first)
+    if np.array_equal(found, expected):
+        return ""
+    row = int((found != expected).any(axis=1).argmax())
+    message = f"message {first + row} from rank {sender}"
+    keys = _keys(sender, first, len(found))
+    others = np.flatnonzero(keys == found[row, :1] - _table(found.shape[1])[:1])
+    if len(others) and others[0] != row:
+        what = f"is its message {first + int(others[0])}"
+        return f"{message} {what}: messages were lost, duplicated or reordered"
+    wrong = np.flatnonzero(found[row].view(np.uint8) != expected[row].view(np.uint8))
+    where = f"{len(wrong)} of {expected[row].nbytes}, the first at {wrong[0]}"
+    return f"{message} has wrong bytes: {where}"
+
+
+WHOLE_NUMBERS, EXACT = 2**12, 2**24
+"""Vectors for averages contain whole numbers below the first value, and sums stay below the
+second. Up to there, float32 is exact in any order of addition."""
+
+
+def _limit(ranks: int) -> int:
+    """Return the limit for the numbers of each rank, a power of 2."""
+    return min(WHOLE_NUMBERS, 1 << (EXACT // ranks).bit_length() - 1)
+
+
+def vector(sender: int, ranks: int, number: int, floats: int) -> np.ndarray:
+    """Return the vector of one rank for the average with this number, float32 [floats].
+
+    floats must be even.
+    """
+    key = np.uint32(_keys(sender, number)[0] >> np.uint64(32))
+    return ((_table(floats // 2).view(np.uint32) + key) % _limit(ranks)).astype(np.float32)
+
+
+def total(ranks: int, number: int, floats: int) -> np.ndarray:
+    """Return the sum of the vectors of all ranks, float32 [floats].
+
+    An element depends only on its entry in the table modulo a power of 2, so there are few
+    different sums.
+    """
+    below = _limit(ranks)
+    keys = np.sort((_keys(np.arange(ranks), number) >> np.uint64(32)).astype(np.int64) % below)
+    values = np.arange(below)
+    too_large = ranks - np.searchsorted(
+        keys, below - values
+    )  # number of ranks for which value + key is not below the limit
+    sums = ranks * values + keys.sum() - below * too_large
+    return sums.astype(np.float32)[_table(floats // 2).view(np.uint32) % below]
+
+
+def difference(found: np.ndarray | None, expected: np.ndarray, what: str) -> str:
+    """Compare a result with the expected vector. Returns a description of the difference, or ''."""
+    if found is None:
+        return f"{what} is missing"
+    if np.array_equal(found, expected):
+        return ""
+    wrong = np.flatnonzero(found != expected)
+    return f"{what} has wrong elements: {len(wrong)} of {len(expected)}, the first at {wrong[0]}"

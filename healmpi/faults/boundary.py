@@ -1,0 +1,497 @@
+"""The fault boundary: a `Transport` around another one, which applies faults and counts traffic.
+
+It knows which nodes are alive. A crashed node is isolated: nothing that it sends leaves, and what
+arrives for it counts as dropped. Its rank continues to receive, to close ticks and to complete the
+reductions that the node had promised to join, so that no other rank waits in a collective for ever.
+
+Message loss is decided at the receiver, for each message, from the receiver's random stream. If a
+lost message was the commit of a hub group, the receiver's rank contributes zeros to that group, as
+for a crashed node. The boundary also counts all traffic: sent, accepted and dropped.
+"""
+
+from __future__ import annotations
+
+import math
+import random
+from array import array
+from collections.abc import Callable, Iterable, Sequence, Set
+from typing import Any
+
+import numpy as np
+
+from healmpi import streams
+from healmpi.algorithms.codecs import Codec
+from healmpi.faults.attackers import Attackers
+from healmpi.messages import (
+    GROUP_REDUCTION,
+    HEADER_BYTES,
+    LOST,
+    Commitment,
+    Kind,
+    Message,
+    kind_count,
+    numbered,
+)
+from healmpi.node import NEVER, Action, EnterGroup, GroupAveraged
+from healmpi.overlay.topology import AlterIds
+from healmpi.settings import Misuse
+from healmpi.transport.interface import FAILED, Arrival, TickEnd, Transport
+
+CRASH = "crash"
+"""The kind of the faults that the boundary itself records."""
+
+POINTS = START, BEFORE_SEND, AFTER_SEND, AFTER_PROMISE, AFTER_COMMIT, IN_REDUCTION = (
+    "start",
+    "before_send",
+    "after_send",
+    "after_promise",
+    "after_commit",
+    "in_reduction",
+)
+"""Points of a cycle at which a node can crash.
+
+- START: at the beginning of the cycle
+- BEFORE_SEND: before its first message with a model
+- AFTER_SEND: after all models that it sends in one step
+- AFTER_PROMISE: after it has promised to join a hub group, or proposed one
+- AFTER_COMMIT: when the group is agreed on, before it enters the reduction
+- IN_REDUCTION: after it has entered the reduction, before that is complete
+
+A node that does not reach its point in the cycle crashes at the end of the cycle.
+"""
+
+MARKS: dict[str, Callable[[Kind], bool]] = {
+    BEFORE_SEND: lambda kind: kind.carries_model,
+    AFTER_SEND: lambda kind: kind.carries_model,
+    AFTER_PROMISE: lambda kind: kind.promises,
+    AFTER_COMMIT: lambda kind: kind.commitment is not None,
+}
+"""The kinds of messages that mark a point: a node that sends one has reached it."""
+
+
+TABLES = ("messages_out", "messages_in", "messages_dropped", "bytes_out", "bytes_in")
+"""The tables of traffic, by their names in the results."""
+
+
+class Traffic:
+    """Number of messages and bytes in this cycle, by node and kind of message.
+
+    kinds: kinds of messages of the run, in the order of the results
+    model_size: number of floats that are sent as a model
+
+    The counters are arrays of Python's `array` module, where adding to one element is as fast as in
+    a list. numpy arrays share their memory.
+    """
+
+    def __init__(self, hosted: range, kinds: Sequence[Kind], model_size: int):
+        self._first, self._kinds, self._model_size = hosted.start, list(kinds), model_size
+        self._width = kind_count()  # numbers of kinds are below it
+        shape = len(hosted), self._width
+        self._out, self._into, self._lost, self._bytes_out, self._bytes_in = counts = [
+            array("q", bytes(8 * math.prod(shape))) for _ in TABLES
+        ]
+        self._tables = {
+            name: np.frombuffer(one, np.int64).reshape(shape)
+            for name, one in zip(TABLES, counts, strict=True)
+        }
+
+    def clear(self) -> None:
+        for table in self._tables.values():
+            table[:] = 0
+
+    def sent(self, node: int, actions: Sequence[Action]) -> None:
+        """Count the messages among the actions of a node."""
+        out, size, row = self._out, self._bytes_out, (node - self._first) * self._width
+        for action in actions:
+            if type(action) is Message:
+                place, payload = row + action[0], action[5]
+                out[place] += 1
+                size[place] += HEADER_BYTES if payload is None else HEADER_BYTES + 4 * len(payload)
+
+    def accepted(self, node: int, messages: Sequence[Message]) -> None:
+        """Count messages that a node received."""
+        into, size, row = self._into, self._bytes_in, (node - self._first) * self._width
+        for message in messages:
+            place, payload = row + message[0], message[5]
+            into[place] += 1
+            size[place] += HEADER_BYTES if payload is None else HEADER_BYTES + 4 * len(payload)
+
+    def tally(
+        self,
+        kind: Kind,
+        node: Any,
+        out: Any = 0,
+        into: Any = 0,
+        lost: Any = 0,
+        ids_out: Any = 0,
+        ids_in: Any = 0,
+    ) -> None:
+        """Count messages that were computed instead of sent: see overlay.topology.Tally."""
+        place = (node - self._first) * self._width + kind
+        for count, ids, counts, sizes in (
+            (out, ids_out, self._out, self._bytes_out),
+            (into, ids_in, self._into, self._bytes_in),
+        ):
+            if type(count) is np.ndarray or count:
+                _add(counts, place, count)
+                _add(sizes, place, HEADER_BYTES * count + 4 * ids)
+        if type(lost) is np.ndarray or lost:
+            _add(self._lost, place, lost)
+
+    def dropped(self, message: Message) -> None:
+        """Count a message that did not reach its target."""
+        self._lost[(message[2] - self._first) * self._width + message[0]] += 1
+
+    def reduction(self, node: int, members: int) -> None:
+        """Count a completed reduction as its point-to-point equivalent.
+
+        That is a model to and from each other member. The bytes are those that the reduction moves:
+        2 (m - 1) / m of a model for m members, both sent and received.
+        """
+        place = (node - self._first) * self._width + GROUP_REDUCTION
+        moved = 8 * self._model_size * (members - 1) // members
+        self._out[place] += members - 1
+        self._into[place] += members - 1
+        self._bytes_out[place] += moved
+        self._bytes_in[place] += moved
+
+    def tables(self) -> dict[str, np.ndarray]:
+        """The counters, int64 [nodes, kinds] each, by their names in the results.
+
+        Raises Misuse if a message was sent whose kind is not one of the run's.
+        """
+        foreign = set(np.flatnonzero(self._tables["messages_out"].any(axis=0)).tolist()) - set(
+            self._kinds
+        )
+        if foreign:
+            raise Misuse(
+                f"messages of kind {numbered(min(foreign))} were sent: "
+                "add the kind to `kinds` of the topology or rule"
+            )
+        return {name: table[:, self._kinds] for name, table in self._tables.items()}
+
+
+def _add(counts: array[int], places: np.ndarray, amount: Any) -> None:
+    """Add to the counters at these places; places may repeat."""
+    np.add.at(np.frombuffer(counts, np.int64), places, amount)
+
+
+Log = Callable[[int, int, str, str], None]
+"""Records a fault: tick (-1: at the end of the cycle), node, kind, detail."""
+
+
+class FaultBoundary:
+    """The fault boundary of the nodes of one rank.
+
+    - transport: carries the messages
+    - nodes: number of nodes in the run
+    - traffic: counts the messages
+    - log: records the crashes inside a cycle
+
+    - attackers: the Byzantine nodes of this rank
+    - codec: packs models that leave; None if they are sent as they are
+    - byzantine_actions: in lockstep, what Byzantine nodes of this rank have sent in this cycle; None
+      if it is not recorded
+    - packed_actions: the same of the other nodes, as the receivers unpack it, if `rule.codec` is set
+    - kill_rank: kills this rank when one of its nodes crashes; None unless `faults.real` is set
+    """
+
+    def __init__(self, transport: Transport, nodes: int, seed: int, traffic: Traffic, log: Log):
+        self._transport, self._seed, self._traffic, self._log = transport, seed, traffic, log
+        self.rank, self.size, self.hub_groups = transport.rank, transport.size, transport.hub_groups
+        self.seconds, self.facts, self.clock = transport.seconds, transport.facts, transport.clock
+        self.idle_ranks = transport.idle_ranks
+        self.allreduce, self.gather = transport.allreduce, transport.gather
+        self.allgather = transport.allgather
+        self.give_up, self.finish = transport.give_up, transport.finish
+        self.attackers = Attackers(seed)
+        self.byzantine_actions: dict[int, list[Action]] | None = None
+        self.packed_actions: dict[int, list[Action]] = {}
+        self.codec: Codec | None = None
+        self.kill_rank: Callable[[], None] | None = None
+        # Whether this rank is killed as soon as pending messages have left.
+        self._is_dying = False
+
+        # Nodes of the run: alive; crashing inside this cycle; absent in this cycle.
+        self._live, self._crashing = set(range(nodes)), set[int]()
+        self._absent: frozenset[int] = frozenset()
+        # Nodes of this rank: crashed; crashed or absent.
+        self._crashed = set[int]()
+        self._isolated: Set[int] = self._crashed
+        # Nodes of this rank that crash inside this cycle, with the point at which they do.
+        self._points: dict[int, str] = {}
+        # Coordinators that have crashed after their commits had left, with one of these.
+        self._open_commits: list[tuple[int, Message]] = []
+        # Nodes that have entered a group in this tick and crash before the next one.
+        self._inside_group: list[int] = []
+
+        # Share of the messages that is not lost, and a random stream for each receiver.
+        self._arriving, self._loss_rng = 1.0, dict[int, random.Random]()
+        self._lossy = self.clock.links is not None and self.clock.links.lossy
+        # Network partitions of this cycle, see `partition`.
+        self._partitions: list[Sequence[int | None]] = []
+
+    # Who is alive.
+
+    @property
+    def live(self) -> Set[int]:
+        """Nodes of the run that were alive and available when this cycle began."""
+        return self._live - self._absent if self._absent else self._live
+
+    @property
+    def isolated(self) -> Set[int]:
+        """Nodes of this rank that have crashed or are away."""
+        return self._isolated
+
+    def survivors(self) -> list[int]:
+        """Live nodes that do not crash during this cycle, ascending; the same on all ranks."""
+        return sorted(self._live - self._crashing - self._absent)
+
+    # Faults. These methods are called on all ranks.
+
+    def begin_cycle(self) -> None:
+        """Reset what lasted one cycle: message loss, partitions, absences."""
+        self._live -= self._crashing
+        self._crashing = set()
+        self._arriving, self._partitions = 1.0, []
+        self.byzantine_actions = None if self.byzantine_actions is None else {}
+        self.packed_actions = {}
+        self.set_absent(())
+
+    def set_absent(self, nodes: Iterable[int]) -> None:
+        """Isolate these nodes for this cycle; they return in the state in which they left."""
+        self._absent = frozenset(nodes)
+        self._isolated = self._crashed | self._absent if self._absent else self._crashed
+
+    def lose_messages(self, share: float) -> None:
+        """Lose this share of the messages, in addition to earlier losses of this cycle."""
+        self._arriving *= 1.0 - share
+
+    def partition(self, sides: Sequence[int | None]) -> None:
+        """Partition the network for this cycle. sides: each node's part; None: it reaches all."""
+        self._partitions.append(sides)
+
+    def crash(self, node: int, hosted: bool) -> None:
+        """Isolate a node for good, at the start of a cycle. hosted: whether it is on this rank."""
+        self._live.discard(node)
+        if hosted:
+            self._isolate(node)
+
+    def crash_at(self, node: int, point: str, hosted: bool, others: Iterable[int] = ()) -> None:
+        """Let a node crash at a point inside this cycle. others: nodes that crash with it."""
+        self._crashing.update((node, *others))
+        if hosted:
+            self._points[node] = point
+
+    # A crash inside a cycle.
+    #
+    # Other members may already wait for the crashed node in a reduction, which is an MPI
+    # collective. So its rank takes part for it, with zeros, and says that the node is missing. Then
+    # the group is abandoned, and the others form a new one without the node.
+
+    def _reach_point(self, node: int, tick: int, actions: list[Action]) -> list[Action]:
+        """Let the node crash if these actions reach its point. Returns those that still leave."""
+        point = self._points[node]
+        entry = next((at for at, one in enumerate(actions) if isinstance(one, EnterGroup)), None)
+        if point == IN_REDUCTION:
+            if entry is not None:
+                self._inside_group.append(node)  # crashes in `_crash_inside_groups`
+            return actions
+        if point == AFTER_COMMIT and entry is not None:
+            group = actions[entry]
+            assert isinstance(group, EnterGroup)
+            self._crash_now(node, tick)
+            self.hub_groups.absent(
+                node,
+                Commitment(group.epoch, group.members, group.weights, group.reused, group.checked),
+            )
+            return actions[:entry]
+        marked = [
+            at
+            for at, one in enumerate(actions)
+            if isinstance(one, Message) and MARKS[point](numbered(one.kind))
+        ]
+        if not marked:
+            return actions
+        if point == AFTER_COMMIT:
+            # The coordinator would enter the group in the next tick.
+            commit = actions[marked[0]]
+            assert isinstance(commit, Message)
+            self._open_commits.append((node, commit))
+        self._crash_now(node, tick)
+        return actions[: marked[0] if point == BEFORE_SEND else marked[-1] + 1]
+
+    def _crash_inside_groups(self, tick: int) -> None:
+        """Let nodes crash after they have entered a group, and take part in it in their place."""
+        for node in self._inside_group:
+            self._crash_now(node, tick)
+            self.hub_groups.fail(node)
+        for node, commit in self._open_commits:
+            self._join_for(node, commit)
+        self._inside_group, self._open_commits = [], []
+        self._die()
+
+    def _join_for(self, node: int, message: Message) -> None:
+        """If a message obliges the node to join a reduction, let this rank join with zeros.
+
+        In simulated time nobody waits for the node, so there is nothing to do.
+        """
+        commitment = numbered(message.kind).commitment
+        if commitment is not None and not self.clock.pace.free:
+            self.hub_groups.absent(node, commitment(message))
+
+    def _crash_now(self, node: int, tick: int) -> None:
+        point = self._points[node]
+        self._isolate(node)
+        self._log(tick, node, CRASH, point)
+
+    def _isolate(self, node: int) -> None:
+        self._crashed.add(node)
+        self._points.pop(node, None)
+        self.set_absent(self._absent)
+        self._is_dying = self.kill_rank is not None
+
+    def _die(self) -> None:
+        if self._is_dying and self.kill_rank is not None:
+            self.kill_rank()
+
+    # Messages.
+
+    def act(self, node: int, tick: int, actions: list[Action]) -> list[Action]:
+        if node in self._isolated:
+            return []
+        if self.attackers:
+            actions = self.attackers.alter(node, actions)
+        if node in self._points:
+            actions = self._reach_point(node, tick, actions)
+        if actions:
+            if self.codec is not None:
+                actions = self.codec.encode(node, actions)
+            self._traffic.sent(node, actions)
+            if self.byzantine_actions is not None:
+                self._record(node, actions, self.byzantine_actions)
+            actions = self._transport.act(node, tick, actions)
+        if self._is_dying:
+            self._die()
+        return actions
+
+    def _record(
+        self, node: int, actions: list[Action], byzantine_actions: dict[int, list[Action]]
+    ) -> None:
+        """Record what others receive if it differs from what the node's rule has sent."""
+        is_byzantine = self.attackers.alters_models(node)
+        if is_byzantine or self.codec is not None:
+            received = actions if self.codec is None else self.codec.as_received(node, actions)
+            (byzantine_actions if is_byzantine else self.packed_actions).setdefault(
+                node, []
+            ).extend(one for one in received if type(one) in (Message, EnterGroup))
+
+    def next_arrival(self, limit: int) -> Arrival | None:
+        if self._inside_group or self._open_commits:
+            return None
+        while (arrival := self._transport.next_arrival(limit)) is not None:
+            messages = self.accept(arrival.node, arrival.messages)
+            if messages:
+                return (
+                    arrival if messages is arrival.messages else arrival._replace(messages=messages)
+                )
+        return None
+
+    def accept(self, node: int, messages: list[Message]) -> list[Message]:
+        """Return the messages that reach the node, and count them; the others are dropped."""
+        isolated = node in self._isolated
+        if isolated or self._lossy or self._partitions or self._arriving < 1.0:
+            arrived = []
+            for message in messages:
+                if isolated or self._is_lost(message):
+                    self._traffic.dropped(message)
+                    self._join_for(node, message)
+                else:
+                    arrived.append(message)
+            messages = arrived
+        self._traffic.accepted(node, messages)
+        return messages
+
+    def _is_lost(self, message: Message) -> bool:
+        """Whether the network loses a message to a live node."""
+        if message.payload is LOST:
+            return True
+        source, target = message.source, message.target
+        for sides in self._partitions:
+            if sides[target] is not None and sides[source] not in (sides[target], None):
+                return True
+        if self._arriving == 1.0:
+            return False
+        rng = self._loss_rng.get(target)
+        if rng is None:
+            rng = self._loss_rng[target] = streams.picker(self._seed, "loss", target)
+        return rng.random() < 1.0 - self._arriving
+
+    def quiet_until(self) -> int:
+        return 0 if self._inside_group or self._open_commits else self._transport.quiet_until()
+
+    def advance(self, tick: int, wake: int, end: int = NEVER) -> TickEnd:
+        free = self.clock.pace.free
+        if free:
+            self._crash_inside_groups(tick + 1)
+        following, outcomes, inbox = self._transport.advance(tick, wake, end)
+        if following != FAILED and not free:
+            self._crash_inside_groups(following)
+        outcomes = [(node, event) for node, event in outcomes if node not in self._isolated]
+        for node, event in outcomes:
+            if isinstance(event, GroupAveraged):
+                self._traffic.reduction(node, event.members)
+        return TickEnd(following, outcomes, inbox)
+
+    def drain(self) -> dict[int, list[Message]]:
+        """Count messages as dropped that are still on their way at the end of a run."""
+        left = self._transport.drain()
+        for messages in left.values():
+            for message in messages:
+                self._traffic.dropped(message)
+        return left
+
+    def end_cycle(self, tick: int = NEVER) -> None:
+        for node in sorted(self._points):
+            self._isolate(node)
+            self._log(-1, node, CRASH, "end of cycle")
+        self._die()
+        self._transport.end_cycle(tick)
+
+    # Steps and rounds without messages.
+
+    @property
+    def direct(self) -> bool:
+        undisturbed = self._arriving == 1.0 and not self._points and not self._partitions
+        return undisturbed and self._transport.direct
+
+    @property
+    def altered_answers(self) -> dict[int, AlterIds]:
+        """Answers of Byzantine nodes that replace the correct ones, see Topology.advance_all."""
+        answers = self.attackers.answers
+        return {node: alter for node, alter in answers.items() if node not in self._isolated}
+
+    # Checkpoints.
+
+    def state(self) -> Any:
+        nodes = self._live, self._crashing, self._crashed
+        return nodes, self._loss_rng, self.attackers.state(), self._transport.state()
+
+    def resume(self, state: Any) -> None:
+        nodes, self._loss_rng, attackers, below = state
+        self._live, self._crashing, self._crashed = nodes
+        self.attackers.restore(attackers)
+        self.set_absent(())
+        self._transport.resume(below)
+
+    @property
+    def failure(self) -> Exception | None:
+        return self._transport.failure
+
+    @property
+    def idle_work(self) -> Callable[[], bool]:
+        return self._transport.idle_work
+
+    @idle_work.setter
+    def idle_work(self, found: Callable[[], bool]) -> None:
+        self._transport.idle_work = found

@@ -1,0 +1,583 @@
+"""The kinds of faults: their options in the configuration, and what each does to a run.
+
+An entry of the fault plan (plan.py) has one of these kinds. In a cycle in which it is due, `begin`
+and `hit` pass the fault to an `Injector`, which carries it out.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, fields
+from typing import Any, ClassVar, Protocol
+
+from healmpi.faults import behaviours
+from healmpi.faults.behaviours import (
+    ALWAYS,
+    AND,
+    AS_HUB,
+    BEHAVIOURS,
+    COLLUDERS,
+    OMNISCIENT,
+    ONCE_HUB,
+    OPTIONS,
+)
+from healmpi.faults.boundary import POINTS, START
+from healmpi.settings import Section, UsageError, option
+
+NO_END = 2**31 - 1
+"""Last cycle of a fault that lasts until the end of the run."""
+
+ANY, ONE, ALL = "none", "one", "all"
+
+
+class Injector(Protocol):
+    """What a fault can do to a run.
+
+    All methods are called on all ranks and take effect on the rank that hosts the node.
+
+    - nodes: number of nodes in the run
+    - regions: region of each node, by name; empty if the network has none
+    """
+
+    @property
+    def nodes(self) -> int: ...
+
+    @property
+    def regions(self) -> Sequence[str]: ...
+
+    def crash(self, node: int, kind: str, detail: str) -> None:
+        """Let a node stop for good. kind: the kind of fault. detail: one of boundary.POINTS."""
+
+    def replace(self, node: int, kind: str) -> None:
+        """Replace the node by a new one."""
+
+    def lose_messages(self, share: float) -> None:
+        """Lose this share of the messages in this cycle."""
+
+    def partition(self, sides: Sequence[int | None]) -> None:
+        """Partition the network for this cycle. sides: each node's part; None: it reaches all."""
+
+    def make_byzantine(self, nodes: Sequence[int], event: Any) -> None:
+        """Make these nodes attack together. event: the entry of the plan."""
+
+
+class EventFields(Section):
+    """Base class for fields of an entry of the plan."""
+
+    title: ClassVar[str] = "faults.plan"
+
+
+class ShortFields(Section):
+    """Base class for options in the section `faults`, which make an entry from the command line."""
+
+    title: ClassVar[str] = "faults"
+
+
+MTBF_TEXT = (
+    "Simulated and real time: mean time between failures, in seconds. The crash then happens again "
+    "and again until the end of the run, at random moments. Its victim is a random node unless "
+    "another choice is made. 0: one crash."
+)
+
+VICTIM_COUNT = (
+    "If hubs are hit: total number of victims. Random other nodes are added to the "
+    "hubs. 0: hubs only."
+)
+"""With equal totals, algorithms with five hubs and with one server lose as many nodes."""
+
+
+@dataclass(frozen=True, slots=True)
+class Common(EventFields):
+    """The fields of every entry: what happens, from when on, and to which nodes."""
+
+    kind: str = option("crash", "The kind of fault.")
+    cycle: int = option(1, "Cycle of a crash, or first cycle of the other kinds.", low=1)
+    fraction: float = option(
+        0.0,
+        "Share of the live nodes that are affected (for churn: in each cycle), or share"
+        " of the messages that are lost.",
+        low=0.0,
+        high=1.0,
+    )
+    nodes: tuple[int, ...] = option((), "Ids of the affected nodes.", low=0)
+    hubs: str = option(
+        ANY, "How many of the current hubs or servers are affected.", choices=(ANY, ONE, ALL)
+    )
+    dose: int = option(0, VICTIM_COUNT, low=0)
+    best_connected: int = option(
+        0,
+        "Number of affected nodes, starting with those in most views; ties go to the smaller id.",
+        low=0,
+    )
+    spare_hubs: bool = option(False, "Whether the current hubs or servers are excluded.")
+
+
+@dataclass(frozen=True, slots=True)
+class Lasting(EventFields):
+    """The field of entries that can last for several cycles."""
+
+    last_cycle: int = option(
+        0, "Last cycle of churn, loss, a partition or Byzantine behaviour. 0: only `cycle`.", low=0
+    )
+
+
+class FaultKind:
+    """A kind of fault.
+
+    - hits_nodes: whether it has victims
+    - Event: fields of an entry of the plan, in addition to the common ones
+    - Short: options of the section `faults` that make an entry
+    - first_field: which of these is the first cycle
+    """
+
+    name: ClassVar[str] = ""
+    hits_nodes: ClassVar[bool] = True
+    Event: ClassVar[type[Section]] = Lasting
+    Short: ClassVar[type[Section]]
+    first_field: ClassVar[str] = "first_cycle"
+
+    @staticmethod
+    def check(event: Any) -> None:
+        """Raise UsageError if an entry of this kind makes no sense."""
+
+    @staticmethod
+    def check_rule(event: Any, rule: Any) -> None:
+        """Raise UsageError if the entry makes no sense with this rule, a subclass of node.Rule."""
+
+    @staticmethod
+    def needs(event: Any) -> Sequence[tuple[str, str]]:
+        """Return the (section, option) pairs that must be set in the configuration."""
+        return ()
+
+    @staticmethod
+    def short(section: Any) -> list[dict[str, Any]]:
+        """Return the entries that the short options make, as field values. Raises UsageError."""
+        return []
+
+    @staticmethod
+    def is_due(event: Any, cycle: int) -> bool:
+        """Whether the fault has something to do in this cycle."""
+        return bool(event.cycle <= cycle <= max(event.cycle, event.last_cycle))
+
+    @staticmethod
+    def is_between_cycles(event: Any) -> bool:
+        """Whether it only isolates or replaces nodes at the start of a cycle."""
+        return False
+
+    @staticmethod
+    def begin(event: Any, injector: Injector, victims: Sequence[int]) -> None:
+        """Start a cycle in which the event is due.
+
+        victims: ascending; empty for kinds without any.
+        """
+
+    @staticmethod
+    def hit(node: int, event: Any, injector: Injector) -> None:
+        """Hit one victim at the start of a cycle."""
+
+    @staticmethod
+    def where(event: Any) -> str:
+        """Return what distinguishes the event besides victims and cycles, as ' (...)', or ''."""
+        return ""
+
+
+# The kinds, in the order in which they take effect at the start of a cycle.
+
+
+class Crash(FaultKind):
+    """Nodes stop for good.
+
+    This happens at the start of a cycle or at a point inside it, see boundary.POINTS.
+    """
+
+    name: ClassVar[str] = "crash"
+    first_field: ClassVar[str] = "cycle"
+
+    @dataclass(frozen=True, slots=True)
+    class Event(EventFields):
+        """The fields of a crash besides the common ones."""
+
+        point: str = option(START, "Point of the cycle at which a crash happens.", choices=POINTS)
+        mtbf_s: float = option(0.0, MTBF_TEXT, low=0.0, high=1e9)
+
+    @dataclass(frozen=True, slots=True)
+    class Short(ShortFields):
+        """A crash from the command line."""
+
+        crash_cycle: int = option(10, "Cycle of the crash.", low=1)
+        crash_fraction: float = option(
+            0.0, "Share of the live nodes that crash.", low=0.0, high=1.0
+        )
+        crash_nodes: tuple[int, ...] = option((), "Ids of nodes that crash.", low=0)
+        crash_hubs: str = option(
+            ANY, "How many of the current hubs or servers crash.", choices=(ANY, ONE, ALL)
+        )
+        crash_dose: int = option(0, VICTIM_COUNT, low=0)
+        crash_best_connected: int = option(
+            0, "Number of nodes that crash, starting with those in most views.", low=0
+        )
+        crash_point: str = option(
+            START, "Point of the cycle at which the nodes crash.", choices=POINTS
+        )
+        crash_mtbf_s: float = option(0.0, MTBF_TEXT, low=0.0, high=1e9)
+
+    @staticmethod
+    def short(section: Any) -> list[dict[str, Any]]:
+        if section.crash_dose and section.crash_hubs == ANY:
+            allowed = "expected 0 unless faults.crash_hubs is 'one' or 'all'"
+            raise UsageError("faults.crash_dose", section.crash_dose, allowed)
+        common = {
+            "cycle": section.crash_cycle,
+            "point": section.crash_point,
+            "mtbf_s": section.crash_mtbf_s,
+        }
+        found: list[dict[str, Any]] = []
+        if section.crash_fraction > 0:
+            found.append({"fraction": section.crash_fraction, "spare_hubs": section.spare_hubs})
+        if section.crash_nodes:
+            found.append({"nodes": section.crash_nodes, "spare_hubs": section.spare_hubs})
+        if section.crash_hubs != ANY:
+            found.append({"hubs": section.crash_hubs, "dose": section.crash_dose})
+        if section.crash_best_connected:
+            found.append({"best_connected": section.crash_best_connected})
+        if section.crash_mtbf_s and not found:
+            found.append({"spare_hubs": section.spare_hubs})
+        return [common | one for one in found]
+
+    @staticmethod
+    def is_between_cycles(event: Any) -> bool:
+        return bool(event.point == START)
+
+    @staticmethod
+    def hit(node: int, event: Any, injector: Injector) -> None:
+        injector.crash(node, Crash.name, event.point)
+
+    @staticmethod
+    def where(event: Any) -> str:
+        again = f"every {event.mtbf_s:g} s on average" if event.mtbf_s else ""
+        point = "" if event.point == START else event.point.replace("_", " ")
+        details = ", ".join(filter(None, (again, point)))
+        return f" ({details})" if details else ""
+
+
+RANDOM, INITIAL = "random", "initial"
+"""The model of a newcomer, see `faults.newcomer_model`."""
+
+
+class Churn(FaultKind):
+    """Nodes leave, and new nodes replace them.
+
+    This happens in each cycle of an interval. Newcomers take over the data of their predecessors.
+    The view of a newcomer contains nodes that are alive after the crashes of the cycle.
+    """
+
+    name: ClassVar[str] = "churn"
+
+    @dataclass(frozen=True, slots=True)
+    class Short(ShortFields):
+        """Churn from the command line, and the model of newcomers."""
+
+        churn_fraction: float = option(
+            0.0,
+            "Share of the live nodes that are replaced in each cycle of churn.",
+            low=0.0,
+            high=1.0,
+        )
+        churn_first_cycle: int = option(10, "First cycle of churn.", low=1)
+        churn_last_cycle: int = option(20, "Last cycle of churn.", low=1)
+        newcomer_model: str = option(
+            RANDOM,
+            "Model of a newcomer: 'random', or 'initial', the initial model of the node "
+            "that it replaces.",
+            choices=(RANDOM, INITIAL),
+        )
+
+    @staticmethod
+    def short(section: Any) -> list[dict[str, Any]]:
+        if section.churn_fraction <= 0:
+            return []
+        victims = {"fraction": section.churn_fraction, "spare_hubs": section.spare_hubs}
+        return [interval(section, Churn.name) | victims]
+
+    @staticmethod
+    def is_between_cycles(event: Any) -> bool:
+        return True
+
+    @staticmethod
+    def hit(node: int, event: Any, injector: Injector) -> None:
+        injector.replace(node, Churn.name)
+
+
+class Loss(FaultKind):
+    """Messages do not arrive.
+
+    In each cycle of an interval a share of all messages is lost. Each receiver decides for each
+    message, with its random stream. With several entries in a cycle, a message must survive all of
+    them. A lost message counts as sent and as dropped. Reductions among hubs lose nothing, because
+    they are MPI collectives.
+    """
+
+    name: ClassVar[str] = "loss"
+    hits_nodes: ClassVar[bool] = False
+
+    @dataclass(frozen=True, slots=True)
+    class Short(ShortFields):
+        """Loss from the command line."""
+
+        loss_fraction: float = option(
+            0.0, "Share of the messages between nodes that are lost.", low=0.0, high=1.0
+        )
+        loss_first_cycle: int = option(1, "First cycle of loss.", low=1)
+        loss_last_cycle: int = option(0, "Last cycle of loss. 0: until the end.", low=0)
+
+    @staticmethod
+    def check(event: Any) -> None:
+        if event.fraction <= 0 or target_count(event) != 1 or event.spare_hubs or event.dose:
+            raise UsageError(
+                "faults.plan",
+                described(event),
+                "expected only fraction, above 0: the share of the messages that are lost",
+            )
+
+    @staticmethod
+    def short(section: Any) -> list[dict[str, Any]]:
+        lasting = interval(section, Loss.name, endless=True)
+        return [lasting | {"fraction": section.loss_fraction}] if section.loss_fraction > 0 else []
+
+    @staticmethod
+    def begin(event: Any, injector: Injector, victims: Sequence[int]) -> None:
+        injector.lose_messages(event.fraction)
+
+
+HALVES, BRIDGE, REGION = "halves", "bridge", "region"
+"""How the network is partitioned. The names are those of the test tool Jepsen.
+
+- HALVES: the nodes with the smaller ids, and the others
+- BRIDGE: the same, but the last node of the first half reaches everybody
+- REGION: one region of the network, and the others
+"""
+
+
+class Partition(FaultKind):
+    """Parts of the network cannot reach each other.
+
+    This lasts for an interval of cycles. Messages between parts count as dropped at the receiver,
+    whatever the algorithm.
+    """
+
+    name: ClassVar[str] = "partition"
+    hits_nodes: ClassVar[bool] = False
+
+    @dataclass(frozen=True, slots=True)
+    class Event(Lasting):
+        """How the network is partitioned."""
+
+        cut: str = option(
+            HALVES,
+            "Kind of partition: 'halves'; 'bridge', one node reaches both halves; 'region',"
+            " one region is isolated.",
+            choices=(HALVES, BRIDGE, REGION),
+        )
+        region: str = option("", "The region that is isolated.")
+
+    @dataclass(frozen=True, slots=True)
+    class Short(ShortFields):
+        """A partition from the command line."""
+
+        partition_cut: str = option(
+            "",
+            "Network partition: 'halves', two halves; 'bridge', the same with one node that"
+            " reaches both. Empty: none.",
+            choices=("", HALVES, BRIDGE),
+        )
+        partition_first_cycle: int = option(10, "First cycle of the partition.", low=1)
+        partition_last_cycle: int = option(20, "Last cycle of the partition.", low=1)
+
+    @staticmethod
+    def check(event: Any) -> None:
+        if target_count(event) or event.spare_hubs or event.dose:
+            raise UsageError(
+                "faults.plan",
+                described(event),
+                "expected kind, cycle, last_cycle, cut and region only: a partition has no victims",
+            )
+        if (event.cut == REGION) != bool(event.region):
+            raise UsageError(
+                "faults.plan.region",
+                event.region,
+                f"expected the name of a region if cut is {REGION!r}, otherwise empty",
+            )
+
+    @staticmethod
+    def short(section: Any) -> list[dict[str, Any]]:
+        if not section.partition_cut:
+            return []
+        return [interval(section, Partition.name) | {"cut": section.partition_cut}]
+
+    @staticmethod
+    def begin(event: Any, injector: Injector, victims: Sequence[int]) -> None:
+        if event.cut == REGION:
+            injector.partition([int(name == event.region) for name in injector.regions])
+            return
+        half = (injector.nodes + 1) // 2
+        bridge = half - 1 if event.cut == BRIDGE else None
+        injector.partition(
+            [None if node == bridge else int(node >= half) for node in range(injector.nodes)]
+        )
+
+    @staticmethod
+    def where(event: Any) -> str:
+        return f" ({event.region} cut off)" if event.cut == REGION else f" ({event.cut})"
+
+
+ATTACK_ENDED = "honest again"
+"""What the record of faults says about a node whose attack is over."""
+
+STRENGTH_TEXT = (
+    "Strength of an attack on models; its meaning depends on the behaviour. 0: the "
+    "default of the behaviour."
+)
+WHOLE_MODEL_TEXT = "Whether attacks alter the whole model instead of the change made by training."
+KNOWLEDGE_TEXT = (
+    "Models of the previous cycle that attackers know: 'colluders', their own; "
+    "'omniscient', those of all nodes that are not Byzantine."
+)
+WHEN_TEXT = (
+    "When they attack: 'always'; 'as_hub', in cycles that they start as hubs or "
+    "servers; 'once_hub', from the first such cycle on."
+)
+
+
+class Byzantine(FaultKind):
+    """Nodes send wrong views or models.
+
+    They attack for an interval of cycles, then they are honest again. What they send is defined by
+    their behaviour (behaviours/). The nodes are chosen in the first cycle. A newcomer that replaces
+    one of them is honest.
+    """
+
+    name: ClassVar[str] = "byzantine"
+
+    @dataclass(frozen=True, slots=True)
+    class Event(Lasting):
+        """How Byzantine nodes attack."""
+
+        behaviour: str = option(
+            "collude",
+            f"Behaviour of the Byzantine nodes: {', '.join(map(repr, BEHAVIOURS))}; or several "
+            f"joined by {AND!r}: 'bloc+poison' first takes hub positions, then poisons models.",
+        )
+        strength: float = option(0.0, STRENGTH_TEXT, low=0.0, high=1e9)
+        whole_model: bool = option(False, WHOLE_MODEL_TEXT)
+        knowledge: str = option(COLLUDERS, KNOWLEDGE_TEXT, choices=(COLLUDERS, OMNISCIENT))
+        when: str = option(ALWAYS, WHEN_TEXT, choices=(ALWAYS, AS_HUB, ONCE_HUB))
+
+    @dataclass(frozen=True, slots=True)
+    class Short(ShortFields):
+        """Byzantine nodes from the command line."""
+
+        byzantine_fraction: float = option(
+            0.0, "Share of the live nodes that are Byzantine.", low=0.0, high=1.0
+        )
+        byzantine_nodes: tuple[int, ...] = option((), "Ids of Byzantine nodes.", low=0)
+        byzantine_behaviour: str = option(
+            "collude", "Behaviour of Byzantine nodes, see docs/faults.md."
+        )
+        byzantine_strength: float = option(0.0, STRENGTH_TEXT, low=0.0, high=1e9)
+        byzantine_whole_model: bool = option(False, WHOLE_MODEL_TEXT)
+        byzantine_knowledge: str = option(
+            COLLUDERS, KNOWLEDGE_TEXT, choices=(COLLUDERS, OMNISCIENT)
+        )
+        byzantine_when: str = option(ALWAYS, WHEN_TEXT, choices=(ALWAYS, AS_HUB, ONCE_HUB))
+        byzantine_first_cycle: int = option(1, "First cycle of Byzantine behaviour.", low=1)
+        byzantine_last_cycle: int = option(
+            0, "Last cycle of Byzantine behaviour. 0: until the end.", low=0
+        )
+
+    @staticmethod
+    def check(event: Any) -> None:
+        behaviours.check("faults.plan.behaviour", event.behaviour)
+        # Reject options that the behaviour does not use.
+        used = {name for kind in behaviours.kinds_of(event.behaviour) for name in kind.options}
+        for name, value in described(event).items():
+            if name in OPTIONS and name not in used:
+                others = ", ".join(one for one, kind in BEHAVIOURS.items() if name in kind.options)
+                raise UsageError(
+                    f"faults.plan.{name}",
+                    value,
+                    f"omit it with behaviour = {event.behaviour!r}; it belongs to {others}",
+                )
+
+    @staticmethod
+    def check_rule(event: Any, rule: Any) -> None:
+        for kind in behaviours.kinds_of(event.behaviour):
+            if needed := kind.refusal(rule):
+                raise UsageError(
+                    "faults.plan.behaviour", event.behaviour, f"expected another one, or {needed}"
+                )
+
+    @staticmethod
+    def needs(event: Any) -> Sequence[tuple[str, str]]:
+        return [needed for kind in behaviours.kinds_of(event.behaviour) for needed in kind.needs]
+
+    @staticmethod
+    def short(section: Any) -> list[dict[str, Any]]:
+        behaviours.check("faults.byzantine_behaviour", section.byzantine_behaviour)
+        manner = {
+            name: getattr(section, f"byzantine_{name}") for name in ("behaviour", "when", *OPTIONS)
+        }
+        common = interval(section, Byzantine.name, endless=True) | manner
+        found: list[dict[str, Any]] = []
+        if section.byzantine_fraction > 0:
+            found.append(common | {"fraction": section.byzantine_fraction})
+        if section.byzantine_nodes:
+            found.append(common | {"nodes": section.byzantine_nodes})
+        return found
+
+    @staticmethod
+    def is_due(event: Any, cycle: int) -> bool:
+        return bool(cycle == event.cycle)
+
+    @staticmethod
+    def begin(event: Any, injector: Injector, victims: Sequence[int]) -> None:
+        injector.make_byzantine(victims, event)
+
+    @staticmethod
+    def where(event: Any) -> str:
+        return f" ({event.behaviour})"
+
+
+FAULTS: dict[str, type[FaultKind]] = {kind.name: kind for kind in FaultKind.__subclasses__()}
+"""The kinds of faults by name, in the order in which they take effect."""
+
+
+# For the checks and the short options.
+
+
+def described(event: Section) -> dict[str, Any]:
+    """Return the fields of an entry that differ from their defaults."""
+    return {
+        item.name: getattr(event, item.name)
+        for item in fields(event)
+        if getattr(event, item.name) != item.default
+    }
+
+
+def target_count(event: Any) -> int:
+    """Return in how many ways an entry chooses its victims."""
+    return sum((event.fraction > 0, bool(event.nodes), event.hubs != ANY, event.best_connected > 0))
+
+
+def interval(section: Any, kind: str, endless: bool = False) -> dict[str, Any]:
+    """Return first and last cycle from the short options of a kind, as fields of an entry.
+
+    Raises UsageError. endless: whether 0 as the last cycle means the end of the run.
+    """
+    first, last = getattr(section, f"{kind}_first_cycle"), getattr(section, f"{kind}_last_cycle")
+    if last < first and (last or not endless):
+        raise UsageError(
+            f"faults.{kind}_last_cycle",
+            last,
+            f"expected {'0 or ' if endless else ''}at least faults.{kind}_first_cycle, {first}",
+        )
+    return {"cycle": first, "last_cycle": last or NO_END}

@@ -1,1 +1,0 @@
-"""The kinds of faults, a file for each."""

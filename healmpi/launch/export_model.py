@@ -1,0 +1,57 @@
+"""The command `healmpi export-model`: write the network of a finished run for use without healmpi."""
+
+from __future__ import annotations
+
+import copy
+from pathlib import Path
+from typing import Any
+
+from healmpi.config import Config
+from healmpi.identity import Identity
+from healmpi.launch.preparation import without_clock
+from healmpi.learning.models import files
+from healmpi.results import final_models
+from healmpi.settings import UsageError
+
+
+def export(results: Path, out: Path, node: int | None, force: bool) -> str:
+    """Write the network of a run. Returns a sentence about it.
+
+    - node: whose model; None: the average over the live nodes
+    - force: replace an existing file
+
+    Raises UsageError, ResultsError and OSError.
+    """
+    if out.suffix:
+        files.check_format("-o", out)
+    if out.exists() and not force:
+        raise UsageError("-o", str(out), "expected a new file; --force replaces this one")
+    model = final_models.read(results, node)
+    config = _config(results, model)
+    learner: Any = without_clock(config).learner
+    if len(model.vector) != learner.size:
+        numbers = f"{len(model.vector)} numbers there and {learner.size} here"
+        allowed = f"expected results of this version of healmpi; a model has {numbers}"
+        raise UsageError("OUT.h5", str(results), allowed)
+    learner.staging.put(model.vector)
+    learner.flat.reset_others()
+    (found,) = learner.evaluate([model.vector])
+    main = learner.task.scores[0]
+    score = found.scores[0] if found.scores else found.accuracy
+    facts = files.facts_of(learner.dataset) | learner.task.facts() | {main.name: score}
+    files.write(out, learner.flat.module, facts)
+    part = "validation" if config.data.validation_fraction else "test"
+    return f"wrote {out}: {model.origin}, {main.name} {score:.4g} on the {part} samples"
+
+
+def _config(results: Path, model: final_models.FinalModel) -> Config:
+    """The configuration of the run, for this machine. Raises UsageError if a file has changed."""
+    table = copy.deepcopy(dict(model.identity.config))
+    config = Config.from_table(table, model.folder).resolve()
+    sources = config.identity().sources
+    changed = Identity(model.identity.config, sources).difference(model.identity)
+    if changed:
+        raise UsageError("OUT.h5", str(results), f"expected unchanged files of the run; {changed}")
+    # The serial learner has a network; any machine has a CPU.
+    table["learner"] = {**table["learner"], "kind": "serial", "device": "cpu"}
+    return Config.from_table(table, model.folder).resolve()

@@ -1,0 +1,326 @@
+"""Save the state of a run, and find out whether an earlier run can be continued.
+
+The file formats are those of hosting/checkpoint.py.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import IO, Any
+
+import healmpi
+from healmpi.hosting import checkpoint
+from healmpi.hosting.stop_conditions import Limits, Stopper
+from healmpi.identity import MAY_CHANGE, Identity
+from healmpi.launch.preparation import Prepared
+from healmpi.launch.process import Ranks, Refused, note
+from healmpi.results import info, merge, preflight
+from healmpi.results.folder import PartsFolder
+from healmpi.results.parts import read_parts
+from healmpi.results.schema import ResultsError
+from healmpi.results.writer import PartWriter
+from healmpi.sections import REALTIME
+from healmpi.settings import UsageError
+from healmpi.transport.clock import RealTimeClock
+
+
+@dataclass(frozen=True, slots=True)
+class Options:
+    """How a run is executed. None of this changes its results.
+
+    force: replace existing files. resume: continue from a checkpoint, if there is one. renew: start
+    again if the checkpoint belongs to another version of the code. limits: when to stop and to
+    save.
+    """
+
+    force: bool = False
+    resume: bool = False
+    renew: bool = False
+    limits: Limits = field(default_factory=Limits)
+
+
+@dataclass(frozen=True, slots=True)
+class Earlier:
+    """What an earlier run has left, the same on all ranks.
+
+    index: the checkpoint to continue from. ended: all parts are complete and only need merging.
+    discard: the other existing parts may be removed. other: how the run that they belong to differs
+    from this one; empty if it does not. replaces: the existing results file may be replaced.
+    """
+
+    index: checkpoint.Index | None = None
+    ended: bool = False
+    discard: bool = False
+    other: str = ""
+    replaces: bool = False
+
+
+def earlier_run(
+    prepared: Prepared, ranks: Ranks, out: Path, options: Options
+) -> tuple[Earlier, dict[str, Any] | None]:
+    """Find what the run can continue from, and read this rank's state. Raises Refused.
+
+    Either all ranks continue, or none.
+    """
+    if not options.resume:
+        return Earlier(discard=options.force, replaces=options.force), None
+    left = ranks.of_first(lambda: _look(prepared, ranks, out, options))
+    index = left.index
+    if index is None or left.ended:
+        return left, None
+    try:
+        with ranks.refuse_together():
+            return left, _saved(out, index, ranks.rank)
+    except Refused:
+        if options.force:
+            return replace(left, index=None), None
+        raise
+
+
+def _saved(out: Path, index: checkpoint.Index, rank: int) -> dict[str, Any]:
+    """Read the state of a rank, and check that its part fits. Raises UsageError."""
+    saved, path = checkpoint.read_state(out, index, rank), PartsFolder(out).part(rank)
+    parts, errors = read_parts([path])
+    for error in errors:
+        raise checkpoint.Unusable(path, str(error))
+    for part in parts:
+        if part.attrs["run_id"] != index.run_id:
+            raise checkpoint.Unusable(path, "it belongs to another run than the checkpoint")
+        if any(part.committed.get(name, 0) < rows for name, rows in saved["rows"].items()):
+            damaged = f": it {str(part.damage).removeprefix(f'{path} ')}" if part.damage else ""
+            why = f"it has fewer rows than when the checkpoint was written{damaged}"
+            raise checkpoint.Unusable(path, why)
+    return saved
+
+
+def _look(prepared: Prepared, ranks: Ranks, out: Path, options: Options) -> Earlier:
+    """Find out on rank 0 what an earlier run has left. Raises UsageError."""
+    PartsFolder(out).refuse_running()
+    mine, known = prepared.identity, merge.state_of_parts(out)
+    results = None if options.force else _results(mine, out)
+    other = "" if known is None else mine.difference(known.identity, MAY_CHANGE)
+    if known is not None and not other and mine.cycles < known.identity.cycles:
+        other = f"run.cycles is {known.identity.cycles} there and {mine.cycles} here"
+    replaces = options.force or results is not None
+    if known is not None and known.finished and not mine.difference(known.identity):
+        return Earlier(ended=True, discard=True, replaces=replaces)
+    index = _checkpoint(prepared, ranks, out, options)
+    if results is not None and results[0] and index is None:
+        _repeats(prepared, out, results[1])
+    # Without a checkpoint, the same run starts again and writes the same rows, so the old parts can
+    # be removed. They can also be removed if they are unreadable.
+    return Earlier(index, False, options.force or not other, other, replaces)
+
+
+def _results(mine: Identity, out: Path) -> tuple[bool, int] | None:
+    """Return whether the existing results that this run replaces are complete, and their cycles.
+
+    Returns None if there are no results, or if they are complete and need not be replaced. Raises
+    UsageError if they belong to another run, or have more cycles.
+    """
+    try:
+        complete, there = info.identity(out) if out.exists() else (False, None)
+    except ResultsError:
+        return None
+    if there is None:
+        return None
+    why = mine.difference(there, MAY_CHANGE)
+    if not why and mine.cycles < there.cycles:
+        has = "already has" if complete else "would have had"
+        allowed = f"at least {there.cycles}, which {out} {has}; --force replaces it"
+        raise UsageError("run.cycles", mine.cycles, allowed)
+    if not why and complete and mine.cycles == there.cycles and not _lacks_models(mine, there):
+        why = mine.difference(there)
+        if not why:
+            return None
+    if why:
+        raise UsageError("-o", str(out), f"it exists already, and {why}; --force replaces it")
+    return complete, there.cycles
+
+
+def _lacks_models(mine: Identity, there: Identity) -> bool:
+    """Whether the runs differ only in that the other one has not stored its final models.
+
+    They can be added, except in real time, where a repeated run has other models.
+    """
+    table, known = mine.config, there.config
+    results = known.get("results", {})
+    if results.get("save_models") or table["clock"]["kind"] == REALTIME:
+        return False
+    with_models = {**known, "results": {**results, "save_models": True}}
+    return not mine.difference(Identity(with_models, there.sources))
+
+
+def _repeats(prepared: Prepared, out: Path, cycles: int) -> None:
+    """Announce that a complete run is repeated for more cycles, because its state was not kept.
+
+    Raises UsageError in real time, where a repeated run has other results.
+    """
+    if isinstance(prepared.clock, RealTimeClock):
+        why = "in real time a repeated run has other results; --force replaces it"
+        allowed = f"expected {cycles}, which {out} has: {why}"
+        raise UsageError("run.cycles", prepared.config.run.cycles, allowed)
+    note(
+        f"{out} has {cycles} cycles, but its state was not kept (--keep-state), so the run is "
+        "repeated from the start; the file stays until the run is complete"
+    )
+
+
+def lock_parts(
+    prepared: Prepared, ranks: Ranks, out: Path, options: Options, left: Earlier
+) -> IO[str]:
+    """Lock the folder for the parts, and clear it if necessary. Raises UsageError."""
+    parts, continues = PartsFolder(out), left.discard or left.index is not None
+    size = _needed_bytes(prepared, ranks)
+    with parts.alone():
+        preflight.check_output(out, left.replaces, size, leftovers=continues, other=left.other)
+        if left.index is None and not left.ended:
+            parts.prepare(left.discard)
+        elif left.index is not None and left.index != checkpoint.find(out):
+            allowed = "another process has continued the run in the meantime"
+            raise UsageError("-o", str(out), allowed)
+        return parts.hold(options.force)
+
+
+def _needed_bytes(prepared: Prepared, ranks: Ranks) -> int:
+    config, chosen = prepared.config, prepared.config.chosen
+    return preflight.estimate_bytes(
+        nodes=config.run.nodes,
+        cycles=config.run.cycles + config.run.warmup_cycles,
+        kinds=len(chosen.kinds),
+        ranks=ranks.size,
+        model_size=prepared.model_size,
+        view_width=chosen.topology.view_size,
+        static=chosen.topology.static,
+        views_every=config.results.views_every,
+        save_models=config.results.save_models,
+        classes=len(prepared.learner.tested) if prepared.learner else 0,
+    )
+
+
+def _checkpoint(
+    prepared: Prepared, ranks: Ranks, out: Path, options: Options
+) -> checkpoint.Index | None:
+    """Return the checkpoint to continue from, or None.
+
+    Raises UsageError if it belongs to another run and must not be replaced.
+    """
+    try:
+        index = checkpoint.find(out)
+        if index is not None:
+            mine, code, version = prepared.identity, prepared.code, healmpi.__version__
+            checkpoint.check(index, out, mine, ranks=ranks.size, healmpi=version, code=code)
+        return index
+    except checkpoint.OtherCode as error:
+        if options.renew and not options.force:
+            note(f"{str(error).removesuffix(checkpoint.FORCE)}; the run starts again")
+        if options.renew or options.force:
+            return None
+        raise
+    except UsageError:
+        if options.force:
+            return None
+        raise
+
+
+class StateSaver:
+    """Saves the state of one rank.
+
+    saved: the state from which the run continues, with its wall times. capability: see
+    checkpoint.Index.
+    """
+
+    def __init__(
+        self,
+        ranks: Ranks,
+        out: Path,
+        writer: PartWriter,
+        limits: Limits,
+        prepared: Prepared,
+        run_id: str,
+        saved: dict[str, Any] | None,
+        capability: str,
+    ):
+        self._ranks, self._out, self._writer = ranks, out, writer
+        self._prepared, self._run_id = prepared, run_id
+        self._begun = time.perf_counter()
+        self._startup_s = self._begun - prepared.begun
+        self._wall_s: float = saved["wall_s"] if saved else 0.0
+        self._saving_s: float = saved["saving_s"] if saved else 0.0
+        self._capability = capability
+        self._kept: int | None = saved["cycle"] if saved else None
+        self.stopper = Stopper(limits, prepared.config.run.cycles)
+
+    def seconds(self) -> dict[str, float]:
+        """Return the wall times for the results file."""
+        return {
+            "startup_s": self._startup_s,
+            "wall_s": self._wall_s + time.perf_counter() - self._begun,
+            "checkpoint_s": self._saving_s,
+        }
+
+    def save(self, step: int, cycle: int, state: Callable[[], dict[str, Any]]) -> None:
+        """Write the state of all ranks, then the index that makes it valid. Raises RunFailed."""
+        started = time.perf_counter()
+        ranks = self._ranks
+        # A custom state() can raise any exception.
+        with ranks.fail_together((Exception,)):
+            digest = self._write(step, cycle, state())
+        states = ranks.allgather(digest)
+        with ranks.fail_together():
+            if ranks.rank == 0:
+                self._commit(step, cycle, states)
+        self._kept = cycle
+        took_s = time.perf_counter() - started
+        self._saving_s += took_s
+        self.stopper.saved(took_s)
+
+    def _write(self, step: int, cycle: int, state: dict[str, Any]) -> str:
+        """Write the state of this rank and return its digest. Raises OSError, Misuse."""
+        folder, rank = PartsFolder(self._out), self._ranks.rank
+        # Flush the rows first: a state must not refer to rows that are not on disk.
+        with self._telling(folder.part(rank)):
+            rows = self._writer.progress()
+        known = self.seconds()
+        whole = {
+            "cycle": cycle,
+            "host": state,
+            "rows": rows,
+            "wall_s": known["wall_s"],
+            "saving_s": known["checkpoint_s"],
+        }
+        with self._telling(folder.state(step, rank)):
+            return checkpoint.write_state(self._out, step, rank, whole)
+
+    def _commit(self, step: int, cycle: int, states: Sequence[str]) -> None:
+        prepared = self._prepared
+        index = checkpoint.Index(
+            step,
+            cycle,
+            self._ranks.size,
+            prepared.config.to_json(),
+            self._run_id,
+            healmpi.__version__,
+            prepared.code,
+            sources=dict(prepared.sources),
+            capability=self._capability,
+            states=tuple(states),
+        )
+        with self._telling(PartsFolder(self._out).index):
+            checkpoint.commit(self._out, index)
+
+    @contextlib.contextmanager
+    def _telling(self, path: Path) -> Iterator[None]:
+        """Add the file and the last checkpoint to errors of the operating system."""
+        try:
+            yield
+        except OSError as error:
+            again = "--resume, or the same suite again,"
+            left = f"the checkpoint after cycle {self._kept} is kept, and {again} continues from it"
+            if self._kept is None:
+                left = f"no checkpoint was saved before, so {again} starts from the beginning"
+            raise OSError(error.errno, f"{error.strerror or error}; {left}", str(path)) from None

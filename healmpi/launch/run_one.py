@@ -1,0 +1,306 @@
+"""Execute one run, from the configuration to the results file.
+
+    prepare     find all errors in the input before any rank starts to work (preparation.py)
+    execute     run the cycles; each rank writes a part; the first rank merges the parts and
+                evaluates the run
+
+The code is the same for one process and for many: `Ranks` hides MPI.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import secrets
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from healmpi.config import hash_of
+from healmpi.faults import plan
+from healmpi.hosting import checkpoint, overlay_only, provenance
+from healmpi.hosting.end_of_cycle import Watch
+from healmpi.hosting.guard import RunFailed
+from healmpi.hosting.host import Host
+from healmpi.hosting.recorder import Sink
+from healmpi.identity import text_of
+from healmpi.launch import trackers
+from healmpi.launch.clocks import host_of, transport_of
+from healmpi.launch.preparation import Prepared, prepare, say_data
+from healmpi.launch.process import Ranks, Refused, note
+from healmpi.launch.real_time_run import RealTimeRun
+from healmpi.launch.resume import Options, StateSaver, earlier_run, lock_parts
+from healmpi.realtime.host import RealTimeHost, clock_of_state
+from healmpi.results import merge
+from healmpi.results.folder import PartsFolder
+from healmpi.results.writer import Partition, PartWriter
+from healmpi.transport.clock import Lockstep, RealTimeClock
+from healmpi.transport.interface import Transport
+
+__all__ = ["Options", "Prepared", "Ranks", "Refused", "RunFailed", "execute", "prepare"]
+
+AnyHost = Host | overlay_only.OverlayOnlyHost
+
+
+class NotResumed(RunFailed):
+    """The nodes could not restore their state from a checkpoint."""
+
+
+def execute(
+    prepared: Prepared,
+    ranks: Ranks,
+    out: Path,
+    watch: Watch,
+    options: Options | None = None,
+    started: Callable[[int], None] = lambda done: None,
+) -> Path | None:
+    """Execute a prepared run. Returns the results file on rank 0, None elsewhere.
+
+    started: called with the number of completed cycles once all checks are passed. watch: called on
+    rank 0 after each cycle. Raises Refused; RunFailed and Stopped, on all ranks, after which
+    another run can start; StepTimeout.
+    """
+    options = options or Options()
+    try:
+        return _execute(prepared, ranks, out, watch, options, started)
+    except NotResumed as error:
+        if not options.force:
+            raise
+        note(f"{error}; the run starts again")
+        if prepared.learner is not None:
+            prepared.learner.restore({})
+        return _execute(prepared, ranks, out, watch, replace(options, resume=False), started)
+
+
+def _execute(
+    prepared: Prepared,
+    ranks: Ranks,
+    out: Path,
+    watch: Watch,
+    options: Options,
+    started: Callable[[int], None],
+) -> Path | None:
+    config = prepared.config
+    left, saved = earlier_run(prepared, ranks, out, options)
+    with contextlib.ExitStack() as stack:
+        with ranks.refuse_together():
+            if ranks.rank == 0:
+                stack.enter_context(lock_parts(prepared, ranks, out, options, left))
+        if left.ended:
+            started(config.run.cycles + config.run.warmup_cycles)
+            return _merge(ranks, out, left.replaces, options)
+        index = left.index
+        capability = _capability(ranks, index)
+        run_id = index.run_id if index else ranks.allgather(secrets.token_hex(8))[0]
+        if ranks.rank == 0:
+            say_data(prepared)
+        started(index.step if index else 0)
+        if ranks.rank == 0:
+            watch = stack.enter_context(trackers.following(config, out, run_id, watch))
+        _run(prepared, ranks, out, run_id, watch, options, saved, capability)
+        # From here on all parts are complete.
+        return _merge(ranks, out, left.replaces, options)
+
+
+def _capability(ranks: Ranks, index: checkpoint.Index | None) -> str:
+    """Return the CPU capability that torch uses, with a note if the run began with another one."""
+    here = provenance.capability()
+    if ranks.rank == 0 and index is not None and index.capability and index.capability != here:
+        before = f"the run began with CPU capability {index.capability} and continues with {here}"
+        note(f"{before}: the last bits may differ from those of an uninterrupted run")
+    return here
+
+
+def _merge(ranks: Ranks, out: Path, force: bool, options: Options) -> Path | None:
+    with ranks.fail_together():
+        if not ranks.leads:
+            return None
+        return merge.merge(out, remove_parts=not options.limits.keep, force=force, note=note)
+
+
+def _run(
+    prepared: Prepared,
+    ranks: Ranks,
+    out: Path,
+    run_id: str,
+    watch: Watch,
+    options: Options,
+    saved: dict[str, Any] | None,
+    capability: str,
+) -> None:
+    """Run all remaining cycles, and complete the part of this rank."""
+    config = prepared.config
+    if saved is not None:
+        prepared = replace(prepared, clock=clock_of_state(prepared.clock, saved["host"]))
+    with ranks.fail_together():
+        writer = _part_writer(prepared, ranks, out, run_id, saved)
+    with _closing(writer):
+        transport = transport_of(
+            prepared.clock,
+            ranks.mpi,
+            config.run.nodes,
+            prepared.vector_size,
+            config.chosen.average.among_hubs,
+            config.limits.step_timeout_s,
+            config.results.wire_checks,
+        )
+        real: RealTimeRun | None = None
+        if isinstance(prepared.clock, RealTimeClock):
+            with ranks.fail_together():
+                real = RealTimeRun(prepared, ranks, out, run_id, writer, saved is not None)
+        saver = StateSaver(ranks, out, writer, options.limits, prepared, run_id, saved, capability)
+        host = _host(prepared, ranks, transport, real or writer.append, watch, saver)
+        if saved is not None:
+            _restore(ranks, transport, host, saved, out)
+        host.run()
+        host.finish()
+        facts = transport.facts.counts | saver.seconds()
+        faults = list(itertools.chain(*ranks.allgather(transport.facts.faults)))
+        if real is not None:
+            assert isinstance(host, RealTimeHost)
+            end = host.end_of_cycle
+            with ranks.fail_together():
+                real.end(end)
+        with ranks.fail_together():
+            _finish_part(prepared, writer, host, facts, faults)
+        if real is not None:
+            with ranks.fail_together():
+                if ranks.leads:
+                    real.complete_killed(end, faults)
+
+
+def _restore(
+    ranks: Ranks, transport: Transport, host: AnyHost, saved: dict[str, Any], out: Path
+) -> None:
+    """Restore the state of the nodes.
+
+    A custom restore() can raise any exception. Raises NotResumed.
+    """
+    try:
+        with ranks.fail_together((Exception,)):
+            host.resume(saved["cycle"], saved["host"])
+    except RunFailed as error:
+        transport.finish()
+        raise NotResumed(f"{PartsFolder(out).path} cannot be resumed: {error}") from None
+    transport.facts.add("resumed")
+
+
+def _host(
+    prepared: Prepared,
+    ranks: Ranks,
+    transport: Transport,
+    sink: Sink | RealTimeRun,
+    watch: Watch,
+    saver: StateSaver,
+) -> AnyHost:
+    """Create the nodes. Custom classes can raise any exception. Raises RunFailed."""
+    config, nodes, learner = prepared.config, prepared.nodes, prepared.learner
+    real_time = (sink.journal, sink.evaluate) if isinstance(sink, RealTimeRun) else ()
+    try:
+        with ranks.fail_together((Exception,)):
+            if isinstance(prepared.clock, Lockstep) and overlay_only.fits(config, ranks.size):
+                return overlay_only.OverlayOnlyHost(config, transport, nodes, sink, watch, saver)
+            host = host_of(transport.clock)
+            return host(config, transport, nodes, learner, sink, watch, saver, *real_time)
+    except RunFailed:
+        transport.finish()
+        raise
+
+
+@contextlib.contextmanager
+def _closing(writer: PartWriter) -> Iterator[None]:
+    """Close the part also if the run fails.
+
+    After a successful run it is closed already, and errors were reported.
+    """
+    try:
+        yield
+    finally:
+        with contextlib.suppress(OSError):
+            writer.close()
+
+
+# The part of this rank.
+
+
+def _part_writer(
+    prepared: Prepared, ranks: Ranks, out: Path, run_id: str, saved: dict[str, Any] | None
+) -> PartWriter:
+    config, path = prepared.config, PartsFolder(out).part(ranks.rank)
+    texts = {
+        "json": config.to_json(),
+        "toml": config.to_toml(),
+        "changed": text_of(config.to_table()),
+    }
+    if saved is not None:
+        return PartWriter.reopen(
+            path, prepared.nodes, config.results.flush_every, saved["rows"], saved["cycle"], texts
+        )
+    return PartWriter(
+        path,
+        rank=ranks.rank,
+        ranks=ranks.size,
+        nodes=list(prepared.nodes),
+        total_nodes=config.run.nodes,
+        config_json=texts["json"],
+        config_toml=texts["toml"],
+        config_changed=texts["changed"],
+        config_hash=hash_of(texts["json"]),
+        title=config.title,
+        scenario=plan.scenario(config.fault_events()),
+        kinds=config.chosen.kinds,
+        view_size=config.chosen.topology.view_size,
+        hub_count=config.hubs_wanted,
+        # A killed rank cannot flush.
+        flush_every=1 if config.faults.real else config.results.flush_every,
+        provenance=_facts(prepared, ranks),
+        run_id=run_id,
+        partition=_partition(prepared),
+        scores=prepared.learner.scores if prepared.learner else (),
+    )
+
+
+def _facts(prepared: Prepared, ranks: Ranks) -> dict[str, str | int | float]:
+    config = prepared.config
+    facts = provenance.collect(
+        world="local" if ranks.mpi is None else "mpi",
+        ranks=ranks.size,
+        seed=config.run.seed,
+        threads=config.chosen.learner.threads(),
+        mpi_library="none" if ranks.mpi is None else ranks.mpi.library(),
+    )
+    if prepared.learner is not None:
+        facts["learner"] = prepared.learner.kind
+    if prepared.clock.links is not None:
+        facts["regions"] = prepared.clock.links.placement()
+    return {**facts, **prepared.data, **prepared.sources, "code": prepared.code}
+
+
+def _partition(prepared: Prepared) -> Partition | None:
+    """Return which samples the nodes of this rank have."""
+    nodes = prepared.nodes
+    if prepared.label_counts is None or prepared.learner is None:
+        return None
+    counts = prepared.label_counts[nodes.start : nodes.stop]
+    return [prepared.parts[node] for node in nodes], counts, prepared.learner.tested
+
+
+def _finish_part(
+    prepared: Prepared,
+    writer: PartWriter,
+    host: AnyHost,
+    facts: dict[str, Any],
+    faults: list[str],
+) -> None:
+    ending = host.result(prepared.config.results.save_models)
+    own = provenance.of_rank(prepared.config.chosen.learner.threads())
+    writer.finish(
+        model_digests=ending.digests,
+        models=ending.models,
+        rank_facts=own | facts | {"tail_s": ending.tail_s},
+        audit=ending.complaints + faults,
+        audited=ending.audited,
+        survivors_finished=ending.all_finished,
+    )
+    writer.close()

@@ -1,1 +1,0 @@
-"""The batched learner: trains the perceptrons of all nodes of a rank together."""

@@ -1,0 +1,450 @@
+"""Decides what each column of a csv file contains: the labels, a feature, or names of the samples.
+
+One column contains the labels: the one that `data.label` names, else the one with a name such as
+"label", else the last one. Tasks with several targets have several such columns. If something is
+ambiguous, the file is rejected with the name of the option that decides. What names say about
+columns is in `csv_roles.py`.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from typing import ClassVar, NamedTuple
+
+from healmpi import tables
+from healmpi.learning.data import test_fraction_option
+from healmpi.learning.datasets import csv_roles
+from healmpi.learning.task import CLASSES, FLAGS, NUMBERS
+from healmpi.learning.user_files import drop_option, file_option, folder_option, owner_option
+from healmpi.settings import Section, UsageError, option
+from healmpi.tables import MISSING, Line, Table
+
+MANY_CLASSES, FEWEST_OF_A_CLASS = 20, 5
+"""A last column of whole numbers may contain counts instead of labels.
+
+This is assumed if it has more different values than the first number, and fewer samples per value
+than the second.
+"""
+
+_FEWEST_NAMED = 50
+"""With fewer samples, whole numbers such as ages can all differ by chance."""
+
+FEWEST_COUNTED = 10
+"""With fewer samples, a column can contain 1, 2, 3 ... by chance."""
+
+
+class UnusableFile(UsageError):
+    """A file that cannot be read as it is. The message says what is wrong, then what helps."""
+
+    def __str__(self) -> str:
+        _, file, problem = self.args
+        return f"{file}: {problem}"
+
+
+@dataclass(frozen=True, slots=True)
+class CsvSettings(Section):
+    """Options of 'csv'."""
+
+    title: ClassVar[str] = "data"
+    file: str = file_option()
+    folder: str = folder_option()
+    owner: str | int = owner_option()
+    label: str | int | tuple[str | int, ...] = option(
+        "",
+        "'csv': column of the labels, by name or by number from 1; or a list of the columns that "
+        "'regression' or 'multi-label' predicts. Empty: the column called label, class, target, "
+        "species or similar, else the last one.",
+    )
+    drop: tuple[str | int, ...] = drop_option()
+    keep: tuple[str | int, ...] = option(
+        (),
+        "'csv': columns to use as features although they look like sample ids, copies "
+        "of the labels, or names of a part (train, test) or client, or have numbers in "
+        "several units; by name or number from 1. With the column of the labels, labels that "
+        "differ only in their spelling are different classes.",
+    )
+    decimal: str = option(
+        "",
+        "'csv': decimal separator, '.' or ','. Empty: detected from the file.",
+        choices=("", ".", ","),
+    )
+    test_fraction: float = test_fraction_option()
+
+    def unusable(self, problem: str) -> UnusableFile:
+        """The error for a file that cannot be read as it is."""
+        return UnusableFile("data.file", self.file or self.folder, problem)
+
+    def require(self, holds: object, problem: str) -> None:
+        """Raise this error unless a condition holds."""
+        if not holds:
+            raise self.unusable(problem)
+
+    def extended(self, name: str, places: Iterable[int]) -> str:
+        """The option `drop` or `keep` with further columns, as the user writes it."""
+        given = [*getattr(self, name), *(place + 1 for place in places)]
+        return f"data.{name} = {json.dumps(given, ensure_ascii=False)}"
+
+
+class Columns(NamedTuple):
+    """The columns of a table. Numbers of columns start at 0.
+
+    - width: number of columns
+    - names: their names; empty if there is no header
+    - labels: numbers of the label columns; classification has one
+    - features: numbers of the feature columns
+    - owner: number of the column with the owner of each sample, which is among `features`, too;
+      None: there is none
+    - part: the same for the column that assigns samples to training part and test part
+    - kept: columns that `data.keep` declares to be features
+    - left: columns that are left out, with the reason
+    - guess: why the label column is only a guess; empty if it is not
+    - has_known_label: whether the user or its own name says that `labels` are the labels, so
+      that it was not selected for being the last one
+    """
+
+    width: int
+    names: list[str]
+    labels: list[int]
+    features: list[int]
+    kept: set[int]
+    left: list[str]
+    guess: str
+    has_known_label: bool
+    owner: int | None = None
+    part: int | None = None
+
+    @property
+    def label(self) -> int:
+        """The first label column."""
+        return self.labels[0]
+
+    def name(self, place: int) -> str:
+        """The name of a column; '' if it has none."""
+        return self.names[place] if self.names else ""
+
+    def title(self, place: int) -> str:
+        """The name of a column for messages."""
+        return title_of(self.names, place)
+
+
+class ColumnFinder:
+    """Assigns the columns of a table.
+
+    - wanted: what the labels are, as in task.py
+    """
+
+    def __init__(self, settings: CsvSettings, table: Table, wanted: str = CLASSES):
+        self.settings, self.table, self.wanted = settings, table, wanted
+
+    def find(self) -> Columns:
+        """Assign the columns. Raises UsageError if the file is ambiguous."""
+        self.settings.require(self.table.head, "the file is empty")
+        first = self.table.head[0]
+        names = [cell.strip() for cell in first.cells]
+        names[0] = names[0].removeprefix("# ")  # numpy.savetxt starts a header with it
+        widths = {len(line.cells) for line in self.table.head[1:]}
+        if widths == {len(names) + 1}:
+            if any(line.cells[-1].strip() for line in self.table.head[1:]):
+                self._check_row_names(len(names))
+                names.insert(0, "")  # R's write.table writes no name for the column of row names
+        elif names[0] == "#" and widths == {len(names) - 1}:
+            del names[0]  # numpy.savetxt with spaces between columns
+        width = len(names)
+        self.settings.require(
+            width > 1,
+            f"line {first.number} has one column; at least two are needed, separated by "
+            "commas, semicolons or tabs",
+        )
+        label = self.settings.label
+        chosen = label if isinstance(label, tuple) else (label,)
+        given = [*chosen, *self.settings.drop, *self.settings.keep]
+        if {*given}.isdisjoint({*names} - {""}) and not is_header(self.table, names):
+            names = []
+        dropped = {self._place(names, width, "drop", one) for one in self.settings.drop}
+        kept = {self._place(names, width, "keep", one) for one in self.settings.keep}
+        body = [line.cells for line in (self.table.head[1:] if names else self.table.head)]
+        filled = {at for cells in body for at, cell in enumerate(cells) if cell.strip()}
+        empty = {*range(width)} - filled if body else set()
+        owner = None
+        if self.settings.owner != "":
+            owner = self._place(names, width, "owner", self.settings.owner)
+        if self.settings.label in ("", ()):
+            found, guess = self._label(names, width, dropped | self._assigning(names, owner), empty)
+            labels = [found]
+        else:
+            labels = [self._place(names, width, "label", one) for one in chosen]
+            guess = ""
+            self._check_labels(labels)
+        if owner in dropped or owner in labels:
+            allowed = "expected a column that data.label and data.drop do not name"
+            raise self.settings.refusal("owner", allowed)
+        left = [title_of(names, at) for at in sorted(dropped)]
+        features = [at for at in range(width) if at not in labels and at not in dropped]
+        for place in [at for at in features if names and at not in kept and at != owner]:
+            if _names_samples(names[place], _column(self.table, place), self.table):
+                left.append(f"{title_of(names, place)} with names of the samples")
+                features.remove(place)
+        is_named = bool(names) and names[labels[0]].casefold() in csv_roles.LABEL_NAMES
+        known = is_named or self.settings.label not in ("", ())
+        return Columns(width, names, labels, features, kept, left, guess, known, owner)
+
+    def _assigning(self, names: Sequence[str], owner: int | None) -> set[int]:
+        """Columns that assign samples to owners or parts, by the first lines. They are no labels."""
+        found = set() if owner is None else {owner}
+        for place, name in enumerate(names):
+            is_label = name.casefold() in csv_roles.LABEL_NAMES
+            if not is_label and csv_roles.parts(name, {*_column(self.table, place)}):
+                found.add(place)
+        return found
+
+    def _check_labels(self, labels: Sequence[int]) -> None:
+        """Raise UsageError if the user's label columns do not fit the task."""
+        if len({*labels}) < len(labels):
+            raise self.settings.refusal("label", "expected a list of different columns")
+        if len(labels) > 1 and self.wanted not in (NUMBERS, FLAGS):
+            raise self.settings.refusal(
+                "label",
+                "expected one column, since a sample has one class; several are for "
+                "task.name = 'regression' or 'multi-label'",
+            )
+
+    def _check_row_names(self, named: int) -> None:
+        """Raise UsageError if the first column, which has no name, does not name the samples.
+
+        The first line then has fewer cells because numbers with decimal commas were split.
+        """
+        cells = _column(self.table, 0)
+        others = [cell for line in self.table.head[1:] for cell in line.cells[1:]]
+        if len({*cells}) == len(cells) and (
+            self.table.separator != ","
+            or len(cells) >= _FEWEST_NAMED
+            or _count_up(cells)
+            or not all(cell.isdecimal() for cell in cells)
+            or any("." in cell and tables.is_number(cell, ".") for cell in others)
+        ):
+            return
+        line = self.table.head[1]
+        raise self.settings.unusable(other_width(line, named, self.table.separator))
+
+    def _label(
+        self, names: Sequence[str], width: int, dropped: set[int], empty: set[int]
+    ) -> tuple[int, str]:
+        """The number of the label column, and why it is only a guess."""
+        unnamed = {at for at in empty if not (names and names[at])}
+        there = sorted({*range(width)} - dropped - unnamed)
+        self.settings.require(
+            len(there) > 1,
+            f"without empty columns and those in data.drop, {len(there)} remain; at least two "
+            "are needed",
+        )
+        called = [at for at in there if names and names[at].casefold() in csv_roles.LABEL_NAMES]
+        if "x" in (name.casefold() for name in names) and len(there) > 2:
+            # In this case y is a coordinate.
+            called = [at for at in called if names[at].casefold() != "y"]
+        if len(called) > 1:
+            listed = " and ".join(repr(names[at]) for at in called)
+            raise self.settings.refusal(
+                "label",
+                f"expected the name of a column with this file: {listed} can both be the labels",
+            )
+        numbers = self.wanted == NUMBERS
+        if not names and not numbers and len(there) > 2 and self._is_first_of_texts(there[0]):
+            raise self.settings.refusal(
+                "label",
+                "expected the number of a column with this file, which has no header: column "
+                f"{there[0] + 1} and column {there[-1] + 1} can both be the labels",
+            )
+        label, guess = (called[0], "") if called else self._likely_label(names, there)
+        self.settings.require(
+            label not in empty,
+            f"{title_of(names, label)} is named like a label, but is empty; "
+            "data.label = ... selects another one",
+        )
+        return label, guess
+
+    def _likely_label(self, names: Sequence[str], there: Sequence[int]) -> tuple[int, str]:
+        """The label column if no name is exactly that of labels, and why it is only a guess.
+
+        It is the last one, unless the names clearly say otherwise. Raises UsageError if they name
+        several others.
+        """
+        last = there[-1]
+        if not names:
+            return last, ""
+        like = [
+            at
+            for at in there
+            if self.wanted != NUMBERS
+            and csv_roles.like_label(names[at])
+            and _may_be_classes(self.table, at)
+        ]
+        others = [at for at in like if at != last]
+        if not like:
+            return last, (
+                "no column is named like a label; the last one was used; data.label = ... sets "
+                "another"
+            )
+        if not others:
+            return last, ""
+        known = last not in like and (
+            csv_roles.like_attribute(names[last])
+            or csv_roles.like_id(names[last])
+            or csv_roles.is_id(names[last])
+            or not _may_be_classes(self.table, last)
+            or all(csv_roles.like_result(names[at]) for at in others)
+        )
+        if known and len(others) == 1:
+            return others[0], ""
+        if not known and _has_only_numbers(self.table, last):
+            # Tables of numbers usually have the labels, numbers or texts, in the last column.
+            listed = ", ".join(title_of(names, at) for at in others)
+            return last, (
+                f"the last one was used; {listed} may contain the labels, too; "
+                f"data.label = {others[0] + 1} selects column {others[0] + 1}"
+            )
+        possible = others if known else [*others, last]
+        listed = " and ".join(title_of(names, at) for at in possible)
+        ways = " or ".join(f"data.label = {at + 1}" for at in possible)
+        raise self.settings.unusable(f"{listed} may contain the labels; {ways} selects one")
+
+    def _is_first_of_texts(self, place: int) -> bool:
+        """Whether a column contains classes as texts.
+
+        In many files the labels are in the first column.
+        """
+        first = [line.cells[place].strip() for line in self.table.head[:1]]
+        counts = Counter([*first, *_column(self.table, place)])
+        return 1 < len(counts) <= max(2, len(self.table.head) / 3) and not any(
+            tables.is_number(cell, self.table.decimal) for cell in counts
+        )
+
+    def _place(self, names: Sequence[str], width: int, name: str, chosen: str | int) -> int:
+        """The number of a column that an option names. Raises UsageError."""
+        value = chosen if name != "label" else None
+        if isinstance(chosen, str):
+            if names.count(chosen) == 1:
+                return names.index(chosen)
+            if not names and chosen.isdigit():
+                chosen = int(chosen)
+            else:
+                listed = "there is no header, so a number"
+                if names:
+                    listed = f"one of {', '.join(names)} in the first line, or a number"
+                raise self.settings.refusal(
+                    name, f"expected a column: {listed}, 1 to {width}", value
+                )
+        called = [at for at, one in enumerate(names) if one == str(chosen)]
+        if called and called != [chosen - 1]:
+            if 1 <= chosen <= width:
+                allowed = (
+                    f"expected a name in quotes, or another number: column {chosen} is called "
+                    f"{names[chosen - 1]!r}, and column {called[0] + 1} is called {str(chosen)!r}"
+                )
+                raise self.settings.refusal(name, allowed, value)
+            return called[0]
+        if not 1 <= chosen <= width:
+            allowed = (
+                f"expected 1 to {width}: the number of a column, or its name in the first line"
+            )
+            raise self.settings.refusal(name, allowed, value)
+        return chosen - 1
+
+
+def title_of(names: Sequence[str], place: int) -> str:
+    return f"column {place + 1}" + (f" ({names[place]})" if names and names[place] else "")
+
+
+def other_width(line: Line, width: int, separator: str) -> str:
+    """What is wrong with a line that has another number of columns than the first one."""
+    problem = f"line {line.number} has {len(line.cells)} columns, and the first line has {width}"
+    if separator != "," or len(line.cells) < width:
+        return problem
+    return (
+        f"{problem}; decimal commas, as in 36,7, split numbers in a file with commas between "
+        "columns: save it with semicolons or with decimal points"
+    )
+
+
+def _column(table: Table, place: int) -> list[str]:
+    """The cells of a column below the first line."""
+    return [line.cells[place].strip() for line in table.head[1:] if len(line.cells) > place]
+
+
+def _may_be_classes(table: Table, place: int) -> bool:
+    """Whether a column of a table with a header can contain classes, by its first lines."""
+    cells = _column(table, place)
+    there = {cell for cell in cells if cell.casefold() not in MISSING}
+    return 1 < len(there) <= max(MANY_CLASSES, len(cells) / 3) and not any(
+        tables.is_number(cell, table.decimal) and table.number(cell) % 1 for cell in there
+    )
+
+
+def _has_only_numbers(table: Table, width: int) -> bool:
+    """Whether the first columns, below the header, contain only numbers and empty cells."""
+    cells = {cell.strip() for line in table.head[1:] for cell in line.cells[:width]}
+    return all(
+        cell.casefold() in MISSING or tables.is_number(cell, table.decimal) for cell in cells
+    )
+
+
+def _names_samples(name: str, cells: Sequence[str], table: Table) -> bool:
+    """Whether a column is called like an id and contains a different text in each line."""
+    return (
+        (csv_roles.is_id(name) or csv_roles.like_id(name))
+        and len(set(cells)) == len(cells) > 1
+        and not tables.is_number(cells[0], table.decimal)
+    )
+
+
+# The header.
+
+
+def is_header(table: Table, names: Sequence[str]) -> bool:
+    """Whether the first line contains names of columns. Raises TableError if it may be a sample."""
+    filled = [at for at, name in enumerate(names) if name.casefold() not in MISSING]
+    texts = [at for at in filled if not tables.is_number(names[at], table.decimal)]
+    body = [line.cells for line in table.head[1:] if len(line.cells) >= len(names)]
+    below = [Counter(cells[at].strip() for cells in body) for at in range(len(names))]
+    new = all(names[at] not in below[at] for at in texts)
+    if len(texts) == len(filled):
+        return new
+    if texts and new and any(names[at].casefold() in csv_roles.LABEL_NAMES for at in texts):
+        return True
+    if _count_up(names[:-1]) and len(names) > 3 and names[-1] not in below[-1]:
+        return True
+    fractions = len(body) >= FEWEST_COUNTED and not any(
+        cell.isdecimal() for cells in below[:-1] for cell in cells
+    )
+    if _count_up(names) and (len(names) > 4 or fractions):
+        return True
+    if not names[0] and len(below[0]) == len(body) > 1 and _count_up(names[1:-1]):
+        return True  # pandas writes no name for its index
+
+    # The line contains numbers and texts. A sample would have them in the same columns.
+    for at in texts:
+        rest = below[at].keys() - {""}
+        numbers = sum(tables.is_number(cell, table.decimal) for cell in rest)
+        again = len(rest) > 1 and min(below[at][cell] for cell in rest) > 1
+        if names[at] not in below[at] and (
+            2 * numbers >= len(rest) or (at in (0, len(names) - 1) and again)
+        ):
+            allowed = (
+                f"line {table.head[0].number}: a sample, or names of columns; {names[at]!r} "
+                "is unlike everything below it"
+            )
+            raise tables.TableError(
+                f"{allowed}: where it is a name, data.label says which column has the labels, "
+                "by name"
+            )
+    return False
+
+
+def _count_up(names: Sequence[str]) -> bool:
+    """Whether the names are 0, 1, 2 ... or 1, 2, 3 ..., as programs write for unnamed columns."""
+    return list(names) in (
+        [str(at) for at in range(len(names))],
+        [str(at + 1) for at in range(len(names))],
+    )

@@ -1,0 +1,306 @@
+"""The section `learner` of the configuration: its options, and the values of `learner.kind`.
+
+This module does not import torch, which takes seconds.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Any, ClassVar
+
+import numpy as np
+
+from healmpi import cores
+from healmpi.learning.data import Dataset
+from healmpi.learning.learner import Assignment, Learner
+from healmpi.learning.model import Model
+from healmpi.learning.task import Task
+from healmpi.learning.tasks.classification import Classification
+from healmpi.settings import NOTHING, Section, UsageError, option
+
+
+@dataclass(frozen=True, slots=True)
+class LearnerSettings(Section):
+    """How a node trains on its shard."""
+
+    title: ClassVar[str] = "learner"
+    optimizer: str = option("adam", "The optimizer.", choices=("sgd", "adam", "adamw"))
+    learning_rate: float = option(0.001, "Learning rate.", above=0.0, high=1e3)
+    schedule: str = option(
+        "constant",
+        "Learning rate after `warmup`, over all steps of a node in the run. The number of the cycle "
+        "decides, also for nodes that were replaced or absent.",
+        choices=("constant", "cosine", "linear"),
+        meanings={
+            "constant": "`learning_rate`",
+            "cosine": "falls to `final_share` of it along half a cosine",
+            "linear": "falls to `final_share` of it along a line",
+        },
+    )
+    warmup: float = option(
+        0.0,
+        "Number of steps in which the learning rate rises from 0; below 1: share of all steps.",
+        low=0.0,
+        high=1e9,
+    )
+    final_share: float = option(
+        0.0,
+        "'cosine' and 'linear': share of the learning rate that is left at the end of the run.",
+        low=0.0,
+        high=1.0,
+    )
+    momentum: float = option(0.0, "'sgd': momentum.", low=0.0, high=0.9999)
+    weight_decay: float = option(
+        -1.0,
+        "L2 penalty, added to the gradient; 'adamw' applies it to the weights instead. -1: 0.01 for "
+        "classification, 0 for other tasks.",
+        low=-1.0,
+        high=1e3,
+        usual=0.01,
+    )
+    weight_decay_on: str = option(
+        "all",
+        "Which parameters have weight decay.",
+        choices=("all", "matrices"),
+        meanings={
+            "all": "all that are trained",
+            "matrices": "those with two or more dimensions: no biases, no scales of normalizations",
+        },
+    )
+    proximal: float = option(
+        0.0,
+        "FedProx's mu: adds mu / 2 times the squared distance from the model at the "
+        "start of the local training to the loss. 0: off.",
+        low=0.0,
+        high=1e6,
+    )
+    clip_norm: float = option(
+        0.0,
+        "Largest norm of a gradient; a larger gradient is scaled down to it. 0: unlimited.",
+        low=0.0,
+        high=1e9,
+    )
+    batch_size: int = option(32, "Samples per training step.", low=1, high=10_000_000)
+    local_epochs: int = option(
+        1,
+        "Passes over the node's shard per cycle. Ignored if `local_steps` is set.",
+        low=1,
+        high=10_000,
+    )
+    local_steps: int = option(
+        0, "Training steps per cycle. 0: use `local_epochs`.", low=0, high=10_000_000
+    )
+    optimizer_state: str = option(
+        "keep",
+        "Momentum and Adam's moments: 'keep' them from cycle to cycle, or start each "
+        "cycle with 'fresh' ones.",
+        choices=("keep", "fresh"),
+    )
+    precision: str = option(
+        "float32",
+        "Precision of the matrix products in training. Models, gradients and evaluations are "
+        "float32 in any case.",
+        choices=("float32", "bfloat16"),
+        meanings={
+            "float32": "that of the model",
+            "bfloat16": (
+                "mixed precision, as chosen by torch.autocast; slower on CPUs without instructions "
+                "for it"
+            ),
+        },
+    )
+    device: str = option("cpu", "'cpu', or 'cuda' for one GPU per rank.", choices=("cpu", "cuda"))
+    threads: int = option(
+        1,
+        "torch threads per rank. 0: one per core that the rank may use. More than one "
+        "may change the last bits of results.",
+        low=0,
+        high=1024,
+        decides=NOTHING,
+    )
+
+    def of_task(self, task: Task) -> LearnerSettings:
+        """The same options with the usual weight decay of the task, if none was chosen."""
+        return self if self.weight_decay >= 0 else replace(self, weight_decay=task.weight_decay)
+
+    @property
+    def is_scheduled(self) -> bool:
+        """Whether the learning rate changes during the run."""
+        return self.schedule != "constant" or self.warmup > 0
+
+
+class LearnerKind:
+    """Base class of the values of `learner.kind`. They differ in whether nodes train in batches.
+
+    - name: value of `learner.kind`
+    - Settings: its options
+    """
+
+    name: ClassVar[str] = ""
+    Settings: ClassVar[type[Section]] = LearnerSettings
+
+    settings: LearnerSettings
+
+    def __init__(self, settings: Any):
+        self.settings = settings
+
+    @classmethod
+    def check(cls, settings: Any) -> None:
+        """Raise UsageError if options contradict each other."""
+        if settings.momentum and settings.optimizer != "sgd":
+            raise settings.refusal("momentum", "expected 0 unless learner.optimizer is 'sgd'")
+        if -1 < settings.weight_decay < 0:
+            allowed = "at least 0, or -1 for the usual one of the task"
+            raise settings.refusal("weight_decay", allowed)
+        if settings.final_share and settings.schedule == "constant":
+            allowed = "expected 0 unless learner.schedule is 'cosine' or 'linear'"
+            raise settings.refusal("final_share", allowed)
+        if settings.warmup > 1 and not settings.warmup.is_integer():
+            raise settings.refusal("warmup", "expected a whole number of steps, or a share below 1")
+
+    def make(
+        self,
+        seed: int,
+        initial: str,
+        model: Model,
+        dataset: Dataset,
+        shards: Mapping[int, np.ndarray],
+        sizes: Sequence[int] | None = None,
+        task: Task | None = None,
+        cycles: int = 1,
+    ) -> Learner:
+        """Create the learner of a rank. The arguments are those of Assignment.
+
+        - sizes: None: all nodes are hosted here
+        - task: None: classification
+
+        If torch computes other bits for a node in a batch than alone, this is the serial learner,
+        with a remark. Raises UsageError if the model does not fit the data, or if the machine lacks
+        something.
+        """
+        from healmpi.learning.serial import SerialLearner
+
+        hosted = {node: len(part) for node, part in shards.items()}
+        counts = hosted if sizes is None else dict(enumerate(sizes))
+        task = task or Classification(None)
+        settings, apart = self.settings.of_task(task), self._apart(task, dataset)
+        given = Assignment(settings, seed, initial, model, dataset, shards, counts, task, cycles)
+        remark = ""
+        if apart and self.name == Batched.name:
+            raise UsageError(
+                "learner.kind", self.name, f"expected 'serial' or 'auto' unless {apart}"
+            )
+        if not apart and self.batches_nodes(model, dataset, [*counts.values()]):
+            from healmpi.learning.batched import BatchedLearner
+
+            batched = BatchedLearner(given)
+            if batched.is_independent_of_batch():
+                return batched
+            remark = (
+                "nodes are trained one after another (learner.kind = 'serial'), since with "
+                "this version of torch on this machine the last bits of a node would depend on "
+                "the nodes that are trained with it"
+            )
+        serial = SerialLearner(given)
+        serial.remark = remark
+        return serial
+
+    def _apart(self, task: Task, dataset: Dataset) -> str:
+        """What would have to be so that nodes can be trained in batches; '' if nothing is missing."""
+        settings = self.settings
+        # The gradients of batched nodes are written by hand, for cross entropy.
+        conditions = {
+            "task.name is 'classification'": task.is_classification and not task.has_optimizer,
+            "the data set has no augment(x, targets)": dataset.augment is None,
+            "learner.weight_decay_on is 'all'": settings.weight_decay_on == "all",
+            "learner.clip_norm is 0": not settings.clip_norm,
+            "learner.precision is 'float32'": settings.precision == "float32",
+        }
+        return next((what for what, holds in conditions.items() if not holds), "")
+
+    def batches_nodes(self, model: Model, dataset: Dataset, sizes: Sequence[int]) -> bool:
+        """Whether to train the nodes of a rank in batches.
+
+        The answer depends only on the shapes of model and data, so all ranks get the same.
+
+        - sizes: number of samples of every node of the run
+        """
+        return False
+
+    # What follows from the options.
+
+    def threads(self) -> int:
+        """The configured number of threads, or the number of cores that this process may use."""
+        return self.settings.threads or len(cores.GIVEN)
+
+    def plain_rate(self, task: Task) -> float | None:
+        """The learning rate if a step is exactly -rate * gradient; else None."""
+        settings = self.settings
+        more = settings.momentum or settings.proximal or settings.is_scheduled or settings.clip_norm
+        is_plain = settings.optimizer == "sgd" and not (task.has_optimizer or more)
+        return settings.learning_rate if is_plain else None
+
+    def steps_of_job(self, samples: int) -> int:
+        """Number of steps that a node with this many samples does in a cycle."""
+        settings = self.settings
+        return settings.local_steps or settings.local_epochs * -(-samples // settings.batch_size)
+
+    def samples_of_job(self, samples: int) -> int:
+        """Number of samples that a node with this many samples processes in a cycle."""
+        size = self.settings.batch_size
+        # The last batch of each pass can be smaller.
+        whole, rest = divmod(self.steps_of_job(samples), -(-samples // size))
+        return whole * samples + min(samples, rest * size)
+
+
+class Serial(LearnerKind):
+    """One node after another."""
+
+    name: ClassVar[str] = "serial"
+
+
+class Batched(LearnerKind):
+    """All nodes of a rank together; only for logistic regression and 'mlp'."""
+
+    name: ClassVar[str] = "batched"
+
+    def batches_nodes(self, model: Model, dataset: Dataset, sizes: Sequence[int]) -> bool:
+        if widths_of(model, dataset) is None:
+            allowed = (
+                "expected 'serial' or 'auto' with this model and data, since only perceptrons with "
+                "at least 2 neurons per layer can be trained together"
+            )
+            raise UsageError("learner.kind", self.name, allowed)
+        return True
+
+
+class Auto(LearnerKind):
+    """'batched' for logistic regression, and for 'mlp' unless it is very large; else 'serial'."""
+
+    name: ClassVar[str] = "auto"
+
+    def batches_nodes(self, model: Model, dataset: Dataset, sizes: Sequence[int]) -> bool:
+        widths = widths_of(model, dataset)
+        if widths is None:
+            return False
+        from healmpi.learning.batched import is_faster
+
+        rows = min(self.settings.batch_size, max(sizes))
+        return is_faster(widths, rows, self.settings.device == "cpu")
+
+
+LEARNERS: dict[str, type[LearnerKind]] = {kind.name: kind for kind in (Auto, Batched, Serial)}
+"""The values of `learner.kind`."""
+
+
+def widths_of(model: Model, dataset: Dataset) -> tuple[int, ...] | None:
+    """Widths of a perceptron's layers, the input first.
+
+    None if the model cannot be trained in batches with others.
+    """
+    if model.hidden_widths is None:
+        return None
+    widths = (math.prod(dataset.input_shape), *model.hidden_widths, dataset.classes)
+    return widths if min(widths[1:]) > 1 else None

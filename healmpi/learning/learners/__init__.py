@@ -1,1 +1,0 @@
-"""The shipped ways to train the nodes of a rank, one file each."""

@@ -1,0 +1,223 @@
+"""The base class of models, and custom models.
+
+This module does not import torch, which takes seconds, so options can be read quickly.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, ClassVar
+
+import numpy as np
+
+from healmpi.extension import importable_here
+from healmpi.learning.models.files import Start
+from healmpi.learning.models.flat import OtherBuffers
+from healmpi.settings import NoSettings, Section, UsageError
+
+if TYPE_CHECKING:
+    from torch import nn
+
+    from healmpi.learning.data import Dataset
+    from healmpi.learning.task import Task
+
+
+class Model:
+    """Base class of models that `model.name` can name.
+
+    - name: name of the model
+    - Settings: its options
+    - needs_images: whether it accepts only images of 28 x 28 pixels
+    - reads_tokens: whether its inputs are tokens, int64 [batch, positions]
+    - cost: computation per sample, in arbitrary units
+    - start: the file from which all networks of the run start, including those of newcomers; None:
+      random values
+    """
+
+    name: ClassVar[str] = ""
+    Settings: ClassVar[type[Section]] = NoSettings
+    needs_images: ClassVar[bool] = False
+    reads_tokens: ClassVar[bool] = False
+    cost: ClassVar[float] = 2.0
+
+    settings: Any
+    start: Start | None = None
+
+    def __init__(self, settings: Any):
+        self.settings = settings
+
+    def expect(self, data: Dataset, task: Task) -> None:
+        """Learn for which data and task networks are built. Raises UsageError if they do not fit."""
+        reads_tokens = data.train_x.dtype == np.int64
+        if reads_tokens != self.reads_tokens:
+            allowed = (
+                "expected a model for tokens, such as 'gpt'"
+                if reads_tokens
+                else "expected a model that reads numbers"
+            )
+            allowed = f"{allowed}, with data set {data.name!r}{_tokens_hint(data)}"
+            raise self.refusal(allowed)
+
+    def refusal(self, allowed: str) -> UsageError:
+        """The exception to raise if the model cannot be used. allowed: see UsageError."""
+        return UsageError("model.name", self.name, allowed)
+
+    def files(self) -> tuple[Path, ...]:
+        """The user's files that `build` reads, in a fixed order. Their SHA-256 is recorded."""
+        return ()
+
+    def notice(self) -> str:
+        """A sentence for the user before anything is loaded; '' if there is nothing to say."""
+        return ""
+
+    @property
+    def hidden_widths(self) -> tuple[int, ...] | None:
+        """For perceptrons (`models.mlp.perceptron`): widths of all layers but the last.
+
+        For other models: None.
+        """
+        return None
+
+    def build(self, input_shape: tuple[int, ...], classes: int) -> nn.Module:
+        """Create a network with torch's default initialisation and default generator.
+
+        The network maps float32 [batch, *input_shape] to float32 [batch, classes]. Raises
+        UsageError if this is impossible for these shapes.
+        """
+        raise NotImplementedError
+
+
+def _tokens_hint(data: Dataset) -> str:
+    """What to do if the samples are tokens but were read as numbers; '' if they cannot be."""
+    first = data.train_x[:100]
+    if first.dtype != np.float32 or first.ndim != 2 or (first != np.floor(first)).any():
+        return ""
+    return ". If the samples are tokens, data.scaling = 'none' keeps them as whole numbers"
+
+
+class CustomModel(Model):
+    """A model that a custom function or class creates.
+
+    - factory: "module:Name", as the user wrote it
+    - function: what it names; called as function(input_shape, classes), or with `settings` as third
+      argument
+    - settings: its options; None: it declares none
+    """
+
+    cost: ClassVar[float] = 12.0
+
+    def __init__(self, factory: str, function: Callable[..., Any], settings: Section | None = None):
+        super().__init__(settings)
+        self._factory, self._function = factory, function
+        self._hint = ""
+        self._sample: tuple[Any, tuple[int, ...] | None] | None = None
+        """Type of the inputs, and shape of the output for one sample; None: any.
+
+        Without `expect`, they are those of classification.
+        """
+
+    def expect(self, data: Dataset, task: Task) -> None:
+        kind = np.int64 if data.train_x.dtype == np.int64 else np.float32
+        self._sample = kind, task.output_shape(data)
+        self._hint = _tokens_hint(data)
+
+    def build(self, input_shape: tuple[int, ...], classes: int) -> nn.Module:
+        """Create the network. Raises UsageError if the function or its module is not usable."""
+        # The function may import other custom files only now.
+        with importable_here():
+            module = self._call(input_shape, classes)
+            self._check_tensors(module)
+            module.register_forward_hook(logits_of)
+            self._check_forward(module, input_shape, classes)
+        return module
+
+    def _call(self, input_shape: tuple[int, ...], classes: int) -> nn.Module:
+        from torch import nn
+
+        settings = () if self.settings is None else (self.settings,)
+        try:
+            module = self._function(input_shape, classes, *settings)
+        except (Exception, SystemExit) as error:
+            raise self.refusal(
+                f"called with {input_shape} and {classes} it must not fail ({text(error)})"
+            ) from error
+        is_module, found = isinstance(module, nn.Module), type(module).__name__
+        self.require(is_module, f"it must return a torch.nn.Module, not {found}")
+        return module
+
+    def _check_tensors(self, module: nn.Module) -> None:
+        import torch
+
+        trained = any(parameter.requires_grad for parameter in module.parameters())
+        self.require(trained, "its module must have a trainable parameter")
+        for name, tensor in (*module.named_parameters(), *module.named_buffers()):
+            is_float = tensor.is_floating_point() or isinstance(tensor, torch.nn.Parameter)
+            self.require(
+                tensor.dtype == torch.float32 or not is_float,
+                f"parameters and floating-point buffers must be float32; {name} is {tensor.dtype}",
+            )
+            self.require(
+                tensor.device.type == "cpu",
+                f"parameters and buffers must be on the CPU; {name} is on {tensor.device}",
+            )
+            self.require(
+                tensor.layout is torch.strided and not tensor.is_quantized,
+                f"parameters and buffers must be dense numbers; {name} is not a dense tensor",
+            )
+
+    def _check_forward(self, module: nn.Module, input_shape: tuple[int, ...], classes: int) -> None:
+        """Check the shape of the outputs for two samples.
+
+        The module is in evaluation mode, so that no running statistics change.
+        """
+        import torch
+
+        kind, shape = self._sample or (np.float32, (classes,))
+        training, others = module.training, OtherBuffers(module)
+        module.eval()
+        try:
+            with torch.no_grad():
+                out = module(torch.from_numpy(np.zeros((2, *input_shape), kind)))
+        except (Exception, SystemExit) as error:
+            raise self.refusal(
+                f"its module must accept samples of shape {input_shape} ({text(error)}){self._hint}"
+            ) from error
+        module.train(training)
+        others.restore()
+        if shape is not None:
+            found, wanted = shape_of(out), (2, *shape)
+            allowed = f"its module must map two samples to the shape {wanted}, not {found}"
+            self.require(found == wanted, allowed)
+
+    def refusal(self, allowed: str) -> UsageError:
+        """The exception to raise if the factory cannot be used.
+
+        - allowed: what it must do instead
+        """
+        return UsageError("model.factory", self._factory, allowed)
+
+    def require(self, holds: object, allowed: str) -> None:
+        """Raise this exception unless a condition holds."""
+        if not holds:
+            raise self.refusal(allowed)
+
+
+def logits_of(module: nn.Module, inputs: object, output: object) -> object:
+    """The logits in the output of a network of Hugging Face; any other output as it is.
+
+    It is a forward hook of torch.
+    """
+    return getattr(output, "logits", output)
+
+
+def shape_of(out: object) -> tuple[int, ...] | str:
+    """The shape of a module's output; the name of its type if it is not a tensor."""
+    import torch
+
+    return tuple(out.shape) if isinstance(out, torch.Tensor) else type(out).__name__
+
+
+def text(error: BaseException) -> str:
+    """Type and first line of an exception."""
+    return f"{type(error).__name__}: {str(error).strip().partition(chr(10))[0]}"

@@ -1,0 +1,233 @@
+"""Reads and writes networks as files of named tensors, and starts runs from them.
+
+The formats are that of the package safetensors and torch's own. Files of torch are read without
+executing code in them. Networks of Hugging Face can also be written as folders.
+"""
+
+from __future__ import annotations
+
+import functools
+import itertools
+import json
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+
+from healmpi.learning.data import Dataset
+from healmpi.settings import UsageError, installing
+
+if TYPE_CHECKING:
+    import torch
+    from torch import nn
+
+SAFETENSORS, TORCH = ".safetensors", (".pt", ".pth")
+"""How the names of the files end."""
+
+STATE, FACTS = "state_dict", "metadata"
+"""The parts of a file in torch's format."""
+
+
+def facts_of(data: Dataset) -> dict[str, Any]:
+    """What a user of a network needs to know about the data on which it was trained."""
+    facts: dict[str, Any] = {"input_shape": list(data.input_shape)}
+    if data.features:
+        facts["features"] = list(data.features)
+    if data.train_x.dtype.kind != "i":
+        mean, std = np.broadcast_arrays(data.mean + data.origin, data.std)
+        facts |= {"mean": mean.tolist(), "std": std.tolist()}
+    names = data.labels or map(str, range(data.classes))
+    return facts | {"classes" if data.classes else "targets": list(names)}
+
+
+def write(path: Path, module: nn.Module, facts: Mapping[str, Any]) -> None:
+    """Write the state_dict of a network, or a folder if the path has no suffix.
+
+    - facts: what else to store; in a safetensors file each value is JSON
+
+    Raises OSError, and UsageError if the format does not suit the network.
+    """
+    if not path.suffix:
+        _write_folder(path, module, facts)
+        return
+    state = _copies(module)
+    if path.suffix == SAFETENSORS:
+        from safetensors.torch import save
+
+        texts = {name: json.dumps(value, ensure_ascii=False) for name, value in facts.items()}
+        path.write_bytes(save(state, texts))
+    else:
+        import torch
+
+        with path.open("wb") as file:
+            torch.save({STATE: state, FACTS: dict(facts)}, file)
+
+
+def _copies(module: nn.Module) -> dict[str, torch.Tensor]:
+    """The state_dict with memory of its own: the tensors of a FlatModel are parts of one vector."""
+    return {name: one.detach().cpu().clone() for name, one in module.state_dict().items()}
+
+
+def _write_folder(path: Path, module: Any, facts: Mapping[str, Any]) -> None:
+    """Write a network of Hugging Face as a folder for its `from_pretrained`."""
+    if not hasattr(module, "save_pretrained"):
+        allowed = f"expected a file that ends in {SAFETENSORS} or .pt"
+        raise UsageError("-o", str(path), f"{allowed}; only networks of Hugging Face are folders")
+    # Add the changes by LoRA to the weights, so that the folder can be read without peft.
+    if hasattr(module, "merge_and_unload"):
+        module = module.merge_and_unload()
+    for name, layer in list(module.named_modules()):
+        if hasattr(layer, "merge") and hasattr(layer, "get_base_layer"):
+            layer.merge()
+            module.set_submodule(name, layer.get_base_layer())
+    names = facts.get("classes", ())
+    if names and len(names) == getattr(module.config, "num_labels", 0):
+        module.config.id2label = dict(enumerate(names))
+        module.config.label2id = {name: number for number, name in enumerate(names)}
+    module.save_pretrained(path, state_dict=_copies(module))
+    (path / f"{FACTS}.json").write_text(json.dumps(dict(facts)), encoding="utf-8")
+
+
+def check_format(option: str, path: Path) -> None:
+    """Raise UsageError if files with this name cannot be read and written."""
+    if path.suffix == SAFETENSORS:
+        try:
+            import safetensors.torch  # noqa: F401
+        except ImportError:
+            allowed = "expected a file in torch's format (.pt) without the package safetensors"
+            raise UsageError(option, str(path), f"{allowed}; {installing('safetensors')}") from None
+    elif path.suffix not in TORCH:
+        allowed = f"expected a file that ends in {SAFETENSORS}, {' or '.join(TORCH)}"
+        raise UsageError(option, str(path), allowed)
+
+
+def read(option: str, path: Path) -> tuple[dict[str, torch.Tensor], dict[str, Any]]:
+    """Read the tensors of a network, and the facts if `write` made the file. Raises UsageError.
+
+    A file in torch's format contains a state_dict, alone or as the entry `state_dict`.
+    """
+    import torch
+
+    check_format(option, path)
+    found: Any
+    try:
+        if path.suffix == SAFETENSORS:
+            from safetensors import safe_open
+            from safetensors.torch import load
+
+            found = {STATE: load(path.read_bytes())}
+            with safe_open(path, "pt") as file:
+                texts = file.metadata() or {}
+            if _are_facts(texts):
+                found[FACTS] = {name: json.loads(text) for name, text in texts.items()}
+        else:
+            found = torch.load(path, map_location="cpu", weights_only=True)
+    except Exception as error:  # the libraries raise many kinds, also for files that are cut off
+        reason = str(error).strip().partition("\n")[0]
+        allowed = f"expected a readable file of tensors ({type(error).__name__}: {reason})"
+        raise UsageError(option, str(path), allowed) from None
+    facts: Any = None
+    if isinstance(found, dict) and isinstance(found.get(STATE), dict):
+        found, facts = found[STATE], found.get(FACTS)
+    tensors = [*found.values()] if isinstance(found, dict) else []
+    if not tensors or not all(isinstance(one, torch.Tensor) for one in tensors):
+        raise UsageError(option, str(path), "expected a file with the state_dict of a network")
+    return found, facts if _are_facts(facts) else {}
+
+
+def _are_facts(metadata: object) -> bool:
+    """Whether the metadata of a file come from `facts_of`, and not from another program."""
+    names = {*metadata} if isinstance(metadata, dict) else set()
+    return "input_shape" in names and bool(names & {"classes", "targets"})
+
+
+class Start:
+    """The file from which the models of a run start.
+
+    - remark: a sentence for the user if the last layer in the file is for other targets; else ''
+    """
+
+    OPTION = "model.start"
+
+    def __init__(self, path: Path):
+        self._path, self.remark = path, ""
+
+    @functools.cached_property
+    def _content(self) -> tuple[dict[str, torch.Tensor], dict[str, Any]]:
+        return read(self.OPTION, self._path)
+
+    @property
+    def facts(self) -> dict[str, Any]:
+        """What `healmpi export-model` has stored; empty for other files. Raises UsageError."""
+        return self._content[1]
+
+    def has_same_targets(self, data: Dataset) -> bool:
+        """Whether the file names the same classes or numbers to predict as the data."""
+        here = facts_of(data)
+        return all(self.facts.get(what) == here.get(what) for what in ("classes", "targets"))
+
+    def adapt(self, data: Dataset) -> Dataset:
+        """Return the data, scaled as they were when the network was trained.
+
+        Raises UsageError if an input meant something else then.
+        """
+        if not self.facts:
+            return data
+        self._check_names("feature", self.facts.get("features", ()), data.features)
+        if data.has_characters:
+            self._check_names("character", self.facts.get("classes", ()), data.labels)
+        if not self.has_same_targets(data):
+            self.remark = f"the last layer in {self._path} was trained for other classes or targets"
+        if "mean" not in self.facts or self.facts["input_shape"] != [*data.input_shape]:
+            return data
+        mean = np.asarray(np.subtract(self.facts["mean"], data.origin), np.float32)
+        return replace(data, mean=mean, std=np.asarray(self.facts["std"], np.float32))
+
+    def _check_names(self, what: str, there: Sequence[str], here: Sequence[str]) -> None:
+        """Raise UsageError if the file and the data both name their inputs, and the names differ."""
+        pairs = itertools.zip_longest(there, here) if there and here else ()
+        for number, pair in enumerate(pairs, 1):
+            if pair[0] != pair[1]:
+                old, new = ("missing" if name is None else repr(name) for name in pair)
+                allowed = (
+                    f"expected a network for the same {what}s in the same order; {what} {number} is "
+                    f"{old} in this file and {new} in the data"
+                )
+                raise UsageError(self.OPTION, str(self._path), allowed)
+
+    def fill(self, module: nn.Module, outputs: int) -> None:
+        """Copy the tensors of the file into a network.
+
+        - outputs: number of outputs of the network. Its last layer keeps its random values if the
+          one in the file has another number
+
+        Raises UsageError if names or shapes differ.
+        """
+        import torch
+
+        known, wanted = self._content[0], module.state_dict()
+        for name in [*wanted, *known]:
+            if name not in known or name not in wanted:
+                one, other = ("network", "file") if name in wanted else ("file", "network")
+                raise self._refusal(f"the {one} has {name}, the {other} does not")
+        others = [name for name, one in wanted.items() if one.shape != known[name].shape]
+        for name in others:
+            here, there = tuple(wanted[name].shape), tuple(known[name].shape)
+            if here[:1] != (outputs,) or here[1:] != there[1:] or len(others) == len(wanted):
+                raise self._refusal(f"{name} has the shape {here} there and {there} in the file")
+        with torch.no_grad():
+            for name, one in wanted.items():
+                if name not in others:
+                    one.copy_(known[name])
+        if others:
+            count = known[others[0]].shape[0]
+            self.remark = (
+                f"{' and '.join(others)} start with random values, since the network has {outputs} "
+                f"outputs and that in {self._path} has {count}"
+            )
+
+    def _refusal(self, difference: str) -> UsageError:
+        allowed = f"expected a file with the tensors of this run's network; {difference}"
+        return UsageError(self.OPTION, str(self._path), allowed)

@@ -1,0 +1,173 @@
+"""The base class of tasks: what a model learns, and how good it is.
+
+This module does not import torch, which takes seconds, so options can be read quickly.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
+
+import numpy as np
+
+from healmpi.settings import NoSettings, Section, UsageError
+
+if TYPE_CHECKING:
+    import torch
+
+    from healmpi.learning.data import Dataset
+
+LONGEST_SCORE_NAME = 32
+
+KINDS = CLASSES, NUMBERS, FLAGS, TOKENS = "classes", "numbers", "flags", "tokens"
+"""Kinds of targets.
+
+- CLASSES: one class for each sample, int64 [samples]
+- NUMBERS: one or several numbers, float32 [samples, ...] with at least two axes
+- FLAGS: whether each of several labels applies, float32 [samples, labels], 0 or 1
+- TOKENS: a token for each position, int64 [samples, positions]
+"""
+
+
+class Score(NamedTuple):
+    """A score of a model on the test set.
+
+    - name: lower-case letters, digits and underscores
+    - unit: '1' if it has none
+    - higher_is_better: whether larger values are better
+    """
+
+    name: str
+    unit: str = "1"
+    higher_is_better: bool = True
+
+    @property
+    def worst(self) -> float:
+        """The value of a model whose outputs are not numbers."""
+        return -math.inf if self.higher_is_better else math.inf
+
+
+class Task:
+    """Base class of tasks that `task.name` or `task.factory` can name.
+
+    - name: name of a shipped one
+    - Settings: its options
+    - targets: what the targets of a sample are: CLASSES, NUMBERS, FLAGS or TOKENS. csv and npz files
+      are read accordingly. '': whatever another data set has
+    - scores: the scores, the main one first; tables, figures and comparisons use the main one
+    - weight_decay: the usual value of `learner.weight_decay`
+    - factory: the value of `task.factory` for a custom task; else ''
+
+    A custom task defines `scores`, `loss` and `measure`.
+    """
+
+    name: ClassVar[str] = ""
+    Settings: ClassVar[type[Section]] = NoSettings
+    targets: ClassVar[str] = ""
+    scores: ClassVar[Sequence[Score]] = ()
+    weight_decay: ClassVar[float] = 0.0
+
+    settings: Any
+    factory: str = ""
+
+    def __init__(self, settings: Any):
+        self.settings = settings
+
+    def prepare(self, data: Dataset) -> None:
+        """Look at the data before the run. Raises UsageError if they do not fit the task."""
+
+    def outputs(self, data: Dataset) -> int:
+        """Number of outputs of a model for each sample, or for each position of a text.
+
+        `model.factory` gets this number as its second argument.
+        """
+        return data.classes or math.prod(self.output_shape(data) or data.train_y.shape[1:])
+
+    def output_shape(self, data: Dataset) -> tuple[int, ...] | None:
+        """Shape of a model's output for one sample; None: any.
+
+        For numbers it is that of the targets, since torch would silently broadcast another one.
+        """
+        return data.train_y.shape[1:] if data.train_y.dtype == np.float32 else None
+
+    def predictions(self, outputs: torch.Tensor) -> torch.Tensor:
+        """Convert what the model returns to what `loss` and `measure` get."""
+        return outputs
+
+    def loss(self, outputs: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
+        """The mean loss of a batch, for the gradient.
+
+        - outputs: the `predictions` of the model for the batch
+        - targets: those of the batch
+        """
+        raise NotImplementedError
+
+    def measure(self, outputs: torch.Tensor, targets: torch.Tensor) -> Mapping[str, Any]:
+        """Means over the samples of a batch, by name. The test set is evaluated in batches.
+
+        The default `evaluate` expects the name of each score here.
+        """
+        raise NotImplementedError
+
+    def evaluate(self, means: Mapping[str, np.ndarray]) -> Mapping[str, float]:
+        """The scores of a model by name.
+
+        - means: means over the whole test set of what `measure` returns, and of the loss as `loss`
+        """
+        return {score.name: float(means[score.name]) for score in self.scores}
+
+    @property
+    def is_classification(self) -> bool:
+        """Whether loss and scores are those of the shipped classification."""
+        return False
+
+    @property
+    def has_optimizer(self) -> bool:
+        """Whether the task defines `optimizer`."""
+        return type(self).optimizer is not Task.optimizer
+
+    def facts(self) -> dict[str, Any]:
+        """What the user of an exported network needs in order to read its outputs, as plain data."""
+        return {}
+
+    def adopt(self, facts: Mapping[str, Any]) -> None:
+        """Take over the `facts` of the network from which the run starts, after `prepare`."""
+
+    def optimizer(self, parameters: Sequence[torch.nn.Parameter]) -> torch.optim.Optimizer | None:
+        """An optimizer for the trained parameters of a model; None: that of the section `learner`.
+
+        It trains all nodes of a rank, so it must keep everything in `state` and `param_groups`, as
+        those of torch do. These are kept for each node.
+        """
+        return None
+
+
+def check(task: type[Task], refuse: Any) -> None:
+    """Check the declarations of a custom task. `refuse(allowed)` returns the error to raise."""
+    if task.targets not in ("", *KINDS):
+        raise refuse(f"its `targets` must be one of {KINDS}, not {task.targets!r}")
+    scores = task.scores
+    if not (isinstance(scores, (tuple, list)) and scores):
+        raise refuse("its `scores` must list at least one healmpi.learning.task.Score")
+    for score in scores:
+        if not isinstance(score, Score):
+            raise refuse(f"its `scores` must contain healmpi.learning.task.Score, not {score!r}")
+        name, pattern = score.name, f"(?!loss$)[a-z][a-z0-9_]{{0,{LONGEST_SCORE_NAME - 1}}}"
+        if not (isinstance(name, str) and re.fullmatch(pattern, name)):
+            raise refuse(
+                "the name of a score must consist of lower-case letters, digits and underscores, "
+                f"at most {LONGEST_SCORE_NAME}, and not be 'loss'; it is {name!r}"
+            )
+    if len({score.name for score in scores}) < len(scores):
+        raise refuse("its `scores` must have different names")
+    for method in ("loss", "measure"):
+        if getattr(task, method) is getattr(Task, method):
+            raise refuse(f"it must define {method}(outputs, targets)")
+
+
+def refuse_data(task: Task, data: Dataset, needed: str) -> UsageError:
+    """The exception to raise if the data do not fit the task. needed: the targets that it needs."""
+    why = f"this task needs {needed}, and the data set {data.name!r} has other targets"
+    return UsageError("task.name", task.name, why)

@@ -1,0 +1,53 @@
+"""Multi-label classification: any number of labels apply to a sample."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any, ClassVar
+
+import numpy as np
+
+from healmpi.learning.task import FLAGS, Score, Task, refuse_data
+
+if TYPE_CHECKING:
+    import torch
+
+    from healmpi.learning.data import Dataset
+
+
+class MultiLabel(Task):
+    """Any number of labels for each sample: binary cross entropy, F1 over all labels."""
+
+    name: ClassVar[str] = "multi-label"
+    targets: ClassVar[str] = FLAGS
+    scores = (Score("f1"), Score("label_accuracy"), Score("exact_match"))
+
+    def prepare(self, data: Dataset) -> None:
+        y = data.train_y
+        if y.dtype != np.float32 or y.ndim < 2 or not np.isin(y, (0, 1)).all():
+            raise refuse_data(self, data, "labels that are 0 or 1")
+
+    def loss(self, outputs: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
+        from torch.nn.functional import binary_cross_entropy_with_logits
+
+        return binary_cross_entropy_with_logits(outputs, targets)
+
+    def measure(self, outputs: torch.Tensor, targets: torch.Tensor) -> dict[str, Any]:
+        chosen, wanted = outputs.flatten(1) > 0, targets.flatten(1) > 0.5
+        right = chosen == wanted
+        return {
+            "label_accuracy": right.double().mean(),
+            "exact_match": right.all(1).double().mean(),
+            "both": (chosen & wanted).double().sum(1).mean(),
+            "chosen": chosen.double().sum(1).mean(),
+            "wanted": wanted.double().sum(1).mean(),
+        }
+
+    def evaluate(self, means: Mapping[str, np.ndarray]) -> dict[str, float]:
+        """The scores: F1 = 2 both / (chosen + wanted), counted over all samples and labels."""
+        total = float(means["chosen"] + means["wanted"])
+        return {
+            "f1": 2 * float(means["both"]) / total if total else 1.0,
+            "label_accuracy": float(means["label_accuracy"]),
+            "exact_match": float(means["exact_match"]),
+        }

@@ -1,0 +1,89 @@
+"""Regression: each sample has one or several numbers."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, ClassVar
+
+import numpy as np
+
+from healmpi.learning.task import NUMBERS, Score, Task, refuse_data
+from healmpi.settings import Section, option
+
+if TYPE_CHECKING:
+    import torch
+
+    from healmpi.learning.data import Dataset
+
+
+class Regression(Task):
+    """Numbers: mean squared error, R2 (coefficient of determination).
+
+    With several numbers for each sample, the scores are means over them. The network learns scaled
+    targets, but `loss` and `measure` get predictions and targets in the unit of the data.
+    """
+
+    @dataclass(frozen=True, slots=True)
+    class Settings(Section):
+        """Options of 'regression'."""
+
+        title: ClassVar[str] = "task"
+        scale_targets: bool = option(
+            True,
+            "'regression': train on targets with mean 0 and standard deviation 1. Scores are those "
+            "of the targets as given.",
+        )
+
+    name: ClassVar[str] = "regression"
+    targets: ClassVar[str] = NUMBERS
+    scores = (Score("r2"), Score("rmse", higher_is_better=False))
+    settings: Settings
+
+    def prepare(self, data: Dataset) -> None:
+        if data.train_y.dtype != np.float32 or data.train_y.ndim < 2:
+            raise refuse_data(self, data, "numbers as targets")
+        train = data.train_y.astype(np.float64)
+        self._variance = data.test_y.astype(np.float64).var(axis=0)
+        if self.settings.scale_targets:
+            self._scale_by(train.mean(axis=0), train.std(axis=0))
+        else:
+            self._scale_by(np.zeros(train.shape[1:]), np.ones(train.shape[1:]))
+
+    def adopt(self, facts: Mapping[str, Any]) -> None:
+        mean, deviation = (np.array(facts.get(name, ())) for name in ("target_mean", "target_std"))
+        if self.settings.scale_targets and mean.shape == deviation.shape == self.mean.shape:
+            self._scale_by(mean, deviation)
+
+    def _scale_by(self, mean: np.ndarray, deviation: np.ndarray) -> None:
+        import torch
+
+        self.mean, self.deviation = mean, np.where(deviation > 0, deviation, 1.0)
+        self._scales = [
+            torch.tensor(one, dtype=torch.float32) for one in (self.mean, self.deviation)
+        ]
+
+    def facts(self) -> dict[str, Any]:
+        """A prediction is the output of the network times `target_std`, plus `target_mean`."""
+        return {"target_mean": self.mean.tolist(), "target_std": self.deviation.tolist()}
+
+    def predictions(self, outputs: torch.Tensor) -> torch.Tensor:
+        mean, deviation = (one.to(outputs.device) for one in self._scales)
+        return outputs * deviation + mean
+
+    def loss(self, outputs: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
+        from torch.nn.functional import mse_loss
+
+        errors = (outputs - targets) / self._scales[1].to(outputs.device)
+        return mse_loss(errors, errors.new_zeros(errors.shape))
+
+    def measure(self, outputs: torch.Tensor, targets: torch.Tensor) -> dict[str, Any]:
+        return {"squared_error": (outputs - targets).double().square().mean(0)}
+
+    def evaluate(self, means: Mapping[str, np.ndarray]) -> dict[str, float]:
+        """The scores: R2 = 1 - mean squared error / variance of the test targets."""
+        errors = means["squared_error"]
+        # A constant target cannot be explained. R2 is then 0 by convention, or 1 without an error.
+        known = self._variance > 0
+        shares = np.divide(errors, self._variance, out=(errors > 0).astype(float), where=known)
+        return {"r2": float((1 - shares).mean()), "rmse": float(np.sqrt(errors).mean())}

@@ -1,0 +1,184 @@
+"""Finds the files of a user's data set: one file, or a folder with one for each owner.
+
+A folder can also have a training part and a test part: train.csv and test.csv, the folders train and
+test, or both parts for each owner, such as hospital-1-train.csv.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any, ClassVar, NamedTuple
+
+from healmpi.learning.data import Data, existing_file, path_of
+from healmpi.settings import UsageError, option
+
+TRAINING = frozenset({"train", "training", "trn"})
+TESTING = frozenset({"test", "testing", "tst", "holdout"})
+VALIDATION = frozenset({"val", "valid", "validation", "dev", "eval", "evaluation"})
+"""Words for parts, in lower case. Without a test part, the validation part is the test part."""
+
+
+class UserFile(NamedTuple):
+    """A file of a data set.
+
+    - owner: who owns its samples; '': unknown
+    - is_test: whether its samples are the test part; None: the file has no part of its own
+    """
+
+    path: Path
+    owner: str = ""
+    is_test: bool | None = None
+
+
+class UserFiles(NamedTuple):
+    """The files of a data set, in the order of their names, and the names of files left out."""
+
+    files: tuple[UserFile, ...]
+    left: tuple[str, ...] = ()
+
+    @property
+    def owners(self) -> tuple[str, ...]:
+        """The names of all owners, in the order of the files; empty if one is unknown."""
+        names = tuple(dict.fromkeys(one.owner for one in self.files))
+        return () if "" in names else names
+
+
+def part_of(word: str) -> str:
+    """'train', 'test' or 'val' for a word that names a part of a data set, else ''."""
+    names = {"train": TRAINING, "test": TESTING, "val": VALIDATION}
+    return next((part for part, words in names.items() if word.casefold() in words), "")
+
+
+def user_files(settings: Any, endings: Sequence[str]) -> UserFiles:
+    """The file that `data.file` names, or those in `data.folder` and the folders in it.
+
+    - endings: of the files in a folder; only files with the first ending that occurs are used; '':
+      any other ending
+
+    Raises UsageError.
+    """
+    if not settings.folder:
+        return UserFiles((UserFile(existing_file(settings)),))
+    if settings.file:
+        raise settings.refusal("folder", "expected empty if data.file is set")
+    folder = path_of(settings.folder)
+    if not folder.is_dir():
+        raise settings.refusal("folder", "expected an existing folder")
+    found = {
+        path.relative_to(folder): path
+        for path in (*folder.glob("*"), *folder.glob("*/*"))
+        if path.is_file()
+        and not any(part.startswith(".") for part in path.relative_to(folder).parts)
+    }
+    names = sorted(found, key=lambda name: in_order(name.as_posix()))
+    ending = next((one for one in endings if any(_bare(name, one) for name in names)), None)
+    if ending is None:
+        kinds = " or ".join(filter(None, endings))
+        raise settings.refusal(
+            "folder", f"expected a folder with files{f' ending in {kinds}' * bool(kinds)}"
+        )
+    used = [name for name in names if _bare(name, ending)]
+    left = [str(name) for name in names if name not in used]
+    parts = [_part_and_rest(_bare(name, ending)) for name in used]
+    there = {part for part, _ in parts}
+    if "train" not in there or len(there - {""}) < 2:
+        files = [UserFile(found[one], _bare(one, ending)) for one in used]
+        return UserFiles(tuple(files), tuple(left))
+    files, test = [], "test" if "test" in there else "val"
+    for name, (part, rest) in zip(used, parts, strict=True):
+        if part in ("train", test):
+            files.append(UserFile(found[name], rest, part == test))
+        else:
+            left.append(str(name))
+    return UserFiles(tuple(files), tuple(left))
+
+
+def in_order(name: str) -> list[tuple[int, int, str]]:
+    """A key that sorts names with numbers as people do: node-2 comes before node-10."""
+    return [
+        (0, int(one), "") if one.isdecimal() else (1, 0, one) for one in re.split(r"(\d+)", name)
+    ]
+
+
+def _bare(name: Path, ending: str) -> str:
+    """The name without this ending and without '.gz'; '' if it ends otherwise."""
+    text = re.sub(r"\.gz$", "", name.as_posix(), flags=re.IGNORECASE)
+    return text[: len(text) - len(ending)] if text.lower().endswith(ending) else ""
+
+
+def _part_and_rest(name: str) -> tuple[str, str]:
+    """The part that a word in a name refers to, and the name without this word."""
+    words = re.split(r"([\W_]+)", name)
+    for at, word in enumerate(words):
+        if part := part_of(word):
+            first = max(0, at - 1)
+            del words[first : first + 2]  # with the punctuation beside it
+            return part, "".join(words)
+    return "", name
+
+
+class UserData(Data):
+    """Base class of data sets that read what `data.file` or `data.folder` names.
+
+    - endings: endings of the files in a folder, see `user_files`
+    """
+
+    endings: ClassVar[Sequence[str]] = ()
+
+    def found(self) -> UserFiles:
+        """The file, or all files of the folder. Raises UsageError."""
+        return user_files(self.settings, self.endings)
+
+    def files(self) -> tuple[Path, ...]:
+        return tuple(one.path for one in self.found().files)
+
+    def refused(self, allowed: str) -> UsageError:
+        """The error for files that cannot be used."""
+        return self.settings.refusal("folder" if self.settings.folder else "file", allowed)
+
+    def require(self, holds: object, allowed: str) -> None:
+        """Raise this error unless a condition holds."""
+        if not holds:
+            raise self.refused(allowed)
+
+
+# Options that several of these data sets share.
+
+
+def file_option() -> Any:
+    """The option `data.file`: one file with all samples."""
+    return option(
+        "",
+        "File of the data sets 'csv', 'npz', 'leaf' and 'text'. `dataset` can then be omitted, unless it is "
+        "a text.",
+        path=True,
+    )
+
+
+def folder_option() -> Any:
+    """The option `data.folder`: a folder with all files."""
+    return option(
+        "",
+        "Folder with a csv, npz or text file for each owner of samples, or with training and test "
+        "files, such as those of LEAF. For 'mnist' and 'fashion-mnist': folder with their four idx or idx.gz files, or "
+        "torchvision's root folder; empty: the folders used by Debian's packages.",
+        path=True,
+    )
+
+
+def owner_option() -> Any:
+    """The option `data.owner`."""
+    return option(
+        "",
+        "Who owns each sample: a column ('csv', by name or number from 1) or an array ('npz', by name). "
+        "It is no feature. data.partition = 'natural' gives nodes the samples of owners.",
+    )
+
+
+def drop_option() -> Any:
+    """The option `data.drop`."""
+    return option(
+        (), "Columns ('csv', by name or number from 1) or arrays ('npz', by name) to ignore."
+    )

@@ -1,0 +1,79 @@
+"""The end of a cycle in real time: no rank waits for another, and models are evaluated later.
+
+Evaluation would delay the nodes, so models are kept and evaluated in a pause or after the run. A
+model is replaced, never changed in place, so keeping it costs only memory.
+"""
+
+from __future__ import annotations
+
+import time
+from typing import Any
+
+import numpy as np
+
+from healmpi.hosting.end_of_cycle import LARGEST_COMPLAINT_COUNT, EndOfCycle, Progress
+from healmpi.hosting.recorder import Evaluations
+from healmpi.realtime.journal import Code, Journal
+
+MOST_KEPT_BYTES = 2**30
+"""Size of the models that a rank keeps for evaluation. Beyond it the run pauses to evaluate them.
+"""
+
+
+class DeferredEvaluation(EndOfCycle):
+    """Like EndOfCycle, but adds accuracies later to the rows that were already passed on.
+
+    journal: records which models were kept; None if there is none
+    """
+
+    def __init__(self, *arguments: Any):
+        super().__init__(*arguments)
+        self._kept: list[tuple[dict[int, np.ndarray], Evaluations]] = []
+        self._bytes, self._count = 0, 0  # size and number of the kept models
+        self._evaluation_s = self._measured()
+        self.journal: Journal | None = None
+
+    def _measured(self) -> float:
+        """Seconds to evaluate one model, measured before the run's time begins."""
+        if self._learner is None:
+            return 0.0
+        started = time.perf_counter()
+        self._learner.evaluate([self._learner.initial(self._population.hosted[0])])
+        return time.perf_counter() - started
+
+    @property
+    def owed_s(self) -> float:
+        """Estimated seconds to evaluate all kept models."""
+        return 2 * self._count * self._evaluation_s
+
+    @property
+    def is_full(self) -> bool:
+        """Whether so many models are kept that they must be evaluated soon."""
+        return self._bytes > MOST_KEPT_BYTES
+
+    def _evaluate_models(self, models: dict[int, np.ndarray], evaluations: Evaluations) -> None:
+        self._kept.append((models, evaluations))
+        self._count += len(models)
+        self._bytes += sum({id(model): model.nbytes for model in models.values()}.values())
+        if self.journal is not None:
+            for node in models:
+                self.journal.put(Code.EVALUATED, node, 0, (self._recorder.cycle,))
+
+    def _report(self, cycle: int) -> None:
+        """Report the progress, on the first rank, from what it knows without asking others."""
+        found = self._objections(cycle)
+        self.complaints += found[: LARGEST_COMPLAINT_COUNT - len(self.complaints)]
+        if self._transport.rank == 0:
+            standing = self._population.standing()
+            hubs = len(standing[0].overlay.hubs()) if standing else 0
+            self._watch(Progress(cycle, len(self._transport.live), hubs, float("nan")))
+
+    def end_run(self) -> None:
+        found = self._transport.gather(self.complaints)
+        self.complaints = [text for part in found or () for text in part][:LARGEST_COMPLAINT_COUNT]
+
+    def evaluate_kept(self) -> bool:
+        kept, self._kept, self._bytes, self._count = self._kept, [], 0, 0
+        for models, evaluations in kept:
+            super()._evaluate_models(models, evaluations)
+        return bool(kept)

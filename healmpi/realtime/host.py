@@ -1,0 +1,222 @@
+"""The host of one rank in real time: ranks never wait for each other.
+
+Trainings are done between messages, and a crash can kill the rank.
+
+Models are evaluated, and the state is saved, in pauses of the run. The first rank decides when, as
+with the other clocks, and announces the pause some cycles ahead. Any rank can request one if it
+keeps too many models for evaluation. At the end of the announced cycle all ranks meet. They receive
+all messages that are under way, complete the trainings that have begun, and evaluate models. Then
+the run's time continues where it stopped, in this process or in one that resumes the run.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import signal
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from healmpi.config import Config
+from healmpi.hosting.end_of_cycle import Watch
+from healmpi.hosting.guard import RunFailed
+from healmpi.hosting.recorder import Sink
+from healmpi.hosting.stop_conditions import GO_ON, SAVE, STOP, Saver
+from healmpi.learning.learner import Learner, TrainJob, TrainResult
+from healmpi.node import Event, Node
+from healmpi.realtime.deferred_evaluation import DeferredEvaluation
+from healmpi.realtime.journal import Code, Journal
+from healmpi.realtime.training import RealTimeSchedule, TrainingQueue
+from healmpi.realtime.transport import RealTimeTransport
+from healmpi.simulated.host import SimulatedHost
+from healmpi.transport.clock import TICKS_IN_S, Clock, RealTimeClock, WallClock
+from healmpi.transport.interface import blocks
+
+AHEAD_S = 0.3
+"""Minimum time between the announcement of a pause and the pause."""
+
+
+class RealTimeHost(SimulatedHost):
+    """Runs the nodes of one rank. The first arguments are those of Host.
+
+    journal: records the events of the nodes, for `healmpi replay`; None if there is none
+    settle: evaluates models and writes rows with their accuracies
+    """
+
+    end_of_cycle_type = DeferredEvaluation
+
+    def __init__(
+        self,
+        config: Config,
+        transport: RealTimeTransport,
+        hosted: range,
+        learner: Learner | None,
+        sink: Sink,
+        watch: Watch,
+        saver: Saver | None = None,
+        journal: Journal | None = None,
+        settle: Callable[[DeferredEvaluation], None] = lambda end: None,
+    ):
+        self._journal = journal
+        super().__init__(config, transport, hosted, learner, sink, watch, saver)
+        end, clock = self.end_of_cycle, transport.clock
+        assert isinstance(end, DeferredEvaluation) and isinstance(clock, RealTimeClock)
+        end.journal = journal
+        self._inner, self._watch, self._saver = transport, clock.watch, saver
+        self._deferred, self._settle = end, settle
+        self._decision = GO_ON
+        self._queue: TrainingQueue | None = None
+        if learner is not None:
+            assert isinstance(self._schedule, RealTimeSchedule)
+            parts = learner, clock.watch, self._schedule, self._recorder, journal
+            self._queue = TrainingQueue(*parts, self._is_batched)
+        if config.faults.real:
+            killer = RankKiller(transport.rank, transport.size, config.run.nodes, clock.watch)
+            killer.journal = journal
+            self._injector.kill_ranks_with(killer)
+        if journal is not None:
+            self._injector.on_newcomer = lambda node, tick, cycle, known: journal.put(
+                Code.REPLACED, node, tick, (cycle, *known)
+            )
+
+    def _make_schedule(self) -> RealTimeSchedule:
+        assert isinstance(self._clock, RealTimeClock)
+        return RealTimeSchedule(self._clock, self._samples, self._is_batched)
+
+    def run(self) -> None:
+        self._inner.begin(self._tick)
+        super().run()
+
+    def _choose_participants(self) -> None:
+        """Leave the choice among all nodes, so that it does not depend on who is alive when."""
+
+    def _handle(self, node: Node, tick: int, event: Event) -> None:
+        if self._journal is not None:
+            self._journal.event(node.id, event)
+        super()._handle(node, tick, event)
+
+    # Pauses.
+
+    def _save_or_stop(self, cycle: int) -> float:
+        """Pause if one is due after this cycle."""
+        ranks = self._inner.ranks
+        if ranks.pause is None and self._wants_pause(cycle):
+            # A late rank must not choose a cycle that the others have already completed.
+            behind = max(0, self._watch.now() - self._tick) + AHEAD_S * TICKS_IN_S
+            pause = cycle + 1 + math.ceil(behind / self._clock.period)
+            if pause < self._config.run.cycles:
+                ranks.announce_pause(pause)
+        if ranks.pause is None or cycle < ranks.pause:
+            return 0.0
+        if cycle > ranks.pause:
+            text = (
+                f"it was already in cycle {cycle} when the pause after cycle {ranks.pause} "
+                "was announced: the rank is too busy"
+            )
+            self._guard(lambda: _fail(text))
+            return 0.0
+        return self._pause(cycle)
+
+    def _wants_pause(self, cycle: int) -> bool:
+        saver = self._saver
+        if saver is not None and self._inner.rank == self._inner.ranks.first:
+            saver.stopper.owed_s = self._deferred.owed_s
+            self._decision = saver.stopper.decide(cycle)
+            if self._decision == SAVE and self._cannot_save:
+                self._decision = GO_ON
+        return self._decision != GO_ON or self._deferred.is_full
+
+    @property
+    def _cannot_save(self) -> bool:
+        """Whether the state would be incomplete, because ranks are killed."""
+        return self._config.faults.real or bool(self._inner.ranks.dead)
+
+    def _pause(self, cycle: int) -> float:
+        """Returns the seconds that saving took. Raises RunFailed or Stopped."""
+        self._inner.halt()
+        if self._inner.ranks.stopped:
+            # Another rank has failed in the meantime.
+            self._guard.fail_together()
+        if self._queue is not None:
+            self._guard(self._queue.finish)
+        self._guard(lambda: self._settle(self._deferred))
+        decision, self._decision = self._decision, GO_ON
+        decisions, bars = zip(*self._inner.allgather((decision, self._cannot_save)), strict=True)
+        if max(decisions) == STOP and any(bars):
+            reason = "" if self._saver is None else self._saver.stopper.reason
+            text = (
+                f"stopped after cycle {cycle} ({reason}): "
+                "the state cannot be saved, since ranks were killed"
+            )
+            self._guard(lambda: _fail(text))
+            self._guard.fail_together()
+        return self._checkpointing.end_cycle(cycle, self.state, decision)
+
+    # Training.
+
+    def _use_idle_time(self) -> bool:
+        """Do one optimizer step. Returns whether there was anything to do."""
+        queue, isolated = self._queue, self._transport.isolated
+        # After a failure return True, so that the host takes notice of it.
+        return queue is not None and self._guard.value(lambda: queue.work(isolated), True)
+
+    def _ask_for_training(self, job: TrainJob, tick: int) -> None:
+        assert self._queue is not None
+        self._queue.add(job, tick)
+
+    def _train_now(self, jobs: Sequence[TrainJob]) -> list[TrainResult]:
+        raise AssertionError("in real time all trainings are queued")
+
+    # Checkpoints.
+
+    def state(self) -> dict[str, Any]:
+        assert isinstance(self._clock, RealTimeClock)
+        journal = None if self._journal is None else self._journal.state()
+        return super().state() | {"real_time": (self._clock.state(), journal)}
+
+    def resume(self, cycle: int, state: dict[str, Any]) -> None:
+        """Continue after this cycle. Raises OSError, too."""
+        super().resume(cycle, state)
+        if self._journal is not None:
+            self._journal.restore(state["real_time"][1])
+
+
+def clock_of_state(clock: Clock, state: dict[str, Any]) -> Clock:
+    """The clock with which a run resumes.
+
+    state: of a host, from a checkpoint
+    """
+    return clock.resumed(state["real_time"][0]) if isinstance(clock, RealTimeClock) else clock
+
+
+def _fail(text: str) -> None:
+    raise RunFailed(text)
+
+
+class RankKiller:
+    """Kills this rank when called: if the fault plan crashes a node, all nodes of its rank die.
+
+    nodes: number of nodes in the run
+    journal: records the time of death
+    """
+
+    def __init__(self, rank: int, ranks: int, nodes: int, watch: WallClock):
+        self._rank, self._blocks, self._watch = rank, blocks(nodes, ranks), watch
+        self.journal: Journal | None = None
+
+    def with_node(self, node: int) -> range:
+        """All nodes on the same rank as this node."""
+        return next(block for block in self._blocks if node in block)
+
+    def is_first_survivor(self, live: Sequence[int]) -> bool:
+        """Whether this is the first surviving rank, which records faults for the others.
+
+        live: live nodes, ascending
+        """
+        return bool(live) and live[0] in self._blocks[self._rank]
+
+    def __call__(self) -> None:
+        """Kill this rank now."""
+        if self.journal is not None:
+            self.journal.put(Code.DIED, self._blocks[self._rank].start, self._watch.now())
+        os.kill(os.getpid(), signal.SIGKILL)

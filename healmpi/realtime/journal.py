@@ -1,0 +1,210 @@
+"""The journal of a rank in real time: which events its nodes received, and when.
+
+A node is a function of its events, so this suffices to compute the run again (replay.py). Models
+and the contents of messages are not stored. The journal is written to a memory-mapped file, which
+takes a microsecond for each event and survives the death of the process.
+
+The file consists of int64 numbers in chunks. Each event is
+
+    length | code | node | tick | ...
+
+A length of 0 marks the end, and NEXT the end of a chunk.
+"""
+
+from __future__ import annotations
+
+import functools
+import hashlib
+import json
+import mmap
+import os
+from collections.abc import Iterable, Iterator
+from enum import IntEnum
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from healmpi.messages import KIND_OF, Message
+from healmpi.node import CycleStarted, Event, GroupAbandoned, GroupAveraged, Step
+from healmpi.pace import Pace
+
+CHUNK = 2**20
+"""Numbers in a chunk."""
+
+NEXT = -1
+"""In place of a length: the journal continues in the next chunk."""
+
+HEAD, OF_MESSAGE = 4, 5
+"""Numbers before the details of an event, and numbers for each message among the details."""
+
+
+class Code(IntEnum):
+    """Kinds of entries. The comments list the details that follow the tick."""
+
+    BEGUN = 1  # a cycle began: cycle, whether the node learns in it
+    RECEIVED = 2  # messages arrived; of each: source, cycle, tick, number_of(kind), number
+    TRAINED = 3  # the node received the result of its training: no details
+    WORKED = 4  # a training was computed: incarnation, cycle
+    AVERAGED = 5  # the hub group averaged: epoch
+    ABANDONED = 6  # the hub group abandoned its reduction: epoch
+    REPLACED = 7  # a newcomer replaced the node: cycle, ids that it may know
+    EVALUATED = 8  # the current model was kept for evaluation: cycle
+    DIED = 9  # the rank was killed with all its nodes: no details
+
+
+@functools.cache
+def number_of(kind: int) -> int:
+    """The number of a message kind in journals. It depends only on the name.
+
+    The kind's own number depends on the order in which modules are imported. That order can be
+    another one in the process that resumes a run.
+    """
+    return int.from_bytes(hashlib.sha256(KIND_OF[kind].name.encode()).digest()[:7], "little")
+
+
+class Entry(NamedTuple):
+    """An event of a node.
+
+    more: the details, see Code
+    """
+
+    code: Code
+    node: int
+    tick: int
+    more: list[int]
+
+
+class Journal:
+    """The journal of one rank.
+
+    path: its file
+    most: limit of its size in bytes; the journal ends there, and `full` becomes True
+    """
+
+    def __init__(self, path: Path, most: int, goes_on: bool = False):
+        """Open the file. Raises OSError.
+
+        goes_on: keep the existing content; `restore` then says how much of it counts
+        """
+        path.parent.mkdir(exist_ok=True)
+        self._file = path.open("r+b" if goes_on and path.exists() else "w+b")
+        self._most, self.full = -(-most // (8 * CHUNK)), False
+        self._numbers: Any = []
+        self._chunks, self._place = 0, CHUNK
+
+    def state(self) -> tuple[int, int]:
+        """The current length, for a checkpoint."""
+        return self._chunks, self._place
+
+    def restore(self, state: tuple[int, int]) -> None:
+        """Continue from what `state` returned; later entries are removed. Raises OSError."""
+        self._chunks, self._place = state
+        self._file.truncate(8 * CHUNK * self._chunks)
+        if self._chunks:
+            self._open_last()
+            self._numbers[self._place :] = 0
+
+    def event(self, node: int, event: Event) -> None:
+        """Record an event that a node received."""
+        if isinstance(event, Step):
+            more = [
+                value
+                for one in event.messages
+                for value in (one[1], one[3], one[4], number_of(one[0]), one[6])
+            ]
+            self.put(Code.RECEIVED, node, event.tick, more)
+        elif isinstance(event, CycleStarted):
+            self.put(Code.BEGUN, node, event.tick, (event.cycle, int(event.learn)))
+        elif isinstance(event, GroupAveraged | GroupAbandoned):
+            self.put(
+                Code.AVERAGED if isinstance(event, GroupAveraged) else Code.ABANDONED,
+                node,
+                event.tick,
+                (event.epoch,),
+            )
+        else:
+            self.put(Code.TRAINED, node, event.tick)
+
+    def put(self, code: Code, node: int, tick: int, more: Iterable[int] = ()) -> None:
+        """Record an entry.
+
+        more: its details, see Code
+        """
+        if self.full:
+            return
+        values = [code, node, tick, *more]
+        length, place = len(values) + 1, self._place
+        if place + length >= CHUNK:
+            if not self._turn(length):
+                return
+            place = 0
+        self._numbers[place + 1 : place + length] = values
+        # The length is written last, so an incomplete event does not count.
+        self._numbers[place] = length
+        self._place = place + length
+
+    def _turn(self, length: int) -> bool:
+        """Begin a new chunk. Returns False if there is no room for it."""
+        size = 8 * CHUNK
+        try:
+            if self._chunks >= self._most or length >= CHUNK:
+                raise OSError
+            # Reserve the space: writing to mapped memory on a full disk would kill the process.
+            os.posix_fallocate(self._file.fileno(), size * self._chunks, size)
+        except OSError:
+            self.full = True
+            return False
+        if self._place < CHUNK:
+            self._numbers[self._place] = NEXT
+        self._chunks += 1
+        self._open_last()
+        return True
+
+    def _open_last(self) -> None:
+        chunk = mmap.mmap(self._file.fileno(), 8 * CHUNK, offset=8 * CHUNK * (self._chunks - 1))
+        self._numbers = np.frombuffer(chunk, np.int64)
+
+    def close(self) -> None:
+        """Close the file. Later entries are ignored."""
+        self._numbers, self._place, self.full = [], CHUNK, True
+        self._file.close()
+
+
+def entries(path: Path) -> Iterator[Entry]:
+    """All entries of a rank's journal, in order. Raises OSError."""
+    numbers = np.fromfile(path, np.int64)
+    for start in range(0, len(numbers), CHUNK):
+        chunk = numbers[start : start + CHUNK].tolist()
+        place = 0
+        while place < len(chunk) and (length := chunk[place]) >= HEAD:
+            code, node, tick = chunk[place + 1 : place + HEAD]
+            yield Entry(Code(code), node, tick, chunk[place + HEAD : place + length])
+            place += length
+
+
+# The part that all ranks share.
+
+
+def write_head(folder: Path, config_json: str, run_id: str, pace: Pace) -> None:
+    """Write head.json, which describes the run. Raises OSError."""
+    folder.mkdir(exist_ok=True)
+    kinds = {number_of(number): kind.name for number, kind in KIND_OF.items()}
+    head = {
+        "run_id": run_id,
+        "config": json.loads(config_json),
+        "pace": tuple(pace),
+        "kinds": kinds,
+    }
+    (folder / "head.json").write_text(json.dumps(head), encoding="utf-8")
+
+
+def fits(message: Message, source: int, cycle: int, tick: int, kind: int, number: int) -> bool:
+    """Whether a message is the one that has these values in a journal."""
+    return (message[1], message[3], message[4], message[0], message[6]) == (
+        source,
+        cycle,
+        tick,
+        kind,
+        number,
+    )

@@ -1,0 +1,312 @@
+"""The transport in real time: ranks never wait for each other, deadlines refer to the wall clock.
+
+A rank repeatedly receives messages and processes what is due. If nothing is due, it does one
+optimizer step of a training, and if there is none, it sleeps. So messages are answered between two
+steps. A `Carrier` exchanges messages with other ranks; the one for MPI is in mpi.py. If a network is
+emulated, the sender computes when a message is due, and the receiving rank keeps it until then.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
+
+from healmpi.algorithms.averaging import Average
+from healmpi.messages import Message
+from healmpi.node import NEVER, Action, EnterGroup, GroupAbandoned, GroupAveraged
+from healmpi.realtime.hub_groups import RealTimeGroups
+from healmpi.simulated.transport import TimedQueue
+from healmpi.transport.clock import TICKS_IN_S, Clock, RealTimeClock, WallClock
+from healmpi.transport.interface import FAILED, Facts, Seconds, TickEnd, TransportBase, nothing
+from healmpi.transport.wire import NOTICE
+
+if TYPE_CHECKING:
+    from healmpi.transport.membership import Membership
+
+AT_ONCE = 64
+"""Number of nodes that receive messages before the rank looks for new ones."""
+
+BUSY_SHARE = 0.1
+"""Allowed lateness of deadlines, as a share of the precision that they need.
+
+If one deadline in a hundred is later, the run measures the load of the machine.
+"""
+
+LONG_TICKS = 100
+"""Shorter times without a look for messages are not counted."""
+
+LONGEST_REST_S = 0.01
+"""Maximum time that an idle rank sleeps before it looks for messages again."""
+
+Put = Callable[[int, Message], None]
+"""Receives a message and the tick in which it is due."""
+
+
+class One:
+    """The ranks of a run in one process, see transport.membership.Membership."""
+
+    first = 0
+
+    def __init__(self) -> None:
+        self.dead: set[int] = set()
+        self.noticed: int | None = None
+        self.pause: int | None = None
+        self.stopped = False
+
+    def stop(self) -> None:
+        self.stopped = True
+
+    def announce_pause(self, cycle: int) -> None:
+        self.pause = cycle
+
+    def exchange_values(self, value: Any) -> dict[int, Any]:
+        return {0: value}
+
+
+class Carrier:
+    """Exchanges messages with the other ranks. In one process there are none.
+
+    all: all ranks of the run
+    """
+
+    rank, size = 0, 1
+
+    def __init__(self) -> None:
+        self.all: One | Membership = One()
+
+    def begin(self, watch: WallClock, tick: int) -> None:
+        """Start the run's time at this tick, when all ranks are ready."""
+        watch.start(time.monotonic_ns() - 1000 * tick)
+
+    def send(self, rank: int, due: int, message: Message) -> None:
+        """Start to send a message to another rank."""
+        raise AssertionError("there is no other rank")
+
+    def receive(self, put: Put) -> bool:
+        """Pass all messages that have arrived to `put`. Returns whether there were any."""
+        return False
+
+    def settle(self, put: Put) -> None:
+        """Receive all messages that are under way, on all ranks together, or after one has failed.
+
+        Raises StepTimeout.
+        """
+        self.all.pause = None
+
+    def rest(self, seconds: float) -> None:
+        """Wait for this time, or until a message arrives."""
+        time.sleep(seconds)
+
+    def close(self) -> None:
+        """Free all resources."""
+
+
+class RealTimeTransport(TransportBase):
+    """The transport of one rank in real time, see transport.interface.Transport.
+
+    rank_of: node -> rank
+    model_size: number of floats in a model
+    average: how hubs average
+    """
+
+    direct, idle_ranks = False, None
+
+    def __init__(
+        self,
+        clock: RealTimeClock,
+        rank_of: Callable[[int], int],
+        model_size: int,
+        average: Average,
+        carrier: Carrier,
+        facts: Facts,
+    ):
+        super().__init__(average)
+        self.clock: Clock = clock
+        self.seconds, self.facts, self._precision = Seconds(), facts, clock.precision
+        self.rank, self.size = carrier.rank, carrier.size
+        self.idle_work: Callable[[], bool] = nothing
+        self._carrier, self.ranks, self._rank_of = carrier, carrier.all, rank_of
+        self._watch = clock.watch
+        self._post = TimedQueue(clock.links)
+        links = clock.links
+        self.hub_groups = RealTimeGroups(
+            self.rank,
+            rank_of,
+            self._average,
+            cost=lambda members: 0 if links is None else links.exchange(members, model_size),
+            patience=2 * clock.pace.haul,
+            send=carrier.send,
+        )
+        self._begun = False
+        # tick of the first average without dead ranks
+        self._healed: int | None = None
+        self._looked_at = 0  # tick of the last look for messages
+        # Sum and maximum of the long times without a look for messages, in ticks.
+        self._blind, self._blind_most = (0, 0)
+
+    # Messages.
+
+    def act(self, node: int, tick: int, actions: list[Action]) -> list[Action]:
+        links, rest = self.clock.links, []
+        for action in actions:
+            if type(action) is Message:
+                due, message = (tick, action) if links is None else links.send(tick, action)
+                rank = self._rank_of(message[2])
+                if rank == self.rank:
+                    self._post.put(due, message)
+                else:
+                    self._carrier.send(rank, due, message)
+            elif type(action) is EnterGroup:
+                self.hub_groups.enter(node, action, tick)
+            else:
+                rest.append(action)
+        return rest
+
+    def _put(self, due: int, message: Message) -> None:
+        """Take a message from another rank."""
+        if message[0] == NOTICE:
+            self.hub_groups.receive(message)
+        else:
+            self._post.put(due, message)
+
+    # The clock.
+
+    def begin(self, tick: int) -> None:
+        """Start the run's time at this tick, on all ranks together.
+
+        After a pause `advance` does this.
+        """
+        self._begun, self._looked_at = True, tick
+        self._carrier.begin(self._watch, tick)
+
+    def advance(self, tick: int, wake: int, end: int = NEVER) -> TickEnd:
+        if not self._begun:
+            self.begin(tick)
+        begun, worked_s, moved_s = time.perf_counter(), 0.0, self.seconds.messaging
+        while True:
+            self._look()
+            now = max(self._watch.now(), tick + 1)
+            following = min(wake, self._post.earliest(), self.hub_groups.earliest())
+            if wake == FAILED or self.ranks.stopped:
+                self.ranks.stop()
+                self.drain()
+                now = FAILED
+            if now == FAILED or now >= end or following <= now:
+                break
+            started = time.perf_counter()
+            worked = self.idle_work()
+            worked_s += time.perf_counter() - started
+            if worked:
+                break
+            self._carrier.rest(min(LONGEST_REST_S, (min(following, end) - now) / TICKS_IN_S))
+        self.seconds.wait += (
+            time.perf_counter() - begun - worked_s - (self.seconds.messaging - moved_s)
+        )
+        if now == FAILED or now >= end:
+            return TickEnd(min(now, end), [], {})
+        outcomes = self.hub_groups.outcomes(now)
+        if (
+            self.ranks.dead
+            and self._healed is None
+            and any(self._is_without_dead(event) for _, event in outcomes)
+        ):
+            self._healed = now
+        return TickEnd(now, outcomes, self._due(now))
+
+    def _is_without_dead(self, event: GroupAveraged | GroupAbandoned) -> bool:
+        """Whether this is an average to which no dead rank contributed."""
+        members = self.hub_groups.members(event.epoch) if isinstance(event, GroupAveraged) else ()
+        return bool(members) and not any(
+            self._rank_of(member) in self.ranks.dead for member in members
+        )
+
+    def _look(self) -> None:
+        """Receive messages from other ranks."""
+        now = self._watch.now()
+        blind = now - self._looked_at
+        if blind > LONG_TICKS:
+            self._blind += blind
+            self._blind_most = max(self._blind_most, blind)
+        started = time.perf_counter()
+        if self._carrier.receive(self._put):
+            self.seconds.messaging += time.perf_counter() - started
+        self._looked_at = self._watch.now()
+
+    def _due(self, now: int) -> dict[int, list[Message]]:
+        """Remove and return the messages that are due, for a limited number of nodes.
+
+        Processing all of them could keep the rank from looking for new messages for too long.
+        """
+        inbox: dict[int, list[Message]] = {}
+        while len(inbox) < AT_ONCE and (mail := self._post.next(now + 1)) is not None:
+            inbox.setdefault(mail.node, []).extend(mail.messages)
+        return inbox
+
+    def halt(self) -> None:
+        """Stop the run's time until the next call of `advance`, on all ranks together.
+
+        Afterwards no message is under way.
+        """
+        self._carrier.settle(self._put)
+        self._begun = False
+
+    def drain(self) -> dict[int, list[Message]]:
+        self._carrier.settle(self._put)
+        return self._post.drain()
+
+    # Communication outside of the protocol.
+
+    def allreduce(self, decision: int = 0) -> int:
+        return max(self.allgather(decision))
+
+    def gather(self, value: Any) -> list[Any] | None:
+        found = self.ranks.exchange_values(value)
+        return [one for _, one in sorted(found.items())] if self.rank == min(found) else None
+
+    def allgather(self, value: Any) -> list[Any]:
+        return [one for _, one in sorted(self.ranks.exchange_values(value).items())]
+
+    def state(self) -> Any:
+        links = self.clock.links
+        seen = self._watch.late.state(), self._blind, self._blind_most
+        return (
+            self.facts.counts,
+            self._post.state(),
+            self.hub_groups.state(),
+            None if links is None else links.state(),
+            seen,
+        )
+
+    def resume(self, state: Any) -> None:
+        counts, mail, groups, links, (late, self._blind, self._blind_most) = state
+        self._watch.late.restore(late)
+        self.facts.counts.update(counts)
+        self._post.restore(mail)
+        self.hub_groups.restore(groups)
+        if self.clock.links is not None:
+            self.clock.links.restore(links)
+
+    def finish(self) -> None:
+        """Record how punctual this rank was, and close the carrier.
+
+        Recorded are the lateness of deadlines and the times without a look for messages.
+        """
+        late, counts = self._watch.late, self.facts.counts
+        usual = late.percentile(0.99)
+        counts.update(late_p50_us=late.percentile(0.5), late_p99_us=usual, late_most_us=late.most)
+        counts.update(blind_us=self._blind, blind_most_us=self._blind_most)
+        for name, tick in (("noticed_us", self.ranks.noticed), ("healed_us", self._healed)):
+            if tick is not None:
+                counts[name] = tick
+        if usual > BUSY_SHARE * self._precision:
+            allowed, precision = (
+                ticks / 1000 for ticks in (BUSY_SHARE * self._precision, self._precision)
+            )
+            self.facts.faults.append(
+                f"rank {self.rank} was too busy to measure: one deadline in a hundred was "
+                f"more than {usual / 1000:.1f} ms late, but at most {allowed:.1f} ms are allowed, "
+                f"a tenth of the shortest time that nodes wait, {precision:.1f} ms; "
+                "use fewer nodes on each rank or a longer clock.slack_ms"
+            )
+        self._carrier.close()

@@ -1,0 +1,91 @@
+"""Reads the final models of the nodes from a results file."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from healmpi.identity import Identity
+from healmpi.results.info import identity_of, open_run
+from healmpi.results.verdict import byzantine_nodes
+from healmpi.settings import UsageError
+
+
+class FinalModel(NamedTuple):
+    """A final model.
+
+    - vector: float32 [size]
+    - origin: whose model it is, for people
+    - identity: that of the run
+    - folder: where the custom files of the run were; None: it had none
+    """
+
+    vector: np.ndarray
+    origin: str
+    identity: Identity
+    folder: Path | None
+
+
+def read(path: Path, node: int | None) -> FinalModel:
+    """The final model of a node.
+
+    - node: None for the average over the nodes that are alive and not Byzantine
+
+    Raises UsageError if the file has no such model, and ResultsError if it cannot be read.
+    """
+    with open_run(path) as file:
+        models = file["models"]
+        has_model = models["sha256"][:] != b""
+        if not has_model.any():
+            raise UsageError(
+                "OUT.h5", str(path), "expected the results of a complete run that trains models"
+            )
+        if "parameters" not in models:
+            again = "--resume --set results.save_models=true"
+            allowed = (
+                "expected the results of a run with results.save_models = true; this one has no models. The "
+                f"same command with {again} adds them, except in real time, where only a new run has "
+                "them"
+            )
+            raise UsageError("OUT.h5", str(path), allowed)
+        if node is not None:
+            if not 0 <= node < len(has_model) or not has_model[node]:
+                allowed = (
+                    f"expected a node with a final model: {_ranges(np.flatnonzero(has_model))}"
+                )
+                raise UsageError("--node", node, allowed)
+            vector, origin = models["parameters"][node], f"the model of node {node}"
+        else:
+            chosen = has_model & (file["cycles/alive"][-1] != 0)
+            chosen[byzantine_nodes(file, int(file["cycles/cycle"][-1]))] = False
+            if not chosen.any():
+                allowed = "expected the results of a run with live nodes at its end; --node selects another"
+                raise UsageError("OUT.h5", str(path), allowed)
+            vector, origin = _average(models, np.flatnonzero(chosen))
+        return FinalModel(vector, origin, identity_of(file), _folder(file["provenance"].attrs))
+
+
+def _average(models: Any, nodes: np.ndarray) -> tuple[np.ndarray, str]:
+    """The average of these nodes' models, and its description."""
+    total = np.zeros(models["parameters"].shape[1])
+    for node in nodes:  # one at a time, since all of them may not fit into memory
+        total += models["parameters"][node]
+    different = len(set(models["sha256"][nodes].tolist()))
+    who = f"{len(nodes)} live node{'s' if len(nodes) > 1 else ''}"
+    what = "the common model" if different == 1 else "the average of the models"
+    return (total / len(nodes)).astype(np.float32), f"{what} of {who}"
+
+
+def _folder(facts: Any) -> Path | None:
+    for name in ("model_file", "samples_file"):
+        if facts.get(name):
+            return Path(str(facts[name]).partition(", ")[0]).parent
+    return None
+
+
+def _ranges(numbers: np.ndarray) -> str:
+    """Ascending numbers in a short form: '0 to 3, 5'."""
+    groups = np.split(numbers, np.flatnonzero(np.diff(numbers) > 1) + 1) if len(numbers) else []
+    return ", ".join(f"{one[0]} to {one[-1]}" if len(one) > 1 else str(one[0]) for one in groups)

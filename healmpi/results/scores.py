@@ -1,0 +1,119 @@
+"""The scores of a run, as its task defines them.
+
+Classification has one score, accuracy, in the table `accuracy`. Other tasks have theirs in the table
+`scores`, the main one first.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+from collections.abc import Iterable, Mapping
+from typing import Any, NamedTuple
+
+import numpy as np
+
+
+class StoredScore(NamedTuple):
+    """A score of a run: its name, its unit, and whether larger values are better."""
+
+    name: str
+    unit: str
+    higher_is_better: bool
+
+    def reached(self, values: Any, goal: float) -> Any:
+        """Whether values are at least as good as `goal`. Values are float32, hence the margin."""
+        margin = 1e-7 * max(1.0, abs(goal))
+        return values >= goal - margin if self.higher_is_better else values <= goal + margin
+
+    def worsening(self, before: Any, after: Any) -> Any:
+        """How much worse `after` is than `before`; negative: better."""
+        return before - after if self.higher_is_better else after - before
+
+    def scale(self, value: float) -> float:
+        """What counts as a large difference from a value; 1 for accuracy.
+
+        Scores such as accuracy, F1 and R2 end at 1. Others, such as a perplexity or an error in
+        euros, can have any size, so differences are relative to the value.
+        """
+        size = abs(value) if math.isfinite(value) else 1.0
+        return max(1.0, size) if self.higher_is_better and self.unit == "1" else size
+
+    def best(self, values: np.ndarray) -> float:
+        """The best of several values."""
+        return float(values.max() if self.higher_is_better else values.min())
+
+    @property
+    def loss_unit(self) -> str:
+        """Unit of the loss of a task with this main score: nats for cross entropy."""
+        return "nat" if self.name in ("accuracy", "perplexity") else "1"
+
+    @property
+    def worst_name(self) -> str:
+        """'min' or 'max': which of several values is the worst."""
+        return "min" if self.higher_is_better else "max"
+
+
+ACCURACY = StoredScore("accuracy", "1", True)
+
+OWN = "own_"
+"""Prefix of the main score on the test samples of a node's own owners."""
+
+ACCURACY_TARGETS = ("0.85", "0.90", "0.95")
+
+
+def scores_of(cycles: Mapping[str, Any]) -> tuple[StoredScore, ...]:
+    """The scores of a run, the main one first.
+
+    - cycles: the group `cycles` of a merged file, or its tables by name
+    """
+    names = cycles["score"][:] if "score" in cycles else ()
+    if not len(names):
+        return (ACCURACY,)
+    units, higher = cycles["score_unit"][:], cycles["higher_is_better"][:]
+    return tuple(
+        StoredScore(_text(name), _text(unit), bool(better))
+        for name, unit, better in zip(names, units, higher, strict=True)
+    )
+
+
+def _text(value: Any) -> str:
+    return value.decode("utf-8", "replace") if isinstance(value, bytes) else str(value)
+
+
+def main_values(cycles: Mapping[str, Any], rows: Any) -> np.ndarray:
+    """The main score of all nodes: float32 [cycles, nodes], or [nodes] if `rows` is a number.
+
+    NaN: not evaluated.
+
+    - cycles: as in `scores_of`
+    - rows: index or slice of the cycles
+    """
+    if "score" in cycles and len(cycles["score"]):
+        found: np.ndarray = cycles["scores"][rows][..., 0]
+        return found
+    accuracy: np.ndarray = cycles["accuracy"][rows]
+    return accuracy
+
+
+def has_owners(file: Any) -> bool:
+    """Whether each node has the data of owners, so that `own_accuracy` is that on their samples."""
+    data = json.loads(file["config"].attrs["json"]).get("data", {})
+    return bool(data.get("partition") == "natural")
+
+
+def goals_of(file: Any) -> tuple[str, ...]:
+    """The values of the main score for which a file contains when they were reached."""
+    config = json.loads(file["config"].attrs["json"])
+    return all_goals(scores_of(file["cycles"])[0], config.get("task", {}).get("goals", ()))
+
+
+def all_goals(main: tuple[str, str, bool], given: Iterable[float]) -> tuple[str, ...]:
+    """The goals of a run as in the names of its figures of merit.
+
+    - main: name, unit and direction of the main score
+    - given: `task.goals`
+    """
+    shipped = ACCURACY_TARGETS if main == ACCURACY else ()
+    known = {float(goal) for goal in shipped}
+    return (*shipped, *(f"{goal:.6g}" for goal in dict.fromkeys(given) if goal not in known))

@@ -1,0 +1,177 @@
+"""Clocks: what a tick is, when messages arrive, and how far a rank may proceed on its own.
+
+    Lockstep        a tick is one superstep, which all ranks end together; messages arrive in the
+                    next one
+    SimulatedClock  a tick is a microsecond of simulated time; a network model delays messages, and
+                    each node has its own phase
+    RealTimeClock   a tick is a microsecond of the wall clock; ranks never wait for each other
+
+With Lockstep and SimulatedClock, a rank may process all events before T + lookahead, where T is the
+earliest event of any rank: nothing that another rank sends from T on can arrive sooner. In lockstep
+the lookahead is one tick.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from collections import Counter
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING, Any, Protocol
+
+from healmpi.pace import LOCKSTEP, Pace
+
+if TYPE_CHECKING:
+    from healmpi.simulated.links import Links
+
+TICKS_IN_S = 1_000_000
+"""Ticks of SimulatedClock and RealTimeClock in a second."""
+
+LONGEST_RUN = 2**47
+"""Maximum length of a run in ticks.
+
+It is half of what a message can encode, so that the last messages can still arrive.
+"""
+
+
+class Clock(Protocol):
+    """The time of a rank.
+
+    pace: what nodes may expect
+    period: ticks from the beginning of a node's cycle to that of its next one; 0 in lockstep, where
+        it varies
+    links: delays messages; None if every message takes one tick
+    away: the nodes that are unavailable at a tick; None if all are always available
+    """
+
+    @property
+    def pace(self) -> Pace: ...
+
+    @property
+    def period(self) -> int: ...
+
+    @property
+    def links(self) -> Links | None: ...
+
+    @property
+    def away(self) -> Callable[[int], Collection[int]] | None: ...
+
+
+class Lockstep:
+    """Every message takes one tick."""
+
+    pace, period, links, away = LOCKSTEP, 0, None, None
+
+
+@dataclass(frozen=True, slots=True)
+class SimulatedClock:
+    """Simulated time.
+
+    period: ticks from the beginning of a node's cycle to that of its next one
+    phases: for each node, ticks by which its cycles begin later than those of the run
+    work: ticks that the training of a node takes, given the node and the number of samples
+    lookahead: ticks that a rank may proceed on its own
+    away: see Clock
+    timeless: whether everything happens as in lockstep: messages take one tick, training takes
+        none, and nodes begin together; a period is then a lockstep cycle, possibly followed by idle
+        time
+    """
+
+    pace: Pace
+    period: int
+    phases: Sequence[int]
+    links: Links | None = None
+    lookahead: int = 1
+    work: Callable[[int, int], int] = field(default=lambda node, samples: 0)
+    away: Callable[[int], Collection[int]] | None = None
+    timeless: bool = False
+
+
+class Lateness:
+    """How late nodes were called after their deadlines, in ticks.
+
+    It is a histogram with logarithmic classes, so its size does not depend on the length of the
+    run.
+    """
+
+    STEPS = 8
+    """Classes between a number of ticks and twice that number."""
+
+    def __init__(self) -> None:
+        self._counts: Counter[int] = Counter()
+        self.most = 0
+
+    def add(self, ticks: int) -> None:
+        self.most = max(self.most, ticks)
+        self._counts[math.ceil(self.STEPS * math.log2(max(1, ticks)))] += 1
+
+    def state(self) -> Any:
+        """The state for a checkpoint."""
+        return dict(self._counts), self.most
+
+    def restore(self, state: Any) -> None:
+        """Restore what `state` returned."""
+        counts, self.most = state
+        self._counts = Counter(counts)
+
+    def percentile(self, share: float) -> int:
+        """The lateness that this share of all deadlines does not exceed; 0 if there were none.
+
+        share: from 0 to 1
+        """
+        left = math.ceil(share * self._counts.total())
+        for place in sorted(self._counts):
+            left -= self._counts[place]
+            if left <= 0:
+                return min(self.most, round(2 ** (place / self.STEPS)))
+        return 0
+
+
+class WallClock:
+    """The run's time on one rank.
+
+    late: how late nodes were called after their deadlines
+    """
+
+    def __init__(self) -> None:
+        self._start_ns = time.monotonic_ns()
+        self.late = Lateness()
+
+    def start(self, at_ns: int) -> None:
+        """Set the beginning of the run's time.
+
+        at_ns: value of time.monotonic_ns() on this rank at tick 0
+        """
+        self._start_ns = at_ns
+
+    def now(self) -> int:
+        """The current tick."""
+        return (time.monotonic_ns() - self._start_ns) // 1000
+
+
+@dataclass(frozen=True, slots=True)
+class RealTimeClock(SimulatedClock):
+    """The wall clock.
+
+    The fields of SimulatedClock apply. A training takes as long as it takes, and at least as long
+    as `work` says.
+
+    precision: in ticks; the machine is too busy to measure if deadlines are late by more than a
+        tenth of this
+    """
+
+    watch: WallClock = field(default_factory=WallClock)
+    precision: int = 1
+
+    def state(self) -> Any:
+        """What was measured before the run, for a checkpoint."""
+        return tuple(self.pace), self.period, list(self.phases), self.precision
+
+    def resumed(self, state: Any) -> RealTimeClock:
+        """The clock of a run that resumes from a checkpoint.
+
+        state: what `state` returned
+        """
+        pace, period, phases, precision = state
+        return replace(self, pace=Pace(*pace), period=period, phases=phases, precision=precision)

@@ -1,0 +1,266 @@
+"""The interface through which the host of a rank communicates.
+
+A node decides, the transport acts. The host passes the actions of a node to `act`, and ends a tick
+on all ranks with `advance`, which returns what is due for each node. Ticks in which nothing happens
+are skipped. The other methods serve the benchmark itself, such as gathering results. They also work
+for crashed nodes, since a crash only affects the protocol.
+
+There is a transport in one process (local.py), one over MPI (mpi.py), one in real time
+(realtime/transport.py), and one around any of these in which nodes can crash (faults/boundary.py).
+"""
+
+from __future__ import annotations
+
+import operator
+from collections import defaultdict
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple, Protocol
+
+from healmpi.algorithms.averaging import Average
+from healmpi.messages import Commitment, Message
+from healmpi.node import NEVER, Action, EnterGroup, GroupAbandoned, GroupAveraged
+from healmpi.transport.clock import Clock
+from healmpi.transport.hub_groups import GuardedAverage
+
+
+class StepTimeout(RuntimeError):
+    """The other ranks did not close a step within limits.step_timeout_s."""
+
+
+class WireFault(RuntimeError):
+    """MPI delivered a damaged message without which the run cannot continue."""
+
+
+FAILED = -1
+"""A rank that has failed proposes this as the next tick.
+
+It is smaller than any tick, so all ranks end the run in the same step.
+"""
+
+
+class TickEnd(NamedTuple):
+    """The end of a tick.
+
+    tick: the next tick
+    outcomes: outcomes of reductions, as (node, event)
+    inbox: node of this rank -> messages that are due for it, by ascending source. Those of one
+        source are in the order in which they were sent; the order of arrival has no effect
+    """
+
+    tick: int
+    outcomes: list[tuple[int, GroupAveraged | GroupAbandoned]]
+    inbox: dict[int, list[Message]]
+
+
+source_of = operator.itemgetter(1)
+"""The source of a message, by which messages are sorted."""
+
+
+class Arrival(NamedTuple):
+    """Messages that arrive at a node in a tick, by ascending source."""
+
+    tick: int
+    node: int
+    messages: list[Message]
+
+
+@dataclass(slots=True)
+class Seconds:
+    """Wall time that a rank spent in its transport since the last `take`.
+
+    messaging: moving messages
+    wait: waiting for other ranks
+    """
+
+    messaging: float = 0.0
+    wait: float = 0.0
+
+    def take(self) -> Seconds:
+        """Return the sums so far, and set them to 0."""
+        taken = Seconds(self.messaging, self.wait)
+        self.messaging = self.wait = 0.0
+        return taken
+
+
+@dataclass(slots=True)
+class Facts:
+    """Facts about a rank's transport during the whole run.
+
+    counts: counters and measurements by name
+    faults: descriptions of the first errors in the transport
+    """
+
+    counts: dict[str, int] = field(default_factory=dict)
+    faults: list[str] = field(default_factory=list)
+
+    def add(self, name: str, amount: int = 1) -> None:
+        self.counts[name] = self.counts.get(name, 0) + amount
+
+
+def nothing() -> bool:
+    """The default for `idle_work`: there is nothing to do."""
+    return False
+
+
+class HubGroups(Protocol):
+    """The hub groups of a rank's nodes.
+
+    seconds_of: node -> seconds of work for groups since the host last cleared it
+    """
+
+    seconds_of: dict[int, float]
+
+    def enter(self, node: int, action: EnterGroup, tick: int) -> None:
+        """A node of this rank enters its group."""
+
+    def absent(self, node: int, group: Commitment) -> None:
+        """A node of this rank has crashed before it entered a group that it had to enter."""
+
+    def fail(self, node: int) -> None:
+        """A node of this rank crashes in the tick in which it entered its group."""
+
+    def end_cycle(self, tick: int) -> None:
+        """A cycle ends at this tick."""
+
+    def give_up(self) -> None:
+        """Abandon all groups, since the run ends in the middle of a cycle on all ranks."""
+
+
+class Transport(Protocol):
+    """Connects one rank with all others.
+
+    clock: defines ticks
+    idle_work: work that this rank can do while it waits; returns whether there was any
+    idle_ranks: for sharing work with waiting ranks, see simulated/idle_ranks.py; None if there are
+        none
+    failure: the error that occurred in a collective operation, which continued nevertheless
+    direct: whether all nodes are in this process and every message to a live one arrives. Overlay
+        steps can then be computed without messages (Topology.advance_all).
+    """
+
+    rank: int
+    size: int
+    idle_work: Callable[[], bool]
+    idle_ranks: Any
+    seconds: Seconds
+    facts: Facts
+
+    @property
+    def clock(self) -> Clock: ...
+
+    @property
+    def hub_groups(self) -> HubGroups: ...
+
+    @property
+    def failure(self) -> Exception | None: ...
+
+    @property
+    def direct(self) -> bool: ...
+
+    def act(self, node: int, tick: int, actions: list[Action]) -> list[Action]:
+        """Send the node's messages and enter its groups. Returns the remaining actions."""
+
+    def next_arrival(self, limit: int) -> Arrival | None:
+        """Messages that arrive next, if the network is simulated.
+
+        Returns None if none arrive before `limit`, or if `advance` must be called first.
+        """
+
+    def quiet_until(self) -> int:
+        """The tick before which only `next_arrival` returns events."""
+
+    def advance(self, tick: int, wake: int, end: int = NEVER) -> TickEnd:
+        """End the tick on this rank, and advance to the next one in which something happens.
+
+        wake: earliest tick in which a node of this rank must act, or FAILED
+        end: end of the cycle
+
+        In lockstep all ranks advance to the same tick. Otherwise each advances to its own, and all
+        reach `end` together; events of that tick are returned by the next call. Raises StepTimeout.
+        """
+
+    def drain(self) -> dict[int, list[Message]]:
+        """Remove and return all messages that are under way to nodes of this rank, after a run."""
+
+    def end_cycle(self, tick: int = NEVER) -> None:
+        """A cycle ends at this tick. In lockstep no message and no reduction may be open."""
+
+    def allreduce(self, decision: int = 0) -> int:
+        """Wait for all ranks without blocking a core. Returns the largest decision.
+
+        Raises StepTimeout.
+        """
+
+    def gather(self, value: Any) -> list[Any] | None:
+        """The values of all ranks in rank order, on rank 0; None on the others."""
+
+    def allgather(self, value: Any) -> list[Any]:
+        """The values of all ranks in rank order, on every rank."""
+
+    def state(self) -> Any:
+        """The state that lasts from one cycle to the next, for a checkpoint."""
+
+    def resume(self, state: Any) -> None:
+        """Restore what `state` returned."""
+
+    def give_up(self) -> None:
+        """Abandon everything, since the run ends in the middle of a cycle on all ranks."""
+
+    def finish(self) -> None:
+        """Complete all open communication and release its resources."""
+
+
+class TransportBase:
+    """What all transports share. By default they are in lockstep.
+
+    average: how hubs average
+    """
+
+    facts: Facts
+    hub_groups: Any
+
+    def __init__(self, average: Average):
+        self._average = GuardedAverage(average)
+        # Lockstep: messages for nodes of this rank. All are due in the next tick.
+        self._inbox: defaultdict[int, list[Message]] = defaultdict(list)
+
+    @property
+    def failure(self) -> Exception | None:
+        return self._average.failure
+
+    def next_arrival(self, limit: int) -> Arrival | None:
+        return None
+
+    def quiet_until(self) -> int:
+        return 0
+
+    def drain(self) -> dict[int, list[Message]]:
+        return {}
+
+    def end_cycle(self, tick: int = NEVER) -> None:
+        self.hub_groups.end_cycle(tick)
+
+    def state(self) -> Any:
+        return self.facts.counts
+
+    def resume(self, state: Any) -> None:
+        self.facts.counts.update(state)
+
+    def give_up(self) -> None:
+        self.hub_groups.give_up()
+
+
+def blocks(nodes: int, ranks: int) -> list[range]:
+    """The nodes of each rank: consecutive ids.
+
+    The sizes of the blocks differ by at most one, and larger ones come first.
+    """
+    size, larger = divmod(nodes, ranks)
+    starts = [rank * size + min(rank, larger) for rank in range(ranks + 1)]
+    return [range(starts[rank], starts[rank + 1]) for rank in range(ranks)]
+
+
+def rank_of_nodes(nodes: int, ranks: int) -> list[int]:
+    """The rank of each node."""
+    return [rank for rank, block in enumerate(blocks(nodes, ranks)) for _ in block]

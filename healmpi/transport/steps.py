@@ -1,0 +1,367 @@
+"""Exchanges messages over MPI in steps, which end when all messages have arrived.
+
+A step is closed by a personalized exchange (PEX: Hoefler, Siebert, Lumsdaine, PPoPP 2010). No rank
+knows in advance how many messages it will receive, so each rank reports to each other rank how many
+it has sent (StepCounts). A rank leaves the step when it has all reports and as many messages. This
+takes one trip through the network; a consensus after acknowledged messages (NBX) takes three
+(docs/design.md). The ranks also agree on the next tick.
+
+A rank that has left a step may already send in the next one, but in none after that. So the tag of
+a message is the parity of its step.
+
+A large vector is an MPI message of its own (LargeVectors). Its receive is posted when the
+message that announces it is processed. So when a rank has all messages, all its receives are posted
+and their sends have been started, and waiting for them ends.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import time
+from array import array
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any
+
+import numpy as np
+from mpi4py import MPI
+
+from healmpi.messages import Message
+from healmpi.transport.backoff import LOOKS, Backoff
+from healmpi.transport.interface import Facts, Seconds
+from healmpi.transport.wire import (
+    FLOAT32,
+    NOTICE,
+    announce,
+    announced,
+    announces,
+    decode,
+    encode,
+    pieces,
+)
+from healmpi.transport.wire_checks import WireChecks
+
+OPEN_MPI = MPI.Get_library_version().startswith("Open MPI")
+
+APART_BYTES = 2**12 if OPEN_MPI else 2**16
+"""Vectors of at least this size follow their message.
+
+From this size on, a second MPI message takes less time than copying the vector. Measured.
+"""
+
+RECEIVED = "vectors_received"
+"""Name of the counter among the facts about ranks."""
+
+SMALL_BYTES = 4096
+
+# Local names, since they are used for each message.
+ANY_SOURCE, BYTE, NDARRAY, WAIT_ALL = MPI.ANY_SOURCE, MPI.BYTE, np.ndarray, MPI.Request.Waitall
+
+MOST_PAIRS = 1 if OPEN_MPI else 8
+"""Up to this number of ranks, each sends its report to each other rank as a separate message.
+
+With MPICH this takes half as long as MPI's all-to-all exchange for two ranks, and as long for
+eight. With Open MPI the all-to-all exchange is always faster. Measured.
+"""
+
+PROPOSAL = 1
+"""Position of the proposal in a report; the number of messages precedes it."""
+
+
+class Steps:
+    """The steps of one rank.
+
+    put: receives each message with the tick in which it is due
+    lost: called if a damaged message was dropped
+    new_backoff: returns a new Backoff
+    checks: None if messages have no checksums
+    idle_work: work that this rank can do while it waits; returns whether there was any
+
+    notices: messages between ranks that have arrived
+    number: number of the current step
+    """
+
+    def __init__(
+        self,
+        parent: MPI.Intracomm,
+        put: Callable[[int, Message], None],
+        lost: Callable[[], None],
+        new_backoff: Callable[[], Backoff],
+        checks: WireChecks | None,
+        seconds: Seconds,
+        facts: Facts,
+        idle_work: Callable[[], bool],
+    ):
+        self._comm, self._put, self._lost = parent.Dup(), put, lost
+        self._new_backoff, self._checks, self._seconds = new_backoff, checks, seconds
+        self._idle_work = idle_work
+        self.notices: list[Message] = []
+        self.number = 0
+        # Open operations of this step; each keeps its buffer alive.
+        self._open: list[MPI.Request] = []
+        self._vectors = LargeVectors(self._comm, facts)
+        # Vectors of at least so many bytes are MPI messages of their own.
+        self._apart = APART_BYTES if checks is None else math.inf
+        # rank -> messages with large vectors, and when they are due
+        self._held: defaultdict[int, list[tuple[int, Message]]] = defaultdict(list)
+        self._counts = StepCounts(parent)
+        self._sent = self._counts.outgoing
+        self._isend, self._improbe = self._comm.Isend, self._comm.Improbe
+        self._status = MPI.Status()  # of the message that is being received
+        self._small = memoryview(bytearray(SMALL_BYTES))  # buffer for small messages
+        self._into_small = [self._small, BYTE]
+        # Maximum size of a small message in bytes.
+        self._most = SMALL_BYTES if checks is None else 0
+        self._backoff, self._waits_in = new_backoff(), -1  # for this step
+        self._eager = self._backoff.eager
+
+    def send(self, rank: int, due: int, message: Message) -> None:
+        """Start to send a message.
+
+        A message with a large vector is held back until the step ends or a smaller message to the
+        same rank follows, so that several vectors are sent one right after the other.
+        """
+        payload = message[5]
+        if type(payload) is NDARRAY:
+            assert payload.dtype == FLOAT32, "a model is float32"
+            if payload.nbytes >= self._apart:
+                # Check this before the announcement, since the receiver will wait for the vector.
+                assert payload.flags.c_contiguous, "a model is contiguous"
+                self._held[rank].append((due, message))
+                return
+        if rank in self._held:
+            self._release(rank)  # messages must keep their order
+        self._post(
+            encode(message, due)
+            if self._checks is None
+            else self._checks.sealed(pieces(message, due), rank),
+            rank,
+        )
+
+    def _release(self, rank: int) -> None:
+        """Announce all large vectors for this rank in one message, and start to send them."""
+        held = self._held.pop(rank)
+        self._post(announce(held), rank)
+        self._open += self._vectors.send(held, rank)
+
+    def _post(self, buffer: Any, rank: int) -> None:
+        self._open.append(self._isend([buffer, BYTE], rank, self.number & 1))
+        self._sent[2 * rank] += 1
+
+    def close(self, proposal: int) -> int:
+        """End the step: receive all messages that were sent to this rank in it.
+
+        Returns the earliest proposal of all ranks. Raises StepTimeout.
+        """
+        for rank in [*self._held]:
+            self._release(rank)
+        begun = time.perf_counter()
+        self._counts.begin(proposal)
+        # Receive messages while the reports are under way. This is one function because a step
+        # takes a tenth longer if it is split.
+        poll, improbe, status = self._counts.poll, self._improbe, self._status
+        tag, eager = self.number & 1, self._eager
+        put, small, into_small, most = self._put, self._small, self._into_small, self._most
+        coming, received, looks, moving_since, moving_s = (
+            -1,
+            0,
+            0,
+            0.0,
+            0.0,
+        )  # looks: unsuccessful ones
+        while True:
+            if coming < 0 and (reports := poll()):
+                coming, following = reports
+            if coming == received:
+                break
+            probe = improbe(ANY_SOURCE, tag, status)
+            if probe is None:
+                if moving_since:
+                    moving_s += time.perf_counter() - moving_since
+                    moving_since = 0.0
+                looks = looks + 1 if looks < eager else self._wait(looks + 1)
+                continue
+            moving_since = moving_since or time.perf_counter()
+            looks, received, size = 0, received + 1, status.Get_count(BYTE)
+            if size <= most:
+                probe.Recv(into_small)
+                buffer: Any = small[:size].tobytes()
+            elif (buffer := self._receive_large(probe, size)) is None:
+                continue
+            if announces(buffer):
+                self._take_vectors(buffer)
+                continue
+            due, message = decode(buffer)
+            if message[0] == NOTICE:
+                self.notices.append(message)
+            else:
+                put(due, message)
+        # This ends, since all ranks are closing the step and none leaves it before it has received
+        # all of its messages.
+        if self._open:
+            moving_since = moving_since or time.perf_counter()
+            WAIT_ALL(self._open)
+            self._open.clear()
+        self.number += 1
+        self._add_time(begun, moving_since, moving_s)
+        return following
+
+    def _add_time(self, begun: float, moving_since: float, moving_s: float) -> None:
+        """Account for the time of a step that has ended.
+
+        moving_since: since when messages were being moved without a pause; 0 if none were
+        moving_s: seconds spent on moving messages before that
+        """
+        ended = time.perf_counter()
+        moving_s += ended - moving_since if moving_since else 0.0
+        self._seconds.messaging += moving_s
+        self._seconds.wait += ended - begun - moving_s
+
+    def _wait(self, looks: int) -> int:
+        """Work or sleep after this many unsuccessful looks for messages in a row.
+
+        Returns the new number of looks. Raises StepTimeout.
+        """
+        if self._waits_in != self.number:
+            self._waits_in, self._backoff = self.number, self._new_backoff()
+        elif looks == self._eager + 1:
+            self._backoff.renew()
+        if looks > LOOKS:
+            started = time.perf_counter()
+            if self._idle_work():
+                self._seconds.wait -= time.perf_counter() - started
+                return 0
+        self._backoff.rest()
+        return looks
+
+    def _take_vectors(self, buffer: Any) -> None:
+        """Start to receive the vectors that are announced in this buffer."""
+        found, put = announced(buffer), self._put
+        self._open += self._vectors.receive(found, self._status.Get_source())
+        for due, message in found:
+            put(due, message)
+
+    def _receive_large(self, probe: MPI.Message, size: int) -> Any:
+        """Receive a message into a buffer of its own. Returns None if it is damaged."""
+        buffer = np.empty(size, np.uint8)
+        probe.Recv([buffer, BYTE])
+        if self._checks is None:
+            return buffer
+        opened = self._checks.opened(buffer, self._status.Get_source())
+        if opened is None:
+            self._lost()
+        return opened
+
+    def take_notices(self) -> list[Message]:
+        """Remove and return the notices that have arrived."""
+        taken, self.notices = self.notices, []
+        return taken
+
+    def finish(self) -> None:
+        """Free all communicators after the last step."""
+        self._vectors.close()
+        self._counts.close()
+        self._comm.Free()
+
+
+class StepCounts:
+    """The reports of one rank.
+
+    All requests are persistent if MPI supports that, which halves the time.
+
+    outgoing: the next reports. Whoever sends a message adds 1 at index 2 * rank of the receiver,
+        but not while reports are being exchanged.
+    """
+
+    def __init__(self, parent: MPI.Intracomm):
+        self._comm, own, size = parent.Dup(), parent.Get_rank(), parent.Get_size()
+        self.outgoing, self._incoming = (array("q", bytes(2 * 8 * size)) for _ in range(2))
+        self._others = [2 * rank for rank in range(size) if rank != own]
+        self._prepared: list[MPI.Prequest] = []
+        self._open: list[MPI.Request] = []  # the last one is tested first
+        if size <= MOST_PAIRS:
+            self._prepared = [
+                prepare([memoryview(numbers)[2 * rank : 2 * rank + 2], MPI.INT64_T], rank)
+                for prepare, numbers in (
+                    (self._comm.Send_init, self.outgoing),
+                    (self._comm.Recv_init, self._incoming),
+                )
+                for rank in range(size)
+                if rank != own
+            ]
+        else:
+            with contextlib.suppress(NotImplementedError):  # not available before MPI 4
+                self._prepared = [self._comm.Alltoall_init(*self._buffers())]
+
+    def _buffers(self) -> tuple[list[object], list[object]]:
+        return [self.outgoing, MPI.INT64_T], [self._incoming, MPI.INT64_T]
+
+    def begin(self, proposal: int) -> None:
+        """Start to exchange reports."""
+        outgoing, self._proposal = self.outgoing, proposal
+        for place in self._others:
+            outgoing[place + PROPOSAL] = proposal
+        for request in self._prepared:
+            request.Start()
+        self._open = [*self._prepared] or [self._comm.Ialltoall(*self._buffers())]
+
+    def poll(self) -> tuple[int, int] | None:
+        """Number of messages sent to this rank, and the earliest proposal of all ranks.
+
+        Returns None if a report is still missing.
+        """
+        requests = self._open
+        while requests:
+            if not requests[-1].Test():
+                return None
+            requests.pop()
+        outgoing, incoming, count = self.outgoing, self._incoming, 0
+        earliest = self._proposal
+        for place in self._others:
+            outgoing[place] = 0
+            count += incoming[place]
+            if incoming[place + PROPOSAL] < earliest:
+                earliest = incoming[place + PROPOSAL]
+        return count, earliest
+
+    def close(self) -> None:
+        """Free the communicator. No exchange may be open."""
+        for request in self._prepared:
+            request.Free()
+        self._comm.Free()
+
+
+class LargeVectors:
+    """Transfers large vectors between ranks without copying them.
+
+    Each is received directly into the array that the node will own, on a separate communicator. MPI
+    keeps the order of messages between two ranks, so vectors match their announcements without
+    tags. Several are started one right after the other. MPI may copy a vector when it is started, and a
+    copy displaces Python's data from the caches.
+    """
+
+    def __init__(self, parent: MPI.Intracomm, facts: Facts):
+        self._comm, self._counts = parent.Dup(), facts.counts
+        self._counts[RECEIVED] = 0
+
+    def send(self, sent: Iterable[tuple[int, Message]], rank: int) -> list[MPI.Request]:
+        """Start to send the vectors of announced messages (wire.announce).
+
+        They must be contiguous float32, and nobody may change them.
+        """
+        return [self._comm.Isend([message[5], MPI.FLOAT], rank) for _, message in sent]
+
+    def receive(self, found: Sequence[tuple[int, Message]], rank: int) -> list[MPI.Request]:
+        """Start to receive the vectors that `rank` has announced.
+
+        They go into the arrays that wire.announced has created, which become read-only.
+        """
+        requests = [self._comm.Irecv([message[5], MPI.FLOAT], rank) for _, message in found]
+        for _, message in found:
+            message[5].setflags(write=False)
+        self._counts[RECEIVED] += len(found)
+        return requests
+
+    def close(self) -> None:
+        self._comm.Free()

@@ -1,0 +1,170 @@
+"""The binary format of a message between ranks.
+
+A header of 32 bytes is followed by 4 bytes for each id or float. All numbers are little-endian:
+
+    offset  0     1     2     4     8       12      16     20   24      32
+            kind  type  tick  tick  source  target  cycle  way  number  payload ...
+
+type: of the payload; 0: none; 1: ids (int32); 2: vector (float32); 3: length (int32) of a vector
+    that follows as its own message; 4: lost by the network
+tick: when the message was sent, 48 bits; first the lower 16, then the upper 32
+way: ticks from then until it is due; the upper 5 bits of the type extend it
+
+So a run can last nine years of microseconds, and a message can be under way for 38 hours.
+
+The number of values follows from the length of the message, which MPI knows. A decoded vector is a
+view into the received buffer, which is not used again, so nothing is copied. Large vectors follow
+as messages of their own (steps.py:LargeVectors); a buffer can hold several announcements of such
+vectors.
+"""
+
+from __future__ import annotations
+
+import functools
+import struct
+from collections.abc import Iterable
+from typing import Any
+
+import numpy as np
+
+from healmpi.messages import HEADER_BYTES, KIND_OF, LONGEST_WAY, LOST, Message, message_of
+
+HEADER = struct.Struct("<BBHIiiiIq")
+assert HEADER.size == HEADER_BYTES
+
+ANNOUNCEMENT = struct.Struct(HEADER.format + "i")
+
+NONE, IDS, VECTOR, FOLLOWS, GONE = 0, 1, 2, 3, 4
+
+FLOAT32 = np.dtype(np.float32)
+
+NOTICE = 255
+"""Kind of messages between ranks. They are not counted as messages of the protocol."""
+
+
+class WireError(ValueError):
+    """A buffer is not a message."""
+
+
+@functools.lru_cache(maxsize=4096)
+def _ids(count: int) -> struct.Struct:
+    return struct.Struct(f"<{count}i")
+
+
+def header(message: Message, due: int, form: int) -> bytes:
+    """The 32 bytes before the payload of a message.
+
+    due: tick in which the message may be delivered
+    form: type of the payload
+    """
+    kind, source, target, cycle, tick, _, number = message
+    way = due - tick
+    assert way < LONGEST_WAY, (
+        f"a message is under way for {way} ticks: at most {LONGEST_WAY} can be encoded"
+    )
+    return HEADER.pack(
+        kind,
+        form | way >> 32 << 3,
+        tick & 0xFFFF,
+        tick >> 16,
+        source,
+        target,
+        cycle,
+        way & 0xFFFFFFFF,
+        number,
+    )
+
+
+def announce(sent: Iterable[tuple[int, Message]]) -> bytes:
+    """Encode messages whose vectors follow as MPI messages of their own.
+
+    sent: pairs of the tick in which the message is due, and the message
+    """
+    return b"".join(
+        [
+            header(message, due, FOLLOWS) + len(message[5]).to_bytes(4, "little")
+            for due, message in sent
+        ]
+    )
+
+
+def announces(buffer: Any) -> bool:
+    """Whether a buffer was written by `announce`."""
+    return buffer[1] & 7 == FOLLOWS
+
+
+def announced(buffer: Any) -> list[tuple[int, Message]]:
+    """Decode a buffer of `announce`: pairs of due tick and message.
+
+    Each message has a new array, into which its vector must be received.
+    """
+    return [
+        (
+            (low | high << 16) + way + (form >> 3 << 32),
+            message_of(
+                (
+                    KIND_OF.get(kind, kind),
+                    source,
+                    target,
+                    cycle,
+                    low | high << 16,
+                    np.empty(floats, FLOAT32),
+                    number,
+                )
+            ),
+        )
+        for kind, form, low, high, source, target, cycle, way, number, floats in ANNOUNCEMENT.iter_unpack(
+            buffer
+        )
+    ]
+
+
+def encode(message: Message, due: int) -> bytes:
+    """Encode a message as one contiguous buffer.
+
+    due: tick in which the message may be delivered
+    """
+    return b"".join(pieces(message, due))
+
+
+def pieces(message: Message, due: int) -> tuple[Any, ...]:
+    """The header and the payload of a message as bytes-like objects; a vector is not copied."""
+    payload = message[5]
+    if payload is None:
+        return (header(message, due, NONE),)
+    if payload is LOST:
+        return (header(message, due, GONE),)
+    if type(payload) is tuple:
+        return header(message, due, IDS), _ids(len(payload)).pack(*payload)
+    return header(message, due, VECTOR), payload
+
+
+def decode(buffer: Any) -> tuple[int, Message]:
+    """Decode a message: the tick in which it is due, and the message. Raises WireError.
+
+    buffer: bytes-like, exactly as long as the message
+    """
+    size = len(buffer)
+    if size < HEADER_BYTES:
+        raise WireError(f"{size} bytes are less than a header")
+    kind, form, low, high, source, target, cycle, way, number = HEADER.unpack_from(buffer)
+    tick = low | high << 16
+    due = tick + way
+    if form > GONE:
+        due, form = due + (form >> 3 << 32), form & 7
+    # A number without a Kind is that of messages between ranks.
+    kind = KIND_OF.get(kind, kind)
+    if form == VECTOR and not size & 3:
+        # Keyword arguments, and setting the flag as an attribute, would take numpy twice as long.
+        vector = np.frombuffer(buffer, FLOAT32, -1, HEADER_BYTES)
+        if type(buffer) is not bytes:
+            vector.setflags(write=False)
+        return due, message_of((kind, source, target, cycle, tick, vector, number))
+    if form == NONE and size == HEADER_BYTES:
+        return due, message_of((kind, source, target, cycle, tick, None, number))
+    if form == GONE and size == HEADER_BYTES:
+        return due, message_of((kind, source, target, cycle, tick, LOST, number))
+    if size & 3 or form != IDS:
+        raise WireError(f"{size} bytes do not hold a header and values of type {form}")
+    ids = _ids((size - HEADER_BYTES) >> 2).unpack_from(buffer, HEADER_BYTES)
+    return due, message_of((kind, source, target, cycle, tick, ids, number))

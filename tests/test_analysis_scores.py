@@ -1,0 +1,205 @@
+"""The analysis compares runs by the main score of their task, also if lower values are better."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+pytest.importorskip("pandas", reason="the extra `analysis` is not installed")
+
+import healmpi_analysis as analysis
+from analysis_sample import CYCLES, NODES, config, write
+from healmpi_analysis.cli import main
+from healmpi_analysis.export import export, series
+from healmpi_analysis.figures.by_fault import costs, survival
+from healmpi_analysis.figures.learning import on_own_data
+from healmpi_analysis.figures.style import house_style, looks_of
+from healmpi_analysis.groups import split_tasks
+from healmpi_analysis.metrics import cycles_to, final_score
+from healmpi_analysis.records import read_record
+from healmpi_analysis.recovery import recoveries
+from healmpi_analysis.scenario import FAULT_FREE
+from healmpi_analysis.tables import score_table
+from healmpi_analysis.verdicts import FAILS, HAD_LITTLE, UNHARMED, matrix, sentences
+
+from healmpi.launch.run_output import Row, table
+
+WORDS = "all hubs crash at 3"
+QUIET = (40.0, 20.0, 12.0, 10.0, 9.0, 8.0)
+
+
+def run(
+    folder: Path,
+    algorithm: str,
+    seed: int,
+    means: tuple[float, ...],
+    *,
+    crash: bool = False,
+    score: tuple[str, str, bool] = ("perplexity", "1", False),
+    second: str = "half",
+    **changes,
+) -> Path:
+    """Write a run whose nodes have these scores, one for each cycle, and half of them as a second
+    score. With `crash` its only hub dies in cycle 3.
+    """
+    values = np.broadcast_to(np.array(means, np.float32)[:, None], (CYCLES, NODES))
+    name, unit, higher = score
+    settings = config(
+        run__algorithm=algorithm,
+        run__seed=seed,
+        faults__crash_hubs="all" if crash else "none",
+        task__name="custom",
+        **changes,
+    )
+    return write(
+        folder / f"{algorithm}-{name}-{seed}-{crash}.h5",
+        settings,
+        scenario=WORDS if crash else FAULT_FREE,
+        accuracy=np.full((CYCLES, NODES), np.nan, np.float32),
+        score=np.array([name.encode(), second.encode()]),
+        score_unit=np.array([unit.encode(), b"1"]),
+        higher_is_better=np.array([higher, True], np.int8),
+        scores=np.stack([values, values / 2], axis=2),
+    )
+
+
+def test_the_worst_node_has_the_highest_perplexity_and_goals_are_reached_from_above(tmp_path):
+    path = run(tmp_path, "heal", 1, QUIET, task__goals=[12.0, 5.0])
+    record = read_record(path)
+    columns = ["perplexity", "perplexity_std", "perplexity_max", "perplexity_settled"]
+    assert set(columns) < set(record.series) and "accuracy" not in record.series
+    assert final_score(record) == 8 and record.series["half"].iloc[-1] == 4
+    assert cycles_to(record, 12) == 3 and np.isnan(cycles_to(record, 5))
+    row = analysis.runs(path).iloc[0]
+    assert (row["perplexity"], row["cycles_to_12"]) == (8, 3) and "accuracy" not in row
+    assert analysis.nodes(path)["perplexity"].shape == (CYCLES, NODES)
+
+
+def test_a_perplexity_that_rises_after_a_fault_is_a_loss(tmp_path):
+    for seed in (1, 2, 3):
+        for name in ("federated", "heal"):
+            run(tmp_path, name, seed, QUIET)
+        run(tmp_path, "heal", seed, (*QUIET[:2], 21, 15, 9, 8 + 0.01 * seed), crash=True)
+        run(tmp_path, "federated", seed, (*QUIET[:2], 30, 30, 30, 30 + seed), crash=True)
+    (task,) = split_tasks([read_record(path) for path in sorted(tmp_path.iterdir())])
+    cells = {(cell.variant, cell.scenario): cell for cell in matrix(task)}
+    assert cells["heal", WORDS].verdict == UNHARMED and cells["federated", WORDS].verdict == FAILS
+    assert cells["federated", WORDS].loss == pytest.approx(24)
+    # Without the fault, the perplexity is 32 between cycle 1 (40) and 2 (20), at 1.4 of 6 cycles.
+    assert cells["federated", WORDS].goodput == pytest.approx(1.4 / 6)
+    (sentence,) = sentences(task, list(cells.values()))
+    assert str(sentence) == (
+        "After the death of all hubs (all hubs crash at 3): heal survives unharmed: final "
+        "perplexity 8.020 [7.995, 8.045], no difference from the fault-free runs found (0.020 above "
+        "on average, 0.029 or more would be detected, n=3); back within 0.080 after 2 cycles. Does "
+        "not survive: federated (32.000 [29.516, 34.484], 24.000 worse, never back)."
+    )
+
+
+def test_a_run_has_recovered_when_its_perplexity_has_fallen_again(tmp_path):
+    quiet = read_record(run(tmp_path, "heal", 1, QUIET))
+    hit = read_record(run(tmp_path, "heal", 1, (*QUIET[:2], 25, 14, 9, 8), crash=True))
+    (one,) = recoveries(hit, quiet)
+    assert (one.score_cycles, one.score_gap, one.score_drop) == (2, 13, 5)
+
+
+def test_models_that_diverge_only_with_the_fault_do_not_survive(tmp_path):
+    for seed in (1, 2, 3):
+        run(tmp_path, "heal", seed, QUIET)
+        run(tmp_path, "heal", seed, (*QUIET[:5], np.inf if seed == 1 else 8), crash=True)
+        run(tmp_path, "gaia", seed, (*QUIET[:5], np.inf))
+        run(tmp_path, "gaia", seed, (*QUIET[:5], np.inf), crash=True)
+    (task,) = split_tasks([read_record(path) for path in sorted(tmp_path.iterdir())])
+    heal, gaia = (cell for cell in matrix(task) if cell.scenario == WORDS)
+    assert (heal.verdict, gaia.verdict) == (FAILS, HAD_LITTLE)
+    (sentence,) = sentences(task, [heal])
+    assert "final perplexity infinite; models diverged in 1 of 3 runs" in sentence.text
+    assert main([str(tmp_path), "-o", str(tmp_path / "out"), "-q", "--no-figures"]) == 0
+    for name in ("answers", "runs", "score"):
+        text = (tmp_path / "out" / "tables" / f"{name}.csv").read_text()
+        assert ",inf," in text and (name == "answers" or "never" not in text)
+
+
+def test_figures_are_named_after_the_score_and_better_is_down(tmp_path):
+    paths = [run(tmp_path, "heal", 1, QUIET, score=("mae", "EUR", False))]
+    (task,) = split_tasks([read_record(path) for path in paths])
+    with house_style():
+        (over_cycles,) = survival(task.groups, looks_of(task.groups))
+        by_cost = list(costs(task.groups, looks_of(task.groups)))
+    (axes,) = over_cycles.figure.axes
+    assert (over_cycles.title, axes.get_ylabel()) == (
+        "Mae over cycles by fault",
+        "mae (EUR), logarithmic",
+    )
+    assert axes.get_ylim()[1] > 40
+    assert "Better is down and to the left." in by_cost[0].caption
+
+
+def test_the_score_on_the_samples_of_a_nodes_owners_is_shown(tmp_path):
+    path = run(tmp_path, "heal", 1, QUIET, second="own_perplexity", data__partition="natural")
+    (task,) = split_tasks([read_record(path)])
+    with house_style():
+        (picture,) = on_own_data(task.groups, looks_of(task.groups))
+    assert picture.title == "Perplexity on a node's own samples"
+    assert picture.figure.axes[0].get_lines()[0].get_ydata().tolist() == [one / 2 for one in QUIET]
+    (row,) = score_table(task.groups).rows()
+    assert row[-2] == "4.0000"
+
+
+def test_a_higher_error_is_a_regression(tmp_path, capsys):
+    for side, lift in (("a", 1.0), ("b", 1.02), ("c", 1.001)):
+        (tmp_path / side).mkdir()
+        for seed in (1, 2, 3):
+            means = tuple(lift * one + 0.001 * seed for one in QUIET)
+            run(tmp_path / side, "heal", seed, means, learner__threads=len(side) + ord(side))
+    compared = [str(tmp_path / side) for side in "abc"]
+    assert main(["compare", *compared[:2], "-q", "--ignore-time"]) == 3
+    printed = capsys.readouterr().out
+    assert "perplexity: 8.0020 -> 8.1620, +0.1600" in printed and "verdict: worse" in printed
+    assert main(["compare", *compared[1::-1], "-q", "--ignore-time"]) == 0
+    assert "verdict: better" in capsys.readouterr().out
+    assert main(["compare", *compared[::2], "-q", "--ignore-time"]) == 0
+    assert "verdict: no difference seen" in capsys.readouterr().out
+
+
+def test_runs_with_different_scores_are_never_averaged(tmp_path):
+    """Even if their configurations are equal, because a custom task was edited."""
+    scores = ("perplexity", "1", False), ("r2", "1", True)
+    for name, means in zip(scores, (QUIET, (0.1, 0.2, 0.3, 0.4, 0.5, 0.6)), strict=True):
+        run(tmp_path, "heal", 1, means, score=name)
+    write(tmp_path / "accuracy.h5", config(run__seed=1), scenario=WORDS)
+    assert main([str(tmp_path), "-o", str(tmp_path / "out"), "-q", "--no-figures"]) == 0
+    tables = tmp_path / "out" / "tables"
+    assert [len((tables / f"{name}.csv").read_text().splitlines()) for name in ("accuracy", "score", "score-2")] == [2, 2, 2]  # fmt: skip
+    assert "## Final r2" in "".join(
+        (tables / f"{name}.md").read_text() for name in ("score", "score-2")
+    )
+    header = (tables / "runs.csv").read_text().splitlines()[0].split(",")
+    assert {"accuracy", "perplexity", "r2"} < set(header)
+    found = analysis.load(tmp_path / "accuracy.h5")
+    assert "accuracy" in found and "perplexity" not in found
+
+
+def test_exported_columns_have_the_names_of_the_scores(tmp_path):
+    path = run(tmp_path, "heal", 1, QUIET, score=("seconds", "s", False))
+    table = series(read_record(path))
+    # `seconds` is the duration of a cycle.
+    assert table["score_seconds"].tolist() == list(QUIET) and table["seconds"].iloc[0] < 1
+    written, _ = export([path], tmp_path / "out")
+    assert "score_seconds_max" in written[0].read_text().splitlines()[0]
+
+
+def test_the_table_of_a_suite_shows_the_score_and_the_goals_of_its_task():
+    figures = {"perplexity_mean": [8.0, 9.0], "cycles_to_12": [3.0], "accuracy_mean": [0.5]}
+    text = table(
+        [
+            Row("text", 2, 0, 0, 0, figures, "perplexity", ("12",)),
+            Row("digits", 2, 0, 0, 0, figures),
+        ]
+    )
+    first, second = text.split("\n\n")
+    assert first.split()[:3] == ["runs", "perplexity", "12"] and "8.5000 +- 0.7071 3(1)" in first
+    assert "cycles until perplexity is 12, models" in first and "accuracy" not in first
+    assert second.split()[:3] == ["runs", "accuracy", "0.85"] and "perplexity" not in second

@@ -1,0 +1,143 @@
+"""Trackers get the scores of each cycle, contact nobody by default, and never harm a run."""
+
+from __future__ import annotations
+
+import importlib.util
+import json
+
+import h5py
+import numpy as np
+import pytest
+from launch import healmpi, healmpi_mpi, sets
+
+from healmpi.config import Config
+from healmpi.hosting.end_of_cycle import Progress
+from healmpi.launch import trackers
+from healmpi.settings import UsageError
+
+STAND_IN = """
+import json, os, sys, threading
+seen = open(os.environ["SEEN"], "w")
+
+class Run:
+    def log(self, values, step):
+        if step == {fails_in}:
+            raise ValueError("the server is full")
+        print(json.dumps([step, values]), file=seen, flush=True)
+    def finish(self):
+        if {hangs}:
+            threading.Event().wait()
+
+def init(**options):
+    print(json.dumps([options, dict(os.environ)]), file=seen, flush=True)
+    print("a greeting")
+    return Run()
+"""
+"""A stand-in for the package wandb, which writes down how it is used."""
+
+RUN = sets("data.dataset=synthetic", "run.nodes=4", "run.cycles=3")
+
+
+@pytest.fixture
+def wandb(tmp_path, monkeypatch):
+    """Install the stand-in. Returns a function that reads what it has written."""
+
+    def install(fails_in: int = 0, hangs: bool = False):
+        (tmp_path / "wandb.py").write_text(STAND_IN.format(fails_in=fails_in, hangs=hangs))
+        monkeypatch.setenv("PYTHONPATH", str(tmp_path))
+        monkeypatch.setenv("SEEN", str(tmp_path / "seen"))
+        for name in trackers.SERVERS_OF_WANDB:
+            monkeypatch.delenv(name, raising=False)
+        return lambda: [json.loads(line) for line in (tmp_path / "seen").read_text().splitlines()]
+
+    return install
+
+
+def follow(folder, cycles: int = 3) -> list[int]:
+    """Follow a run without nodes. Returns the cycles of which the progress bar has heard."""
+    config, heard = Config.load(None, ["results.trackers=wandb"]).resolve(), []
+    with trackers.following(
+        config, folder / "a.h5", "0123456789", lambda state: heard.append(state.cycle)
+    ) as watch:
+        for cycle in range(cycles + 1):  # cycle 0 is one of warm-up
+            watch(Progress(cycle, 8, 2, 0.5 if cycle != 2 else float("nan")))
+    return heard
+
+
+def test_a_tracker_gets_each_cycle_and_is_offline(tmp_path, wandb, capfd):
+    read = wandb()
+    assert follow(tmp_path) == [0, 1, 2, 3]
+    (options, environment), *values = read()
+    assert options["name"] == "a" and options["dir"] == str(tmp_path)
+    assert options["config"]["run.nodes"] == 8
+    assert environment["WANDB_MODE"] == "offline"
+    assert environment["WANDB_ERROR_REPORTING"] == "false"
+    nodes = {"live": 8, "hubs": 2}
+    scored = nodes | {"accuracy": 0.5}
+    assert values == [[1, scored], [2, nodes], [3, scored]]
+    assert "greeting" not in "".join(capfd.readouterr())
+
+
+def test_variables_of_the_user_take_precedence(tmp_path, wandb, monkeypatch):
+    read = wandb()
+    monkeypatch.setenv("WANDB_BASE_URL", "https://wandb.example")
+    monkeypatch.setenv("WANDB_ERROR_REPORTING", "true")
+    follow(tmp_path)
+    environment = read()[0][1]
+    assert "WANDB_MODE" not in environment and environment["WANDB_ERROR_REPORTING"] == "true"
+
+
+def test_a_tracker_that_fails_is_reported_once(tmp_path, wandb, capfd):
+    read = wandb(fails_in=2)
+    assert follow(tmp_path, 5) == [0, 1, 2, 3, 4, 5]
+    assert len(read()) == 2
+    errors = capfd.readouterr().err
+    reason = "wandb gets no more values, since it has failed (ValueError: the server is full)"
+    assert errors.count(reason) == errors.count("note") == 1
+
+
+def test_a_tracker_that_hangs_does_not_hold_up_the_run(tmp_path, wandb, capfd, monkeypatch):
+    wandb(hangs=True)
+    monkeypatch.setattr(trackers, "END_S", 3.0)
+    # More than fits into a pipe that nobody reads.
+    assert len(follow(tmp_path, 3000)) == 3001
+    assert "the trackers were ended, since they have not finished" in capfd.readouterr().err
+
+
+def test_a_missing_package_is_reported_before_the_run(monkeypatch):
+    monkeypatch.setattr(importlib.util, "find_spec", lambda name: None)
+    config = Config.load(None, ["results.trackers=mlflow"]).resolve()
+    with pytest.raises(UsageError, match=r"pip install -e '\.\[mlflow\]'"):
+        trackers.check(config)
+
+
+@pytest.mark.mpi
+def test_a_run_on_three_ranks_has_one_tracker_and_the_same_bits(tmp_path, wandb):
+    read = wandb()
+    given = {"PYTHONPATH": str(tmp_path), "SEEN": str(tmp_path / "seen")}
+    tracked = [*RUN, *sets("results.trackers=wandb"), "-o", "a.h5"]
+    done = healmpi_mpi("mpich", 3, "run", *tracked, cwd=tmp_path, **given)
+    assert done.code == 0 and "has failed" not in done.err, done
+    assert healmpi("run", *RUN, "-o", "b.h5", cwd=tmp_path).code == 0
+    with h5py.File(tmp_path / "a.h5") as one, h5py.File(tmp_path / "b.h5") as other:
+        name = "cycles/model_crc32"
+        assert np.array_equal(one[name][:], other[name][:])
+        means = one["cycles/accuracy"][:].mean(1)
+    found = [values["accuracy"] for _, values in read()[1:]]
+    assert found == pytest.approx(means.tolist())
+
+
+def test_tensorboard_reads_the_scores(tmp_path):
+    pytest.importorskip("tensorboard")
+    done = healmpi("run", *RUN, *sets("results.trackers=tensorboard"), "-o", "a.h5", cwd=tmp_path)
+    assert done.code == 0, done
+    from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
+
+    (folder,) = (tmp_path / "runs").iterdir()
+    reader = EventAccumulator(str(folder))
+    reader.Reload()
+    with h5py.File(tmp_path / "a.h5") as file:
+        means = file["cycles/accuracy"][:].mean(1)
+    found = reader.Scalars("accuracy/accuracy")
+    assert [one.step for one in found] == [1, 2, 3]
+    assert [one.value for one in found] == pytest.approx(means.tolist())
