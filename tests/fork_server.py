@@ -36,8 +36,15 @@ def client() -> None:
         [b"fork " + wanted.encode()], [(_socket.SOL_SOCKET, _socket.SCM_RIGHTS, numbers)]
     )
     forked = int.from_bytes(server.recv(4), sys.byteorder)
+
+    def forward(number: int, frame: object) -> None:
+        try:
+            os.kill(forked, number)
+        except ProcessLookupError:
+            pass  # it has just ended, and its exit code is on the way
+
     for number in (_signal.SIGHUP, _signal.SIGINT, _signal.SIGTERM):
-        _signal.signal(number, lambda number, frame: os.kill(forked, number))
+        _signal.signal(number, forward)
     answer = server.recv(4)
     if not answer:
         sys.exit("tests/fork_server.py: the server has ended")
