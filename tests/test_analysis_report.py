@@ -832,6 +832,9 @@ def test_the_packages_install_alone_and_together(tmp_path):
     }
     with zipfile.ZipFile(both) as wheel:
         assert shipped < set(wheel.namelist()) and "healmpi/__main__.py" in wheel.namelist()
+    with zipfile.ZipFile(analysis) as wheel:
+        assert shipped < set(wheel.namelist())
+        assert not [name for name in wheel.namelist() if name.startswith("healmpi/")]
 
     command(sys.executable, "-m", "venv", "--without-pip", place)
     (site,) = place.glob("lib/python*/site-packages")
@@ -847,6 +850,7 @@ def test_the_packages_install_alone_and_together(tmp_path):
     command(report, path, "-o", tmp_path / "report", "--no-figures")
     assert (tmp_path / "report" / "index.html").exists()
     assert "Published and measured" in command(report, "published", path)
+    command(*pip, "--python", place / "bin" / "python", "uninstall", "--yes", "healmpi-analysis")
     for later in (both, analysis):
         command(*install, "--force-reinstall", later)
         assert "no difference seen" in command(report, "compare", path, path)

@@ -38,7 +38,7 @@ LAYERS = [
     {"settings", "randomness", "tables"},
     {"__init__", "earlier"},
 ]
-# Modules of healmpi/results that the analysis package uses through its link to this folder.
+# Modules of healmpi/results that the analysis package uses.
 SHARED = {f"healmpi.results.{name}" for name in ("schema", "integrity", "reader", "part_integrity", "parts", "scores")}  # fmt: skip
 
 # library -> folders and files that may import it

@@ -14,13 +14,15 @@
     verdict         decides on VALID or INVALID, computes figures of merit
     info            `healmpi info`
     verify          `healmpi verify`
+    scores          names, units and goals of the scores of a task
+    final_models    reads the models that a run has stored
     bench_file      files of `healmpi bench`
 
 Only this package imports h5py. It imports neither torch nor MPI.
 
-The analysis package contains a link to this folder, so that it reads results where healmpi is not
-installed. It uses the first five modules. They import each other relatively, and nothing else of
-healmpi.
+The analysis loads this folder as `healmpi_analysis.results`, so that it reads results where healmpi
+is not installed. It uses `scores` and the first five modules. They import each other relatively, and
+nothing else of healmpi.
 """
 
 from __future__ import annotations
