@@ -5,11 +5,11 @@
     reader          opens results files, and checks whether they match their schema version
     part_integrity  finds how much of a rank's part is undamaged
     parts           reads the parts of a run
-    folder          names and lock of OUT.h5.parts, and when its files are deleted
+    folder          names, locks and deletes the files in OUT.h5.parts
     preflight       checks before the run whether OUT can be written
     rows            data that a rank passes to the writer, cycle by cycle
     writer          writes the part of a rank
-    merge           merges the parts to OUT
+    merge           merges the parts into OUT
     merged_file     writes the contents of OUT
     verdict         decides on VALID or INVALID, computes figures of merit
     info            `healmpi info`
@@ -20,9 +20,9 @@
 
 Only this package imports h5py. It imports neither torch nor MPI.
 
-The analysis loads this folder as `healmpi_analysis.results`, so that it reads results where healmpi
-is not installed. It uses `scores` and the first five modules. They import each other relatively, and
-nothing else of healmpi.
+The analysis loads this folder as `healmpi_analysis.results`, so that it can read results where
+healmpi is not installed. It uses `scores` and the first five modules. These use relative imports
+and import nothing else from healmpi.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ class TooManyOpen(Unreachable):
 
 
 def printable(text: str | bytes, most: int | None = 300) -> str:
-    """A text of a file on one line, without padding, limited to `most` characters.
+    """Make text from a file safe to print: one line, no padding, at most `most` characters.
 
     Invalid UTF-8 and characters that control a terminal, such as line ends and direction marks, are
     escaped.
@@ -77,7 +77,7 @@ def printable(text: str | bytes, most: int | None = 300) -> str:
 def _shown(character: str) -> str:
     """Escape invisible characters.
 
-    Also surrogates, which h5py and JSON use for invalid UTF-8 and which cannot be written.
+    This includes surrogates, which h5py and JSON use for invalid UTF-8 and which cannot be encoded.
     """
     hidden = unicodedata.category(character) in ("Cc", "Cf", "Cs", "Zl", "Zp")
     return character.encode("unicode_escape").decode() if hidden else character

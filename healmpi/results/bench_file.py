@@ -72,7 +72,7 @@ def _longest(column: np.ndarray) -> int:
 
 
 def read(path: Path) -> BenchFile:
-    """Raise ResultsError if it is not a file of `healmpi bench`."""
+    """Read a file of `healmpi bench`. Raises ResultsError if the file is anything else."""
     if not path.exists():
         raise ResultsError(f"{path} does not exist")
     file, longest = open_unchecked(path)
@@ -81,7 +81,10 @@ def read(path: Path) -> BenchFile:
 
 
 def _read(path: Path, file: h5py.File, longest: int) -> BenchFile:
-    """The contents of an open file. longest: see `open_unchecked`."""
+    """The contents of an open file.
+
+    - longest: size of its longest text, from `open_unchecked`
+    """
     if root_text(file, "format") != FORMAT:
         raise ResultsError(
             f"{path} was not written by `healmpi bench` (its attribute format is not {FORMAT!r})"

@@ -17,9 +17,9 @@ class FinalModel(NamedTuple):
     """A final model.
 
     - vector: float32 [size]
-    - origin: whose model it is, for people
-    - identity: that of the run
-    - folder: where the custom files of the run were; None: it had none
+    - origin: whose model it is, in words
+    - identity: identity of the run
+    - folder: the folder that held the run's custom files; None: it had none
     """
 
     vector: np.ndarray

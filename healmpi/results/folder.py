@@ -5,8 +5,8 @@
     checkpoint.json         lists the valid states
     lock                    locked with flock by the running process; contains its pid and host
 
-OUT.h5.journal contains the events that nodes received in real time (realtime/journal.py). It is kept
-after the run.
+OUT.h5.journal contains the events that nodes received in a real-time run (realtime/journal.py). It
+is kept after the run.
 
 Other modules get these names from here. On file systems without locks, which are common on
 clusters, runs are not protected from each other.
@@ -31,7 +31,7 @@ from healmpi.results.schema import PART_FILES
 from healmpi.settings import UsageError
 
 LONGEST_WAIT_S = 60.0
-"""Longest wait for another run that creates or deletes its folder. This takes milliseconds."""
+"""Longest wait for another run to create or delete its folder. That takes milliseconds."""
 
 BUFFER_BYTES = 2**18
 """Size of the write buffer."""
@@ -78,7 +78,7 @@ class PartsFolder:
 
     @property
     def temporary(self) -> Path:
-        """The file that becomes OUT by renaming.
+        """The temporary file that is renamed to OUT.
 
         It is next to OUT, so it is on the same file system.
         """
@@ -101,7 +101,7 @@ class PartsFolder:
         return part_files(self.path)
 
     def state(self, step: int, rank: int) -> Path:
-        """The state file of a rank. step: number of cycles since the start, warm-up included."""
+        """The state file of a rank after `step` cycles, warm-up included."""
         return self.path / f"state-{step}-rank-{rank:05d}"
 
     def states(self) -> list[State]:
@@ -136,8 +136,8 @@ class PartsFolder:
     def remove(self) -> None:
         """Delete all files of a run, and the folder if it is then empty. Raises OSError.
 
-        Anything with the name of such a file is deleted, folders included. Of a symbolic link only
-        the link itself is deleted, also if it is in the place of the folder.
+        Anything with the name of such a file is deleted, folders included. Symbolic links are
+        deleted but not followed, even if the folder itself is a link.
         """
         if self.path.is_symlink():
             self.path.unlink()
@@ -162,7 +162,7 @@ class PartsFolder:
     def alone(self) -> Iterator[None]:
         """Context manager: keep other runs from creating or deleting the folder of OUT.
 
-        Raises UsageError if another process holds the lock for very long.
+        Raises UsageError if another process holds the lock for longer than LONGEST_WAIT_S.
         """
         with contextlib.ExitStack() as undo:
             with contextlib.suppress(OSError):  # a file system without locks
@@ -172,7 +172,7 @@ class PartsFolder:
             yield
 
     def _wait_for(self, place: int) -> None:
-        """Raise OSError on file systems without locks."""
+        """Wait for the lock on the open folder `place`. Raises OSError if locks are unsupported."""
         deadline = time.monotonic() + LONGEST_WAIT_S
         while True:
             try:
@@ -197,7 +197,7 @@ class PartsFolder:
     def hold(self, force: bool = False) -> IO[str]:
         """Lock the folder until the returned file is closed or this process ends.
 
-        - force: delete anything else that is in the place of the lock file
+        - force: if the lock file is a link, a folder or a special file, delete it first
 
         Raises UsageError if another run holds the lock, or if the lock file cannot be written.
         """
@@ -216,7 +216,7 @@ class PartsFolder:
             return lock
 
     def _open_lock(self, flags: int) -> IO[str]:
-        """Raise OSError if the lock file does not exist or is not a regular file."""
+        """Open the lock file. Raises OSError if it does not exist or is not a regular file."""
         number = os.open(self.lock, flags | OWN_FILE, 0o666)
         if not _is_own_file(os.fstat(number)):
             os.close(number)
@@ -224,7 +224,10 @@ class PartsFolder:
         return os.fdopen(number, "r+" if flags & os.O_RDWR else "r")
 
     def _lock(self, lock: IO[str], how: int) -> None:
-        """Raise UsageError if another process holds the lock, and OSError if there are no locks."""
+        """Take the lock.
+
+        Raises UsageError if another process holds it, and OSError on file systems without locks.
+        """
         for last in (False, False, False, True):
             try:
                 return fcntl.flock(lock, how | fcntl.LOCK_NB)
@@ -233,11 +236,11 @@ class PartsFolder:
                     raise UsageError(
                         "OUT.h5", str(self.out), f"a run is writing there ({lock.read()})"
                     ) from None
-            time.sleep(0.05)  # the other process may only have checked for a running run
+            time.sleep(0.05)  # the holder may only be checking whether a run is active
 
 
 def _is_own_file(found: os.stat_result) -> bool:
-    """Whether it is a regular file with only one name."""
+    """Whether the file is a regular file without further hard links."""
     return stat.S_ISREG(found.st_mode) and found.st_nlink <= 1
 
 
@@ -264,7 +267,7 @@ def refusing(out: Path) -> Iterator[None]:
 
 
 def write_whole(path: Path, data: bytes | Iterable[bytes | memoryview]) -> None:
-    """Write a complete file or none, even if the power fails.
+    """Write a file atomically: completely or not at all, even if the power fails.
 
     - data: the contents, or pieces of them
 

@@ -1,7 +1,7 @@
 """Describes a results file for people who do not know the run (`healmpi info`).
 
-Verdict and figures of merit are those that were stored in the file. `verdict.judge` and
-`verdict.summarise` recompute them. Files of all versions 1.x can be read.
+The verdict and the figures of merit are read from the file; `verdict.conclude` recomputes them.
+Files of any schema version 1.x can be read.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ SHOWN_FAULTS = 8
 SHOWN_REASONS = 10
 
 LONGEST_LINE = 4000
-"""Largest number of characters of a line."""
+"""Maximum number of characters in a line."""
 
 _INDEX_BYTES = 2**24
 """Largest checkpoint index that is read for an error message."""
@@ -61,7 +61,7 @@ def conclusion(path: Path, *, verify: bool = True) -> tuple[list[str], list[Figu
 
 
 def ending(path: Path, *, new: bool = False) -> tuple[str, tuple[list[str], list[FigureOfMerit]]]:
-    """The summary without verdict and figures of merit, and these as returned by `conclusion`.
+    """Return the summary without verdict and figures of merit, and the result of `conclusion`.
 
     - new: whether this process has just written the file, which then needs no check
 
@@ -175,7 +175,7 @@ def _what_to_do(path: Path) -> str:
 
 
 def _saved_cycle(folder: PartsFolder) -> tuple[int, int] | None:
-    """The cycle of the checkpoint and the number of cycles of the run; None if there is none.
+    """The cycle of the checkpoint and the run's number of cycles; None without a checkpoint.
 
     Only for messages: hosting/checkpoint.py checks the index before a run resumes from it.
     """
@@ -215,7 +215,7 @@ def _heading(file: h5py.File) -> list[str]:
 
 
 def _data(file: h5py.File) -> list[str]:
-    """What was read as data set, and a baseline. Older versions do not record them."""
+    """Describe the data set and its majority-class baseline. Older versions record neither."""
     facts = _facts(file["provenance"])
     lines = [f"data: {facts['data_read']}"] if facts.get("data_read") else []
     if "majority_accuracy" in facts:
@@ -231,7 +231,7 @@ def _algorithm(table: dict[str, Any]) -> str:
 
 
 def _chosen(table: dict[str, Any], section: str, name: str = "name") -> str:
-    """What a section names: the custom class, else the `name`."""
+    """The custom class that a section names, or else the value of its option `name`."""
     values = table.get(section, {})
     return values.get("factory") or values.get(name, "?")
 
@@ -243,7 +243,7 @@ _SHOWN = (
     ("topology", "name"),
     ("rule", "name"),
 )
-"""Options that the heading shows, and that therefore are not listed as differences."""
+"""Options that the heading shows. They are not listed again as differences."""
 
 
 def _differences(file: h5py.File) -> list[str]:
@@ -314,7 +314,7 @@ def _figure_lines(file: h5py.File) -> list[str]:
 def _score_lines(file: h5py.File) -> list[str]:
     """Main score of live nodes, and numbers of live nodes and hubs.
 
-    Shows evaluated cycles at equal distances; if none was evaluated, any cycles.
+    Shows evenly spaced cycles, chosen from the evaluated ones if there are any.
     """
     group = file["cycles"]
     count = group["cycle"].shape[0]
@@ -376,7 +376,10 @@ def _fault_lines(file: h5py.File) -> list[str]:
 
 
 def _fault_line(cycle: int, hits: bool, kind: str, detail: str, number: int) -> str:
-    """hits: whether nodes were hit. If not, the row is a remark about the plan."""
+    """Describe the faults of one kind in one cycle.
+
+    - hits: whether nodes were hit; if not, the line is a remark about the fault plan
+    """
     if hits:
         what = f"{kind} of {_count(number, 'node')}{f' ({detail})' if detail else ''}"
     else:

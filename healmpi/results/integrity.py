@@ -37,7 +37,7 @@ DIGEST, ROOT_DIGEST = "sha256", "root_sha256"
 CHANGED = "does not have the SHA-256 that was written with it"
 
 BLOCK_BYTES = 16 * 1024 * 1024
-"""Size of the data that are in memory at a time."""
+"""Amount of data that is held in memory at a time."""
 
 MOST_OBJECTS, DEEPEST, MOST_ATTRIBUTES, MOST_TEXTS = 10_000, 8, 1_000, 1_000
 """Limits: objects in a file; depth of groups; attributes of an object; texts in a list."""
@@ -47,7 +47,7 @@ LONGEST_ATTRIBUTE_BYTES = 64 * 1024 * 1024
 LONGEST_TEXTS_BYTES = 256 * 1024 * 1024
 """Largest size of all variable-length texts in the attributes of an object.
 
-All texts are counted with the length of the longest one in the file, since all can refer to it.
+Each text counts as if it were the longest one in the file, since all of them can refer to that one.
 """
 
 LONGEST_TEXT_BYTES = 1024
@@ -59,11 +59,11 @@ _TEXT = np.dtype([("length", "<u4"), ("place", "<u8"), ("number", "<u4")])
 TEXTS_AT_ONCE = 1024 * 1024
 
 LARGEST_CHUNK_BYTES, LARGEST_BLIND_BYTES = 16 * 1024 * 1024, 1024 * 1024
-"""HDF5 loads whole chunks into memory.
+"""Largest chunk that is accepted, and largest chunk that is decompressed without a check.
 
-A compressed chunk can become up to 1032 times as large as on disk. So chunks larger than the second
-number are checked before HDF5 reads them. Up to schema 1.1 each model was a single compressed
-chunk.
+HDF5 loads whole chunks into memory, and a compressed chunk can expand to 1032 times its size on
+disk. Chunks above the second limit are therefore checked before HDF5 reads them. Up to schema 1.1
+each model is a single compressed chunk.
 """
 
 COMPRESSION_LIMIT = 1100
@@ -106,7 +106,7 @@ class Wrong(ValueError):
 def damage_of(path: Path, table: str = "/") -> Iterator[None]:
     """Context manager: convert errors of checks and of h5py to Damage.
 
-    - table: what is read
+    - table: path of the object that is being read
     """
     try:
         yield
@@ -119,7 +119,7 @@ def damage_of(path: Path, table: str = "/") -> Iterator[None]:
 # Texts of variable length.
 
 START = b"GCOL\x01"
-"""Start of a global heap, in which HDF5 stores texts. It ignores the three bytes after it.
+"""Start of a global heap, in which HDF5 stores texts. HDF5 ignores the next three bytes.
 
 Heaps have no checksum, and HDF5 up to version 2.0 enters an infinite loop if an object has the size
 0. The layout is that of the HDF5 file format specification, III.E.
@@ -134,7 +134,7 @@ SIZES_AT = {0: 13, 1: 13, 2: 9, 3: 9}
 """Position of the size of offsets and lengths in a superblock of each version (II.A)."""
 
 LONGEST_HEAP_TEXT = 16 * 1024 * 1024
-"""Largest size of an object in bytes. healmpi writes much smaller ones."""
+"""Largest size of an object in a heap, in bytes. healmpi writes much smaller ones."""
 
 
 def check_heaps(path: Path) -> int:
@@ -165,7 +165,7 @@ def check_heaps(path: Path) -> int:
 
 
 class _Walk:
-    """Reads the collections of a file object by object.
+    """Walks through the heap collections of a file, object by object.
 
     - longest: size of the longest object so far, in bytes
     """
@@ -208,10 +208,10 @@ class _Walk:
 
 @dataclass(slots=True)
 class Written:
-    """What the process that writes a table knows of it, so that `seal` does not read it again.
+    """The digest and attributes of a table just written, so that `seal` need not read them back.
 
     - sha256: see `digest`; empty: it is not known
-    - attributes: all of them, as `value_text` returns them; None: they are not known
+    - attributes: all attributes, as `value_text` returns them; None: they are not known
     """
 
     sha256: str = ""
@@ -422,12 +422,12 @@ def check_plain(one: h5py.Group | h5py.Dataset, longest: int, file_bytes: int) -
 
 
 def is_text(table: h5py.Dataset) -> bool:
-    """Whether it contains variable-length texts, as merged files do since schema 1.4."""
+    """Whether the table has variable-length texts, as in merged files since schema 1.4."""
     return table.dtype.hasobject and h5py.check_string_dtype(table.dtype) is not None
 
 
 def _check_texts(table: h5py.Dataset, layout: int) -> None:
-    """Check the length of texts, since HDF5 allocates that much memory before it looks for them."""
+    """Check the claimed lengths of texts: HDF5 allocates that much memory before reading them."""
     if layout != h5d.CONTIGUOUS:
         raise ValueError("its texts are not contiguous, as healmpi writes them")
     place = table.id.get_offset()
@@ -518,7 +518,7 @@ def _check_inflated(
 
 
 def begin(data: h5py.Dataset | np.ndarray) -> Any:
-    """Start the SHA-256 of a dataset with its type and shape. Then add its data in C order."""
+    """Start a dataset's SHA-256 with its type and shape. The caller adds the data in C order."""
     return hashlib.sha256(f"{_type(data)} {shape_text(data.shape)}\n".encode())
 
 
@@ -541,7 +541,7 @@ def digest(data: h5py.Dataset | np.ndarray) -> str:
 class Passed:
     """Computes the SHA-256 of a table while the caller reads it, so that it is read only once.
 
-    - worker: the thread that computes it
+    - worker: the thread that computes the digest
     """
 
     def __init__(self, table: h5py.Dataset, worker: Executor):
@@ -550,7 +550,7 @@ class Passed:
         self._last: Future | None = None
 
     def add(self, start: int, block: np.ndarray) -> None:
-        """Add rows from row `start` on. Rows out of order are ignored.
+        """Add a block that begins at row `start`. Rows out of order are ignored.
 
         Waits until the previous rows are processed, to limit memory.
         """
@@ -577,7 +577,7 @@ def blocks(dataset: h5py.Dataset, start: tuple[int, ...] = ()) -> Iterator[np.nd
 
     Blocks consist of whole chunks if possible.
 
-    - start: indices on the first axes
+    - start: fixed indices on the leading axes; only that slice is read
     """
     axis, shape = len(start), dataset.shape
     if dataset.ndim == 0:
@@ -598,7 +598,7 @@ def blocks(dataset: h5py.Dataset, start: tuple[int, ...] = ()) -> Iterator[np.nd
 
 
 def _names(found: Mapping[str, Any]) -> Names:
-    """Object addresses and their paths. HDF5 would search the whole file for a path."""
+    """Map object addresses to paths. HDF5 would search the whole file to find each path."""
     return {h5py.h5o.get_info(one.id).addr: path for path, one in found.items()}
 
 
@@ -632,7 +632,7 @@ _NOT_IN_ROOT = (DIGEST.encode(), ROOT_DIGEST.encode())
 
 
 def attribute_of(one: h5py.Group | h5py.Dataset, name: bytes) -> Any:
-    """The same as `one.attrs[name]`, for a single text or number in a third of the time."""
+    """Like `one.attrs[name]`, but three times as fast for a single text or number."""
     attribute = h5a.open(one.id, name)
     kind = attribute.get_type()
     if attribute.shape != () or not isinstance(kind, _PLAIN_TYPES):
@@ -647,7 +647,7 @@ def attribute_of(one: h5py.Group | h5py.Dataset, name: bytes) -> Any:
 
 
 def set_attributes(one: h5py.Group | h5py.Dataset, values: Mapping[str, Any]) -> None:
-    """The same as `one.attrs.update(values)`, in a third of the time."""
+    """Like `one.attrs.update(values)`, but three times as fast."""
     for name, value in values.items():
         if h5a.exists(one.id, name.encode()):
             h5a.delete(one.id, name.encode())
@@ -711,7 +711,7 @@ def _text(value: Any) -> str:
 
 
 def is_utf8(text: str | bytes) -> bool:
-    """Whether a text from h5py is UTF-8. Other bytes become a text that cannot be encoded."""
+    """Whether a text from h5py is valid UTF-8. h5py decodes invalid bytes to surrogates."""
     try:
         text.encode() if isinstance(text, str) else text.decode()
     except UnicodeError:
@@ -720,7 +720,7 @@ def is_utf8(text: str | bytes) -> bool:
 
 
 def storable(value: Any) -> Any:
-    r"""The value as an attribute can store it.
+    r"""Convert a value so that an attribute can store it.
 
     File names can contain bytes that are not UTF-8. They are written as \x.. sequences.
     """
@@ -734,7 +734,7 @@ def storable(value: Any) -> Any:
 def table_of(text: str) -> dict[str, Any]:
     """Parse the JSON of a configuration.
 
-    Raises ValueError, also for NaN, infinity and repeated names, and RecursionError.
+    Raises ValueError or RecursionError. NaN, infinity and repeated names are errors.
     """
     table = json.loads(
         text, parse_constant=_no_number, parse_float=_finite, object_pairs_hook=_fields

@@ -111,9 +111,9 @@ def merge(
 
 
 FILLED_SHARE = 0.01
-"""Size of the merged file for nodes of missing parts, relative to its uncompressed size.
+"""Compressed size of the rows of nodes whose part is missing, relative to their raw size.
 
-These rows repeat the same value.
+These rows all hold the same value.
 """
 
 
@@ -168,7 +168,7 @@ def state_of_parts(out: Path) -> PartsState | None:
         return PartsState(identity_of(file), whole, ended)
 
 
-# Convert parts of a run that was killed under an earlier version.
+# Convert the parts of a killed run that an earlier version of healmpi wrote.
 
 BLOCK_ROWS = 64
 """Number of cycles that are in memory at a time."""
@@ -181,7 +181,7 @@ class _Kind(NamedTuple):
 
 @contextlib.contextmanager
 def _in_this_version(folder: PartsFolder, note: Callable[[str], None]) -> Iterator[PartsFolder]:
-    """Context manager: a temporary folder with the same parts in the current version.
+    """Context manager: a temporary folder with the parts converted to the current schema.
 
     - note: is called with a sentence for each damaged part
 

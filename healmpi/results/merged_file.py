@@ -1,4 +1,4 @@
-"""Writes the merged results file of a run from its parts, some cycles at a time.
+"""Writes the merged results file of a run from its parts, a block of cycles at a time.
 
 `Group` creates datasets as `schema.TABLES` declares them, with dimensions, units, chunks and
 compression.
@@ -139,7 +139,7 @@ def _write_ranks(group: Group, run: Run) -> None:
 
 
 def _own_facts(part: Part) -> dict[str, Any]:
-    """Facts about a rank that its part itself contains."""
+    """Facts about a rank that come from the attributes and row counts of its part."""
     return {
         "survivors_finished": int(part.attrs.get("survivors_finished", 0)),
         "first_node": part.first,
@@ -200,7 +200,7 @@ def _test_counts(run: Run) -> np.ndarray:
 def _fill_classes(
     table: h5py.Dataset, accuracy: h5py.Dataset, tested: np.ndarray, run: Run
 ) -> None:
-    """Accuracy by class: correct samples of all ranks' evaluated nodes, divided by all."""
+    """Write the accuracy by class: correct predictions / all predictions of the evaluated nodes."""
     if not table.size:
         return
     for start, stop in row_ranges([table]):
@@ -397,9 +397,9 @@ LARGE_BYTES = 64 * 1024
 """Datasets of this size and larger are compressed. Smaller ones are a single chunk."""
 
 BESIDE_TEXT_BYTES = 48
-"""Storage for a variable-length text in addition to its bytes.
+"""Storage overhead of a variable-length text.
 
-It consists of 16 for the reference, 16 for its header, up to 8 for alignment, and the unused rest
+It covers 16 bytes for the reference, 16 for the header, up to 8 for alignment, and the unused rest
 of a heap.
 """
 
@@ -411,7 +411,7 @@ class Group:
 
     Create the dimensions first, since they determine the lengths.
 
-    - written: gets what `integrity.seal` need not read of each table, by path
+    - written: collects the digest and attributes of each table, by path, for `integrity.seal`
     """
 
     def __init__(
@@ -468,7 +468,7 @@ class Group:
         return table
 
     def known(self, name: str) -> integrity.Written:
-        """What `seal` need not read of a table."""
+        """The entry of a table in `written`, created if necessary."""
         return self._written.setdefault(f"{self._h5.name}/{name}", integrity.Written())
 
     @staticmethod
@@ -533,8 +533,8 @@ def _texts(values: Sequence[str], column: Column) -> np.ndarray:
 def chunk_shape(shape: tuple[int, ...], item: int, most_rows: int) -> tuple[int, ...]:
     """The shape of a chunk of at most CHUNK_BYTES.
 
-    It consists of whole rows, a power of two of them. If a row is larger, the chunk is a part of
-    the row.
+    A chunk consists of whole rows, and their number is a power of two. If a single row is too
+    large, a chunk is a piece of a row.
     """
     bytes_of_row = max(1, int(np.prod(shape[1:])) * item)
     rows = max(1, min(shape[0], CHUNK_BYTES // bytes_of_row, most_rows))

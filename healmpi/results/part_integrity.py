@@ -3,14 +3,14 @@
 A chain of SHA-256 covers the start of the file, each flush, and the end.
 
     flushes       int64 [1 + flushes, 9], growing. A row holds the counts of `committed` after a
-                  flush, and the 32 bytes of its SHA-256 as four numbers. The first row is that of
-                  the start, with counts of 0
+                  flush, and the 32 bytes of its SHA-256 as four numbers. The first row describes
+                  the start; its counts are 0
     committed     int64 [9]: copy of the last valid row of `flushes`, written after everything else
                   is on disk
     end_sha256    text attribute of the root: SHA-256 of what is written at the end. A part is
                   finished only if it has this attribute and `finished`
 
-A digest is the SHA-256 of lines. Each ends with a newline. They are, in this order:
+Each digest is the SHA-256 of these lines, in this order. Every line ends with a newline.
 
     the start     attribute / NAME VALUE          each root attribute except END_ATTRIBUTES,
                                                   `finished` and `end_sha256`, by name
@@ -30,10 +30,10 @@ A digest is the SHA-256 of lines. Each ends with a newline. They are, in this or
 VALUE and DIGEST are defined in integrity.py. TYPE is numpy's dtype.str. WIDTH is the shape of a
 row: lengths joined by x, or `scalar`. Numbers are little-endian.
 
-A part counts up to its first damaged flush, as if the rank had been killed before it. Rows of
-`flushes` after the one in `committed` do not count: the rank was killed between the two writes, or
-the run was resumed from a checkpoint. If `committed` equals no row, it is damaged itself. Then the
-last row counts up to which the chain is correct.
+A part is used up to its first damaged flush, as if the rank had been killed before that flush. Rows
+of `flushes` after the one in `committed` are ignored: the rank was killed between the two writes,
+or the run was resumed from a checkpoint. If `committed` equals no row, `committed` itself is
+damaged. The part is then used as far as the chain is correct.
 
 Growing tables have no fletcher32 checksums. Each flush rewrites the last, partly filled chunk. If a
 SIGKILL interrupts this, the rows of earlier flushes are unchanged, but the checksum of the chunk
@@ -71,7 +71,7 @@ Found = Mapping[str, Any]
 """All objects of a part by path, as in PART_TABLES; the file itself is '/'."""
 
 Head = tuple[str, int, str]
-"""A growing table.
+"""Describes a growing table.
 
 The entries are its path, the index of its entry in COMMITTED, and its line in a digest without
 START and STOP.
@@ -86,7 +86,7 @@ def first_row(
 ) -> np.ndarray:
     """The first row of `flushes`, for the start: int64 [ROW].
 
-    - partition: digests of its datasets, by path
+    - partition: digests of the datasets in the group `partition`, by path
     - tables: the growing tables, see `growing`
     """
     leave_out = {*END_ATTRIBUTES, END_DIGEST, "finished"}
@@ -101,7 +101,7 @@ def first_row(
 
 
 def heads(tables: Mapping[str, h5py.Dataset]) -> list[Head]:
-    """For each growing table, what is the same in every flush."""
+    """The `Head` of each growing table, which is the same in every flush."""
     return [
         (name, COMMITTED.index(GROWING[name].in_parts), _table(name, table))
         for name, table in tables.items()
@@ -116,7 +116,7 @@ def next_row(
     - before: the previous row
     - counts: the counts of `committed` after the flush
     - tables: the growing tables, see `heads`
-    - rows: returns their rows
+    - rows: function that returns rows of these tables
     """
     found = hashlib.sha256(before[len(COMMITTED) :].tobytes())
     known = before.tolist()
@@ -185,14 +185,14 @@ def _row(counts: np.ndarray, found: Any) -> np.ndarray:
 
 
 def last_cycle(found: Found, cycles: int) -> int | None:
-    """The number of the last of the first `cycles` cycles; None if there are none."""
+    """The cycle number in row `cycles` - 1 of the part; None if `cycles` is 0."""
     return int(found["cycles/cycle"][cycles - 1]) if cycles else None
 
 
 def undamaged(found: Found, path: Path) -> tuple[np.ndarray, Damage | None]:
     """The last row of `flushes` up to which everything is undamaged.
 
-    Also returns what is wrong with the next one. Raises Damage if the start of the part is damaged.
+    Also returns the damage after that row, or None. Raises Damage if the part's start is damaged.
     """
     flushes, committed = found[FLUSHES], found["committed"][:]
     rows = flushes[: rows_there(flushes)]
@@ -216,7 +216,7 @@ def undamaged(found: Found, path: Path) -> tuple[np.ndarray, Damage | None]:
 
 
 def good_to(cycle: int | None) -> str:
-    """Up to which cycle a part is undamaged, in words."""
+    """Say in words up to which cycle a part is undamaged."""
     return "no cycle is good" if cycle is None else f"good to cycle {cycle}"
 
 
@@ -255,7 +255,7 @@ def _digests(found: Found, group: str) -> dict[str, str]:
 
 
 def check_end(found: Found, path: Path, last: np.ndarray) -> Damage | None:
-    """Check what was written at the end. Returns what is damaged."""
+    """Check what was written at the end. Returns the damage, or None."""
     try:
         file, models = found["/"], _digests(found, "models")
         holds = (

@@ -1,10 +1,10 @@
 """Reads the parts of a run: checks each of them, and finds their common cycles.
 
     check_part(path)         describes a good part, for `healmpi verify`
-    collect(paths)           the run to which these parts belong
+    collect(folder)          returns the run whose parts are in the folder
 
-A part counts up to its first damaged flush, see part_integrity.py. Digests only show changes since
-the file was written. So attributes, shapes and indices are checked before they are used. Contents
+A part is used up to its first damaged flush, see part_integrity.py. Digests only reveal changes
+since the file was written, so attributes, shapes and indices are also checked before use. Contents
 that healmpi never writes then lead to an error message instead of exhausted memory or a full disk.
 
 Parts of earlier versions have fewer tables, and before schema 1.5 no digests.
@@ -81,15 +81,15 @@ MOST_KINDS = 255
 class Part:
     """A readable part.
 
-    - attrs: attributes of the root as plain values, arrays as tuples; those of the end only if it
-      is undamaged
+    - attrs: attributes of the root as plain values, arrays as tuples; END_ATTRIBUTES are included
+      only if the part is finished
     - facts: facts about the rank
     - sources: SHA-256 of custom files
     - committed: number of valid rows for each entry of COMMITTED
     - last_cycle: number of the last valid cycle; None: there is none
     - finished: whether the part is complete and undamaged
-    - damage: what is wrong with the rest of the part, which then is unfinished
-    - alike: values that must be equal in all parts of a run, by their name for error messages
+    - damage: what is wrong with the rest of the part; a damaged part counts as unfinished
+    - alike: values that must be equal in all parts of a run, keyed by their name in error messages
     - written: whether a run is writing the part
     - file: the open file; None: it is opened when it is needed
     """
@@ -176,8 +176,8 @@ class _Apart(io.FileIO):
 def _open_growing(path: Path) -> h5py.File:
     """Open a part that a run may be writing.
 
-    HDF5 keeps its index of the tables in memory. On disk it changes, but the existing rows stay
-    where they are.
+    HDF5 is set up to keep its index of the tables in memory. The index on disk changes as the part
+    grows, but existing rows stay where they are.
     """
     file = h5py.File(_Apart(path), "r")
     config = file.id.get_mdc_config()
@@ -241,7 +241,7 @@ def examine_written(path: Path, verify: bool = True, reading: bool = False) -> P
     """Like `examine`, for a part that a run may be writing.
 
     If the run flushes while the part is read, the contents do not match and seem damaged. So the
-    part counts as damaged only if it cannot be read any further later. Raises ResultsError.
+    part counts as damaged only if later attempts get no further. Raises ResultsError.
     """
     known = -1
     for pause_s in PAUSES_S:
@@ -356,7 +356,7 @@ def _examined(found: Found, path: Path, verify: bool) -> Part:
 def plain_attributes(one: h5py.Group) -> dict[str, Any]:
     """The attributes as plain Python values, arrays as tuples.
 
-    Bytes that are not UTF-8 become escapes. In parts with digests they are damage.
+    Bytes that are not UTF-8 are escaped. In parts with digests they count as damage.
     """
     found = {}
     for name, value in Opened(one).attrs.items():
@@ -378,7 +378,7 @@ def _alike(found: Found, attrs: dict[str, Any], finished: bool) -> dict[str, Any
 
 
 SCORE_ATTRIBUTES = ("scores", "score_units", "scores_to_maximize")
-"""Attributes of a part: names and units of its scores, and those that are better if larger."""
+"""Attributes of a part: names and units of its scores, and the scores where higher is better."""
 
 MOST_SCORES = 1000
 
@@ -478,10 +478,10 @@ def _check_facts(group: str, found: Mapping[str, Any]) -> None:
 
 
 def _check_tables(found: Found, attrs: Mapping[str, Any], exact: bool, minor: int) -> None:
-    """Check types and shapes of tables, for growing ones only the shape of a row.
+    """Check the types and shapes of tables. For growing tables, only the shape of a row matters.
 
     - exact: whether the part is of this schema version; otherwise numbers can have another size
-    - minor: its minor version
+    - minor: the minor schema version of the part
     """
     count = attrs["node_count"]
     classes = 0
@@ -551,7 +551,7 @@ def _check_end(found: Found, attrs: Mapping[str, Any]) -> None:
 
 
 def _once(found: Found, group: str, one: Column) -> h5py.Dataset:
-    """A table that is written at once. All of it must be on disk."""
+    """Return a table that is written in one piece, and check that all of it is on disk."""
     assert one.in_parts == ONCE
     table = _dataset(found, f"{group}/{one.name}", one, len(one.dims), True)
     if table.nbytes > (stored := table.id.get_storage_size()):
@@ -576,7 +576,7 @@ def _dataset(found: Found, name: str, one: Column, dims: int, exact: bool) -> h5
 
 
 def _check_committed(found: Found, committed: Mapping[str, int]) -> None:
-    """Check that tables have as many rows as are committed, if digests do not show it."""
+    """Check that tables have all committed rows. Needed only if no digests are checked."""
     for name, one in GROWING.items():
         rows = committed[one.in_parts]
         if name in found and not 0 <= rows <= rows_there(found[name]):
@@ -584,7 +584,7 @@ def _check_committed(found: Found, committed: Mapping[str, int]) -> None:
 
 
 def _check_ranges(found: Found, committed: Mapping[str, int]) -> None:
-    """Check the range of all numbers, if digests do not show that they are correct."""
+    """Check the range of all numbers. Needed only if no digests are checked."""
     for name, one in GROWING.items():
         if name in found:
             step = max(1, BLOCK_BYTES // row_bytes(found[name]))
@@ -664,8 +664,8 @@ class Files:
         """The open file of a part. Raises ResultsError."""
         if part.path not in self._open:
             if len(self._open) == MOST_OPEN:
-                # All parts are read in turn, repeatedly. So the one that was opened last is needed
-                # last.
+                # The parts are read round-robin, so the one that was opened last is the last to be
+                # needed again.
                 self._open.popitem()[1].close()
             self._open[part.path] = open_part(part.path)
         return self._open[part.path]
@@ -683,7 +683,7 @@ class Run:
     - states: state of each rank's part
     - cycles: numbers of the cycles that all parts contain
     - damage: for each rank with a damaged part, its path and what is wrong
-    - nobodys: the same for part files whose name is that of no rank
+    - nobodys: path and problem of each unusable part file whose name matches no rank of the run
     - file: returns the open file of a part; must be closed at the end
     """
 
@@ -728,7 +728,7 @@ def read_parts(paths: Sequence[Path]) -> tuple[list[Part], dict[Path, ResultsErr
 
 
 def collect(folder: Path) -> Run:
-    """The run whose parts are in a folder, to merge them.
+    """Collect the parts in a folder into a run, for merging.
 
     Raises ResultsError if no part can be read, if they do not belong together, or if they are of
     another version.
@@ -738,12 +738,12 @@ def collect(folder: Path) -> Run:
 
 
 def collect_for_reading(folder: Path, verify: bool) -> Run:
-    """The run whose parts are in a folder, with open files. The run may still write them.
+    """Collect the parts in a folder into a run, with open files. They may still be growing.
 
     - verify: whether to check digests
 
     Raises ResultsError like `collect`, but parts can be of any version. Raises Unreachable if this
-    process cannot open a part, since its nodes are not dead.
+    process cannot open a part, since skipping that part would make its nodes appear dead.
     """
     parts: list[Part] = []
     errors: dict[Path, ResultsError] = {}
@@ -764,7 +764,7 @@ def collect_for_reading(folder: Path, verify: bool) -> Run:
 def _run(folder: Path, parts: list[Part], errors: dict[Path, ResultsError]) -> Run:
     """The run that consists of these parts.
 
-    - errors: those of the other parts
+    - errors: the error of each unusable part, by path
     """
     if not parts:
         raise ResultsError(f"{folder} contains no readable part: {next(iter(errors.values()))}")

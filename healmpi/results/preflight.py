@@ -22,7 +22,7 @@ RANK_BYTES = 1024 * 1024
 MERGED_SHARE = 0.5
 """Size of the merged file, relative to its parts.
 
-For a moment both exist. Measured: 0.25; real data compress less well.
+Both exist at the same time for a moment. The measured ratio is 0.25; real data compress less well.
 """
 
 
@@ -34,7 +34,7 @@ def check_output(
     - out: the results file
     - force: an existing file may be replaced
     - bytes_needed: estimated size
-    - leftovers: parts of an earlier run may exist, to be resumed or deleted; None: as `force`
+    - leftovers: allow parts of an earlier run, to be resumed or deleted; None: same as `force`
     - other: how these parts differ from the run that was to be resumed; '': they do not
     """
     with refusing(out):
@@ -129,7 +129,7 @@ def estimate_bytes(
 
 
 def node_bytes(kinds: int) -> int:
-    """Bytes that are recorded of a node in a cycle, without its view."""
+    """Bytes that are recorded per node and cycle, excluding the view."""
     widths = {"phase": len(PHASES), "kind": kinds}
     return sum(
         np.dtype(column.dtype).itemsize * widths.get(column.dims[-1], 1) for column in CYCLE_COLUMNS

@@ -8,8 +8,8 @@ have no locks, and a killed writer must not prevent others from reading.
 
 Digests only show that a file has not changed since it was written. So attributes, types and shapes
 are compared with those of its schema version, too. Files before version 1.5 have no digests. For
-these the ranges of all numbers are checked. Each check is a generator of (table, what is wrong with
-it). The first problem is reported.
+these files the ranges of all numbers are checked. Each check is a generator that yields (table,
+what is wrong with it). Only the first problem is reported.
 """
 
 from __future__ import annotations
@@ -75,7 +75,8 @@ def open_results(
 
     - verify: whether to check the SHA-256 of all data
     - later: tables whose digests the caller checks while it reads them, see `integrity.Passed`
-    - ranges: whether to check the numbers of a file without digests; a caller can use `check_range`
+    - ranges: whether to check the ranges of numbers if the file has no digests; if not, the caller
+      can use `check_range`
 
     Raises ResultsError.
     """
@@ -156,7 +157,7 @@ def unreachable(path: Path, error: OSError) -> Unreachable:
 
 
 def schema_of(path: Path) -> str:
-    """The attribute `schema` of a file; empty if it is another HDF5 file.
+    """The attribute `schema` of a file; empty for an HDF5 file without that attribute.
 
     Raises ResultsError, and integrity.FAULTS if the file is damaged.
     """
@@ -199,13 +200,13 @@ def check_schema(path: Path, file: h5py.File, schema: str) -> None:
 # Remember what was checked. A report opens each file several times.
 
 CHECKED = {True: "checked with digests", False: "checked without digests"}
-"""What `once` remembers about a merged file, by whether its digests were checked."""
+"""The key under which `once` records a checked merged file, with and without digests."""
 
 _known: dict[tuple, Any] = {}
-"""Results of `once`, by what identifies an unchanged file."""
+"""Cached results of `once`, by the key from `_key`."""
 
 _SETTLED_NS = 2 * 10**9
-"""A file that changed more recently may change again without getting a later modification time."""
+"""A file that changed within this time may change again without getting a later timestamp."""
 
 
 def once(path: Path, what: Hashable, work: Callable[[], Made]) -> Made:
@@ -220,12 +221,12 @@ def once(path: Path, what: Hashable, work: Callable[[], Made]) -> Made:
 
 
 def is_known(path: Path, what: Hashable) -> bool:
-    """Whether `once` has the result already. Raises OSError."""
+    """Whether `once` has cached a result for this file. Raises OSError."""
     return _key(path, what)[0] in _known
 
 
 def _key(path: Path, what: Hashable) -> tuple[tuple, bool]:
-    """What identifies an unchanged file, and whether its last change is long enough ago."""
+    """A cache key that changes with the file, and whether the file is older than _SETTLED_NS."""
     now, found = time.time_ns(), os.stat(path)
     changed_ns = max(found.st_mtime_ns, found.st_ctime_ns)
     key = (what, found.st_dev, found.st_ino, found.st_size, changed_ns)
@@ -265,7 +266,7 @@ _LISTS = (
 def _problems(found: Found, ranges: bool) -> Problems:
     """Everything that is wrong with a file.
 
-    - ranges: whether to check all numbers if it has no digests
+    - ranges: whether to check the ranges of all numbers if the file has no digests
     """
     sealed = integrity.is_sealed(found["/"])
     if not sealed and minor_of(found["/"].attrs["schema_version"]) >= SEALED_SINCE:
@@ -439,17 +440,17 @@ _LIMITS = {
     "B": (0, math.inf),
     "s": (-_LONGEST_S, _LONGEST_S),
 }
-"""Smallest and largest allowed number for units."""
+"""Smallest and largest allowed value, by unit."""
 
 _LIMITS_OF = {
     **dict.fromkeys(("accuracy", "own_accuracy", "class_accuracy", "backdoor_success"), (0.0, 1.0 + _ROUNDING)),
     **dict.fromkeys(SIMULATED, (-_LONGEST_S, _LONGEST_S)), "incarnation": (0, math.inf), "staleness": (-1, math.inf),
 }  # fmt: skip
-"""The same for columns."""
+"""Smallest and largest allowed value, by column. These take precedence over _LIMITS."""
 
 
 def check_range(place: str, column: Column, block: np.ndarray) -> np.ndarray:
-    """Returns some rows of a table after a check of their range.
+    """Check the range of a block of a table's rows, and return the block.
 
     - place: path of the table
 
@@ -463,7 +464,7 @@ def check_range(place: str, column: Column, block: np.ndarray) -> np.ndarray:
 def within(
     place: str, values: np.ndarray, low: float, high: float, nan: bool = False
 ) -> np.ndarray:
-    """Returns the values, which must be from `low` to `high`. Raises Wrong.
+    """Return the values if all are from `low` to `high`. Otherwise raise Wrong.
 
     - nan: whether NaN is allowed
     """

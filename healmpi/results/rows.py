@@ -17,10 +17,10 @@ from healmpi.results.schema import ROBUST, SIMULATED
 class CycleRows:
     """One cycle of the nodes of a rank.
 
-    The arrays are those of schema.CYCLE_COLUMNS, with a row for each node of the rank. None: they
-    have the value for missing data.
+    The arrays are those of schema.CYCLE_COLUMNS, with a row for each node of the rank. An array
+    that is None is stored as missing data.
 
-    - cycle: its number; warm-up cycles end at 0
+    - cycle: number of the cycle; warm-up cycles end at 0
     - ticks: number of supersteps
     - class_hits: int64 [classes], correctly classified test samples of all evaluated nodes
     - views: int32 [nodes, size of a view], padded with -1; None: not recorded in this cycle

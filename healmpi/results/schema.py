@@ -58,8 +58,9 @@ Files store indices, so their order must not change.
 PHASES, GROUP_OUTCOMES, RANK_STATES = (tuple(values) for values in MEANINGS.values())
 
 KIND_BYTES, DETAIL_BYTES, FACT_BYTES, DIGEST_BYTES, SCORE_BYTES = 16, 128, 128, 64, 32
-"""Longest texts in datasets, in bytes of UTF-8. Longer ones are cut. `messages.LONGEST_NAME` is the
-same as the first.
+"""Maximum lengths of texts in datasets, in bytes of UTF-8. Longer texts are truncated.
+
+KIND_BYTES equals `messages.LONGEST_NAME`.
 """
 
 PART_FILES = "rank-*.h5"
@@ -90,8 +91,8 @@ class Column:
     - name, dtype, dims: its name, type on disk and dimensions
     - unit, doc: its unit and meaning
     - missing: value for nodes and ranks without data
-    - in_parts: how parts store it: an entry of COMMITTED, which counts the rows of the growing
-      table; ONCE, written in one piece; '', not at all
+    - in_parts: how parts store it. For a growing table, the entry of COMMITTED that counts its
+      rows; ONCE: it is written in one piece; '': parts do not have it
     """
 
     name: str
@@ -191,7 +192,7 @@ CYCLE_COLUMNS = _in_parts(
 """Data about every node in every cycle: the array fields of rows.CycleRows."""
 
 OF_ALL = ("ticks", "time_s", "common_hubs")
-"""Data about a cycle that are equal in all parts."""
+"""Columns with one value per cycle, which is the same in all parts."""
 
 SIMULATED = ("begin_s", "end_s", "work_s", "uplink_s", "downlink_s", "age_s", "age_cycles")
 """Columns that exist only in simulated and real time."""
@@ -275,7 +276,7 @@ FAULT_COLUMNS = _in_parts(
 
 _PARTITION = (
     *_scales("node", "label", "boundary", "sample"),
-    # In a part, offsets start at its own first sample.
+    # In a part, offsets count from the first sample of that part.
     Column("node_offsets", "i8", ("boundary",), "sample", 0, "node n holds `sample_indices[node_offsets[n]:node_offsets[n + 1]]`", ONCE),
     Column("sample_indices", "i8", ("sample",), "1", 0, "indices into the training set", ONCE),
     Column("label_counts", "i8", ("node", "label"), "sample", 0, "number of training samples by node and label", ONCE),
@@ -313,7 +314,7 @@ _RANKS = (
 
 
 def fact_column(name: str, values: Sequence[str | int | float | None]) -> Column:
-    """The declaration of a fact about ranks. If it is not declared, it is derived from its values.
+    """The column of a fact about ranks. For an undeclared fact it is derived from the values.
 
     - values: value of each rank; None: the rank does not have it
 
@@ -382,8 +383,8 @@ _OTHER_FIGURES = {
 def figures_of(scores: Sequence[StoredScore], goals: Sequence[str]) -> dict[str, Column]:
     """The figures of merit that a run can have, by name, in their order.
 
-    - scores: those of the run, the main one first
-    - goals: values of the main score for which the file contains when they were reached
+    - scores: the scores of the run, the main one first
+    - goals: target values of the main score; the file records when each was reached
     """
     (main, *others), worst = scores, "lowest" if scores[0].higher_is_better else "highest"
     mean, last, goal = f"{main.name}_mean", main.worst_name, f"mean {main.name} of at "

@@ -31,10 +31,10 @@ class StoredScore(NamedTuple):
         return before - after if self.higher_is_better else after - before
 
     def scale(self, value: float) -> float:
-        """What counts as a large difference from a value; 1 for accuracy.
+        """The scale against which differences from `value` are measured; 1 for accuracy.
 
-        Scores such as accuracy, F1 and R2 end at 1. Others, such as a perplexity or an error in
-        euros, can have any size, so differences are relative to the value.
+        Scores such as accuracy, F1 and R2 are at most 1. Others, such as a perplexity or an error
+        in euros, can have any size, so differences are relative to the value.
         """
         size = abs(value) if math.isfinite(value) else 1.0
         return max(1.0, size) if self.higher_is_better and self.unit == "1" else size
@@ -57,7 +57,7 @@ class StoredScore(NamedTuple):
 ACCURACY = StoredScore("accuracy", "1", True)
 
 OWN = "own_"
-"""Prefix of the main score on the test samples of a node's own owners."""
+"""Name prefix of the main score measured on the test samples of the owners that a node holds."""
 
 ACCURACY_TARGETS = ("0.85", "0.90", "0.95")
 
@@ -97,19 +97,22 @@ def main_values(cycles: Mapping[str, Any], rows: Any) -> np.ndarray:
 
 
 def has_owners(file: Any) -> bool:
-    """Whether each node has the data of owners, so that `own_accuracy` is that on their samples."""
+    """Whether the data are partitioned by owner.
+
+    If so, a node's `own_accuracy` is its accuracy on the test samples of its owners.
+    """
     data = json.loads(file["config"].attrs["json"]).get("data", {})
     return bool(data.get("partition") == "natural")
 
 
 def goals_of(file: Any) -> tuple[str, ...]:
-    """The values of the main score for which a file contains when they were reached."""
+    """The target values of the main score. The file records when each was reached."""
     config = json.loads(file["config"].attrs["json"])
     return all_goals(scores_of(file["cycles"])[0], config.get("task", {}).get("goals", ()))
 
 
 def all_goals(main: tuple[str, str, bool], given: Iterable[float]) -> tuple[str, ...]:
-    """The goals of a run as in the names of its figures of merit.
+    """The goals of a run, formatted as in the names of its figures of merit.
 
     - main: name, unit and direction of the main score
     - given: `task.goals`

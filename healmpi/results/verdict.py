@@ -37,7 +37,7 @@ MOST_NAMED = 5
 
 
 class Conclusion(NamedTuple):
-    """What follows from the tables of a merged file.
+    """The verdict and the figures of merit of a merged file.
 
     - reasons: why it is INVALID, one sentence each; empty: it is VALID
     - notes: remarks that do not affect the verdict
@@ -146,8 +146,8 @@ def _survey_learning(survey: _Survey, group: h5py.Group, block: slice) -> None:
 
 
 def _reasons(file: h5py.File, survey: _Survey, diverged: list[str]) -> list[str]:
-    # After an interruption or the death of a rank, the parts end at different points. Then
-    # different sums are normal.
+    # After an interruption or the death of a rank, the parts end at different points. The
+    # message counts then need not add up.
     unbalanced = (
         _unbalanced(file, survey) if file.attrs["complete"] and not _killed(file).any() else []
     )
@@ -251,7 +251,7 @@ def _contradictions(file: h5py.File) -> list[str]:
 def _diverged(file: h5py.File, survey: _Survey) -> tuple[list[str], list[str]]:
     """Losses that are NaN or infinity, as reasons for INVALID or as notes.
 
-    They are notes after a Byzantine node has been active, since attacks can destroy models.
+    If a Byzantine node was active by then, they are only notes, since attacks can destroy models.
     """
     if not survey.diverged:
         return [], []
@@ -315,7 +315,7 @@ def _learning(file: h5py.File, survey: _Survey) -> dict[str, float]:
             found = _of_nodes(main, score) | {"loss_mean": loss.mean()}
             for place, other in enumerate(others, 1):
                 values = group["scores"][row, :, place].astype(np.float64)[scored]
-                values = values[~np.isnan(values)]  # of nodes without test samples of their own
+                values = values[~np.isnan(values)]  # NaN: no test samples for this node
                 if values.size:
                     found |= _of_nodes(other, values)
         # This table exists since version 1.3. It is NaN if the test set has none of a node's
@@ -355,7 +355,7 @@ def _hubs(file: h5py.File) -> dict[str, float]:
 def _simulated(file: h5py.File, survey: _Survey, learnt: dict[str, float]) -> dict[str, float]:
     """Figures in simulated or real time.
 
-    - learnt: figures about learning
+    - learnt: the result of `_learning`
 
     In lockstep and in files before version 1.6 there are none.
     """
@@ -383,9 +383,9 @@ def _simulated(file: h5py.File, survey: _Survey, learnt: dict[str, float]) -> di
 
 
 def _recovery(file: h5py.File, survey: _Survey, times: np.ndarray) -> dict[str, float]:
-    """Time until the main score was as good as before the faults.
+    """Time from the last fault until the main score was as good as before the first fault.
 
-    Empty if this was not reached, or if there were no faults.
+    Empty if the score never recovered, or if there were no faults.
     """
     cycles, means = file["cycles/cycle"][:], np.array(survey.score)
     hit = file["faults/cycle"][:][file["faults/kind"][:] != b"none"]
@@ -528,9 +528,9 @@ def _honest_learning(file: h5py.File) -> dict[str, float]:
 
 
 def _honest_hubs(file: h5py.File) -> dict[str, float]:
-    """Number of hubs that all nodes that are not Byzantine know, and of Byzantine ones among them.
+    """Count the common hubs of the honest nodes, and the Byzantine nodes among these hubs.
 
-    Such a hub is in the views of all these nodes, as recorded last.
+    A common hub is in the last recorded view of every live node that is not Byzantine.
     """
     overlay = file["overlay"]
     if not overlay["views"].shape[0]:

@@ -57,7 +57,7 @@ def _finding(path: Path) -> Finding:
 
 
 def is_part(path: Path) -> bool:
-    """Whether a file is the part of a rank, by its place or by its attributes."""
+    """Whether a file is the part of a rank, based on its path or its attributes."""
     if path.match(PART_FILES) and PartsFolder.owner(path.absolute().parent) is not None:
         return True
     try:

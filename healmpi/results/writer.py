@@ -82,8 +82,11 @@ Cycle = tuple[CycleRows, Sequence[GroupRow], Sequence[FaultRow]]
 Partition = tuple[Sequence[np.ndarray], np.ndarray, np.ndarray]
 """The training samples of the hosted nodes.
 
-The entries are the sample indices of each node; int [nodes, classes], its number of samples of each
-class; and int [classes], the same for the test set.
+The entries are:
+
+- the sample indices of each node
+- int [nodes, classes]: each node's number of samples of each class
+- int [classes]: the number of test samples of each class
 """
 
 
@@ -94,7 +97,7 @@ METADATA_BYTES = 512 * 1024
 
 
 BLOCK_BYTES = 64 * 1024 * 1024
-"""Size of the part of a table that is in memory at a time."""
+"""Amount of table data that is held in memory at a time."""
 
 
 def row_ranges(tables: Sequence[h5py.Dataset]) -> Iterator[tuple[int, int]]:
@@ -114,9 +117,9 @@ def row_ranges(tables: Sequence[h5py.Dataset]) -> Iterator[tuple[int, int]]:
 def reserve(file: h5py.File, growth_bytes: int) -> None:
     """Reserve disk space before the file grows.
 
-    Raises OSError if the disk is full or a quota or size limit is reached. If a write fails inside
-    HDF5 instead, the file can no longer be opened, since it claims a length that it does not have,
-    and the process may crash when it exits.
+    Raises OSError if the disk is full or a quota or size limit is reached. Without the reservation,
+    the write would fail inside HDF5. The file would then claim a length that it does not have and
+    could no longer be opened, and the process might crash when it exits.
     """
     size = file.id.get_filesize()
     try:
@@ -150,7 +153,7 @@ def create_table(
     filters: int = 0,
     grows: bool = False,
 ) -> h5py.Dataset:
-    """The same as `group.create_dataset`, in half the time.
+    """Like `group.create_dataset`, but twice as fast.
 
     - chunk, missing, filters: see `_creation`
     - grows: whether rows can be appended
@@ -168,7 +171,7 @@ CHECKED, COMPRESSED = 1, 2
 def _creation(
     chunk: tuple[int, ...] | None, missing: float | bytes | None, filters: int
 ) -> h5p.PropDCID:
-    """How a table is stored.
+    """The HDF5 property list that determines how a table is stored.
 
     - chunk: shape of a chunk; None: the table is stored in one piece
     - missing: value of rows that are not written; None: 0 or an empty text
@@ -202,7 +205,7 @@ class Growing:
     """Appends rows to a table of a part file.
 
     Tables grow by whole chunks, so that most flushes do not change HDF5's own structures. Properties
-    of the table are stored here, since HDF5 takes longer to return a shape than to write a few rows.
+    of the table are cached, since HDF5 takes longer to return a shape than to write a few rows.
 
     - table: an open dataset with chunks
     """
@@ -215,18 +218,18 @@ class Growing:
         self._chunk_bytes = self._chunk * math.prod(whole) * self._dtype.itemsize
 
     def growth_bytes(self, start: int, rows: int) -> int:
-        """Number of bytes by which the file grows if rows are written from row `start` on."""
+        """Number of bytes by which the file grows if `rows` rows are written at row `start`."""
         return (
             max(0, -(-(start + rows) // self._chunk) - self._length // self._chunk)
             * self._chunk_bytes
         )
 
     def put(self, start: int, block: np.ndarray) -> np.ndarray:
-        """Write rows from row `start` on.
+        """Write a block of rows, beginning at row `start`.
 
         Returns the written data in the type of the table. Raises OSError.
         """
-        # HDF5 would repeat values to fit another shape, and limit numbers that are too large.
+        # HDF5 would broadcast values to fit another shape, and clamp numbers that are too large.
         assert block.shape[1:] == self._row, (
             f"{self.table.name}: rows have the shape {block.shape[1:]} instead of {self._row}"
         )
@@ -373,11 +376,11 @@ class PartWriter:
         return dict(self._done)
 
     def mark(self) -> tuple[dict[str, int], int | None]:
-        """The current state, for `write_again`. Raises OSError."""
+        """Flush, and return the current position for `write_again`. Raises OSError."""
         return self.progress(), self._last_cycle
 
     def write_again(self, mark: tuple[dict[str, int], int | None], cycles: Iterable[Cycle]) -> None:
-        """Replace everything written since `mark` by other values. Raises OSError."""
+        """Replace everything written since `mark` with `cycles`. Raises OSError."""
         self.flush()
         with self._copied() as copy:
             self._open_again(copy, *mark)
@@ -394,7 +397,7 @@ class PartWriter:
 
     @contextlib.contextmanager
     def _copied(self) -> Iterator[Path]:
-        """Context manager: a copy of the part, which replaces it at the end.
+        """Context manager: yield a copy of the part, which replaces the part on exit.
 
         If the process is killed meanwhile, the part has either the old or the new contents.
         """
@@ -407,7 +410,7 @@ class PartWriter:
         self._open_again(place, self._done, self._last_cycle)
 
     def _open_again(self, path: Path, done: Mapping[str, int], last_cycle: int | None) -> None:
-        """Open the part in an earlier state."""
+        """Open the part and roll it back to the row counts in `done`."""
         self._begin(path, "r+")
         self._done, self._last_cycle = dict(done), last_cycle
         self._go_back()
@@ -513,9 +516,9 @@ class PartWriter:
         self._file = open_file(path, mode, rdcc_nbytes=0)
 
     def _is_in_place(self) -> bool:
-        """Whether the file still has its name.
+        """Whether the path still refers to the open file.
 
-        Otherwise everything written to it is lost on closing.
+        If it does not, everything written to the file is lost on closing.
         """
         here = os.fstat(self._file.id.get_vfd_handle())
         try:
@@ -567,7 +570,10 @@ class PartWriter:
         return {name: digest(array)}
 
     def _create_tables(self, widths: Mapping[str, int], digests: Mapping[str, str]) -> None:
-        """Create the growing tables. digests: those of the partition."""
+        """Create the growing tables.
+
+        - digests: digests of the partition's datasets, by path
+        """
         tables = {}
         for name, one in GROWING.items():
             row = growing_shape(one, widths)
@@ -610,8 +616,8 @@ class PartWriter:
         if not numbers.size:
             raise KeyError(f"it has no flush after {counts[0]} cycles")
         self._flushed, self._last_row = int(numbers[0]), rows[numbers[0]]
-        # If the run was killed after its end but before merging, delete the end. It is written
-        # again.
+        # A run that was killed after finishing but before merging has left its final data. Delete
+        # them; `finish` writes them again.
         for name in ("models", "facts"):
             if name in self._file:
                 del self._file[name]
@@ -699,7 +705,7 @@ def finish_dead_rank(
     - path: the part file
     - cycles: all cycles of the run, as a surviving rank recorded them
     - facts: facts about the killed rank
-    - audit, audited: result of the audit, needed if this is the first rank
+    - audit, audited: result of the audit, needed if the killed rank is rank 0
     - model_size: number of floats in a final model; 0: models are not stored
 
     Raises ResultsError if the part cannot be read, and OSError.
