@@ -51,13 +51,13 @@ with --resume continues it
 Command = Callable[[argparse.Namespace], int]
 
 AS_WRITTEN = argparse.RawDescriptionHelpFormatter
-"""For texts with their own line breaks."""
+"""Help formatter that keeps the line breaks of a text."""
 
 
 def main(given: Sequence[str] | None = None) -> int:
     """Run a command and return its exit code.
 
-    given: the arguments, by default those of sys.argv.
+    - given: the arguments; None: those of sys.argv
     """
     if given is None:
         process.guard_output()
@@ -223,7 +223,7 @@ def _is_done(out: Path, config: Config) -> bool:
 
 
 def _left(out: Path | None) -> str:
-    """Describe what is left of a run that is ended now by a signal."""
+    """Describe the files that a run leaves behind if a signal ends it now."""
     from healmpi.results.folder import PartsFolder
 
     if out is None or not PartsFolder(out).path.exists():
@@ -235,7 +235,7 @@ def _left(out: Path | None) -> str:
 
 
 def _show(config: Config, data: str) -> int:
-    """Print the resolved configuration. data: summary of the data."""
+    """Print the resolved configuration, the data summary `data` and the configuration's hash."""
     print(config.to_toml())
     print(f"# data: {data}")
     print(f"# configuration hash: {config.hash()}")
@@ -324,7 +324,7 @@ def _resolved_suite(options: argparse.Namespace, ranks: Ranks) -> tuple[suites.S
 
 
 def _by_first_rank(read: Command) -> Command:
-    """Decorator: only one process executes the command, also if a launcher has started several."""
+    """Decorator: only one process executes the command, even if a launcher has started several."""
 
     def execute(options: argparse.Namespace) -> int:
         from healmpi.results.schema import ResultsError

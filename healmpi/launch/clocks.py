@@ -1,4 +1,4 @@
-"""Chooses what depends on the clock of a run: the clock itself, the transport and the host.
+"""Chooses the clock of a run, and the transport and host that go with it.
 
                     lockstep                    simulated time          real time
     transport       transport/local.py, mpi.py  simulated/transport.py  realtime/transport.py
@@ -54,16 +54,16 @@ MESSAGE_US = 40
 """Estimated time that a rank needs for a message and its answer, in real time."""
 
 STEPS_OF_SLACK = 25
-"""In real time nodes wait for each other at least as long as so many optimizer steps take.
+"""Minimum time that nodes wait for each other in real time, in optimizer steps.
 
-A rank looks for messages after each step, and may delay a message by at most a tenth of the time
+A rank polls for messages after each step, and may delay a message by at most a tenth of the time
 that nodes wait.
 """
 
 LEAST_SLACK = 5000
 """Minimum time that nodes wait for each other in real time, in ticks.
 
-Shared machines do not run a process much more punctually.
+Shared machines do not schedule a process much more precisely than this.
 """
 
 
@@ -79,11 +79,11 @@ def transport_of(
 ) -> Transport:
     """The transport between all nodes of a run.
 
-    mpi: the module transport.mpi; None for a single process
-    model_size: number of floats that are sent as a model
-    timeout_s: maximum wait for other ranks
-    wire_checks: see transport/wire_checks.py
-    direct: whether messages may be left out in one process, see Transport
+    - mpi: the module transport.mpi; None for a single process
+    - model_size: number of floats that are sent as a model
+    - timeout_s: maximum wait for other ranks
+    - wire_checks: see transport/wire_checks.py
+    - direct: whether a single process may compute overlay steps without messages, see Transport
     """
     if mpi is None:
         if isinstance(clock, RealTimeClock):
@@ -114,10 +114,10 @@ def host_of(clock: Clock) -> Callable[..., Host]:
 
 
 class Needs(NamedTuple):
-    """What this machine needs in real time, in ticks.
+    """How long training takes on this rank in real time, in ticks.
 
-    work: for all trainings of a rank's nodes in a cycle
-    step: for one optimizer step, after which the rank looks for messages
+    - work: time to train all nodes of the rank in one cycle
+    - step: time for one optimizer step, after which the rank polls for messages
     """
 
     work: int = 0
@@ -125,7 +125,7 @@ class Needs(NamedTuple):
 
 
 def measured(learner: Learner | None, nodes: Sequence[int]) -> Needs:
-    """Measure this by training one of these nodes, or all if they are trained in a batch.
+    """Measure the training times on one of the nodes, or on all if they train in a batch.
 
     The state of the learner is restored afterwards.
     """
@@ -158,10 +158,10 @@ def clock_of(
 ) -> Clock:
     """The clock of the run.
 
-    model_size: number of floats in a model; 0 if nothing is learnt
-    sizes: number of samples of each node; empty without learning
-    needs: of each rank, in real time
-    buffers: number of floats in a model that are buffers
+    - model_size: number of floats in a model; 0 if nothing is learnt
+    - sizes: number of samples of each node; empty without learning
+    - needs: measured training times of each rank; used only in real time
+    - buffers: how many of a model's floats belong to buffers
 
     Raises UsageError.
     """
@@ -214,7 +214,7 @@ def clock_of(
 
 
 def _in_real_time(config: Config, pace: Pace, needs: Sequence[Needs], ranks: int) -> Pace:
-    """The pace with what this machine needs in addition.
+    """Extend the pace by the time that the ranks need to train and to answer messages.
 
     A rank answers messages only between two optimizer steps, and for one node after another.
     """
@@ -262,9 +262,9 @@ def _absences(config: Config, period: int) -> Absences | None:
 def _pace(
     chosen: Chosen, nodes: int, links: Links | None, vector_size: int, packed_size: int
 ) -> Pace:
-    """How long nodes wait for messages, if as many share a link as the rule sends.
+    """How long nodes wait for messages, given how many of the rule's models share a link.
 
-    packed_size: largest size of a model that is sent. Hub groups average whole ones.
+    - packed_size: largest size of a model as it is sent; hub groups average full-size models
     """
     if links is None:
         return Pace(free=True)

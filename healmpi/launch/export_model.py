@@ -17,7 +17,8 @@ from healmpi.settings import UsageError
 def export(results: Path, out: Path, node: int | None, force: bool) -> str:
     """Write the network of a run. Returns a sentence about it.
 
-    - node: whose model; None: the average over the live nodes
+    - node: the node whose model is exported; None: the average over the live nodes that are not
+      Byzantine
     - force: replace an existing file
 
     Raises UsageError, ResultsError and OSError.
@@ -52,6 +53,6 @@ def _config(results: Path, model: final_models.FinalModel) -> Config:
     changed = Identity(model.identity.config, sources).difference(model.identity)
     if changed:
         raise UsageError("OUT.h5", str(results), f"expected unchanged files of the run; {changed}")
-    # The serial learner has a network; any machine has a CPU.
+    # Use the serial learner, which holds a torch module, and the CPU, which every machine has.
     table["learner"] = {**table["learner"], "kind": "serial", "device": "cpu"}
     return Config.from_table(table, model.folder).resolve()

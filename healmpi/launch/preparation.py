@@ -50,16 +50,16 @@ _printed = ""
 
 @dataclass(frozen=True, slots=True)
 class Prepared:
-    """A run that can start.
+    """A run that is ready to start.
 
-    begun: time.perf_counter() when its preparation began.
-    nodes: those of this rank.
-    parts: int64 indices of the training samples of each node; empty if nothing is learnt.
-    label_counts: int64 [nodes, classes].
-    clock: defines the length of ticks.
-    sources: digests of the user's files, see Identity. code: see provenance.code. Both as read by
-        the first rank.
-    data: properties of the data for the results file.
+    - begun: time.perf_counter() when its preparation began
+    - nodes: the nodes that this rank hosts
+    - parts: int64 indices of the training samples of each node; empty if nothing is learnt
+    - label_counts: int64 [nodes, classes]
+    - clock: defines the length of ticks
+    - sources: digests of the user's files as the first rank read them, see Identity
+    - code: digest of healmpi's source code as the first rank read it, see provenance.code
+    - data: properties of the data for the results file
     """
 
     begun: float
@@ -133,7 +133,7 @@ def prepare(config: Config, ranks: Ranks) -> Prepared:
 
 
 def say_data(prepared: Prepared) -> None:
-    """Print which data were read, unless the previous run of the suite had the same."""
+    """Print which data were read, unless the previous run of the suite used the same data."""
     global _printed
     data = prepared.data.get("data_read", _printed)
     if data != _printed:
@@ -142,7 +142,7 @@ def say_data(prepared: Prepared) -> None:
 
 
 SURVIVES = (5, 0, 11)
-"""Version of Open MPI with which runs complete after ranks were killed; with 5.0.10 they hang."""
+"""Oldest Open MPI with which runs complete after ranks are killed. With 5.0.10 they hang."""
 
 
 def _check_tolerates_deaths(ranks: Ranks) -> None:
@@ -191,7 +191,7 @@ def _load_all(
 ) -> tuple[Prepared, int]:
     """Load data and model. Returns the run and a checksum of the data.
 
-    gpu: which GPU of the machine to use; None: the current one, or none.
+    - gpu: which GPU of the machine to use; None: do not select one
     """
     chosen, seed = config.chosen, config.run.seed
     data, parts = _distributed(config, load(chosen, seed))
@@ -252,8 +252,9 @@ def _refuse_difference(
 ) -> None:
     """Raise UsageError for the first difference.
 
-    mine, first: checksums of this rank and of rank 0. marks, first_marks: hashes of the model's
-    parameters, if needed.
+    - mine, first: checksums of this rank and of rank 0
+    - marks, first_marks: hashes of the model's parameters on this rank and on rank 0; used only if
+      the models differ
     """
     if mine["data"] != first["data"]:
         allowed = "expected the same samples on every rank: those of rank"
@@ -289,7 +290,7 @@ def _refuse_difference(
 
 
 def _marks(config: Config) -> dict[str, Any]:
-    """Return what must be equal on all ranks, by the name used in errors.
+    """Return the values that must be equal on all ranks, keyed by their name in error messages.
 
     Raises UsageError if a custom class contradicts its declarations.
     """
@@ -400,9 +401,10 @@ def _parts(chosen: Chosen, data: Dataset, nodes: int, seed: int) -> tuple[np.nda
 
 
 def data_summary(config: Config) -> str:
-    """Summarize the data in a line, if they exist already.
+    """Describe the data set in one line, for `--dry-run`.
 
-    Raises UsageError if the run cannot use them.
+    If its files are missing, or a custom data set fails to load, the line reports that instead.
+    Raises UsageError if the run cannot use the data.
     """
     if not config.learns:
         return "none: nothing is learnt"

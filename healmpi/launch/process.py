@@ -1,4 +1,4 @@
-"""This process, alone or as one rank of many: its start and end, common errors, and output.
+"""This process, alone or as one rank of many: start, exit, errors across ranks, and output.
 
 MPI is initialized only if a launcher has started this process, or if the user requests it. The first
 exchange between the ranks checks that all were started with the same command and versions.
@@ -45,8 +45,11 @@ LAUNCHERS = (
     ("PMIX_RANK", "SLURM_STEP_NUM_TASKS", "PMIX_SERVER_URI"),
     ("PMI_RANK", "PMI_SIZE", "PMI_CONTROL"),
 )
-"""Variables that mpirun, mpiexec and srun set: rank, size, and the prefix of the variable with
-the address of the launcher. Without the last one, the others are left over from something else."""
+"""Environment variables that mpirun, mpiexec and srun set.
+
+Each entry names the variables for the rank and the size, and the prefix of the variable with the
+launcher's address. If the address is missing, the other two are leftovers from something else.
+"""
 
 SIZES = tuple(dict.fromkeys(size for _, size, _ in LAUNCHERS))
 
@@ -77,14 +80,14 @@ def launched_rank() -> int:
 def launched_size() -> tuple[str, int] | None:
     """Return the variable with the number of launched processes, and that number.
 
-    None if it is 1 or unknown.
+    Returns None if the number is 1 or unknown.
     """
     found = [(name, _number(name)) for name in SIZES]
     return next(((name, size) for name, size in found if size not in (None, 1)), None)
 
 
 def say(text: str) -> None:
-    """Print a message on stderr. Control characters in names and files are replaced."""
+    """Print a message on stderr. Control characters, as from names or files, become '?'."""
     shown = "".join(one if one.isprintable() or one in "\n\t" else "?" for one in text)
     print(f"healmpi: {shown}", file=sys.stderr, flush=True)
 
@@ -105,7 +108,7 @@ def complain(error: Exception) -> int:
 # The ranks of a job.
 
 FAULTS = (OSError, MemoryError, ResultsError, Misuse)
-"""Errors of the machine or of custom classes whose text explains them."""
+"""Errors of the machine or of custom classes. Their message suffices, without a traceback."""
 
 
 class Refused(Exception):
@@ -114,7 +117,10 @@ class Refused(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Ranks:
-    """The ranks of this job. mpi: the module transport.mpi, or None for a single process."""
+    """The ranks of this job.
+
+    - mpi: the module transport.mpi; None for a single process
+    """
 
     rank: int = 0
     size: int = 1
@@ -180,8 +186,8 @@ class Ranks:
     def _together(self, plain: Any, faults: Any, outcome: type[Exception]) -> Iterator[None]:
         """Context manager: raise `outcome` on all ranks if its body fails on one.
 
-        plain: errors that are reported by their text alone. faults: errors that are reported with
-        rank and type.
+        - plain: errors that are reported by their message alone
+        - faults: errors that are reported with rank and type
         """
         sentence = None
         try:
@@ -189,7 +195,7 @@ class Ranks:
         except plain as error:
             sentence = str(error)
         except faults as error:
-            if not isinstance(error, FAULTS):  # the text of the others is sufficient
+            if not isinstance(error, FAULTS):  # FAULTS need no traceback
                 traceback.print_exc()
             sentence = f"rank {self.rank}: {type(error).__name__}: {error}"
         first = next((one for one in self.allgather(sentence) if one is not None), None)
@@ -204,9 +210,11 @@ _mpi: Any = None
 def join(options: argparse.Namespace, hint: Callable[[], str], error: str | None = None) -> Ranks:
     """Return the ranks of this job: this process alone, or those that a launcher has started.
 
-    options: the command. hint: returns what is left if a signal ends this process, or ''. error: why
-    the command of this rank is wrong. Raises UsageError, and Refused if another rank has an error or
-    another command.
+    - options: the parsed command line
+    - hint: returns a description of the files left behind if a signal ends this process, or ''
+    - error: what is wrong with the command line of this rank
+
+    Raises UsageError, and Refused if a rank has an error or a different command.
     """
     global _mpi
     _mpi = _module(getattr(options, "world", "auto"))
@@ -228,7 +236,7 @@ def leave(code: int) -> int:
     global _mpi
     if _mpi is not None:
         # If another rank has ended with an error, the launcher sends signals to the rest. This rank
-        # has said everything.
+        # has nothing more to print, so it exits with its own code.
         for number in SIGNALS if code else ():
             signal.signal(number, lambda signum, frame: os._exit(code))
         _mpi.leave(code)
@@ -237,9 +245,10 @@ def leave(code: int) -> int:
 
 
 def fail(error: BaseException) -> int:
-    """Print an error and return the exit code. If this process is a rank, the job ends.
+    """Print an error and return the exit code.
 
-    Otherwise the other ranks would wait forever. Errors in healmpi are raised again if it is alone.
+    If this process is a rank, the job is aborted, since the other ranks would wait forever. In a
+    single process, unexpected errors are raised again.
     """
     if _mpi is None:
         if isinstance(error, UsageError):
@@ -295,9 +304,9 @@ def _check_launch(ranks: Ranks) -> None:
 
 
 def _facts(options: argparse.Namespace) -> dict[str, str]:
-    """Return the options of the command line, and versions.
+    """Return the command-line options and package versions, which must be equal on all ranks.
 
-    Not those options that are compared by their effect, the configuration.
+    The file and `--set` are left out: the ranks compare the resulting configuration instead.
     """
     found = {}
     for name, value in vars(options).items():
@@ -318,7 +327,7 @@ def _facts(options: argparse.Namespace) -> dict[str, str]:
 def _quit_on_signals(hint: Callable[[], str] | None) -> None:
     """End on SIGHUP, SIGINT and SIGTERM without a traceback.
 
-    hint: on the rank that prints what is left.
+    - hint: returns a description of the files left behind; None on ranks that print nothing
     """
 
     def end(signum: int, frame: Any) -> None:
@@ -349,7 +358,7 @@ def guard_output() -> None:
     code or the results of a run. Errors are caught where bytes are written, so print, tqdm and the
     interpreter's final flush never see one. Characters that the encoding does not have are escaped.
 
-    Must be called first, since an opened file would get the number of a closed stream.
+    Call this before opening any file, which would otherwise get the descriptor of a closed stream.
     """
     for number in range(3):
         _occupy(number)
@@ -368,9 +377,11 @@ def _occupy(number: int) -> None:
 
 
 def _guarded(stream: Any, original: Any, number: int) -> Any:
-    """Wrap a stream.
+    """Wrap a standard stream so that output that cannot be written is dropped.
 
-    stream: the current one. original: the one with which the interpreter started.
+    - stream: the current stream
+    - original: the stream with which the interpreter started
+    - number: its file descriptor
     """
     if stream is not original:
         return stream  # replaced by a test, or wrapped already

@@ -36,7 +36,7 @@ class _Lines:
 
 
 def _bar(**options: Any):
-    """Return a tqdm bar on stderr. options: those of tqdm."""
+    """Return a tqdm bar on stderr. The options are passed to tqdm."""
     from tqdm import tqdm
 
     if sys.stderr.isatty():
@@ -53,7 +53,7 @@ class RunBar:
         self._note = _crowded(config, ranks)
 
     def start(self, done: int) -> None:
-        """Print the opening. done: number of completed cycles."""
+        """Print the opening lines and start the bar at `done` completed cycles."""
         if self._ranks.rank != 0:
             return
         print(wrapped(self._opening()), flush=True)

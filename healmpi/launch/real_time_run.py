@@ -1,4 +1,4 @@
-"""What a run in real time also writes: journals, later accuracies, parts of killed ranks."""
+"""The extra output of a real-time run: journals, deferred evaluations, parts of killed ranks."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ from healmpi.results.writer import PartWriter, finish_dead_rank
 
 
 class RealTimeRun:
-    """Passes the rows of each cycle on one rank to the writer, and writes them again if needed.
+    """Passes one rank's rows to the writer, and rewrites them once the models are evaluated.
 
     Models are evaluated later, while the clock is stopped. Their accuracies are then added to the
     rows. Raises OSError.
 
-    journal: the events of the nodes, or None if they are not recorded. resumed: whether the run
-    continues from a checkpoint.
+    - journal: records the events of the nodes; None if they are not recorded
+    - resumed: whether the run continues from a checkpoint
     """
 
     def __init__(
@@ -36,7 +36,7 @@ class RealTimeRun:
         self._prepared, self._ranks, self._writer = prepared, ranks, writer
         self._folder = PartsFolder(out)
         self._rows: list[tuple[CycleRows, list[GroupRow], list[FaultRow]]] = []
-        self._position, self._evaluated = writer.mark(), 0  # of the rows that may be written again
+        self._position, self._evaluated = writer.mark(), 0  # where the unevaluated rows begin
         self.journal: Journal | None = None
         config = prepared.config
         if config.results.journal_mb:
@@ -65,9 +65,10 @@ class RealTimeRun:
         self.evaluate(end_of_cycle)
 
     def complete_killed(self, end_of_cycle: EndOfCycle, faults: Sequence[str]) -> None:
-        """Complete the parts of killed ranks, on one rank after all others have completed theirs.
+        """Complete the parts of killed ranks.
 
-        Raises ResultsError, OSError.
+        One rank calls this after all survivors have finished their parts. Raises ResultsError and
+        OSError.
         """
         size = self._prepared.model_size if self._prepared.config.results.save_models else 0
         rows = [row for row, _, _ in self._rows]

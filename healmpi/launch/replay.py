@@ -1,4 +1,4 @@
-"""The command `healmpi replay`: recompute a run in real time and compare the models."""
+"""The command `healmpi replay`: recompute a real-time run and compare the models."""
 
 from __future__ import annotations
 
@@ -19,7 +19,11 @@ from healmpi.settings import UsageError
 
 
 class Report(NamedTuple):
-    """good: whether all models are equal. text: the output."""
+    """The result of a replay.
+
+    - good: whether the replay is complete and all models equal those of the run
+    - text: the lines to print
+    """
 
     good: bool
     text: str

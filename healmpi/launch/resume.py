@@ -32,9 +32,10 @@ from healmpi.transport.clock import RealTimeClock
 class Options:
     """How a run is executed. None of this changes its results.
 
-    force: replace existing files. resume: continue from a checkpoint, if there is one. renew: start
-    again if the checkpoint belongs to another version of the code. limits: when to stop and to
-    save.
+    - force: replace existing files
+    - resume: continue from a checkpoint, if there is one
+    - renew: start again if the checkpoint belongs to another version of the code
+    - limits: when to stop and when to save
     """
 
     force: bool = False
@@ -45,11 +46,13 @@ class Options:
 
 @dataclass(frozen=True, slots=True)
 class Earlier:
-    """What an earlier run has left, the same on all ranks.
+    """What an earlier run has left behind. It is the same on all ranks.
 
-    index: the checkpoint to continue from. ended: all parts are complete and only need merging.
-    discard: the other existing parts may be removed. other: how the run that they belong to differs
-    from this one; empty if it does not. replaces: the existing results file may be replaced.
+    - index: the checkpoint to continue from
+    - ended: all parts are complete and only need merging
+    - discard: existing parts may be removed if the run does not continue from them
+    - other: how the run that wrote these parts differs from this one; empty if it does not
+    - replaces: the existing results file may be replaced
     """
 
     index: checkpoint.Index | None = None
@@ -82,7 +85,7 @@ def earlier_run(
 
 
 def _saved(out: Path, index: checkpoint.Index, rank: int) -> dict[str, Any]:
-    """Read the state of a rank, and check that its part fits. Raises UsageError."""
+    """Read a rank's state, and check that its part matches the checkpoint. Raises UsageError."""
     saved, path = checkpoint.read_state(out, index, rank), PartsFolder(out).part(rank)
     parts, errors = read_parts([path])
     for error in errors:
@@ -117,10 +120,11 @@ def _look(prepared: Prepared, ranks: Ranks, out: Path, options: Options) -> Earl
 
 
 def _results(mine: Identity, out: Path) -> tuple[bool, int] | None:
-    """Return whether the existing results that this run replaces are complete, and their cycles.
+    """Inspect the results file that this run would replace.
 
-    Returns None if there are no results, or if they are complete and need not be replaced. Raises
-    UsageError if they belong to another run, or have more cycles.
+    Returns whether the file is complete, and its number of cycles. Returns None if there is no
+    readable file, or if it is complete and need not be replaced. Raises UsageError if it belongs to
+    another run or has more cycles.
     """
     try:
         complete, there = info.identity(out) if out.exists() else (False, None)
@@ -143,9 +147,10 @@ def _results(mine: Identity, out: Path) -> tuple[bool, int] | None:
 
 
 def _lacks_models(mine: Identity, there: Identity) -> bool:
-    """Whether the runs differ only in that the other one has not stored its final models.
+    """Whether the runs differ only in that `there` has not stored its final models.
 
-    They can be added, except in real time, where a repeated run has other models.
+    The models can then be added by repeating the run. In real time the result is always False,
+    since a repeated run yields different models.
     """
     table, known = mine.config, there.config
     results = known.get("results", {})
@@ -156,9 +161,9 @@ def _lacks_models(mine: Identity, there: Identity) -> bool:
 
 
 def _repeats(prepared: Prepared, out: Path, cycles: int) -> None:
-    """Announce that a complete run is repeated for more cycles, because its state was not kept.
+    """Announce that a complete run is repeated from the start, because its state was not kept.
 
-    Raises UsageError in real time, where a repeated run has other results.
+    Raises UsageError in real time, where a repeated run yields different results.
     """
     if isinstance(prepared.clock, RealTimeClock):
         why = "in real time a repeated run has other results; --force replaces it"
@@ -230,8 +235,8 @@ def _checkpoint(
 class StateSaver:
     """Saves the state of one rank.
 
-    saved: the state from which the run continues, with its wall times. capability: see
-    checkpoint.Index.
+    - saved: the state from which the run continues, with its wall times; None for a new run
+    - capability: see checkpoint.Index
     """
 
     def __init__(
@@ -315,7 +320,7 @@ class StateSaver:
 
     @contextlib.contextmanager
     def _telling(self, path: Path) -> Iterator[None]:
-        """Add the file and the last checkpoint to errors of the operating system."""
+        """Context manager: add the file's name and the last saved checkpoint to an OSError."""
         try:
             yield
         except OSError as error:

@@ -182,9 +182,9 @@ class _Session:
         return f"{where}: {cases} cases, for about {self._options.time:g} s"
 
     def _conclude(self, reason: str) -> int:
-        """On the first rank, write the file and print tables and verdict.
+        """On the first rank, write the file, print tables and verdict, and return the exit code.
 
-        reason: why the results are not valid, or ''.
+        - reason: why the results are not valid, or ''
         """
         from healmpi.bench import summary
 

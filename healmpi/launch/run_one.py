@@ -55,11 +55,13 @@ def execute(
     options: Options | None = None,
     started: Callable[[int], None] = lambda done: None,
 ) -> Path | None:
-    """Execute a prepared run. Returns the results file on rank 0, None elsewhere.
+    """Execute a prepared run. Returns the results file on the first live rank, None elsewhere.
 
-    started: called with the number of completed cycles once all checks are passed. watch: called on
-    rank 0 after each cycle. Raises Refused; RunFailed and Stopped, on all ranks, after which
-    another run can start; StepTimeout.
+    - watch: called on rank 0 after each cycle
+    - started: called with the number of completed cycles once all checks have passed
+
+    Raises Refused, RunFailed, Stopped and StepTimeout. RunFailed and Stopped are raised on all
+    ranks, and another run can start afterwards.
     """
     options = options or Options()
     try:
@@ -104,7 +106,7 @@ def _execute(
 
 
 def _capability(ranks: Ranks, index: checkpoint.Index | None) -> str:
-    """Return the CPU capability that torch uses, with a note if the run began with another one."""
+    """Return the CPU capability that torch uses. Prints a note if the run began with another."""
     here = provenance.capability()
     if ranks.rank == 0 and index is not None and index.capability and index.capability != here:
         before = f"the run began with CPU capability {index.capability} and continues with {here}"
@@ -175,7 +177,7 @@ def _restore(
 ) -> None:
     """Restore the state of the nodes.
 
-    A custom restore() can raise any exception. Raises NotResumed.
+    Any exception, as from a custom restore(), becomes NotResumed.
     """
     try:
         with ranks.fail_together((Exception,)):
@@ -194,7 +196,7 @@ def _host(
     watch: Watch,
     saver: StateSaver,
 ) -> AnyHost:
-    """Create the nodes. Custom classes can raise any exception. Raises RunFailed."""
+    """Create the host and its nodes. Any exception, as from a custom class, becomes RunFailed."""
     config, nodes, learner = prepared.config, prepared.nodes, prepared.learner
     real_time = (sink.journal, sink.evaluate) if isinstance(sink, RealTimeRun) else ()
     try:
@@ -210,9 +212,10 @@ def _host(
 
 @contextlib.contextmanager
 def _closing(writer: PartWriter) -> Iterator[None]:
-    """Close the part also if the run fails.
+    """Context manager: close the part even if the run fails.
 
-    After a successful run it is closed already, and errors were reported.
+    Errors are ignored: after a successful run, the part is already closed and any errors have been
+    reported.
     """
     try:
         yield

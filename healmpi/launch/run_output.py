@@ -24,7 +24,7 @@ from healmpi.results.scores import ACCURACY, ACCURACY_TARGETS, all_goals
 def conclude(done: Path, new: bool = False) -> int:
     """Print the summary of a results file, the verdict last, and return the exit code.
 
-    new: whether this process has just written the file, which then needs no check
+    - new: whether this process has just written the file, which then needs no check
     """
     text, conclusion = info.ending(done, new=new)
     print(text)
@@ -34,7 +34,7 @@ def conclude(done: Path, new: bool = False) -> int:
 
 
 def print_verdict(reasons: list[str], figures: list[FigureOfMerit]) -> int:
-    """Print the result of info.conclusion, verdict and figures of merit; return the exit code."""
+    """Print the verdict and figures of merit from `info.conclusion`; return the exit code."""
     print("VALID" if not reasons else f"INVALID: {'; '.join(reasons)}")
     for figure in figures:
         print(f"FOM {figure.name} {figure.value:.6g} {figure.unit}")
@@ -75,9 +75,10 @@ def conclude_suite(outcomes: Sequence[Outcome], folder: Path, verify: bool) -> i
 class Row(NamedTuple):
     """Runs that differ only in the seed.
 
-    elsewhere: number of runs in other processes. figures: name -> values of the runs that have it.
-    score: the name of their main score. goals: values of it for which it is known when they were
-    reached.
+    - elsewhere: number of runs that other processes are running
+    - figures: for each figure of merit, its values in the runs that have it
+    - score: name of the main score
+    - goals: target values of the main score; the files record when each was reached
     """
 
     name: str
@@ -93,8 +94,9 @@ class Row(NamedTuple):
 def summarise(outcomes: Sequence[Outcome], folder: Path, verify: bool = True) -> list[Row]:
     """Read the results files and return one row per set of runs that differ only in the seed.
 
-    verify: check digests. If a file cannot be read, its experiment counts as failed, and its
-    outcome gets the reason.
+    If a file cannot be read, its experiment counts as failed, and its outcome gets the reason.
+
+    - verify: whether to check digests
     """
     groups: dict[str, list[Outcome]] = {}
     for one in outcomes:
@@ -144,7 +146,7 @@ COLUMNS = {
     "hubs": "hubs",
     "wall_s": "s",
 }
-"""Figure of merit: title. The columns of the goals precede them."""
+"""Column title for each figure of merit. These columns follow those of the goals."""
 
 
 def _legend(score: str, goals: Sequence[str]) -> str:
@@ -223,7 +225,7 @@ def _spread(values: Sequence[float]) -> str:
 def listing(suite: Suite, folder: Path | None, verify: bool = True) -> str:
     """Return a line per experiment: its name and, if there is a folder, its state.
 
-    verify: check digests.
+    - verify: whether to check digests
     """
     width = max(len(one.name) for one in suite.experiments)
     return "\n".join(

@@ -20,16 +20,18 @@ from healmpi.results.schema import ResultsError
 from healmpi.settings import UsageError
 
 SIGN_OF_LIFE_S = 10.0
-"""Interval at which waiting ranks get a message from the first one. It is far below their
-timeout."""
+"""Interval between heartbeats from the first rank to waiting ranks, far below their timeout."""
 
 OPEN, DONE, OTHER, RUNNING = "open", "done", "other", "running"
 
 
 def state(experiment: Experiment, folder: Path, verify: bool = True) -> tuple[str, str]:
-    """Return OPEN, DONE if the results are complete, or OTHER if the file has something else.
+    """Return the state of an experiment, and the reason if it is OTHER.
 
-    The second value is the reason for OTHER. verify: check digests.
+    The state is DONE if the results are complete, OTHER if the file is unreadable or belongs to
+    another run, and OPEN otherwise.
+
+    - verify: whether to check digests
     """
     path = result_path(experiment, folder)
     if not path.exists():
@@ -54,8 +56,9 @@ def result_path(experiment: Experiment, folder: Path) -> Path:
 class Outcome:
     """The result of an experiment.
 
-    failure: why there is no file. elsewhere: another process is running it. refused: it was not
-    started, because its configuration or data cannot be used.
+    - failure: why there is no results file
+    - elsewhere: another process is running the experiment
+    - refused: it was not started, because its configuration or data cannot be used
     """
 
     experiment: Experiment
@@ -71,9 +74,12 @@ def run(
 
     Returns an outcome for each experiment, on all ranks.
 
-    force: replace files of other configurations. limits: when to stop and to save. verify: check
-    the digests of existing files. Raises Refused (an existing file is in the way, or the folder
-    cannot be created), Stopped, StepTimeout.
+    - force: replace files of other configurations
+    - limits: when to stop and when to save
+    - verify: whether to check the digests of existing files
+
+    Raises Refused if an existing file is in the way or the folder cannot be created. Also raises
+    Stopped and StepTimeout.
     """
     states = ranks.of_first(lambda: _states(suite, folder, force, verify))
     outcomes = [Outcome(one) for one in suite.experiments]
@@ -82,7 +88,7 @@ def run(
         runner = _Runner(ranks, folder, force, limits, bar)
         for outcome in todo:
             runner.take(outcome)
-        # The other processes may have ended before these were done.
+        # Retry experiments that were running elsewhere: those processes may have ended early.
         for outcome in [one for one in todo if one.elsewhere]:
             runner.take(outcome)
     return outcomes
@@ -107,7 +113,7 @@ def _states(suite: Suite, folder: Path, force: bool, verify: bool) -> list[str]:
 
 
 def _remove_merged_parts(experiment: Experiment, folder: Path) -> None:
-    """Remove parts that the complete results file contains.
+    """Remove parts that are already merged into the complete results file.
 
     They are left if a suite is killed after merging them. Parts of another run, for example of a
     longer one that was killed, are kept.

@@ -45,7 +45,7 @@ from healmpi.settings import UsageError, override, read_toml
 SHIPPED = resources.files("healmpi") / "suites"
 
 SHORT = {"algorithm": ("run.algorithm", ""), "nodes": ("run.nodes", "n"), "seed": ("run.seed", "s")}
-"""Axes that may be lists: the option, and the prefix of its value in names of experiments."""
+"""Axes with a short name: the option that each sets, and its prefix in names of experiments."""
 
 LABEL = re.compile(r"[A-Za-z0-9._+]+(-[A-Za-z0-9._+]+)*")
 
@@ -54,7 +54,11 @@ KEYS = ("title", "base", "axes", "exclude")
 
 @dataclass(frozen=True, slots=True)
 class Experiment:
-    """One combination of values. labels: axis -> name of its value. config: resolved."""
+    """One combination of axis values.
+
+    - labels: axis -> name of its value
+    - config: the resolved configuration
+    """
 
     name: str
     labels: dict[str, str]
@@ -81,8 +85,11 @@ def load(
 ) -> Suite:
     """Load a suite by its name or file, and check all configurations for this number of ranks.
 
-    overrides: `section.field=value`, set in every experiment. only: names of experiments to select,
-    with the wildcards `*` and `?`; empty: all. The others are not checked. Raises UsageError.
+    - overrides: `section.field=value`, set in every experiment
+    - only: names of the experiments to select, with the wildcards `*` and `?`; empty: all.
+      Experiments that are not selected are not checked.
+
+    Raises UsageError.
     """
     table = _read(name)
     for key in table:
@@ -91,7 +98,7 @@ def load(
             raise UsageError(key, table[key], allowed)
     axes = [_axis(axis, values) for axis, values in _table(table, "axes").items()]
     axes.sort(key=lambda axis: axis.rank)
-    # Seeds vary slowest, then numbers of nodes, then the others: the last one in the file fastest.
+    # Seeds vary slowest, then numbers of nodes. Of the other axes, the last in the file is fastest.
     slow_first = sorted(axes, key=lambda axis: -axis.rank)
     if not axes:
         allowed = "at least one axis, since experiments are named after their values"
@@ -122,10 +129,10 @@ def load(
 
 
 def _matching(suite: str, names: Sequence[str], patterns: Sequence[str]) -> list[tuple[str, str]]:
-    """Return (name, file name) of the experiments that match a pattern, or of all.
+    """Return (name, file name) of the experiments that match a pattern; no patterns: all.
 
-    If a pattern matches only names of earlier versions, the files get those names. Raises
-    UsageError if a pattern matches nothing.
+    If a pattern matches only names that experiments had in earlier versions, the files get those
+    names. Raises UsageError if a pattern matches nothing.
     """
     older = {name: earlier.experiment_name(suite, name) for name in names}
     kept = {} if patterns else {name: name for name in names}
@@ -158,7 +165,7 @@ class _Axis(NamedTuple):
 
     @property
     def rank(self) -> int:
-        """Position in names: seeds last, numbers of nodes before them."""
+        """Sort key within an experiment's name: the number of nodes, then the seed, come last."""
         return {"nodes": 1, "seed": 2}.get(self.name, 0)
 
 
