@@ -1,4 +1,4 @@
-"""The cores that this process may use, read before a library can reduce them.
+"""The cores that this process may use, read before a library can restrict them.
 
 With OMP_PROC_BIND or KMP_AFFINITY, OpenMP binds the thread that loads torch to one core. A later
 query would return that one core only.
@@ -26,7 +26,7 @@ def as_text(cores: frozenset[int] = GIVEN) -> str:
 
 
 def lost() -> str:
-    """A sentence that says why the process may now run on fewer cores; empty if it does not."""
+    """Say what has restricted this process to fewer cores; empty if nothing has."""
     now = len(os.sched_getaffinity(0))
     if now >= len(GIVEN):
         return ""

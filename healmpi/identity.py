@@ -29,7 +29,7 @@ Table = Mapping[str, Mapping[str, Any]]
 """A configuration as nested dictionaries: section -> field -> value."""
 
 MAY_CHANGE = (NOTHING, RECORD, LENGTH)
-"""Options that may differ when a run is resumed, by what they affect (`settings.option`)."""
+"""Options may differ on resuming if their `decides` (`settings.option`) is one of these."""
 
 _FILES = {
     "samples": "the data file",
@@ -41,7 +41,7 @@ _FILES = {
 
 
 def changed(config: Table) -> dict[str, dict[str, Any]]:
-    """The fields of a resolved configuration of any version that differ from today's default."""
+    """The fields that differ from today's defaults, in a resolved configuration of any version."""
     used = _without_unused(config).items()
     found = {title: _changed(SECTIONS.get(title), values) for title, values in used}
     return {title: values for title, values in found.items() if values}
@@ -121,7 +121,7 @@ class Identity:
         """The first difference from another run, as the end of a sentence about that run.
 
         - there: the other run
-        - passed_over: fields with these effects (`settings.option`) may differ
+        - passed_over: fields may differ if their `decides` (`settings.option`) is one of these
 
         Returns an empty string if there is no difference.
         """
@@ -151,7 +151,7 @@ class Identity:
 
 
 def _first_changed(files: str, digests: str, before: str) -> str:
-    """The first of several files whose digest has changed; all files if others were read before."""
+    """The first file whose digest has changed; all files if the number of files has changed."""
     names, now, then = files.split(", "), digests.split(), before.split()
     if not len(names) == len(now) == len(then):
         return files
@@ -169,6 +169,6 @@ def _planned_by_length(config: Table) -> str:
 
 
 def decides(title: str, name: str) -> str:
-    """What a field affects, as declared in `settings.option`. The default is: the results."""
+    """What a field affects, as declared in `settings.option`; RESULTS by default."""
     declared = {item.name: item for item in fields(SECTIONS[title])} if title in SECTIONS else {}
     return declared[name].metadata.get("decides", RESULTS) if name in declared else RESULTS

@@ -62,13 +62,12 @@ class Apart(AbstractContextManager[None]):
 
 
 FIRST_SEED = 67280421310721
-"""Seed of torch's generator in a new process. So it does not matter who loads torch first."""
+"""The seed that torch starts with. Using it makes it irrelevant who imports torch first."""
 
 
 @contextmanager
 def while_imported() -> Iterator[None]:
-    """Context manager for the import of a custom file: it gets the same random numbers
-    in all processes.
+    """Context manager: give a custom file the same random numbers in all processes on import.
 
     Afterwards the generators have their previous states.
     """
@@ -78,9 +77,10 @@ def while_imported() -> Iterator[None]:
 
 
 def seed_all(seed: int, on_gpu: bool = False, outside_torch: bool = True) -> None:
-    """Seed the generators. seed: 0 to 2^63 - 1.
+    """Seed the global generators.
 
-    outside_torch: also seed those of numpy and Python, which no shipped model uses.
+    - seed: 0 to 2^63 - 1
+    - outside_torch: also seed those of numpy and Python, which no shipped model uses
     """
     torch = sys.modules.get("torch")
     if torch:

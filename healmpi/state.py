@@ -5,7 +5,7 @@ and numbers (booleans, integers, floats, bytes), random generators, messages and
 own types are stored as they are. Everything else is a list that begins with a type name: ["tuple",
 1, 2]. The bytes of arrays are stored separately, in the order in which the arrays occur in the
 JSON. Mutable objects (arrays, generators, lists, dicts, sets) that occur twice are stored once, and
-are the same object again after reading: ["same", 3] is the fourth of them.
+are the same object again after reading: ["same", 3] refers to the fourth mutable object.
 
 Reading a file never selects a class by name: a state is put into an object that the
 configuration has created.
@@ -37,9 +37,9 @@ Raises ValueError if there are too few bytes.
 """
 
 LARGEST = 2**63
-"""Integers from here on are written in hexadecimal.
+"""Integers of this magnitude and larger are written in hexadecimal.
 
-Python converts long decimal numbers slowly, and from some length on not at all.
+Python converts long decimal numbers slowly, and rejects those above a certain length.
 """
 
 ARRAY_TYPE = re.compile(r"[<>|][biufS][1-9][0-9]{0,8}")
@@ -57,7 +57,7 @@ BIT_GENERATORS = {
 class Configured:
     """Base class of objects that the configuration creates.
 
-    They are not part of a state, like sections of settings.
+    Like sections of settings, they are not part of a state.
     """
 
     __slots__ = ()
@@ -70,7 +70,8 @@ class Stateful:
     configuration. An attribute that is itself stateful must be created in `__init__`, and is stored
     by its own methods.
 
-    - fleeting: attributes whose initial values are right at the start of each cycle
+    - fleeting: attributes that need not be saved between cycles, because their initial values are
+      correct at the start of each cycle
     - borrowed: attributes that belong to other objects. In the middle of a cycle (`in_motion`),
       only these are left out.
 
@@ -97,7 +98,7 @@ class Stateful:
         return {"class": type(self).__name__, "own": own, "parts": parts}
 
     def restore(self, state: dict[str, Any]) -> None:
-        """Take over the state of another object that was created in the same way.
+        """Restore the state saved by another object that was created in the same way.
 
         Raises Misuse if the state does not fit.
         """
@@ -191,7 +192,7 @@ def encode(value: Any) -> tuple[Any, list[np.ndarray]]:
 class _Encoder:
     def __init__(self) -> None:
         self.arrays: list[np.ndarray] = []
-        # For each id: number and object. The reference keeps the id valid.
+        # id -> (number, object). Holding the object keeps its id from being reused.
         self._seen: dict[int, tuple[int, Any]] = {}
         self._ways: dict[type, Callable[[Any], list[Any]]] = {
             bytes: lambda value: ["bytes", value.hex()],
@@ -301,7 +302,7 @@ def _in_order(values: Any) -> list[Any]:
 
 
 def decode(tree: Any, take: Take) -> Any:
-    """Convert the result of `encode` back.
+    """Convert the result of `encode` back to plain data.
 
     Raises ValueError, TypeError, LookupError or RecursionError if `tree` is not such a result.
     """
