@@ -1,12 +1,12 @@
 """The batched learner: trains and evaluates the perceptrons of all nodes of a rank together.
 
 It uses the same batches in the same order as the serial learner (serial.py) and computes the same
-steps. Only the order of additions differs, and therefore last bits. The result of a node depends on
-its own samples, model and random streams, and on the number of samples of all nodes. It does not
-depend on which nodes are on the rank or train in the cycle (perceptrons.py explains why).
+steps. Only the order of additions differs, which changes the last bits. The result of a node
+depends on its own samples, model and random streams, and on the number of samples of all nodes. It
+does not depend on which nodes are on the rank or train in the cycle (perceptrons.py explains why).
 
-Nodes with equally many batches are trained together, as many at a time as fit into the processor's
-cache. A node with fewer samples in a batch gets rows of zeros as padding.
+Nodes with the same number of batches are trained together, as many at a time as fit into the
+processor's cache. A node with fewer samples in a batch gets rows of zeros as padding.
 """
 
 from __future__ import annotations
@@ -43,9 +43,9 @@ from healmpi.learning.poisoning import poisoned
 from healmpi.learning.serial import SerialLearner
 
 CACHE_BYTES, GPU_BYTES = 2**23, 2**30
-"""Largest size of the models that are trained together, with one batch each.
+"""Memory limit for the models that are trained together, including one batch for each.
 
-On CPUs, more of them are slower (docs/design.md).
+On CPUs, training more models together is slower (docs/design.md).
 """
 
 
@@ -53,7 +53,7 @@ def models_at_a_time(widths: Sequence[int], rows: int, on_cpu: bool) -> int:
     """Largest number of perceptrons to train together.
 
     - widths: widths of the layers, the input first
-    - rows: samples of a batch
+    - rows: number of samples in a batch
     - on_cpu: whether a CPU trains them
     """
     weights = sum(aligned(inside + 1) * outside for inside, outside in itertools.pairwise(widths))
@@ -66,7 +66,7 @@ def is_faster(widths: Sequence[int], rows: int, on_cpu: bool) -> bool:
 
     The arguments are those of `models_at_a_time`.
     """
-    # It is not if only one fits, or for large models whose batches are mostly padding.
+    # It is not faster if only one model fits, or for large models whose batches are mostly padding.
     size = sum((inside + 1) * outside for inside, outside in itertools.pairwise(widths))
     mostly_padding = 2 * rows <= aligned(rows) and size >= LARGE
     return models_at_a_time(widths, rows, on_cpu) > 1 and not mostly_padding
@@ -93,7 +93,7 @@ class BatchedLearner(Learner):
             node: (first, len(shard))
             for (node, shard), first in zip(shards.items(), firsts, strict=False)
         }
-        # node and kind of poisoning -> as _rows
+        # (node, kind of poisoning) -> rows of the poisoned samples in the table
         self._poisoned: dict[tuple[int, str], Rows] = {}
 
         self._batches = _Batches(sizes, given.settings.batch_size, self._device)
@@ -105,7 +105,7 @@ class BatchedLearner(Learner):
         self._optimizer = Optimizer(given.settings, self._net)
 
     def is_independent_of_batch(self) -> bool:
-        """Whether a node gets the same bits whoever is trained with it.
+        """Whether a node's result has the same bits regardless of the nodes trained with it.
 
         This is tested on this machine with the shapes of this run.
         """
@@ -151,9 +151,9 @@ class BatchedLearner(Learner):
     def _train(self, jobs: list[TrainJob], batches: int) -> list[TrainResult]:
         """Train models together.
 
-        The nodes need equally many batches and, if the learning rate has a schedule, are in the same
-        cycle. Either all or none of the jobs have a correction, and the same holds for an optimizer
-        state.
+        All jobs must have the same number of batches and, if the learning rate has a schedule, the
+        same cycle. Either all or none of the jobs have a correction, and the same holds for an
+        optimizer state.
         """
         started, settings, net = time.perf_counter(), self._settings, self._net
         corrections: list[torch.Tensor] = []
@@ -244,7 +244,7 @@ class _Table:
     """A table of samples in the layout of Perceptrons.
 
     - x: float32 [rows, columns]: the features, a 1 for the bias, and padding
-    - y: int64 [rows]
+    - y: int64 [rows], the labels
     - count: number of samples; at least one row with zeros follows them
     """
 
@@ -271,15 +271,16 @@ class _Batches:
     """Sizes of batches, the same on every rank.
 
     - sizes: number of samples of each node of the run
-    - size: samples of a full batch
-    - rows: its rows, padding included
+    - size: number of samples in a full batch
+    - rows: number of rows in a full batch, including padding
     """
 
     def __init__(self, sizes: Sequence[int], batch_size: int, device: torch.device):
         self.size, self.device = min(batch_size, max(sizes)), device
         self.rows = aligned(self.size)
-        # The last batch of a pass has as many rows as the longest one in the run needs. So it does
-        # not depend on which nodes are on this rank.
+        # The last batch of a pass is padded to the longest last batch among all nodes of the run
+        # with the same number of batches. Its size thus does not depend on which nodes are on this
+        # rank.
         self._last: dict[int, int] = {}
         self._known: dict[int, _Passes] = {}
         for size in set(sizes):
@@ -331,7 +332,7 @@ class _Passes:
         """The rows of a pass in random order: int64 [nodes, count, rows].
 
         - keys: keys of the nodes' random orders, see `streams.orders`
-        - turn: number of the pass
+        - turn: index of the pass
         """
         found = np.full((len(keys), self._width), self._padding)
         order = streams.orders(keys, turn, self._sizes[:, 0], self._most)

@@ -1,6 +1,6 @@
 """Fast convolution and pooling layers for training LeNet5 on a CPU.
 
-They compute matrix products and contain gradients written by hand. Arrays of samples have the shape
+They use matrix products and hand-written gradients. Arrays of samples have the shape
 [channels, rows, columns, samples]. With the samples last, patches are copied in long contiguous
 pieces, and the processor can use vector instructions. docs/design.md lists measured alternatives.
 """
@@ -21,8 +21,9 @@ from healmpi.learning.perceptrons import through_relu
 class PooledConv2d(nn.Conv2d):
     """Conv2d followed by AvgPool2d(2), as one convolution with stride 2.
 
-    The mean of four neighbours is a kernel that is one row and one column larger. This takes a
-    third of the arithmetic and needs no intermediate array. The parameters are those of Conv2d.
+    Averaging four neighbouring outputs equals convolving with a kernel that is one row and one
+    column larger. This takes a third of the arithmetic and needs no intermediate array. The
+    parameters are those of Conv2d.
     """
 
     def forward(self, x: torch.Tensor) -> torch.Tensor:
@@ -41,21 +42,22 @@ Kept = tuple[torch.Tensor, ...]
 class WithoutAutograd(nn.Sequential):
     """A network that trains on a CPU without autograd.
 
-    Most of its operations are short, so autograd would take a quarter of the training time. With
-    autograd or on a GPU it uses torch's own layers, else `layers`.
+    Most of its operations are short, so autograd would take a quarter of the training time. If
+    autograd is enabled or the input is on a GPU, the network uses torch's layers; otherwise it uses
+    `layers`.
     """
 
     def __init__(self, modules: Any, layers: Sequence[Layer]):
         """Create the network.
 
         - modules: torch's layers by name, as for Sequential
-        - layers: layers of this file with the same parameters
+        - layers: the equivalent layers from this file, which share their parameters
         """
         super().__init__(modules)
         self._layers = layers
 
     def forward(self, x: torch.Tensor) -> torch.Tensor:
-        """x: float32 [samples, channels, height, width]. Returns float32 [samples, classes]."""
+        """Map float32 [samples, channels, height, width] to float32 [samples, classes]."""
         if torch.is_grad_enabled() or x.device.type != "cpu":
             return super().forward(x)
         x = _samples_last(x)
@@ -154,7 +156,7 @@ class Pooled(Layer):
     """
 
     def __init__(self, module: nn.Conv2d, first: bool = False):
-        """first: the input consists of samples, which need no gradient."""
+        """first: whether this is the first layer, whose input needs no gradient."""
         super().__init__(module)
         self._margin, self._first = int(module.padding[0]), first
         self._out, self._in = module.weight.shape[:2]
@@ -214,19 +216,19 @@ class Pooled(Layer):
         raise NotImplementedError
 
     def _unpool(self, gradient: torch.Tensor, kept: Sequence[torch.Tensor]) -> torch.Tensor:
-        """The gradient of the products, from that of the pooled values."""
+        """Compute the gradient of the products from the gradient of the pooled values."""
         raise NotImplementedError
 
     def _to_weights(self, gradient: torch.Tensor, place: torch.Tensor) -> None:
-        """Write the gradient of the weights to `place`, computed from that of the kernels."""
+        """Compute the weights' gradient from the kernels' gradient and write it to `place`."""
         raise NotImplementedError
 
 
 class MaxPooled(Pooled):
-    """Max pooling. Each of the four values comes from the kernel at another position in the patch.
+    """Max pooling over four values, one for each position of the kernel in the patch.
 
-    The gradient goes to the largest value. Among equal values it goes to the first in reading
-    order, as in torch. The masks are floats, since multiplying by booleans takes six times as long.
+    The gradient goes to the largest value. In a tie it goes to the first in row-major order, as in
+    torch. The masks are floats, since multiplying by booleans takes six times as long.
     """
 
     def _kernels(self) -> torch.Tensor:

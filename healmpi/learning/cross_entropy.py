@@ -1,8 +1,7 @@
-"""Cross entropy, the loss of classification, with its gradient, and hits by class, its score.
+"""Loss and score of classification: cross entropy with its gradient, and hits by class.
 
-Networks of torch return scores as [samples,
-classes]. Layers with a gradient written by hand use [..., classes, samples], since torch is faster
-along the last axis.
+torch networks return logits as [samples, classes]. Layers with a hand-written gradient use
+[..., classes, samples], since torch is faster along the last axis.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ def scores(out: torch.Tensor, labels: torch.Tensor, classes: int) -> tuple[np.nd
     return hits, float(cross_entropy(out, labels, reduction="sum"))
 
 
-# The same for layers with a gradient written by hand.
+# Loss and scores for layers with a hand-written gradient.
 
 
 def log_likelihood(out: torch.Tensor, labels: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:

@@ -30,18 +30,18 @@ _SHOWN_CLASSES = 10
 _LONGEST_LABEL = 40
 
 _FEW_CLASSES = 20
-"""Up to this number of classes, each may have only one or two samples.
+"""Up to this number of classes, labels are accepted even with only one or two samples per class.
 
-If there are more, the column is probably not a label.
+With more classes and so few samples of each, the column probably does not contain labels.
 """
 
 PREDICTS = "task.name = 'regression' predicts numbers"
-"""Advice if the labels are numbers that are no classes."""
+"""Advice for labels that are numbers but do not look like classes."""
 
 _FLOAT32_ROOM = 2.0**12
-"""Smallest ratio of magnitude to range at which `origins` subtracts an offset.
+"""Ratio of a feature's magnitude to its range above which `origins` returns an offset.
 
-Half of float32's 24 bits of precision are then left for the differences between values.
+At this ratio, half of float32's 24 bits of precision remain for the differences between values.
 """
 
 _ROUNDED_SHARE = 0.01
@@ -53,18 +53,18 @@ _ROWS_AT_ONCE = 4096  # rows that `moments` converts to float64 at a time
 class Data:
     """Base class of data sets that `data.dataset` or `data.factory` can name.
 
-    - name: name of a shipped one
+    - name: value of `data.dataset`; only for shipped data sets
     - Settings: its options
     - images: whether its samples can be images of 28 x 28 pixels, which lenet5 needs
     - model: model that `model.name = "auto"` selects
     - task: task that `task.name = "auto"` selects
-    - wanted: what the task needs as targets, one of those in task.py; set before `load`
+    - wanted: the kind of targets that the task needs, one of `task.KINDS`; set before `load`
     - unscaled: whether `data.scaling` is 'none', so that values must not change; set before `load`
     - keeps_tokens: whether whole numbers are tokens, which stay int64; set before `load`
     - suffixes: if only `data.file` is set, files with these suffixes are read as this data set; ''
       stands for all other files
 
-    Shipped data sets are in `learning/datasets/`, one file each.
+    Shipped data sets are in `learning/datasets/`.
     """
 
     name: ClassVar[str] = ""
@@ -85,17 +85,17 @@ class Data:
     def load(self, seed: int) -> Dataset:
         """Load the samples.
 
-        - seed: seed of the run; it determines the split and random samples
+        - seed: seed of the run; it determines the split and any generated samples
 
         Raises UsageError if files are missing or malformed.
         """
         raise NotImplementedError
 
     def augment(self, x: torch.Tensor, targets: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
-        """Change a batch of training samples at random, each time that it is used.
+        """Randomly transform a batch of training samples. Called each time a batch is used.
 
         - x: the samples, scaled as the model gets them
-        - targets: those of the batch
+        - targets: their targets
 
         Random numbers must come from the global generators of torch, numpy or Python.
         """
@@ -133,12 +133,12 @@ class Dataset:
     - labels: names of the classes in their order; empty: 0, 1 and so on
     - source: a short description of how a file was read
     - owners: int64 [training samples], the owner of each sample, counted from 0; None: unknown
-    - test_owners: int64 [test samples], the same for the test part; -1: an owner without training
-      samples
+    - test_owners: int64 [test samples], the owner of each test sample; -1: an owner without
+      training samples
     - owner_names: name of each owner; each has at least one training sample
     - augment: `Data.augment` if the data set defines it
     - features: name of each feature; empty: unknown
-    - origin: float64, what was subtracted from the features of the file, see `origins`
+    - origin: float64, offsets that were subtracted from the features in the file, see `origins`
     """
 
     name: str
@@ -212,10 +212,10 @@ class Dataset:
     def owned_by(
         self, names: Sequence[str], owners: np.ndarray, test_owners: np.ndarray | None
     ) -> Dataset:
-        """The same samples with their owners, without those who have no training samples.
+        """A copy of the data set with owners assigned. Owners without training samples are dropped.
 
-        - names: of all owners
-        - owners, test_owners: as in Dataset, but with numbers of `names`
+        - names: names of all owners
+        - owners, test_owners: as in Dataset, but as indices into `names`
         """
         known = np.unique(owners)
         numbers = np.full(len(names) + 1, -1)
@@ -228,11 +228,12 @@ class Dataset:
         )
 
     def with_validation(self, fraction: float, seed: int) -> Dataset:
-        """The training samples only, some of which replace the test part.
+        """A copy whose test part is replaced by a validation set, split off the training samples.
 
         Samples are scaled as before.
 
-        - fraction: share of these samples; if they have owners, of each owner's
+        - fraction: share of the training samples to split off; with owners, it applies to each
+          owner
         - seed: seed of the run
         """
         samples = self.train_x, self.train_y, self.classes
@@ -248,11 +249,11 @@ class Dataset:
         return replace(found, **same, source=f"{self.source}; {what}" if self.source else what)
 
     def without_scaling(self) -> Dataset:
-        """The same data, which `scaled` returns as they are."""
+        """A copy for which `scaled` leaves the values unchanged."""
         return replace(self, mean=np.zeros((), np.float32), std=np.ones((), np.float32))
 
     def scaled(self, x: np.ndarray) -> np.ndarray:
-        """(x - mean) / std, as a new float32 array [len(x), *input_shape]. Tokens stay as they are."""
+        """(x - mean) / std, as a new float32 array [len(x), *input_shape]. Tokens are unchanged."""
         if x.dtype == np.int64:
             return x.reshape(len(x), *self.input_shape)
         values = x.astype(np.float32)
@@ -340,10 +341,10 @@ def split(
     """Create a data set with a random test part. Neither part is ever empty.
 
     - x, y, labels, source: as in Dataset; at least two samples
-    - test_fraction: share of the samples in the test part; if they have owners, of each owner's
+    - test_fraction: share of the samples in the test part; with owners, it applies to each owner
     - seed: seed of the run
     - owners: int64 [samples], the owner of each sample, counted from 0; None: unknown
-    - is_test: bool [samples], whether samples are in the test part; None: draw it
+    - is_test: bool [samples], whether each sample is in the test part; None: choose at random
     """
     order = streams.generator(seed, "split").permutation(len(y))
     if is_test is not None:
@@ -355,7 +356,7 @@ def split(
         sizes = np.bincount(owners, minlength=len(owner_names))
         counts = np.array([tested(size, test_fraction) for size in sizes])
         if not counts.any():
-            # Nobody can spare a sample, so some give their only one.
+            # No owner has a sample to spare, so some owners give up their only one.
             there = np.flatnonzero(sizes)
             counts[there[: tested(len(there), test_fraction)]] = 1
         order = order[np.argsort(owners[order], kind="stable")]
@@ -367,7 +368,7 @@ def split(
 
 
 def tested(samples: int, test_fraction: float) -> int:
-    """Number of test samples among these. With at least two samples, neither part is empty."""
+    """How many of `samples` go to the test part. With two or more, neither part is empty."""
     return max(0, min(max(1, round(samples * test_fraction)), samples - 1))
 
 
@@ -396,7 +397,7 @@ def dataset(
 def moments(x: np.ndarray, per_feature: bool) -> tuple[np.ndarray, np.ndarray]:
     """Mean and standard deviation, float32: [features], or scalars if `per_feature` is false.
 
-    They are computed in float64, some rows at a time, since the data set can be large.
+    They are computed in float64, a block of rows at a time, since the data set can be large.
     """
     rows = x.reshape(len(x), -1)
     if x.dtype == np.uint8 and not per_feature:
@@ -444,7 +445,7 @@ def origins(x: np.ndarray) -> np.ndarray:
 
 
 def imprecision(y: np.ndarray) -> str:
-    """Why float32 cannot distinguish these targets, [samples, ...]; '' if it can."""
+    """An error message if float32 cannot distinguish the targets `y`, [samples, ...]; else ''."""
     rows = y.reshape(len(y), -1).astype(np.float64)
     for column in rows.T[origins(rows) != 0]:
         if np.abs(column.astype(np.float32) - column).max() > _ROUNDED_SHARE * column.std():
@@ -462,7 +463,7 @@ def numbered(labels: np.ndarray) -> tuple[np.ndarray, tuple[str, ...]]:
     - labels: texts, booleans or numbers, [samples]
 
     Returns int64 [samples] and the names of the classes, in the order of the sorted labels. Raises
-    ValueError with a text that says what is needed.
+    ValueError with a message that says what was expected.
     """
     distinct, classes = np.unique(labels, return_inverse=True)
     if distinct.dtype.kind == "f":
@@ -498,7 +499,7 @@ def test_fraction_option() -> Any:
 
 
 def located(settings: SectionType) -> SectionType:
-    """The settings with the full path of each file that is in the configuration's folder.
+    """The settings, with the paths of files in the configuration's folder resolved.
 
     Paths that exist in the current folder do not change.
     """

@@ -1,7 +1,7 @@
 """Selects the CPU or GPU of a rank, and copies models to it.
 
 Models are sent from host memory, even if the MPI library could send from GPU memory: they are
-small, and the protocol code needs them on the host. A GPU computes other last bits than a CPU, so
+small, and the protocol code needs them on the host. GPUs and CPUs differ in the last bits, so
 results are identical only among runs on the same kind of device.
 """
 
@@ -15,19 +15,19 @@ import torch
 from healmpi.learning.learner_kinds import LearnerSettings
 
 TF32 = "TORCH_ALLOW_TF32_CUBLAS_OVERRIDE"
-"""torch's environment variable.
+"""The environment variable with which torch enables TF32.
 
 If it is 1, matrix products use TF32, with a mantissa of 10 bits instead of 23.
 """
 
 
 def take_gpu(local_rank: int) -> None:
-    """Select this process's GPU: the ranks of a machine use its visible GPUs in turn.
+    """Select this process's GPU: the ranks of a machine share its visible GPUs round-robin.
 
-    - local_rank: number of the rank on this machine
+    - local_rank: index of the rank on this machine
 
-    The selected GPU is torch's current one, which also gets the seeds and the memory of the MPI
-    library. Without a GPU the function does nothing.
+    The selected GPU becomes torch's current device, so it is the one that is seeded and on which
+    the MPI library allocates memory. Without a GPU the function does nothing.
     """
     if torch.cuda.is_available():
         torch.cuda.set_device(local_rank % torch.cuda.device_count())

@@ -27,7 +27,7 @@ EVALUATION_BATCH = 1000
 MOST_OUTPUTS = 2**25
 """Largest number of outputs that are evaluated at a time, 128 MB.
 
-A language model has one for each token of its vocabulary, at each position.
+A language model has one output for each token of its vocabulary, at each position.
 """
 
 Value = TypeVar("Value")
@@ -58,7 +58,7 @@ class TrainJob(NamedTuple):
     """The training of a node in one cycle.
 
     - node, incarnation: id of the node, and how often it was replaced
-    - model: float32 [size]; it is not changed
+    - model: float32 [size], the model to start from; it is not modified
     - correction: float32 [size], added to each gradient; None: no correction
     - poison: how the samples are altered (poisoning.py); '': not at all
     """
@@ -95,7 +95,7 @@ class Evaluation(NamedTuple):
     - accuracy: share of correct samples; NaN if the task has other scores
     - loss: mean loss of a sample; for classification the cross entropy in nats
     - hits: int64 [classes], number of correct samples of each class
-    - scores: the scores of the task, in its order; empty for classification
+    - scores: the values of `Task.scores`, in that order; empty for classification
     """
 
     accuracy: float
@@ -122,11 +122,12 @@ class Learner:
 
     - dataset, task: the data of the run, and what is learnt
     - size: length of a model vector
-    - buffers: how many of its last values are buffers, such as BatchNorm's running statistics, or
-      parameters that are never trained
-    - tested: int64 [classes], number of test samples of each class; empty if the task has other
-      scores than hits by class
-    - model_hashes: hashes that must be the same on every rank, by the name for error messages
+    - buffers: number of values at the end of the vector that are buffers, such as BatchNorm's
+      running statistics, or parameters that are never trained
+    - tested: int64 [classes], number of test samples of each class; empty if the task does not
+      count hits by class
+    - model_hashes: hashes that must be the same on every rank, keyed by their name in error
+      messages
     - kind: 'serial' or 'batched'
     - remark: a sentence for the user that explains `kind`; '' if there is nothing to explain
     - own_tests: for each hosted node, indices of the test samples of its owners; None: unknown
@@ -155,13 +156,13 @@ class Learner:
     def scores(self) -> tuple[Score, ...]:
         """The scores that are recorded; empty for classification, which has `accuracy`.
 
-        They are those of the task and, if nodes have test samples of their own, the main one on
-        these.
+        These are the scores of the task. If nodes have their own test samples, the main score on
+        those samples is added.
         """
         if self.task.is_classification:
             return ()
         main = self.task.scores[0]
-        # results/scores.py knows this prefix.
+        # The prefix must match OWN in results/scores.py.
         own = main._replace(name=f"own_{main.name}"[:LONGEST_SCORE_NAME])
         return (*self.task.scores, *([] if self.own_tests is None else [own]))
 
@@ -230,7 +231,7 @@ class Learner:
         return copy.deepcopy(self._states.get(node))
 
     def restore_node(self, node: int, state: Any) -> None:
-        """Restore what `node_state` returned, which undoes later training."""
+        """Restore what `node_state` returned. This undoes any training since that call."""
         if state is None:
             self.forget(node)
         else:
@@ -247,7 +248,7 @@ class Learner:
     ) -> list[Evaluation]:
         """Evaluate models on the test set.
 
-        - models: float32 [size] each; equal ones are evaluated once
+        - models: float32 [size] each; identical models are evaluated only once
         - with_trigger: use test samples with the backdoor's trigger
         """
         data = self.dataset
@@ -296,7 +297,7 @@ def evaluation_batch(task: Task, data: Dataset) -> int:
 
 
 def distinct(vectors: Sequence[np.ndarray]) -> tuple[list[np.ndarray], list[int]]:
-    """The vectors without repetitions, and the index of each given vector among them."""
+    """The distinct vectors, and for each input vector its index among them."""
     found: list[np.ndarray] = []
     by_checksum: dict[int, list[int]] = {}
     places: dict[int, int] = {}

@@ -122,7 +122,7 @@ class LearnerSettings(Section):
     )
 
     def of_task(self, task: Task) -> LearnerSettings:
-        """The same options with the usual weight decay of the task, if none was chosen."""
+        """These options, with the task's default weight decay if the user has chosen none."""
         return self if self.weight_decay >= 0 else replace(self, weight_decay=task.weight_decay)
 
     @property
@@ -173,12 +173,12 @@ class LearnerKind:
     ) -> Learner:
         """Create the learner of a rank. The arguments are those of Assignment.
 
-        - sizes: None: all nodes are hosted here
-        - task: None: classification
+        - sizes: number of samples of every node of the run; None: all nodes are in `shards`
+        - task: the task of the run; None: classification
 
-        If torch computes other bits for a node in a batch than alone, this is the serial learner,
-        with a remark. Raises UsageError if the model does not fit the data, or if the machine lacks
-        something.
+        If torch computes different bits for a node in a batch than for the node alone, the serial
+        learner is returned, with a remark. Raises UsageError if the model does not fit the data, or
+        if the machine lacks a resource such as a GPU.
         """
         from healmpi.learning.serial import SerialLearner
 
@@ -208,7 +208,7 @@ class LearnerKind:
         return serial
 
     def _apart(self, task: Task, dataset: Dataset) -> str:
-        """What would have to be so that nodes can be trained in batches; '' if nothing is missing."""
+        """The first unmet condition for training nodes in batches; '' if all are met."""
         settings = self.settings
         # The gradients of batched nodes are written by hand, for cross entropy.
         conditions = {
@@ -223,13 +223,13 @@ class LearnerKind:
     def batches_nodes(self, model: Model, dataset: Dataset, sizes: Sequence[int]) -> bool:
         """Whether to train the nodes of a rank in batches.
 
-        The answer depends only on the shapes of model and data, so all ranks get the same.
+        The answer depends only on the shapes of model and data, so all ranks agree.
 
         - sizes: number of samples of every node of the run
         """
         return False
 
-    # What follows from the options.
+    # Values derived from the options.
 
     def threads(self) -> int:
         """The configured number of threads, or the number of cores that this process may use."""
@@ -243,12 +243,12 @@ class LearnerKind:
         return settings.learning_rate if is_plain else None
 
     def steps_of_job(self, samples: int) -> int:
-        """Number of steps that a node with this many samples does in a cycle."""
+        """Number of steps per cycle for a node with this many samples."""
         settings = self.settings
         return settings.local_steps or settings.local_epochs * -(-samples // settings.batch_size)
 
     def samples_of_job(self, samples: int) -> int:
-        """Number of samples that a node with this many samples processes in a cycle."""
+        """Number of samples processed per cycle, for a node whose shard has this many samples."""
         size = self.settings.batch_size
         # The last batch of each pass can be smaller.
         whole, rest = divmod(self.steps_of_job(samples), -(-samples // size))

@@ -31,8 +31,8 @@ class Model:
     - needs_images: whether it accepts only images of 28 x 28 pixels
     - reads_tokens: whether its inputs are tokens, int64 [batch, positions]
     - cost: computation per sample, in arbitrary units
-    - start: the file from which all networks of the run start, including those of newcomers; None:
-      random values
+    - start: file with the initial weights of all networks of the run, including those of newcomers;
+      None: random weights
     """
 
     name: ClassVar[str] = ""
@@ -48,7 +48,7 @@ class Model:
         self.settings = settings
 
     def expect(self, data: Dataset, task: Task) -> None:
-        """Learn for which data and task networks are built. Raises UsageError if they do not fit."""
+        """Prepare for the data and task of the run. Raises UsageError if they do not fit."""
         reads_tokens = data.train_x.dtype == np.int64
         if reads_tokens != self.reads_tokens:
             allowed = (
@@ -68,7 +68,7 @@ class Model:
         return ()
 
     def notice(self) -> str:
-        """A sentence for the user before anything is loaded; '' if there is nothing to say."""
+        """A message to show the user before anything is loaded; '' if there is none."""
         return ""
 
     @property
@@ -89,7 +89,7 @@ class Model:
 
 
 def _tokens_hint(data: Dataset) -> str:
-    """What to do if the samples are tokens but were read as numbers; '' if they cannot be."""
+    """Advice in case the samples are tokens that were read as numbers; '' if they cannot be."""
     first = data.train_x[:100]
     if first.dtype != np.float32 or first.ndim != 2 or (first != np.floor(first)).any():
         return ""
@@ -100,9 +100,9 @@ class CustomModel(Model):
     """A model that a custom function or class creates.
 
     - factory: "module:Name", as the user wrote it
-    - function: what it names; called as function(input_shape, classes), or with `settings` as third
-      argument
-    - settings: its options; None: it declares none
+    - function: the callable that `factory` names; called as function(input_shape, classes), or with
+      `settings` as third argument
+    - settings: the options of the callable; None if it declares none
     """
 
     cost: ClassVar[float] = 12.0
@@ -112,9 +112,9 @@ class CustomModel(Model):
         self._factory, self._function = factory, function
         self._hint = ""
         self._sample: tuple[Any, tuple[int, ...] | None] | None = None
-        """Type of the inputs, and shape of the output for one sample; None: any.
+        """The dtype of the inputs, and the output shape for one sample (None: any shape).
 
-        Without `expect`, they are those of classification.
+        Until `expect` is called, the values for classification apply.
         """
 
     def expect(self, data: Dataset, task: Task) -> None:
@@ -124,7 +124,7 @@ class CustomModel(Model):
 
     def build(self, input_shape: tuple[int, ...], classes: int) -> nn.Module:
         """Create the network. Raises UsageError if the function or its module is not usable."""
-        # The function may import other custom files only now.
+        # The function may import other custom files when it is called.
         with importable_here():
             module = self._call(input_shape, classes)
             self._check_tensors(module)
@@ -198,16 +198,13 @@ class CustomModel(Model):
         return UsageError("model.factory", self._factory, allowed)
 
     def require(self, holds: object, allowed: str) -> None:
-        """Raise this exception unless a condition holds."""
+        """Raise `refusal(allowed)` unless the condition holds."""
         if not holds:
             raise self.refusal(allowed)
 
 
 def logits_of(module: nn.Module, inputs: object, output: object) -> object:
-    """The logits in the output of a network of Hugging Face; any other output as it is.
-
-    It is a forward hook of torch.
-    """
+    """Forward hook: extract the logits from a Hugging Face output; leave any other output as is."""
     return getattr(output, "logits", output)
 
 

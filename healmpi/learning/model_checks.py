@@ -1,15 +1,18 @@
 """Checks of a custom network before the run.
 
-They test that it can be trained, that equal seeds give equal results, and that it stores nothing
-that other nodes on the same rank would see. The checks use a separate instance of the network, and
-the same samples on every rank, so that all ranks report the same error. Each step is taken twice
-with the same parameters and seeds. Shipped networks are not checked.
+They test that the network can be trained, that equal seeds give equal results, and that it stores
+nothing that other nodes on the same rank would see. The checks use a separate instance of the
+network, and the same samples on every rank, so that all ranks report the same error. Each step is
+taken twice with the same parameters and seeds. Shipped networks are not checked.
 
 Hashes show whether a step has changed something besides parameters and buffers, and whether all
-ranks have built the same network. They are the same in every process, and cover attributes of all
-submodules and the objects in them, variables captured by hooks and methods, and the globals and
-class attributes that these use, also in other custom files. Installed packages and the standard
-library are left out, since their caches do not affect results.
+ranks have built the same network. The hashes are the same in every process. They cover:
+
+- the attributes of all submodules, and the objects in them
+- variables captured by hooks and methods
+- the globals and class attributes that hooks and methods use, including those in other custom files
+
+Installed packages and the standard library are left out, since their caches do not affect results.
 """
 
 from __future__ import annotations
@@ -43,7 +46,7 @@ from healmpi.learning.task import Task
 from healmpi.settings import UsageError
 
 SEEDS = (1, 2, 3, 4)
-"""Each batch is tried with these seeds, since a network may use parameters at random."""
+"""Each batch is tried with these seeds, since a network may pick its parameters at random."""
 
 
 LOSS, VECTOR = "its loss", "a parameter or buffer"
@@ -104,14 +107,15 @@ def check(
     device: torch.device,
     task: Task,
 ) -> frozenset[str]:
-    """Check a custom network. Raises UsageError if it cannot be trained, or not reproducibly.
+    """Check a custom network. Raises UsageError unless it can be trained reproducibly.
 
     - build: creates the network from a seed
-    - seeds: that of the network; if nodes start with different models, then those of two nodes
+    - seeds: the seed of the network to check; if nodes start with different models, it is followed
+      by the seeds of two nodes
     - batches: the batches to train on
 
-    Returns the names of the parameters that get no gradient in any step, without frozen ones that
-    stay as they are.
+    Returns the names of the trainable parameters that never get a gradient, and of the frozen
+    parameters that the module itself changes.
     """
     module, other = _built_twice(model, build, seeds[0])
     if len(seeds) > 1:
@@ -137,10 +141,10 @@ def check(
 def _built_twice(
     model: CustomModel, build: Callable[[int], nn.Module], seed: int
 ) -> tuple[nn.Module, nn.Module]:
-    """Build the network that is checked, and another one that is equal.
+    """Build the network to check, and an identical second one.
 
-    Raises UsageError if two networks that were built with equal seeds differ, or if they share
-    something.
+    Raises UsageError if two networks that were built with equal seeds differ, or if they share a
+    submodule or memory.
     """
     one, other = build(seed), build(seed)
     model.require(
@@ -197,9 +201,9 @@ class _Trial:
     ) -> frozenset[str]:
         """The names of frozen parameters that the module changes in a step.
 
-        An example are moving averages of others. Each node needs its own values of them.
+        Moving averages of other parameters are an example. Each node needs its own copy of them.
 
-        - new: an equal module that has taken no step
+        - new: an identical module that has not been trained
         """
         with randomness.isolated():
             self._module.train()
@@ -236,7 +240,7 @@ class _Trial:
         return frozenset(name for name, one in named if one.requires_grad) - used[0]
 
     def evaluate(self, x: torch.Tensor, sizes: Sequence[int]) -> None:
-        """Evaluate samples.
+        """Check the module in evaluation mode.
 
         - x: as many samples as the largest of `sizes`
         - sizes: numbers of samples to evaluate at a time
@@ -271,7 +275,7 @@ class _Trial:
             found = attempt() | {VECTOR: self._flat.vector}
             given.append({name: one.detach().clone() for name, one in found.items()})
         one, other = given
-        # GPUs add up in any order, so differences between last bits are no error there.
+        # GPUs sum in arbitrary order, so differences in the last bits are not an error there.
         changed = [
             name
             for name in one | other
@@ -336,7 +340,7 @@ class _Trial:
         return out
 
     def _check_kept(self) -> None:
-        """Raise UsageError if anything changed that is neither in the vector nor restored."""
+        """Raise UsageError if state has changed that is outside the vector and is not restored."""
         self._flat.check_views()
         self._flat.check_parameters()
         self._flat.check_frozen()
@@ -357,7 +361,7 @@ def _changed(before: Mapping[str, str], after: Mapping[str, str]) -> str | None:
 
 
 def _values(module: nn.Module, frozen: bool = True) -> dict[str, torch.Tensor]:
-    """Parameters and buffers by name. frozen: whether frozen parameters are among them."""
+    """Parameters and buffers by name. frozen: whether to include frozen parameters."""
     parameters = {
         name: one for name, one in module.named_parameters() if frozen or one.requires_grad
     }
@@ -389,7 +393,11 @@ STATELESS = (
     *(types.ModuleType, weakref.ref, RemovableHandle),
     *(logging.Logger, logging.Handler, io.IOBase),
 )
-"""Objects whose changes affect no result, and modules, which are followed by name."""
+"""Types whose contents are not hashed.
+
+Changes to them affect no result. Python modules are the exception: `_Hasher._enter_file` visits
+those of their attributes that a function uses.
+"""
 
 
 def _attribute_hashes(module: nn.Module) -> dict[str, str]:
@@ -430,8 +438,8 @@ def frozen_hashes(module: nn.Module) -> dict[str, str]:
 def _attributes(part: nn.Module, custom: frozenset[str]) -> Iterator[tuple[str, Any]]:
     """Attributes and methods that can store something between calls.
 
-    Libraries keep private attributes for themselves on any module, so one counts only if a custom
-    file uses its name.
+    Libraries may set private attributes on any module, so a private attribute counts only if a
+    custom file uses its name.
 
     - custom: names that custom files use
     """
@@ -460,7 +468,7 @@ def _custom_names() -> frozenset[str]:
 
 @functools.cache
 def _attribute_names(file: str) -> frozenset[str]:
-    """Names after a dot in a Python file, and texts, which can name an attribute for `setattr`."""
+    """The attribute names in a Python file, and its strings, which `setattr` may use as names."""
     path = Path(file)
     if path.suffix != ".py" or not path.is_file():
         return frozenset()
@@ -569,7 +577,7 @@ class _Hasher:
         elif isinstance(value, functools.partial):
             self._all((value.func, value.args, value.keywords))
         elif hasattr(value, "cache_info"):
-            # More cache hits alone change no result.
+            # The number of cache hits does not affect results.
             info = value.cache_info()
             self._add(info.misses, info.currsize)
             self._visit(value.__wrapped__)
@@ -622,8 +630,8 @@ class _Hasher:
             )
         self._all(parts)
         if not parts:
-            # These are iterators of the standard library and objects of compiled code. What cannot
-            # be pickled cannot be compared.
+            # The object is an iterator of the standard library or comes from compiled code. If it
+            # cannot be pickled, it cannot be compared.
             try:
                 self._hash.update(pickle.dumps(value))
             except Exception:
@@ -646,6 +654,6 @@ def _bytes_of(tensor: torch.Tensor) -> bytes:
 
 
 def _names(code: types.CodeType) -> list[str]:
-    """Global names that a function uses, including functions inside it."""
+    """The global and attribute names that a function and its nested functions use."""
     inner = [one for one in code.co_consts if isinstance(one, types.CodeType)]
     return sorted({*code.co_names, *(name for one in inner for name in _names(one))})

@@ -7,7 +7,7 @@ Sources:
 
 - natural: Caldas et al. 2018 (LEAF)
 - iid, shards: McMahan et al. 2017, section 3
-- dirichlet: Hsu, Qi, Brown 2019, in the common form that samples the nodes' shares of each class
+- dirichlet: Hsu, Qi, Brown 2019, in the common form: for each class, the nodes' shares are sampled
 - groups: He, Karimireddy, Jaggi 2022, where two cliques have five classes each
 
 With a small alpha, 'dirichlet' can leave nodes without samples. `_fill_empty` gives each of them
@@ -37,7 +37,7 @@ class Partition:
     - name: value of `data.partition`
     - Settings: its options
     - needs_classes: whether each sample must have one class
-    - needs_owners: whether samples must have owners; run.nodes = 0 then means a node for each
+    - needs_owners: whether samples must have owners; run.nodes = 0 then means one node per owner
 
     A custom partition defines `assign`.
     """
@@ -87,7 +87,7 @@ class Partition:
 
         A custom partition can leave out samples, and give a sample to several nodes.
 
-        - data: has at least as many training samples as there are nodes
+        - data: the data set; it has at least as many training samples as there are nodes
         - rng: the only source of random numbers, so that all ranks get the same result
         """
         raise NotImplementedError
@@ -237,11 +237,11 @@ PARTITIONS: dict[str, type[Partition]] = {kind.name: kind for kind in Partition.
 
 
 def checked(parts: Any, samples: int, nodes: int) -> Parts:
-    """The result of a custom partition as int64 arrays.
+    """Check the result of a custom partition and convert it to int64 arrays.
 
     - samples: number of training samples
 
-    Raises ValueError with a text that says what is needed.
+    Raises ValueError with a message that says what was expected.
     """
     if not isinstance(parts, (tuple, list)):
         raise ValueError(f"return a list of arrays, not {type(parts).__name__}")
@@ -269,8 +269,8 @@ def label_counts(labels: np.ndarray, parts: Sequence[np.ndarray], classes: int) 
 def _fill_empty(parts: list[np.ndarray]) -> list[np.ndarray]:
     """Give each empty part one sample, in the order of nodes.
 
-    The sample is the last one of the part that is largest at that time (if several are: of the node
-    with the smallest id).
+    Each takes the last sample of the part that is currently the largest. In a tie, the node with
+    the smallest id gives it.
     """
     largest = [(-len(part), node) for node, part in enumerate(parts)]
     heapq.heapify(largest)

@@ -1,10 +1,13 @@
 """Trains many perceptrons of equal shape together. Gradients are written by hand.
 
 A layer of all models is one batched matrix product, `torch.bmm`, which computes each slice
-separately. So the bits of a model do not depend on the other models, on two conditions: each slice
-begins at a multiple of 64 bytes, so rows are padded with zeros to a multiple of 16 floats; and each
-layer has at least two neurons, since torch computes a single one differently.
-`independent_of_batch` verifies this.
+separately. The bits of a model thus do not depend on the other models, on two conditions:
+
+- Each slice begins at a multiple of 64 bytes. Rows are therefore padded with zeros to a multiple of
+  16 floats.
+- Each layer has at least two neurons, since torch computes a single one differently.
+
+`independent_of_batch` verifies this independence.
 
 Shapes for k models:
 
@@ -31,7 +34,7 @@ ALIGNED = 16
 """Number of floats in 64 bytes."""
 
 LARGE = 2**13
-"""From this number of floats on, models are copied one by one.
+"""Models with at least this many floats are copied one by one.
 
 Smaller ones are copied through one table, which takes fewer calls.
 """
@@ -39,7 +42,7 @@ Smaller ones are copied through one table, which takes fewer calls.
 Update = Callable[[int, torch.Tensor, torch.Tensor], None]
 """Function that changes the weights of a layer.
 
-Its arguments are the number of the layer, the gradient of the layer's output [k, outside, samples]
+Its arguments are the index of the layer, the gradient of the layer's output [k, outside, samples]
 and the layer's input [k, samples, columns]. The gradient of the weights is the product of the last
 two.
 """
@@ -98,9 +101,9 @@ class Perceptrons:
     # Convert between flat models, float32 [size], in FlatModel's layout, and layers.
 
     def put(self, models: Sequence[np.ndarray]) -> None:
-        """Store the models as the first ones."""
+        """Copy flat models into the first `len(models)` slots."""
         for layer, weights in zip(self.layers, self.weights, strict=True):
-            # Reset the padding. In a diverged model it has become NaN, which is 0 times infinity.
+            # Reset the padding. In a diverged model it is NaN, the result of 0 times infinity.
             weights[: len(models), :, layer.inside + 1 :] = 0.0
         if self._one_by_one:
             for place, model in enumerate(models):
@@ -131,7 +134,7 @@ class Perceptrons:
     def _parts(
         self, layers: Sequence[Any], places: slice, models: Any
     ) -> Iterator[tuple[Any, Any]]:
-        """The weights of each layer in `layers` and in the flat models, then the same for its bias.
+        """Yield matching views into `layers` and the flat `models`: weights, then bias, by layer.
 
         `layers` and `models` must both be tensors or both be arrays.
         """
@@ -169,7 +172,7 @@ class Perceptrons:
         - samples: float32 [k, samples, columns]
         - labels: int64 [k, 1, samples]
         - shares: float32 [k, 1, samples], weight of each sample in the loss
-        - update: is called for each layer, from the last to the first
+        - update: called for each layer, from the last to the first
         """
         out, inputs = self.outputs(samples)
         found, delta = cross_entropy.log_likelihood(out, labels)
@@ -310,10 +313,10 @@ def independent_of_batch(
     """Whether a perceptron gets the same bits alone and in a batch of models on this machine.
 
     - widths: widths of the layers, the input first
-    - trained: numbers of samples to train on
-    - evaluated: number of samples to evaluate
-    - models: size of the batch
-    - threads: torch's threads, on which the answer can depend, too
+    - trained: batch sizes to test in training
+    - evaluated: batch size to test in evaluation
+    - models: number of models that are computed together
+    - threads: number of torch threads; part of the cache key, since the answer can depend on it
     """
     rng, models = torch.Generator().manual_seed(1), max(models, CHECKED_MODELS)
     net = Perceptrons(widths, models, device)

@@ -28,8 +28,9 @@ IMAGE_SHARE, FEATURE_SHARE = 7, 10
 def with_trigger(dataset: Dataset, x: np.ndarray) -> np.ndarray:
     """Copies of stored samples with the trigger.
 
-    In images it is a square in the last corner, as bright as the brightest pixel. Otherwise the
-    last features get their largest values in the training set.
+    In images the trigger is a square in the bottom right corner, as bright as the brightest pixel
+    of the training set. In other data the last features are set to their maxima in the training
+    set.
     """
     found = x.copy()
     if x.ndim > 2:
@@ -59,8 +60,8 @@ def poisoned(dataset: Dataset, indices: np.ndarray, how: str) -> tuple[np.ndarra
 def backdoor_test_set(dataset: Dataset) -> tuple[np.ndarray, np.ndarray]:
     """The test samples with the trigger, and labels that show whether the backdoor works.
 
-    The label is TARGET. Samples of the class TARGET get another label, since they do not show
-    anything.
+    The label is TARGET. Samples whose true class is TARGET get another label, since predicting
+    TARGET for them is no evidence of a backdoor.
     """
     return with_trigger(dataset, dataset.test_x), np.where(
         dataset.test_y == TARGET, dataset.classes - 1, TARGET

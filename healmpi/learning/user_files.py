@@ -1,7 +1,7 @@
-"""Finds the files of a user's data set: one file, or a folder with one for each owner.
+"""Finds the files of a user's data set: one file, or a folder with one file per owner.
 
-A folder can also have a training part and a test part: train.csv and test.csv, the folders train and
-test, or both parts for each owner, such as hospital-1-train.csv.
+A folder can also have a training part and a test part: train.csv and test.csv, the folders train
+and test, or both parts for each owner, such as hospital-1-train.csv.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ from healmpi.settings import UsageError, option
 TRAINING = frozenset({"train", "training", "trn"})
 TESTING = frozenset({"test", "testing", "tst", "holdout"})
 VALIDATION = frozenset({"val", "valid", "validation", "dev", "eval", "evaluation"})
-"""Words for parts, in lower case. Without a test part, the validation part is the test part."""
+"""Words that name the parts, in lower case. Without a test part, the validation part is used."""
 
 
 class UserFile(NamedTuple):
     """A file of a data set.
 
     - owner: who owns its samples; '': unknown
-    - is_test: whether its samples are the test part; None: the file has no part of its own
+    - is_test: whether its samples are the test part; None: the file is not assigned to a part
     """
 
     path: Path
@@ -40,7 +40,7 @@ class UserFiles(NamedTuple):
 
     @property
     def owners(self) -> tuple[str, ...]:
-        """The names of all owners, in the order of the files; empty if one is unknown."""
+        """The names of all owners, in the order of the files; empty if a file has no owner."""
         names = tuple(dict.fromkeys(one.owner for one in self.files))
         return () if "" in names else names
 
@@ -52,10 +52,10 @@ def part_of(word: str) -> str:
 
 
 def user_files(settings: Any, endings: Sequence[str]) -> UserFiles:
-    """The file that `data.file` names, or those in `data.folder` and the folders in it.
+    """The file that `data.file` names, or the files in `data.folder` and its direct subfolders.
 
-    - endings: of the files in a folder; only files with the first ending that occurs are used; '':
-      any other ending
+    - endings: accepted file endings, in order of preference; only files with the first ending that
+      occurs in the folder are used; '' matches any ending
 
     Raises UsageError.
     """
@@ -103,7 +103,7 @@ def in_order(name: str) -> list[tuple[int, int, str]]:
 
 
 def _bare(name: Path, ending: str) -> str:
-    """The name without this ending and without '.gz'; '' if it ends otherwise."""
+    """The name without this ending and without '.gz'; '' if it has a different ending."""
     text = re.sub(r"\.gz$", "", name.as_posix(), flags=re.IGNORECASE)
     return text[: len(text) - len(ending)] if text.lower().endswith(ending) else ""
 
@@ -120,7 +120,7 @@ def _part_and_rest(name: str) -> tuple[str, str]:
 
 
 class UserData(Data):
-    """Base class of data sets that read what `data.file` or `data.folder` names.
+    """Base class of data sets that are read from `data.file` or `data.folder`.
 
     - endings: endings of the files in a folder, see `user_files`
     """
@@ -139,7 +139,7 @@ class UserData(Data):
         return self.settings.refusal("folder" if self.settings.folder else "file", allowed)
 
     def require(self, holds: object, allowed: str) -> None:
-        """Raise this error unless a condition holds."""
+        """Raise `refused(allowed)` unless the condition holds."""
         if not holds:
             raise self.refused(allowed)
 

@@ -1,4 +1,4 @@
-"""The shipped data sets, one file each. `data.dataset` names one."""
+"""The shipped data sets and the readers of users' files. `data.dataset` selects one."""
 
 from healmpi import earlier
 

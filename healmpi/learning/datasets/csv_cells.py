@@ -26,14 +26,14 @@ _MEASURED = re.compile(r"[^\w]?\s*[+-]?\d")  # starts like 5 kg, 5 %, $5, 5.1.20
 _BOUNDS = frozenset("<>≤≥")
 
 _MOST_LABELS = 100_000
-"""From this number of different labels on, reading stops with an error."""
+"""Reading stops with an error if there are more distinct labels than this."""
 
 _CELLS_AT_ONCE = 2**18
 
 _LARGEST = float(np.finfo(np.float32).max)
 
 _MOST_SLIPS = 10
-"""A column contains numbers if there is at most one text for this many numbers with units."""
+"""A column with units counts as numeric if at most one in this many cells is a text."""
 
 
 class Texts:
@@ -49,7 +49,7 @@ class Texts:
         self._codes: dict[str, int] = {}
 
     def codes(self, cells: Iterable[str], lines: Sequence[Line]) -> list[int]:
-        """The number of each cell's text; -1 for an empty cell."""
+        """The index of each cell's text in `names`; -1 for an empty cell."""
         return [
             self._codes[cell] if cell in self._codes else self._new(cell, line)
             for cell, line in zip(cells, lines, strict=True)
@@ -73,7 +73,7 @@ class Texts:
 class CellReader:
     """Reads all samples of a table.
 
-    - wanted: what the labels are, as in task.py
+    - wanted: the kind of targets, one of `task.KINDS`
     """
 
     def __init__(
@@ -89,10 +89,10 @@ class CellReader:
         Returns four values:
 
         - float64 [samples, features and labels]; NaN: empty cell
-        - the texts of each column with texts, which are numbers in the array; the label column is
-          one unless its numbers are the targets
-        - the unit of each column with a unit
-        - the number of cells with each mark for a missing number, such as '-'
+        - the Texts of each text column, whose cells are stored in the array as indices; the label
+          column counts as a text column unless its numbers are the targets
+        - the unit of each column that has one
+        - for each mark of a missing number, such as '-', the number of cells that contain it
         """
         body = self.table.head[1:] if self.columns.names else self.table.head
         texts, units, marks = dict[int, Texts](), dict[int, str](), Counter[str]()
@@ -166,7 +166,7 @@ class CellReader:
             or _MOST_SLIPS * texts > len(cells)
             or all(unit and unit[0] in _BOUNDS for unit in counts)
         ):
-            return ""  # only <5 and >=5 are classes
+            return ""  # a column of only bounds, such as <5 and >=5, contains categories
         usual = max(counts, key=lambda unit: counts[unit])
         if len(first) == 1 and usual != "/":
             return usual
@@ -215,7 +215,7 @@ class CellReader:
         return True
 
     def _whole_line(self, line: Line, width: int) -> list[str]:
-        """The cells of a line without empty ones after the last column."""
+        """The cells of a line, without surplus empty ones. Raises UsageError for another width."""
         if len(line.cells) < width or any(cell.strip() for cell in line.cells[width:]):
             raise self.settings.unusable(other_width(line, width, self.table.separator))
         return line.cells[:width]
@@ -247,7 +247,7 @@ class CellReader:
         """The numbers of a column's cells: float64.
 
         - marks: counts the cells with a mark for a missing number
-        - unit: the unit that all must have
+        - unit: the unit that all cells must have
 
         Raises UsageError if a cell is not a number.
         """

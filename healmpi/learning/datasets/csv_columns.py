@@ -2,8 +2,8 @@
 
 One column contains the labels: the one that `data.label` names, else the one with a name such as
 "label", else the last one. Tasks with several targets have several such columns. If something is
-ambiguous, the file is rejected with the name of the option that decides. What names say about
-columns is in `csv_roles.py`.
+ambiguous, the file is rejected and the error names the option that resolves the ambiguity.
+`csv_roles.py` interprets the column names.
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ from healmpi.settings import Section, UsageError, option
 from healmpi.tables import MISSING, Line, Table
 
 MANY_CLASSES, FEWEST_OF_A_CLASS = 20, 5
-"""A last column of whole numbers may contain counts instead of labels.
+"""Limits beyond which a last column of whole numbers is taken for counts instead of labels.
 
-This is assumed if it has more different values than the first number, and fewer samples per value
-than the second.
+Such a column has more than MANY_CLASSES distinct values and, on average, fewer than
+FEWEST_OF_A_CLASS samples per value.
 """
 
 _FEWEST_NAMED = 50
@@ -37,7 +37,7 @@ FEWEST_COUNTED = 10
 
 
 class UnusableFile(UsageError):
-    """A file that cannot be read as it is. The message says what is wrong, then what helps."""
+    """A file that cannot be read as it is. The message gives the problem, then a remedy."""
 
     def __str__(self) -> str:
         _, file, problem = self.args
@@ -78,31 +78,31 @@ class CsvSettings(Section):
         return UnusableFile("data.file", self.file or self.folder, problem)
 
     def require(self, holds: object, problem: str) -> None:
-        """Raise this error unless a condition holds."""
+        """Raise `unusable(problem)` unless the condition holds."""
         if not holds:
             raise self.unusable(problem)
 
     def extended(self, name: str, places: Iterable[int]) -> str:
-        """The option `drop` or `keep` with further columns, as the user writes it."""
+        """The option `drop` or `keep` with `places` added, as the user would write it."""
         given = [*getattr(self, name), *(place + 1 for place in places)]
         return f"data.{name} = {json.dumps(given, ensure_ascii=False)}"
 
 
 class Columns(NamedTuple):
-    """The columns of a table. Numbers of columns start at 0.
+    """The roles of a table's columns. Column indices start at 0.
 
     - width: number of columns
     - names: their names; empty if there is no header
-    - labels: numbers of the label columns; classification has one
-    - features: numbers of the feature columns
-    - owner: number of the column with the owner of each sample, which is among `features`, too;
-      None: there is none
-    - part: the same for the column that assigns samples to training part and test part
+    - labels: indices of the label columns; classification has one
+    - features: indices of the feature columns
+    - owner: index of the column with each sample's owner, or None; it is also in `features`
+    - part: index of the column that assigns samples to the training or test part, or None; it is
+      also in `features`
     - kept: columns that `data.keep` declares to be features
     - left: columns that are left out, with the reason
     - guess: why the label column is only a guess; empty if it is not
-    - has_known_label: whether the user or its own name says that `labels` are the labels, so
-      that it was not selected for being the last one
+    - has_known_label: whether `data.label` or a name in `csv_roles.LABEL_NAMES` identifies the
+      label column, as opposed to a guess such as the last column
     """
 
     width: int
@@ -131,16 +131,16 @@ class Columns(NamedTuple):
 
 
 class ColumnFinder:
-    """Assigns the columns of a table.
+    """Assigns a role to each column of a table.
 
-    - wanted: what the labels are, as in task.py
+    - wanted: the kind of targets, one of `task.KINDS`
     """
 
     def __init__(self, settings: CsvSettings, table: Table, wanted: str = CLASSES):
         self.settings, self.table, self.wanted = settings, table, wanted
 
     def find(self) -> Columns:
-        """Assign the columns. Raises UsageError if the file is ambiguous."""
+        """Assign the roles. Raises UsageError if the file is ambiguous."""
         self.settings.require(self.table.head, "the file is empty")
         first = self.table.head[0]
         names = [cell.strip() for cell in first.cells]
@@ -192,7 +192,7 @@ class ColumnFinder:
         return Columns(width, names, labels, features, kept, left, guess, known, owner)
 
     def _assigning(self, names: Sequence[str], owner: int | None) -> set[int]:
-        """Columns that assign samples to owners or parts, by the first lines. They are no labels."""
+        """Owner and part columns, as far as the first lines show. They cannot be the labels."""
         found = set() if owner is None else {owner}
         for place, name in enumerate(names):
             is_label = name.casefold() in csv_roles.LABEL_NAMES
@@ -232,7 +232,7 @@ class ColumnFinder:
     def _label(
         self, names: Sequence[str], width: int, dropped: set[int], empty: set[int]
     ) -> tuple[int, str]:
-        """The number of the label column, and why it is only a guess."""
+        """The index of the label column, and why it is only a guess ('' if it is certain)."""
         unnamed = {at for at in empty if not (names and names[at])}
         there = sorted({*range(width)} - dropped - unnamed)
         self.settings.require(
@@ -266,10 +266,10 @@ class ColumnFinder:
         return label, guess
 
     def _likely_label(self, names: Sequence[str], there: Sequence[int]) -> tuple[int, str]:
-        """The label column if no name is exactly that of labels, and why it is only a guess.
+        """Like `_label`, for a table in which no column has one of `csv_roles.LABEL_NAMES`.
 
-        It is the last one, unless the names clearly say otherwise. Raises UsageError if they name
-        several others.
+        The label column is the last one, unless the names clearly indicate another. Raises
+        UsageError if several columns are plausible.
         """
         last = there[-1]
         if not names:
@@ -322,7 +322,7 @@ class ColumnFinder:
         )
 
     def _place(self, names: Sequence[str], width: int, name: str, chosen: str | int) -> int:
-        """The number of a column that an option names. Raises UsageError."""
+        """The index of the column that an option names. Raises UsageError."""
         value = chosen if name != "label" else None
         if isinstance(chosen, str):
             if names.count(chosen) == 1:
@@ -358,7 +358,7 @@ def title_of(names: Sequence[str], place: int) -> str:
 
 
 def other_width(line: Line, width: int, separator: str) -> str:
-    """What is wrong with a line that has another number of columns than the first one."""
+    """The error message for a line whose number of columns differs from that of the first line."""
     problem = f"line {line.number} has {len(line.cells)} columns, and the first line has {width}"
     if separator != "," or len(line.cells) < width:
         return problem
@@ -374,7 +374,7 @@ def _column(table: Table, place: int) -> list[str]:
 
 
 def _may_be_classes(table: Table, place: int) -> bool:
-    """Whether a column of a table with a header can contain classes, by its first lines."""
+    """Whether the first lines of a column, below the header, look like classes."""
     cells = _column(table, place)
     there = {cell for cell in cells if cell.casefold() not in MISSING}
     return 1 < len(there) <= max(MANY_CLASSES, len(cells) / 3) and not any(
@@ -383,7 +383,7 @@ def _may_be_classes(table: Table, place: int) -> bool:
 
 
 def _has_only_numbers(table: Table, width: int) -> bool:
-    """Whether the first columns, below the header, contain only numbers and empty cells."""
+    """Whether the first `width` columns, below the header, contain only numbers and empty cells."""
     cells = {cell.strip() for line in table.head[1:] for cell in line.cells[:width]}
     return all(
         cell.casefold() in MISSING or tables.is_number(cell, table.decimal) for cell in cells
@@ -391,7 +391,7 @@ def _has_only_numbers(table: Table, width: int) -> bool:
 
 
 def _names_samples(name: str, cells: Sequence[str], table: Table) -> bool:
-    """Whether a column is called like an id and contains a different text in each line."""
+    """Whether a column is named like an id and contains a different text in each line."""
     return (
         (csv_roles.is_id(name) or csv_roles.like_id(name))
         and len(set(cells)) == len(cells) > 1

@@ -6,8 +6,10 @@ booleans, or texts, which become one feature for each different text (one-hot). 
 all cells of a column have it.
 
 Columns that only number or name the samples or repeat the labels are left out, and so are samples
-with empty cells. If something is ambiguous, the file is rejected with the name of the option that
-decides. The same applies to columns that assign samples to a part or client (`csv_roles.py`).
+with empty cells. If something is ambiguous, the file is rejected and the error names the option
+that resolves the ambiguity. A column that clearly assigns samples to the training or test part
+determines the split. Any other column that seems to give a sample's part, fold or client
+(`csv_roles.py`) counts as ambiguous, unless `data.owner` names it.
 """
 
 from __future__ import annotations
@@ -57,10 +59,10 @@ _ANSWERS = frozenset({"ny", "jn", "ft", "fm", "mw"})
 
 
 _JOINTS = "|;, "
-"""What can separate several labels in a cell. The first one that occurs does."""
+"""Possible separators between labels in a cell. The first of them that occurs is used."""
 
 _SHOWN_FEATURES, _SHOWN_TEXTS, _LONGEST_NAME = 12, 5, 40
-"""How much of the features' names the description of the data contains."""
+"""Limits for the description of the data: features listed, texts per feature, length of a name."""
 
 
 class Csv(UserData):
@@ -108,11 +110,11 @@ class Csv(UserData):
 
 
 class _Samples:
-    """The samples of a table on their way to a data set.
+    """Converts the samples of a table to a data set.
 
     - columns: what the columns contain
     - values: float64 [samples, features and labels]; NaN: empty cell
-    - texts: for each column with texts, the texts that its numbers in `values` mean
+    - texts: for each text column, the texts that its indices in `values` stand for
     """
 
     def __init__(self, data: Csv, table: Table):
@@ -192,7 +194,7 @@ class _Samples:
         return self.columns.title(self.columns.features[at])
 
     def _owners(self) -> tuple[np.ndarray | None, tuple[str, ...]]:
-        """The owner of each sample, int64 [samples], and the names of owners; -1: unknown."""
+        """The owner of each sample, int64 [samples] with -1 for unknown, and the owners' names."""
         columns, place = self.columns, self.columns.owner
         if place is None:
             return None, ()
@@ -206,9 +208,10 @@ class _Samples:
         return places[np.where(np.isnan(codes), -1, codes).astype(np.int64)], tuple(owners)
 
     def _parts(self) -> np.ndarray | None:
-        """The part of each sample, if a column assigns it, which becomes `columns.part`.
+        """The part of each sample: 1 for test, 0 for training, -1 for neither.
 
-        1: test part, 0: training part, -1: neither; None: no column assigns them.
+        The column that assigns the parts is stored as `columns.part`. Returns None if there is no
+        such column.
         """
         for at, place in enumerate(self.columns.features):
             name, column = self.columns.name(place), self.values[:, at]
@@ -233,7 +236,7 @@ class _Samples:
     def _check_roles(self) -> None:
         """Raise UsageError if columns assign samples to a part or client.
 
-        Features are checked, and the label column unless it was named as such.
+        The features are checked, and so is the label column unless `has_known_label` is set.
         """
         columns, found = self.columns, dict[int, str]()
         known = columns.labels if columns.has_known_label else []
@@ -294,7 +297,7 @@ class _Samples:
         return numbers | others
 
     def _whole(self, taken: Sequence[int]) -> np.ndarray:
-        """Whether each sample has no empty cell: bool [samples].
+        """For each sample, whether all its cells are filled: bool [samples].
 
         Raises UsageError if fewer than half of the samples are left.
         """
@@ -328,7 +331,7 @@ class _Samples:
         return y, tuple(columns.names[place] for place in columns.labels if columns.names)
 
     def _joined(self) -> tuple[np.ndarray, tuple[str, ...]]:
-        """Labels that one column lists for each sample, such as `rain|wind`, as flags."""
+        """Convert a column with lists of labels, such as `rain|wind`, to flags and their names."""
         title, texts = self.columns.title(self.columns.label), self.texts[self.columns.label]
         codes = self.values[:, -1].astype(np.int64)
         found = (mark for mark in _JOINTS if any(mark in name for name in texts.names))
@@ -364,7 +367,7 @@ class _Samples:
         return flags, tuple(names)
 
     def _one_hot(self, taken: Sequence[int]) -> list[int]:
-        """Features that are one-hot labels together with the last column.
+        """The features that, together with the last column, form a one-hot encoding of the labels.
 
         They are given by their index in `values`. In each line exactly one of these columns is 1,
         and the others are 0.
@@ -437,14 +440,16 @@ class _Samples:
             ) from error
 
     def _check_spelling(self, place: int, codes: np.ndarray) -> None:
-        """Raise UsageError if two labels or owners in a column are probably spellings of one.
+        """Raise UsageError if two labels or owners in a column are probably the same word.
 
-        They differ only in case or spaces; or also in punctuation, and one of them is rare.
+        This is assumed if they differ only in case or spaces. If they also differ in punctuation,
+        one of them must be rare.
         """
         names, lines = self.texts[place].names, self.texts[place].lines
         sizes = np.bincount(codes.astype(np.int64), minlength=len(names))
         known, folded = dict[str, int](), dict[str, int]()
-        # Letters can be classes, such as a and A, but not if they are answers, such as y, Y and n.
+        # Single letters such as a and A can be distinct classes, unless they are answers such as y,
+        # Y and n.
         letters = (
             all(len(name) == 1 for name in names)
             and "".join(sorted({*map(str.casefold, names)})) not in _ANSWERS
@@ -467,7 +472,7 @@ class _Samples:
             )
 
     def _feature_names(self, taken: Sequence[int]) -> tuple[str, ...]:
-        """The names of what `_features` returns; empty without a header."""
+        """The names of the features that `_features` returns; empty without a header."""
         found: list[str] = []
         for at in taken if self.columns.names else ():
             place = self.columns.features[at]
@@ -494,9 +499,9 @@ class _Samples:
         return x, origin
 
     def _description(self, taken: Sequence[int], hot: int) -> list[str]:
-        """What the columns contain and how numbers were read, a phrase for each.
+        """Phrases that describe what the columns contain and how numbers were read.
 
-        Only the first features are listed, with the texts that became some.
+        Only the first few features are listed. A text column is listed with its first few texts.
 
         - hot: number of one-hot columns before the last one
         """
@@ -536,7 +541,7 @@ def _samples(count: int) -> str:
 
 
 def _counted(left: np.ndarray, why: str) -> list[str]:
-    """How many samples are left out, if any. left: bool [samples]."""
+    """A phrase that counts the samples marked in `left`, bool [samples]; [] if there are none."""
     return [f"{_samples(int(left.sum()))} {why}"] if left.any() else []
 
 
@@ -556,24 +561,24 @@ def _bare(name: str) -> str:
 
 
 def _is_own_id(column: np.ndarray, name: str) -> bool:
-    """Whether a column is called like an id and has a different whole number for each sample.
+    """Whether a column is named like an id and has a different whole number for each sample.
 
-    The numbers can also be those of texts.
+    The numbers can also be indices of texts.
     """
     there = column[~np.isnan(column)]
     return csv_roles.like_id(name) and len(there) > 1 and _share_of_different(there) == 1
 
 
 def _share_of_different(column: np.ndarray) -> float:
-    """Number of different values for each sample; 0 if not all are whole numbers."""
+    """Ratio of distinct values to samples; 0 unless all values are whole numbers."""
     return len(np.unique(column)) / len(column) if (column == np.floor(column)).all() else 0.0
 
 
 def _counts(column: np.ndarray, place: int, columns: Columns) -> bool:
     """Whether a column numbers the samples.
 
-    It counts from 0 or 1 line by line. The order does not matter if the name is that of an id, or
-    if it is the first column and has no name.
+    Such a column counts up from 0 or 1, line by line. The order does not matter if the column is
+    named like an id, or if it is the first column of a table without a header.
     """
     if _is_own_id(column, columns.name(place)):
         return True

@@ -1,4 +1,4 @@
-"""Reads several csv files with the same columns as one table, such as one file for each hospital."""
+"""Reads several csv files with the same columns as one table, such as one file per hospital."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from healmpi.learning.datasets.csv_columns import is_header
 from healmpi.tables import DoubtfulNumbers, Line, Table, TableError
 
 _HEAD, _LEAST = 1000, 20
-"""Number of first lines of all files together, and the least number of each file."""
+"""Number of lines in the head of the joined table, and the minimum taken from each file."""
 
 
 class JoinedTables:
-    """Several files as one table. The names of columns come from the first file.
+    """Several files as one table. The header comes from the first file.
 
-    - rows: number of lines that were read from each file, without its names of columns
+    - rows: number of lines that were read from each file, excluding its header
     """
 
     def __init__(self, paths: Sequence[Path]):
@@ -41,7 +41,7 @@ class JoinedTables:
         yield Table(heads[0].separator, decimal, tuple(first), self._lines(decimal, orders))
 
     def _heads(self, decimal: str) -> tuple[list[Table], str]:
-        """The beginning of each file, and the decimal mark of all."""
+        """The head of each file, and their common decimal mark."""
         heads, marks, doubt = [], dict[str, str](), None
         for path in self._paths:
             with _naming(path):
@@ -65,7 +65,7 @@ class JoinedTables:
         return heads, "".join(marks)
 
     def _orders(self, heads: Sequence[Table]) -> list[list[int]]:
-        """For each file with names of columns, the places of the first file's columns in it."""
+        """For each file, the positions in it of the first file's columns; empty without headers."""
         names = [[cell.strip() for cell in head.head[0].cells] for head in heads]
         same = all(sorted(one) == sorted(names[0]) for one in names)
         if not same or all(tables.is_number(name, ".") for name in names[0]):
@@ -86,7 +86,7 @@ class JoinedTables:
         ]
 
     def _lines(self, decimal: str, orders: Sequence[Sequence[int]]) -> Iterator[Line]:
-        """All lines, the names of columns first if there are any."""
+        """The lines of all files, starting with the header if there is one."""
         for place, path in enumerate(self._paths):
             with _naming(path), tables.opened(path, decimal) as table:
                 for line in self._own(place, table.lines, orders):
@@ -100,7 +100,7 @@ class JoinedTables:
     ) -> Iterator[Line]:
         """The lines of a file with the columns in the order of the first file.
 
-        Only the first file keeps its names of columns. The numbers of lines get the file's name.
+        Only the first file keeps its header. The file name is added to each line number.
         """
         name, order = self._paths[place].name, orders[place] if orders else ()
         moved = [*order] != [*range(len(order))]
@@ -113,7 +113,7 @@ class JoinedTables:
 
 @contextlib.contextmanager
 def _naming(path: Path) -> Iterator[None]:
-    """Context manager: a TableError gets the name of the file."""
+    """Context manager: add the file name to the message of a TableError."""
     try:
         yield
     except TableError as error:

@@ -1,4 +1,4 @@
-"""Decides by its name what a column contains: labels, ids, a part (training, test) or a client.
+"""Infers from a column's name what it contains: labels, ids, a part (train, test) or a client.
 
 Columns that assign samples to a part or client are neither features nor labels.
 """
@@ -40,14 +40,17 @@ CLIENTS = frozenset(
         *("node", "device"),
     }
 )
-"""Names of such columns, in lower case and without spaces or punctuation."""
+"""Names of columns that give a sample's part (FLAGS), fold (FOLDS) or client (CLIENTS).
+
+They are in lower case, without spaces or punctuation.
+"""
 
 _NAMED = frozenset({"user", "username", "participant", "hospital", "clinic"})
-"""Names of client columns whose texts are names. In `device` they may be kinds: phone, tablet."""
+"""Client columns whose texts name clients. In `device`, texts may be categories: phone, tablet."""
 
 _IDS = frozenset({"id", "ids", "uid", "uuid", "guid", "nr", "no", "nbr"})
 _GROUPS = frozenset({"id", "uid", "uuid", "guid"})
-"""Columns that name a group of samples. With one sample per value they would name the samples."""
+"""Names of columns that identify a group of samples, or single samples if all values differ."""
 
 PART, FOLD = "the part of a sample, training or test", "the cross-validation fold of a sample"
 
@@ -55,9 +58,10 @@ _YES = frozenset({"1", "t", "true", "y", "yes"})
 _TRUTHS = _YES | {"0", "f", "false", "n", "no"}
 
 _LEAST_SHARE = 0.05
-"""Clients and folds have similar numbers of samples.
+"""Smallest ratio of the rarest to the most frequent value in a column of clients or folds.
 
-In a column of counts, such as hospital stays, large values are much rarer.
+Clients and folds have similar numbers of samples. In a column of counts, such as hospital stays,
+large values are much rarer.
 """
 
 
@@ -87,7 +91,7 @@ _ATTRIBUTES = frozenset(
 
 _HOLDERS = CLIENTS | {"mrn", "ssn", "account", "passenger", "student", "employee", "member"}
 _NUMBERED = frozenset({"case", "record", "medical", "sample", "order", "invoice", "ticket"})
-"""Words for what has an id. Those of _NUMBERED need a word such as `number`, too."""
+"""Words for things that have an id. Those in _NUMBERED count only with a word such as `number`."""
 
 
 def is_id(name: str) -> bool:
@@ -102,7 +106,7 @@ def like_label(name: str) -> bool:
 
 
 def like_result(name: str) -> bool:
-    """Whether a name that is like a label is hardly ever that of a feature."""
+    """Whether a name is like a label and has a word of _RESULTS, which rarely names a feature."""
     return like_label(name) and not _RESULTS.isdisjoint(_words(name))
 
 
@@ -120,15 +124,15 @@ def like_id(name: str) -> bool:
 
 
 def may_have_role(name: str) -> bool:
-    """Whether a column of numbers must be checked by its values."""
+    """Whether a name suggests a part, fold or client, so the column's values must be checked."""
     words = _words(name)
     return "".join(words) in FLAGS | FOLDS or _client(words) != ""
 
 
 def parts(name: str, values: Collection[str]) -> dict[str, str]:
-    """'train', 'test' or 'val' for each value of a column that clearly assigns samples to parts.
+    """Map each value of a column to 'train', 'test' or 'val'.
 
-    Empty if it does not.
+    The result is empty unless the column clearly assigns samples to parts.
     """
     found = {value: part_of(re.sub(r"[\W\d_]", "", value)) for value in values}
     if "train" in found.values() and "" not in found.values() and len({*found.values()}) > 1:
@@ -143,7 +147,7 @@ def parts(name: str, values: Collection[str]) -> dict[str, str]:
 
 
 def role(name: str, counts: Mapping[str, int]) -> str:
-    """What a column names, such as "the client of a sample"; empty: it can be a feature.
+    """The role of a column, such as "the client of a sample"; '' if it can be a feature.
 
     - name: name of the column; empty if the table has no header
     - counts: number of samples for each value; whole numbers are written without decimal mark
@@ -181,7 +185,7 @@ def _client(words: list[str]) -> str:
 
 
 def _are_numbered(counts: Mapping[str, int]) -> bool:
-    """Whether the values only number something.
+    """Whether the values merely enumerate things.
 
     Examples are client_1, client_2 ...; A, B, C ...; and 1, 2, 3 ... if each occurs often.
     """

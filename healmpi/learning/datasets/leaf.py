@@ -2,8 +2,8 @@
 
     {"users": ["ann"], "num_samples": [2], "user_data": {"ann": {"x": [...], "y": [...]}}}
 
-A sample is a list of numbers and has a class, as in FEMNIST, or it is a text and its target is the
-character that follows, as in Shakespeare.
+A sample is either a list of numbers with a class, as in FEMNIST, or a text whose target is the next
+character, as in Shakespeare.
 """
 
 from __future__ import annotations
@@ -106,9 +106,9 @@ class Leaf(UserData):
     def _tokens(
         self, x: np.ndarray, y: np.ndarray
     ) -> tuple[np.ndarray, np.ndarray, tuple[str, ...]]:
-        """Texts as tokens, what follows, and all characters.
+        """Convert texts to tokens. Returns the inputs, the targets and the distinct characters.
 
-        To predict the next token, each position has a target, else only the last one.
+        For next-token prediction every position has a target; otherwise only the last one has.
         """
         known, tokens = np.unique(np.hstack([x, y]), return_inverse=True)
         tokens = tokens.reshape(len(x), -1).astype(np.int64)

@@ -2,8 +2,8 @@
 
 Source: the idx format as described by MNIST's authors: big-endian, a magic number 0x0000 08
 <dimensions>, the sizes as 32-bit numbers, then the bytes. Both common names of the files are
-accepted, train-images-idx3-ubyte and train-images.idx3-ubyte. They are also found in torchvision's
-folder ROOT/MNIST/raw.
+accepted, train-images-idx3-ubyte and train-images.idx3-ubyte. The files may also be in
+torchvision's folder ROOT/MNIST/raw.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ class Mnist10k(Data):
 
 
 class _IdxFolder(Data):
-    """Four files, plain or gzipped. They contain a test set, so the seed has no effect.
+    """A data set in four idx files, plain or gzipped. It has a test set, so the seed is unused.
 
     - debian_folder: folder of Debian's package
     - advice: what the user can do if that folder does not exist

@@ -6,8 +6,9 @@
                                        train_labels ...
     arr_0, arr_1                       samples and labels, as numpy.savez(FILE, x, y) names them
 
-Token ids are called tokens or input_ids. Samples have 2 axes, [samples, features]; 3, [samples, rows, columns]; or 4, [samples, channels,
-rows, columns] or with the channels last. Images of type uint8 keep their type, everything else
+An array of token ids is called tokens or input_ids. The array of samples has the shape
+[samples, features], [samples, rows, columns] or [samples, channels, rows, columns]; the channels
+may also come last. Images of type uint8 keep their type, tokens become int64, and everything else
 becomes float32. Labels are whole numbers, texts or booleans, one per sample, or one-hot. Pickled
 objects are never loaded, so a file cannot run code.
 """
@@ -105,7 +106,7 @@ class Npz(UserData):
     settings: Settings
 
     def load(self, seed: int) -> Dataset:
-        """Load the samples: images as uint8, or float32."""
+        """Load the samples: uint8 images keep their type, tokens become int64, the rest float32."""
         found = self.found()
         pairs, arrays, left = self._read(found, labels_only=False)
         owners, names = self._owners(pairs, arrays, found.owners)
@@ -150,8 +151,8 @@ class Npz(UserData):
     ) -> tuple[list[_Pair], dict[str, np.ndarray], list[str]]:
         """Read the arrays of all files.
 
-        Returns the names of samples and labels of each part, these arrays, and the names of unused
-        ones.
+        Returns the array names for each part, the arrays by name, and the names of unused arrays
+        and files.
         """
         if not self.settings.folder:
             return self._read_file(found.files[0].path, labels_only)
@@ -183,7 +184,7 @@ class Npz(UserData):
     def _read_file(
         self, path: Path, labels_only: bool
     ) -> tuple[list[_Pair], dict[str, np.ndarray], list[str]]:
-        """The same for one file."""
+        """Read the arrays of one file. The result has the same form as that of `_read`."""
         if not zipfile.is_zipfile(path):
             with path.open("rb") as raw:
                 begin = raw.read(64)
@@ -231,7 +232,7 @@ class Npz(UserData):
         return [main, other] if other else [main]
 
     def _positional(self, stored: Mapping[str, np.ndarray], names: Sequence[str]) -> list[_Pair]:
-        """If two arrays have no names, the one with more axes contains the samples."""
+        """If the only arrays are arr_0 and arr_1, the one with more axes contains the samples."""
         if sorted(names) != ["arr_0", "arr_1"]:
             return []
         y, x = sorted(["arr_1", "arr_0"], key=lambda name: self._array(stored, name).ndim)
@@ -251,7 +252,7 @@ class Npz(UserData):
         return array
 
     def _with_owners(self, pairs: Sequence[_Pair], found: Sequence[str]) -> list[_Pair]:
-        """The pairs with the names of the arrays that contain the owners."""
+        """Add the name of the array of owners to each pair."""
         if not (owner := str(self.settings.owner)):
             return [*pairs]
         names = [[owner], []] if len(pairs) == 1 or owner in found else [[], []]
@@ -270,7 +271,7 @@ class Npz(UserData):
     ) -> tuple[list[np.ndarray | None], tuple[str, ...]]:
         """The owners of the samples of each part, int64 [samples], and their names.
 
-        - names: of the owners of files
+        - names: names of the files' owners; used only with `data.folder`
         """
         found = [arrays[pair.owner] if pair.owner else None for pair in pairs]
         if self.settings.folder:
@@ -384,9 +385,9 @@ class Npz(UserData):
     def _next_tokens(
         self, pairs: Sequence[_Pair], x: Sequence[np.ndarray], y: Sequence[np.ndarray]
     ) -> tuple[list[np.ndarray], list[np.ndarray], int]:
-        """Tokens and the next token at each position, of each part, and the number of tokens.
+        """The input tokens and next-token targets of each part, and the size of the vocabulary.
 
-        If samples and labels are the same array, the labels are not shifted yet.
+        If samples and labels are equal, the labels are shifted here by one position.
         """
         inputs, targets = [], []
         for pair, tokens, following in zip(pairs, x, y, strict=True):
@@ -457,7 +458,7 @@ class Npz(UserData):
 
 
 def _type(array: np.ndarray) -> object:
-    """Type and shape of an array's entries. Texts of all lengths have the same."""
+    """Type and shape of an array's entries. Strings of any length count as one type."""
     return array.dtype.kind if array.dtype.kind in "US" else array.dtype, array.shape[1:]
 
 

@@ -15,7 +15,7 @@ from healmpi.settings import Section, option
 class Synthetic(Data):
     """Normally distributed samples around a random centre for each class.
 
-    All classes have equally many samples, with the standard deviation `noise`. The centres are
+    All classes have the same number of samples and the standard deviation `noise`. The centres are
     standard normal.
     """
 

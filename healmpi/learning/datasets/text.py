@@ -1,4 +1,4 @@
-"""Texts as samples for language models: those of a user, and Shakespeare's.
+"""Text data sets for language models: a user's texts, and Shakespeare's plays.
 
 Each character is a token, or a Hugging Face tokenizer splits the text. A sample is `data.context`
 tokens, and its targets are the tokens that follow each of them. Samples do not overlap. The last
@@ -43,12 +43,12 @@ _MARKS = {
     b"\xff\xfe": "utf-16",
     b"\xfe\xff": "utf-16",
 }
-"""The first bytes of texts in Unicode, and their encoding."""
+"""Byte order marks, and the encoding that each indicates."""
 
 _TOKENIZER = "tokenizer.json"
 
 _PART = 100_000
-"""Least number of characters that a tokenizer gets at a time, unless the text ends."""
+"""Minimum number of characters per call of the tokenizer, except at the end of a text."""
 
 _BETWEEN_LINES = re.compile(r"(?<=\S\n)(?=\S)")
 
@@ -173,9 +173,9 @@ class Text(_Texts, UserData):
 def _samples(name: str, settings: Any, found: UserFiles, texts: Iterable[str]) -> Dataset:
     """Create a data set from texts.
 
-    - settings: with the options `context`, `tokenizer` and `test_fraction`
+    - settings: a section with the options `context`, `tokenizer` and `test_fraction`
     - found: where each text comes from
-    - texts: they are read one after another
+    - texts: the texts, in the order of `found.files`; they are read one at a time
 
     Raises UsageError if the texts are too short, or the tokenizer cannot be used.
     """
@@ -209,7 +209,7 @@ def _samples(name: str, settings: Any, found: UserFiles, texts: Iterable[str]) -
 
 
 def _shifted(texts: Sequence[np.ndarray], start: int, context: int) -> np.ndarray:
-    """The tokens of all samples from this place on: int64 [samples, context]."""
+    """The inputs (start=0) or targets (start=1) of all samples: int64 [samples, context]."""
     found = [text[start : len(text) - 1 + start] for text in texts]
     whole = np.concatenate(found) if len(found) > 1 else found[0]
     return whole.reshape(-1, context)
@@ -221,7 +221,7 @@ def _shifted(texts: Sequence[np.ndarray], start: int, context: int) -> np.ndarra
 def _tokens(
     settings: Any, texts: Iterable[str]
 ) -> tuple[tuple[list[np.ndarray], int, tuple[str, ...]], str]:
-    """The tokens of each text, the number of different ones, their names, and a description."""
+    """Tokenize texts. Returns (tokens of each text, vocabulary size, token names), description."""
     if settings.tokenizer:
         split, size = _tokenizer(settings)
         tokens = [np.array(split(text), np.int64) for text in texts]
@@ -234,7 +234,7 @@ def _tokens(
 
 
 def _tokenizer_file(settings: Any) -> Path | None:
-    """The file of the tokenizer; None if the option is empty or names one to load.
+    """The file of the tokenizer; None if the option is empty or is a Hugging Face name.
 
     Raises UsageError.
     """
@@ -255,7 +255,7 @@ def _tokenizer_file(settings: Any) -> Path | None:
 
 
 def _tokenizer(settings: Any) -> tuple[Callable[[str], list[int]], int]:
-    """A function that splits texts, and the number of different tokens."""
+    """A function that tokenizes a text, and the size of the vocabulary."""
     file = _tokenizer_file(settings)
     needed = settings.refusal(
         "tokenizer",
@@ -277,12 +277,12 @@ def _tokenizer(settings: Any) -> tuple[Callable[[str], list[int]], int]:
             "tokenizer",
             f"expected a tokenizer of Hugging Face that can be {'read' if file else 'downloaded'} ({why})",
         ) from error
-    # The file may say that texts are shortened to the length that a model accepts.
+    # The tokenizer's file may enable truncation to the length that a model accepts.
     found.no_truncation()
     found.no_padding()
 
     def split(text: str) -> list[int]:
-        # The package needs 200 bytes for each character that it gets at once.
+        # The package needs 200 bytes of memory per character passed in one call.
         parts = (
             found.encode_batch_fast([part], add_special_tokens=False)[0].ids
             for part in _in_parts(text)
@@ -293,7 +293,7 @@ def _tokenizer(settings: Any) -> tuple[Callable[[str], list[int]], int]:
 
 
 def _in_parts(text: str) -> Iterator[str]:
-    """The text in parts that end with a line, where tokens usually end, too."""
+    """Split a text into parts at line ends, which are usually token boundaries too."""
     first = 0
     while first < len(text):
         found = _BETWEEN_LINES.search(text, first + _PART)

@@ -1,4 +1,4 @@
-"""Models: the shipped ones, one file each, custom ones, and the flat vector of their parameters."""
+"""The shipped models, one file each; files of weights; and the flat vector of parameters."""
 
 from healmpi import earlier
 

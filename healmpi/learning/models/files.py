@@ -1,7 +1,7 @@
 """Reads and writes networks as files of named tensors, and starts runs from them.
 
-The formats are that of the package safetensors and torch's own. Files of torch are read without
-executing code in them. Networks of Hugging Face can also be written as folders.
+The formats are safetensors and torch's own. torch files are read without executing any code in
+them. Hugging Face networks can also be written as folders.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ if TYPE_CHECKING:
     from torch import nn
 
 SAFETENSORS, TORCH = ".safetensors", (".pt", ".pth")
-"""How the names of the files end."""
+"""File name suffixes of the two formats."""
 
 STATE, FACTS = "state_dict", "metadata"
-"""The parts of a file in torch's format."""
+"""Keys of the dictionary in a torch file."""
 
 
 def facts_of(data: Dataset) -> dict[str, Any]:
@@ -45,7 +45,7 @@ def facts_of(data: Dataset) -> dict[str, Any]:
 def write(path: Path, module: nn.Module, facts: Mapping[str, Any]) -> None:
     """Write the state_dict of a network, or a folder if the path has no suffix.
 
-    - facts: what else to store; in a safetensors file each value is JSON
+    - facts: metadata to store with the tensors; in a safetensors file each value is JSON
 
     Raises OSError, and UsageError if the format does not suit the network.
     """
@@ -66,16 +66,16 @@ def write(path: Path, module: nn.Module, facts: Mapping[str, Any]) -> None:
 
 
 def _copies(module: nn.Module) -> dict[str, torch.Tensor]:
-    """The state_dict with memory of its own: the tensors of a FlatModel are parts of one vector."""
+    """The state_dict with each tensor copied, since a FlatModel's tensors share one vector."""
     return {name: one.detach().cpu().clone() for name, one in module.state_dict().items()}
 
 
 def _write_folder(path: Path, module: Any, facts: Mapping[str, Any]) -> None:
-    """Write a network of Hugging Face as a folder for its `from_pretrained`."""
+    """Write a Hugging Face network as a folder that `from_pretrained` can load."""
     if not hasattr(module, "save_pretrained"):
         allowed = f"expected a file that ends in {SAFETENSORS} or .pt"
         raise UsageError("-o", str(path), f"{allowed}; only networks of Hugging Face are folders")
-    # Add the changes by LoRA to the weights, so that the folder can be read without peft.
+    # Merge LoRA's updates into the weights, so that the folder can be read without peft.
     if hasattr(module, "merge_and_unload"):
         module = module.merge_and_unload()
     for name, layer in list(module.named_modules()):
@@ -124,7 +124,7 @@ def read(option: str, path: Path) -> tuple[dict[str, torch.Tensor], dict[str, An
                 found[FACTS] = {name: json.loads(text) for name, text in texts.items()}
         else:
             found = torch.load(path, map_location="cpu", weights_only=True)
-    except Exception as error:  # the libraries raise many kinds, also for files that are cut off
+    except Exception as error:  # the libraries raise many kinds, e.g. for truncated files
         reason = str(error).strip().partition("\n")[0]
         allowed = f"expected a readable file of tensors ({type(error).__name__}: {reason})"
         raise UsageError(option, str(path), allowed) from None
@@ -160,7 +160,7 @@ class Start:
 
     @property
     def facts(self) -> dict[str, Any]:
-        """What `healmpi export-model` has stored; empty for other files. Raises UsageError."""
+        """The metadata from `healmpi export-model`; empty for other files. Raises UsageError."""
         return self._content[1]
 
     def has_same_targets(self, data: Dataset) -> bool:
@@ -171,7 +171,7 @@ class Start:
     def adapt(self, data: Dataset) -> Dataset:
         """Return the data, scaled as they were when the network was trained.
 
-        Raises UsageError if an input meant something else then.
+        Raises UsageError if the network was trained on different features or characters.
         """
         if not self.facts:
             return data
@@ -186,7 +186,7 @@ class Start:
         return replace(data, mean=mean, std=np.asarray(self.facts["std"], np.float32))
 
     def _check_names(self, what: str, there: Sequence[str], here: Sequence[str]) -> None:
-        """Raise UsageError if the file and the data both name their inputs, and the names differ."""
+        """Raise UsageError if both the file and the data name their inputs and the names differ."""
         pairs = itertools.zip_longest(there, here) if there and here else ()
         for number, pair in enumerate(pairs, 1):
             if pair[0] != pair[1]:
@@ -200,8 +200,8 @@ class Start:
     def fill(self, module: nn.Module, outputs: int) -> None:
         """Copy the tensors of the file into a network.
 
-        - outputs: number of outputs of the network. Its last layer keeps its random values if the
-          one in the file has another number
+        - outputs: number of outputs of the network. If the last layer in the file has a different
+          number, the network's last layer keeps its random values
 
         Raises UsageError if names or shapes differ.
         """

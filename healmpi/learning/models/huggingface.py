@@ -1,7 +1,8 @@
-"""Pretrained language models of Hugging Face, trained whole or in part.
+"""Pretrained Hugging Face language models, fine-tuned in full or in part.
 
 LoRA (Hu et al. 2021) adds the product of two small matrices to the weights of some layers and
-trains only these. All other weights are frozen, so they are neither sent nor kept for each node.
+trains only these matrices. All other weights are frozen, so they are neither sent nor kept for each
+node.
 """
 
 from __future__ import annotations
@@ -98,7 +99,8 @@ class HuggingFace(Model):
     def build(self, input_shape: tuple[int, ...], classes: int) -> nn.Module:
         """Load the network. It maps int64 [batch, positions] to logits.
 
-        Their shape is [batch, positions, tokens] to predict the next token, else [batch, classes].
+        The logits have the shape [batch, positions, tokens] for next-token prediction, else
+        [batch, classes].
         """
         with _quiet():
             network = self._load(classes)
@@ -158,7 +160,7 @@ class HuggingFace(Model):
                     parts = json.loads(Path(index).read_bytes())["weight_map"].values()
                     return all(map(place, {*parts}))
         except HFValidationError:
-            return True  # no name of a model, so that nothing is asked for it
+            return True  # not a valid model name, so do not try to download it
         return False
 
     def _check_size(self, config: Any, positions: int) -> None:
@@ -226,7 +228,7 @@ class HuggingFace(Model):
 def _head(network: Any, parameters: dict[str, torch.nn.Parameter]) -> set[str]:
     """Names of the parameters of the last layers.
 
-    In many language models they are the embeddings of the tokens, too.
+    In many language models they are tied to the token embeddings.
     """
     output = network.get_output_embeddings()
     if output is not None:
@@ -236,7 +238,7 @@ def _head(network: Any, parameters: dict[str, torch.nn.Parameter]) -> set[str]:
 
 
 def _leave_out_padding(network: Any) -> None:
-    """Let a classifier ignore positions with the padding token."""
+    """Make a classifier ignore positions with the padding token."""
     config = network.config
     if config.pad_token_id is None:
         # Models that read from left to right use the last position before the padding.
@@ -252,7 +254,7 @@ def _leave_out_padding(network: Any) -> None:
 
 @contextlib.contextmanager
 def _quiet() -> Iterator[None]:
-    """Context manager: the libraries print no progress and no hints for programmers."""
+    """Context manager: suppress the progress bars and warnings of the libraries."""
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")
         try:

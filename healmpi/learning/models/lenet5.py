@@ -65,8 +65,8 @@ class Lenet5(Model):
             FullyConnected(full4),
             FullyConnected(full5, last=True),
         ]
-        # ReLU after the pooling gives the same values as before it, at a quarter of the cost, since
-        # both are monotonic.
+        # ReLU and max pooling commute, since both are monotonic. Pooling first leaves ReLU a
+        # quarter of the work.
         modules = OrderedDict(conv1=conv1, pool1=nn.MaxPool2d(2), relu1=nn.ReLU())
         modules |= OrderedDict(conv2=conv2, pool2=nn.MaxPool2d(2), relu2=nn.ReLU())
         if average:

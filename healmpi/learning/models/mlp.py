@@ -17,8 +17,7 @@ if TYPE_CHECKING:
 
 
 COPIES = 3
-"""Smallest memory for training a node, in models: the node's own, the network's, and the gradients.
-"""
+"""Least memory to train a node, in model sizes: the node's model, the network, the gradients."""
 
 
 class Mlp(Model):

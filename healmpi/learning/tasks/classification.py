@@ -22,7 +22,7 @@ class Classification(Task):
 
     @property
     def is_classification(self) -> bool:
-        """Also for a custom class that changes only the optimizer, for example."""
+        """True unless a subclass overrides predictions, loss or scores (an optimizer is fine)."""
         names = ("scores", "predictions", "loss", "measure", "evaluate")
         return all(getattr(type(self), name) is getattr(Classification, name) for name in names)
 

@@ -20,8 +20,8 @@ if TYPE_CHECKING:
 class Regression(Task):
     """Numbers: mean squared error, R2 (coefficient of determination).
 
-    With several numbers for each sample, the scores are means over them. The network learns scaled
-    targets, but `loss` and `measure` get predictions and targets in the unit of the data.
+    With several targets per sample, the scores are averaged over the targets. The network learns
+    scaled targets, but `loss` and `measure` get predictions and targets in the unit of the data.
     """
 
     @dataclass(frozen=True, slots=True)
@@ -83,7 +83,7 @@ class Regression(Task):
     def evaluate(self, means: Mapping[str, np.ndarray]) -> dict[str, float]:
         """The scores: R2 = 1 - mean squared error / variance of the test targets."""
         errors = means["squared_error"]
-        # A constant target cannot be explained. R2 is then 0 by convention, or 1 without an error.
+        # A constant target cannot be explained. By convention R2 is then 0, or 1 if the error is 0.
         known = self._variance > 0
         shares = np.divide(errors, self._variance, out=(errors > 0).astype(float), where=known)
         return {"r2": float((1 - shares).mean()), "rmse": float(np.sqrt(errors).mean())}
