@@ -1,11 +1,11 @@
-"""Finds what options can name: shipped classes by name, custom ones as "module:Name".
+"""Finds the classes that options name: shipped ones by name, custom ones as "module:Name".
 
     discover(package, Base)           classes in the modules of a package, by name
     find(field, "tree:Tree")          from tree.py in the current folder, or an installed package
     find(field, "~/w/tree.py:Tree")   from this file
 
 Files and packages in the current folder take precedence over installed ones with the same name.
-They get their own names in `sys.modules`: so a file called test.py does not hide Python's module
+Their names in `sys.modules` get a prefix, so a file called test.py does not hide Python's module
 `test` from other code.
 """
 
@@ -53,9 +53,9 @@ NO_SOURCE = Source("", "")
 
 @contextlib.contextmanager
 def beside(folder: Path | None) -> Iterator[None]:
-    """Context manager: files that are not in the current folder are searched in this one.
+    """Context manager: look in `folder` for files that are not in the current folder.
 
-    It is the folder of the configuration that names them.
+    `folder` contains the configuration that names these files.
     """
     token = _BESIDE.set(folder)
     try:
@@ -65,9 +65,10 @@ def beside(folder: Path | None) -> Iterator[None]:
 
 
 def path_of(text: str) -> Path:
-    """Return the path for a text from the user.
+    """Resolve a path that the user has given.
 
-    '~' is the home folder. A relative path can also start from the folder of the configuration.
+    '~' is the home folder. A relative path starts from the current folder or, if it does not exist
+    there, from the folder of the configuration.
     """
     path, folder = Path(os.path.expanduser(text)), _BESIDE.get()
     if folder is None or not text or path.is_absolute() or path.exists():
@@ -100,7 +101,7 @@ def discover(package: ModuleType, base: type[Base]) -> dict[str, type[Base]]:
 def find(field: str, text: str, base: type | None = None) -> Any:
     """Return the class or function that "module:Name" names. Raises UsageError.
 
-    base: the class that it must derive from; None: it must only be callable.
+    - base: required base class; None: any callable is accepted
     """
     module_name, colon, name = text.rpartition(":")
     if not (colon and module_name and name):
@@ -135,9 +136,9 @@ def _module(field: str, text: str, name: str) -> ModuleType:
 
 
 def _file(name: str) -> Path | None:
-    """Return the custom file with this module name.
+    """Return the custom file that a module name refers to.
 
-    None: search the installed packages, then the current folder.
+    None means that the caller must search the installed packages, then the current folder.
     """
     if name.endswith(".py"):
         return Path(os.path.abspath(path_of(name)))
@@ -154,7 +155,7 @@ def _is_missing(name: str) -> bool:
 
 
 def _hidden_file(name: str) -> Path | None:
-    """Return a file in a local package or folder that has the same name as an installed package.
+    """Return a module's file in a local folder that an installed package of the same name hides.
 
     healmpi itself cannot be replaced in this way.
     """
@@ -171,7 +172,7 @@ def _hidden_file(name: str) -> Path | None:
 
 
 def _line(error: BaseException, path: Path) -> str:
-    """Return the line of the file in which an error occurred."""
+    """Return ", line N" for the line of `path` that raised the error; '' if there is none."""
     frames = traceback.extract_tb(error.__traceback__)
     lines = [frame.lineno for frame in frames if frame.filename == str(path)]
     return f", line {lines[-1]}" if lines else ""
@@ -184,7 +185,8 @@ def _loaded(name: str, path: Path) -> ModuleType:
         # Files with the same name in different folders are different modules.
         name = path.stem if here else f"{path.stem}_{zlib.crc32(os.fsencode(path)):08x}"
         if not here and str(path.parent) not in sys.path:
-            # For the files that it imports. At the end of the path, it hides no installed package.
+            # Let the file import its neighbours. The folder comes last, so it hides no installed
+            # package.
             sys.path.append(str(path.parent))
     known = sys.modules.get(PREFIX + name)
     if known is not None and getattr(known, "__file__", None) == str(path):
@@ -222,7 +224,7 @@ def _load(spec: importlib.machinery.ModuleSpec | None) -> ModuleType:
 
 
 def search_here() -> None:
-    """Let files in the current folder be imported from now on, with the lowest precedence."""
+    """Make files in the current folder importable from now on, with the lowest precedence."""
     with contextlib.suppress(OSError):  # the folder is gone
         folder = os.getcwd()
         if folder not in sys.path:
@@ -244,10 +246,10 @@ def importable_here() -> Iterator[None]:
 
 
 def check_settings(field: str, text: str, kind: Any) -> None:
-    """Raise UsageError if the `Settings` of a custom class cannot be a section
-    of the configuration.
+    """Raise UsageError unless the `Settings` of a custom class are a valid configuration section.
 
-    field, text: the option that names the class, and its value.
+    - field, text: the option that names the class, and its value
+    - kind: the `Settings` class
     """
     is_section = isinstance(kind, type) and issubclass(kind, Section)
     if not is_section or "__dataclass_fields__" not in vars(kind):
@@ -264,7 +266,7 @@ def check_settings(field: str, text: str, kind: Any) -> None:
 
 
 def source_of(chosen: Callable[..., Any]) -> Source:
-    """Return the file of a class or function."""
+    """Return the source file of a class or function, with its hash."""
     try:
         return file_source(Path(inspect.getsourcefile(chosen) or ""))
     except TypeError:
@@ -272,7 +274,7 @@ def source_of(chosen: Callable[..., Any]) -> Source:
 
 
 def file_source(path: Path) -> Source:
-    """Return a file with its hash."""
+    """Return the path and hash of a file; NO_SOURCE if it cannot be read."""
     try:
         found = path.stat()
         return Source(str(path), _digest(path, found.st_ino, found.st_size, found.st_mtime_ns))
@@ -284,8 +286,9 @@ def file_source(path: Path) -> Source:
 def _digest(path: Path, *changes: int) -> str:
     """Return the SHA-256 of a file as hexadecimal digits.
 
-    changes: values that change with the file. They make the cache valid, because a suite needs the
-    hash of a file many times.
+    The result is cached, because a suite needs the hash of a file many times.
+
+    - changes: values that change with the file and thus invalidate the cached result
     """
     with path.open("rb") as file:
         return hashlib.file_digest(file, "sha256").hexdigest()

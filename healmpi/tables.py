@@ -1,4 +1,4 @@
-"""Reads text tables (csv) as spreadsheets, databases and data repositories write them.
+"""Reads text tables (csv) as written by spreadsheets, databases and data repositories.
 
 Columns are separated by commas, semicolons, tabs, bars or spaces. Numbers have a decimal point or a
 decimal comma. The text is UTF-8, UTF-16 or Windows-1252, plain or gzipped, whatever the name of the
@@ -26,7 +26,7 @@ Stream = io.BufferedReader | gzip.GzipFile
 SEPARATORS = {",": "commas", ";": "semicolons", "\t": "tabs", "|": "bars", " ": "spaces"}
 
 LONGEST_LINE = 2**26
-"""In characters. A line with 20,000 columns has about 200,000."""
+"""Limit on the length of a line, in characters. A line with 20,000 columns has about 200,000."""
 
 _HEAD_LINES, _HEAD_CHARACTERS = 200, 2**20  # used to detect separator and decimal mark
 
@@ -58,10 +58,10 @@ _NO_TABLE = {
         "load_svmlight_file"
     ),
 }
-"""Patterns of lines that do not occur in a table, and the format that they indicate."""
+"""Patterns of lines that reveal a format other than a table, and a description of that format."""
 
 MISSING = frozenset({"", "?", "na", "n/a", "#n/a", "nan", "null", "\\n"})
-"""Contents of a cell without a value, in lower case."""
+"""Cell contents that mean a missing value, in lower case."""
 
 NO_NUMBER = frozenset(
     {
@@ -69,7 +69,7 @@ NO_NUMBER = frozenset(
         *("unknown", "unbekannt", "missing", "not available"),
     }
 )
-"""Marks for a missing number, in lower case. Among texts they can be a class of their own."""
+"""Marks for a missing number, in lower case. In a column of texts they can be a category."""
 
 _TRUTHS = {"true": 1.0, "false": 0.0}
 
@@ -90,7 +90,7 @@ _UNITS = (
     "bpm mmHg hPa bar kcal € USD EUR GBP"
 )
 _LETTERS = "gmlLhs"
-"""Units with a single letter. Others, as in 1B and 2B, are more often parts of a code."""
+"""Single-letter units. Other letters, as in 1B and 2B, are more often part of a code."""
 
 _QUANTITY = re.compile(
     r"(?P<sign>[+−-]?)(?P<before>[$€£¥]|[<>]=?|[≤≥])?\s*(?P<number>[+−-]?[\d.,][\d.,'’ \u00a0\u2009\u202f]*(?:[eE][+-]?\d+)?)"
@@ -100,7 +100,7 @@ _FRACTION = re.compile(r"\d+ ?/ ?\d+")
 
 
 class TableError(ValueError):
-    """The file cannot be read as a table. The message says what is needed."""
+    """The file cannot be read as a table. The message says what was expected."""
 
 
 class DoubtfulNumbers(TableError):
@@ -110,8 +110,8 @@ class DoubtfulNumbers(TableError):
 class Line(NamedTuple):
     """A line of a table.
 
-    - number: its number in the file, from 1; if the table has several files, a text with the number
-      and the file's name
+    - number: line number in the file, from 1; if the table spans several files, a string with the
+      line number and the file name
     """
 
     number: Any
@@ -123,7 +123,7 @@ class Table(NamedTuple):
 
     - separator: one of SEPARATORS
     - decimal: the decimal mark; '' if the first lines do not contain one
-    - head: the first lines that are not empty, without titles above the table
+    - head: the first non-empty lines, excluding any titles above the table
     - lines: all lines; they can be read only once
     """
 
@@ -150,8 +150,8 @@ def quantity(cell: str) -> tuple[str, str]:
     """Split a cell into a number and its unit.
 
     Examples: 12.5 % gives ('12.5', '%'), $3 gives ('3', '$'), <5 gives ('5', '<'), and the fraction
-    1/2 gives ('1/2', '/'). Without a unit the result is the cell and ''. The first entry need not
-    be a number.
+    1/2 gives ('1/2', '/'). Without a unit the result is the cell and ''. The first element of the
+    result is not necessarily a valid number.
     """
     text = cell.strip()
     if _FRACTION.fullmatch(text):
@@ -221,7 +221,7 @@ def unpacked(raw: io.BufferedReader) -> Stream:
 
 
 def what_begins_with(begin: bytes) -> str:
-    """The format of a file that is not text, and how to convert it. Empty if it is unknown."""
+    """The unsupported format that a file's first bytes reveal, with advice; '' if there is none."""
     return next(
         (what for mark, what in _NO_TEXT.items() if begin.lower().startswith(mark.lower())), ""
     )
@@ -302,8 +302,8 @@ def _split(text: Iterable[str], separator: str, strict: bool) -> Iterator[Line]:
 def _separator(start: Sequence[str]) -> str:
     """Detect the separator.
 
-    With the right one, most cells are numbers and the fewest contain another separator. Among
-    equally good ones, the first in SEPARATORS is used.
+    The best separator yields the most cells that are numbers and the fewest that contain another
+    separator. In a tie, the first in SEPARATORS wins.
     """
     declared = re.fullmatch(r'"?sep=(.)"?\s*', start[0].lstrip("\ufeff")) if start else None
     if declared and declared[1] in SEPARATORS:
@@ -324,7 +324,7 @@ def _separator(start: Sequence[str]) -> str:
         pairs = zip(cells, numbers, strict=True)
         unsplit = sum(not known and not others.isdisjoint(cell) for cell, known in pairs)
         if separator == " ":
-            # Do not count 5 and kg, which belong to one cell.
+            # Penalize splitting "5 kg", which is one cell.
             units = (not cell[:1].isdecimal() and quantity(f"1{cell}")[1] != "" for cell in cells)
             unsplit += 2 * sum(units)
         filled = sum(bool(cell.strip()) for line in lines for cell in line)
@@ -335,7 +335,7 @@ def _separator(start: Sequence[str]) -> str:
 
 
 def _usual(lines: Iterable[Sequence[str]]) -> int:
-    """The most frequent number of columns; if there are several, the largest."""
+    """The most frequent number of columns; in a tie, the largest."""
     counts = Counter(map(len, lines))
     return max(counts, key=lambda width: (counts[width], width), default=0)
 
