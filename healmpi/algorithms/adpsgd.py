@@ -2,16 +2,16 @@
 
 Source: Lian, Zhang, Zhang, Liu, "Asynchronous decentralized parallel stochastic gradient descent",
 2018 (arXiv 1710.06952), algorithm 1 and its appendix. Nodes with even ids are active: each cycle
-they contact a random passive neighbour. As an active node never contacts another one, no circle of
-nodes can wait for each other. Ticks after the start of the round:
+they contact a random passive neighbour. Active nodes never contact each other, so no circular wait
+can arise. Ticks after the start of the round:
 
     active      0  PAIR_MODEL to a random passive neighbour; train
                    when the answer x_j arrives:       x_i <- x_i + (x_j - x_i) / 2
     passive     0  train
                    when asked: answer with x_j, then  x_j <- x_j + (x_i - x_j) / 2
-    both           after the training of x to y:      x_i <- x_i + (y - x)
+    both           after training from x to y:        x_i <- x_i + (y - x)
 
-So averaging does not change the sum of both models, whatever they learn in the meantime.
+Averaging thus preserves the sum of the two models, whatever the nodes learn in the meantime.
 """
 
 from __future__ import annotations

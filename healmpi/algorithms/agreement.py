@@ -1,11 +1,11 @@
 """How hubs average among themselves: the base class `HubAveraging`, and averaging in a group.
 
-`HubAveraging` says when which way is used. In a group, hubs average in a collective. They first
+`HubAveraging` compares the two ways to average. In a group, hubs use an MPI collective. They first
 agree on the group by point-to-point messages, because a collective with a missing member would
-hang. The protocol is healmpi's own (docs/algorithms.md, "How hubs average"). In each attempt, the
-coordinator is the hub with the smallest id that a hub knows and does not suspect. A hub promises to
-join one coordinator, and all that have promised form the group. Ticks after the start of an
-attempt, which takes ATTEMPT_TICKS:
+hang. The protocol is healmpi's own (docs/algorithms.md, "How hubs average"). In each attempt, a hub
+takes as coordinator the hub with the smallest id among those that it knows and does not suspect. A
+hub promises to join one coordinator, and all that have promised form the group. Ticks after the
+start of an attempt, which takes ATTEMPT_TICKS:
 
     0   coordinator: GROUP_PROPOSE to its hubs
     1   others: GROUP_PROMISE, to one coordinator
@@ -27,9 +27,10 @@ not promise again. If the views of hubs differ, there may be several groups with
 
 A Byzantine coordinator could send different member lists, so that members wait for each other in a
 collective for ever. With `checked`, the id of a group therefore contains a hash of its members, and
-the reduction begins only when all members have entered a group with the same id. This takes a tick
-more. If it fails, the group is abandoned, and members send each other the lists that they have
-received. A hub that sees a contradiction ignores that coordinator for the rest of the cycle.
+the reduction begins only when all members have entered a group with the same id. This takes one
+more tick. If the check fails, the group is abandoned, and members send each other the lists that
+they have received. A hub that sees a contradiction ignores that coordinator for the rest of the
+cycle.
 
 If messages take longer than a tick, each tick above is a *hop*, the time that `Pace` allows for a
 message; the last two allow for a model. A hub also waits longer for a proposal, because other hubs
@@ -64,7 +65,7 @@ ATTEMPT_TICKS = 5
 def attempt_time(pace: Pace) -> int:
     """Return the time of an attempt: three messages without a model and two with one.
 
-    Hubs that are behind get more time.
+    It includes extra time for hubs that are behind.
     """
     return 3 * pace.hop + 2 * pace.haul + pace.apart
 
@@ -83,7 +84,7 @@ def read_commit(message: Message) -> Commitment:
     """Read a GROUP_COMMIT.
 
     - payload: the members, then their weights
-    - number: 2 * epoch, plus 1 if the group has worked before; for a checked group the complement
+    - number: 2 * epoch, plus 1 if the group is reused; bitwise inverted for a checked group
     """
     payload, number = message.payload, message.number
     assert isinstance(payload, tuple)
@@ -106,10 +107,11 @@ GROUP_PROPOSE = kind("group_propose", promises=True)
 GROUP_PROMISE = kind("group_promise", promises=True, weighs=True)
 """Promise to join. number: the weight of the sender's average.
 
-If hubs need not be ready at the same time, a missing answer would cost time. Then two more numbers
-are used: ASKED asks whether a proposal will come, and REFUSED answers no to that or to a proposal.
+If hubs can be ready at different times, waiting for an answer that never comes is costly. `number`
+then has two more values: ASKED asks whether a proposal will come, and REFUSED answers no to that
+question or declines a proposal.
 
-With ids it reports the members of a group in which some were missing. number: WITNESS - epoch.
+With ids as its payload, it reports the member list of an abandoned group. number: WITNESS - epoch.
 """
 
 REFUSED, ASKED, WITNESS = -1, -2, -3
@@ -166,7 +168,7 @@ class HubAveraging(Stateful):
         self.result: np.ndarray | None = None
 
     def _behind(self, tick: int) -> int:
-        """Return how much later than now other hubs may be ready."""
+        """Return how many more ticks other hubs may need until they are ready."""
         return min(self._pace.apart, max(0, self.latest - tick))
 
     @property
@@ -189,7 +191,7 @@ class HubAveraging(Stateful):
         raise NotImplementedError
 
     def keep(self, tick: int, messages: Sequence[Message], is_hub: bool) -> list[Action]:
-        """Handle messages that arrive while this hub does not average with others.
+        """Handle messages that arrive while this hub is not averaging with others.
 
         Needed if hubs are not ready at the same time.
         """
@@ -213,7 +215,7 @@ class HubAveraging(Stateful):
 
 
 class Agreement(HubAveraging):
-    """One hub that averages in groups.
+    """One hub's side of the protocol for averaging in a group.
 
     - attempts: number of attempts in a cycle
     - checked: all members must confirm the same member list before the reduction begins
@@ -353,7 +355,7 @@ class Agreement(HubAveraging):
         return actions + self._answer(tick, rest) if self._pace.apart else actions
 
     def _answer(self, tick: int, messages: Sequence[Message]) -> list[Action]:
-        """Handle questions and refusals, which occur if hubs need not be ready at the same time."""
+        """Handle ASKED and REFUSED, which occur only if hubs can be ready at different times."""
         refused = [
             one.source
             for one in messages
@@ -420,7 +422,7 @@ class Agreement(HubAveraging):
     def _promise(self, tick: int, offer: Message) -> Message:
         """Promise to join a proposed group. The promise holds for the rest of the attempt.
 
-        It repeats the cycle of the proposer.
+        The message carries the cycle of the proposal.
         """
         self._coordinator = offer.source
         self._end_of_attempt = (
@@ -444,8 +446,8 @@ class Agreement(HubAveraging):
         last_cycle, epoch, last_members = self._last_group
         reused = last_members == members and last_cycle == self._cycle - 1
         if not reused or self._pace.free:
-            # Without common ticks each attempt has its own epoch, so that a late member of the last
-            # one is not taken for a member of this one.
+            # Without common ticks each attempt has its own epoch, so that a late member of the
+            # previous attempt is not mistaken for a member of this one.
             epoch = self._new_epoch()
         self._group = EnterGroup(
             self._named(epoch, members),
@@ -542,7 +544,7 @@ class Agreement(HubAveraging):
         )
 
     def _compare(self, message: Message) -> list[Action]:
-        """Compare the list that another hub has received with this hub's list."""
+        """Compare the member list that another hub has received with this hub's list."""
         epoch = WITNESS - message.number
         coordinator, mine = epoch % self._nodes, self._member_lists.get(epoch)
         if (

@@ -2,13 +2,13 @@
 
     client                                    server
     0           train, MODEL to the server    `take` it immediately, answer with GLOBAL_MODEL
-    last        take over the answer, or keep the own model
+    last        adopt the answer, or keep the local model
 
 A client that does not take part in a round (participation.py) requests the server's model instead
 of training.
 
 Each change of the server's model is a new version, and clients report the version on which they
-have trained. The difference to the current version is the staleness of a model.
+have trained. A model's staleness is the difference between that version and the current one.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ class AsynchronousServer(Rule):
     def take(self, vector: Any, staleness: int) -> None:
         """Use a client's vector, float32 [size].
 
-        staleness: versions since the model it is based on.
+        staleness: how many versions the server's model has advanced since the client received it.
         """
         raise NotImplementedError
 
@@ -87,7 +87,7 @@ class AsynchronousServer(Rule):
         ]
 
     def receive(self, tick: int, messages: Sequence[Message]) -> list[Action]:
-        """Server: use each model and answer it. Client: take over the server's model."""
+        """Server: use each model and answer it. Client: adopt the server's model."""
         answers: list[Action] = []
         for message in messages:
             if message.kind in (MODEL, MODEL_REQUEST) and self.overlay.is_hub():
@@ -115,7 +115,7 @@ class AsynchronousServer(Rule):
         return answers
 
     def alarm(self, tick: int) -> list[Action]:
-        """Continue with the own model, because no answer has arrived."""
+        """Continue with the local model, because no answer has arrived."""
         self.wake = NEVER
         return []
 

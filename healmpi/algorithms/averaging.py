@@ -22,13 +22,13 @@ from healmpi.state import Configured
 
 def is_finite(vector: np.ndarray) -> bool:
     """Whether float32 [size] has no NaN or infinity."""
-    # This is one pass without a temporary array. Squares of large numbers can overflow, so if it
-    # fails, each element is checked.
+    # This is one pass without a temporary array. Squares of large numbers can overflow, so if the
+    # dot product is not finite, each element is checked.
     return math.isfinite(vector.dot(vector)) or bool(np.isfinite(vector).all())
 
 
 BLOCK = 1024
-"""Number of floats that are added up as one block, whatever slice they are in."""
+"""Number of floats that are added up as one block, however the vector is sliced."""
 
 Gather = Callable[[np.ndarray], np.ndarray]
 """Maps the sums of this rank's blocks to those of all blocks, in order: float64 [any, blocks]."""
@@ -49,7 +49,7 @@ def in_blocks(row: np.ndarray) -> np.ndarray:
 
 @dataclass(slots=True)
 class Counts:
-    """Events of the averages of each node.
+    """Counts of problems during averaging, for each node.
 
     - refused: rejected models
     - short: averages of too few models to tolerate the expected number of Byzantine ones
@@ -66,12 +66,12 @@ class Average(Configured):
     - Settings: its options
     - elementwise: each element of the result depends only on the same element of the vectors. Hubs
       then average slices of the vectors.
-    - measures: apart from that it needs only sums over the elements, which `total` returns. Hubs
-      then also average slices. If both are False, hubs exchange whole vectors.
-    - centred: it starts from the own model of the node that averages. `around` is then called
+    - measures: the rule is elementwise except for sums over all elements, which `total` returns.
+      Hubs then average slices, too. If both are False, hubs exchange whole vectors.
+    - centred: it starts from the local model of the node that averages. `around` is then called
       instead of `average`.
-    - propagates_nan: the result has NaN or infinity if a vector does. Vectors are then checked only
-      in that case.
+    - propagates_nan: the result has NaN or infinity if any vector does, so the vectors are checked
+      only if the result is not finite.
     """
 
     name: ClassVar[str] = ""
@@ -124,13 +124,13 @@ class Average(Configured):
         return self.total_of(np.stack([in_blocks(row) for row in rows]))
 
     def total_of(self, parts: np.ndarray) -> np.ndarray:
-        """Return the same for rows that are already added up by blocks: float64 [rows, blocks]."""
+        """Like `total`, for rows already summed by block. parts: float64 [rows, blocks]."""
         return (parts if self._gather is None else self._gather(parts)).sum(axis=1)
 
     def at(self, node: int, counts: Counts) -> Average:
-        """Return this rule for one node.
+        """Return a copy of this rule for one node.
 
-        Its rejected models, and averages of too few, are counted.
+        The copy adds rejected models, and averages of too few models, to `counts`.
         """
         found = self.elsewhere(
             self._hubs and self._hubs.at(node, counts),
@@ -148,8 +148,8 @@ class Average(Configured):
         """Return the average of float32 vectors [size] as a new read-only array, or None.
 
         None means that all weights are 0. Vectors with weight 0 are ignored, and those with
-        NaN or infinity are rejected. If all are rejected, the result is `own`, or without it
-        the first vector.
+        NaN or infinity are rejected. If all are rejected, the result is `own`, or the first vector
+        if `own` is None.
 
         - weights: integers >= 0, one for each vector; by default all 1
         - own: the model of the node that averages, if it is one of the vectors
@@ -218,7 +218,7 @@ class Average(Configured):
         return result
 
     def _centre(self, vectors: Sequence[np.ndarray], own: np.ndarray | None) -> np.ndarray:
-        """Return the own model, or the median of all vectors if it has NaN or infinity."""
+        """Return `own`, or the median of all vectors if `own` has NaN or infinity."""
         if own is None:
             raise Misuse(
                 f"{type(self).__name__} starts from a node's own model: its rule must call "
@@ -295,7 +295,7 @@ class Average(Configured):
         return result
 
     def serial(self, vectors: Sequence[np.ndarray], weights: Sequence[int]) -> np.ndarray | None:
-        """Average again for the audit, which requires equal bits.
+        """Recompute an average for the audit, which requires identical bits.
 
         Rules can use different code for it. Nothing is counted.
         """
@@ -304,7 +304,7 @@ class Average(Configured):
     def recomputed(
         self, vectors: Sequence[np.ndarray], weights: Sequence[int], own: np.ndarray | None
     ) -> np.ndarray | None:
-        """Return the same for any rule, `centred` or not."""
+        """Recompute an average like `serial`, but for any rule, `centred` or not."""
         if own is not None and not any(
             weight and is_finite(vector) for vector, weight in zip(vectors, weights, strict=True)
         ):
@@ -315,7 +315,7 @@ class Average(Configured):
 def sum_in_order(vectors: Sequence[np.ndarray], weights: Sequence[int]) -> np.ndarray:
     """Return the weighted sum of one or more float32 vectors, added in the given order."""
     if len(vectors) > 1 and weights[0] == weights[1] == 1:
-        # The same sum with one pass over memory less.
+        # The same sum with one fewer pass over memory.
         result, rest = vectors[0] + vectors[1], 2
     else:
         result, rest = vectors[0] * np.float32(weights[0]), 1

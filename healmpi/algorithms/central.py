@@ -8,28 +8,28 @@ after the start of the round:
     0           train, MODEL to s hubs        collect models
     d           wait                          average them; then average with the other hubs
     ...                                       GLOBAL_MODEL to the clients
-    last        average the answers; without any keep the own model
+    last        average the answers; if there are none, keep the local model
 
 s is `fanout`, d is `delta_ticks`. Some options change these steps:
 
-- `weighting`: HEAL counts each model once, FedAvg by its share of the training samples. With
-  'samples' a message carries the size of the sender's shard.
+- `weighting`: HEAL weights all models equally, FedAvg weights each by its share of the training
+  samples. With 'samples' a message carries the size of the sender's shard.
 - `participation`: a client that does not take part sends no model, but requests the
   global one (participation.py).
 - `newcomers_ask`: a node that joins during the run requests the global model before it trains.
-- `hubs_train`: a hub trains while it collects, and adds its own model. If that is late, it counts
-  in the next round, like a late model of a client.
+- `hubs_train`: a hub trains while it collects, and adds its own model. If its model is late, it
+  counts in the next round, like a late model of a client.
 - `hub_exchange`: hubs average in a group, or send each other their averages:
   `agreement.HubAveraging`.
 - `control_variates`: SCAFFOLD, see `ControlVariates`.
 - `outer`: a hub takes a step of an outer optimizer from the last global model towards the average
   of its clients' models (outer.py), before it averages with the other hubs. Members of a group thus
-  end with the same model, whichever models and momentum they had.
+  end with the same model, whatever models and momentum they started with.
 
 `Central.collecting_time` is how long a hub waits for its clients. If messages take longer than a
-tick, it stops as soon as the usual number of models has arrived (`quorum`). A later model counts in
-the next round or is dropped (`late`). A client that is still waiting for its answer when the next
-cycle begins misses that round.
+tick, the hub stops waiting as soon as the usual number of models has arrived (`quorum`). A later
+model counts in the next round or is dropped (`late`). A client that is still waiting for its answer
+when the next cycle begins misses that round.
 """
 
 from __future__ import annotations
@@ -205,14 +205,14 @@ class Phase(Enum):
     TRAINING = auto()  # client: until its training ends
     AWAITING = auto()  # client: until all answers have arrived, or the deadline
     COLLECTING = auto()  # hub: until delta
-    AGREEING = auto()  # hub: until the hubs' average is there, or no attempt is left
+    AGREEING = auto()  # hub: until the hubs have averaged, or no attempt is left
 
 
 class Central(Rule):
     """Clients train; hubs or servers average."""
 
     _owed: tuple[int, frozenset[int]] = NOTHING
-    """A cycle in which the client has had no answer, and the hubs that it had asked."""
+    """The cycle in which the client received no answer, and the hubs that it had asked."""
 
     _overdue: np.ndarray | None = None
     """A global model that came too late, during the next training."""
@@ -316,8 +316,9 @@ class Central(Rule):
     def collecting(settings: CentralSettings, pace: Pace) -> int:
         """Return how long clients that begin together need to deliver their models, in ticks.
 
-        In lockstep these are `delta_ticks`. Otherwise a tick of delta is as long as all models need
-        to arrive, and the clients' training comes on top. `_has_quorum` can end the wait earlier.
+        In lockstep this is `delta_ticks`. Otherwise each tick of delta stands for the time that all
+        models need to arrive, and the clients' training time is added. `_has_quorum` can end the
+        wait earlier.
         """
         return pace.work + settings.delta_ticks * pace.gather
 
@@ -394,14 +395,15 @@ class Central(Rule):
     def begin(self, tick: int, cycle: int) -> list[Action]:
         """Start a round, as a hub or as a client."""
         self._cycle, self._begun = cycle, tick
-        # It came during a training whose end the node missed, or that continues as that of a hub.
+        # Drop an overdue global model. It arrived during a training whose end the node missed, or
+        # which the node now continues as a hub.
         self._overdue = None
         late, self._late = self._late, {}
         self._usual = len((self._models.keys() | late.keys()) - {self.node}) or self._usual
         self._new_round()
         self.record = CentralRecord(most=self._most)
         if self._participants is not None and not self.overlay.followers():
-            self._usual = 0  # other clients take part in each round, so their number is unknown
+            self._usual = 0  # the clients change in each round, so their number is unknown
         asks = self._requests > 0 and self.updated_in is None
         self._requests = self._requests - 1 if asks else 0
         if self.overlay.is_hub():
@@ -421,8 +423,8 @@ class Central(Rule):
     def trained(self, event: Trained) -> list[Action]:
         """Handle the end of this node's training.
 
-        A client sends its model, with a control variate if there are any. A hub adds it to those
-        that have arrived.
+        A client sends its model, with its control variate under SCAFFOLD. A hub adds its model to
+        those that have arrived.
         """
         vector = event.model
         if self.variates:
@@ -442,7 +444,7 @@ class Central(Rule):
         return self._turn_to_hubs(event.tick, MODEL, vector, number)
 
     def _add_own(self, event: Trained, vector: np.ndarray, number: int) -> list[Action]:
-        """Hub: count the own model as if a client had sent it."""
+        """Hub: count the local model as if a client had sent it."""
         own = Message(MODEL, self.node, self.node, self._cycle, event.tick, vector, number)
         if self.phase is Phase.COLLECTING:
             self.model, self._models[self.node] = event.model, own
@@ -494,8 +496,8 @@ class Central(Rule):
     def _collect(self, tick: int, message: Message) -> list[Action]:
         """Hub: store a client's model or request.
 
-        If cycles need not begin together, a node that cannot use it sends an empty answer, because
-        the client would otherwise wait for long.
+        If nodes can drift apart, a node that cannot use the message sends an empty answer, to spare
+        the client a long wait.
         """
         if self.phase is Phase.COLLECTING:
             self._models[message.source] = message
@@ -517,7 +519,7 @@ class Central(Rule):
         return quorum * (self._usual - turned + came) <= came
 
     def _contributors(self) -> tuple[int, ...]:
-        """Hub: return whose models have arrived, itself included if it trains."""
+        """Hub: return the nodes whose models have arrived, including this hub if it trains."""
         return tuple(
             sorted(
                 client for client, message in self._models.items() if message.payload is not None
@@ -525,7 +527,7 @@ class Central(Rule):
         )
 
     def _take_over(self, tick: int) -> None:
-        """Client: average the global models that have arrived. Without any, keep the own model."""
+        """Client: average the global models that have arrived, or keep the local model."""
         answers = {
             hub: answer
             for hub, answer in sorted(self._answers.items())
@@ -558,9 +560,9 @@ class Central(Rule):
         return (vectors[0], (0,)) if vectors and average.takes(vectors[0]) else (None, ())
 
     def _receive_overdue(self, tick: int, message: Message) -> None:
-        """Client: take over an answer to the last model, although the wait for it has ended.
+        """Client: adopt a global model that arrives after the client has stopped waiting for it.
 
-        During a training it is kept until that ends.
+        If the client is training, the model is stored until the training ends.
         """
         if self.phase not in (Phase.IDLE, Phase.TRAINING) or message.payload is None:
             return
@@ -574,7 +576,7 @@ class Central(Rule):
             self._overdue, self._owed = found, NOTHING
 
     def _catch_up(self, vector: np.ndarray) -> np.ndarray:
-        """Client: add what the training has changed to the global model that came meanwhile.
+        """Client: add the training's update to the global model that arrived during the training.
 
         vector: what would be sent otherwise. Returns what to send instead.
         """
@@ -591,13 +593,13 @@ class Central(Rule):
         return moved
 
     def _hold_answer(self, vector: Any) -> None:
-        """Client: replace the own model by a global one."""
+        """Client: replace the local model by a hub's answer."""
         self._hold(vector)
         if self.outer and self.settings.outer_memory == BY_HUBS:
             self.outer.forget()
 
     def _hold(self, vector: Any) -> None:
-        """Replace the own model by a global one."""
+        """Replace the local model by a global one."""
         self._owed = NOTHING
         self.model = self.variates.take(vector) if self.variates else vector
         if self.outer:
@@ -674,7 +676,8 @@ class Central(Rule):
     def _finish(self, tick: int, result: np.ndarray | None) -> list[Action]:
         """Hub: keep the global model, and send it to clients that have sent a model or a request.
 
-        Without a global model only clients that would wait for long get an answer.
+        If there is no global model, only clients that would otherwise face a long wait get an
+        (empty) answer.
         """
         self.phase, self.wake = Phase.IDLE, NEVER
         self.record = self.record._replace(result=result)
@@ -689,7 +692,7 @@ class Central(Rule):
         models = {client: one for client, one in self._models.items() if one.payload is not None}
         grouped = len(self.record.members) > 1
         if self.outer and own is not None and not self._models and not grouped:
-            # An outer step for the own model alone gives no global model.
+            # An outer step on the hub's own model alone does not make a global model.
             self.model = own.payload
         else:
             self._hold(result)
@@ -722,7 +725,7 @@ class ControlVariates(Stateful):
     - size: number of floats in a model
     - own: c_i, float32 [size], 0 at first
     - common: c of the last answer, float32 [size], 0 at first
-    - last: the last c, if the node has had no answer since; None: it is `common`
+    - last: the last c received, while answers are missing; None: `common` holds it
 
     After a round without an answer the node trains without a correction. With an old c, c_i would
     cancel its gradients, and only c would remain.
@@ -742,8 +745,10 @@ class ControlVariates(Stateful):
     ) -> np.ndarray:
         """Compute the new c_i after a training.
 
-        share: share of the clients that take part in this round. Returns the vector to send,
-        float32 [2 * size]: the model, and what is averaged to the new c.
+        share: fraction of the clients that take part in this round.
+
+        Returns the vector to send, float32 [2 * size]: the model, then the node's contribution to
+        the new c.
         """
         mean, correction = (start - model) / np.float32(steps * rate), self.correction()
         before = self.own
@@ -762,7 +767,7 @@ class ControlVariates(Stateful):
         self.common = self.own
 
     def take(self, vector: np.ndarray) -> np.ndarray:
-        """Store c from an average of such vectors, and return the model, float32 [size]."""
+        """Store c from an average of the vectors of `close`; return its model, float32 [size]."""
         size = len(vector) // 2
         self.common, self.last = vector[size:], None
         return vector[:size]

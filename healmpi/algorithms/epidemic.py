@@ -1,11 +1,11 @@
-"""Epidemic learning: train, send the model to peers, average the received models with the own one.
+"""Epidemic learning: train, send the model to peers, and average it with the received models.
 
 Source: de Vos et al. 2023, algorithm 1. On a static graph this is decentralized SGD with equal
 weights, which the publication of HEAL runs on a ring, on Chord and on FedLay. Ticks after the start
 of the round:
 
     0  train, then MODEL to all peers, or to `fanout` random ones
-    1  average the received models and the own one
+    1  average the received models and the local one
 
 A node does not wait for dead peers. If messages take longer than a tick, it does not wait for slow
 ones either: models that arrive later are averaged in the next cycle. A node that does not take part
@@ -97,7 +97,7 @@ class Epidemic(Rule):
         return []
 
     def alarm(self, tick: int) -> list[Action]:
-        """Average all models in ascending order of node ids, the own one included."""
+        """Average all models in ascending order of node ids, the local one included."""
         self.wake = NEVER
         sent = self.model
         models: dict[int, np.ndarray] = {

@@ -1,6 +1,6 @@
 """Hubs average without a group: each sends its average to all hubs that it knows.
 
-`agreement.HubAveraging` says when this way is used.
+`agreement.HubAveraging` compares this with averaging in a group.
 
 Source: HEAL (arXiv 2605.27475), whose hubs exchange h (h - 1) models in a cycle. A hub averages
 what has arrived by its deadline, so after a message loss hubs can have different averages. In ticks
@@ -21,7 +21,11 @@ from healmpi.node import NEVER, Action, GroupReport, Overlay
 from healmpi.pace import Pace
 
 HUB_AVERAGE = kind("hub_average", carries_model=True, serves=HUBS, weighs=True)
-"""The average of a hub for another hub. payload: None if it has no models. number: its weight."""
+"""A hub's average, sent to another hub.
+
+- payload: the average; None if the hub has no models
+- number: its weight
+"""
 
 EXCHANGE_TICKS = 1
 
@@ -97,7 +101,7 @@ class HubExchange(HubAveraging):
         return sent + self._end_if_complete(tick)
 
     def _end_if_complete(self, tick: int) -> list[Action]:
-        """Average if the averages of this cycle have arrived from all hubs.
+        """Finish if all other hubs have sent their averages of this cycle.
 
         A late average of the previous round also counts, unless there is a newer one, but does not
         end the wait.

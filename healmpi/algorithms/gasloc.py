@@ -7,9 +7,9 @@ trained one. eta is the learning rate and mu the momentum of the outer step. Eac
     y   <- phi + eta (theta - phi)
     phi <- mean of y over the node and its peers + mu (y - the previous y)
 
-On average over all nodes these are the steps of DiLoCo (outer.py, `nesterov`), except that the
+Averaged over all nodes, these are the steps of DiLoCo (outer.py, `nesterov`), except that the
 first one has no momentum. The momentum also drives models apart: with new random peers in each
-cycle they diverge from mu = 0.71 on if each node has one peer, and from 0.80 on with two. On a
+cycle they diverge for mu >= 0.71 if each node has one peer, and for mu >= 0.80 with two. On a
 fixed graph with links in both directions they do not.
 """
 

@@ -1,14 +1,15 @@
-"""Gossip learning: send the model to a random peer, merge received models with the own one, train.
+"""Gossip learning: send the model to a random peer, merge in the received models, train.
 
 Sources: Ormandi et al. 2013 and Hegedus et al. 2021. Ticks after the start of the round:
 
     0  MODEL to `fanout` random peers
-    1  average the received models and the own one, then train
+    1  average the received models and the local one, then train
 
-All models count equally, or each by its age, the number of trainings behind it (Hegedus et al.
-2021). A merged model is as old as the oldest in it. A node trains once a cycle, even if it has
-received nothing. In the publication it trains after each model that arrives, which is once a cycle
-on average. A node that does not take part in a round (participation.py) only merges.
+Either all models count equally, or each is weighted by its age, the number of trainings behind it
+(Hegedus et al. 2021). A merged model is as old as the oldest in it. A node trains once a cycle,
+even if it has received nothing. In the publication it trains after each model that arrives, which
+is once a cycle on average. A node that does not take part in a round (participation.py) only
+merges.
 
 If messages take longer than a tick, a node does not wait: it merges models when they arrive, or
 after its current training.
@@ -104,7 +105,7 @@ class Gossip(Rule):
     def receive(self, tick: int, messages: Sequence[Message]) -> list[Action]:
         """Store the models of this cycle until they are merged.
 
-        If cycles need not begin together, merge them immediately, or after the current training.
+        Without common cycles, merge them immediately, or after the current training.
         """
         if self.pace.free or self.wake != NEVER:
             for one in messages:
@@ -143,7 +144,7 @@ class Gossip(Rule):
         self._received = {}
 
     def trained(self, event: Trained) -> list[Action]:
-        """Take over the trained model. The round is over."""
+        """Adopt the trained model. The round is over."""
         self.model, self._trains = event.model, False
         self.age += 1
         if self._received:

@@ -1,8 +1,8 @@
 """Rules without an exchange of models: `isolated` and `none`.
 
 With `isolated` each node trains its own model on its own shard, once a cycle. On one node with all
-data, this is the centralized baseline, the upper limit of a comparison. On many nodes it is the
-lower limit: what a node achieves without the others. With `none` only the overlay runs.
+data, this is the centralized baseline, the upper bound in a comparison. On many nodes it is the
+lower bound: what a node achieves without the others. With `none` only the overlay runs.
 """
 
 from __future__ import annotations

@@ -12,9 +12,9 @@ For rules with hubs or servers, whose nodes continue from a common model. Source
               l <- l - s'
     client    phi <- phi - s'
 
-So e and l keep what a client or a hub has not sent yet. In the publication all nodes get the changes
-of each client; here hubs answer with the largest ones of the average, so that answers are small
-with any number of clients.
+So e and l keep what a client or a hub has not sent yet. In the publication all nodes get the
+changes of each client. Here hubs answer with the largest changes of the average, so answers stay
+small for any number of clients.
 
 **Who has phi?** Each message has a checksum of the model to which its changes refer, and nodes keep
 the last VERSIONS global models. Whole models are rounded to bfloat16, half the bytes.
@@ -23,11 +23,11 @@ the last VERSIONS global models. Whole models are rounded to bfloat16, half the 
   all of them therefore answer with the whole model, which is rounded in the same way everywhere, and
   l is 0.
 - After such an answer the hubs may still disagree, so a client sends its whole model next. It also
-  does so without a global model, and after PATIENCE messages without an answer.
+  does so if it has no global model, and after PATIENCE messages without an answer.
 - If a hub does not have a client's phi, the client's model is lost. The message counts as a request
   for the global model, like MODEL_REQUEST.
 - A client that has missed answers gets their changes too. If the hub does not have them, it sends
-  phi as it is, as float32. Averages that hubs send each other are not packed.
+  phi unpacked, as float32. Averages that hubs send each other are not packed.
 """
 
 from __future__ import annotations
@@ -71,16 +71,16 @@ def checksum(model: np.ndarray) -> int:
 
 
 class Memory(Stateful):
-    """What one node knows.
+    """The codec's state for one node.
 
     - versions: the last global models, newest last: checksum, model, and the packed changes since
-      the version before, if it was made of them here
-    - whole: the newest version packed as a whole, if this hub sends it so
-    - settled: the newest version did not come as a whole, so all hubs have it
+      the previous version, if this node computed them as a hub
+    - whole: the newest version as a packed whole model, if this hub sends it in that form
+    - settled: the newest version did not arrive as a whole model, so all hubs have it
     - error: e, float32 blocks (packing.shape_of); None: 0
     - rest: what e becomes when an answer arrives
     - unanswered: number of models sent since the last answer
-    - left: what the last answers have left out, if this node made the newest version
+    - left: l, the changes that the last answers have left out, if this node made the newest version
     - asked: client -> checksum of its phi
     - group: the hubs that have the newest version, if this node made it as a hub
     """
@@ -111,7 +111,11 @@ class Memory(Stateful):
         whole: np.ndarray | None = None,
         settled: bool = True,
     ) -> None:
-        """Take over a global model. For the arguments see the attributes."""
+        """Adopt a global model as the newest version.
+
+        - step: packed changes since the previous version
+        - whole, settled: new values of the attributes with these names
+        """
         check = checksum(model)
         if not self.versions or self.versions[-1][0] != check:
             self.versions = [*self.versions[1 - VERSIONS :], (check, model, step)]
@@ -122,10 +126,10 @@ class Memory(Stateful):
 class LargestChanges(Codec):
     """Sends the largest changes.
 
-    size: number of floats in a model
-    share: of the numbers that a client sends
-    model_of: returns the current model of a node
-    buffers: number of floats at the end of a model that follow the changes as they are
+    - size: number of floats in a model
+    - share: fraction of the floats that a client sends
+    - model_of: returns the current model of a node
+    - buffers: number of floats at the end of a model that are sent unpacked, after the changes
     """
 
     def __init__(
@@ -193,7 +197,7 @@ class LargestChanges(Codec):
 
     @staticmethod
     def _has_averaged(report: GroupReport) -> bool:
-        """Whether the hub has a new global model. Alone it may have received no model."""
+        """Whether the hub has a new global model. A lone hub has none if it received no model."""
         return report.outcome == "averaged" or (
             report.outcome in ("solo", "alone") and report.weight > 0
         )
@@ -210,13 +214,13 @@ class LargestChanges(Codec):
         return np.concatenate([pack_changes(change, share), model[self._weights :]])
 
     def _after(self, model: np.ndarray, step: np.ndarray) -> np.ndarray:
-        """Return the model after such a step."""
+        """Return the model after applying a step that `_step` has packed."""
         found = unpack_changes(step, self._size).subtract_from(model)
         found[self._weights :] = step[words_of_changes(step, self._size) :]
         return found
 
     def _changes(self, memory: Memory, model: np.ndarray) -> np.ndarray:
-        """Return what a client sends."""
+        """Return what a client sends: its packed changes, or its whole model."""
         memory.group, memory.rest = (), memory.error
         memory.unanswered += 1
         check, reference, _ = memory.versions[-1] if memory.versions else (0, model, None)
@@ -234,7 +238,7 @@ class LargestChanges(Codec):
         return _joined(check, [step])
 
     def _smaller(self, packed: np.ndarray, model: np.ndarray) -> np.ndarray:
-        """Return a packed message, or the model as it is if that is not larger."""
+        """Return the packed message if it is smaller than the model, otherwise the model."""
         return packed if len(packed) < self._size else model
 
     def _close(self, memory: Memory, report: GroupReport, model: np.ndarray) -> None:

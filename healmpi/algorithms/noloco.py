@@ -7,14 +7,14 @@ training began, and theta the trained one. After a cycle, nodes i and j that hav
     m_i   <- alpha m_i - beta / 2 ((phi_i - theta_i) + (phi_j - theta_j)) - gamma / 2 (phi_i - phi_j)
     phi_i <- phi_i + m_i
 
-With more peers, the halves become means over all of them. A node that has received nothing continues
-with theta, and keeps m.
+With more peers, the means over two nodes become means over all of them. A node that has received
+nothing continues with theta, and keeps m.
 
 If beta = gamma, the models phi_j cancel out:
 
     m_i   <- alpha m_i - beta (phi_i - mean of theta)
 
-So nodes then send only theta. Otherwise they also send phi - theta, and messages are twice as long.
+Nodes then send only theta. Otherwise they also send phi - theta, and messages are twice as long.
 """
 
 from __future__ import annotations

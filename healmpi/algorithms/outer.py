@@ -1,7 +1,7 @@
 """Outer optimizers: how the mean of trained models becomes the next global model.
 
-phi is the global model from which nodes train, and mean the average of their models after that.
-Federated averaging continues with the mean. An outer optimizer takes D = phi - mean for a gradient,
+phi is the global model from which nodes train, and mean is the average of their trained models.
+Federated averaging continues with the mean. An outer optimizer treats D = phi - mean as a gradient,
 with the learning rate eta and the momentum mu:
 
     momentum   m <- mu m - eta D                phi <- phi + m
@@ -13,7 +13,7 @@ Sources: FedAvgM (Hsu et al. 2019, arXiv 1909.06335), DiLoCo (Douillard et al. 2
 2311.08105) and FedAdam (Reddi et al. 2020, arXiv 2003.00295).
 
 Momentum and Nesterov keep no state of their own: every node derives it from the global models that
-it has taken over, so a client can continue the work of a hub that has crashed.
+it has adopted, so a client can continue the work of a hub that has crashed.
 
 - momentum: m is the difference of the last two global models.
 - nesterov: with psi = phi + eta mu b the step is psi' = phi - eta D, phi' = psi' + mu (psi' - psi).
@@ -44,7 +44,7 @@ RATES = {NONE: 0.0, MOMENTUM: 1.0, NESTEROV: 0.7, ADAM: 0.01}
 """Default learning rates: those of FedAvgM and DiLoCo, and a usual one of FedAdam."""
 
 DECAY, TAU = 0.99, 1e-3
-"""Adam's second momentum, and the smallest size of a gradient that it distinguishes."""
+"""Decay rate of Adam's second moment, and the smallest size of a gradient that it distinguishes."""
 
 
 def outer_option(default: str = NONE) -> Any:
@@ -77,10 +77,10 @@ def momentum_option() -> Any:
 def unused_options(section: Any, settings: Any) -> str:
     """Return a remark if options of outer optimizers are set but have no effect; otherwise ''.
 
-    That is no error, since a suite can set them for all of its algorithms.
+    This is not an error, since a suite can set them for all of its algorithms.
 
     - section: `rule` of the configuration
-    - settings: those of the chosen rule
+    - settings: the settings of the chosen rule
     """
     is_off = getattr(settings, "outer", "") == NONE
     unused = [
@@ -96,10 +96,10 @@ def unused_options(section: Any, settings: Any) -> str:
 class Outer(Stateful):
     """The outer optimizer of one node. `outer_of` creates it.
 
-    - settings: has `outer_rate`, where 0 is the default of the kind, and `outer_momentum`
-    - buffers: how many of a model's last values are averaged only, such as BatchNorm's statistics
-
-    model: phi, the global model that the node has taken over last, float32 [size]; None: none yet
+    - settings: has `outer_rate` (0: the optimizer's default) and `outer_momentum`
+    - buffers: number of values at the end of a model that are only averaged, such as BatchNorm's
+      statistics
+    - model: phi, the last global model that the node has adopted, float32 [size]; None: none yet
     """
 
     model: np.ndarray | None = None
@@ -108,7 +108,7 @@ class Outer(Stateful):
         self._settings, self._buffers = settings, buffers
 
     def take(self, model: np.ndarray) -> None:
-        """Take over a global model, float32 [size]."""
+        """Adopt a global model, float32 [size]."""
         self.model = model
 
     def forget(self) -> None:
@@ -117,7 +117,7 @@ class Outer(Stateful):
     def step(self, mean: np.ndarray) -> np.ndarray:
         """Return the next global model, float32 [size], read-only, for `take`.
 
-        It is the mean if the node has not taken over a global model yet, or if the step overflows.
+        It is the mean if the node has not adopted a global model yet, or if the step overflows.
         """
         if self.model is None:
             return mean
@@ -141,7 +141,7 @@ class Outer(Stateful):
 
 
 class Momentum(Outer):
-    """Heavy ball."""
+    """Heavy-ball momentum."""
 
     _before: np.ndarray | None = None  # the global model before `model`
 
@@ -183,7 +183,7 @@ class Nesterov(Outer):
 
 
 class Adam(Outer):
-    """Adam without correction of its first steps, as published for federated learning."""
+    """Adam without bias correction, as published for federated learning."""
 
     _moments: tuple[np.ndarray, np.ndarray] | None = None  # m, v
 

@@ -7,10 +7,10 @@ vector always gives the same bits. In 32-bit words:
     int8        length, a scale for each block of 1024, 8 bits for each number, then any exact ones
     changes     see `pack_changes`
 
-Rounding is stochastic: up or down, so that the mean is right. With rounding to the nearest value,
+Rounding is stochastic: up or down, so that it is unbiased. With rounding to the nearest value,
 changes that are smaller than half a step would be lost in each message, and learning would stop
 (docs/design.md). The noise is a fixed table; a checksum of some of the numbers decides where in the
-table a vector begins.
+table a vector's noise begins.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ NOISE = np.random.PCG64(1).random_raw(CHUNK // 2).view(np.uint16).astype(np.uint
 """Random numbers of 16 bits, two for each float of a chunk."""
 
 SHARES = (((NOISE >> 4) + 0.5) / 2**12 + 128).astype(np.float32)
-"""The same as numbers from 128 to 129, float32. Their mean is 128.5."""
+"""NOISE as float32 numbers from 128 to 129. Their mean is 128.5."""
 
 SMALLEST = 1e-30
 """Blocks whose numbers are all below this become zero."""
@@ -43,7 +43,7 @@ def _offset(bits: np.ndarray) -> int:
 
 
 def _packed(floats: int, words: int) -> np.ndarray:
-    """A new packed vector with its length and so many further words, which are 0."""
+    """Return a new packed vector: the length `floats`, followed by `words` zero words."""
     packed = np.zeros(1 + words, np.float32)
     packed.view(np.uint32)[0] = floats
     return packed
@@ -57,7 +57,7 @@ def pack_bfloat16(vector: np.ndarray) -> np.ndarray:
     noise = NOISE[_offset(bits) :]
     with np.errstate(over="ignore", invalid="ignore"):
         if not np.isfinite(vector.dot(vector)):
-            noise = np.zeros(CHUNK, np.uint32)  # it could turn a NaN into a number
+            noise = np.zeros(CHUNK, np.uint32)  # noise could turn a NaN into a number
     for start in range(0, size, CHUNK):
         part = bits[start : start + CHUNK]
         found = work[: len(part)]
@@ -140,10 +140,10 @@ def unpack_int8(packed: np.ndarray) -> np.ndarray:
 # Changes: the largest ones of each block, with their places.
 
 MOST_PLACES = 4096
-"""Largest block, since a place has 12 bits."""
+"""Largest length of a block, since an index within it has 12 bits."""
 
 LEVELS = np.square(np.arange(8, dtype=np.float32) / np.float32(7))
-"""Sizes of changes between the smallest and the largest one in a block."""
+"""The 8 magnitudes of a packed change: 0 is the smallest change of its block, 1 the largest."""
 
 
 class Changes(NamedTuple):
@@ -168,15 +168,15 @@ def shape_of(size: int) -> tuple[int, int]:
 def pack_changes(change: np.ndarray, share: float) -> np.ndarray:
     """Pack the largest changes of each block, with a sign and 3 bits for their sizes.
 
-    change: finite, float32 [blocks, length] as `shape_of` returns them, padded with zeros
-    share: of the elements
+    - change: finite, float32 [blocks, length] as `shape_of` returns them, padded with zeros
+    - share: fraction of each block's elements to keep
 
     32-bit words: number of changes; smallest and largest change of each block. Then 16 bits for the
     number of changes in each block, and for each change: 3 bits size, 1 bit sign, 12 bits place.
     """
     blocks, length = change.shape
     sizes, most = np.abs(change), max(1, round(share * length))
-    # Positive floats have the order of their bits, and numpy partitions integers faster.
+    # Positive floats sort like their bit patterns, and numpy partitions integers faster.
     largest = np.partition(sizes.view(np.int32), length - most, axis=1)[:, length - most :]
     low, high = (found.view(np.float32) for found in (largest[:, 0], largest.max(axis=1)))
     places = np.flatnonzero((sizes >= low[:, None]) & (sizes > 0))
@@ -206,7 +206,7 @@ def pack_changes(change: np.ndarray, share: float) -> np.ndarray:
 
 
 def words_of_changes(packed: np.ndarray, size: int) -> int:
-    """Number of words that changes take at the start of an array. size: that of the vector"""
+    """Return how many words the changes at the start of `packed` take. size: unpacked length."""
     blocks = shape_of(size)[0]
     return 1 + 2 * blocks + (blocks + int(packed.view(np.uint32)[0]) + 1) // 2
 

@@ -51,7 +51,7 @@ def participation_of(settings: Any) -> float:
 
 
 class Draw(Configured):
-    """The random selection of a run.
+    """Selects at random the nodes that take part in each round of a run.
 
     Each cycle has a random order of all nodes, computed from the seed and the cycle. The first
     eligible nodes in this order take part.
@@ -85,7 +85,7 @@ class Draw(Configured):
         )
 
     def share(self, cycle: int, hubs: Collection[int] = ()) -> float:
-        """Return |S| / N, the exact share of clients that take part. C itself is rounded."""
+        """Return |S| / N, the share of clients that take part after C K is rounded down."""
         places = self._places_in(cycle)
         clients = len(self._able) - sum(places[hub] >= 0 for hub in hubs)
         return self._count(clients) / max(1, clients)
@@ -122,12 +122,12 @@ def fanout_option() -> Any:
 
 
 def check_fanout(settings: Any, topology: Any, needs: str) -> None:
-    """Raise UsageError if a node never knows that many hubs or peers. needs: node.HUBS or PEERS."""
+    """Raise UsageError if no node can know `fanout` hubs or peers. needs: node.HUBS or PEERS."""
     most = topology.most_targets(needs)
     if most is not None and settings.fanout > most[0]:
         raise settings.refusal("fanout", most[1])
 
 
 def choose_peers(peers: Sequence[int], fanout: int, rng: Any) -> Sequence[int]:
-    """Return `fanout` random peers, or all if `fanout` is 0 or there are no more."""
+    """Return `fanout` random peers, or all if `fanout` is 0 or at least their number."""
     return peers if not 0 < fanout < len(peers) else sorted(rng.sample(peers, fanout))

@@ -3,14 +3,14 @@
 Ticks after the start of the round:
 
     0  train, then MODEL to all peers
-    1  average the received vectors and the own one
+    1  average the received vectors and the local one
 
 Each rule decides what is sent and how the average changes the model. A vector counts only in the
 cycle in which it was sent.
 
 If messages and training take time, a node averages as soon as it has received as many vectors as in
-its last round, but at most one from each peer. It never waits longer than training and sending usually
-take, so a dead peer delays a round but does not stop it.
+its last round, or one from each peer if that is fewer. It never waits longer than training and
+sending usually take, so a dead peer delays a round but does not stop it.
 """
 
 from __future__ import annotations
@@ -67,14 +67,14 @@ class PeerRound(Rule):
     def merged(self, average: np.ndarray | None) -> np.ndarray:
         """Return the new model: float32 [size], read-only.
 
-        average: that of the received vectors and the own one; None: nothing was received
+        average: average of the received vectors and the local one; None: nothing was received
         """
         raise NotImplementedError
 
     def beyond(self, model: np.ndarray, mean: np.ndarray) -> np.ndarray:
-        """Return a model that a step has moved beyond the mean, or the mean if the step overflows.
+        """Return `model`, the result of a step beyond `mean`; or `mean` if the step overflowed.
 
-        Buffers are those of the mean. Otherwise BatchNorm's running variance, for example, could
+        Buffers are copied from the mean. Otherwise BatchNorm's running variance, for example, could
         become negative.
         """
         if not is_finite(model):
@@ -91,7 +91,7 @@ class PeerRound(Rule):
     def begin(self, tick: int, cycle: int) -> list[Action]:
         self._cycle, self.wake = cycle, NEVER
         self.record = PeerRecord()
-        # A peer can be ahead of this node, so some vectors may be there already.
+        # A peer can be ahead of this node, so some vectors may have arrived already.
         self._received = {key: one for key, one in self._received.items() if key[0] >= cycle}
         peers = self._peers = self.overlay.peers()
         self._enough = min(len(self._heard) or len(peers), len(peers))
@@ -116,7 +116,7 @@ class PeerRound(Rule):
         return self._average_early(tick)
 
     def _average_early(self, tick: int) -> list[Action]:
-        """Average if there is nothing to wait for. In lockstep all do so in the same tick."""
+        """Average if there is nothing to wait for. In lockstep, nodes never average early."""
         waits = self.wake != NEVER and self.pace.hop > 1
         return self.alarm(tick) if waits and len(self._now()) >= self._enough else []
 

@@ -20,15 +20,16 @@ from healmpi.messages import CLIENTS, HUBS, Message, numbered
 from healmpi.node import Action, EnterGroup
 
 Records = Mapping[int, Any]
-"""Maps each node that has a record to it."""
+"""The records by node id, for the nodes that have one."""
 
 
 def found_by(
     node: int, records: Records, altered_actions: Mapping[int, Sequence[Action]]
 ) -> Records:
-    """Return the records as they apply to what this node has received.
+    """Return the records with sent models replaced by what this node has received.
 
-    altered_actions: everything that some nodes sent in this cycle, as it was received.
+    altered_actions: by sender, this cycle's actions that were altered or packed, as they were
+    received.
     """
     altered = {}
     for source, actions in altered_actions.items():
@@ -50,7 +51,8 @@ class PeerRecord(NamedTuple):
     """A round between peers. Vectors are float32 [size] or None.
 
     - sent: the model that the node sent to others
-    - sources, weights: whose models it averaged, ascending, its own included
+    - sources, weights: the nodes whose models it averaged, ascending, including itself; and their
+      weights
     - result: the average
     """
 
@@ -188,7 +190,7 @@ class CentralRecord(NamedTuple):
         )
 
     def _of_client(self, records: Records, average: Average) -> list[str]:
-        """Compare a client's model with what its hubs sent, or with its own if none answered."""
+        """Compare a client's model with what its hubs sent, or what it sent if none answered."""
         if self.kept is None:
             return []
         if _missing(self.answered, records, "result"):

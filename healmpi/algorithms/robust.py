@@ -51,8 +51,8 @@ class RobustSettings(Section):
 class Robust(Average):
     """An average that tolerates f Byzantine models.
 
-    Elementwise rules treat each coordinate separately. With a step before the average, and for
-    rules that use distances, whole models count.
+    Elementwise rules treat each coordinate separately. Rules that use distances, and all rules with
+    a step before the average (`rule.before`), depend on whole models.
     """
 
     Settings: ClassVar[type[Section]] = RobustSettings
@@ -61,7 +61,7 @@ class Robust(Average):
     def __init__(self, settings: Any = None):
         super().__init__(settings or RobustSettings())
         alone = getattr(self.settings, "before", NOTHING) == NOTHING
-        self.elementwise = type(self).elementwise and alone  # type: ignore[misc]  # of this object
+        self.elementwise = type(self).elementwise and alone  # type: ignore[misc]  # per instance
         self.measures = not self.elementwise  # type: ignore[misc]
 
     def max_byzantine(self, count: int) -> int:
@@ -85,7 +85,7 @@ class Robust(Average):
         return self.robust(table, bad).astype(np.float32)
 
     def robust(self, models: np.ndarray, bad: int) -> np.ndarray:
-        """Return the average: any floats [size].
+        """Return the average: [size], of any float type.
 
         - models: float32 [m, size], m > 0
         - bad: f, which is at most what the rule tolerates
@@ -114,7 +114,7 @@ class Robust(Average):
 def _apart(models: np.ndarray) -> np.ndarray:
     """Return squared distances by blocks: float64 [pairs, blocks].
 
-    The pairs are each model and all models before it.
+    Each model is paired with all models before it.
     """
     count, size = models.shape
     table = np.zeros((count, -(-size // BLOCK), BLOCK))
@@ -146,10 +146,10 @@ class Centred(Robust):
     def moved(
         self, own: np.ndarray, apart: np.ndarray, lengths: np.ndarray, bad: int
     ) -> np.ndarray:
-        """Return the new model: any floats [size].
+        """Return the new model: [size], of any float type.
 
         - own: the node's model, float32 [size]
-        - apart: difference of each model to it, float64 [m, size]
+        - apart: each model minus `own`, float64 [m, size]
         - lengths: lengths of these differences
         - bad: f, which is at most what the rule tolerates
         """
@@ -164,7 +164,7 @@ def unused_step(average: Average) -> str:
 
 
 def ignores_sparse_changes(average: Average) -> bool:
-    """Whether a rule discards the change of a weight that only few of the models have."""
+    """Whether a rule discards a change to a weight if only a few of the models have it."""
     is_mixed = getattr(getattr(average, "settings", None), "before", NOTHING) == NNM
     return isinstance(average, Robust) and type(average).elementwise and not is_mixed
 
@@ -179,7 +179,7 @@ def mean_of(models: np.ndarray) -> np.ndarray:
 def nearest(row: np.ndarray, count: int) -> np.ndarray:
     """Return the indices of the `count` smallest numbers, ascending.
 
-    Of equal ones the first wins.
+    Ties go to the smaller index.
     """
     return np.sort(np.argsort(row, kind="stable")[:count])
 
@@ -188,9 +188,9 @@ def nearest(row: np.ndarray, count: int) -> np.ndarray:
 
 
 def _nnm(rule: Robust, models: np.ndarray, bad: int) -> np.ndarray:
-    """Nearest neighbour mixing (Allouah et al. 2023): replace each model by the mean of its m - f nearest.
+    """Replace each model by the mean of the m - f models nearest to it, including itself.
 
-    Each model is one of its own nearest.
+    This is nearest neighbour mixing (Allouah et al. 2023).
     """
     return np.stack(
         [mean_of(models[nearest(row, len(models) - bad)]) for row in rule.distances(models)]
@@ -200,8 +200,8 @@ def _nnm(rule: Robust, models: np.ndarray, bad: int) -> np.ndarray:
 def _bucketing(rule: Robust, models: np.ndarray, bad: int) -> np.ndarray:
     """Bucketing (Karimireddy et al. 2022): return means of m / 2f random models each.
 
-    The groups are smaller if the rule would not tolerate f of so few means. They are the same
-    on all ranks.
+    The buckets are made smaller if there would be too few means for the rule to tolerate f
+    Byzantine ones. They are the same on all ranks.
     """
     count = len(models)
     size = count // (2 * bad) if bad else 1

@@ -1,8 +1,9 @@
-"""SPARTA: after each round a few random entries of the models are averaged, others in each cycle.
+"""SPARTA: each round averages a few random entries of the models, different ones each time.
 
 Source: Beton et al. 2025, "Improving the efficiency of distributed training using sparse parameter
 averaging". There each entry is averaged with probability p after each optimizer step, which is
-`learner.local_steps = 1`. Here a cycle averages p of all entries, rounded, but at least one.
+`learner.local_steps = 1`. Here a cycle averages a share p of all entries, rounded, but at least
+one.
 
 All nodes compute the same choice from the seed, so only the values are sent.
 """

@@ -1,7 +1,7 @@
 """The robust averaging rules. m is the number of models, f of which may be Byzantine.
 
-The base classes are in algorithms/robust.py. The rules below `Centred` start from the model of the
-node that averages, so only peers can use them.
+The base classes are in algorithms/robust.py. The subclasses of `Centred` start from the model of
+the node that averages, so only peers can use them.
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ import numpy as np
 from healmpi.algorithms.robust import Centred, Robust, mean_of, nearest, tolerated_option
 from healmpi.settings import Section, option
 
-# Each parameter by itself. Source of both rules: Yin et al. 2018, "Byzantine-robust distributed
-# learning".
+# Rules that treat each parameter separately. Source of both rules: Yin et al. 2018,
+# "Byzantine-robust distributed learning".
 
 
 class Median(Robust):
@@ -86,8 +86,9 @@ MOST_SUBSETS = 20_000
 class Mda(Robust):
     """The mean of the m - f models that are closest together.
 
-    That is, with the smallest distance between the two furthest of them. If there are more than
-    MOST_SUBSETS choices, it compares only sets of a model and its nearest ones.
+    This is the subset with the smallest diameter (largest distance between two of its models). If
+    there are more than MOST_SUBSETS choices, it compares only subsets that consist of one model and
+    its nearest neighbours.
 
     Sources: Rousseeuw 1985; El-Mhamdi et al. 2018, "The hidden vulnerability of distributed
     learning" (minimum diameter averaging).
@@ -141,7 +142,7 @@ class CentredClipping(Robust):
     """The median, moved by the mean of the differences to it, clipped to the median distance.
 
     It repeats this step three times. The publication starts from the previous average and has a
-    fixed radius. This rule has no state, and needs no radius.
+    fixed radius. This version keeps no state and needs no configured radius.
 
     Source: Karimireddy, He, Jaggi 2021, "Learning from history for Byzantine robust optimization".
     """
@@ -201,9 +202,9 @@ class ClippedGossip(Centred):
 
         x_i <- x_i + sum over j of w_ij clip(x_j - x_i, tau_i)
 
-    All models have the same weight, w = 1 / m. In theory, the published radius depends on which
-    nodes are honest. The practical one ignores the f most distant models: tau^2 is the sum of the
-    other squared distances, divided by f.
+    All models have the same weight, w = 1 / m. The publication's theoretical radius depends on
+    which nodes are honest. Its practical radius, used here, ignores the f most distant models:
+    tau^2 is the sum of the other squared distances, divided by f.
     """
 
     name: ClassVar[str] = "clipped_gossip"
