@@ -175,7 +175,7 @@ class Elevator(Topology):
 
 
 def _pairs(nodes: np.ndarray, asked: Sequence[Sequence[int]]) -> tuple[np.ndarray, np.ndarray]:
-    """Return sender and receiver of each request: int64. asked: whom each node asks."""
+    """Return sender and receiver of each request: int64. asked: the targets of each node."""
     return (
         np.repeat(nodes, [len(some) for some in asked]),
         np.fromiter(chain.from_iterable(asked), np.int64),

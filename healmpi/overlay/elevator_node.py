@@ -11,7 +11,7 @@ start of the cycle:
     4  compute the new view
 
 A node never sends a message to itself. If its view contains its own id, its own view counts as an
-answer. With `counts_itself` it also does in the first cycle of a node and when peers are silent.
+answer. With `counts_itself`, its own view also counts in its first cycle and when peers are silent.
 """
 
 from __future__ import annotations
@@ -42,8 +42,11 @@ BACKWARD_REQUEST = kind("backward_request")
 """Request for the nodes that have recently asked a peer for its view."""
 
 BACKWARD_REPLY = kind("backward_reply", ids_mean=ASKERS)
-"""Answer: some of these nodes (ids). number: 1 if the sender considers itself a hub and
-`confirms_hubs` is set."""
+"""Answer to BACKWARD_REQUEST.
+
+- payload: some of the nodes that have asked (ids)
+- number: 1 if the sender considers itself a hub and `confirms_hubs` is set
+"""
 
 KINDS = (CACHE_REQUEST, CACHE_REPLY, BACKWARD_REQUEST, BACKWARD_REPLY)
 
@@ -133,7 +136,7 @@ class ElevatorNode(Overlay):
     - backward: for each node that has asked this one, the last cycle in which it did
     - answers: views received in this cycle, by sender
     - pool: lists of nodes that have contacted the hubs, by hub
-    - confirmed: hubs that have confirmed to be one
+    - confirmed: hubs that have confirmed that they consider themselves hubs
     - lifts: whether the node takes part in Lift
 
     If the node would have to ask itself, `answers` and `pool` contain its own answer.
@@ -224,7 +227,7 @@ class ElevatorNode(Overlay):
         return self.view[: self.settings.hub_count]
 
     def confirmed_hubs(self) -> tuple[int, ...]:
-        """Return the hubs that have confirmed to be one, or all if none has."""
+        """Return the hubs that have confirmed their role, or all hubs if none has."""
         hubs = self.hubs()
         return tuple(hub for hub in hubs if hub in self.confirmed) or hubs
 
@@ -233,7 +236,7 @@ class ElevatorNode(Overlay):
         return self.node in self.hubs()
 
     def considers_itself_hub(self) -> bool:
-        """Return the same as `is_hub`, but during the step according to the new hubs."""
+        """Like `is_hub`, but during the overlay step it uses the newly selected hubs."""
         return self.node in (self._preferred or self.hubs())
 
     def peers(self) -> tuple[int, ...]:
@@ -252,7 +255,7 @@ class ElevatorNode(Overlay):
         return []
 
     def has_all(self) -> bool:
-        """Whether all answers have arrived that the node has asked for in this step."""
+        """Whether all requests of this step have been answered."""
         return not self._expected
 
     def ask(self, cycle: int) -> tuple[int, ...]:
@@ -270,7 +273,7 @@ class ElevatorNode(Overlay):
     def select_hubs(self) -> list[int]:
         """Ignore silent peers, count ids and select the hubs.
 
-        Returns the nodes to ask for those that have contacted them.
+        Returns the nodes to send a BACKWARD_REQUEST to.
         """
         self._silent = self._silent_peers()
         for peer in self._silent:
@@ -303,7 +306,7 @@ class ElevatorNode(Overlay):
         if not silent and not self._unanswered:
             return frozenset()
         cycle, settings = self._cycle, self.settings
-        # Forget peers that have answered or asked since, and what is too old.
+        # Forget peers that have answered or asked since, and entries that are too old.
         unanswered = {
             peer: (times, last)
             for peer, (times, last) in self._unanswered.items()
@@ -356,7 +359,7 @@ class ElevatorNode(Overlay):
         excluded = {*view, self.node, *self._silent}
         if not self._cycle % self.settings.backward_age:
             self._recent_askers()  # most nodes are never asked for this list, so clean it up here
-        # The last source is for a node whose whole view has crashed: nodes that have asked it.
+        # If a node's whole view has crashed, the last source supplies nodes that have asked it.
         for source, lists in SOURCES:
             missing = self.settings.view_size - len(view)
             if missing <= 0:
@@ -375,7 +378,7 @@ class ElevatorNode(Overlay):
         self.view, self._preferred = tuple(view), ()
 
     def _pooled_ids(self) -> list[Sequence[int]]:
-        """Return the nodes that have contacted the hubs, as the hubs have answered."""
+        """Return the hubs' answers: lists of nodes that have contacted them."""
         return [self.pool[peer] for peer in sorted(self.pool)]
 
     def _counted_ids(self) -> list[Sequence[int]]:
@@ -428,9 +431,11 @@ class ElevatorNode(Overlay):
     def some_askers(self, number: int) -> tuple[int, ...]:
         """Return up to `backward_limit` random nodes that have asked this one.
 
-        They are consecutive ids, from a random place on, of a list that is shuffled once a cycle. A
-        hub answers all nodes, and a new sample for each would need n * limit random numbers. This
-        is as uniform for each node. number: a random number of 32 bits.
+        They are a window, at a random position, of a list that is shuffled once a cycle. For each
+        receiver this is as uniform as a new sample. A hub answers all nodes, so a new sample for
+        each would need n * limit random numbers.
+
+        number: a random number of 32 bits.
         """
         if not self._shuffled_askers:
             self._shuffled_askers = shuffled(
@@ -445,13 +450,13 @@ class ElevatorNode(Overlay):
 
 
 UNKNOWN_PEER = 3
-"""Unanswered requests with which a peer starts that is known only from the views of others."""
+"""Initial count of unanswered requests for a peer that is known only from other nodes' views."""
 
 
 def most_frequent(frequency: Counter[int], count: int) -> list[int]:
     """Return the `count` most frequent ids.
 
-    Of equally frequent ids the smaller one comes first. So all nodes can agree on the same hubs.
+    Ties go to the smaller id, so that all nodes can agree on the same hubs.
     """
     if count < len(frequency):
         # Sort only ids that are frequent enough.
@@ -503,7 +508,7 @@ class RandomKeys(Configured):
 
 
 def key_of(key: int, *numbers: int) -> int:
-    """Return the key that belongs to some numbers, such as a cycle and a node."""
+    """Derive a new key from `key` and some numbers, such as a cycle and a node."""
     for number in numbers:
         key = streams.word(key, number)
     return key
@@ -530,9 +535,10 @@ def sample(
 ) -> list[int]:
     """Return up to `count` distinct ids from some lists, none of them in `excluded`.
 
-    numbers: random numbers of 32 bits. Each selects a place; a place whose id is already there is
-    skipped. If too few ids are found, the search continues in order from the last place, once round
-    all lists. If `count` is at least the total length, it starts in order immediately.
+    numbers: random numbers of 32 bits. Each selects a position in the concatenated lists; ids that
+    are excluded or already chosen are skipped. If too few ids are found, the search scans the lists
+    once from the last position, wrapping around. If `count` is at least the total length, it scans
+    them from the start and uses no random numbers.
     """
     total, found = sum(map(len, lists)), dict[int, None]()
     if count <= 0 or not total:
@@ -567,7 +573,7 @@ def shuffled(key: int, ids: Iterable[int]) -> tuple[int, ...]:
 
 
 def shuffled_ids(key: int, ids: np.ndarray) -> np.ndarray:
-    """Return the same for an array: uint64."""
+    """Return an array of ids in the order that `shuffled` gives them: uint64."""
     # The lower half of each number is the id, and the upper half is random.
     numbers = streams.words(np.uint64(key), ids) & ~LOWER_HALF | ids.astype(np.uint64)
     numbers.sort()

@@ -2,7 +2,7 @@
 
 Source: M. A. Legheraba's PhD thesis, chapter 4, and "LIFT: Byzantine Resilient Hub-Sampling", arXiv
 2601.20368. The sorted ids of the hubs are the seed, so nodes with the same hubs get the same new
-hubs without a message. The old hubs remain nodes like all others and can become hubs again.
+hubs without a message. The old hubs become ordinary nodes and can become hubs again.
 """
 
 from __future__ import annotations

@@ -4,13 +4,13 @@ Source: Jelasity et al., "Gossip-based peer sampling", ACM TOCS 2007. A view has
 age). Once in a cycle a node exchanges views with a random peer of its view, each with a new entry
 for itself, and both keep the c latest entries. In ticks after the start of the cycle:
 
-    0  send the view and a new own entry to a random peer       (NEWS_REQUEST)
-    1  answer with the own view, as it was before               (NEWS_REPLY)
+    0  send the view and a fresh entry for this node to a random peer     (NEWS_REQUEST)
+    1  answer with the local view, as it was before the request           (NEWS_REPLY)
     2  merge all received views
 
-No node checks whether a peer is alive: entries of dead nodes are not renewed and grow old. Random
-choice decides between equally recent entries, because any rule on ids would put some ids into more
-views than others.
+No node checks whether a peer is alive: entries of dead nodes are not renewed and grow old. Ties
+between equally recent entries are broken at random, because any rule based on ids would put some
+ids into more views than others.
 
 An entry is one number, age << 20 | id, with the age in cycles, so that the latest entries come
 first when sorted.
@@ -42,7 +42,7 @@ from healmpi.overlay.topology import (
 from healmpi.settings import Section
 
 NEWS_REQUEST = kind("news_request", ids_mean=VIEW)
-"""A view, and a request for that of the receiver.
+"""The sender's view, and a request for the receiver's view.
 
 The payload is a list of entries, the latest first, with the sender among them.
 """
@@ -127,7 +127,7 @@ class NewscastNode(Overlay):
 
     @property
     def ages(self) -> dict[int, int]:
-        """For each id in the view: cycles since it is known to have been alive."""
+        """For each id in the view: cycles since that node was last known to be alive."""
         return {entry & IDS: entry >> ID_BITS for entry in self.entries}
 
     def advance(self, offset: int, tick: int, cycle: int) -> list[Message]:
@@ -199,8 +199,8 @@ class NewscastNode(Overlay):
     def _some_of(self, entries: Sequence[int], count: int) -> list[int]:
         """Return a random choice of `count` equally recent entries.
 
-        It takes the ids with the smallest values of a random polynomial over a prime field. Any
-        three ids are in each order equally often (Wegman, Carter 1981).
+        It takes the ids with the smallest values of a random polynomial over a prime field. All
+        orders of any three ids are equally likely (Wegman, Carter 1981).
         """
         bits, prime = self.random_bits, PRIME
         square, linear, constant = bits >> 64 & prime, bits >> 32 & prime, bits & prime
@@ -262,7 +262,7 @@ class Newscast(Topology):
 def _merge_all(
     overlays: Mapping[int, NewscastNode], met: Sequence[tuple[int, int]], size: int
 ) -> None:
-    """Let pairs of nodes exchange their news. Do at once what `NewscastNode.merge` does for one node.
+    """Let pairs of nodes exchange their news, and run `NewscastNode.merge` for all in one batch.
 
     With 100 nodes and a logistic regression, a cycle of gossip takes a fifth less time.
     """
@@ -284,7 +284,7 @@ def _merge_all(
     key = key[key >> AGE_BITS & IDS != own[key >> 31]]
     node, peer, age = key >> 31, key >> AGE_BITS & IDS, key & 2**AGE_BITS - 1
 
-    # Of these keep the latest: sort those of each node by age, the value of `_some_of` and id.
+    # Keep the `size` latest: sort each node's entries by age, the value of `_some_of` and id.
     square, linear, constant = (
         np.array([one.random_bits >> shift & PRIME for one in nodes])[node] for shift in (64, 32, 0)
     )

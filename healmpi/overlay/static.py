@@ -231,7 +231,8 @@ class RandomRegular(Graph):
         while True:
             rng = streams.picker(self.seed, "random regular", attempt)
             graph = networkx.random_regular_graph(self.settings.degree, self.nodes, seed=rng)
-            # Nearly all graphs of degree 3 or more are connected; of degree 1 only that of 2 nodes.
+            # Nearly all graphs of degree 3 or more are connected. A graph of degree 1 is connected
+            # only if it has 2 nodes.
             if self.settings.degree < 2 or networkx.is_connected(graph):
                 return [tuple(sorted(graph[node])) for node in range(self.nodes)]
             attempt += 1

@@ -2,7 +2,8 @@
 
 The shipped topologies are in this package; a custom one is named by `topology.factory =
 "module:Name"`. Every rank creates the topology of a run from the same settings and seed, so all
-have the same without communication. The topology creates the overlays of the nodes on its rank.
+ranks get the same one without communication. The topology creates the overlays of the nodes on its
+rank.
 """
 
 from __future__ import annotations
@@ -54,7 +55,7 @@ class Tally(Protocol):
         - out, into, lost: messages sent, received, and dropped because the receiver is dead
         - ids_out, ids_in: number of ids in the payloads of sent and received messages
 
-        Each count is a number for all nodes, or an array with one for each.
+        Each count is either one number for all nodes or an array with a number for each node.
         """
 
 
@@ -63,12 +64,12 @@ AlterIds = Callable[[str, tuple[int, ...]], tuple[int, ...]]
 
 
 class Exchange(NamedTuple):
-    """The messages that an overlay step computed as arrays replaces. Each is int64 [nodes].
+    """Counts of the messages that a vectorized overlay step replaces. Each is int64 [nodes].
 
     - out: requests of each node
-    - came, lost: requests to each node while it was alive, and when it was dead
+    - came, lost: requests to each node; they count in `came` if it is alive, otherwise in `lost`
     - answer_size: number of ids in each answer of the node
-    - answers, ids: answers that it received, and the ids in them
+    - answers, ids: number of answers that the node received, and of the ids in them
 
     `out`, `answers` and `ids` may be 0 for nodes of other ranks.
     """
@@ -96,12 +97,13 @@ class VectorizedOverlay(Protocol):
     def advance(self, cycle: int) -> list[tuple[Kind, Kind, Exchange]]:
         """Perform the overlay step of all nodes. All ranks call it together.
 
-        Returns for each pair of request and answer the messages that nodes would have exchanged.
+        Returns the messages that nodes would have exchanged, as (request kind, answer kind,
+        counts).
         """
         ...
 
     def introduce(self, newcomers: np.ndarray, cycle: int) -> None:
-        """Replace these nodes, ascending, by new ones, which know the live nodes."""
+        """Replace nodes by new ones with views of live nodes. newcomers: ids, ascending."""
         ...
 
     def hubs(self) -> np.ndarray:
@@ -128,12 +130,12 @@ class Topology(Configured):
 
     - name: name of a shipped topology
     - Settings: its options
-    - serves: what a rule finds in it (node.PEERS, HUBS); ALONE: it can run without learning
+    - serves: what it offers to rules (node.PEERS, HUBS); ALONE: it can run without learning
     - static: links never change; a newcomer takes over those of its predecessor
     - abundant: views hold more peers than a rule needs in a cycle
     - ticks: length of the overlay step
     - kinds: kinds of its messages
-    - fixed_nodes: required number of nodes; 0: any number from 2 on
+    - fixed_nodes: required number of nodes; 0: any number of at least 2
     - spared: the fault plan hits none of the nodes
     - asynchronous: see node.Rule
     - has_vectorized: whether `vectorized` is implemented
@@ -171,14 +173,14 @@ class Topology(Configured):
         return settings
 
     def most_targets(self, needs: str) -> tuple[int, str] | None:
-        """Return the largest number of hubs or peers that a node can send to, and how to word it.
+        """Return how many hubs or peers a node can send to at most, and a text for the error.
 
         None: no limit except the size of its view.
         """
         return None
 
     def most_senders(self) -> int:
-        """Return the largest number of nodes, servers excluded, that can send to one in a cycle."""
+        """Return how many nodes other than servers can send to the same node in a cycle."""
         return self.nodes - 1
 
     def overlay(self, start: Start) -> Overlay:
@@ -190,13 +192,15 @@ class Topology(Configured):
     ) -> VectorizedOverlay:
         """Create the overlays of all nodes as arrays.
 
-        Called only if `has_vectorized` is set and the overlay runs without learning. hosted: nodes of
-        this rank. threads: number of threads that may be used.
+        Called only if `has_vectorized` is set and the overlay runs without learning.
+
+        - hosted: nodes of this rank
+        - threads: number of threads that may be used
         """
         raise NotImplementedError
 
     def hubs_after_lift(self, hubs: Sequence[int]) -> Sequence[int]:
-        """Return the hubs with which Lift would replace these; empty: the topology has no Lift."""
+        """Return the hubs that Lift would choose to replace `hubs`; empty without Lift."""
         return ()
 
     def advance_all(
@@ -212,13 +216,13 @@ class Topology(Configured):
         to a live node arrives. The result must be the same as with messages, including the state of
         each random stream.
 
-        - overlays: of the live nodes, ascending
+        - overlays: the overlays of the live nodes, by ascending id
         - tally: counts the messages that would have been sent
         - altered_answers: for Byzantine nodes, the function that alters their answers
 
-        Returns the number of ticks in which something would have happened, except the last one. 0:
-        not possible, and nothing has changed. It is never called for custom topologies, because
-        they may be subclasses of shipped ones.
+        Returns the number of ticks in which something would have happened, except the last one.
+        Returns 0, and changes nothing, if the step cannot be done this way. This method is never
+        called for custom topologies, because they may be subclasses of shipped ones.
         """
         return 0
 
@@ -231,10 +235,10 @@ def count_requests(
     ids: Any,
     answer_ids: np.ndarray,
 ) -> None:
-    """Count the requests and answers that an overlay step computed by `advance_all` replaces.
+    """Count the requests and answers that nodes would have sent without `advance_all`.
 
-    - kinds: of the request and the answer
-    - source, target: of each request, int64 [requests]
+    - kinds: message kinds of the request and the answer
+    - source, target: sender and receiver of each request, int64 [requests]
     - ids: number of ids in each request
     - answer_ids: number of ids in each answer, int64 [requests]; -1: the target is dead
     """
@@ -265,7 +269,7 @@ def view_size_option() -> Any:
 
 
 def resolved_view_size(settings: Any, nodes: int, usual: int = DEFAULT_VIEW_SIZE) -> int:
-    """Return the size of a view, with 0 replaced. Raises UsageError if there are too few nodes."""
+    """Return the view size, or its default if it is 0. Raises UsageError for too few nodes."""
     if settings.view_size >= nodes:
         raise settings.refusal("view_size", f"less than run.nodes, {nodes}")
     return settings.view_size or min(usual, nodes - 1)

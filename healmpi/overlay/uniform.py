@@ -1,12 +1,13 @@
 """Uniform sampling: in every cycle each node gets new random peers out of all nodes.
 
 Source: de Vos et al., "Epidemic Learning", NeurIPS 2023. With EL-Local each node samples its own
-peers. With EL-Oracle all nodes send to and receive from equally many: here all nodes are on a
+peers. With EL-Oracle all nodes send to and receive from equally many peers: here all nodes are on a
 circle in random order, and each sends to those at a few random distances.
 
-Nodes can also meet in random pairs. These are rounds of a tournament in which, in random order, each
-meets each other once: in round r the nodes at places i and j meet if i + j = r. The number of
-places is odd, so i = j for one node; it meets the last one of an even number of nodes.
+Nodes can also meet in random pairs. The pairs are rounds of a round-robin tournament among the
+nodes in random order: in round r, the nodes at places i and j meet if i + j = r modulo the number
+of places. That number is odd, so i = j for one node. If the number of nodes is even, this node
+meets the last node, which has no place; otherwise it meets nobody.
 
 All nodes compute the same circle and the same pairs from the seed, without a message. Samples
 include dead nodes, so after crashes some messages are lost.
@@ -84,8 +85,8 @@ class Uniform(Topology):
         super().__init__(settings, nodes, seed)
         self.view_size = settings.view_size
         self._in_pairs = settings.sampling == PAIRS
-        # Unless nodes sample independently: all nodes in the order of this cycle, and the place of
-        # each; the distances over which nodes send, or the rounds of the tournament.
+        # For 'oracle' and 'pairs'. _circle: all nodes in the order of this cycle. _places: each
+        # node's place in it. _distances: how far nodes send, or the rounds of the tournament.
         self._cycle: int | None = None
         self._circle: list[int] = []
         self._places: list[int] = []
@@ -114,17 +115,17 @@ class Uniform(Topology):
         return tuple(self._circle[(place + distance) % self.nodes] for distance in self._distances)
 
     def _opponent(self, place: int, number: int) -> int:
-        """Return the place of the node that this one meets in a round; its own: it meets none."""
+        """Return the place of a node's partner in round `number`, or `place` if it has none."""
         places, last = self._rounds, self.nodes - 1
         if place == places:
-            # Twice the place is the number of the round.
+            # The last node meets the node at place i with 2 i = number, modulo `places`.
             return number * (places + 1) // 2 % places
         other = (number - place) % places
         return other if other != place or places > last else last
 
     @property
     def _rounds(self) -> int:
-        """Number of rounds of the tournament: nodes, or one less if that is even."""
+        """Number of rounds of the tournament: the largest odd number up to `nodes`."""
         return (self.nodes - 1) | 1
 
     def _arrange(self, cycle: int) -> None:

@@ -5,7 +5,7 @@ and computes the new views of its own block. Random choices depend only on the n
 so it does not matter which rank makes them.
 
 In arrays of ids, -1 means no node. Tables by node have one more row than there are nodes, so that
--1 selects a row for no node.
+the index -1 selects a dummy row.
 """
 
 from __future__ import annotations
@@ -45,10 +45,10 @@ NODES_PER_BLOCK = 2**12
 """Number of nodes whose views are computed in one step. More would not fit into the CPU cache."""
 
 IDS_PER_BLOCK = 2**22
-"""The same limit for the number of ids that these nodes receive."""
+"""Largest number of ids that the nodes of a block receive, also to fit into the CPU cache."""
 
 LARGEST_TABLE = 2**25
-"""Largest table, in bytes, of which node has asked which other."""
+"""Largest size in bytes of a dense table that records which node has asked which."""
 
 ARRAYS = ("alive", "born", "views")
 """Attributes that a checkpoint stores unchanged."""
@@ -70,7 +70,7 @@ class Asked(NamedTuple):
 
 
 HubChoice = tuple[np.ndarray, np.ndarray]
-"""For some nodes: their hubs, and whom they ask for nodes that have contacted them, ascending.
+"""For some nodes: their hubs, and the targets of their backward requests, ascending.
 
 Both are int32 [nodes, any].
 """
@@ -282,7 +282,7 @@ class VectorizedElevator:
     def _still_unanswered(self, cycle: int) -> np.ndarray:
         """Return which entries of `unanswered` still count: bool.
 
-        They end if the peer has answered or asked since, and after some cycles.
+        An entry expires when the peer answers or asks, or after `backward_age` cycles.
         """
         now = self.asked[-1]
         (nodes, peers, last) = (self.unanswered.nodes, self.unanswered.peers, self.unanswered.last)
@@ -381,9 +381,9 @@ class VectorizedElevator:
     # New views.
 
     def _asker_lists(self, nodes: np.ndarray, order: np.ndarray) -> AskerLists:
-        """Return the nodes that have asked some nodes.
+        """Return, for each of `nodes`, the nodes that have asked it.
 
-        order: all node ids as they are to be sorted.
+        order: all node ids, in the order in which the lists are sorted.
         """
         count = len(nodes)
         place, rank = np.full(self.nodes + 1, count, np.int32), np.empty(self.nodes, np.int32)
@@ -441,14 +441,14 @@ class VectorizedElevator:
         return self._lifted(cycle, view)
 
     def _own_askers(self, nodes: np.ndarray) -> tuple[np.ndarray, At]:
-        """Return how many nodes have asked some nodes, and a function for `sample_rows`."""
+        """Return `totals` and `at` of `sample_rows` for the nodes that have asked `nodes`."""
         own = self._asker_lists(nodes, np.arange(self.nodes, dtype=np.int32))
         return own.sizes[:-1], lambda rows, places: own.ids[own.begins[rows] + places]
 
     def _pool(
         self, cycle: int, nodes: np.ndarray, contacts: np.ndarray, askers: AskerLists
     ) -> tuple[np.ndarray, At]:
-        """Return the same for the ids that some nodes receive from their hubs."""
+        """Return `totals` and `at` of `sample_rows` for the ids that `nodes` get from hubs."""
         ring, limit = askers.place[contacts], self.settings.backward_limit
         sizes = askers.sizes[ring]
         keys = streams.words(np.uint64(key_of(self._keys.windows, cycle)), contacts)
@@ -469,7 +469,7 @@ class VectorizedElevator:
         return ends[:, -1], at
 
     def _frequent(self, nodes: np.ndarray, silent: np.ndarray) -> tuple[np.ndarray, Any]:
-        """Return the same for the ids in the views that some nodes have received."""
+        """Return `totals` and `at` of `sample_rows` for the ids in the views sent to `nodes`."""
         rows, ids, _ = distinct_ids(self._received_ids(self._answering(nodes, silent)))
         known = ~(silent[rows] == ids[:, None]).any(axis=1)
         lists = table(rows[known], ids[known], len(nodes), -1)
@@ -565,7 +565,7 @@ def _join(known: np.ndarray, rows: np.ndarray, columns: np.ndarray, small: bool)
 
 
 def _leave(known: np.ndarray, rows: np.ndarray, columns: np.ndarray, small: bool) -> np.ndarray:
-    """Remove pairs from such a set."""
+    """Remove pairs from a set in the format of `_join`."""
     if small:
         known[rows, columns] = False
         return known
@@ -578,7 +578,7 @@ def _leave(known: np.ndarray, rows: np.ndarray, columns: np.ndarray, small: bool
 PADDING = np.iinfo(np.int64).max
 
 At = Callable[[np.ndarray, np.ndarray], np.ndarray]
-"""Returns the ids at some places of some rows' lists: int32 [any]. Rows and places: int64 [any]."""
+"""Maps rows and positions, both int64 [any], to the ids there in the rows' lists: int32 [any]."""
 
 
 def sample_rows(
@@ -589,7 +589,7 @@ def sample_rows(
     excluded: np.ndarray,
     wanted: np.ndarray,
 ) -> np.ndarray:
-    """Return what `sample` returns, for each row: int32 [rows, most wanted], padded with -1.
+    """Run `elevator_node.sample` for each row. Returns int32 [rows, max(wanted)], padded with -1.
 
     - keys: random keys, uint64 [rows]
     - tries: number of random places to try
@@ -623,8 +623,8 @@ def _in_one_step(
 ) -> tuple[np.ndarray, np.ndarray]:
     """Pick the first random places of all rows in one step.
 
-    Also returns the rows where that fails, because an id occurs twice or is taken. With many nodes
-    this is rare.
+    Also returns the rows where that fails, because an id occurs twice or is excluded. With many
+    nodes this is rare.
     """
     most, rows = int(wanted.max(initial=0)), np.arange(len(keys))
     found = np.full((len(keys), most), -1, np.int32)
@@ -707,7 +707,7 @@ def table(rows: np.ndarray, values: np.ndarray, count: int, missing: int) -> np.
 def most_frequent_ids(ids: np.ndarray, count: int, without: np.ndarray) -> np.ndarray:
     """Return the `count` most frequent ids of each row: int32 [rows, count].
 
-    Of equally frequent ids the smaller one comes first.
+    Ties go to the smaller id.
 
     - ids: ascending in each row
     - without: ids to ignore, int32 [rows, any]
@@ -726,11 +726,11 @@ def most_frequent_ids(ids: np.ndarray, count: int, without: np.ndarray) -> np.nd
 
 
 def _scores(ids: np.ndarray, most: int) -> np.ndarray:
-    """Return a number for each id in a row that is smaller the more frequent the id is.
+    """Return a score for each id in each row: the more frequent the id, the smaller its score.
 
-    int64 [rows, any], with the id in the lower half, and PADDING as padding. Each row has at least
-    its `most` most frequent ids. In the first cycles most ids occur once in a row, and only the
-    smallest of these are needed.
+    The result is int64 [rows, any], with the id in the lower 32 bits, padded with PADDING. Each row
+    has at least its `most` most frequent ids. In the first cycles most ids occur once in a row, and
+    only the smallest of these are needed.
     """
     width = ids.shape[1]
     same = np.zeros((len(ids), width + 1), bool)  # whether an id equals the one before
