@@ -1,1 +1,1 @@
-"""The fault plan (plan.py), the kinds of faults (kinds/), and the boundary that applies them."""
+"""The fault plan (plan.py), the kinds of faults (kinds.py), and the boundary that applies them."""

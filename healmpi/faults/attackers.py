@@ -37,12 +37,12 @@ class Attackers:
         self._behaviours: dict[int, list[Behaviour]] = {}
         # Groups of the run that use the models of others; the same on all ranks.
         self._informed: list[AttackGroup] = []
-        # What honest nodes of this rank have sent, if any group knows it.
+        # What honest nodes of this rank have sent. Recorded only if a group is omniscient.
         self._traces: dict[int, Trace] = {}
         self._traces_honest = False
 
     def begin_cycle(self, cycle: int) -> list[int]:
-        """End the attacks that are over. Returns the nodes of this rank that are honest again."""
+        """End the attacks that are over. Returns the nodes of this rank that have recovered."""
         self._set_informed([group for group in self._informed if group.until >= cycle])
         honest = [node for node, (one, *_) in self._behaviours.items() if one.group.until < cycle]
         for node in honest:
@@ -50,7 +50,7 @@ class Attackers:
         return honest
 
     def add(self, nodes: Iterable[int], behaviour: str, group: AttackGroup) -> None:
-        """Begin an attack. Called on all ranks. nodes: those of the group on this rank."""
+        """Begin an attack. Called on all ranks. nodes: the group's members on this rank."""
         if any(KNOWLEDGE in kind.options for kind in kinds_of(behaviour)):
             self._set_informed([*self._informed, group])
         for node in nodes:
@@ -78,7 +78,7 @@ class Attackers:
         return bool(self._behaviours) or self._traces_honest
 
     def alter(self, node: int, actions: list[Action]) -> list[Action]:
-        """Return the actions that take effect instead of those of a node."""
+        """Return the actions that take effect instead of the node's own."""
         if node in self._behaviours:
             for one in self._behaviours[node]:
                 if one.attacking:
@@ -92,7 +92,7 @@ class Attackers:
         return actions
 
     def alters_models(self, node: int) -> bool:
-        """Whether the node is Byzantine and can send other models than its rule prescribes."""
+        """Whether the node is Byzantine and can send models that its rule does not prescribe."""
         return not all(one.alters_only_views for one in self._behaviours.get(node, ()))
 
     @property
@@ -122,7 +122,7 @@ class Attackers:
         return (one for one in every if isinstance(one, ModelAttack))
 
     def sent_models(self) -> list[dict[int, SentModel]]:
-        """Return what nodes of this rank have sent since the last call, as each group knows it."""
+        """Return the models sent from this rank since the last call, as each group sees them."""
         own: dict[int, Trace] = {}
         for one in self._model_attacks():
             # If a node has several attacks, the first one sees its honest models.

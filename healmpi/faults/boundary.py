@@ -55,7 +55,7 @@ POINTS = START, BEFORE_SEND, AFTER_SEND, AFTER_PROMISE, AFTER_COMMIT, IN_REDUCTI
 - AFTER_SEND: after all models that it sends in one step
 - AFTER_PROMISE: after it has promised to join a hub group, or proposed one
 - AFTER_COMMIT: when the group is agreed on, before it enters the reduction
-- IN_REDUCTION: after it has entered the reduction, before that is complete
+- IN_REDUCTION: after it has entered the reduction, before the reduction is complete
 
 A node that does not reach its point in the cycle crashes at the end of the cycle.
 """
@@ -76,11 +76,11 @@ TABLES = ("messages_out", "messages_in", "messages_dropped", "bytes_out", "bytes
 class Traffic:
     """Number of messages and bytes in this cycle, by node and kind of message.
 
-    kinds: kinds of messages of the run, in the order of the results
-    model_size: number of floats that are sent as a model
+    - kinds: kinds of messages of the run, in the order of the results
+    - model_size: number of floats that are sent as a model
 
     The counters are arrays of Python's `array` module, where adding to one element is as fast as in
-    a list. numpy arrays share their memory.
+    a list. The numpy tables are views of the same memory.
     """
 
     def __init__(self, hosted: range, kinds: Sequence[Kind], model_size: int):
@@ -192,7 +192,8 @@ class FaultBoundary:
     - codec: packs models that leave; None if they are sent as they are
     - byzantine_actions: in lockstep, what Byzantine nodes of this rank have sent in this cycle; None
       if it is not recorded
-    - packed_actions: the same of the other nodes, as the receivers unpack it, if `rule.codec` is set
+    - packed_actions: what its other nodes have sent, as the receivers unpack it, if `rule.codec` is
+      set
     - kill_rank: kills this rank when one of its nodes crashes; None unless `faults.real` is set
     """
 
@@ -220,7 +221,7 @@ class FaultBoundary:
         self._isolated: Set[int] = self._crashed
         # Nodes of this rank that crash inside this cycle, with the point at which they do.
         self._points: dict[int, str] = {}
-        # Coordinators that have crashed after their commits had left, with one of these.
+        # Coordinators that crashed after sending their commits, each with one of these commits.
         self._open_commits: list[tuple[int, Message]] = []
         # Nodes that have entered a group in this tick and crash before the next one.
         self._inside_group: list[int] = []
@@ -240,7 +241,7 @@ class FaultBoundary:
 
     @property
     def isolated(self) -> Set[int]:
-        """Nodes of this rank that have crashed or are away."""
+        """Nodes of this rank that have crashed or are absent."""
         return self._isolated
 
     def survivors(self) -> list[int]:
@@ -286,11 +287,11 @@ class FaultBoundary:
     # A crash inside a cycle.
     #
     # Other members may already wait for the crashed node in a reduction, which is an MPI
-    # collective. So its rank takes part for it, with zeros, and says that the node is missing. Then
-    # the group is abandoned, and the others form a new one without the node.
+    # collective. So the node's rank contributes zeros in its place and reports that the node is
+    # missing. Then the group is abandoned, and the others form a new one without the node.
 
     def _reach_point(self, node: int, tick: int, actions: list[Action]) -> list[Action]:
-        """Let the node crash if these actions reach its point. Returns those that still leave."""
+        """Let the node crash if these actions reach its point. Returns those before the crash."""
         point = self._points[node]
         entry = next((at for at, one in enumerate(actions) if isinstance(one, EnterGroup)), None)
         if point == IN_REDUCTION:
@@ -322,7 +323,7 @@ class FaultBoundary:
         return actions[: marked[0] if point == BEFORE_SEND else marked[-1] + 1]
 
     def _crash_inside_groups(self, tick: int) -> None:
-        """Let nodes crash after they have entered a group, and take part in it in their place."""
+        """Crash nodes that have entered a group; this rank completes the reduction for them."""
         for node in self._inside_group:
             self._crash_now(node, tick)
             self.hub_groups.fail(node)
@@ -444,7 +445,7 @@ class FaultBoundary:
         return TickEnd(following, outcomes, inbox)
 
     def drain(self) -> dict[int, list[Message]]:
-        """Count messages as dropped that are still on their way at the end of a run."""
+        """At the end of a run, count the messages that are still in transit as dropped."""
         left = self._transport.drain()
         for messages in left.values():
             for message in messages:

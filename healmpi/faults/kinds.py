@@ -46,7 +46,11 @@ class Injector(Protocol):
     def regions(self) -> Sequence[str]: ...
 
     def crash(self, node: int, kind: str, detail: str) -> None:
-        """Let a node stop for good. kind: the kind of fault. detail: one of boundary.POINTS."""
+        """Stop a node for good.
+
+        - kind: the kind of fault
+        - detail: one of boundary.POINTS
+        """
 
     def replace(self, node: int, kind: str) -> None:
         """Replace the node by a new one."""
@@ -68,7 +72,7 @@ class EventFields(Section):
 
 
 class ShortFields(Section):
-    """Base class for options in the section `faults`, which make an entry from the command line."""
+    """Base class for short options: those in the section `faults` that create a plan entry."""
 
     title: ClassVar[str] = "faults"
 
@@ -83,7 +87,7 @@ VICTIM_COUNT = (
     "If hubs are hit: total number of victims. Random other nodes are added to the "
     "hubs. 0: hubs only."
 )
-"""With equal totals, algorithms with five hubs and with one server lose as many nodes."""
+"""With the same total, an algorithm with five hubs loses as many nodes as one with one server."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,8 +130,8 @@ class FaultKind:
 
     - hits_nodes: whether it has victims
     - Event: fields of an entry of the plan, in addition to the common ones
-    - Short: options of the section `faults` that make an entry
-    - first_field: which of these is the first cycle
+    - Short: options of the section `faults` that create an entry
+    - first_field: name of the short option for the first cycle, without the kind's prefix
     """
 
     name: ClassVar[str] = ""
@@ -151,7 +155,7 @@ class FaultKind:
 
     @staticmethod
     def short(section: Any) -> list[dict[str, Any]]:
-        """Return the entries that the short options make, as field values. Raises UsageError."""
+        """Return the entries that the short options create, as field values. Raises UsageError."""
         return []
 
     @staticmethod
@@ -168,7 +172,7 @@ class FaultKind:
     def begin(event: Any, injector: Injector, victims: Sequence[int]) -> None:
         """Start a cycle in which the event is due.
 
-        victims: ascending; empty for kinds without any.
+        victims: ascending; empty for kinds that have no victims.
         """
 
     @staticmethod
@@ -451,7 +455,7 @@ WHEN_TEXT = (
 class Byzantine(FaultKind):
     """Nodes send wrong views or models.
 
-    They attack for an interval of cycles, then they are honest again. What they send is defined by
+    They attack for an interval of cycles, then they recover. What they send is defined by
     their behaviour (behaviours/). The nodes are chosen in the first cycle. A newcomer that replaces
     one of them is honest.
     """
@@ -571,7 +575,9 @@ def target_count(event: Any) -> int:
 def interval(section: Any, kind: str, endless: bool = False) -> dict[str, Any]:
     """Return first and last cycle from the short options of a kind, as fields of an entry.
 
-    Raises UsageError. endless: whether 0 as the last cycle means the end of the run.
+    Raises UsageError.
+
+    endless: whether 0 as the last cycle means the end of the run.
     """
     first, last = getattr(section, f"{kind}_first_cycle"), getattr(section, f"{kind}_last_cycle")
     if last < first and (last or not endless):

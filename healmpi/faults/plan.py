@@ -1,4 +1,4 @@
-"""The fault plan of a run: its entries, the victims of each, and a short wording.
+"""The fault plan of a run: its entries, the victims of each, and short descriptions.
 
 The plan is the same on all ranks. `Plan.due` computes the victims of a cycle from the seed, the
 live nodes and, where needed, the current hubs and the number of views that contain each node. It
@@ -33,7 +33,7 @@ ANY_NUMBER = 2**31
 """The number of nodes to pass to `check` if the plan hits nobody: any node id is then accepted."""
 
 FAULT_FREE = "no faults"
-"""The wording of an empty plan."""
+"""The description of an empty plan."""
 
 
 def _check_event(event: Any) -> None:
@@ -67,7 +67,7 @@ def _check_event(event: Any) -> None:
 def _check_victims(event: Any) -> None:
     """Raise UsageError unless an entry chooses its victims in exactly one way.
 
-    If it happens at random moments, it needs no choice: the victim is a random node.
+    A crash at random moments (`mtbf_s`) need not choose: its victim is then a random node.
     """
     if target_count(event) != 1 and not (event.mtbf_s and target_count(event) == 0):
         raise UsageError(
@@ -120,7 +120,7 @@ FaultsSection: Any = assemble(
 
 
 def events_of(section: Any) -> tuple[Any, ...]:
-    """Return the whole plan: the entries of the short fields, then `plan`. Raises UsageError."""
+    """Return the whole plan: the entries of the short options, then `plan`. Raises UsageError."""
     short = [
         FaultEvent(kind=name, **values)
         for name, kind in FAULTS.items()
@@ -130,7 +130,7 @@ def events_of(section: Any) -> tuple[Any, ...]:
 
 
 def check(section: Any, nodes: int, rule: Any, cycles: int, regions: Sequence[str] = ()) -> None:
-    """Raise UsageError for an entry that is impossible in such a run.
+    """Raise UsageError for an entry that is impossible with these nodes, rule and cycles.
 
     - rule: the class of the rule; None: not checked
     - regions: names of the regions of the network
@@ -246,7 +246,7 @@ class Plan:
     """The entries of a run and their victims.
 
     - spared: whether no node is ever hit
-    - cycle_s: seconds from the beginning of a cycle to that of the next one; 0 in lockstep
+    - cycle_s: seconds from the beginning of a cycle to the beginning of the next; 0 in lockstep
     """
 
     def __init__(
@@ -295,10 +295,11 @@ class Plan:
                 yield index, event, times
 
     def _times(self, index: int, event: Any, cycle: int) -> int:
-        """How often an entry is due; if it has random moments, their number in the previous cycle.
+        """Return how many times an entry is due in a cycle.
 
-        These depend on the seed, not on the length of cycles, so that algorithms with longer cycles
-        have the same ones.
+        For a crash at random moments, this is the number of moments in the previous cycle. The
+        moments depend on the seed, not on the length of cycles, so that they are the same for
+        algorithms with longer cycles.
         """
         if not event.mtbf_s:
             return int(FAULTS[event.kind].is_due(event, cycle))
@@ -310,10 +311,10 @@ class Plan:
 
 
 def remarks(cycle: int, due: Sequence[tuple[Any, list[int]]]) -> list[tuple[str, str]]:
-    """Return (kind, sentence) for what the record says about a cycle besides its victims.
+    """Return remarks on a cycle for the record of faults, as (kind, sentence).
 
-    That is each entry that hit nobody, or fewer or more nodes than its dose; then each entry
-    without victims that begins.
+    First come the entries that hit nobody, or not the number of nodes that `dose` asks for. Then
+    come the entries that begin in this cycle and whose kind has no victims.
     """
     missed, begun = [], []
     for event, victims in due:
@@ -339,7 +340,11 @@ def carry_out(due: Sequence[tuple[Any, list[int]]], injector: Injector) -> None:
 def _pick(
     event: Any, free: list[int], surroundings: Surroundings, hit: set[int], rng: random.Random
 ) -> list[int]:
-    """Return the victims of an entry. free: nodes that it may hit; hit: victims of others."""
+    """Return the victims of an entry.
+
+    - free: nodes that it may hit
+    - hit: nodes that have already been hit in this cycle
+    """
     if event.nodes:
         return [node for node in dict.fromkeys(event.nodes) if node in free]
     if event.best_connected:
@@ -356,7 +361,7 @@ def _pick(
 
 
 def _pick_hubs(event: Any, free: list[int], hubs: Sequence[int], rng: random.Random) -> list[int]:
-    """Return one or all hubs that may be hit, and random other nodes up to the dose."""
+    """Return one or all hubs that may be hit, and random other nodes up to `dose` victims."""
     standing = [hub for hub in hubs if hub in free]
     chosen = standing if event.hubs == ALL or not standing else [rng.choice(standing)]
     others = [node for node in free if node not in hubs]

@@ -6,7 +6,7 @@ the node does not notice. `faults.plan.behaviour` names a behaviour, or several:
 
     views.py    answers about views: to become a hub, or to prevent hubs
     models.py   models that a node has trained
-    hubs.py     models and groups of hubs and servers, weights
+    hubs.py     models that hubs and servers send, hub groups, and weights
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ class Behaviour(Stateful):
     Class attributes:
 
     - alters_only_views: alters only answers about views, never models
-    - options: those of OPTIONS that it uses
+    - options: the OPTIONS that it uses
     - strength: default of the option `strength`
     - whole_model: always uses whole models, whatever the plan says
     - poison: how its training samples are altered, see learning/poisoning.py
@@ -103,7 +103,7 @@ class Behaviour(Stateful):
 
     @classmethod
     def refusal(cls, rule: Any) -> str:
-        """Return what the rule would need for this behaviour to make sense, or '' if it does.
+        """Return which kind of rule this behaviour needs, or '' if it works with `rule`.
 
         rule: a subclass of node.Rule.
         """
@@ -123,7 +123,7 @@ class Behaviour(Stateful):
     def alter_ids(self, what: str, ids: tuple[int, ...]) -> tuple[int, ...]:
         """Return the ids that the node sends instead of `ids`, the correct answer.
 
-        what: messages.VIEW, its view, or messages.ASKERS, the nodes that have asked for its view.
+        what: messages.VIEW (its view) or messages.ASKERS (the nodes that have asked for its view).
         """
         return ids
 
@@ -162,7 +162,7 @@ def check(field: str, name: str) -> None:
 
 
 def alters_views(name: str) -> bool:
-    """Whether such a node gives wrong answers about views.
+    """Whether a node with this behaviour gives wrong answers about views.
 
     If not, the overlay step can treat it as honest.
     """

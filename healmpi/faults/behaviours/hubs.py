@@ -32,8 +32,8 @@ HUGE = 2**31 - 1
 class Poison(Behaviour):
     """Push models against the direction of learning, for clients and for other hubs.
 
-    - learnt: the average that it should have sent to the other hubs since it last answered clients
-    - sent: what it should have answered then
+    - learnt: the node's honest average for the other hubs, since it last answered clients
+    - sent: the honest model of its last answer to clients
     - change: see the top of this file
 
     All are float32 [size], or None if there is none yet.
@@ -90,7 +90,7 @@ class Poison(Behaviour):
         return action
 
     def push(self, target: int) -> float:
-        """Return the factor of the change in what this node receives."""
+        """Return the factor of `change` in the model that `target` receives."""
         return -self.factor
 
     def _poisoned_model(self, push: float, made: dict[float, np.ndarray]) -> np.ndarray:
@@ -147,7 +147,7 @@ class Withhold(Behaviour):
 class Heavy(Behaviour):
     """Send the largest possible number with each model.
 
-    This number is the weight of the model, or in gossip its age. Models with weight 0 keep it. As
+    This number is the weight of the model, or in gossip its age. A weight of 0 stays 0. As
     the coordinator of a hub group, the node also raises its weight in the commits.
     """
 
@@ -205,8 +205,8 @@ class Everywhere(Behaviour):
 class Split(Behaviour):
     """As the coordinator of a hub group, send different member lists.
 
-    Every second member gets a list without the first one. The members would then wait for ever in a
-    collective, so `rule.confirm_commits` is required.
+    Every second receiver gets a list that omits the first receiver. The members would then wait for
+    ever in a collective, so `rule.confirm_commits` is required.
     """
 
     name: ClassVar[str] = "split"

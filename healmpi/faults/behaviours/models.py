@@ -1,12 +1,12 @@
 """Attacks on the models that nodes have trained.
 
-By default they alter the *update*: what training has changed. The node then sends the model that
-its training began with plus another update. With `whole_model` they alter the model itself.
+By default they alter the *update*: what training has changed. The node then sends its model from
+before the training plus the altered update. With `whole_model` they alter the model itself.
 Averages of hubs are not altered.
 
-Some attacks use the models of other nodes: those that were sent in the previous cycle. At no moment
-do all models of a cycle exist while none has been sent yet, least of all in simulated time. The
-previous cycle is the same with every clock and on any number of ranks.
+Some attacks use the models of other nodes: those that were sent in the previous cycle. The current
+cycle cannot be used, because some of its models are sent before others exist, especially in
+simulated time. The previous cycle is the same with every clock and on any number of ranks.
 """
 
 from __future__ import annotations
@@ -47,8 +47,8 @@ def is_trained(action: Action) -> bool:
 class Trace(Stateful):
     """What a node trains and sends, as seen from outside.
 
-    sent: the last model that it sent in this cycle, the one that its training began with, and the
-    targets.
+    sent: a tuple of the last model that it sent in this cycle, the model from which that one was
+    trained, and the targets.
     """
 
     def __init__(self) -> None:
@@ -74,7 +74,7 @@ class Trace(Stateful):
     def origin(self, vector: np.ndarray) -> np.ndarray | None:
         """Return the model with which the training of `vector` began; None: none has been seen.
 
-        If `vector` is still being trained, it came from the training before.
+        If the latest training began with `vector`, then `vector` came from the training before.
         """
         return self._before if vector is self._start else self._start
 
@@ -217,7 +217,7 @@ class ModelAttack(Behaviour):
         return stays + self.altered_update(altered)
 
     def altered_update(self, own: np.ndarray) -> np.ndarray:
-        """Return another update (or model) instead of the honest one: float64 [size]."""
+        """Return the update (or model) to send instead of the honest one: float64 [size]."""
         raise NotImplementedError
 
     def normal(self, like: np.ndarray) -> np.ndarray:
@@ -367,9 +367,9 @@ class InnerProduct(Informed):
 def largest_z(nodes: int, byzantine: int) -> float:
     """Return the largest z with which ALIE stays hidden, at least 0.
 
-    The attackers and the honest models that are still further out must have a majority. With n
-    nodes, f of them Byzantine, this takes s = floor(n / 2 + 1) - f honest models, and z is the
-    quantile of the normal distribution at (n - f - s) / (n - f).
+    The attackers and the honest models that lie even further from the mean must form a majority.
+    With n nodes, f of them Byzantine, this takes s = floor(n / 2 + 1) - f honest models, and z is
+    the quantile of the normal distribution at (n - f - s) / (n - f).
 
     If attackers have a majority, they need no honest model. z is then as large as for the outermost
     honest one.
@@ -400,8 +400,8 @@ class MinMax(Informed):
     """Move as far from the mean as possible without being an outlier.
 
     Source: Shejwalkar, Houmansadr, "Manipulating the Byzantine", 2021. The node sends mean - gamma
-    sigma, one of their three directions. Its largest distance to an honest model is at most the
-    largest between two of them. strength: factor of gamma.
+    sigma; sigma is one of the publication's three directions. Its largest distance to an honest
+    model is at most the largest distance between two honest models. strength: factor of gamma.
 
     The publication finds gamma by bisection. The bounds of min-max and min-sum are quadratic in
     gamma, so this code solves them exactly.
@@ -528,9 +528,10 @@ class Dissensus(ModelAttack):
 
     @staticmethod
     def _pull(known: Knowledge, target: int, model: np.ndarray) -> np.ndarray:
-        """Return the sum of differences to honest neighbours, shared among the Byzantine ones.
+        """Return the pull of a target's honest neighbours on its model: float64 [size].
 
-        float64 [size].
+        It is the sum of their differences from `model`, divided by the number of Byzantine
+        neighbours.
         """
         near = [
             known.sent[node].altered - model

@@ -1,4 +1,4 @@
-"""Wrong answers about views. `lift.py` of the overlay is the defence against those that collude.
+"""Wrong answers about views. Lift (overlay/lift.py) is the defence against colluding nodes.
 
 Source: M. A. Legheraba's PhD thesis, chapter 4. Its text about nodes that recommend each other can
 be read in two ways: each answer names random accomplices (`collude`), or always the same ones, so
@@ -93,10 +93,10 @@ TRIES = 300
 
 @functools.lru_cache(maxsize=8)
 def best_hubs(nodes: tuple[int, ...], topology: Any) -> tuple[int, ...]:
-    """Return the best hubs for a group of attackers, as many as there should be.
+    """Return the `hubs_wanted` attackers that should be hubs for Lift to favour their group.
 
-    It compares TRIES sets of these nodes. If the returned ones are the hubs, Lift selects more
-    attackers as new hubs than with any other set. All attackers find the same set.
+    It compares TRIES sets of `nodes`, and returns the one from which Lift selects the most
+    attackers as new hubs. All attackers find the same set.
     """
 
     def choice(number: int) -> tuple[int, ...]:
