@@ -28,7 +28,7 @@ LONGEST_NAME = 16
 class Commitment(NamedTuple):
     """An obligation of the receiver of a message to enter a hub group, see node.EnterGroup.
 
-    The payload of such a message has the members, then their weights.
+    The payload of such a message lists the members, then their weights.
     """
 
     epoch: int
@@ -42,7 +42,7 @@ VIEW, ASKERS = "view", "askers"
 """What the ids in a message mean: the view of the sender, or the nodes that have asked for it."""
 
 CLIENTS, HUBS = "clients", "hubs"
-"""The receivers of a model that a hub or server sends in this role."""
+"""Whom a hub or server sends a model to: its clients, or other hubs."""
 
 
 class Kind(int):
@@ -52,7 +52,7 @@ class Kind(int):
     - promises: the sender promises to take part in a hub group
     - commitment: returns the group that the receiver of a message must enter; None: there is none
     - ids_mean: VIEW or ASKERS if the ids in the payload have this meaning, otherwise ''
-    - serves: CLIENTS or HUBS if it is a model of a hub or server for them, otherwise ''
+    - serves: CLIENTS or HUBS if a hub or server sends a model to these receivers, otherwise ''
     - weighs: a positive `number` is the weight of the sender's average among hubs
     """
 
@@ -156,7 +156,7 @@ class Lost:
 
 
 LONGEST_WAY = 2**37
-"""Longest way of a message in ticks, 38 hours of simulated time. If it takes longer, it is lost."""
+"""Longest transit time in ticks, 38 hours of simulated time. A slower message is lost."""
 
 LOST = Lost()
 
@@ -194,5 +194,5 @@ def to_each(
     payload: Any = None,
     number: int = 0,
 ) -> list[Any]:
-    """Return a list with the same message to each of the targets."""
+    """Return a list with one copy of the message for each target."""
     return [message_of((kind, source, target, cycle, tick, payload, number)) for target in targets]

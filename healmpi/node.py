@@ -5,7 +5,7 @@ protocol code runs in a test, in one process or over MPI. Time is measured in ti
 how many of them a message takes: in lockstep, what is sent in tick t arrives in t + 1. The host
 announces the tick in which a cycle starts:
 
-    start .. start + overlay.ticks hops       the step of the overlay, at its `offsets`
+    start .. start + overlay.ticks * hop      the step of the overlay, at its `offsets`
     after that                                the round of the rule, which uses the new view
 
 In each tick messages are delivered before deadlines are handled, so a message that arrives on
@@ -52,7 +52,11 @@ class Step(NamedTuple):
 
 
 class Trained(NamedTuple):
-    """Local training has ended. model: float32 [size]. steps: number of optimizer steps."""
+    """Local training has ended.
+
+    - model: the trained model, float32 [size]
+    - steps: number of optimizer steps
+    """
 
     tick: int
     model: np.ndarray
@@ -77,7 +81,7 @@ class GroupAveraged(NamedTuple):
 class GroupAbandoned(NamedTuple):
     """A hub group was abandoned, because a member did not take part.
 
-    Nodes that were to enter it, but did not, also get this event.
+    Members that failed to enter the group also get this event.
     """
 
     tick: int
@@ -87,7 +91,7 @@ class GroupAbandoned(NamedTuple):
 Event = CycleStarted | Step | Trained | GroupAveraged | GroupAbandoned
 
 
-# Actions, which a node returns. A `Message` among them is to be sent.
+# Actions, which a node returns. The host sends each `Message` among them.
 
 
 class Train(NamedTuple):
@@ -110,7 +114,7 @@ class EnterGroup(NamedTuple):
     - members: ascending ids; vectors are added in this order
     - weights: one for each member
     - vector: float32 [size]
-    - reused: the group has worked before
+    - reused: the same members averaged successfully in the previous cycle
     - checked: begin only when all members have entered
     """
 
@@ -170,14 +174,14 @@ class Overlay(Stateful):
         return []
 
     def has_all(self) -> bool:
-        """Whether everything has arrived that the overlay waits for until its next offset.
+        """Whether all messages that the overlay needs for its next offset have arrived.
 
-        If nodes need not act together, the next offset then follows immediately.
+        If messages take longer than a tick, the node then moves on to the next offset immediately.
         """
         return False
 
     def set_byzantine(self, byzantine: bool) -> None:
-        """Called when a behaviour begins (`byzantine`) or stops to alter the node's messages.
+        """Called when a Byzantine behaviour starts (True) or stops (False) altering messages.
 
         The node continues to run the protocol, but without steps that only honest nodes take,
         such as Lift.
@@ -200,7 +204,7 @@ class Overlay(Stateful):
         return False
 
     def followers(self) -> int:
-        """Return how many clients this fixed server has; 0 if it is none, or if hubs can change."""
+        """Return the number of clients if this node is a fixed server, otherwise 0."""
         return 0
 
     def peers(self) -> tuple[int, ...]:
@@ -219,13 +223,14 @@ class Setup(NamedTuple):
     - rng: random.Random, this node's stream for learning
     - average: algorithms.averaging.Average, how models are averaged
     - samples: size of the node's shard
-    - rate: see `Rule.check_learner`; 0.0 if that gets None
+    - rate: the learning rate if each step is exactly -rate * gradient, otherwise 0.0
     - pace: how long messages and trainings take
     - draw: algorithms.participation.Draw, which nodes take part in a round; None: all
     - shared: whether all nodes have begun the run with this model
-    - joins: whether the node joins a run that has begun before
-    - buffers: how many of a model's last values are not trained, see learning.learner.Learner
-    - seed: of the run, for random numbers that all nodes have in common (streams.py)
+    - joins: whether the node joins a run that is already under way
+    - buffers: number of values at the end of a model that are not trained, see
+      learning.learner.Learner
+    - seed: seed of the run, for random numbers that all nodes share (streams.py)
     """
 
     node: int
@@ -255,11 +260,11 @@ class Rule(Stateful):
     - needs: what it needs from a topology
     - learns: False if nothing is learnt
     - kinds: kinds of all messages that it sends
-    - ticks: length of a round, unless options decide it (`round_ticks`)
+    - ticks: length of a round, unless it depends on options (`round_ticks`)
     - asynchronous: it also works if messages take any time and nodes begin cycles at any time
     - sends_updates: it sends updates instead of whole models
-    - sends_entries: it sends only some entries of its model, others in each cycle
-    - centres: it passes its own model to averages
+    - sends_entries: it sends only some entries of its model, different ones in each cycle
+    - centres: it passes its own model to averages, so it can use `centred` ones
     - common_model: its nodes continue from a common global model, so `rule.codec` can be 'topk'
     - keeps_record: it has a `record`; otherwise each average is audited when it is computed
 
@@ -334,8 +339,9 @@ class Rule(Stateful):
     def most_averaged(cls, settings: Any, topology: Any, senders: int) -> dict[str, int]:
         """Return the largest number of models in an average, for each option that selects one.
 
-        An option that is missing here has no effect. senders: the largest number of nodes that
-        send to one.
+        Options that are missing from the result have no effect.
+
+        senders: largest number of nodes that send to the same node.
         """
         return {"average": topology.nodes}
 
@@ -346,9 +352,11 @@ class Rule(Stateful):
 
     @classmethod
     def round_time(cls, settings: Any, pace: Pace, hubs: int) -> int:
-        """Return the usual length of a round in ticks. hubs: intended number.
+        """Return the usual length of a round in ticks, or 0 if no node waits for others.
 
-        Nodes that wait for each other can be apart by as much. 0: no node waits.
+        Nodes that wait for each other can drift apart by this much.
+
+        hubs: intended number of hubs.
         """
         return 0
 
@@ -403,9 +411,9 @@ class Rule(Stateful):
         return self.pace.free or message[3] == self._cycle
 
     def record_update(self, tick: int, cycle: int, messages: Iterable[Message]) -> None:
-        """Record that the own model now contains models of others.
+        """Record that the node has merged models of other nodes into its own.
 
-        messages: those that brought them.
+        messages: the messages that carried these models.
         """
         self.updated_in = cycle
         if self.pace.free:
@@ -497,8 +505,8 @@ class Node(Stateful):
     def receive(self, tick: int, messages: Sequence[Message]) -> list[Action]:
         """Handle messages that arrive before `wake`.
 
-        The result is that of `handle` with a `Step`. A single message, the usual case, takes
-        half the time.
+        Equivalent to `handle` with a `Step`, but twice as fast for a single message, the usual
+        case.
         """
         if len(messages) > 1 or self.rule is None:
             return self._step(Step(tick, messages))
@@ -567,9 +575,9 @@ class Node(Stateful):
         return actions
 
     def _run_rule(self, rule: Rule, tick: int) -> list[Action]:
-        """Handle what is due for the rule if a round can last longer than a cycle.
+        """Handle the rule's deadline and the start of a round, when there are no common cycles.
 
-        The next round is then skipped.
+        A round can then last longer than a cycle, in which case the next round is skipped.
         """
         actions = rule.alarm(tick) if tick >= rule.wake else []
         if tick < self._round:
@@ -593,7 +601,7 @@ class Node(Stateful):
         return self._pace.hop > 1 and self._offset > 0 and self.overlay.has_all()
 
     def _advance_overlay(self, tick: int) -> list[Message]:
-        """Call the overlay at its next offset, and schedule the one after it, or the round."""
+        """Call the overlay at its next offset, then schedule another offset or the round."""
         overlay, hop = self.overlay, self._pace.hop
         offsets, now = overlay.offsets, self._offset
         actions = overlay.advance(offsets[now], tick, self._cycle)

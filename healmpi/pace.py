@@ -14,10 +14,10 @@ class Pace(NamedTuple):
 
     - hop: time allowed for a message without a model
     - haul: time allowed for a message with a model
-    - gather: the same for all models that a hub receives in a round
-    - scatter: the same for all models that a hub sends in a round
+    - gather: time allowed for all models that a hub receives in a round
+    - scatter: time allowed for all models that a hub sends in a round
     - work: time allowed for the training of other nodes
-    - apart: how much later other nodes may reach the same point
+    - apart: how much later other nodes may reach the same point of a round
     - spread: how much later other nodes may begin the same round
     - free: there are no common cycles; a message can arrive in a later cycle than it was sent in
     """

@@ -32,11 +32,10 @@ def generator(seed: int, purpose: str, *numbers: int) -> np.random.Generator:
 
 
 class Picker(random.Random):
-    """Python's random.Random with faster methods, which return the same numbers in a third
-    of the time.
+    """A random.Random whose methods return the same numbers in a third of the time.
 
-    They check nothing and call no other methods. The algorithms are those of Python 3.11, and
-    remain so whatever later versions do.
+    They check nothing and call no other methods. They use the algorithms of Python 3.11, even if
+    later versions change them.
     """
 
     def choice(self, seq: Any) -> Any:
@@ -95,7 +94,7 @@ class Picker(random.Random):
 
 @functools.cache
 def _few(k: int) -> int:
-    """Return the largest population that is copied to choose k elements of it."""
+    """Return the largest population size for which sampling k elements uses `_of_few`."""
     return 21 + (4 ** math.ceil(math.log(3 * k, 4)) if k > 5 else 0)
 
 
@@ -105,7 +104,7 @@ def picker(seed: int, purpose: str, *numbers: int) -> Picker:
 
 
 def whole(seed: int, purpose: str, *numbers: int) -> int:
-    """Return a number of 63 bits, to seed another generator."""
+    """Return a 63-bit integer, to seed another generator."""
     return int(_key(seed, purpose, numbers).generate_state(1, np.uint64)[0]) >> 1
 
 
@@ -132,7 +131,7 @@ _WORD = 2**64 - 1
 
 
 def word(key: int, place: int) -> int:
-    """Return 64 random bits for a key and a position, as `words` does. They can be another key."""
+    """Return 64 random bits for a key and a position, as `words` does; usable as a new key."""
     found = key + (place + 1) * 0x9E3779B97F4A7C15 & _WORD
     found = (found ^ found >> 30) * 0xBF58476D1CE4E5B9 & _WORD
     found = (found ^ found >> 27) * 0x94D049BB133111EB & _WORD
@@ -142,7 +141,8 @@ def word(key: int, place: int) -> int:
 def words(keys: Any, places: np.ndarray) -> np.ndarray:
     """Return 64 random bits for each position: uint64.
 
-    keys: uint64, one for all or one for each. places: positions, integers.
+    - keys: uint64, one for all positions or one for each
+    - places: integer positions
     """
     return _mixed(keys + (places.astype(np.uint64) + np.uint64(1)) * _STRIDE)
 
@@ -161,8 +161,10 @@ def keys(seed: int, purpose: str, rows: Sequence[Sequence[int]]) -> np.ndarray:
 def orders(keys: np.ndarray, turn: int, sizes: np.ndarray, width: int) -> np.ndarray:
     """Return for each key a random order of range(size), followed by range(size, width).
 
-    int64 [keys, width]. turn: a number that selects another set of orders. The result for a key
-    depends neither on the other keys nor on the width.
+    The result is int64 [keys, width]. A key's order depends neither on the other keys nor on the
+    width.
+
+    turn: a number that selects a different set of orders.
     """
     places = np.arange(width, dtype=np.uint64)
     drawn = _mixed(keys[:, None] + (places + np.uint64((turn << 32) + 1)) * _STRIDE)
