@@ -19,13 +19,13 @@ Modules, from a file to a page:
     metrics, recovery, timing, topology, statistics                 measure runs and groups
     verdicts                     which algorithms survive which faults, and at what cost
     formatting, tables, figures/ show the numbers
-    page, sections, report       make the page of a report; folder writes it
-    compare, identical_runs, export, published/, bench/             the other commands of cli
+    page, sections, report       build the page of a report; folder.py writes it
+    compare, identical_runs, export, published/, bench/             the other commands of cli.py
 """
 
 from __future__ import annotations
 
-__version__ = "0.1.0"  # of healmpi
+__version__ = "0.1.0"  # the same as the version of healmpi
 
 _HOMES = {
     "AnalysisError": "errors", "load": "loading", "frame": "loading", "runs": "loading", "nodes": "loading", "read_record": "records",

@@ -7,9 +7,9 @@
     healmpi-report bench FILE             make a page from files of `healmpi bench`
 
 Exit codes: 0 success; 2 nothing could be read, or an option is wrong; 130 interrupted. `compare`
-also returns 3 if B is incomplete, differs where it must not, or is less accurate or slower, and 4
-if something could not be evaluated (with --strict). The exit code is correct even if the output
-stream is closed or full.
+also returns 3 if B is incomplete, less accurate or slower, or if results that must be identical
+differ. With --strict, it returns 4 if something could not be evaluated. The exit code is correct
+even if the output stream is closed or full.
 
 To read a folder whose name is also a command, such as `bench`, write `./bench`.
 """
@@ -39,10 +39,9 @@ _LIBRARIES = (
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the command and return its exit code.
+    """Run the command and return its exit code. Bad input prints one line on stderr.
 
-    arguments: the arguments without the program name; by default those of sys.argv. Bad input
-    prints one line on stderr.
+    arguments: the arguments without the program name; by default those of sys.argv.
     """
     if arguments is None:
         terminal.prepare()
@@ -341,7 +340,10 @@ def _write(path: Path, content: bytes, *, keep: bool = False) -> None:
 
 
 def _at_least_0(kind: type, allowed: str) -> Callable[[str], Any]:
-    """Return the type of an option that is a finite number, 0 or more. allowed: in words."""
+    """Return an argparse type for a finite number, 0 or more.
+
+    allowed: describes the allowed values in the error message.
+    """
 
     def parse(text: str) -> Any:
         with contextlib.suppress(ValueError):
@@ -357,7 +359,7 @@ _share = _at_least_0(float, "a number, 0 or more; 0.05 means 5 %")
 
 
 def _names(allowed: Sequence[str] = ()) -> Callable[[str], tuple[str, ...]]:
-    """Return the type of an option with names separated by commas. allowed: by default any."""
+    """Return an argparse type for comma-separated names. allowed: valid names; by default any."""
 
     def parse(text: str) -> tuple[str, ...]:
         found = tuple(filter(None, (piece.strip() for piece in text.split(","))))

@@ -1,7 +1,8 @@
 """The command `healmpi-report compare A B`: compare two sets of runs, with A as the baseline.
 
-    A, B -> groups of each -> pairs of groups with the same values of the options that vary within A
-    or B -> changes with intervals
+The runs of each side are grouped. A group of A is paired with the group of B that has the same
+values for the options that vary within A or B. The changes of each pair are reported with
+intervals.
 
 - Runs of A that are missing, damaged or INVALID in B are a regression, whatever the results of the
   others.
@@ -31,14 +32,14 @@ from healmpi_analysis.records import Reading, Record, harmonized, read_all
 from healmpi_analysis.results.scores import ACCURACY
 
 TIME_TOLERANCE = 0.05
-"""Relative change of the time per cycle up to which nothing counts as changed."""
+"""Largest relative change of the time per cycle that is ignored."""
 
 ACCURACY_TOLERANCE = 0.005
-"""Absolute change of the accuracy up to which nothing counts as changed. It is multiplied by the
-scale of other scores."""
+"""Largest absolute change of the accuracy that is ignored. For other scores, it is multiplied by
+their scale."""
 
 FEWEST_REPEATS = 3
-"""Runs per side that are needed to evaluate times."""
+"""Number of runs that each side needs before times are evaluated."""
 
 FASTER, SLOWER, SAME, UNKNOWN = "faster", "slower", "no difference seen", "not evaluated"
 BETTER, WORSE = "more accurate", "less accurate"
@@ -55,7 +56,8 @@ WIDTH = 80
 class Rules:
     """Rules of the evaluation.
 
-    time_tolerance: relative; None: times are not evaluated. accuracy_tolerance: absolute.
+    - time_tolerance: relative; None: times are not evaluated
+    - accuracy_tolerance: absolute
     """
 
     time_tolerance: float | None = TIME_TOLERANCE
@@ -67,8 +69,9 @@ class Rules:
 class Change:
     """One quantity in A and in B.
 
-    change: B / A - 1, or B - A if `absolute`. low, high: its 95 % interval; nan if there is none.
-    needed: what is missing for a verdict.
+    - change: B / A - 1, or B - A if `absolute`
+    - low, high: its 95 % interval; nan if there is none
+    - needed: what is missing for a verdict
     """
 
     name: str
@@ -87,8 +90,9 @@ class Change:
 class Pair:
     """Two groups that are compared.
 
-    label: the options that vary within A or B. changes: main score, time and traffic. notes:
-    remarks for the reader.
+    - label: the options that vary within A or B
+    - changes: main score, time and traffic
+    - notes: remarks for the reader
     """
 
     label: str
@@ -115,7 +119,7 @@ class Comparison:
 
     broken: runs of A that are missing, damaged or INVALID in B.
     other_bits: pairs of runs that must be identical but are not.
-    agreed: number of pairs that are identical.
+    agreed: number of pairs of runs that are identical.
     only_tables: tables that exist on one side only.
     differences: (option or property, in A, in B).
     only_a, only_b: groups without a counterpart.
@@ -136,7 +140,7 @@ class Comparison:
 
     @property
     def verdict(self) -> str:
-        """Summary over all pairs, the worst first."""
+        """The verdicts of all pairs in one line, the worst first."""
         found = set().union(*(pair.verdicts for pair in self.pairs))
         words = [BROKEN] * bool(self.broken) + [OTHER_BITS] * bool(self.other_bits)
         for bad, good in ((WORSE, BETTER), (WORSE_SCORE, BETTER_SCORE), (SLOWER, FASTER)):
@@ -163,7 +167,7 @@ class Comparison:
     def as_dict(self) -> dict:
         """Return plain data for JSON; nan becomes None."""
         summary = {"verdict": self.verdict, "regressed": self.regressed, "judged": self.judged}
-        # `skipped` is an older name of left_out.
+        # `skipped` is an alias of left_out, kept for compatibility.
         return _without_nan(asdict(self) | summary | {"skipped": self.left_out})
 
 
@@ -306,11 +310,11 @@ def _varies(name: str, groups: Sequence[Group]) -> bool:
 def _keyed(
     a: Sequence[Group], b: Sequence[Group], inner: Sequence[str]
 ) -> tuple[dict[tuple, Group], dict[tuple, Group]]:
-    """Index the groups by the values that make a group of A and one of B a pair.
+    """Index the groups so that matching groups of A and B have the same key.
 
-    These are the options that vary within A or within B. An option that varies on only one side is
-    used only if groups would have the same key without it: another version may store another value
-    for an option without effect.
+    The key consists of the options that vary within A or within B. An option that varies on only
+    one side is included only if the key would be ambiguous without it, because different versions
+    may store different values for an option that has no effect.
     """
     both = [name for name in inner if _varies(name, a) and _varies(name, b)]
     keys = [Counter(_key(group, both) for group in side) for side in (a, b)]
@@ -362,7 +366,10 @@ def _pair(a: Group, b: Group, inner: Sequence[str], rules: Rules) -> Pair:
 
 
 def _score(a: Group, b: Group, tolerance: float) -> Change | None:
-    """Compare by the interval or, for a single run, by the tolerance with the same seed."""
+    """Compare the final scores.
+
+    If a side has only one seed, only runs with that seed are compared, and the tolerance decides.
+    """
     score, other = a.runs[0].score, b.runs[0].score
     if score != other:
         name, needed = f"{score.name} and {other.name}", "the same main score on both sides"
@@ -433,7 +440,7 @@ def _in_turns(a: Sequence[Record], b: Sequence[Record]) -> bool:
 def _traffic(a: Group, b: Group, name: str, unit: str) -> Change:
     """Compare messages or bytes, paired by seed if possible.
 
-    They follow from configuration and seed.
+    Traffic depends only on the configuration and the seed, so one run per seed is used.
     """
     seeds = [[run.seed for run in group.one_of_each_seed] for group in (a, b)]
     values = [

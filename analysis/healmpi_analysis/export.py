@@ -1,8 +1,8 @@
 """The command `healmpi-report export`: write the values of each cycle for other tools.
 
 CSV: one file per run, one row per cycle. TensorBoard: one folder per run for `tensorboard --logdir
-FOLDER`; a step is a cycle, at the wall time of the run. This needs the package `tensorboard` or
-`tensorboardX`.
+FOLDER`; each step is a cycle and is stamped with the wall time at which it ended. This format needs
+the package `tensorboard` or `tensorboardX`.
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ _SECTIONS = {
     "traffic": ("messages", "bytes", "kind", "model", "sent", "hub", "other"),
     "time": ("seconds", "elapsed", "wall", "phase"),
 }
-"""Section in which TensorBoard shows a column, by the first word of its name; otherwise 'nodes', or
-'score' for scores other than accuracy."""
+"""TensorBoard section -> first words of the names of its columns. Scores other than accuracy go
+into 'score', and all remaining columns into 'nodes'."""
 
 Writer = Callable[[Path, pd.DataFrame, float], None]
-"""Writes the values of a run into a new folder. Arguments: folder, values by tag, start of the run in
-seconds since 1970."""
+"""Writes the values of a run into a new folder. Arguments: folder, values by tag, start of the run
+in seconds since 1970."""
 
 Add = Callable[[str, float, int, float], None]
 """Adds a value to event files. Arguments: tag, value, cycle, wall time in seconds since 1970."""
@@ -155,7 +155,10 @@ def _tags(record: Record, table: pd.DataFrame) -> dict[str, str]:
 def _write_events(
     add_with: Callable[[str], tuple[Any, Add]], place: Path, table: pd.DataFrame, start: float
 ) -> None:
-    """Write all numbers, cycle by cycle. add_with: opens a writer, and returns how to use it."""
+    """Write all finite values, cycle by cycle.
+
+    add_with: opens a writer, and returns it together with a function that adds a value.
+    """
     writer, add = add_with(str(place))
     with contextlib.closing(writer):
         for cycle, row in zip(table.index, table.to_numpy(np.float64), strict=True):

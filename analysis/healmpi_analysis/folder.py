@@ -6,8 +6,8 @@
 
 New files are written to a hidden folder in `out`, on the same file system, and then renamed. So
 `out` may be a link or the current directory, and other files in it stay. The manifest lists the
-files that were written by earlier calls. Only these are replaced or removed. If another file has
-the name of a new one, an error is raised before anything is read or written.
+files that were written by earlier calls. Only these are replaced or removed. If a new file would
+overwrite any other file, an error is raised before anything is replaced.
 """
 
 from __future__ import annotations
@@ -33,8 +33,9 @@ _LEFT_BEHIND_S = 24 * 3600.0
 class Folder:
     """One replacement of the content of a folder; a context manager.
 
-    Without `swap`, `out` stays as it was. first: the file that people open; the constructor checks
-    that it can be written.
+    `out` stays as it was until `swap` is called.
+
+    first: the main file, such as index.html; the constructor checks that it can be written.
     """
 
     def __init__(self, out: Path, manifest: str, first: str = ""):
@@ -85,7 +86,8 @@ class Folder:
     def save(self, name: str, data: bytes | str) -> None:
         """Write a file of the new content. Raises AnalysisError.
 
-        Texts become UTF-8. Names of files may have bytes that are not; they become escapes.
+        Text is encoded as UTF-8. It may quote file names that are not valid UTF-8; their invalid
+        bytes are escaped.
         """
         path = self._new / name
         with self._named("written", name):
@@ -104,7 +106,8 @@ class Folder:
     def swap(self) -> None:
         """Move all new files to their places, in the order of saving, and remove old ones.
 
-        Raises AnalysisError, before anything is changed, if another file has the name of a new one.
+        Raises AnalysisError, before anything is changed, if a new file would overwrite a file that
+        is not in the manifest.
         """
         for name in self._names:
             self._check(name)

@@ -18,7 +18,7 @@ DASH = "-"
 """Shown for a number that does not exist: it was not measured, or a single run has no interval."""
 
 NEVER = "never"
-"""Shown for the time until something that did not happen. Its number is infinity."""
+"""Shown for the time until an event that did not happen. The numeric value is infinity."""
 
 
 def number(value: float, digits: int) -> str:
@@ -29,7 +29,7 @@ def number(value: float, digits: int) -> str:
 
 
 def decimals(scale: float, digits: int) -> int:
-    """Return how many decimals to show of numbers of this size.
+    """Return how many decimals to show for numbers of the size of `scale`.
 
     digits: decimals of numbers around 1; larger numbers get fewer, smaller ones more.
     """
@@ -39,7 +39,7 @@ def decimals(scale: float, digits: int) -> int:
 
 
 def score_number(score: StoredScore, value: float, digits: int) -> str:
-    """Format a value of a score, accuracy with so many decimals."""
+    """Format a value of a score. digits: number of decimals if the score is accuracy."""
     return number(value, decimals(score.scale(value), digits))
 
 
@@ -49,12 +49,12 @@ def with_unit(score: StoredScore) -> str:
 
 
 def near(score: StoredScore) -> str:
-    """Return the difference up to which a score has recovered: recovery.TOLERANCE in words."""
+    """Return recovery.TOLERANCE as text: the largest gap at which a score counts as recovered."""
     return "0.005" if ends_at_1(score) else "a 200th"
 
 
 def ends_at_1(score: StoredScore) -> bool:
-    """Whether differences are absolute, as those of accuracy, and not relative to the value."""
+    """Whether differences of this score are absolute, as for accuracy, rather than relative."""
     return score.scale(0.0) == 1.0
 
 
@@ -66,7 +66,7 @@ def to_goal(score: StoredScore) -> str:
 def file_name(text: str, score: StoredScore) -> str:
     """Return the name of a figure or table about a score. text: such as '{}_cycles'.
 
-    Scores other than accuracy are called 'score', so that programs find the file.
+    All scores other than accuracy are called 'score', so programs can rely on the file name.
     """
     return text.format("accuracy" if score == ACCURACY else "score")
 
@@ -130,7 +130,7 @@ def binary(count: int) -> str:
 
 
 def short(value: float, digits: int = 3) -> str:
-    """Format with at least so many digits and no exponent: '0.906', '12.3', '1,234'.
+    """Format with at least `digits` significant digits, no exponent: '0.906', '12.3', '1,234'.
 
     nan becomes a dash.
     """
@@ -155,9 +155,10 @@ def extent(values: Collection[float], form: str = "") -> str:
 
 @dataclass(frozen=True, slots=True)
 class Column:
-    """One column for people.
+    """One column of a table as it is displayed.
 
-    show: converts a row (a dict of the frame's columns) to text. numeric: align right.
+    - show: converts a row (a dict of the frame's columns) to text
+    - numeric: align right
     """
 
     header: str
@@ -167,11 +168,13 @@ class Column:
 
 @dataclass(frozen=True, slots=True)
 class Table:
-    """A table with the numbers in full precision, and with rounded ones for people.
+    """A table with full-precision numbers for the CSV, and rounded ones for display.
 
-    name: of its files. title, note: shown with it. frame: the numbers, which become the CSV.
-    columns: for people. scores: columns of the frame in which infinity is not a time, but the score
-    of a model that diverged.
+    - name: base name of its files
+    - title, note: texts shown with the table
+    - frame: the numbers, which become the CSV
+    - columns: the displayed columns
+    - scores: columns of the frame in which infinity means that a model diverged, not "never"
     """
 
     name: str
@@ -187,7 +190,7 @@ class Table:
         return [[column.show(row) for column in self.columns] for row in rows]
 
     def files(self) -> dict[str, str]:
-        """Return the ending and content of each file."""
+        """Return the content of each file, by file extension."""
         return {"csv": self.csv(), "md": self.markdown(), "tex": self.latex()}
 
     def csv(self) -> str:

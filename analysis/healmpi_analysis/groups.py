@@ -2,7 +2,7 @@
 
     group_records(records)     groups of runs that differ only in their seed and number of ranks,
                                named by their differences
-    by_ranks(groups)           the same, split by number of ranks, for everything about time
+    by_ranks(groups)           those groups split by number of ranks, for comparing times
     split_tasks(records)       groups by data set, partition and model
     baselines_of(groups, all)  the central baselines with the same data, task, model and seeds
 
@@ -34,8 +34,8 @@ HOW_IT_IS_RECORDED = ("evaluation.", "results.", "limits.", "task.goals")
 """Prefixes of options that affect only how a run is recorded or limited."""
 
 PARTITION, IID = "data.partition", "iid"
-"""If partitions differ, one that is not IID is always in the name, because readers look for it
-first."""
+"""If the partitions of the groups differ, a name always includes a non-IID partition, because
+readers look for it first."""
 
 DETAILED = 6
 """Default number of groups per task that get figures of single nodes."""
@@ -52,8 +52,9 @@ _WITHOUT_EFFECT_ON_ONE_NODE = (
 class Group:
     """Runs that differ only in seed and number of ranks.
 
-    label: unique among its groups. variant: the label without the scenario. runs: at least one,
-    sorted by seed and ranks.
+    - label: name of the group, unique among the groups that were formed together
+    - variant: the label without the scenario
+    - runs: at least one, sorted by seed and ranks
     """
 
     label: str
@@ -90,7 +91,7 @@ def group_records(records: Sequence[Record]) -> list[Group]:
     def key(record: Record) -> tuple:
         # Without faults, the fault section does not count.
         without = (SEED, "faults.") if record.scenario == FAULT_FREE else SEED
-        # A custom task can have changed its score without a change of the configuration.
+        # The score of a custom task can change while the configuration stays the same.
         return record.score, options_of(record, without)
 
     def order(run: Record) -> tuple:
@@ -146,7 +147,7 @@ def differences(configs: Sequence[dict]) -> list[str]:
 def _names(records: Sequence[Record], scenarios: dict) -> list[tuple[str, str]]:
     """Return (label, variant) of each run: algorithm, and the fewest options that make it unique.
 
-    Only the label contains the scenario. scenarios: by path.
+    Only the label contains the scenario. scenarios: maps the path of a run to its scenario.
     """
     separating = _separating_options(records, scenarios)
     several = len(set(scenarios.values())) > 1
@@ -176,7 +177,10 @@ def _names(records: Sequence[Record], scenarios: dict) -> list[tuple[str, str]]:
 
 
 def _separating_options(records: Sequence[Record], scenarios: dict) -> list[str]:
-    """Return the options that separate runs of one algorithm (and scenario, for fault options)."""
+    """Return the options that are needed to distinguish runs of the same algorithm.
+
+    A fault option is needed only if it distinguishes runs that also have the same scenario.
+    """
     kept: list[str] = []
     names = differences([record.config for record in records])
     # Prefer options that affect what is run to those that affect how it is recorded or limited.
@@ -219,9 +223,9 @@ def _is_alone(run: Record) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Baseline:
-    """A central baseline next to other groups.
+    """A central baseline that is shown with other groups.
 
-    runs: those whose seeds the other groups have as well.
+    runs: the baseline runs whose seeds also occur in those groups.
     """
 
     label: str
@@ -244,7 +248,7 @@ def baselines_of(groups: Sequence[Group], everything: Sequence[Group]) -> list[B
 def _task(record: Record, *, one_node: bool = False) -> tuple:
     """Return the main score, and the options of data set, task and model.
 
-    one_node: without those that have no effect on a single node.
+    one_node: omit the options that have no effect on a single node.
     """
     ignored = ("task.goals", *(_WITHOUT_EFFECT_ON_ONE_NODE if one_node else ()))
     options = tuple(
@@ -262,8 +266,8 @@ def _task(record: Record, *, one_node: bool = False) -> tuple:
 class Task:
     """A data set, its partition, a main score and a model. Scores are compared only within a task.
 
-    name: unique among the tasks. groups: named by their differences within the task, in the order
-    of algorithms.toml.
+    - name: unique among the tasks
+    - groups: named by their differences within the task, in the order of algorithms.toml
     """
 
     name: str
@@ -339,9 +343,10 @@ def _data_and_model(record: Record) -> list[str]:
 def chosen(
     records: Sequence[Record], tasks: Iterable[str] = (), algorithms: Iterable[str] = ()
 ) -> list[Record]:
-    """Select runs of these algorithms, and of tasks whose name contains one of these texts.
+    """Select runs by task and algorithm; by default all. Raises AnalysisError if none matches.
 
-    By default all. Raises AnalysisError if none matches.
+    - tasks: the name of the task must contain one of these texts
+    - algorithms: the run must use one of these
     """
     texts, algorithms = list(tasks), list(algorithms)
     known = list(dict.fromkeys(record.algorithm for record in records))
@@ -353,7 +358,7 @@ def chosen(
     kept = [record for record in records if not algorithms or record.algorithm in algorithms]
     if not texts:
         return kept
-    # The names are those of a page without selection.
+    # Name the tasks from all runs, so that the names match those in an unfiltered report.
     named = split_tasks(records)
     wanted = [task for task in named if any(text.lower() in _searched(task) for text in texts)]
     if not wanted:
@@ -366,6 +371,6 @@ def chosen(
 
 
 def _searched(task: Task) -> str:
-    """Return the text in which `chosen` searches: the name, and the options data set and model."""
+    """Return the text that `chosen` searches: the names of the task, its data set and its model."""
     config = task.records[0].config
     return ", ".join([task.name, *(str(config.get(name, "")) for name in (_DATA, _MODEL))]).lower()

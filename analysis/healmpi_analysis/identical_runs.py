@@ -1,4 +1,4 @@
-"""Check whether two runs that must be identical are.
+"""Check that runs that must be identical really are.
 
 Runs with equal configuration, seed and versions must give the same bits, on any number of ranks and
 with any MPI. All tables are compared except names, times and facts about ranks.
@@ -30,8 +30,8 @@ DIGEST = "_sha256"
 """Suffix of the names in /provenance that contain a SHA-256 digest."""
 
 CAPABILITY = "cpu_capability"
-"""Column of /ranks with the instruction set that torch uses. Another one may change the last
-bits."""
+"""Column of /ranks with the instruction set that torch uses. A different instruction set may change
+the last bits of the results."""
 
 BLOCK_ROWS = 256
 
@@ -43,8 +43,10 @@ TEXT = np.dtype("S256")
 class Result:
     """The comparison of pairs of runs that must be identical.
 
-    identical: number of pairs that are. differing: a sentence about each other pair. only_a, only_b:
-    tables that only one side has, in order. damaged: a sentence about each damaged file of B.
+    - identical: number of identical pairs
+    - differing: a sentence about each other pair
+    - only_a, only_b: tables that only one side has, in order
+    - damaged: a sentence about each damaged file of B
     """
 
     identical: int = 0
@@ -55,10 +57,12 @@ class Result:
 
 
 def compare_pairs(pairs: Iterable[tuple[Record, Record]]) -> Result:
-    """Compare the tables that both merged files of a pair have; other versions may have more.
+    """Compare the merged files of each pair, table by table.
 
-    pairs: runs of A and B. Those that need not be identical are ignored. Raises AnalysisError if a
-    file of A is damaged.
+    Only the tables that both files have are compared, since versions may differ in their tables.
+    Raises AnalysisError if a file of A is damaged.
+
+    pairs: (run of A, run of B). Pairs that need not be identical are ignored.
     """
     result = Result()
     for a, b in pairs:
@@ -87,7 +91,7 @@ def compare_pairs(pairs: Iterable[tuple[Record, Record]]) -> Result:
 
 
 def must_be_identical(a: Record, b: Record) -> bool:
-    """Whether everything on which the bits depend is equal, as far as the files contain it."""
+    """Whether the runs agree in everything that determines the bits, as far as it was recorded."""
     if a.facts.config != b.facts.config or not (a.facts.complete and b.facts.complete):
         return False
     versions = [[record.facts.provenance.get(name) for name in VERSIONS] for record in (a, b)]
@@ -126,9 +130,9 @@ def _first_difference(left: h5py.File, right: h5py.File, names: Sequence[str]) -
 
 
 def _where(left: h5py.File, right: h5py.File, name: str) -> float | None:
-    """Return the cycle from which on a table differs, or None if it does not.
+    """Return the first cycle in which a table differs between the files, or None if it is equal.
 
-    Infinity: it has another shape, or no cycles.
+    Returns infinity if the type or shape differs, or if the differing table has no cycle axis.
     """
     one, other = left[name], right[name]
     by_kind = name.partition("/")[2] in BY_KIND

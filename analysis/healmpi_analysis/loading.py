@@ -35,7 +35,7 @@ def load(places: Places, *, quiet: bool = True, verify: bool = True) -> xarray.D
 
     Variables:
     - the columns of records.Record.series, [run, cycle], float64, with the attribute `unit`; nan if
-      a run does not have the cycle, or another main score
+      a run lacks the cycle or has a different main score
     - kind_messages, kind_bytes: sent, [run, cycle, kind]
     - phase_seconds: mean over ranks, [run, cycle, phase]
 
@@ -43,8 +43,10 @@ def load(places: Places, *, quiet: bool = True, verify: bool = True) -> xarray.D
     complete, and each option by its name, such as 'learner.optimizer'. Lists are JSON text. An
     option that a run does not have is None.
 
-    quiet: no progress bar. verify: check the digests of each file. Raises AnalysisError for the
-    first file that cannot be read.
+    - quiet: no progress bar
+    - verify: check the digests of each file
+
+    Raises AnalysisError for the first unreadable file.
     """
     records = records_of(places, quiet, verify)
     cycles = np.unique(np.concatenate([record.cycles for record in records]))
@@ -88,7 +90,7 @@ def _units_of_scores(records: Sequence[Record]) -> dict[str, str]:
 
 
 def frame(places: Places, *, quiet: bool = True, verify: bool = True) -> pd.DataFrame:
-    """Load the same data as one row per run and cycle, with the configuration as columns."""
+    """Load all runs as a frame with one row per run and cycle, and the configuration as columns."""
     records = records_of(places, quiet, verify)
     known = pd.DataFrame(_run_columns(records)).rename_axis("run").reset_index()
     series = [record.series.reset_index().assign(run=index) for index, record in enumerate(records)]
@@ -113,7 +115,10 @@ def runs(places: Places, *, quiet: bool = True, verify: bool = True) -> pd.DataF
 
 
 def _score_columns(record: Record, others: Collection[str]) -> dict[str, float]:
-    """Return the final score of a run, and when it reached its goals. others: other columns."""
+    """Return the final score of a run, and the cycles in which it reached its goals.
+
+    others: names of the other columns, which the column of the score must not clash with.
+    """
     return {column_of(record.score, others): metrics.final_score(record)} | {
         f"cycles_to_{goal}": metrics.cycles_to(record, float(goal)) for goal in record.facts.goals
     }

@@ -24,13 +24,13 @@ def final_score(record: Record) -> float:
 
 
 final_accuracy = final_score
-"""The name in earlier versions."""
+"""Alias, kept for compatibility."""
 
 
 def mean_final_score(records: Sequence[Record]) -> tuple[float, statistics.Bounds]:
     """Return the mean of the final scores over runs with the same main score, and its interval.
 
-    It is infinite and has no interval if a model diverged in one of the runs.
+    The mean is infinite and has no interval if a model diverged in one of the runs.
     """
     values = [final_score(record) for record in records if len(record.main)]
     if infinite := [value for value in values if np.isinf(value)]:
@@ -39,12 +39,12 @@ def mean_final_score(records: Sequence[Record]) -> tuple[float, statistics.Bound
     if records and records[0].score == ACCURACY:
         least, most = 0.0, 1.0
     elif records and not records[0].score.higher_is_better and min(values, default=0.0) >= 0:
-        least = 0.0  # an error
+        least = 0.0  # the score is an error, which cannot be negative
     return statistics.mean(values), statistics.of_mean(values, least, most)
 
 
 def own_score(record: Record) -> float:
-    """Main score on the own data of each node, see Record.own.
+    """Main score on each node's own data, see Record.own.
 
     Mean over live nodes in the last evaluated cycle.
     """
@@ -52,21 +52,20 @@ def own_score(record: Record) -> float:
 
 
 def score_before(record: Record, cycle: float) -> float:
-    """Main score in the last evaluated cycle before this one, mean over live nodes."""
+    """Main score in the last evaluated cycle before `cycle`, mean over live nodes."""
     earlier = record.main[record.main.index < cycle]
     return float(earlier.iloc[-1]) if len(earlier) else np.nan
 
 
 own_accuracy = own_score
-"""The name in earlier versions."""
+"""Alias, kept for compatibility."""
 
 
 def final_distance(source: Source) -> float:
-    """Final distance of the models: the root mean square over live nodes of the L2 distance between
-    a node's model and the mean model.
+    """Root mean square over live nodes of the L2 distance from a final model to the mean model.
 
-    It is nan if models were not saved. Of other cycles a results file contains only a checksum of
-    each model, which shows whether models are equal but not how far apart they are.
+    It is nan if models were not saved. For earlier cycles, a results file contains only a checksum
+    of each model, which shows whether models are equal but not how far apart they are.
     """
     models = source.models()
     if models is None or not len(source.cycles) or 0 in models.shape:
@@ -93,13 +92,13 @@ def final_distance(source: Source) -> float:
 
 
 def class_accuracy(record: Record) -> np.ndarray:
-    """[classes] in the last evaluated cycle; empty if classes were not evaluated separately."""
+    """Accuracy of each class in the last evaluated cycle; empty if it was not recorded."""
     known = record.class_accuracy[~np.isnan(record.class_accuracy).all(axis=1)]
     return known[-1] if len(known) else np.empty(0)
 
 
 def group_class_accuracy(records: Sequence[Record]) -> np.ndarray:
-    """[classes], mean over runs; empty unless all runs have the same number of classes."""
+    """Final accuracy of each class, mean over runs; empty if their numbers of classes differ."""
     found = [class_accuracy(record) for record in records]
     if not found or len({len(values) for values in found}) != 1 or not found[0].size:
         return np.empty(0)
@@ -107,19 +106,20 @@ def group_class_accuracy(records: Sequence[Record]) -> np.ndarray:
 
 
 def cycles_to(record: Record, target: float) -> float:
-    """First evaluated cycle in which the mean of the main score is at least as good as this."""
+    """First evaluated cycle in which the mean of the main score is at least as good as `target`."""
     reached = record.main.index[record.score.reached(record.main, target)]
     return float(reached[0]) if len(reached) else np.nan
 
 
 def goodput(record: Record, fault_free: Record) -> float:
-    """Fraction of its training that the fault-free run needs to be as good as this run finally is.
+    """Fraction of its training that the fault-free run needs to reach the final score of this run.
 
-    Training is measured in cycles: in each of them a fault-free run processes the same number of
-    samples. Between two evaluated cycles the score is interpolated. 0: not even as good as when the
-    fault-free run was first evaluated. 1: at least as good as at its end.
+    Training is measured in cycles, since a fault-free run processes the same number of samples in
+    each. The score is interpolated between evaluated cycles. The result is 1 if this run ends at
+    least as well as the fault-free run, and 0 if it ends no better than that run's first
+    evaluation.
 
-    fault_free: with the same seed and configuration otherwise.
+    fault_free: the run with the same seed and configuration, but without faults.
     """
     if not (len(record.main) and len(fault_free.main)):
         return np.nan
@@ -136,13 +136,13 @@ def goodput(record: Record, fault_free: Record) -> float:
 
 
 def seconds_to(record: Record, target: float) -> float:
-    """Seconds until the end of that cycle, without evaluation and recording."""
+    """Seconds to the end of the cycle that reaches `target`, without evaluation and recording."""
     cycle = cycles_to(record, target)
     return float(record.series["elapsed"][cycle]) if np.isfinite(cycle) else np.nan
 
 
 def bytes_to(record: Record, target: float) -> float:
-    """Bytes that all nodes sent from the first recorded cycle to the end of that cycle."""
+    """Bytes sent by all nodes up to and including the cycle that reaches `target`."""
     cycle = cycles_to(record, target)
     return float(sent_bytes(record)[cycle]) if np.isfinite(cycle) else np.nan
 
@@ -158,7 +158,7 @@ def seconds(record: Record) -> float:
 
 
 def wall_seconds(record: Record) -> float:
-    """Wall time with evaluation and recording, of the slowest rank if stored."""
+    """Wall time with evaluation and recording: that of the slowest rank, if the file has it."""
     stored = record.rank_table.get("wall_s", pd.Series(dtype=np.float64)).max()
     return float(stored if stored > 0 else record.series["wall_elapsed"].max())
 
@@ -180,7 +180,7 @@ def bytes_per_cycle(record: Record) -> float:
 
 
 def share_alone(record: Record) -> float:
-    """Fraction of live nodes that used nobody else's model in the last cycle.
+    """Fraction of live nodes that used no other node's model in the last cycle.
 
     1 if no node is alive.
     """
@@ -191,14 +191,14 @@ def share_alone(record: Record) -> float:
 
 
 def model_messages_per_cycle(record: Record) -> float:
-    """Mean over the cycles with learning, which start at 1."""
+    """Models sent per cycle, averaged over the learning cycles, which start at cycle 1."""
     return float(record.series.loc[1:, "model_messages"].mean())
 
 
 def load(record: Record, what: str) -> tuple[float, float]:
-    """Messages or bytes sent and accepted per cycle, (by a hub, by another live node).
+    """Return the traffic per cycle, sent plus accepted, of (one hub, one other live node).
 
-    nan if there is none.
+    A value is nan if there is no such node.
 
     what: 'messages' or 'bytes'.
     """
@@ -219,7 +219,7 @@ def phase_shares(record: Record) -> dict[str, float]:
 def goals_reached(records: Sequence[Record]) -> dict[str, float]:
     """Return the goals that at least one run reached, as text and number, the easiest first.
 
-    records: with the same main score.
+    records: runs with the same main score.
     """
     goals = {goal: float(goal) for record in records for goal in record.facts.goals}
     easiest_first = sorted(

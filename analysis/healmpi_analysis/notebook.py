@@ -4,8 +4,10 @@
     sentences(places)          which algorithms survive which faults, in words
     pictures(places, "cost")   figures that answer a question; `picture.figure` shows one
 
-task: select tasks whose name contains this text. algorithms: select these algorithms. Runs that are
-not VALID are left out, unless no run is VALID.
+Runs that are not VALID are left out, unless no run is VALID. All three functions accept:
+
+- task: select the tasks whose name contains this text
+- algorithms: select these algorithms
 """
 
 from __future__ import annotations
@@ -26,10 +28,11 @@ if TYPE_CHECKING:
 
 
 def matrix(places: Places, *, task: str = "", algorithms: Sequence[str] = ()) -> pd.DataFrame:
-    """Columns: task, the fields of verdicts.Cell, verdict.
+    """Return one row per task, algorithm and scenario.
 
-    The column with the final score has its name, such as `accuracy` or `perplexity`. Accuracies and
-    losses are fractions, not points. Raises AnalysisError.
+    The columns are task, the fields of verdicts.Cell, and verdict. The column with the final score
+    is named after the score, such as `accuracy` or `perplexity`. Accuracies and losses are
+    fractions, not points. Raises AnalysisError.
     """
     tasks = _tasks(places, task, algorithms)
     frames = [verdicts.as_frame(one.name, verdicts.matrix(one)) for one in tasks]

@@ -1,6 +1,6 @@
 """Build the HTML page of a report.
 
-The page needs no script, font or network: its Content-Security-Policy forbids to load anything from
+The page needs no script, font or network: its Content-Security-Policy forbids loading anything from
 elsewhere, so it looks the same offline. The most important figures are embedded; the others are
 files next to the page. Wide tables and figures scroll in their own frame.
 """
@@ -99,9 +99,9 @@ def escape(text: object) -> str:
 def picture(one: Picture, place: str, files: Mapping[str, bytes]) -> str:
     """Return a figure as HTML, with title, caption and links to its files.
 
-    place: path of the files relative to the page, without ending. files: their contents, of which
-    the smaller of PNG and SVG is embedded. If it is empty, the browser loads the PNG when the figure
-    is scrolled into view.
+    - place: path of the files relative to the page, without extension
+    - files: their contents by extension. The smaller of PNG and SVG is embedded. If `files` is
+      empty, the browser loads the PNG when the figure is scrolled into view
     """
     source, loading = f"{place}.png", " loading=lazy"
     if files:

@@ -1,8 +1,8 @@
 """Reduce a run to values per cycle and per rank, in one pass over the file; read many runs.
 
-There are two measures of time. *Seconds* are those of the phases train, messaging, wait and group
-on the slowest rank so far. *Wall seconds* also include evaluation and recording. Both start with
-the first recorded cycle and include warm-up cycles.
+There are two measures of time. *Seconds* count the phases train, messaging, wait and group, on the
+rank with the largest total so far. *Wall seconds* also include evaluation and recording. Both start
+with the first recorded cycle and include warm-up cycles.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ UNITS = {
     "models_seen": "node", "hub_set": "1",
 }
 # fmt: on
-"""Columns of Record.series that do not depend on the task and are loaded, with their units."""
+"""Units of the task-independent columns of Record.series that `loading.load` returns."""
 
 NOT_THE_ALGORITHM = ("harness", "evaluation")
 """Phases that belong to the benchmark, not to the algorithm."""
@@ -48,8 +48,8 @@ _OF_SIMULATED_TIME = ("work_s", "uplink_s", "age_s", "age_cycles")
 Item = TypeVar("Item")
 
 BYZANTINE, NOT_BYZANTINE, CHURN = "byzantine", "honest again", "churn"
-"""Kinds of faults, and the detail with which a Byzantine node recovers. Replaced nodes are not
-Byzantine."""
+"""BYZANTINE and CHURN are kinds of faults. NOT_BYZANTINE is the `detail` of the fault row that
+records the recovery of a Byzantine node. A node that is replaced by churn stops being Byzantine."""
 
 
 @dataclass(frozen=True)
@@ -62,12 +62,12 @@ class Record:
       there are none
     - accuracy_settled: the same mean without nodes that were replaced in this cycle
     - if the task has other scores, the main one takes the place of accuracy in these names, for
-      example `perplexity` and `perplexity_max`. `column` returns the names. The means of the other
-      scores have their names
+      example `perplexity` and `perplexity_max`. `column` returns the names. The mean of each other
+      score is in a column named after that score
     - own_accuracy: mean accuracy of the same nodes on their own data, see `own`; nan if not
       recorded
     - evaluated, live, hubs: number of nodes; hubs are live nodes that consider themselves hubs
-    - stale: number of live nodes that used nobody else's model in this cycle
+    - stale: number of live nodes that used no other node's model in this cycle
     - messages, model_messages, bytes: sent by all nodes in this cycle
     - hub_messages, other_messages, hub_bytes, other_bytes: sent and accepted by all hubs, and by
       all other live nodes
@@ -153,17 +153,17 @@ class Record:
 
     @property
     def own(self) -> pd.Series:
-        """The main score on the own data of each node, in the cycles in which it was recorded.
+        """The main score on each node's own data, in the cycles in which it was recorded.
 
-        That is the test set weighted by the labels of its training shard or, with the partition
-        'natural', the test samples of its owners.
+        A node's own data are the test set weighted by the labels of its training shard or, with the
+        partition 'natural', the test samples of its owners.
         """
         unknown = pd.Series(dtype=np.float64)
         return self.series.get(f"{OWN}{self.score.name}", unknown).dropna()
 
     @property
     def has_owners(self) -> bool:
-        """Whether nodes have the data of owners."""
+        """Whether the data are partitioned by owner (the partition 'natural')."""
         return self.config.get("data.partition") == "natural"
 
     @property
@@ -172,7 +172,7 @@ class Record:
         return self.series.get("accuracy", pd.Series(dtype=np.float64)).dropna()
 
     judged = accuracy
-    """The name in earlier versions."""
+    """Alias, kept for compatibility."""
 
 
 def column_of(score: StoredScore, others: Collection[str] = UNITS) -> str:
@@ -184,7 +184,7 @@ def column_of(score: StoredScore, others: Collection[str] = UNITS) -> str:
 
 
 def by(items: Iterable[Item], key: Callable[[Item], Any]) -> dict[Any, list[Item]]:
-    """Return the items by the value of a key, in their order."""
+    """Group items by a key, keeping their order."""
     found: dict[Any, list[Item]] = {}
     for item in items:
         found.setdefault(key(item), []).append(item)
@@ -194,7 +194,7 @@ def by(items: Iterable[Item], key: Callable[[Item], Any]) -> dict[Any, list[Item
 def options_of(record: Record, without: str | tuple[str, ...] = ()) -> tuple:
     """Return the options of a run in a form that can be compared.
 
-    without: beginnings of names that do not count.
+    without: prefixes of the option names to omit.
     """
     options = record.config.items()
     return tuple(sorted((name, repr(one)) for name, one in options if not name.startswith(without)))
@@ -297,7 +297,12 @@ def _scores(
     counted: np.ndarray,
     incarnation: np.ndarray,
 ) -> dict[str, np.ndarray]:
-    """scores: the main one first. counted: nodes that count. incarnation: before the first cycle."""
+    """Return the score columns for a block of cycles.
+
+    - scores: the scores of the task, the main one first
+    - counted: the live nodes that are not Byzantine
+    - incarnation: incarnation of each node before the first cycle of the block
+    """
     score, own = (
         block[name].astype(np.float64) if name in block else np.full(counted.shape, np.nan)
         for name in ("accuracy", "own_accuracy")
@@ -430,8 +435,10 @@ def _simulated(
 class Reading:
     """The result of reading several files.
 
-    records: each run once. refused: (path, reason) of unreadable files. copies: (path, path of the
-    run that is used instead). foreign: HDF5 files in the folders that are not healmpi results.
+    - records: each run once
+    - refused: (path, reason) of unreadable files
+    - copies: (path, path of the run that is used instead)
+    - foreign: HDF5 files in the folders that are not healmpi results
     """
 
     records: list[Record]
@@ -471,8 +478,8 @@ def read_all(places: Sequence[Path], *, quiet: bool = True) -> Reading:
 _ONCE_IN_ALL_FILES = {
     "topology.view_size", "topology.degree", "topology.servers", "elevator.hub_count", "rule.fanout", "rule.group_attempts",
 }  # fmt: skip
-"""Options that files up to schema 1.1 contain for all topologies and rules, later files only for
-those that use them."""
+"""Options that files up to schema 1.1 always contain. Later files contain them only if the topology
+or rule uses them."""
 
 
 def harmonized(records: Sequence[Record]) -> list[Record]:
@@ -523,8 +530,9 @@ def _completed(
 ) -> Record:
     """Add missing options.
 
-    defaults: of options. of_events: of the fields of an event in the fault plan. unused: options
-    that the topology and rule of the run do not have.
+    - defaults: default value of each option
+    - of_events: default value of each field of an event in the fault plan
+    - unused: options that the topology and rule of the run do not have
     """
     removed = unused if "topology.factory" not in record.config else ()
     config = {name: value for name, value in record.config.items() if name not in removed}
@@ -541,14 +549,14 @@ Made = TypeVar("Made")
 def without_damaged(reading: Reading, work: Callable[[Reading], Made]) -> Made:
     """Call `work` with the reading, and return its result.
 
-    `work` reads further tables from the files. If one is damaged, it is added to `refused` and
+    `work` reads further tables from the files. If a file is damaged, it is added to `refused` and
     `work` is called again without it. Raises AnalysisError if no run is left.
     """
     while True:
         try:
             return work(reading)
         except Damage as error:
-            # The error may name a part, whose run is its folder.
+            # The error may name a part file; the path of its run is then the enclosing folder.
             gone = {error.path, error.path.parent} & {record.path for record in reading.records}
             left = [record for record in reading.records if record.path not in gone]
             if not gone or not left:

@@ -4,14 +4,15 @@ An *episode* consists of the faults of one kind in neighbouring cycles. It is ob
 next episode begins.
 
 Accuracy, or the main score of another task, is compared with the fault-free run: the same seed and
-configuration, without faults. It has recovered when, after falling further, it is within 0.005 of
-the fault-free run in the same cycle. If it never fell further, it recovered after 0 cycles. Without
-a fault-free run, the last value before the fault is used, and figures and tables say so. That value
-says less: nodes whose server is dead continue to improve on IID data.
+configuration, without faults. It has recovered when the gap to the fault-free run in the same cycle
+has exceeded 0.005 and is then within 0.005 again. If the gap never exceeds 0.005, the recovery
+takes 0 cycles. Without a fault-free run, the reference is the last value before the fault, and
+figures and tables say so. This reference is less informative: on IID data, nodes keep improving
+even when their server is dead.
 
 Hubs have recovered when the intended number exists and the same nodes are hubs in the next cycle.
-Directly after a crash, the local views change in every cycle, and their number may be right by
-chance.
+Directly after a crash, the local views change in every cycle, and the number of hubs may be right
+by chance.
 """
 
 from __future__ import annotations
@@ -30,15 +31,15 @@ from healmpi_analysis.records import Record, options_of
 from healmpi_analysis.scenario import FAULT_FREE
 
 TOLERANCE = 0.005
-"""Change of accuracy that counts as lost; a smaller gap counts as recovered. It is multiplied by the
-scale of other scores."""
+"""Largest gap in accuracy that counts as recovered. For other scores, it is multiplied by their
+scale."""
 
 HIT_NOBODY = "none"
-"""Kind of those faults in the file that matched no node."""
+"""The `kind` that the file records for a fault that matched no node."""
 
 NEVER = np.inf
-"""Time until something that did not happen while it was observed. If it was not measured, the
-time is nan."""
+"""Time until an event that did not happen during the observation. A time that was not measured is
+nan instead."""
 
 FAULT_FREE_RUN, BEFORE = "the fault-free run", "the last value before"
 """What the score is compared with."""
@@ -47,17 +48,20 @@ _AT_START = "start"
 """Detail of a crash at the start of a cycle."""
 
 _JUST_AFTER, _INSIDE = 0.08, 0.5
-"""Where in a cycle faults are drawn: at its start, but clear of the last values of the previous
-cycle, or in the middle."""
+"""Positions within a cycle at which figures mark a fault: just after its start, clear of the values
+of the previous cycle, or in its middle."""
 
 
 @dataclass(frozen=True, slots=True)
 class Episode:
     """Faults of one kind in neighbouring cycles.
 
-    kind: of the faults. first, last: cycles. nodes: number of different nodes hit. hubs: number of
-    faults that hit a hub. begins, ends: position on an axis on which c is the end of cycle c; a
-    fault at the start of cycle 12 is just after 11.
+    - kind: the kind of fault
+    - first, last: its first and last cycle
+    - nodes: number of different nodes hit
+    - hubs: number of faults that hit a hub
+    - begins, ends: positions on an axis where the value c marks the end of cycle c; a fault at the
+      start of cycle 12 is just after 11
     """
 
     kind: str
@@ -95,7 +99,7 @@ class Recovery:
     final_gap: gap in the last evaluated cycle before the next episode or the end; negative: better.
     score_drop: by how much the worst score until recovery is worse than the last one before the
         episode; means over live nodes.
-    settled_drop: the same without nodes that were replaced in that cycle: they have not learnt yet.
+    settled_drop: score_drop without nodes that were just replaced and have not learnt yet.
     """
 
     episode: Episode
@@ -173,7 +177,7 @@ def _moment(fault: Any) -> float:
 
 
 def _end_of_window(record: Record, kind: str, first: int) -> int:
-    """Return the last cycle of the fault that begins in this cycle; at most that of the run."""
+    """Return the last cycle of the fault that begins in cycle `first`, capped at the run's end."""
     faults = record.facts.config.get("faults", {})
     lasts = [
         event.get("last_cycle", 0) or first
@@ -255,9 +259,9 @@ def _since(record: Record, episode: Episode, cycle: float) -> tuple[float, float
 
 
 def _hubs_back(record: Record, series: pd.DataFrame, episode: Episode) -> float:
-    """Return the first cycle with the intended number of hubs that remain hubs in the next cycle.
+    """Return the first cycle that has the intended number of hubs and the same hubs as the next.
 
-    nan if there are no two cycles to compare.
+    nan if there are fewer than two cycles to compare.
     """
     after = series[series.index >= episode.last]
     if record.facts.hub_count == 0 or len(after) < 2:
@@ -270,7 +274,8 @@ def _hubs_back(record: Record, series: pd.DataFrame, episode: Episode) -> float:
 def _back(below: pd.Series, episode: Episode, tolerance: float) -> tuple[float, float]:
     """Return the largest gap until recovery, and the cycle of recovery.
 
-    below: gap to the reference by cycle. tolerance: a smaller gap counts as recovered.
+    - below: gap to the reference by cycle
+    - tolerance: a smaller gap counts as recovered
     """
     if below.empty:
         return np.nan, np.nan

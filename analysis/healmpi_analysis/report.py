@@ -30,16 +30,19 @@ if TYPE_CHECKING:
     from healmpi_analysis.figures.picture import Picture
 
 PAGE, MANIFEST = "index.html", ".healmpi-report"
-"""MANIFEST lists the files of a report. The next report into the same folder replaces or removes
-only these."""
+"""MANIFEST lists the files of a report. The next report written to the same folder replaces or
+removes only these."""
 
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """What was made.
+    """Summary of a report that was written.
 
-    page: path of the page. runs: number of runs read. used: number of runs in the figures. refused:
-    (path, reason) of unreadable files. left_out: one sentence for each file that does not count.
+    - page: path of the page
+    - runs: number of runs read
+    - used: number of runs in the figures
+    - refused: (path, reason) of unreadable files
+    - left_out: one sentence for each file that does not count
     """
 
     page: Path
@@ -53,9 +56,11 @@ class Report:
 class Wanted:
     """What a report contains.
 
-    include_invalid: include runs that are not VALID. detailed: number of groups per task that get
-    figures of single nodes. figures: False makes only tables. questions: keys of QUESTIONS. tasks,
-    algorithms: see groups.chosen.
+    - include_invalid: include runs that are not VALID
+    - detailed: number of groups per task that get figures of single nodes
+    - figures: False makes only tables
+    - questions: keys of QUESTIONS
+    - tasks, algorithms: see groups.chosen
     """
 
     include_invalid: bool = False
@@ -86,7 +91,7 @@ def make_report(
 
 
 def _write(reading: Reading, folder: Folder, name: str, wanted: Wanted, quiet: bool) -> Report:
-    """Raises AnalysisError."""
+    """Write the report on the runs that were read. Raises AnalysisError."""
     recorded = [record for record in reading.records if len(record.series)]
     valid = [record for record in recorded if record.valid]
     used = recorded if wanted.include_invalid or not valid else valid

@@ -2,7 +2,8 @@
 
 The analysis opens and checks results files with the same code as healmpi. That folder is in the
 checkout, or is installed beside this package. The wheel of the analysis alone contains a copy as
-`results/`, which Python prefers to this file. A symbolic link would not survive a checkout on Windows.
+`results/`, which Python prefers to this file. A symbolic link would not survive a checkout on
+Windows.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Flatten configurations, and describe the faults of a run in a few words, its scenario.
+"""Flatten configurations, and describe the faults of a run in a few words (its *scenario*).
 
 Since schema 1.2, results files contain their scenario. For older files, the scenario is a list of
 the options of the fault section that are switched on. An unknown option therefore never looks like
@@ -18,7 +18,7 @@ MOST_ENTRIES = 3
 """A scenario lists up to this many entries of a fault plan one by one."""
 
 MOST_LETTERS = 60
-"""Longest text of an option in a scenario."""
+"""Maximum length of an option in the label of a scenario."""
 
 _ENTRY = re.compile(
     r"(?P<whom>node \d+|(?P<count>\d+) nodes|.*?) ?(?P<kind>[a-z_]+) (?P<at>at )?(?P<first>\d+)(?:-(?P<last>\d+|end))?"
@@ -28,10 +28,10 @@ _ENTRY = re.compile(
 spared'."""
 
 _OFF = ("", "none", "start", "random")
-"""Texts in the fault section that switch nothing on."""
+"""Values of fault options that do not switch a fault on."""
 
 _DETAIL_OF = {"newcomer": "churn"}
-"""First words of options that belong to another fault and have no effect without it."""
+"""First word of an option's name -> the fault without which the option has no effect."""
 
 
 def flatten(config: dict, prefix: str = "") -> dict:
@@ -60,7 +60,10 @@ def scenario_of(faults: dict) -> str:
 
 
 def _active(faults: dict) -> list[str]:
-    """Return the parts of that list. A cycle belongs to the options that start with the same word."""
+    """Return 'name=value' for each fault option that is switched on.
+
+    An option such as `crash_cycle` is included if an option with the same first word is on.
+    """
     words = {name: name.partition("_")[0] for name in faults}
     cycles = [name for name in faults if name.endswith("cycle")]
     on = [name for name, value in faults.items() if _is_on(value) and name not in cycles]
@@ -137,7 +140,7 @@ def _is_on(value: object) -> bool:
 
 
 def _shown(value: object) -> str:
-    """Format a value; of the events of a plan, only the fields that are switched on."""
+    """Format a value. For the events of a plan, show only the fields that are switched on."""
     if isinstance(value, list) and any(isinstance(one, dict) for one in value):
         on = [{name: one for name, one in event.items() if _is_on(one)} for event in value]
         events = (" ".join(f"{name}={_shown(one)}" for name, one in event.items()) for event in on)

@@ -40,7 +40,7 @@ MOST_SENTENCES, MOST_VALUES, MOST_ROWS = 6, 6, 40
 """Longer lists are folded or cut."""
 
 _STEPS = (0.01, 0.03, 0.1, 0.3)
-"""Limits of the loss from which on a cell of the matrix gets a darker colour."""
+"""Thresholds of the loss; above each one, a cell of the matrix gets a darker colour."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +62,7 @@ def header(
     reading: Reading,
     used: Sequence[Record],
 ) -> str:
-    """used: the runs in figures and tables."""
+    """Return the header of the page. used: the runs in figures and tables."""
     headings = {key: text for key, text in QUESTIONS.items() if key in questions} | {"runs": RUNS}
     links = "".join(f'<a href="#{target}">{escape(text)}</a>' for target, text in headings.items())
     return (
@@ -113,7 +113,10 @@ def _any_used(records: Sequence[Record], used: Sequence[Record]) -> bool:
 
 
 def most_important_first(found: Iterable[verdicts.Sentence]) -> list[verdicts.Sentence]:
-    """Sort deaths of all hubs first, among them those that some algorithm does not survive."""
+    """Sort sentences so that those about the death of all hubs come first.
+
+    Within both parts, faults that some algorithm does not survive come first.
+    """
     return sorted(found, key=lambda one: (not one.deadly, not one.parting))
 
 
@@ -135,7 +138,7 @@ def survival(results: Sequence[Result], found: Sequence[verdicts.Sentence]) -> s
 
 
 def _answers(found: Sequence[verdicts.Sentence], several_tasks: bool, score: str) -> str:
-    """score: the name of what was measured."""
+    """Return the sentences as HTML. score: name of the main score."""
     if not found:
         return (
             '<p class="answer">There is no verdict on faults: no run had faults, or no '
@@ -170,7 +173,7 @@ def _folded(texts: Sequence[str]) -> str:
 
 
 def _majority(task: Task) -> str:
-    """Return the accuracy of a trivial classifier as HTML. Files of older versions lack it."""
+    """Return the accuracy of a trivial classifier as HTML. Older files do not record it."""
     if task.score != ACCURACY:
         return ""
     found = [run.facts.provenance.get("majority_accuracy") for run in task.records]
@@ -383,7 +386,8 @@ def runs(
 ) -> str:
     """Return verdicts, options and provenance.
 
-    table: one row per run. invalid: whether runs that are not VALID are used because no run is.
+    - table: one row per run
+    - invalid: whether runs that are not VALID are used because there is no VALID run
     """
     about = page.fold(f"All {len(reading.records)} runs", page.table(table))
     return (

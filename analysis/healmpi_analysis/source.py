@@ -40,7 +40,7 @@ from healmpi_analysis.results.schema import (
 from healmpi_analysis.results.scores import ACCURACY, StoredScore, all_goals, scores_of
 
 BLOCK_BYTES = 32 * 1024 * 1024
-"""Amount of a file that is in memory at the same time."""
+"""Approximate number of bytes of a file that are held in memory at a time."""
 
 RANK_FACTS = (
     "state", "first_node", "node_count", "cycles", "host", "wall_s", "startup_s", "tail_s", "cpu_capability", "cores", "threads", "binding",
@@ -53,7 +53,7 @@ TABLES = tuple(one.name for one in CYCLE_COLUMNS)
 """Tables of /cycles with a column per node."""
 
 BY_KIND = tuple(one.name for one in CYCLE_COLUMNS if one.dims[-1] == "kind")
-"""Those whose last axis is the kind of message."""
+"""Tables of /cycles whose last axis is the kind of message."""
 
 _verifying = contextvars.ContextVar("verifying", default=True)
 
@@ -131,7 +131,7 @@ class Facts:
 
     @property
     def goals(self) -> tuple[str, ...]:
-        """Values of the main score for which it is reported when they were reached."""
+        """Target values of the main score. Reports show when each was reached."""
         return all_goals(self.scores[0], self.config.get("task", {}).get("goals", ()))
 
 
@@ -154,7 +154,7 @@ class Source(Protocol):
         """Close all files. May be called twice."""
 
     def check_passed(self) -> None:
-        """Check the digests of everything that was read, once it was read completely.
+        """Check the digests of the tables in `passing` (see open_source) after reading them.
 
         Raises Damage.
         """
@@ -192,7 +192,7 @@ class Source(Protocol):
     def view_cycles(self) -> np.ndarray:
         """Return the cycles whose views were recorded, int [V].
 
-        A single one for static topologies.
+        A static topology has only one.
         """
 
     def views(self, index: int) -> np.ndarray:
@@ -202,7 +202,7 @@ class Source(Protocol):
         """Return the faults in order of time: cycle, tick, node (-1: none), kind, detail."""
 
     def rank_table(self) -> pd.DataFrame:
-        """Return one row per rank with those of RANK_FACTS that were recorded; state as text."""
+        """Return one row per rank with the recorded columns of RANK_FACTS; `state` is text."""
 
     def models(self) -> h5py.Dataset | None:
         """Return the final models, float32 [nodes, parameters], not yet read.
@@ -253,10 +253,10 @@ def open_merged(path: Path, later: Collection[str] = ()) -> h5py.File:
 
 
 def _config_facts(config: h5py.AttributeManager, stored_hash: str) -> dict[str, Any]:
-    """Return those of Facts that are in the group /config.
+    """Return the fields of Facts that come from the group /config.
 
-    config_hash is the one that `healmpi run --dry-run` prints. Older files have only that of all
-    options.
+    config_hash is the hash that `healmpi run --dry-run` prints. Older files have only the hash of
+    all options, which is used instead.
     """
     changed = config.get("changed")
     hashed = changed and hashlib.sha256(changed.encode()).hexdigest()[:16]
@@ -297,11 +297,11 @@ _BYTES_OF_CYCLE = 1024
 """Approximate memory per cycle, including what is needed to build a record."""
 
 _HALF = 2
-"""Divisor: reading may use this part of the available memory."""
+"""Reading may use the available memory divided by this number."""
 
 
 def fits_memory(size: int, what: str) -> None:
-    """Raise ValueError if so many bytes do not fit into memory."""
+    """Raise ValueError if `size` bytes do not fit into memory."""
     if size > 1024 * 1024 and size > _available() // _HALF:
         raise ValueError(f"{what} needs {size} bytes of memory, more than is available")
 
@@ -327,7 +327,7 @@ class FileSource(Source):
     """A merged results file."""
 
     def __init__(self, path: Path, passing: Collection[str] = ()):
-        """Raises AnalysisError if the file does not exist, is damaged, or of another kind.
+        """Raises AnalysisError if the file does not exist, is damaged, or has another format.
 
         passing: see open_source.
         """
@@ -582,7 +582,7 @@ class PartsSource(Source):
             return block
 
     def faults(self) -> pd.DataFrame:
-        """Return the faults of the cycles that all parts have, or all faults if there is none."""
+        """Return the faults of the cycles common to all parts; all faults if no cycle is common."""
         frames = []
         for part in self._run.parts:
             with damage_of(part.path, "faults"):
@@ -615,9 +615,10 @@ _SUFFIXES = (".h5", ".hdf5", ".hdf")
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """paths: of runs, sorted by name.
+    """The result of a search for runs.
 
-    foreign: HDF5 files in the folders that are not healmpi results.
+    - paths: paths of the runs, sorted by name
+    - foreign: HDF5 files in the folders that are not healmpi results
     """
 
     paths: list[Path]
@@ -648,7 +649,7 @@ def find(places: Sequence[Path]) -> Found:
 
 
 def _existing(place: Path) -> Path:
-    """Return the place, or the parts of the run that would have become that file."""
+    """Return `place` or, if it does not exist, the folder of parts PLACE.parts."""
     folder = place.parent / f"{place.name}.parts"
     if not place.exists() and folder.is_dir():
         place = folder
@@ -675,7 +676,7 @@ def _is_foreign(path: Path) -> bool:
 
 
 def _inside(folder: Path) -> list[Path]:
-    """Return possible runs: files that look like HDF5, and folders of parts without their file."""
+    """Return possible runs: files that look like HDF5, and folders of unmerged parts."""
     return sorted(
         path
         for path in _walk(folder, set())
@@ -686,7 +687,7 @@ def _inside(folder: Path) -> list[Path]:
 def _walk(folder: Path, seen: set[str]) -> Iterator[Path]:
     """Yield files and folders of parts to any depth.
 
-    seen: real paths, so that circular links end.
+    seen: real paths of the folders visited so far, to stop at circular links.
     """
     real = os.path.realpath(folder)
     if real in seen:

@@ -4,14 +4,14 @@
     difference(values)             of paired samples: interval and p-value from one test
     between, ratio(ones, others)   of two samples that are not paired
 
-The interval of a mean is Student's t. It is accurate for symmetric distributions from 2 values on,
-and a little too narrow for skewed ones (numbers in docs/analysis.md). The interval of a median uses
-order statistics; it assumes no distribution but needs 6 values. Rates are averaged by the harmonic
-mean, which is the total work divided by the total time for runs of equal work.
+The interval of a mean is Student's t. It is accurate for symmetric distributions, even with 2
+values, and a little too narrow for skewed ones (numbers in docs/analysis.md). The interval of a
+median uses order statistics; it assumes no distribution but needs 6 values. Rates are averaged by
+the harmonic mean, which is the total work divided by the total time for runs of equal work.
 
 The distributions are those of scipy.special, which is imported when it is first used. The functions
-of scipy.stats give the same numbers, but their import takes four times as long, and they do not test
-against a smallest difference.
+of scipy.stats give the same numbers, but their import takes four times as long, and they cannot
+test against a minimum difference.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ FEWEST_FOR_MEDIAN = 6
 """With five values, all lie on the same side of the median in 1 of 16 cases, too often for 95 %."""
 
 FEWEST_SEEDS = 3
-"""Seeds that are needed for a verdict."""
+"""Number of seeds that a verdict needs."""
 
 _ROUNDING = 1e-12
 """Values whose range is smaller than this, relative to their size, are equal except for
@@ -53,7 +53,8 @@ class Bounds(NamedTuple):
 class Difference(NamedTuple):
     """Mean of n differences, with its interval.
 
-    p: two-sided p-value. least_seen: the smallest mean that would be significant.
+    - p: two-sided p-value
+    - least_seen: the smallest mean that would be significant
     """
 
     n: int
@@ -86,7 +87,7 @@ def spread(values: Sequence[float]) -> float:
 
 
 def percentile(values: Sequence[float], share: float) -> float:
-    """share: 0 to 100. Returns nan for fewer than two values."""
+    """Return a percentile (share: 0 to 100); nan for fewer than two values."""
     array = finite(values)
     return float(np.percentile(array, share)) if array.size > 1 else np.nan
 
@@ -133,7 +134,8 @@ def of_median(values: Sequence[float]) -> Bounds:
 def of_harmonic_mean(rates: Sequence[float]) -> Bounds:
     """Return the interval of the harmonic mean of positive rates.
 
-    It is computed from the mean time. Since that is positive, its error is taken as a factor.
+    It is computed from the mean time, the inverse of the rate. Since times are positive, the error
+    is applied as a factor.
     """
     array = finite(rates)
     if array.size < 2 or _all_equal(array) or not (array > 0).all():
@@ -170,9 +172,12 @@ def _reach(error: float, freedom: float) -> float:
 def difference(values: Sequence[float], nothing: float = 0.0) -> Difference:
     """Test whether the mean of paired differences is zero.
 
-    values: one difference per pair. nothing: largest difference that counts as zero, for example
-    because it disappears when rounded. The difference is significant if the whole interval lies
-    beyond it on one side, which is equivalent to p < 0.05.
+    - values: one difference per pair
+    - nothing: largest difference that counts as zero, for example because it disappears when
+      rounded
+
+    The mean is significant if its whole interval lies above `nothing` or below `-nothing`, which is
+    equivalent to p < 0.05.
     """
     array = finite(values)
     if array.size < 2:

@@ -1,7 +1,7 @@
 """The tables of a report.
 
 A dash stands for a number that was not measured, or for the interval of a single run. *Never* means
-that something was observed and happened in no run.
+that an event could have been observed but happened in no run.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from healmpi_analysis.results.scores import ACCURACY, StoredScore
 from healmpi_analysis.timing import scaling
 
 MOST_CLASSES = 12
-"""Number of classes with a column of their own, except in the CSV."""
+"""Maximum number of classes that get a column in the displayed table. The CSV has all."""
 
 
 def all_tables(groups: Sequence[Group], consensus: dict | None = None) -> list[Table]:
@@ -81,14 +81,14 @@ def _text(header: str, key: str) -> Column:
 
 
 _ENDS = ("low", "high", "bounds")
-"""Endings of the columns with the bounds of a value."""
+"""Suffixes of the names of the columns that contain the bounds of a value."""
 
 Digits = int | dict[str, int]
-"""Number of decimals; for scores, whose size can be anything, by the name of the group."""
+"""Number of decimals. Scores can have any magnitude, so they use a dict by group label."""
 
 
 def _digits(groups: Sequence[Group], digits: int) -> dict[str, int]:
-    """Return the decimals for the scores of each group. digits: those of accuracy."""
+    """Return the decimals for the scores of each group. digits: decimals for an accuracy."""
     score = score_of(groups)
     ends = {group.label: metrics.mean_final_score(group.runs)[0] for group in groups}
     return {label: decimals(score.scale(end), digits) for label, end in ends.items()}
@@ -102,7 +102,7 @@ def _number(
     bounds: bool = False,
     show: Callable[[float, int], str] = number,
 ) -> Column:
-    """bounds: with the interval or range."""
+    """Return a column of numbers. bounds: also show the interval or range."""
 
     def shown(row: dict) -> str:
         places = digits if isinstance(digits, int) else digits[row["group"]]
@@ -160,7 +160,7 @@ def _median(name: str, values: Sequence[float]) -> dict:
 
 
 def _time_until(name: str, values: Sequence[float]) -> dict:
-    """Return the median over the runs in which it happened, or NEVER if it happened in none."""
+    """Return the median time over the runs in which the event happened; NEVER if there are none."""
     if len(statistics.finite(values)) or NEVER not in values:
         return _median(name, values)
     return _with_bounds(name, NEVER, statistics.of_median([]))
@@ -170,7 +170,7 @@ def _time_until(name: str, values: Sequence[float]) -> dict:
 
 
 def score_table(groups: Sequence[Group]) -> Table:
-    """groups: with the same main score."""
+    """Return the table of final scores. The groups must have the same main score."""
     score, rows = score_of(groups), []
     for group in groups:
         runs = group.one_of_each_seed
@@ -247,7 +247,10 @@ def class_table(groups: Sequence[Group]) -> Table:
 
 
 def target_table(timed: Sequence[Group]) -> Table:
-    """timed: with the same main score."""
+    """Return the table of cycles, seconds and bytes to each goal.
+
+    timed: groups split by ranks, all with the same main score.
+    """
     score, rows = score_of(timed), []
     goals = metrics.goals_reached([run for group in timed for run in group.runs])
     measures = (metrics.cycles_to, metrics.seconds_to, metrics.bytes_to)
@@ -279,7 +282,7 @@ def target_table(timed: Sequence[Group]) -> Table:
 
 
 def recovery_table(timed: Sequence[Group]) -> Table:
-    """timed: with the same main score."""
+    """Return the table of recoveries. timed: groups split by ranks, all with one main score."""
     score = score_of(timed)
     rows = [
         {
@@ -330,7 +333,7 @@ def recovery_table(timed: Sequence[Group]) -> Table:
 
 
 def _column_of(score: StoredScore) -> str:
-    """Return how the names of the columns about a score begin in the table of recoveries."""
+    """Return the prefix of the score's columns in the table of recoveries."""
     return column_of(score, ("hub", "hubs"))
 
 

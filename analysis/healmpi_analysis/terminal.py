@@ -61,8 +61,9 @@ _interrupted = False
 def prepare() -> None:
     """Make stdout and stderr tolerant, and remember interrupts.
 
-    Closed descriptors are opened first; otherwise a results file would get the number of stdout.
-    Python drops the exception of an interrupt in callbacks from C.
+    Closed descriptors are opened first; otherwise a results file could get the descriptor of
+    stdout. Interrupts are remembered because Python drops a KeyboardInterrupt that is raised in a
+    callback from C.
     """
     for number in (0, 1, 2):
         try:

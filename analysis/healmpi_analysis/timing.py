@@ -16,15 +16,16 @@ from healmpi_analysis.groups import Group, by_ranks
 from healmpi_analysis.records import Record
 
 _BY_SIZE = ("run.nodes", "view_size", "hub_count", "degree")
-"""Options, or ends of their names, that may change with the number of nodes."""
+"""Names or name suffixes of the options that may change with the number of nodes."""
 
 
 @dataclass(frozen=True, slots=True)
 class Point:
-    """One number of ranks in a series.
+    """The result for one number of ranks in a scaling series.
 
-    seconds: median per cycle over n runs, with its bounds low and high. base_ranks, base_seconds:
-    the fewest ranks of the series, and their time. efficiency: 1 is ideal.
+    - seconds: median per cycle over n runs, with its bounds low and high
+    - base_ranks, base_seconds: the fewest ranks of the series, and their time
+    - efficiency: 1 is ideal
     """
 
     series: str
@@ -42,9 +43,10 @@ class Point:
 
 
 def scaling(timed: Sequence[Group], kind: str) -> list[Point]:
-    """Compare numbers of ranks: of one configuration, or with equal numbers of nodes per rank.
+    """Return the points of all strong or weak scaling series.
 
-    timed: groups split by ranks. kind: 'strong' or 'weak'.
+    - timed: groups split by ranks
+    - kind: 'strong' or 'weak'
     """
     strong = kind == "strong"
     by_size = () if strong else _BY_SIZE
@@ -68,7 +70,7 @@ def scaling(timed: Sequence[Group], kind: str) -> list[Point]:
 def _of_series(groups: list[Group], strong: bool) -> Iterator[Point]:
     """groups: sorted by ranks."""
     first, base = groups[0].runs[0], groups[0].ranks[0]
-    # Groups that were split by ranks have the number at the end of their names. A series has none.
+    # Remove the number of ranks that `by_ranks` appended to the label.
     name = groups[0].label.removesuffix(f", {base} ranks").removesuffix(", 1 rank")
     if not strong:
         nodes = f"{first.facts.nodes / base:g} nodes per rank"
@@ -91,11 +93,11 @@ UNEVEN = 1.5
 fastest, the machine was busy."""
 
 WAITING = 0.3
-"""Share of time that ranks wait for each other, from which on it is reported."""
+"""A warning is given if ranks wait for each other for more than this fraction of the time."""
 
 
 def warnings(groups: Sequence[Group]) -> list[str]:
-    """Return one sentence per sign; an empty list if there is none."""
+    """Return one sentence for each sign that the measured times are unreliable."""
     runs = [run for group in groups for run in group.runs]
     found = [_oversubscribed(runs), _busy(groups), _waiting(runs), _few(groups)]
     return [sentence for sentence in found if sentence]

@@ -1,7 +1,7 @@
-"""The recorded overlay at the end of a cycle, its in-degree, clustering, path length and diameter.
+"""The recorded overlay of a cycle, and its in-degree, clustering, path length and diameter.
 
-Only cycles whose views were recorded have one (`results.views_every`). A topology that never
-changes is recorded once.
+The overlay is known only for cycles whose views were recorded (`results.views_every`). A topology
+that never changes is recorded once.
 
 Edges go from a node to the entries of its view. Distances and clustering use the undirected graph.
 A node's own id in its view counts for the in-degree, but is not an edge. Views of dead nodes, and
@@ -25,17 +25,18 @@ PIECE_BYTES = 32 * 1024 * 1024
 """Memory for one step of the searches."""
 
 ALL_CLUSTERED = 2048
-"""Largest graph in which all nodes are used for the clustering. In larger ones, 1024 evenly spaced
-nodes are."""
+"""Up to this number of nodes, the clustering coefficient uses all nodes. Larger graphs use 1024
+evenly spaced nodes."""
 
 
 @dataclass(frozen=True, slots=True)
 class Overlay:
     """The live part of an overlay.
 
-    live: int [n], ids of live nodes, ascending. edges: int [edges, 2], from a node to an entry of
-    its view, as indices into live, without own ids. in_degree: int [n], number of live views that
-    contain the node, its own included.
+    - live: int [n], ids of live nodes, ascending
+    - edges: int [edges, 2], from a node to an entry of its view, as indices into live, without
+      self-loops
+    - in_degree: int [n], number of live views that contain the node, its own included
     """
 
     live: np.ndarray
@@ -47,9 +48,13 @@ class Overlay:
 class Measures:
     """Measures of an overlay.
 
-    in_degree_max: largest in-degree. clustering: mean local clustering coefficient. path: mean
-    number of hops between two nodes. diameter: largest number of hops. The last two are infinite if
-    the graph is not connected, and nan with fewer than two live nodes.
+    - in_degree_max: largest in-degree
+    - clustering: mean local clustering coefficient
+    - path: mean number of hops between two nodes
+    - diameter: largest number of hops
+
+    path and diameter are infinite if the graph is not connected. All measures are nan with fewer
+    than two live nodes.
     """
 
     in_degree_max: float
@@ -59,7 +64,11 @@ class Measures:
 
 
 def overlay(views: np.ndarray, alive: np.ndarray) -> Overlay:
-    """Build an overlay from views, int [nodes, slots], -1: empty, and alive, bool [nodes]."""
+    """Build the overlay of the live nodes.
+
+    - views: int [nodes, slots]; -1 is an empty slot
+    - alive: bool [nodes]
+    """
     live = np.flatnonzero(alive)
     place = np.full(len(alive) + 1, -1)  # the last entry is for empty slots, -1
     place[live] = np.arange(len(live))
@@ -82,7 +91,7 @@ class Moment:
 
     @property
     def edges(self) -> np.ndarray:
-        """The ids of each live node and the entries of its view: int [edges, 2]."""
+        """The edges as pairs of node ids (live node, entry of its view): int [edges, 2]."""
         return self.graph.live[self.graph.edges]
 
 
@@ -175,7 +184,7 @@ def _clustering(edges: np.ndarray, count: int) -> float:
         (np.ones(len(edges)), (edges[:, 0], edges[:, 1])), (count, count)
     )
     found = []
-    # In pieces, because neighbours of hubs reach nearly all nodes in two steps.
+    # Work in pieces to limit memory: neighbours of hubs reach nearly all nodes in two steps.
     for piece in np.array_split(nodes, 1 + 16 * len(nodes) * count // PIECE_BYTES):
         mine = links[piece]
         triangles, degree = (mine @ links).multiply(mine).sum(axis=1), mine.sum(axis=1)

@@ -2,17 +2,17 @@
 
     task -> matrix(task) -> one Cell per algorithm and scenario -> sentences(task, cells)
 
-The loss of a run is by how much its final score is worse than that of the fault-free run with the
-same seed and configuration. The score is accuracy or the main score of the task. All statements
-about losses (interval, p-value, star, words) come from one test, `losses_of`. A point is 0.01 of the
-accuracy. For other scores it is 0.01 times StoredScore.scale of the fault-free runs. The first verdict
-that applies counts:
+The *loss* of a run is the amount by which its final score is worse than that of the fault-free run
+with the same seed and configuration. A loss is *seen* if it is statistically significant. The score
+is accuracy or the main score of the task. All statements about losses (interval, p-value, star,
+words) come from one test, `losses_of`. A point is 0.01 of the accuracy. For other scores it is 0.01
+times StoredScore.scale of the fault-free runs. The first verdict that applies counts:
 
     not hit      the fault matched no node, for example the death of all hubs where there are none
     too few runs fewer than FEWEST_SEEDS seeds were run with and without the fault
-    fails        models diverged, and did not without the fault
+    fails        models diverged with the fault, but not without it
     little       the fault-free runs reach less than LITTLE of the best algorithm's score, or have
-                 an error that is larger by this factor
+                 an error of more than the best algorithm's error divided by LITTLE
     unharmed     the 95 % interval of the mean loss ends below one point
     survives     the score became worse by at most SWING since the fault, for the whole interval,
                  and a loss is seen
@@ -45,12 +45,12 @@ from healmpi_analysis.statistics import FEWEST_SEEDS
 
 POINT = 0.01
 SWING = 0.05
-"""Largest drop below the accuracy before the fault that counts as surviving. Like POINT and NOTHING,
-it is multiplied by the scale of other scores.
+"""Largest drop below the accuracy before the fault that counts as surviving. For other scores, it
+is multiplied by their scale, as are POINT and NOTHING.
 
-This is a choice, made on suite S: on its skewed digits HEAL's accuracy changes by up to 0.067 from
-one cycle to the next without any fault, that of other algorithms by at most 0.03. HEAL's verdict
-there is `open` with 0.03, and `survives` from 0.04 on.
+The value was chosen on suite S. On its skewed digits and without any fault, HEAL's accuracy changes
+by up to 0.067 from one cycle to the next, and that of other algorithms by at most 0.03. HEAL's
+verdict there is `open` with a SWING of 0.03, and `survives` with 0.04 or more.
 """
 
 NOTHING = 0.0005
@@ -76,19 +76,21 @@ class Cell:
     pairs: number of seeds that were run with and without the fault.
     loss, loss_low, loss_high: mean loss over the pairs, and its interval. Negative: the runs with
         the fault ended better.
-    gain, gain_low, gain_high: by how much the final score is better than before the first fault.
+    gain, gain_low, gain_high: improvement of the score from before the first fault to the end.
     p: p-value of the loss.
     least_seen: the smallest mean loss that would be detected.
     goodput: mean over the pairs, see metrics.goodput.
     back: median number of cycles until the score stays within a point of the fault-free run; NEVER
         if it does not.
-    came_back, watched: in how many of how many runs that happened.
+    came_back: number of runs whose score came back.
+    watched: number of runs in which that could be observed.
     hubs_died: whether crashes hit all hubs or servers at the same time.
     not_hit: whether the fault matched no node.
     learnt: score of the fault-free runs, relative to the best algorithm.
     central: whether this is one node with all data.
     bytes, models: sent by all nodes in the whole run, mean over seeds.
-    score: the main score of the task. scale: that of the fault-free runs.
+    score: the main score of the task.
+    scale: StoredScore.scale of the fault-free runs.
     diverged: number of pairs in which models diverged only with the fault.
     """
 
@@ -152,8 +154,11 @@ class Cell:
 class Sentence:
     """What is reported about one scenario of a task.
 
-    subject: the faults. verdict, text: about the first algorithm. others: about the other
-    algorithms. deadly: whether all hubs died. parting: whether some algorithm does not survive.
+    - subject: description of the faults
+    - verdict, text: about the first algorithm
+    - others: about the other algorithms
+    - deadly: whether all hubs died
+    - parting: whether some algorithm does not survive
     """
 
     task: str
@@ -188,7 +193,7 @@ def matrix(task: Task) -> list[Cell]:
 def _learnt(cell: Cell, best: float) -> float:
     """Return the score of the fault-free runs relative to the best one.
 
-    1: unknown, because scores of this kind can be negative.
+    Returns 1 if the ratio is meaningless because the scores are negative.
     """
     if cell.score.higher_is_better:
         return (cell.final + cell.loss) / best if best > 0 or np.isnan(best) else float(best < 0)
@@ -199,7 +204,8 @@ def _learnt(cell: Cell, best: float) -> float:
 def losses_of(pairs: Sequence[tuple[Record, Record]], scale: float = 1.0) -> statistics.Difference:
     """Test whether the final score of runs with faults is worse, and by how much.
 
-    pairs: (run with faults, fault-free run with the same seed). scale: of the score.
+    - pairs: (run with faults, fault-free run with the same seed)
+    - scale: see StoredScore.scale
     """
     return statistics.difference(_losses(pairs), NOTHING * scale)
 
@@ -264,10 +270,11 @@ def _cell(group: Group, fault_free: dict) -> Cell:
 
 
 def cycles_until_back(run: Record, fault_free: Record) -> float:
-    """Count the cycles from the last fault until the score is back, within a point, and stays there.
+    """Count the cycles from the last fault until the score stays within a point of its reference.
 
-    It is compared with the fault-free run. Returns 0 if it never was further off, NEVER if it
-    still is at the end, and nan if there was no fault or no evaluated cycle after the last one.
+    The reference is the fault-free run. Returns 0 if the score was never more than a point worse,
+    NEVER if it still is at the end, and nan if there was no fault or no evaluated cycle after the
+    last fault.
     """
     found = episodes(run)
     below = run.score.worsening(fault_free.main, run.main).dropna()
@@ -374,13 +381,13 @@ def points(cell: Cell, value: float) -> str:
 
 
 def signed(cell: Cell, better: float) -> str:
-    """Format the change of a score, with a sign. better: by how much it became better."""
+    """Format the change of a score, with a sign. better: the improvement; negative if worse."""
     text = plain(cell, better if cell.score.higher_is_better else -better)
     return text.replace("-", "−") if text.startswith("-") or not text.strip("0.") else f"+{text}"
 
 
 def span_of(cell: Cell, low: float, high: float) -> tuple[str, str]:
-    """Format the bounds of such a change, the lower one first."""
+    """Format the bounds of an improvement as `signed` does, the lower one first."""
     bounds = signed(cell, low), signed(cell, high)
     return bounds if cell.score.higher_is_better else (bounds[1], bounds[0])
 
@@ -402,8 +409,8 @@ _WORDS = {
     FEW: ("{}", "Too few runs"),
     ALONE: ("{}", "No fault-free run to compare with"),
 }
-"""Verdict -> how the sentence about the first algorithm begins, and the heading of the others. The
-worst verdict is first."""
+"""Verdict -> (start of the sentence about the first algorithm, heading for the other algorithms).
+The worst verdict is first."""
 
 
 def _about_first(cell: Cell) -> str:
@@ -432,7 +439,7 @@ def _what_is_lost(cell: Cell) -> str:
 
 
 def _lost(cell: Cell) -> str:
-    """Describe the loss or, if none is seen, how large it would have to be."""
+    """Describe the loss or, if it is not significant, the smallest loss that would be detected."""
     side, low, high = _side(cell), cell.loss_low, cell.loss_high
     if cell.loss < 0:
         side, low, high = _side(cell, worse=False), -high, -low
@@ -468,7 +475,7 @@ def _learning(cell: Cell) -> str:
 
 
 def _back(cell: Cell) -> str:
-    """Say when the score was back; empty if that is unknown."""
+    """Describe when the score recovered; empty if that is unknown."""
     if np.isnan(cell.back):
         return ""
     partly = 0 < cell.came_back < cell.watched
