@@ -1,10 +1,10 @@
 """The figures of a report. catalogue.py lists them.
 
-Importing this package imports matplotlib so that no matplotlibrc file and no MPLBACKEND can break or
-change a report. A matplotlibrc that is not text, or an unknown backend, would end the import of
-matplotlib with a traceback. So matplotlib is imported in the folder of its default configuration.
-Then the user's configuration is applied as far as possible, for programs that also draw their own
-figures.
+This package imports matplotlib in such a way that neither a matplotlibrc file nor MPLBACKEND can
+break or change a report. A matplotlibrc that is not text, or an unknown backend, would end the
+import of matplotlib with a traceback. So matplotlib is imported in the folder of its default
+configuration. Then the user's configuration is applied as far as possible, for programs that also
+draw their own figures.
 """
 
 from __future__ import annotations

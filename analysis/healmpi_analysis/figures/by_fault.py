@@ -54,8 +54,9 @@ def _one_panel_per_fault(
 ) -> Iterator[Picture]:
     """Draw figures with a limited number of panels and lines.
 
-    labels: of the axes; {} is the name of the score. caption: {seeds} is replaced by the number of seeds, {notes} by the results
-    of `draw`. cost: the horizontal axis is a cost.
+    - labels: labels of the x and y axes; {} is replaced by the name of the score
+    - caption: {seeds} is replaced by the number of seeds, {notes} by the results of `draw`
+    - cost: whether the horizontal axis is a cost
     """
 
     def drawn(piece: tuple[list[str], list[Group]]) -> Picture:

@@ -1,8 +1,8 @@
 """All figures of a report.
 
 `makers` lists them by name, and `all_pictures` draws those for which the runs have data. Figures of
-single nodes, such as the overlay graph, show the first seed of a limited number of groups, starting
-with those whose hubs were hit first.
+single nodes, such as the overlay graph, show the first seed of a limited number of groups,
+preferring groups whose hubs were hit.
 """
 
 from __future__ import annotations
@@ -79,7 +79,7 @@ def makers(
 
 
 def _hit_first(groups: Sequence[Group], most: int) -> list[Group]:
-    """Return at most so many groups, preferring those whose hubs were hit, in their order."""
+    """Return at most `most` groups, in their order, preferring those whose hubs were hit."""
     hit = [any(one.hubs for one in episodes(group.runs[0])) for group in groups]
     order = sorted(range(len(groups)), key=lambda index: (not hit[index], index))
     return [groups[index] for index in sorted(order[:most])]

@@ -1,8 +1,10 @@
-"""Figures of accuracy, or of the main score of another task, over cycles, seconds and bytes; of accuracy
-on own labels and by class; and of the number of different models.
+"""Figures of the main score and of the number of different models.
 
-A line ends with the shortest run of its seeds, since a mean over fewer seeds is not comparable. The
-central baseline with the same data, model and seeds is a dashed line.
+The score (accuracy, for classification) is shown over cycles, seconds and bytes, on each node's own
+data, and by class.
+
+A line ends where the shortest of its runs ends, since a mean over fewer seeds is not comparable.
+The central baseline with the same data, model and seeds is a dashed line.
 """
 
 from __future__ import annotations
@@ -31,10 +33,10 @@ _THIN: dict[str, Any] = {"linewidth": 1.0, "linestyle": (0, (1, 1.2))}
 _BASELINE_DASHES = ((0, (6, 3)), (0, (2, 2)), (0, (6, 2, 1, 2)))
 
 LOGARITHMIC_FROM = 2.5
-"""Ratio of the largest to the smallest value from which on the axis of an error is logarithmic."""
+"""The axis of an error is logarithmic if the largest value exceeds the smallest by this factor."""
 
 MOST_TICKS = 26
-"""Up to so many classes, each has a tick with its number."""
+"""With at most this many classes, each class gets a labelled tick."""
 
 
 # Lines, baselines and marks.
@@ -52,7 +54,7 @@ def evaluated(groups: Sequence[Group]) -> list[Group]:
 def over_seeds(series: Sequence[pd.Series]) -> tuple[pd.Series, pd.Series]:
     """Return mean and standard deviation in the cycles that all runs have.
 
-    The latter is nan for one run.
+    The standard deviation is nan for one run.
     """
     table = pd.concat([one for one in series if len(one)], axis=1).dropna()
     return table.mean(axis=1), table.std(axis=1, ddof=1)
@@ -123,7 +125,7 @@ def baseline_lines(
 
 
 def label_score(panels: Sequence[Axes], groups: Sequence[Group], text: str = "{}") -> None:
-    """Label the vertical axes with the score of these groups. panels: with the same axis.
+    """Label the vertical axes with the score of these groups. The panels share that axis.
 
     An error or a perplexity often falls from a large value to a small one. Its axis is then
     logarithmic.
@@ -141,9 +143,9 @@ def label_score(panels: Sequence[Axes], groups: Sequence[Group], text: str = "{}
 
 
 def mark_faults(axes: Axes, groups: Sequence[Group]) -> None:
-    """Mark each episode of the first runs once.
+    """Mark the fault episodes of the first run of each group, without duplicates.
 
-    On this axis c is the end of cycle c, so cycle 12 lies between 11 and 12.
+    On the horizontal axis, the value c is the end of cycle c, so cycle 12 lies between 11 and 12.
     """
     found = {(one.begins, one.ends): one for group in groups for one in episodes(group.runs[0])}
     for (begins, ends), one in found.items():
@@ -252,8 +254,9 @@ def _over_cost(
 ) -> Iterator[Picture]:
     """One figure per scenario of the score over a cumulative cost.
 
-    cost_of: returns a series with the index `cycle`. all_runs: use all runs and not one per seed,
-    because times differ between runs with the same seed.
+    - cost_of: returns a series with the index `cycle`
+    - all_runs: use all runs and not one per seed, because times differ between runs with the same
+      seed
     """
 
     def draw(axes: Axes, mine: Sequence[Group]) -> str:
@@ -288,7 +291,7 @@ def _mark_faults_on_line(axes: Axes, run: Record, cost: pd.Series, mean: pd.Seri
 
 
 def on_own_data(groups: Sequence[Group], looks: style.Palette) -> Iterator[Picture]:
-    """One figure per scenario: the score on own data and, as thin lines, on all data."""
+    """One figure per scenario: the score on a node's own data and, as thin lines, on all data."""
     score, what = score_of(groups), "labels"
     how = "The test set is weighted by the labels of each node's training shard"
     if any(group.runs[0].has_owners for group in groups):

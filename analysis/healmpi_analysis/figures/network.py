@@ -199,7 +199,7 @@ def _moments_to_draw(run: Record) -> list[tuple[str, int]]:
         wanted.append(("after", max(back, fault.last + 1)))
     found: dict[int, str] = {}
     for title, cycle in wanted:
-        # 'Before' uses the last recorded cycle before the fault, the others the next one.
+        # 'Before' rounds down to a recorded cycle; the other titles round up.
         later = np.searchsorted(cycles, cycle, side="right" if title == "before" else "left")
         later -= title == "before"
         found.setdefault(int(places[np.clip(later, 0, len(places) - 1)]), title)
@@ -217,8 +217,8 @@ def _places(nodes: int, central: np.ndarray) -> np.ndarray:
     places = np.zeros((nodes, 2))
     others = np.setdiff1d(np.arange(nodes), central)
     for ids, radius, step, start in (
-        # Steps of the golden ratio distribute neighbours in the list, such as the hubs of one cycle,
-        # around the circle.
+        # Steps of the golden ratio spread consecutive nodes, such as the hubs of one cycle, around
+        # the circle.
         (central, 0.36 if len(central) != 1 else 0.0, 0.618034, 0.0),
         (others, 1.0, 1 / max(1, len(others)), 0.3 / (2 * np.pi)),
     ):

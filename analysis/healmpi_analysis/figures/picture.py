@@ -1,9 +1,9 @@
 """A figure with its title and caption, as PNG, SVG and CSV.
 
-The numbers in the CSV are extracted from what was drawn. Columns: panel (its title or vertical axis),
-series (name in the legend), row (if rows have names), x, y, and the limits of a band, low and high.
-Marks without a legend entry, such as those of faults, have an empty series. Horizontal lines across
-the panel have no x.
+The numbers in the CSV are extracted from what was drawn. Columns: panel (its title or vertical
+axis), series (name in the legend), row (if rows have names), x, y, and the limits of a band, low
+and high. Marks without a legend entry, such as those of faults, have an empty series. Horizontal
+lines across the panel have no x.
 """
 
 from __future__ import annotations
@@ -29,17 +29,19 @@ DPI = 200
 
 COLUMNS = ["panel", "series", "row", "x", "y", "low", "high"]
 BAND = "_band of "
-"""Prefix of the label of a band, followed by that of its line. The underscore keeps it out of
-the legend."""
+"""The label of a band is this prefix plus the label of its line. The underscore keeps the band out
+of the legend."""
 
 
 @dataclass(frozen=True, slots=True)
 class Picture:
     """One figure.
 
-    caption, title: shown with it. name: of its files. wide: needs a wide screen; on a phone it
-    scrolls. dpi: resolution of the PNG, and of rasterized parts of the SVG. frame: the numbers of
-    the figure; by default they are extracted from its lines and bars.
+    - caption, title: texts shown with the figure
+    - name: base name of its files
+    - wide: whether it needs a wide screen; on a phone it scrolls
+    - dpi: resolution of the PNG, and of rasterized parts of the SVG
+    - frame: the numbers of the figure; by default they are extracted from its lines and bars
     """
 
     figure: Figure
@@ -51,7 +53,7 @@ class Picture:
     frame: pd.DataFrame | None = None
 
     def files(self) -> dict[str, bytes]:
-        """Return the ending and content of each file."""
+        """Return the content of each file, by file extension."""
         return {"png": self.png(), "svg": self.svg(), "csv": self.csv()}
 
     def csv(self) -> bytes:
@@ -123,8 +125,8 @@ def one_panel_each(
 ) -> Iterator[Picture]:
     """Draw one figure with a single panel for each (heading, groups).
 
-    draw: draws the groups and returns the caption, to which the heading is added. height_in: without
-    the legend.
+    - draw: draws the groups and returns the caption, to which the heading is added
+    - height_in: height in inches, without the legend
     """
 
     def drawn(piece: tuple[str, Sequence[Group]]) -> Picture:

@@ -1,7 +1,7 @@
 """The common style of all figures: size, font, and colours suited for colour blindness.
 
 Figures are as wide as a column of a paper or the screen of a phone, so the text is readable on
-both. Figures with more content are higher, not wider. Names of groups are above their rows, or
+both. Figures with more content are taller, not wider. Names of groups are above their rows, or
 below the axes.
 
 An algorithm has the same colour, dash and marker in all figures and reports. They come from
@@ -58,7 +58,7 @@ RC: Any = {
 # fmt: on
 
 MOST_LINES = 8
-"""Lines in one figure. Further groups get more figures."""
+"""Maximum number of lines in one figure. More groups are split over several figures."""
 
 
 @contextlib.contextmanager
@@ -102,12 +102,13 @@ class Look(NamedTuple):
 class Palette:
     """Assigns a look to each name, the same in all figures. palette[name] returns it.
 
-    names: in order. looks: of names with a fixed look.
+    - names: the names, in the order in which looks are assigned
+    - looks: fixed looks for some names
     """
 
     def __init__(self, names: Iterable[str], looks: Mapping[str, Look] | None = None):
-        # Colour and dash change together, for prints in grey. When the colours repeat, the dashes
-        # differ.
+        # Colour and dash change together, for greyscale printing. When the colours repeat, the
+        # dashes differ.
         self._looks = {name: _look_at(index) for index, name in enumerate(dict.fromkeys(names))}
         self._looks |= dict(looks or {})
 
@@ -160,7 +161,7 @@ _SHADES = (0.0, 0.45, -0.45)
 def _varied(look: Look, index: int) -> Look:
     """Return the look of a variant. index: 0 for the algorithm's own look.
 
-    The first 21 variants differ in shade and dash, and in shade and marker.
+    Each of the first 21 variants has a unique pair of shade and dash, and of shade and marker.
     """
     if not index:
         return look
@@ -202,7 +203,8 @@ def grid(
 ) -> tuple[Figure, list[Axes], int]:
     """Return a figure with panels side by side, the panels, and the number of columns.
 
-    panels_in: height of a panel in one and in two columns. legend_in: room below the panels.
+    - panels_in: height of a panel in one and in two columns
+    - legend_in: room below the panels
     """
     columns = min(2, count)
     rows = -(-count // columns)
@@ -222,7 +224,7 @@ def label_below(panels: Sequence[Axes], columns: int, label: str) -> None:
 
 
 def legend_below(figure: Figure, panels: Sequence[Axes], *, columns: int = 1) -> None:
-    """Add one legend below the panels, with each name once. columns: 0: as many as fit."""
+    """Add one legend below the panels, with each name once. With columns=0, use as many as fit."""
     found: dict[str, Artist] = {}
     for axes in panels:
         for handle, label in zip(*axes.get_legend_handles_labels(), strict=True):
@@ -250,8 +252,8 @@ def stacked_bars(
 ) -> None:
     """Draw one horizontal bar per row, divided into parts.
 
-    parts: name -> length in each row. empty: whether parts that are 0 in all rows are in the
-    legend.
+    - parts: name -> length in each row
+    - empty: whether parts that are 0 in all rows are in the legend
     """
     left = np.zeros(len(next(iter(parts.values()))))
     for place, (name, lengths) in enumerate(parts.items()):
@@ -266,7 +268,7 @@ def stacked_bars(
 
 
 def name_rows(axes: Axes, labels: Sequence[str]) -> None:
-    """Name rows 0, 1, ... from the top; each name is in the figure, above its row."""
+    """Label rows 0, 1, ... from the top. Each label is inside the panel, above its row."""
     axes.set_ylim(len(labels) - 0.4, -0.75)
     # These ticks are invisible. They name the rows in the CSV of the figure.
     axes.set_yticks(range(len(labels)), labels)
@@ -324,9 +326,9 @@ def few_numbers(axis: Axis, low: float, high: float) -> None:
 
 
 def never_column(axes: Axes, whole: bool) -> float:
-    """Add a column for what never happened at the right, and return its x coordinate.
+    """Add a column on the right for events that never happened, and return its x coordinate.
 
-    whole: the other ticks are whole numbers.
+    whole: whether the other ticks are whole numbers.
     """
     # Only finite values were drawn so far. They keep their scale.
     most = axes.dataLim.xmax if np.isfinite(axes.dataLim.xmax) and axes.dataLim.xmax > 0 else 1.0

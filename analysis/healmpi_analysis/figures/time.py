@@ -19,7 +19,7 @@ from healmpi_analysis.timing import Point
 from healmpi_analysis.timing import scaling as points_of
 
 MOST_RANKS = 32
-"""With more ranks, evenly spaced ones are shown."""
+"""Maximum number of ranks shown. If there are more, an evenly spaced sample is shown."""
 
 
 def per_rank(timed: Sequence[Group], detailed: int) -> Iterator[Picture]:

@@ -1,6 +1,7 @@
-"""Figures of the time until a goal of the score is reached, and until a run has recovered from a fault.
+"""Figures of the time to reach a goal of the score, and of the time to recover from a fault.
 
-One panel has cycles and one seconds. What did not happen is in a separate column, *never*.
+One panel shows cycles, the other seconds. Events that did not happen are in a separate column,
+*never*.
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ def _draw_mark(axes: Axes, x: float, y: float, marker: str, colour: str, *, holl
 def _legend(
     figure: Figure, axes: Axes, names: Sequence[str], looks: Iterable[tuple[str, str]], columns: int
 ) -> None:
-    """Name marks below the panels. looks: (marker, colour) of each."""
+    """Add a legend below the panels. looks: (marker, colour) of each name."""
     marks = [axes.plot([], [], marker, color=colour)[0] for marker, colour in looks]
     figure.legend(marks, names, loc="outside lower left", ncols=columns)
 
