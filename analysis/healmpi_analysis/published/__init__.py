@@ -39,16 +39,18 @@ ROWS, PAGE = "runs.csv", "reproduction"
 """The file with all runs, and the default name of the page."""
 
 SECTIONS = (fault_free, variants, models_sent, crashes, death, churn, hub_sweep, in_detail)
-"""Sections of a page, for each of its tasks that learns."""
+"""Functions that write the sections of a page. They are called for each learning task."""
 
 
 @dataclass(frozen=True, slots=True)
 class Pages:
     """The generated pages.
 
-    text: of the main page. files: name -> content, for the folder next to it. added: number of runs
-    read by this call. used: number of all runs. left_out: one sentence for each run or file that
-    does not count.
+    - text: Markdown of the main page
+    - files: name -> content, for the folder next to it
+    - added: number of runs read by this call
+    - used: number of all runs
+    - left_out: one sentence for each run or file that does not count
     """
 
     text: str
@@ -109,7 +111,11 @@ def _shipped(name: str) -> str:
 
 
 def _main_page(library: Library, folder: str, picture: Picture | None, comments: str) -> str:
-    """folder: location of the other pages. comments: explanations, in which {folder} is replaced."""
+    """Return the main page as Markdown.
+
+    - folder: location of the other pages
+    - comments: explanations, in which {folder} is replaced
+    """
     data = library.data
     parts = [
         f"- [{one['title']}]({folder}/{name}.md): {plural(len(runs), 'run')}"
@@ -130,7 +136,8 @@ def _main_page(library: Library, folder: str, picture: Picture | None, comments:
 def _part(library: Library, name: str, page: str) -> str:
     """Return the page of a data set or overlay.
 
-    name: its key in published.toml. page: name of the main page.
+    - name: its key in published.toml
+    - page: name of the main page
     """
     data = library.data["parts"][name]
     introduction = library.data["part_introduction"].format(

@@ -25,7 +25,7 @@ class Effect:
     runs: int
 
     def verdict(self, low: float, high: float) -> str:
-        """low, high: the range in which the effect lies if the claim is true."""
+        """Return the verdict. If the claim is true, the effect lies between `low` and `high`."""
         if len(self.values) < FEWEST_SEEDS:
             return "open: too few runs" if self.values else "not run"
         least, most, _ = statistics.of_mean(self.values)
@@ -85,7 +85,10 @@ def in_detail(library: Library, task: str) -> list[str]:
 
 
 def _scenarios(claim: dict, task: str) -> Sequence[str]:
-    """Return the faults that a claim covers; empty if there are none, or if its runs name them."""
+    """Return the fault scenarios over which a claim is averaged.
+
+    Empty if the claim involves no faults, or if its `of` and `less` name the scenario themselves.
+    """
     return claim.get("scenarios_of", {}).get(task, claim.get("scenarios", []))
 
 
@@ -108,7 +111,7 @@ def _range(low: float, high: float) -> str:
 
 
 def _effect(library: Library, claim: dict, task: str, scenarios: Sequence[str]) -> Effect:
-    """Return the mean over scenarios, for seeds that have all of them."""
+    """Return the effect averaged over scenarios, for the seeds that were run in all of them."""
     found = [
         _by_seed(library, claim, task, {"scenario": name} if name else {}) for name in scenarios
     ]
@@ -141,8 +144,8 @@ def _by_seed(library: Library, claim: dict, task: str, scenario: dict) -> dict[i
 
 
 def _number(run: Run, measure: str) -> float:
-    """Return a measure.
+    """Return a measure of a run.
 
-    Something that did not happen counts as if it had happened after the last cycle.
+    An event that never happened counts as happening one cycle after the end of the run.
     """
     return run.cycles + 1.0 if np.isinf(run[measure]) else run[measure]

@@ -22,9 +22,11 @@ CHURN = "churn"
 
 @dataclass(frozen=True, slots=True)
 class Taken:
-    """runs: of published experiments.
+    """The runs that were selected for the comparison.
 
-    left_out: one sentence for each other run. valid: whether any run was VALID.
+    - runs: the runs that belong to published experiments
+    - left_out: one sentence for each other run
+    - valid: whether any run was VALID
     """
 
     runs: list[Run]
@@ -33,10 +35,10 @@ class Taken:
 
 
 def take(records: Sequence[Record], data: dict) -> Taken:
-    """Convert records to runs.
+    """Convert the records that belong to published experiments to runs.
 
-    If two runs differ only in how often they were evaluated, the last one in the list wins: the one
-    that was evaluated most often.
+    The runs are sorted by how often they were evaluated. If two runs differ only in that, `merged`
+    keeps the later one, which was evaluated more often.
     """
     runs, left_out = [], []
     for record in sorted(records, key=lambda one: len(one.accuracy)):
@@ -72,7 +74,7 @@ def _refused(record: Record, data: dict) -> str:
 
 
 def _task(record: Record, data: dict) -> tuple[str, dict]:
-    """Return the task that the run matches best, and the options in which it differs from that."""
+    """Return the task that the run matches best, and the task's options that it does not match."""
     found = []
     for name, task in data["tasks"].items():
         wanted = task["runs"] | ({} if task.get("overlay") else data["learning"])
@@ -110,7 +112,7 @@ def _run(record: Record, data: dict) -> Run:
     return Run(fields, record.seed, numbers, str(record.facts.provenance.get("healmpi", "")), curve)
 
 
-# Numbers of runs that learn.
+# Measures of learning runs.
 
 
 def _numbers(record: Record, data: dict) -> dict[str, float]:
@@ -121,7 +123,7 @@ def _numbers(record: Record, data: dict) -> dict[str, float]:
     to_85 and others: cycles to an accuracy of 0.85.
     models: sent per cycle, in the window of published.toml.
     before: accuracy before the first fault.
-    drop: during churn.
+    drop: accuracy before churn minus the mean accuracy during churn.
     drop_settled: the same without newcomers.
     alone: fraction of live nodes that received no other node's model in the last cycle.
     """
@@ -145,7 +147,7 @@ def _numbers(record: Record, data: dict) -> dict[str, float]:
 
 
 def _models(record: Record, first: int, cycles: int) -> float:
-    """Return the mean over `cycles` cycles from `first` on, or the last cycle of a shorter run."""
+    """Return the mean over `cycles` cycles from `first` on, or the last value of a shorter run."""
     sent = record.series["model_messages"]
     return float(sent[sent.index >= min(first, sent.index.max())][:cycles].mean())
 

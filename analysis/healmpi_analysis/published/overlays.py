@@ -19,11 +19,11 @@ from healmpi_analysis.scenario import FAULT_FREE
 from healmpi_analysis.source import open_source
 from healmpi_analysis.topology import Overlay, measures, moment_of, recorded
 
-# Numbers of a run.
+# Measures of a run.
 
 
 def can_be_measured(record: Record) -> bool:
-    """Whether views were recorded, or hubs counted."""
+    """Whether the run recorded its views or its number of hubs."""
     with open_source(record.path) as source:
         return len(recorded(source)) > 0 or source.common_hubs() is not None
 
@@ -66,7 +66,7 @@ def overlay_numbers(record: Record, watched: Container[int]) -> dict[str, float]
 
 
 def _hubs_after(hubs: dict[int, int], cycle: int, wanted: int) -> float:
-    """Return the recorded cycles until there are as many hubs as intended, or infinity."""
+    """Count the recorded cycles from `cycle` until there are `wanted` hubs; infinity if never."""
     later = [count for number, count in hubs.items() if number >= cycle]
     return next((float(taken) for taken, count in enumerate(later, 1) if count >= wanted), np.inf)
 

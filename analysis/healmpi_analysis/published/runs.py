@@ -1,6 +1,6 @@
 """The runs that are compared with published numbers: their options and a few measures.
 
-Each is a row of runs.csv, which is stored next to the pages, so that these can be rewritten and
+Each is a row of runs.csv, which is stored next to the pages, so that the pages can be rewritten and
 extended without the results files.
 """
 
@@ -25,10 +25,10 @@ Value = str | int | float
 
 @dataclass(frozen=True, slots=True)
 class Run:
-    """A run.
+    """One run, as a row of runs.csv.
 
     fields: task, algorithm, scenario, and 'section.option' -> value.
-    version: of healmpi.
+    version: the version of healmpi that made the run.
     numbers: measure -> value; nan: not measured; infinity: cycles until something that did not
         happen.
     curve: accuracy by evaluated cycle, for runs that are drawn.
@@ -62,7 +62,7 @@ class Run:
 
     @property
     def key(self) -> tuple:
-        """Identifies a run; equal if it is repeated."""
+        """Identifies a run. A repetition of the run has the same key."""
         others = sorted((one, str(self.fields[one])) for one in self.fields if one not in _NAMES)
         return (*(str(self.fields[name]) for name in _NAMES), tuple(others), self.seed)
 
@@ -100,7 +100,7 @@ class Library:
         return [run for run in self.runs if run.task in self.data["parts"][part]["tasks"]]
 
     def where(self, task: str, fields: dict, *, free: Collection[str] = ()) -> list[Run]:
-        """Return the runs of a task with these options, and otherwise the published ones.
+        """Return the runs of a task that match `fields` and use the published setting otherwise.
 
         free: options that may have any value.
         """
@@ -139,7 +139,7 @@ def from_csv(text: str) -> list[Run]:
 def read_csv(path: Path) -> list[Run]:
     """Read the rows of a file; none if it does not exist.
 
-    Raises AnalysisError if it is not such a file.
+    Raises AnalysisError if the file is not in the format of to_csv.
     """
     if not path.exists():
         return []

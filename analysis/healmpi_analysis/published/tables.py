@@ -1,4 +1,4 @@
-"""The tables of runs that learn, with published and measured numbers.
+"""The tables of learning runs, with published and measured numbers.
 
 0.9012 +- 0.0034 (5) is mean and standard deviation of 5 runs. Each function returns the Markdown
 lines of a section for a task, or no lines if there are no runs.
@@ -124,9 +124,14 @@ def variants(library: Library, task: str) -> list[str]:
 def _variant(library: Library, data: dict) -> list[str]:
     """Return one table of settings.
 
-    data: title, text, and columns with the options of their runs. All runs are as long as the
-    longest one of the later columns. cases: text after the algorithm's name -> further options, one
-    row each; by default a single row without faults.
+    `data` is an entry of `variants` in published.toml:
+
+    - title, text: heading and introduction of the section
+    - columns: the title of each column, and the options of its runs
+    - cases: suffix of the algorithm's name -> further options. Each case gives one row per
+      algorithm; by default there is a single case, without faults
+
+    The table uses runs of only one length: that of the longest run outside the first column.
     """
     found = {
         case: [
