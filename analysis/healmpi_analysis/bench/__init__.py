@@ -48,7 +48,7 @@ TWO_FILES = (
 
 
 def make_page(paths: Sequence[Path], out: Path, *, title: str = "", quiet: bool = True) -> Path:
-    """Write the page `out`, a name that ends with .html, and a folder with its figures and numbers.
+    """Write the page `out` (NAME.html), and the folder NAME with its figures and numbers.
 
     Raises AnalysisError if a file cannot be read, if there are no cases, or if `out` cannot be
     written.

@@ -25,7 +25,7 @@ TICKS = {1: 6, 2: 3}
 AXES = {"bytes": "bytes of a message", "ranks": "ranks", "degree": "messages"}
 BOUND = "bound"
 DRAWN = ["figure", "low", "high", "p95", "p99", "least"]
-"""Columns in the unit of the figure."""
+"""Columns that have the same unit as the column `figure`."""
 
 
 def figures(benchmark: str, title: str, benches: Sequence[Bench]) -> Iterator[Picture]:
@@ -87,9 +87,9 @@ def _line(axes: Axes, x: pd.Series, cases: pd.DataFrame, name: str, look: style.
 
 
 def _places(piece: Sequence[Panel]) -> dict[int, float]:
-    """Return the position of each value. 0 has none on a logarithmic axis.
+    """Return the position of each value on the horizontal axis.
 
-    It is shown left of the others.
+    A logarithmic axis has no position for 0, so 0 is placed to the left of the other values.
     """
     values = sorted({int(value) for panel in piece for value in panel.cases[panel.across]})
     positive = [value for value in values if value > 0] or [1]

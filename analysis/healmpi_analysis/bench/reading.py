@@ -1,10 +1,8 @@
 """Read files of `healmpi bench`, schema 1.x, and distribute their cases to panels.
 
-All values of a case get the unit of its figure.
-
-A file contains the figure of a case in microseconds or MB/s, and its percentiles, interval and
-bound in seconds. These are converted in proportion if the figure is a time, and inversely if it is
-a rate.
+The *figure* of a case is its main result, which the file stores in microseconds or MB/s. Its
+percentiles, interval and bound are stored in seconds. They are converted to the unit of the figure:
+proportionally if it is a time, and inversely if it is a rate.
 """
 
 from __future__ import annotations
@@ -46,9 +44,11 @@ KEY = ["benchmark", "variant", *FIELDS]
 class Bench:
     """One file.
 
-    name: used on the page (see `named`). facts: the root attributes. cases: one row per case, with
-    the columns of /cases. low, high, p95, p99 and least (the bound) are in the unit of `figure`.
-    over: median divided by the bound, in seconds; nan without a bound.
+    - name: used on the page (see `named`)
+    - facts: the root attributes
+    - cases: one row per case, with the columns of /cases. low, high, p95, p99 and least (the bound)
+      are in the unit of `figure`. `over` is the median time divided by the time of the bound; nan
+      without a bound
     """
 
     path: Path
@@ -66,7 +66,7 @@ class Bench:
 
 
 def read(path: Path) -> Bench:
-    """Read a file. Raises AnalysisError if it does not exist, is damaged, or is of another kind."""
+    """Read a file. Raises AnalysisError if it does not exist, is damaged, or has another format."""
     file, longest = open_unchecked(path)
     with file:
         with damage_of(path):
@@ -99,7 +99,7 @@ def read_all(paths: Sequence[Path]) -> list[Bench]:
 
 
 def named(benches: Sequence[Bench]) -> list[Bench]:
-    """Name files after their MPI if that is unique, otherwise after the file or its whole path."""
+    """Give the files unique names: the MPI library, else the file name, else the whole path."""
     for name in (lambda one: library(one), lambda one: one.path.stem, lambda one: str(one.path)):
         names = [name(one) for one in benches]
         if len(set(names)) == len(names):
@@ -109,7 +109,7 @@ def named(benches: Sequence[Bench]) -> list[Bench]:
 
 
 def library(bench: Bench) -> str:
-    """Return name and version of the MPI library, without additions."""
+    """Return only the name and version from the MPI library's version string."""
     whole = " ".join(str(bench.facts.get("mpi", "")).split())
     short = re.match(r"\D*\d[\w.]*", whole)
     return short.group().replace("Version: ", "") if short else whole or "MPI"

@@ -1,8 +1,8 @@
 """Summarize each benchmark in one sentence.
 
-    times     the smallest case and its bound; then the size from which on all are CLOSE to the
-              bound, or the largest case
-    rates     the highest rate and its bound; then the size from which on all reach half of it
+    times     the smallest case and its bound; then the size from which all cases are CLOSE to
+              their bound or, if there is none, the largest case
+    rates     the highest rate and its bound; then the size from which all cases reach half of it
     APART     for variants with different work: the middle case of each, and its bound
     others    other variants and files: median ratio of the times over common cases, and its range
 
@@ -22,7 +22,7 @@ APART = ("healing", "overlap")
 """Benchmarks whose variants do different work, so that comparing their times makes no sense."""
 
 MOST_RANGES = 2
-"""Up to so many variants, the range of the ratios is given."""
+"""The range of the ratios is shown only if at most this many other variants are compared."""
 
 NOISY, NOISE = 0.95, ", better than its bound"
 """If a time is below this multiple of its bound, the measurement of the bound was disturbed."""
@@ -101,7 +101,10 @@ def _rate(across: str, cases: pd.DataFrame) -> str:
 
 
 def _from(across: str, cases: pd.DataFrame, holds: pd.Series) -> float | None:
-    """Return the value from which on the condition holds for all cases, or None. cases: sorted."""
+    """Return the smallest value of `across` at and above which `holds` is always true, or None.
+
+    cases: sorted by `across`.
+    """
     broken = cases.loc[~holds, across]
     after = cases[across] if broken.empty else cases.loc[cases[across] > broken.max(), across]
     return None if after.empty else after.min()
