@@ -1,6 +1,6 @@
 """How a rank waits for others: it polls, then yields its core, and then sleeps.
 
-If ranks share cores, one that polled all the time would take the core from those that work.
+If ranks share cores, a rank that polled all the time would take the core from those that work.
 """
 
 from __future__ import annotations
@@ -27,10 +27,10 @@ NAP_S, LONGEST_NAP_S = 20e-6, 1e-3
 
 
 class Backoff:
-    """One wait: the caller polls, and calls `rest` after each unsuccessful poll.
+    """Paces one wait: the caller polls, and calls `rest` after each unsuccessful poll.
 
-    shared: whether there are more ranks than cores
-    timeout_s: when `rest` raises StepTimeout
+    - shared: whether there are more ranks than cores
+    - timeout_s: seconds after which `rest` raises StepTimeout
 
     eager: number of unsuccessful polls before the caller needs to call `rest`
     """
@@ -42,7 +42,7 @@ class Backoff:
         self.renew()
 
     def renew(self) -> None:
-        """Something has arrived: poll without pauses again."""
+        """Poll without pauses again. Call this when something has arrived."""
         self._looks, self._nap_s = 0, NAP_S
 
     def rest(self) -> None:

@@ -38,11 +38,11 @@ It is half of what a message can encode, so that the last messages can still arr
 class Clock(Protocol):
     """The time of a rank.
 
-    pace: what nodes may expect
-    period: ticks from the beginning of a node's cycle to that of its next one; 0 in lockstep, where
-        it varies
-    links: delays messages; None if every message takes one tick
-    away: the nodes that are unavailable at a tick; None if all are always available
+    - pace: the durations that nodes may expect of messages and trainings
+    - period: ticks from the beginning of a node's cycle to that of its next one; 0 in lockstep,
+      where it varies
+    - links: delays messages; None if every message takes one tick
+    - away: the nodes that are unavailable at a tick; None if all are always available
     """
 
     @property
@@ -68,14 +68,14 @@ class Lockstep:
 class SimulatedClock:
     """Simulated time.
 
-    period: ticks from the beginning of a node's cycle to that of its next one
-    phases: for each node, ticks by which its cycles begin later than those of the run
-    work: ticks that the training of a node takes, given the node and the number of samples
-    lookahead: ticks that a rank may proceed on its own
-    away: see Clock
-    timeless: whether everything happens as in lockstep: messages take one tick, training takes
-        none, and nodes begin together; a period is then a lockstep cycle, possibly followed by idle
-        time
+    - period: ticks from the beginning of a node's cycle to that of its next one
+    - phases: for each node, ticks by which its cycles begin later than those of the run
+    - work: ticks that the training of a node takes, given the node and the number of samples
+    - lookahead: ticks that a rank may proceed on its own
+    - away: see Clock
+    - timeless: whether everything happens as in lockstep: messages take one tick, training takes
+      none, and nodes begin together; a period is then a lockstep cycle, possibly followed by idle
+      time
     """
 
     pace: Pace
@@ -91,12 +91,11 @@ class SimulatedClock:
 class Lateness:
     """How late nodes were called after their deadlines, in ticks.
 
-    It is a histogram with logarithmic classes, so its size does not depend on the length of the
-    run.
+    It is a histogram with logarithmic bins, so its size does not depend on the length of the run.
     """
 
     STEPS = 8
-    """Classes between a number of ticks and twice that number."""
+    """Number of histogram bins for each doubling of the lateness."""
 
     def __init__(self) -> None:
         self._counts: Counter[int] = Counter()
@@ -154,18 +153,18 @@ class WallClock:
 class RealTimeClock(SimulatedClock):
     """The wall clock.
 
-    The fields of SimulatedClock apply. A training takes as long as it takes, and at least as long
-    as `work` says.
+    The fields of SimulatedClock apply. A training takes as long as it takes, but at least the
+    number of ticks that `work` returns.
 
-    precision: in ticks; the machine is too busy to measure if deadlines are late by more than a
-        tenth of this
+    precision: the shortest time that nodes wait, in ticks. If deadlines are late by more than a
+        tenth of it, the machine is too busy for a valid measurement.
     """
 
     watch: WallClock = field(default_factory=WallClock)
     precision: int = 1
 
     def state(self) -> Any:
-        """What was measured before the run, for a checkpoint."""
+        """The timing that was determined before the run began, for a checkpoint."""
         return tuple(self.pace), self.period, list(self.phases), self.precision
 
     def resumed(self, state: Any) -> RealTimeClock:

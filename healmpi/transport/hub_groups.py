@@ -2,20 +2,21 @@
 
 A reduction takes two ticks. In the first the members exchange slices of their vectors, in the
 second the averaged slices are gathered. At the end of either tick the ranks of the group inform
-each other whether all of their members took part. If one did not, all ranks abandon the reduction and do
-not wait for operations that have been started.
+each other whether all of their members took part. If a member did not, all ranks abandon the
+reduction and do not wait for operations that have been started.
 
         enter / absent          all took part?               all took part?
     ------------------> SCATTER ------- yes -------> GATHER ------- yes -------> averaged
                            \\------------- no -----------\\------------- no --------> abandoned
 
-The outcome is the same on all ranks and does not depend on timing, so every transport gives the same
-bits. If a member crashes, its rank still takes part in the operations that the member had promised
-to join (creating the communicator, open collectives), so that no collective stays incomplete.
+The outcome is the same on all ranks and does not depend on timing, so every transport gives the
+same bits. If a member crashes, its rank still takes part in the operations that the member had
+promised to join (creating the communicator, open collectives), so that no collective stays
+incomplete.
 
 If the members must first make sure that all have received the same group (`checked`), one more tick
-precedes these. In it ranks only exchange notices, and a rank that misses the notice of another one
-abandons the group.
+precedes these. In that tick the ranks only exchange notices, and a rank abandons the group if the
+notice of another rank is missing.
 
 A `Backend` moves the data: see local.py and mpi_hub_groups.py.
 """
@@ -47,9 +48,9 @@ class Stage(Enum):
 class Notice(NamedTuple):
     """What a rank reports to another rank of the group at the end of a tick.
 
-    rank: the receiver; after it has arrived, the sender
-    complete: whether all members of the sender took part
-    refused: members whose vectors contain NaN or infinity
+    - rank: the receiver; after it has arrived, the sender
+    - complete: whether all members of the sender took part
+    - refused: members whose vectors contain NaN or infinity
     """
 
     rank: int
@@ -62,15 +63,15 @@ class Notice(NamedTuple):
 class Reduction:
     """The averaging of one group as one rank sees it.
 
-    ranks: ranks of the group, ascending
-    members_at: number of members on each of these ranks
-    hosted: members on this rank
-    vectors: member on this rank -> float32 [size]
-    missing: members on this rank that do not take part
-    refused: members whose vectors contain NaN or infinity. Other ranks see only slices, so the rank
-        with the whole vector checks it and reports the result.
-    complete: whether all members on this rank take part
-    handle: data of the backend
+    - ranks: ranks of the group, ascending
+    - members_at: number of members on each of these ranks
+    - hosted: members on this rank
+    - vectors: member on this rank -> float32 [size]
+    - missing: members on this rank that do not take part
+    - refused: members whose vectors contain NaN or infinity. Other ranks see only slices, so the
+      rank with the whole vector checks it and reports the result.
+    - complete: whether all members on this rank take part
+    - handle: whatever the backend stores for this reduction
     """
 
     epoch: int
@@ -97,7 +98,7 @@ class Reduction:
         rank_of: Callable[[int], int],
         rank: int,
     ) -> Reduction:
-        """The reduction of these members on this rank. rank_of: node -> rank."""
+        """Create this rank's part of the reduction of these members. rank_of: node -> rank."""
         at = Counter(map(rank_of, members))
         ranks = tuple(sorted(at))
         hosted = tuple(member for member in members if rank_of(member) == rank)
@@ -132,7 +133,8 @@ class GuardedAverage:
     ) -> np.ndarray | None:
         """Average as the rule does.
 
-        gather: exchanges sums with other ranks, for rules that need them if the vectors are slices
+        gather: exchanges sums with other ranks. If the vectors are slices, rules that use distances
+            or norms need it.
         """
         try:
             return (self._average if gather is None else self._average.in_slices(gather))(
@@ -180,7 +182,7 @@ class Backend(Protocol):
         """Abandon the reduction: start the operations that other ranks need, and wait for none."""
 
     def end_cycle(self) -> None:
-        """Free what was used neither in this cycle nor in the one before."""
+        """Free communicators that were used neither in this cycle nor in the one before."""
 
 
 class LockstepGroups:
@@ -189,8 +191,8 @@ class LockstepGroups:
     Nodes `enter` them or are reported `absent`. `begin_close` and `end_close` are called before and
     after a tick is closed.
 
-    size: number of floats in a vector
-    rank_of: node -> rank
+    - size: number of floats in a vector
+    - rank_of: node -> rank
     """
 
     def __init__(self, rank: int, size: int, rank_of: Callable[[int], int], backend: Backend):
@@ -280,7 +282,7 @@ class LockstepGroups:
 
         tick: the next tick
 
-        Returns the outcomes that nodes of this rank receive in it, by node.
+        Returns the outcomes that nodes of this rank receive in that tick, sorted by node.
         """
         if not self._open:
             return []

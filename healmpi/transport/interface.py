@@ -5,8 +5,9 @@ on all ranks with `advance`, which returns what is due for each node. Ticks in w
 are skipped. The other methods serve the benchmark itself, such as gathering results. They also work
 for crashed nodes, since a crash only affects the protocol.
 
-There is a transport in one process (local.py), one over MPI (mpi.py), one in real time
-(realtime/transport.py), and one around any of these in which nodes can crash (faults/boundary.py).
+For lockstep there is a transport in one process (local.py) and one over MPI (mpi.py). simulated/
+and realtime/ have those for the other clocks. The fault boundary (faults/boundary.py) wraps any of
+them, so that nodes can crash.
 """
 
 from __future__ import annotations
@@ -42,10 +43,10 @@ It is smaller than any tick, so all ranks end the run in the same step.
 class TickEnd(NamedTuple):
     """The end of a tick.
 
-    tick: the next tick
-    outcomes: outcomes of reductions, as (node, event)
-    inbox: node of this rank -> messages that are due for it, by ascending source. Those of one
-        source are in the order in which they were sent; the order of arrival has no effect
+    - tick: the next tick
+    - outcomes: outcomes of reductions, as (node, event)
+    - inbox: node of this rank -> messages that are due for it, by ascending source. Those of one
+      source are in the order in which they were sent; the order of arrival has no effect
     """
 
     tick: int
@@ -69,8 +70,8 @@ class Arrival(NamedTuple):
 class Seconds:
     """Wall time that a rank spent in its transport since the last `take`.
 
-    messaging: moving messages
-    wait: waiting for other ranks
+    - messaging: moving messages
+    - wait: waiting for other ranks
     """
 
     messaging: float = 0.0
@@ -85,10 +86,10 @@ class Seconds:
 
 @dataclass(slots=True)
 class Facts:
-    """Facts about a rank's transport during the whole run.
+    """Counters and errors of a rank's transport, over the whole run.
 
-    counts: counters and measurements by name
-    faults: descriptions of the first errors in the transport
+    - counts: counters and measurements by name
+    - faults: descriptions of the first errors in the transport
     """
 
     counts: dict[str, int] = field(default_factory=dict)
@@ -130,13 +131,14 @@ class HubGroups(Protocol):
 class Transport(Protocol):
     """Connects one rank with all others.
 
-    clock: defines ticks
-    idle_work: work that this rank can do while it waits; returns whether there was any
-    idle_ranks: for sharing work with waiting ranks, see simulated/idle_ranks.py; None if there are
-        none
-    failure: the error that occurred in a collective operation, which continued nevertheless
-    direct: whether all nodes are in this process and every message to a live one arrives. Overlay
-        steps can then be computed without messages (Topology.advance_all).
+    - clock: defines ticks
+    - idle_work: work that this rank can do while it waits; returns whether there was any
+    - idle_ranks: for sharing work with waiting ranks, see simulated/idle_ranks.py; None if there
+      are none
+    - failure: an error inside a collective operation, deferred so that the operation could
+      complete; None if there was none
+    - direct: whether all nodes are in this process and every message to a live node arrives.
+      Overlay steps can then be computed without messages (Topology.advance_all).
     """
 
     rank: int
@@ -168,13 +170,13 @@ class Transport(Protocol):
         """
 
     def quiet_until(self) -> int:
-        """The tick before which only `next_arrival` returns events."""
+        """The tick until which `next_arrival` returns all events, without a call of `advance`."""
 
     def advance(self, tick: int, wake: int, end: int = NEVER) -> TickEnd:
         """End the tick on this rank, and advance to the next one in which something happens.
 
-        wake: earliest tick in which a node of this rank must act, or FAILED
-        end: end of the cycle
+        - wake: earliest tick in which a node of this rank must act, or FAILED
+        - end: end of the cycle
 
         In lockstep all ranks advance to the same tick. Otherwise each advances to its own, and all
         reach `end` together; events of that tick are returned by the next call. Raises StepTimeout.
@@ -212,7 +214,7 @@ class Transport(Protocol):
 
 
 class TransportBase:
-    """What all transports share. By default they are in lockstep.
+    """Base class of all transports. Its defaults are those of lockstep.
 
     average: how hubs average
     """

@@ -28,7 +28,7 @@ from healmpi.transport.interface import (
 
 
 class LocalGroupBackend:
-    """The reductions of one process, which hosts all members: averages in node order."""
+    """The backend for one process, which hosts all members. It averages in node order."""
 
     def __init__(self, facts: Facts, average: GuardedAverage):
         self._facts, self._average = facts, average
@@ -57,7 +57,7 @@ class LocalGroupBackend:
 
 
 class SingleProcess(TransportBase):
-    """What a transport in one process does whatever its clock is.
+    """Base class of the single-process transports in lockstep and in simulated time.
 
     average: how hubs average
     """
@@ -85,8 +85,8 @@ class SingleProcess(TransportBase):
 class LocalTransport(SingleProcess):
     """The transport in lockstep.
 
-    model_size: number of floats in a model
-    direct: see Transport
+    - model_size: number of floats in a model
+    - direct: see Transport
     """
 
     clock = Lockstep()

@@ -1,12 +1,11 @@
 """Tracks which ranks are alive, and exchanges values among them in real time.
 
-No operation here is collective, so no rank waits for a dead one. If MPI supports it (`tolerates_deaths`: Open
-MPI with ULFM), ranks can be killed. MPI reports a death once, to the next receive from any source.
-From then on nothing is sent to that rank and nothing is expected from it.
+No operation here is collective, so no rank waits for a dead one. If MPI supports it
+(`tolerates_deaths`: Open MPI with ULFM), ranks can be killed. MPI reports a death once, to the next
+receive from any source. From then on nothing is sent to that rank and nothing is expected from it.
 
-All ranks call `allgather` in the same order. After a failure the ranks leave what they are doing
-and meet in `settle`, where the counting of calls starts again. Messages from before are thereby
-ignored.
+All ranks call `allgather` in the same order. After a failure the ranks stop what they are doing and
+meet in `settle`. It restarts the numbering of the calls, so messages of earlier calls are ignored.
 """
 
 from __future__ import annotations
@@ -32,24 +31,24 @@ HEAD_START_NS = 2_000_000
 """Time between the first rank's announcement that the run begins and its beginning."""
 
 WATCHED_EVERY_S = 5.0
-"""How often the timer is reset that ends a process stuck in MPI."""
+"""Seconds between two resets of the timer that ends a process that is stuck in MPI."""
 
 WORD, CLOCK, FIRST, ROUNDS, SETTLES = 0, 1, 2, 16_000, 8_000
-"""Tags.
+"""MPI tags.
 
-WORD: cycle after which all ranks pause, or FAILURE
-CLOCK: comparison of clocks
-FIRST: first of ROUNDS tags for `allgather`, which are followed by SETTLES tags for `settle`
+- WORD: an announcement, which is the cycle after which all ranks pause, or FAILURE
+- CLOCK: comparison of clocks
+- FIRST: first of ROUNDS tags for `allgather`, which are followed by SETTLES tags for `settle`
 """
 
 ASKED, ENOUGH = -1, -2
-"""Requests to the first rank: ASKED asks for its time, ENOUGH ends the questions."""
+"""Requests to the first rank: ASKED asks for its time, ENOUGH ends the comparison of clocks."""
 
 IN_A_ROW = 64
 """Maximum number of calls of `allgather` between two calls of `settle`; a few are usual."""
 
 FAILURE = -(2**62)
-"""Instead of a cycle: the sender has failed."""
+"""Announced in place of a cycle number if the sender has failed."""
 
 
 def _word(number: int) -> bytes:
@@ -59,15 +58,15 @@ def _word(number: int) -> bytes:
 class Membership:
     """The communication of one rank with all others in real time.
 
-    shared: whether there are more ranks than cores
-    tolerates_deaths: whether ranks can be killed while the others continue
+    - shared: whether there are more ranks than cores
+    - tolerates_deaths: whether ranks can be killed while the others continue
 
-    dead: ranks that were killed
-    noticed: tick in which this rank noticed the first death; None if there was none
-    stopped: whether a rank has failed
-    pause: cycle at whose end all ranks meet; None if none is planned
-    offset_ns: first rank's clock minus this rank's clock
-    error_ns: maximum error of offset_ns
+    - dead: ranks that were killed
+    - noticed: tick in which this rank noticed the first death; None if there was none
+    - stopped: whether a rank has failed
+    - pause: cycle at whose end all ranks meet; None if none is planned
+    - offset_ns: first rank's clock minus this rank's clock
+    - error_ns: maximum error of offset_ns
     """
 
     def __init__(
@@ -127,7 +126,7 @@ class Membership:
             faulthandler.dump_traceback_later(self._timeout_s + WATCHED_EVERY_S, exit=True)
 
     def stop_timer(self) -> None:
-        """Stop that timer while no MPI calls are made."""
+        """Stop the timer of `reset_timer`, for a period without MPI calls."""
         if self.tolerates_deaths:
             self._watched = -math.inf
             faulthandler.cancel_dump_traceback_later()
@@ -158,7 +157,7 @@ class Membership:
         return found
 
     def _measure_offset(self) -> tuple[int, int]:
-        """Compare clocks by the fastest of many round trips to the first rank."""
+        """Measure the clock offset and its error with the fastest of many round trips to rank 0."""
         found = 0, 0
         for _ in range(PINGS):
             asked = time.monotonic_ns()
@@ -242,7 +241,8 @@ class Membership:
     def exchange_values(self, value: Any) -> dict[int, Any]:
         """The values of all live ranks, by rank.
 
-        After a failure, and until all ranks have met in `settle`, only those received so far.
+        After a failure, and until all ranks have met in `settle`, it returns only the values that
+        have arrived so far.
         """
         self._round += 1
         tag = FIRST + (self._settled * IN_A_ROW + self._round) % ROUNDS
@@ -281,7 +281,7 @@ class Membership:
         return found
 
     def patience(self) -> Backoff:
-        """How to wait for one event."""
+        """Create the Backoff for one wait."""
         return Backoff(self._shared, self._timeout_s, self.rank)
 
     def close(self) -> None:
@@ -290,7 +290,7 @@ class Membership:
 
 
 class JobMembership:
-    """The assembly through which all ranks of this job communicate if some can be killed.
+    """Holds the Membership through which the ranks of this job communicate if some can be killed.
 
     Collective operations of MPI would fail after a death.
     """
@@ -299,7 +299,7 @@ class JobMembership:
         self.membership: Membership | None = None
 
     def take(self, membership: Membership) -> None:
-        """Use this assembly from now on."""
+        """Use this Membership from now on."""
         before, self.membership = self.membership, membership
         if before is not None and not before.dead:
             before.close()

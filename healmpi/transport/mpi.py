@@ -3,9 +3,9 @@
 In lockstep a tick is a step in which each rank sends its messages and receives all that were sent
 to it (steps.py). simulated/mpi.py uses the same steps.
 
-Reductions and the gathering of results have a communicator of their own, and so has the creation of
-hub groups. A waiting rank yields its core and soon sleeps; otherwise it would take the core from
-ranks that train, if there are more ranks than cores.
+One separate communicator serves `allreduce` and the gathering of results, another the creation of
+hub groups. A waiting rank yields its core and soon sleeps. If there are more ranks than cores, it
+would otherwise take the core from ranks that train.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ import numpy as np
 
 # Only one thread calls MPI. Without this setting MPI would use locks in each call.
 mpi4py.rc.thread_level = "funneled"
-# MPICH waits busily even if ranks share a core (docs/clusters.md). This setting does no harm if
-# each has its own.
+# MPICH busy-waits even if ranks share a core (docs/clusters.md). These settings prevent that, and
+# do no harm if each rank has its own core.
 os.environ.setdefault("MPIR_CVAR_CH4_PROGRESS_THROTTLE", "true")
 os.environ.setdefault("MPIR_CVAR_CH4_PROGRESS_THROTTLE_NO_PROGRESS_COUNT", "1")
 
@@ -61,13 +61,13 @@ START_S = 600.0
 
 
 class MpiRank(TransportBase):
-    """This rank's communication with the others, whatever the clock is.
+    """Base class of the MPI transports in lockstep and in simulated time.
 
-    put: receives each message for a node of this rank, with the tick in which it is due
-    average: how hubs average
-    timeout_s: maximum wait for a step to close
-    wire_checks: whether everything that MPI transfers gets a checksum
-    comm: communicator of the ranks that host the nodes; None for all ranks
+    - put: receives each message for a node of this rank, with the tick in which it is due
+    - average: how hubs average
+    - timeout_s: maximum wait for a step to close
+    - wire_checks: whether everything that MPI transfers gets a checksum
+    - comm: communicator of the ranks that host the nodes; None for all ranks
     """
 
     direct = False
@@ -104,7 +104,7 @@ class MpiRank(TransportBase):
             self.facts,
             lambda: self.idle_work(),
         )
-        # When the first message to another rank since the last exchange is due.
+        # Earliest due tick of the messages sent to other ranks since the last exchange.
         self._earliest_sent = NEVER
 
     def _check_lost(self) -> None:
@@ -123,7 +123,7 @@ class MpiRank(TransportBase):
     def _exchange(self, proposal: int) -> int:
         """Receive everything that was sent to this rank, on all ranks together.
 
-        Returns the earliest proposal.
+        Each rank proposes a next tick. Returns the earliest proposal.
         """
         following = self._steps.close(proposal)
         self._earliest_sent = NEVER
@@ -227,7 +227,7 @@ class MpiTransport(MpiRank):
 
 
 def cores_are_shared(comm: MPI.Intracomm) -> bool:
-    """Whether this machine has more of these ranks than cores they may run on."""
+    """Whether the ranks of `comm` on this machine outnumber the cores that they may use."""
     ranks, there = ranks_and_cores(comm)
     return ranks > there
 
@@ -271,7 +271,7 @@ _all_started = False
 
 
 def allgather(value: Any) -> list[Any]:
-    """The values of all ranks on every rank, outside of a run. Raises StepTimeout."""
+    """Gather the values of all ranks on every rank, outside of a run. Raises StepTimeout."""
     global _all_started
     if job.membership is not None:
         return job.membership.allgather(value)
@@ -313,7 +313,7 @@ def dead() -> set[int]:
 def leave(code: int) -> None:
     """Leave MPI. A non-zero exit code of this process then no longer aborts the job.
 
-    code: exit code with which the process ends here if a rank was killed
+    code: if a rank was killed, the process exits here, with this exit code
     """
     if job.dead:
         # MPI_Finalize sometimes waits for dead ranks.

@@ -5,9 +5,9 @@ They do, because the members have agreed on the group by point-to-point messages
 (algorithms/agreement.py), and a rank keeps the promises of its nodes even if they have crashed.
 
 The average moves as little data as a ring allreduce: 2 (r - 1) / r of a vector into and out of each
-of r ranks. Each rank receives one slice of all vectors (Ialltoallv) and adds it in node order, then
-the averaged slices are gathered (Iallgatherv). So the bits do not depend on how nodes are
-distributed over ranks.
+of r ranks. Each rank receives the same slice of every vector (Ialltoallv) and adds these slices in
+node order. Then the averaged slices are gathered (Iallgatherv). So the bits do not depend on how
+nodes are distributed over ranks.
 
 - A rule that needs distances or norms computes sums over its slices, and the ranks exchange these
   sums.
@@ -47,8 +47,8 @@ _NEVER_FREED: list = []
 class _Collectives:
     """The collectives of one reduction and their buffers.
 
-    comm: None if one rank hosts all members
-    slices: the part of the vectors that each rank averages, (from, to)
+    - comm: None if one rank hosts all members
+    - slices: the part of the vectors that each rank averages, (from, to)
     """
 
     comm: MPI.Intracomm | None
@@ -69,10 +69,10 @@ class _Communicator:
 class MpiGroupBackend:
     """Owns all communicators of hub groups on this rank.
 
-    comm: parent communicator, used only to create groups
-    average: how hubs average
-    patience: how to wait for sums of other ranks
-    checks: if given, each slice is followed by a checksum
+    - comm: parent communicator, used only to create groups
+    - average: how hubs average
+    - patience: creates the Backoff with which this rank waits for the sums of other ranks
+    - checks: if given, each slice is followed by a checksum
     """
 
     def __init__(
@@ -94,7 +94,7 @@ class MpiGroupBackend:
         self._abandoned: list[_Collectives] = []
         self._cycles = 0
         self.resumed = (
-            False  # after a checkpoint the groups still exist, but not their communicators
+            False  # a resumed run has its groups, but must create their communicators again
         )
 
     # The interface of Backend.
@@ -117,8 +117,8 @@ class MpiGroupBackend:
             f"the communicator of group {reduction.epoch} has been freed"
         )
         group = self._parent_group.Incl(reduction.ranks)
-        # This ends, since all ranks of the group call it in this tick and in the same order, also
-        # for crashed members.
+        # This cannot hang: all ranks of the group call it in this tick and in the same order, even
+        # if their members have crashed.
         comm = self._parent.Create_group(group, tag=reduction.epoch % 32768)
         group.Free()
         self._communicators[reduction.epoch] = _Communicator(comm, self._cycles)
@@ -140,7 +140,7 @@ class MpiGroupBackend:
                 )
             return
         assert collectives.received is not None
-        collectives.requests.pop().Wait()  # this ends: every rank of the group has started it
+        collectives.requests.pop().Wait()  # cannot hang: all ranks of the group have started it
         rows = self._checked(
             collectives.received.reshape(len(reduction.members), -1),
             "the model of node",
@@ -154,12 +154,12 @@ class MpiGroupBackend:
             collectives.result = averaged
 
     def _gather_sums(self, collectives: _Collectives, own: np.ndarray) -> np.ndarray:
-        """The sums of all ranks' blocks, in order: float64 [rows, blocks]. Raises StepTimeout.
+        """Gather the block sums of all ranks, in order: float64 [rows, blocks]. Raises StepTimeout.
 
         own: the sums of this rank
 
-        This ends, since all ranks of the group average now, and the same numbers determine which
-        sums they need.
+        This cannot hang: all ranks of the group are averaging now, and they decide from the same
+        numbers which sums they need.
         """
         assert collectives.comm is not None
         blocks = [-(-(high - low) // BLOCK) for low, high in collectives.slices]
@@ -182,7 +182,7 @@ class MpiGroupBackend:
     def result(self, reduction: Reduction) -> np.ndarray | None:
         collectives: _Collectives = reduction.handle
         if collectives.requests:
-            collectives.requests.pop().Wait()  # this ends: every rank of the group has started it
+            collectives.requests.pop().Wait()  # cannot hang: all ranks of the group have started it
             collectives.result = self._without_sums(collectives, reduction)
         if collectives.result is None or sum(reduction.counted) == 0:
             return None
@@ -286,10 +286,11 @@ class MpiGroupBackend:
         )
 
     def _checked(self, rows: np.ndarray, what: str, numbers: Sequence[int]) -> np.ndarray:
-        """Check the checksums of the rows and return the rows without them.
+        """Verify the checksums of the rows and return the rows without them.
 
-        rows: float32 [numbers, floats]
-        what, numbers: to describe a damaged row
+        - rows: float32 [numbers, floats]
+        - what: names a row in an error message, such as 'the model of node'
+        - numbers: for each row, the node or rank that follows `what` in that message
         """
         if self._checks is None:
             return rows
@@ -299,7 +300,7 @@ class MpiGroupBackend:
         return rows[:, :-1]
 
     def _without_sums(self, collectives: _Collectives, reduction: Reduction) -> np.ndarray | None:
-        """The gathered average without checksums."""
+        """Verify the checksums of the gathered average and return it without them."""
         if self._checks is None or collectives.result is None:
             return collectives.result
         ends = list(itertools.accumulate(high - low + 1 for low, high in collectives.slices))

@@ -2,16 +2,16 @@
 
 A step is closed by a personalized exchange (PEX: Hoefler, Siebert, Lumsdaine, PPoPP 2010). No rank
 knows in advance how many messages it will receive, so each rank reports to each other rank how many
-it has sent (StepCounts). A rank leaves the step when it has all reports and as many messages. This
-takes one trip through the network; a consensus after acknowledged messages (NBX) takes three
-(docs/design.md). The ranks also agree on the next tick.
+it has sent (StepCounts). A rank leaves the step when it has all reports and all the messages that
+they count. This takes one trip through the network; a consensus after acknowledged messages (NBX)
+takes three (docs/design.md). The ranks also agree on the next tick.
 
 A rank that has left a step may already send in the next one, but in none after that. So the tag of
 a message is the parity of its step.
 
-A large vector is an MPI message of its own (LargeVectors). Its receive is posted when the
-message that announces it is processed. So when a rank has all messages, all its receives are posted
-and their sends have been started, and waiting for them ends.
+A large vector is an MPI message of its own (LargeVectors). Its receive is posted when the message
+that announces it is processed. So once a rank has all messages, all its receives are posted and the
+matching sends have started, and waiting for them cannot hang.
 """
 
 from __future__ import annotations
@@ -45,13 +45,14 @@ from healmpi.transport.wire_checks import WireChecks
 OPEN_MPI = MPI.Get_library_version().startswith("Open MPI")
 
 APART_BYTES = 2**12 if OPEN_MPI else 2**16
-"""Vectors of at least this size follow their message.
+"""Vectors of at least this many bytes are sent as a separate MPI message, after their header.
 
-From this size on, a second MPI message takes less time than copying the vector. Measured.
+From this size on, a second MPI message takes less time than copying the vector, as measurements
+show.
 """
 
 RECEIVED = "vectors_received"
-"""Name of the counter among the facts about ranks."""
+"""Name of the counter in Facts for the large vectors that a rank has received."""
 
 SMALL_BYTES = 4096
 
@@ -61,25 +62,25 @@ ANY_SOURCE, BYTE, NDARRAY, WAIT_ALL = MPI.ANY_SOURCE, MPI.BYTE, np.ndarray, MPI.
 MOST_PAIRS = 1 if OPEN_MPI else 8
 """Up to this number of ranks, each sends its report to each other rank as a separate message.
 
-With MPICH this takes half as long as MPI's all-to-all exchange for two ranks, and as long for
-eight. With Open MPI the all-to-all exchange is always faster. Measured.
+Measured with MPICH, this takes half as long as MPI's all-to-all exchange for two ranks, and equally
+long for eight. With Open MPI the all-to-all exchange is always faster.
 """
 
 PROPOSAL = 1
-"""Position of the proposal in a report; the number of messages precedes it."""
+"""Position of the proposed next tick in a report; the number of messages precedes it."""
 
 
 class Steps:
     """The steps of one rank.
 
-    put: receives each message with the tick in which it is due
-    lost: called if a damaged message was dropped
-    new_backoff: returns a new Backoff
-    checks: None if messages have no checksums
-    idle_work: work that this rank can do while it waits; returns whether there was any
+    - put: receives each message with the tick in which it is due
+    - lost: called if a damaged message was dropped
+    - new_backoff: returns a new Backoff
+    - checks: None if messages have no checksums
+    - idle_work: work that this rank can do while it waits; returns whether there was any
 
-    notices: messages between ranks that have arrived
-    number: number of the current step
+    - notices: received messages that are addressed to this rank instead of a node
+    - number: index of the current step
     """
 
     def __init__(
@@ -101,7 +102,7 @@ class Steps:
         # Open operations of this step; each keeps its buffer alive.
         self._open: list[MPI.Request] = []
         self._vectors = LargeVectors(self._comm, facts)
-        # Vectors of at least so many bytes are MPI messages of their own.
+        # Vectors of at least this many bytes are MPI messages of their own.
         self._apart = APART_BYTES if checks is None else math.inf
         # rank -> messages with large vectors, and when they are due
         self._held: defaultdict[int, list[tuple[int, Message]]] = defaultdict(list)
@@ -152,7 +153,7 @@ class Steps:
     def close(self, proposal: int) -> int:
         """End the step: receive all messages that were sent to this rank in it.
 
-        Returns the earliest proposal of all ranks. Raises StepTimeout.
+        Each rank proposes a next tick. Returns the earliest proposal. Raises StepTimeout.
         """
         for rank in [*self._held]:
             self._release(rank)
@@ -169,7 +170,7 @@ class Steps:
             0,
             0.0,
             0.0,
-        )  # looks: unsuccessful ones
+        )  # `looks` counts unsuccessful polls in a row
         while True:
             if coming < 0 and (reports := poll()):
                 coming, following = reports
@@ -197,8 +198,8 @@ class Steps:
                 self.notices.append(message)
             else:
                 put(due, message)
-        # This ends, since all ranks are closing the step and none leaves it before it has received
-        # all of its messages.
+        # This cannot hang: all ranks are closing the step, and none leaves it before it has
+        # received all of its messages.
         if self._open:
             moving_since = moving_since or time.perf_counter()
             WAIT_ALL(self._open)
@@ -210,8 +211,8 @@ class Steps:
     def _add_time(self, begun: float, moving_since: float, moving_s: float) -> None:
         """Account for the time of a step that has ended.
 
-        moving_since: since when messages were being moved without a pause; 0 if none were
-        moving_s: seconds spent on moving messages before that
+        - moving_since: start of the current unbroken period of moving messages; 0 if there is none
+        - moving_s: seconds spent on moving messages before that
         """
         ended = time.perf_counter()
         moving_s += ended - moving_since if moving_since else 0.0
@@ -219,9 +220,9 @@ class Steps:
         self._seconds.wait += ended - begun - moving_s
 
     def _wait(self, looks: int) -> int:
-        """Work or sleep after this many unsuccessful looks for messages in a row.
+        """Work or sleep after this many unsuccessful polls in a row.
 
-        Returns the new number of looks. Raises StepTimeout.
+        Returns the new count of unsuccessful polls. Raises StepTimeout.
         """
         if self._waits_in != self.number:
             self._waits_in, self._backoff = self.number, self._new_backoff()
@@ -266,12 +267,12 @@ class Steps:
 
 
 class StepCounts:
-    """The reports of one rank.
+    """Exchanges the reports that close a step: the number of sent messages and a proposed tick.
 
     All requests are persistent if MPI supports that, which halves the time.
 
-    outgoing: the next reports. Whoever sends a message adds 1 at index 2 * rank of the receiver,
-        but not while reports are being exchanged.
+    outgoing: the next reports. For each message to a rank, the sender adds 1 at index 2 * rank. It
+        must not do so while reports are being exchanged.
     """
 
     def __init__(self, parent: MPI.Intracomm):
@@ -337,8 +338,8 @@ class LargeVectors:
 
     Each is received directly into the array that the node will own, on a separate communicator. MPI
     keeps the order of messages between two ranks, so vectors match their announcements without
-    tags. Several are started one right after the other. MPI may copy a vector when it is started, and a
-    copy displaces Python's data from the caches.
+    tags. The transfers of several vectors are started back to back, because MPI may copy a vector
+    when its transfer starts, and each copy evicts Python's data from the caches.
     """
 
     def __init__(self, parent: MPI.Intracomm, facts: Facts):

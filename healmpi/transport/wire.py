@@ -5,10 +5,11 @@ A header of 32 bytes is followed by 4 bytes for each id or float. All numbers ar
     offset  0     1     2     4     8       12      16     20   24      32
             kind  type  tick  tick  source  target  cycle  way  number  payload ...
 
-type: of the payload; 0: none; 1: ids (int32); 2: vector (float32); 3: length (int32) of a vector
-    that follows as its own message; 4: lost by the network
-tick: when the message was sent, 48 bits; first the lower 16, then the upper 32
-way: ticks from then until it is due; the upper 5 bits of the type extend it
+- type: what the payload is. 0: none; 1: ids (int32); 2: vector (float32); 3: length (int32) of a
+  vector that follows as its own message; 4: lost by the network
+- tick: when the message was sent, 48 bits; first the lower 16, then the upper 32
+- way: ticks from sending until the message is due, 37 bits; the highest 5 are stored in the upper 5
+  bits of `type`
 
 So a run can last nine years of microseconds, and a message can be under way for 38 hours.
 
@@ -39,11 +40,11 @@ NONE, IDS, VECTOR, FOLLOWS, GONE = 0, 1, 2, 3, 4
 FLOAT32 = np.dtype(np.float32)
 
 NOTICE = 255
-"""Kind of messages between ranks. They are not counted as messages of the protocol."""
+"""Kind of the messages from rank to rank. They are not counted as messages of the protocol."""
 
 
 class WireError(ValueError):
-    """A buffer is not a message."""
+    """A buffer does not hold a valid message."""
 
 
 @functools.lru_cache(maxsize=4096)
@@ -54,8 +55,8 @@ def _ids(count: int) -> struct.Struct:
 def header(message: Message, due: int, form: int) -> bytes:
     """The 32 bytes before the payload of a message.
 
-    due: tick in which the message may be delivered
-    form: type of the payload
+    - due: tick in which the message may be delivered
+    - form: type of the payload
     """
     kind, source, target, cycle, tick, _, number = message
     way = due - tick
@@ -94,7 +95,7 @@ def announces(buffer: Any) -> bool:
 
 
 def announced(buffer: Any) -> list[tuple[int, Message]]:
-    """Decode a buffer of `announce`: pairs of due tick and message.
+    """Decode a buffer that `announce` wrote into pairs of due tick and message.
 
     Each message has a new array, into which its vector must be received.
     """
@@ -152,7 +153,7 @@ def decode(buffer: Any) -> tuple[int, Message]:
     due = tick + way
     if form > GONE:
         due, form = due + (form >> 3 << 32), form & 7
-    # A number without a Kind is that of messages between ranks.
+    # NOTICE has no Kind, so it stays a plain number.
     kind = KIND_OF.get(kind, kind)
     if form == VECTOR and not size & 3:
         # Keyword arguments, and setting the flag as an attribute, would take numpy twice as long.

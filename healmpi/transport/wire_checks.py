@@ -1,8 +1,8 @@
 """The option `results.wire_checks`: detects messages that MPI delivers with wrong content.
 
-Each message gets a CRC-32 and a number, and each slice of a reduction a CRC-32. Networks have
-checksums, yet some links deliver other bits than were sent. An error is reported and makes the run
-INVALID. The message is not sent again, since that would hide how often this happens.
+Each message gets a CRC-32 and a sequence number, and each slice of a reduction a CRC-32. Networks
+have checksums, yet some links still corrupt data. An error is reported and makes the run INVALID.
+The message is not sent again, since that would hide how often this happens.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ import numpy as np
 from healmpi.transport.interface import Facts
 
 TRAILER = struct.Struct("<II")
-"""CRC-32 of all bytes before it, and the number of the message between these ranks, from 0."""
+"""CRC-32 of all preceding bytes, and the sequence number, from 0 for each pair of ranks."""
 
 MOST_REPORTED = 20
 """Maximum number of errors that are described. All are counted."""
 
 ERRORS = "wire_errors"
-"""Name of the counter among the facts about ranks."""
+"""Name of the counter in Facts for damaged messages and slices."""
 
 BYTES = TRAILER.size
 
@@ -45,8 +45,8 @@ class WireChecks:
     def sealed(self, pieces: Sequence[Any], target: int) -> bytes:
         """A message with its trailer.
 
-        pieces: bytes-like parts of the message
-        target: the rank that receives it
+        - pieces: bytes-like parts of the message
+        - target: the rank that receives it
         """
         number = self._sent[target]
         self._sent[target] = number + 1
@@ -56,8 +56,8 @@ class WireChecks:
     def opened(self, buffer: Any, source: int) -> Any:
         """A received message without its trailer; None if it is damaged, which counts as lost.
 
-        buffer: the message with its trailer, bytes-like
-        source: the rank that has sent it
+        - buffer: the message with its trailer, bytes-like
+        - source: the rank that has sent it
         """
         number = self._received[source]
         self._received[source] = number + 1
@@ -71,7 +71,7 @@ class WireChecks:
         return None
 
     def report(self, what: str) -> None:
-        """Record that this has arrived damaged."""
+        """Record that the message or slice described by `what` has arrived damaged."""
         self._facts.add(ERRORS)
         if len(self._facts.faults) < MOST_REPORTED:
             self._facts.faults.append(
