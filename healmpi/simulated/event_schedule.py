@@ -21,11 +21,11 @@ Train = Callable[[Sequence[TrainJob]], list[TrainResult]]
 class EventSchedule:
     """When each node of a rank must be called.
 
-    samples: returns the number of samples that a node trains on in a cycle
-    together: whether the learner trains several nodes faster in one batch
+    - samples: returns the number of samples that a node trains on in a cycle
+    - together: whether the learner trains several nodes faster in one batch
     """
 
-    # In real time: number of nodes that are called at a time, and how late they are called.
+    # Set only in real time: how many nodes are called at a time, and a record of their lateness.
     _at_once: int = NEVER
     _late: Lateness | None = None
 
@@ -49,7 +49,8 @@ class EventSchedule:
     def begin_cycle(self, nodes: Iterable[Node], lives: Sequence[int], tick: int) -> None:
         """Let all live nodes begin a cycle, each at its own phase.
 
-        lives: incarnations of all nodes, to forget the predecessors of newcomers
+        lives: incarnation of each node. If it has changed, the entries of the replaced node are
+            dropped.
         """
         for node in nodes:
             if self._lives.setdefault(node.id, lives[node.id]) != lives[node.id]:
@@ -61,7 +62,7 @@ class EventSchedule:
             self.call(node.id, max(node.wake, tick))
 
     def _forget(self, node: int) -> None:
-        """Forget the predecessor of a newcomer."""
+        """Drop the calls and trainings of a node that a newcomer has replaced."""
         for table in (self._calls, self._jobs, self._results):
             table.pop(node, None)
 
@@ -94,7 +95,9 @@ class EventSchedule:
         return min(heap[0][0], end) if heap else end
 
     def due(self, now: int, targets: Collection[int]) -> list[int]:
-        """The nodes that must be called now, ascending. In real time some are left for the next call.
+        """The nodes that must be called now, ascending.
+
+        In real time their number is limited, and the rest is left for the next call.
 
         targets: nodes that have received a message
         """
@@ -114,7 +117,7 @@ class EventSchedule:
     def train(self, job: TrainJob, now: int) -> int:
         """Schedule a training. Returns its duration in ticks.
 
-        If the duration is not 0, `trained` returns the result at the end.
+        If the duration is not 0, `trained` returns the result when the training has ended.
         """
         took = self._took(job)
         if took:
@@ -143,7 +146,7 @@ class EventSchedule:
         return self._first_end() <= now
 
     def trained(self, now: int, train: Train) -> list[TrainResult]:
-        """Results of the trainings that have ended by now, by node."""
+        """Results of the trainings that have ended by now, sorted by node."""
         due = []
         while self._first_end() <= now:
             due.append(heappop(self._ends)[1])

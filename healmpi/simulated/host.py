@@ -38,7 +38,7 @@ class SimulatedHost(Host):
         self._schedule = self._make_schedule()
         self._sharing: WorkStealing | None = None
         idle_ranks = self._transport.idle_ranks
-        # With batched training, a single training is too short to be worth the effort.
+        # With batched training, a single training is too short to be worth sending to another rank.
         if idle_ranks is not None and self._learner is not None and not self._is_batched:
             from healmpi.simulated.idle_ranks import WorkStealing  # it needs MPI
 
@@ -87,7 +87,8 @@ class SimulatedHost(Host):
     def _run_cycle(self, cycle: int, tick: int, learns: bool) -> tuple[int, int]:
         """Run a period of simulated time.
 
-        Returns its end and 0, since there are no common ticks to count.
+        Returns the tick at which the period ends, and 0 as the number of ticks, since the nodes
+        have no common ticks to count.
         """
         # If nothing takes time, a period is a lockstep cycle that may be followed by idle time.
         self._in_lockstep = self._clock.timeless and self._needs_no_messages
@@ -185,8 +186,8 @@ class SimulatedHost(Host):
     def _receive(self, node: Node, tick: int, messages: list[Message]) -> bool:
         """Pass messages to a node and carry out its actions.
 
-        Returns whether the schedule may have changed. Does the same as `_handle`, but HEAL in ten
-        regions takes 15 % less processor time.
+        Returns whether the schedule may have changed. This is a faster form of `_handle`: with it,
+        HEAL on a network of ten regions takes 15 % less processor time.
         """
         if self.population.codec is not None:
             messages = self.population.codec.decode(node.id, messages)

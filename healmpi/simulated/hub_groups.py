@@ -4,10 +4,10 @@
     the last member enters in time      averaged, after the simulated exchange
     otherwise                           abandoned when the first member stops waiting
 
-Ranks inform each other when their members enter, together with all other messages. So all ranks of
-a group learn in the same exchange that it is complete. Then they average with MPI collectives
-(transport/mpi_hub_groups.py) and keep the outcome until its tick has come. No rank misses that
-tick, since the outcome never comes sooner than a message could.
+When a member enters, its rank informs the other ranks of the group in the next exchange of
+messages. So all ranks of a group learn in the same exchange that it is complete. Then they average
+with MPI collectives (transport/mpi_hub_groups.py) and keep the outcome until its tick has come. No
+rank misses that tick, since the outcome never comes sooner than a message could.
 
 A collective is started only when all members have entered, so every rank takes part in it. A node
 that crashes before its group is complete counts as not having entered.
@@ -33,8 +33,8 @@ Outcome = tuple[int, GroupAveraged | GroupAbandoned]
 class GroupEntry(NamedTuple):
     """A rank informs another one that a member has entered a group.
 
-    rank: the receiving rank
-    refused: whether the member's vector contains NaN or infinity
+    - rank: the receiving rank
+    - refused: whether the member's vector contains NaN or infinity
     """
 
     rank: int
@@ -48,11 +48,11 @@ class GroupEntry(NamedTuple):
 class _OpenGroup:
     """A group as one rank sees it.
 
-    entered: member -> tick in which it entered
-    cost: ticks that the exchange takes
-    waiting: members on this rank that have entered and wait for the outcome, and since when
-    settled: whether all ranks of the group know that it is complete in time
-    result: the average, float32 [size], or None
+    - entered: member -> tick in which it entered
+    - cost: ticks that the exchange takes
+    - waiting: member on this rank that waits for the outcome -> tick in which it entered
+    - settled: whether all ranks of the group know that it is complete in time
+    - result: the average, float32 [size], or None
     """
 
     group: tuple[int, tuple[int, ...], tuple[int, ...], bool]
@@ -67,10 +67,10 @@ class _OpenGroup:
 class SimulatedGroups:
     """The open groups of one rank.
 
-    size: number of floats in a vector
-    rank_of: node -> rank
-    cost: ticks that the exchange among these members takes
-    patience: ticks that a member waits for the others
+    - size: number of floats in a vector
+    - rank_of: node -> rank
+    - cost: ticks that the exchange among these members takes
+    - patience: ticks that a member waits for the others
     """
 
     def __init__(
@@ -140,21 +140,21 @@ class SimulatedGroups:
                     table.pop(node, None)
 
     def take_entries(self) -> list[GroupEntry]:
-        """Remove and return what the other ranks of the groups must know."""
+        """Remove and return the entries that must be sent to the other ranks of the groups."""
         taken, self._entries = self._entries, []
         return taken
 
     def earliest_completion(self) -> int:
-        """Return the earliest tick in which a group can complete because of news not sent yet.
+        """Return the earliest tick in which an entry that is still unsent can complete a group.
 
-        NEVER if there is no news.
+        Returns NEVER if there are no unsent entries.
         """
         return min(
             (entry.tick + self._open[entry.epoch].cost for entry in self._entries), default=NEVER
         )
 
     def note_entries(self, entries: Iterable[GroupEntry]) -> None:
-        """Process the news of other ranks."""
+        """Record the entries that other ranks have sent."""
         for entry in entries:
             self._entered.setdefault(entry.epoch, {})[entry.node] = entry.tick
             if entry.refused:
@@ -164,8 +164,8 @@ class SimulatedGroups:
     def settle(self, exchanged: bool) -> None:
         """Average in all groups that are complete.
 
-        exchanged: whether all ranks know what this one knows; if not, only groups within this rank
-            are processed
+        exchanged: whether the ranks have just exchanged their entries. If not, only groups whose
+            members are all on this rank are averaged.
         """
         changed, self._changed = sorted(self._changed & self._open.keys()), set()
         for epoch in changed:
@@ -225,11 +225,11 @@ class SimulatedGroups:
         return self._next
 
     def _outcome_at(self, open_group: _OpenGroup, entered: int) -> int:
-        """When a member receives the outcome; the next tick if the group was abandoned before."""
+        """When a member receives the outcome: no earlier than the tick after it has entered."""
         return max(self._end(open_group), entered + 1)
 
     def outcomes(self, now: int) -> list[Outcome]:
-        """Outcomes that nodes of this rank receive now, by node."""
+        """Outcomes that nodes of this rank receive now, sorted by node."""
         if self.earliest() > now:
             return []
         self._next = None

@@ -33,21 +33,21 @@ if TYPE_CHECKING:
 Later = Callable[[], TrainJob | None]
 
 OFFER, TASK, RESULT = 1, 2, 3
-"""Tags."""
+"""MPI tags."""
 
 TAKEN_ON = "jobs_taken_on"
-"""Name of the counter among the facts about ranks."""
+"""Name of the counter in Facts for the jobs that a rank has computed for others."""
 
 REACH = 2
-"""Number of neighbours on either side."""
+"""Number of ranks on either side to which a rank offers help."""
 
 
 class IdleRanks:
-    """The part of one rank, with a communicator of its own.
+    """Sends and receives the offers, tasks and results of one rank, on a separate communicator.
 
     shared, timeout_s: see Backoff
 
-    step: number of the current step
+    step: index of the current step
     """
 
     def __init__(self, parent: MPI.Intracomm, facts: Facts, shared: bool, timeout_s: float):
@@ -62,7 +62,7 @@ class IdleRanks:
         self._free: list[int] = []  # ranks that offer help in `step`
         self._seen = 0  # the step to which `_free` belongs
         self._offers_sent = self._offers_received = (
-            0  # number of steps with an offer of this rank, and of offers received
+            0  # steps in which this rank has offered help; offers that it has received
         )
         self._open: list[MPI.Request] = []
 
@@ -159,8 +159,9 @@ class WorkStealing:
 
         Returns the results in the order of the jobs.
 
-        later: returns a job whose result is not needed yet, for ranks that would otherwise get none
-        keep: receives the results of such jobs
+        - later: returns a job whose result is not needed yet, for waiting ranks that would
+          otherwise get no work
+        - keep: receives the results of such jobs
         """
         left = list(jobs)
         try:
@@ -170,7 +171,7 @@ class WorkStealing:
                 while self._away and self._idle_ranks.has_result():
                     self._take_back()
         finally:
-            # After a failure too, so that no message is left under way.
+            # Collect all results even after a failure, so that no message is left under way.
             while self._away:
                 self._take_back()
         results = [self._found.pop(job.node) for job in jobs]

@@ -44,19 +44,20 @@ JITTER_BITS = 12
 PARETO_SHAPE = 3.0
 """Shape of the Pareto distribution.
 
-It approximates netem's table: a mean, a deviation and rare large values.
+It approximates netem's table: the distribution has a finite mean and standard deviation, and rare
+large values.
 """
 
 RARE = {"uniform": 1.0, "normal": 4.0, "pareto": 9.0}
-"""Jitter that fewer than one message in a thousand exceeds, in multiples of the scale."""
+"""Bound on the jitter, in multiples of its scale. Fewer than one message in 1000 exceeds it."""
 
 
 class Links:
     """The links of the nodes of one rank.
 
-    network: the network profile
-    nodes: number of nodes in the run
-    float_bytes: size of each float of a model on the network. More than 4 simulates larger models
+    - network: the network profile
+    - nodes: number of nodes in the run
+    - float_bytes: size of each float of a model on the network. More than 4 simulates larger models
     """
 
     def __init__(self, network: Network, nodes: int, seed: int, float_bytes: float = 4):
@@ -106,7 +107,7 @@ class Links:
     # Bounds for deadlines and for the lookahead of ranks.
 
     def longest(self) -> int:
-        """Ticks that hardly any message without a model exceeds."""
+        """An upper bound, rarely exceeded, on the ticks that a message without a model takes."""
         return max(map(max, self._latency)) + math.ceil(RARE[self._network.jitter] * self._scale)
 
     def _bytes(self, payload: Any) -> int:
@@ -124,8 +125,9 @@ class Links:
     def transfer(self, floats: int, out: int = 1, into: int = 1) -> int:
         """Maximum ticks to transfer a model, without latency.
 
-        floats: number of floats in a model
-        out, into: number of models that leave, or reach, a typical node at the same time
+        - floats: number of floats in a model
+        - out: number of models that a typical node sends at the same time
+        - into: number of models that it receives at the same time
         """
         size, ways = self._of_model(floats), self._ways()
         slowest = sum(math.ceil(size / min(rates)) for rates in ways if rates)
@@ -135,7 +137,7 @@ class Links:
         )
 
     def usual(self, floats: int) -> int:
-        """Ticks to transfer a model of so many floats on the slower link of a typical node."""
+        """Ticks to transfer a model of this many floats on the slower link of a typical node."""
         return max(_usual(self._of_model(floats), rates) for rates in self._ways())
 
     def _ways(self) -> tuple[Sequence[float], Sequence[float]]:
@@ -154,7 +156,7 @@ class Links:
         )
 
     def exchange(self, members: Sequence[int], floats: int) -> int:
-        """Ticks that the members of a group need to average vectors of so many floats.
+        """Ticks that the members of a group need to average vectors of this many floats.
 
         Slices are sent to the members and averages are returned, each at the rate of the slowest
         link.
@@ -177,9 +179,10 @@ class Links:
     # Sending and receiving.
 
     def send(self, tick: int, message: Message) -> tuple[int, Message]:
-        """Send a message, which is lost if its payload is LOST afterwards.
+        """Send a message through the network.
 
-        Returns the tick in which it reaches the receiver's downlink, and the message.
+        Returns the tick in which it reaches the receiver's downlink, and the message. If the
+        network loses the message, its payload is replaced by LOST.
         """
         _, source, target, _, _, payload, _ = message
         here, there = self.region[source], self.region[target]
@@ -208,8 +211,8 @@ class Links:
     def _through(self, way: int, node: int, tick: int, takes: float) -> int:
         """The tick in which a link has transmitted this message, after all earlier ones.
 
-        way: UP or DOWN
-        takes: ticks for this message alone
+        - way: UP or DOWN
+        - takes: ticks for this message alone
         """
         free, busy, took = self._free[way], self._busy[way], math.ceil(takes)
         free[node] = max(tick, free.get(node, 0)) + took
@@ -237,9 +240,9 @@ class Links:
         return self._through(DOWN, target, tick, size / self._down[target]) if size else tick
 
     def take_busy(self) -> tuple[dict[int, int], dict[int, int]]:
-        """Ticks in which links were in use since the last call.
+        """Return for how many ticks each link was in use since the last call.
 
-        Returns a dict for uplinks and one for downlinks: node -> ticks.
+        There is a dict for uplinks and one for downlinks: node -> ticks.
         """
         taken, self._busy = self._busy, ({}, {})
         return taken
@@ -261,7 +264,7 @@ def _counted(size: int) -> int:
 
 
 def _usual(size: int, rates: Sequence[float]) -> int:
-    """Ticks to transfer so many bytes at the median of these rates."""
+    """Ticks to transfer this many bytes at the median of these rates."""
     return math.ceil(size / statistics.median(rates)) if rates else 0
 
 
@@ -270,8 +273,8 @@ def _between(three: Sequence[float], draw: float) -> float:
 
     Half of the values are below the median. On either side the logarithm is uniform.
 
-    three: minimum, median, maximum
-    draw: a random number from 0 to 1
+    - three: minimum, median, maximum
+    - draw: a random number from 0 to 1
     """
     least, median, most = three
     low, high, share = (least, median, 2 * draw) if draw < 0.5 else (median, most, 2 * draw - 1)
@@ -282,8 +285,8 @@ def _between(three: Sequence[float], draw: float) -> float:
 def jitters(kind: str, scale: float) -> list[int]:
     """A distribution as 2^JITTER_BITS equally likely values, in ticks. netem uses such tables too.
 
-    kind: one of network.JITTERS
-    scale: in ticks
+    - kind: one of network.JITTERS
+    - scale: scale of the distribution, in ticks
     """
     shares = [(place + 0.5) / 2**JITTER_BITS for place in range(2**JITTER_BITS)]
     normal = statistics.NormalDist()

@@ -22,9 +22,9 @@ NONE, STRAGGLERS = "none", "stragglers"
 class Profile(NamedTuple):
     """How fast machines are.
 
-    doc: description for the user
-    sample_ms: training time of a sample on a typical node
-    spread: standard deviation of its logarithm among nodes
+    - doc: description for the user
+    - sample_ms: training time of a sample on a typical node
+    - spread: standard deviation of the logarithm of that time across nodes
     """
 
     doc: str
@@ -45,9 +45,10 @@ PROFILES = {
 class Machines:
     """The machines of all nodes of a run.
 
-    profile: a key of PROFILES
-    sample_ms: training time of a sample; 0 for that of the profile
-    share, factor: of stragglers: their share of the nodes, and how many times slower they are
+    - profile: a key of PROFILES
+    - sample_ms: training time of a sample; 0 uses the value of the profile
+    - share: share of the nodes that are stragglers
+    - factor: how many times slower stragglers are
     """
 
     def __init__(
@@ -68,11 +69,11 @@ class Machines:
                 self._sample_us[node] *= factor
 
     def work(self, node: int, samples: int) -> int:
-        """Ticks that training on so many samples takes."""
+        """Ticks that the node needs to train on this many samples."""
         return math.ceil(samples * self._sample_us[node])
 
     def waited_for(self, share: float, samples: int) -> int:
-        """Ticks after which this share of the nodes has trained on so many samples."""
+        """Ticks after which this share of the nodes has trained on this many samples."""
         ordered = sorted(self._sample_us)
         return math.ceil(samples * ordered[max(0, math.ceil(share * len(ordered)) - 1)])
 
@@ -103,8 +104,8 @@ def drawn_absences(
 ) -> Absences:
     """Random absences: nodes leave and return after exponentially distributed times.
 
-    on_ticks, off_ticks: mean time for which a node is available and unavailable
-    until: end of the run
+    - on_ticks, off_ticks: mean time for which a node is available and unavailable
+    - until: end of the run
 
     At the beginning a node is available with the probability on_ticks / (on_ticks + off_ticks).
     """
@@ -123,9 +124,10 @@ def drawn_absences(
 
 
 def traced_absences(path: Path, nodes: int, ticks_in_s: int) -> Absences:
-    """Absences from a table: a node and the beginning and end of its absence in seconds.
+    """Read absences from a table. A row has a node and the start and end of an absence in seconds.
 
-    The columns are called node, from and to, or are in this order without names. Raises UsageError.
+    The columns are called `node`, `from` and `to`, or are in this order without names. Raises
+    UsageError.
     """
     found: list[list[int]] = [[] for _ in range(nodes)]
     try:
@@ -159,7 +161,7 @@ def traced_absences(path: Path, nodes: int, ticks_in_s: int) -> Absences:
 
 
 def _absence_columns(table: tables.Table) -> tuple[int, list[int]]:
-    """Number of the first line with an absence, and positions of node, from and to.
+    """Return the number of the first data line, and the positions of `node`, `from` and `to`.
 
     Raises ValueError.
     """

@@ -39,7 +39,7 @@ class SimulatedMpiTransport(InTime, MpiRank):
         self.idle_ranks = (
             IdleRanks(self._harness, self.facts, self._shared, timeout_s) if self.size > 1 else None
         )
-        self._horizon = 0  # before this tick no unknown message of another rank can arrive
+        self._horizon = 0  # all messages from other ranks that are due before this tick are here
 
     def _needs_notices(self) -> bool:
         return True

@@ -224,8 +224,8 @@ def _csv(path: Path) -> list[list[float]]:
 def chosen(section: Any, path: Path) -> Network | None:
     """The network of a run; None if every message takes one tick.
 
-    section: `network` of the configuration
-    path: of the profile, if it is a file
+    - section: the `network` section of the configuration
+    - path: location of the profile, if it is a file
 
     Raises UsageError.
     """
@@ -259,5 +259,5 @@ def alike(latency_ms: float, jitter_ms: float, rate_mbit: float) -> Network:
 
 
 def ticks(milliseconds: float) -> int:
-    """Milliseconds in ticks, at least one: no message arrives in the tick in which it was sent."""
+    """Convert milliseconds to ticks, at least one, since a message cannot arrive instantly."""
     return max(1, math.ceil(1000.0 * milliseconds - 1e-9))

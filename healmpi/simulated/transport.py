@@ -68,7 +68,7 @@ class TimedQueue:
         return Arrival(due, target, found)
 
     def _let_in(self, limit: int) -> None:
-        """Pass to the downlinks what reaches them before `limit` and before the next arrival."""
+        """Queue messages at their downlinks, up to `limit` or the next arrival at a node."""
         assert self._links is not None
         arriving, inside, receive = self._arriving, self._inside, self._links.receive
         while (
@@ -110,7 +110,7 @@ class TimedQueue:
 
 
 class InTime(TransportBase):
-    """What the transports in simulated time share: messages and groups last for any time."""
+    """Base class of the transports in simulated time, where messages and groups take many ticks."""
 
     clock: SimulatedClock
     facts: Facts
@@ -155,9 +155,9 @@ class InTime(TransportBase):
 class SimulatedTransport(InTime, SingleProcess):
     """The transport in one process.
 
-    model_size: number of floats in a model
-    average: how hubs average
-    direct: see Transport
+    - model_size: number of floats in a model
+    - average: how hubs average
+    - direct: see Transport
     """
 
     def __init__(
