@@ -16,14 +16,13 @@ from healmpi.hosting.recorder import Evaluations
 from healmpi.realtime.journal import Code, Journal
 
 MOST_KEPT_BYTES = 2**30
-"""Size of the models that a rank keeps for evaluation. Beyond it the run pauses to evaluate them.
-"""
+"""If the models that a rank keeps for evaluation exceed this size, the run pauses to evaluate."""
 
 
 class DeferredEvaluation(EndOfCycle):
     """Like EndOfCycle, but adds accuracies later to the rows that were already passed on.
 
-    journal: records which models were kept; None if there is none
+    journal: records which models were kept; None if the run has no journal
     """
 
     def __init__(self, *arguments: Any):
@@ -60,7 +59,7 @@ class DeferredEvaluation(EndOfCycle):
                 self.journal.put(Code.EVALUATED, node, 0, (self._recorder.cycle,))
 
     def _report(self, cycle: int) -> None:
-        """Report the progress, on the first rank, from what it knows without asking others."""
+        """Collect audit differences. Rank 0 reports progress from what it knows locally."""
         found = self._objections(cycle)
         self.complaints += found[: LARGEST_COMPLAINT_COUNT - len(self.complaints)]
         if self._transport.rank == 0:

@@ -3,7 +3,7 @@
 Trainings are done between messages, and a crash can kill the rank.
 
 Models are evaluated, and the state is saved, in pauses of the run. The first rank decides when, as
-with the other clocks, and announces the pause some cycles ahead. Any rank can request one if it
+with the other clocks, and announces the pause some cycles ahead. Any rank can request a pause if it
 keeps too many models for evaluation. At the end of the announced cycle all ranks meet. They receive
 all messages that are under way, complete the trainings that have begun, and evaluate models. Then
 the run's time continues where it stopped, in this process or in one that resumes the run.
@@ -39,8 +39,8 @@ AHEAD_S = 0.3
 class RealTimeHost(SimulatedHost):
     """Runs the nodes of one rank. The first arguments are those of Host.
 
-    journal: records the events of the nodes, for `healmpi replay`; None if there is none
-    settle: evaluates models and writes rows with their accuracies
+    - journal: records the events of the nodes, for `healmpi replay`; None if the run has no journal
+    - settle: evaluates models and writes rows with their accuracies
     """
 
     end_of_cycle_type = DeferredEvaluation
@@ -88,7 +88,7 @@ class RealTimeHost(SimulatedHost):
         super().run()
 
     def _choose_participants(self) -> None:
-        """Leave the choice among all nodes, so that it does not depend on who is alive when."""
+        """Keep all nodes eligible, so that the choice does not depend on the timing of crashes."""
 
     def _handle(self, node: Node, tick: int, event: Event) -> None:
         if self._journal is not None:
@@ -132,7 +132,10 @@ class RealTimeHost(SimulatedHost):
         return self._config.faults.real or bool(self._inner.ranks.dead)
 
     def _pause(self, cycle: int) -> float:
-        """Returns the seconds that saving took. Raises RunFailed or Stopped."""
+        """Pause the run to evaluate models, then save the state or stop if that was decided.
+
+        Returns the seconds that saving took. Raises RunFailed or Stopped.
+        """
         self._inner.halt()
         if self._inner.ranks.stopped:
             # Another rank has failed in the meantime.
@@ -175,7 +178,7 @@ class RealTimeHost(SimulatedHost):
         return super().state() | {"real_time": (self._clock.state(), journal)}
 
     def resume(self, cycle: int, state: dict[str, Any]) -> None:
-        """Continue after this cycle. Raises OSError, too."""
+        """Resume as Host.resume does, and restore the journal, which can raise OSError."""
         super().resume(cycle, state)
         if self._journal is not None:
             self._journal.restore(state["real_time"][1])
@@ -184,7 +187,7 @@ class RealTimeHost(SimulatedHost):
 def clock_of_state(clock: Clock, state: dict[str, Any]) -> Clock:
     """The clock with which a run resumes.
 
-    state: of a host, from a checkpoint
+    state: the state of a host, from a checkpoint
     """
     return clock.resumed(state["real_time"][0]) if isinstance(clock, RealTimeClock) else clock
 
@@ -196,8 +199,8 @@ def _fail(text: str) -> None:
 class RankKiller:
     """Kills this rank when called: if the fault plan crashes a node, all nodes of its rank die.
 
-    nodes: number of nodes in the run
-    journal: records the time of death
+    - nodes: number of nodes in the run
+    - journal: records the time of death
     """
 
     def __init__(self, rank: int, ranks: int, nodes: int, watch: WallClock):

@@ -5,9 +5,9 @@
     deadline of a member  the member abandons the reduction
 
 No communicator is created and nothing is collective. Creating a communicator would block each rank
-of the group, with all its nodes, until the last one arrives, and a rank that dies during it would
-block the others. If the deadline of a member comes just before the last vector, the member abandons
-an average that the others receive. Without common ticks this cannot be excluded.
+of the group, with all its nodes, until the last rank arrives, and a rank that dies in the meantime
+would block the others. If the deadline of a member comes just before the last vector, the member
+abandons an average that the others receive. Without common ticks this cannot be excluded.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from healmpi.transport.hub_groups import GuardedAverage
 from healmpi.transport.wire import NOTICE
 
 KEPT_FOR = 4
-"""Waiting times after which no member can enter a group any more."""
+"""How long a group is kept, in multiples of `patience`. No member can enter it after that."""
 
 Send = Callable[[int, int, Message], None]
 """Sends a message to a rank, due at a tick: (rank, due, message)."""
@@ -37,12 +37,12 @@ Send = Callable[[int, int, Message], None]
 class _OpenGroup:
     """A group as one rank sees it.
 
-    since: tick of the first message about it
-    group: None if no member on this rank has entered
-    entered: member -> tick in which it entered, and its vector
-    waiting: members on this rank that wait for the outcome, and since when
-    ready: tick in which members receive the average; None if it does not exist yet
-    refused: number of vectors with NaN or infinity
+    - since: tick of the first entry that this rank has learned of
+    - group: the action of the first member on this rank that entered; None if none has
+    - entered: member -> tick in which it entered, and its vector
+    - waiting: member on this rank that waits for the outcome -> tick in which it entered
+    - ready: tick in which members receive the average; None if it does not exist yet
+    - refused: number of vectors with NaN or infinity
     """
 
     since: int
@@ -75,9 +75,9 @@ def averaged(
 class RealTimeGroups:
     """The open groups of one rank.
 
-    rank_of: node -> rank
-    cost: ticks that the network takes for an exchange among these members
-    patience: ticks that a member waits for the others
+    - rank_of: node -> rank
+    - cost: ticks that the network takes for an exchange among these members
+    - patience: ticks that a member waits for the others
     """
 
     def __init__(
@@ -109,7 +109,7 @@ class RealTimeGroups:
     def receive(self, message: Message) -> None:
         """A node of another rank has entered its group.
 
-        message: source is the node, number the epoch of the group, payload the vector
+        message: its `source` is the node, `number` is the group's epoch, `payload` is the vector
         """
         one = self._open.setdefault(message.number, _OpenGroup(message.tick))
         self._apply(one, message.source, message.tick, message.payload)
@@ -160,7 +160,7 @@ class RealTimeGroups:
         )
 
     def outcomes(self, now: int) -> list[Outcome]:
-        """Outcomes that nodes of this rank receive now, by node."""
+        """Outcomes that nodes of this rank receive now, sorted by node."""
         found: list[Outcome] = []
         for epoch, one in self._open.items():
             for node, since in list(one.waiting.items()):

@@ -30,13 +30,13 @@ from healmpi.node import CycleStarted, Event, GroupAbandoned, GroupAveraged, Ste
 from healmpi.pace import Pace
 
 CHUNK = 2**20
-"""Numbers in a chunk."""
+"""Length of a chunk, in int64 values."""
 
 NEXT = -1
 """In place of a length: the journal continues in the next chunk."""
 
 HEAD, OF_MESSAGE = 4, 5
-"""Numbers before the details of an event, and numbers for each message among the details."""
+"""Number of int64 values before the details of an event, and for each message in the details."""
 
 
 class Code(IntEnum):
@@ -57,8 +57,8 @@ class Code(IntEnum):
 def number_of(kind: int) -> int:
     """The number of a message kind in journals. It depends only on the name.
 
-    The kind's own number depends on the order in which modules are imported. That order can be
-    another one in the process that resumes a run.
+    The kind's own number depends on the order in which modules are imported. That order can differ
+    in the process that resumes a run.
     """
     return int.from_bytes(hashlib.sha256(KIND_OF[kind].name.encode()).digest()[:7], "little")
 
@@ -78,14 +78,14 @@ class Entry(NamedTuple):
 class Journal:
     """The journal of one rank.
 
-    path: its file
-    most: limit of its size in bytes; the journal ends there, and `full` becomes True
+    - path: its file
+    - most: maximum size in bytes. When it is reached, recording stops and `full` becomes True.
     """
 
     def __init__(self, path: Path, most: int, goes_on: bool = False):
         """Open the file. Raises OSError.
 
-        goes_on: keep the existing content; `restore` then says how much of it counts
+        goes_on: keep the existing content; `restore` then determines how much of it is valid
         """
         path.parent.mkdir(exist_ok=True)
         self._file = path.open("r+b" if goes_on and path.exists() else "w+b")
@@ -200,7 +200,7 @@ def write_head(folder: Path, config_json: str, run_id: str, pace: Pace) -> None:
 
 
 def fits(message: Message, source: int, cycle: int, tick: int, kind: int, number: int) -> bool:
-    """Whether a message is the one that has these values in a journal."""
+    """Whether a message matches these values from a journal entry."""
     return (message[1], message[3], message[4], message[0], message[6]) == (
         source,
         cycle,

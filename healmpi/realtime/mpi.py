@@ -1,9 +1,9 @@
 """Sends messages between ranks in real time, over MPI.
 
-A send is started and not waited for. A rank receives messages when it looks for them. A large
-vector follows its message as an MPI message of its own (transport/steps.py). Messages of a
-rank are delivered in the order in which they were sent, so later ones wait for such a vector.
-Communication among all ranks, and which of them are alive, is handled by transport/membership.py.
+Sends are non-blocking, and a rank receives messages when it polls for them. A large vector follows
+its message as an MPI message of its own (transport/steps.py). Messages of a rank are delivered in
+the order in which they were sent, so later ones wait for such a vector. Communication among all
+ranks, and which of them are alive, is handled by transport/membership.py.
 """
 
 from __future__ import annotations
@@ -41,8 +41,8 @@ TAG = 0
 class MpiCarrier(Carrier):
     """The carrier over MPI.
 
-    shared: whether there are more ranks than cores
-    tolerates_deaths: see Membership
+    - shared: whether there are more ranks than cores
+    - tolerates_deaths: see Membership
     """
 
     def __init__(
@@ -192,7 +192,7 @@ def transport(
     timeout_s: float,
     wire_checks: bool,
 ) -> RealTimeTransport:
-    """This rank's access to the others in real time. For the arguments see MpiTransport."""
+    """Create this rank's real-time transport over MPI. For the arguments see MpiTransport."""
     facts, size = Facts(), MPI.COMM_WORLD.Get_size()
     rank_of = rank_of_nodes(nodes, size)
     carrier = MpiCarrier(

@@ -1,4 +1,4 @@
-"""Computes a run in real time again from its journals, without MPI and without a clock.
+"""Recomputes a real-time run from its journals, without MPI and without a clock.
 
 Each node receives the same events as in the run and must end up with the same models. The nodes
 take turns: each proceeds until it needs a message that has not been sent yet. Trainings and
@@ -43,9 +43,10 @@ MOST_KEPT = 1000
 class Findings:
     """What a replay has found.
 
-    events: number of events that were replayed
-    left: number of events that could not be replayed, because the journals lack what they need
-    models: (cycle, node) -> CRC-32 of the model, where the run evaluated it
+    - events: number of events that were replayed
+    - left: number of events that could not be replayed, because they depend on events that are
+      missing from the journals
+    - models: (cycle, node) -> CRC-32 of the model, for each model that the run evaluated
     """
 
     events: int = 0
@@ -56,8 +57,8 @@ class Findings:
 class Replay:
     """All nodes of a run, in one process.
 
-    pace: of the run
-    kinds: number of a message kind in the journals -> its number in this process
+    - pace: the expected durations that the run used
+    - kinds: number of a message kind in the journals -> its number in this process
     """
 
     def __init__(
@@ -144,7 +145,7 @@ class Replay:
         return True
 
     def _messages(self, node: int, more: Sequence[int]) -> list[Message] | None:
-        """The messages with these values; None if one of them has not been sent yet."""
+        """Take the messages that a RECEIVED entry lists; None if one has not been sent yet."""
         found: list[tuple[list[Message], Message]] = []
         taken: set[int] = set()
         for place in range(0, len(more), OF_MESSAGE):
@@ -195,8 +196,8 @@ def differences(
 
     Models that are not in the results are removed from the findings.
 
-    crc: uint32 [cycles, nodes], CRC-32 from the results; 0 where it is unknown
-    cycles: the cycle of each row of crc
+    - crc: uint32 [cycles, nodes], CRC-32 from the results; 0 where it is unknown
+    - cycles: the cycle of each row of crc
     """
     row_of = {cycle: row for row, cycle in enumerate(cycles)}
     known = {key: int(crc[row_of[key[0]], key[1]]) for key in findings.models if key[0] in row_of}

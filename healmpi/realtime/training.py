@@ -48,7 +48,7 @@ class RealTimeSchedule(EventSchedule):
         return self._asked.get(job.node, (None,))[0] == job.incarnation
 
     def drop(self, job: TrainJob) -> None:
-        """The node was away and misses the result of its training."""
+        """Cancel the training of a node that has crashed or is away. It gets no result."""
         if self.waits_for(job):
             del self._asked[job.node]
 

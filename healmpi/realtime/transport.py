@@ -1,9 +1,10 @@
 """The transport in real time: ranks never wait for each other, deadlines refer to the wall clock.
 
 A rank repeatedly receives messages and processes what is due. If nothing is due, it does one
-optimizer step of a training, and if there is none, it sleeps. So messages are answered between two
-steps. A `Carrier` exchanges messages with other ranks; the one for MPI is in mpi.py. If a network is
-emulated, the sender computes when a message is due, and the receiving rank keeps it until then.
+optimizer step of a training, and if there is nothing to train, it sleeps. So messages are answered
+between two steps. A `Carrier` exchanges messages with other ranks; the one for MPI is in mpi.py. If
+a network is emulated, the sender computes when a message is due, and the receiving rank keeps it
+until then.
 """
 
 from __future__ import annotations
@@ -28,13 +29,14 @@ AT_ONCE = 64
 """Number of nodes that receive messages before the rank looks for new ones."""
 
 BUSY_SHARE = 0.1
-"""Allowed lateness of deadlines, as a share of the precision that they need.
+"""Allowed lateness of deadlines, as a share of RealTimeClock.precision.
 
-If one deadline in a hundred is later, the run measures the load of the machine.
+If more than 1 % of the deadlines are later than this, the run measures the load of the machine
+instead of the algorithm.
 """
 
 LONG_TICKS = 100
-"""Shorter times without a look for messages are not counted."""
+"""A gap between two polls for messages is recorded if it is longer than this."""
 
 LONGEST_REST_S = 0.01
 """Maximum time that an idle rank sleeps before it looks for messages again."""
@@ -44,7 +46,7 @@ Put = Callable[[int, Message], None]
 
 
 class One:
-    """The ranks of a run in one process, see transport.membership.Membership."""
+    """Stands in for transport.membership.Membership if the run has only one process."""
 
     first = 0
 
@@ -67,7 +69,7 @@ class One:
 class Carrier:
     """Exchanges messages with the other ranks. In one process there are none.
 
-    all: all ranks of the run
+    all: tracks the ranks of the run and exchanges values among them
     """
 
     rank, size = 0, 1
@@ -88,14 +90,14 @@ class Carrier:
         return False
 
     def settle(self, put: Put) -> None:
-        """Receive all messages that are under way, on all ranks together, or after one has failed.
+        """Receive all messages that are under way.
 
-        Raises StepTimeout.
+        All ranks call this together, even after one of them has failed. Raises StepTimeout.
         """
         self.all.pause = None
 
     def rest(self, seconds: float) -> None:
-        """Wait for this time, or until a message arrives."""
+        """Wait for at most this time. The carrier over MPI returns early, to poll for messages."""
         time.sleep(seconds)
 
     def close(self) -> None:
@@ -105,9 +107,9 @@ class Carrier:
 class RealTimeTransport(TransportBase):
     """The transport of one rank in real time, see transport.interface.Transport.
 
-    rank_of: node -> rank
-    model_size: number of floats in a model
-    average: how hubs average
+    - rank_of: node -> rank
+    - model_size: number of floats in a model
+    - average: how hubs average
     """
 
     direct, idle_ranks = False, None
@@ -141,8 +143,8 @@ class RealTimeTransport(TransportBase):
         self._begun = False
         # tick of the first average without dead ranks
         self._healed: int | None = None
-        self._looked_at = 0  # tick of the last look for messages
-        # Sum and maximum of the long times without a look for messages, in ticks.
+        self._looked_at = 0  # tick of the last poll for messages
+        # Sum and maximum of the gaps between polls that exceed LONG_TICKS, in ticks.
         self._blind, self._blind_most = (0, 0)
 
     # Messages.
@@ -290,7 +292,7 @@ class RealTimeTransport(TransportBase):
     def finish(self) -> None:
         """Record how punctual this rank was, and close the carrier.
 
-        Recorded are the lateness of deadlines and the times without a look for messages.
+        The record has the lateness of deadlines and the long gaps between polls for messages.
         """
         late, counts = self._watch.late, self.facts.counts
         usual = late.percentile(0.99)
