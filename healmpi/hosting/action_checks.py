@@ -34,8 +34,8 @@ _SMALLEST_NUMBER, _LARGEST_NUMBER = -(2**63), 2**63 - 1
 class ActionChecks:
     """Checks the actions of the nodes of one rank.
 
-    nodes: number of nodes in the run
-    model_size: number of floats in a model
+    - nodes: number of nodes in the run
+    - model_size: number of floats in a model
     """
 
     def __init__(self, chosen: Chosen, nodes: int, model_size: int):
@@ -48,8 +48,9 @@ class ActionChecks:
     ) -> None:
         """Raise Misuse if an action cannot be carried out. Makes all vectors read-only.
 
-        event: the event to which the node has responded
-        end: tick before which the node must complete its cycle; NEVER if its round may take longer
+        - event: the event to which the node has responded
+        - end: tick before which the node must complete its cycle; NEVER if its round may take
+          longer
         """
         if not isinstance(actions, list):
             raise Misuse(
@@ -72,7 +73,7 @@ class ActionChecks:
                     f"node {node.id} returns {action!r}, "
                     "which is not an action such as Message or Train"
                 )
-        # A group's outcome precedes the Step event of the same tick, for which `wake` may be set.
+        # A group's outcome precedes the Step event of the same tick, so `wake` may equal `tick`.
         if node.wake <= tick and not isinstance(event, GroupAveraged | GroupAbandoned):
             raise Misuse(
                 f"node {node.id} has a `wake` that is not after the current tick: "

@@ -1,6 +1,6 @@
 """Memory settings of a process: freed memory is kept, and Python collects garbage less often.
 
-Models and activations are just above the size (128 KiB) from which glibc maps and unmaps every
+Models and activations are just over 128 KiB, the size above which glibc maps and unmaps every
 block. Each use then faults the pages in again, which costs several times the copy itself. Measured
 between two ranks: a burst of 247 kB models took 230 us each with the default, and 30 to 50 us with
 this setting. With another C library nothing is changed.
@@ -36,7 +36,7 @@ def collect_rarely(rarely: bool) -> None:
     """Search for cyclic garbage after every 100,000 new objects instead of Python's default of 700.
 
     Messages come and go by the thousand, and shipped code creates no reference cycles. With 100
-    nodes of HEAL, searching as often as by default takes a sixth of the run time. Custom code may
+    nodes of HEAL, searching at the default rate takes a sixth of the run time. Custom code may
     create cycles that hold large tensors; pass False for it.
     """
     gc.set_threshold(OBJECTS_BETWEEN if rarely else USUAL[0], *USUAL[1:])

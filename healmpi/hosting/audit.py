@@ -27,9 +27,9 @@ def recompute(
 ) -> list[str]:
     """Recompute the averages of a cycle. Returns a sentence for each one that differs.
 
-    records: what the nodes did in this cycle, by node
-    byzantine_actions, packed_actions: see FaultBoundary. What Byzantine nodes compute themselves is
-        not checked.
+    - records: what the nodes did in this cycle, by node
+    - byzantine_actions, packed_actions: see FaultBoundary. What Byzantine nodes compute themselves
+      is not checked.
     """
     byzantine_actions, found = byzantine_actions or {}, []
     altered = {**(packed_actions or {}), **byzantine_actions}
@@ -45,7 +45,8 @@ def recompute(
 class Recomputed(Average):
     """An averaging rule that computes everything twice and compares the results.
 
-    complaints: a sentence for each difference, of all nodes, since they were last collected
+    complaints: a sentence for each difference found since the list was last cleared. All nodes of
+        the rank share the list.
     """
 
     def __init__(self, rule: Average, complaints: list[str] | None = None):
@@ -68,7 +69,7 @@ class Recomputed(Average):
 
     def in_slices(self, gather: Gather) -> Average:
         found = copy.copy(self)
-        # Both take part in the collective operations of the group.
+        # Both computations take part in the collective operations of the group.
         found._rule, found._again = self._rule.in_slices(gather), self._again.in_slices(gather)
         return found
 

@@ -1,12 +1,14 @@
 """Checkpoints: the state of a run between two cycles, from which it resumes with the same bits.
 
 Each rank writes its own state (state_file.py) into a file whose name has the cycle in it. When all
-ranks have done so, the first rank writes the index, checkpoint.json, which says which states count.
-Only then are older states removed, so a complete checkpoint exists at any moment. The index holds
-the SHA-256 of each state and of itself; states of different moments are therefore rejected.
+ranks have done so, the first rank writes the index, checkpoint.json, which names the states that
+form the checkpoint. Only then are older states removed, so a complete checkpoint exists at any
+moment. The index holds the SHA-256 of each state and of itself; a mix of states from different
+checkpoints is therefore rejected.
 
-A state consists of the nodes, the fault boundary, the optimizers and the number of rows that
-counted. In simulated and real time it includes messages and hub groups that are under way.
+A state consists of the nodes, the fault boundary, the optimizers and the number of result rows that
+were written up to then. In simulated and real time it includes messages and hub groups that are
+under way.
 """
 
 from __future__ import annotations
@@ -43,16 +45,16 @@ _DIGEST = re.compile(r"[0-9a-f]{64}")
 
 @dataclass(frozen=True, slots=True)
 class Index:
-    """Which checkpoint counts, and what a run must match to resume from it.
+    """Identifies the current checkpoint, and what a run must match to resume from it.
 
-    step: number of cycles since the start, with warm-up cycles
-    cycle: number of the last completed cycle
-    config: the configuration as canonical JSON
-    healmpi: version of healmpi
-    code: digest of its source code, see provenance.code
-    sources: digests of the user's files, see Identity
-    capability: vector instructions of the processors, see provenance.capability; several are joined
-    states: SHA-256 of each rank's state
+    - step: number of cycles since the start, including warm-up cycles
+    - cycle: number of the last completed cycle
+    - config: the configuration as canonical JSON
+    - healmpi: version of healmpi
+    - code: digest of its source code, see provenance.code
+    - sources: digests of the user's files, see Identity
+    - capability: vector instructions that torch used, see provenance.capability
+    - states: SHA-256 of each rank's state
     """
 
     step: int
@@ -135,7 +137,7 @@ def write_state(out: Path, step: int, rank: int, state: dict[str, Any]) -> str:
 
 
 def commit(out: Path, index: Index) -> None:
-    """Make this checkpoint the one that counts, and remove older ones.
+    """Make this checkpoint the current one, and remove older ones.
 
     Called on the first rank when all states have been written. Raises OSError.
     """
@@ -157,7 +159,7 @@ def _text(index: Index) -> bytes:
 
 
 def find(out: Path) -> Index | None:
-    """The checkpoint that counts, or None if there is none.
+    """The index of the current checkpoint, or None if there is none.
 
     Raises Unusable if it cannot be read.
     """
@@ -213,7 +215,7 @@ def check(
 ) -> None:
     """Raise Unusable unless this run can resume from the checkpoint.
 
-    identity, healmpi, code: of this run, see Index
+    identity, healmpi, code: the values of this run, which are compared with those of the index
     """
     path = PartsFolder(out).path
     why = identity.difference(index.identity, MAY_CHANGE)
@@ -250,7 +252,7 @@ def read_state(out: Path, index: Index, rank: int) -> dict[str, Any]:
 
 
 def _check_state(state: Any, index: Index) -> None:
-    """Check what surrounds the state of the nodes, as launch/resume.py writes it.
+    """Check the outer fields of a rank's state, which launch/resume.py writes.
 
     The state of the nodes itself is checked where it is restored. Raises Damaged.
     """

@@ -56,12 +56,12 @@ class Progress:
 class RankResult(NamedTuple):
     """What a rank contributes to the results after the last cycle.
 
-    digests: SHA-256 of the models of its nodes; empty without learning
-    models: float32 [nodes, size], or None
-    complaints: differences that the audit found, on rank 0
-    audited: whether the run was audited
-    all_finished: whether every live node has completed its last round
-    tail_s: seconds since the last rows were made
+    - digests: SHA-256 of the models of its nodes; empty without learning
+    - models: the models of its nodes, float32 [nodes, size], or None
+    - complaints: differences that the audit found, on rank 0
+    - audited: whether the run was audited
+    - all_finished: whether every live node has completed its last round
+    - tail_s: seconds since the last rows were made
     """
 
     digests: list[str]
@@ -87,11 +87,11 @@ def wants_audit(config: Config, vector_size: int) -> bool:
 class EndOfCycle:
     """Ends cycles on one rank.
 
-    sink: receives the rows of each cycle
-    watch: called on rank 0 after each cycle
+    - sink: receives the rows of each cycle
+    - watch: called on rank 0 after each cycle
 
-    complaints: differences that the audit found, on rank 0
-    tail_s: seconds since the last rows were made; they are accounted for in the next cycle
+    - complaints: differences that the audit found, on rank 0
+    - tail_s: seconds since the last rows were made; they are accounted for in the next cycle
     """
 
     def __init__(
@@ -137,9 +137,9 @@ class EndOfCycle:
     def end_cycle(self, cycle: int, ticks: int, started: float, tick: int) -> None:
         """End a cycle whose last tick has been closed.
 
-        ticks: number of ticks in which something happened
-        started: time.perf_counter() at the start of the cycle
-        tick: first tick of the next cycle
+        - ticks: number of ticks in which something happened
+        - started: time.perf_counter() at the start of the cycle
+        - tick: first tick of the next cycle
         """
         self._transport.end_cycle(tick)
         ended = time.perf_counter()
@@ -178,8 +178,8 @@ class EndOfCycle:
     def _evaluate_models(self, models: dict[int, np.ndarray], evaluations: Evaluations) -> None:
         """Evaluate these models.
 
-        models: of nodes on this rank, by id
-        evaluations: receives the results
+        - models: id of a node on this rank -> its model
+        - evaluations: receives the results
         """
         assert self._learner is not None
         tested, index = self._learner.tested, self._recorder.index
@@ -390,9 +390,9 @@ def own_accuracy(hits: np.ndarray, tested: np.ndarray, labels: np.ndarray) -> fl
     fraction of the node's samples with label c. Classes without test samples are left out. The
     result is NaN if no class remains.
 
-    hits: int64 [classes], correctly classified test samples
-    tested: int64 [classes], test samples
-    labels: int64 [classes], training samples of the node
+    - hits: int64 [classes], correctly classified test samples
+    - tested: int64 [classes], test samples
+    - labels: int64 [classes], training samples of the node
     """
     known = tested > 0
     shard = labels[known]

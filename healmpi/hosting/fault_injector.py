@@ -48,7 +48,7 @@ class FaultInjector:
         self._cycle = self._tick = 0
         # Victims of this cycle whose ranks are killed, with kind and point of the crash.
         self._killed = list[tuple[int, str, str]]()
-        # The nodes that this cycle's newcomers know.
+        # Ids of the nodes that this cycle's newcomers may know.
         self._known: list[int] | None = None
         boundary.attackers.hubs_of = lambda node: population.nodes[node].overlay.hubs()
         boundary.attackers.topology = population.topology
@@ -111,7 +111,7 @@ class FaultInjector:
         return plan.Surroundings(sorted(self._boundary.live), sorted(hubs), degrees)
 
     def _kill_ranks(self, rank_killer: RankKiller, first: int) -> None:
-        """Kill this rank if that is due; the first surviving rank records all killed ones.
+        """Kill this rank if it hosts a victim. The first surviving rank records all victims.
 
         first: the first node that was alive before the faults of this cycle
         """
@@ -151,7 +151,7 @@ class FaultInjector:
             self._boundary.crash_at(node, detail, hosted, together)
             return
         for one in together:
-            # If the rank is killed, that happens when all faults of the cycle are known.
+            # `_kill_ranks` kills the rank later, when all faults of the cycle are known.
             self._boundary.crash(one, hosted and self._rank_killer is None)
         if hosted and self._rank_killer is None:
             self._recorder.fault(self._tick, node, kind, detail)

@@ -39,12 +39,12 @@ from healmpi.transport.interface import FAILED, TickEnd, Transport
 class Host:
     """Runs the nodes of one rank.
 
-    transport: connects this rank with the others; the host puts the fault boundary around it
-    hosted: ids of the nodes on this rank, consecutive
-    learner: trains and evaluates models; None if only the overlay runs
-    sink: receives the rows of each cycle
-    watch: called on rank 0 after each cycle
-    saver: saves checkpoints; None if there are none
+    - transport: connects this rank with the others; the host puts the fault boundary around it
+    - hosted: ids of the nodes on this rank, consecutive
+    - learner: trains and evaluates models; None if only the overlay runs
+    - sink: receives the rows of each cycle
+    - watch: called on rank 0 after each cycle
+    - saver: saves checkpoints; None if there are none
     """
 
     end_of_cycle_type: type[EndOfCycle] = EndOfCycle
@@ -136,7 +136,10 @@ class Host:
         self.population.begin_cycle(self._transport.live)
 
     def _save_or_stop(self, cycle: int) -> float:
-        """Returns the seconds that this took. Raises RunFailed or Stopped."""
+        """Save the state, or stop the run, if the first rank has decided so.
+
+        Returns the seconds that this took. Raises RunFailed or Stopped.
+        """
         return self._checkpointing.end_cycle(cycle, self.state)
 
     # Checkpoints.
@@ -156,7 +159,7 @@ class Host:
         }
 
     def resume(self, cycle: int, state: dict[str, Any]) -> None:
-        """Continue after this cycle with the state that `state` returned at its end."""
+        """Resume after this cycle, from the state that was saved at its end."""
         self._next_cycle, self._tick = cycle + 1, state["tick"]
         end = self.end_of_cycle
         # A run counts as audited only if every part of it was.
@@ -297,7 +300,7 @@ class Host:
             nodes[node].training = False
             self._handle(nodes[node], tick, Trained(tick, model, steps))
 
-    # Overlay steps without messages: the same bits in half the time, if one process hosts all nodes.
+    # Overlay steps without messages, if one process hosts all nodes: same bits in half the time.
 
     @property
     def _needs_no_messages(self) -> bool:
@@ -324,7 +327,7 @@ class Host:
 
 
 def _sizes(chosen: Chosen, learner: Learner | None) -> tuple[int, int, int]:
-    """Number of floats that are sent as a model, of classes and of scores; all 0 without learning."""
+    """Count the floats of a sent model, the classes and the scores; all 0 without learning."""
     if learner is None:
         return (0, 0, 0)
     return chosen.vector_size(learner.size), len(learner.tested), len(learner.scores)

@@ -1,9 +1,9 @@
 """The host for runs of an overlay without learning: it keeps all nodes in arrays.
 
 It handles up to a million nodes, where one object for each node would take too long. No messages
-are sent; the results are the same bits as those of the other host, except for times. In one process
-it is used whenever `fits` allows it. Over MPI the exchange of messages is what such a run measures,
-so messages are sent there unless the nodes are very many.
+are sent; the results are the same bits as those of Host, except for times. In one process it is
+used whenever `fits` allows it. Over MPI such a run is meant to measure the exchange of messages, so
+this host is used there only for at least MANY nodes.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from healmpi.overlay.topology import Exchange, VectorizedOverlay
 from healmpi.transport.interface import StepTimeout, Transport
 
 MANY = 10_000
-"""Number of nodes from which on no messages are sent over MPI either."""
+"""With at least this many nodes, a run over MPI also uses this host and sends no messages."""
 
 
 Exchanges = list[tuple[Kind, Kind, Exchange]]
@@ -108,7 +108,7 @@ class OverlayOnlyHost:
         return state | {"incarnation": self._incarnation, "tick": self._tick}
 
     def resume(self, cycle: int, state: dict[str, Any]) -> None:
-        """Continue after this cycle with the state that `state` returned at its end."""
+        """Resume after this cycle, from the state that was saved at its end."""
         self._next_cycle, self._tick = cycle + 1, state["tick"]
         self._incarnation = state["incarnation"]
         self._overlay.restore(state["overlay"])
@@ -209,7 +209,7 @@ class OverlayOnlyHost:
     # Recording.
 
     def _count(self, exchanges: Exchanges) -> int:
-        """Count the messages and bytes that the step replaces.
+        """Count the messages and bytes that the nodes would have sent in this overlay step.
 
         Returns the number of ticks that they would have taken.
         """

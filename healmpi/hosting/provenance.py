@@ -1,6 +1,6 @@
 """Collects where a result comes from: versions, machine, launcher, MPI settings and job.
 
-Of the environment only the variables named here are recorded, so that no secrets get into results.
+Only the environment variables named here are recorded, so that no secrets get into results.
 """
 
 from __future__ import annotations

@@ -1,11 +1,12 @@
-"""Counts and times what happens on one rank in a cycle, until it is written.
+"""Counts and times what happens on one rank in a cycle, and keeps the record until it is written.
 
 Training and work for hub groups are timed for each node. Messaging is a node's own handling of
 messages plus an equal share of the time that the rank's transport took. Waiting and the work of the
 harness are shared equally by the nodes of a rank. Over all nodes of a rank the times add up to its
 wall time.
 
-Messages are counted by the fault boundary (faults/boundary.py:Traffic), also those to crashed nodes.
+The fault boundary counts the messages (faults/boundary.py:Traffic), including those to crashed
+nodes.
 """
 
 from __future__ import annotations
@@ -57,7 +58,7 @@ class Times:
         self.at_work.add(node)
 
     def is_at_work(self, node: int, tick: int, still: bool) -> None:
-        """Called after each event of a node.
+        """Record the end of a node's cycle if it has nothing more to do. Called after each event.
 
         still: whether the node has more to do in its cycle
         """
@@ -101,8 +102,8 @@ class Times:
 class Evaluations:
     """Results of the evaluation of a rank's nodes in a cycle, as in rows.CycleRows.
 
-    classes: number of classes of the data
-    scores: number of scores of the task; 0 for classification
+    - classes: number of classes of the data
+    - scores: number of scores of the task; 0 for classification
     """
 
     def __init__(self, count: int, classes: int, scores: int):
@@ -131,11 +132,11 @@ class Evaluations:
 class Recorder:
     """What happens on one rank in the current cycle.
 
-    nodes: ids of the nodes on this rank, consecutive
-    kinds: kinds of messages of the run
-    model_size: number of floats that are sent as a model
-    classes: number of classes of the data; 0 without learning
-    scores: number of scores of the task; 0 for classification
+    - nodes: ids of the nodes on this rank, consecutive
+    - kinds: kinds of messages of the run
+    - model_size: number of floats that are sent as a model
+    - classes: number of classes of the data; 0 without learning
+    - scores: number of scores of the task; 0 for classification
     """
 
     def __init__(
@@ -175,7 +176,7 @@ class Recorder:
         self._handled_s[node - self._nodes.start] += seconds
 
     def worked(self, results: Sequence[TrainResult]) -> None:
-        """Add the time that trainings took. In simulated time they may end later for the node."""
+        """Add the wall time of trainings. In simulated time a node may get the result later."""
         places = [one.node - self._nodes.start for one in results]
         self.seconds[places, TRAIN] += [one.seconds for one in results]
 
@@ -211,7 +212,7 @@ class Recorder:
         for row in self.groups:
             reports.setdefault(row.node, []).append(row)
         for node, rows in reports.items():
-            # The attempts of a node share its time for groups: it is in one group at a time.
+            # A node is in one group at a time, so its group time is divided among its attempts.
             for row in rows:
                 row.seconds = seconds_of.get(node, 0.0) / len(rows)
 
@@ -232,9 +233,8 @@ class Recorder:
     ) -> None:
         """Pass on the record of the cycle, and start that of the next one.
 
-        ticks and the arguments after it: see rows.CycleRows
-
-        counts: averaging.Counts; the entries of these nodes are removed
+        `counts` is an averaging.Counts, from which the entries of this rank's nodes are removed.
+        For `ticks` and the other keyword arguments, see rows.CycleRows.
         """
         refused, short = (
             [table.pop(node, 0) for node in self._nodes] if table else None

@@ -66,7 +66,7 @@ def write(path: Path, value: Any) -> str:
 def read(path: Path, digest: str | None = None) -> Any:
     """Read a file.
 
-    digest: what `write` returned; None accepts any
+    digest: the expected digest, as `write` returned it; None accepts any
 
     Raises OSError or Damaged.
     """

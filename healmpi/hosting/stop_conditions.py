@@ -1,9 +1,9 @@
 """When a run saves its state, and when it stops early.
 
 A run stops early because of a time limit or a STOP file. The first rank decides at the end of a
-cycle, and its decision reaches the others in the reduction that ends every cycle. A run stops while
-there is still time for another cycle and for saving its state; both are estimated from the longest
-so far.
+cycle, and its decision reaches the others in the allreduce that ends every cycle. A run stops while
+there is still twice the time needed for another cycle and for saving its state. The longest cycle
+and the longest save so far serve as estimates.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ from healmpi.settings import UsageError
 from healmpi.transport.interface import Transport
 
 GO_ON, SAVE, STOP = 0, 1, 2
-"""The decisions; the largest of all ranks counts."""
+"""The decisions at the end of a cycle. If ranks decide differently, the largest value wins."""
 
 MARGIN_S = 5.0
-"""Time left before a time limit, in addition to that for a cycle and for saving."""
+"""Safety margin before a time limit, in addition to the time for a cycle and for saving."""
 
 SLURM_MARGIN_S = 30.0
-"""Additional time left before the end of a Slurm job, to close files and leave MPI."""
+"""Additional margin before the end of a Slurm job, to close files and leave MPI."""
 
 SLURM_END = "SLURM_JOB_END_TIME"
 """The variable in which Slurm stores the end of the job, in seconds since the epoch."""
@@ -47,11 +47,11 @@ UNITS_S = {"": 1, "s": 1, "m": 60, "h": 3600, "d": 86400}
 class Limits:
     """When to stop and when to save.
 
-    deadline: a value of time.monotonic(), which changes of the system clock do not affect
-    every: number of cycles between checkpoints; 0 saves only when the run stops
-    files: STOP files; the run stops if one of them exists
-    keep: also save before the last cycle and keep that checkpoint beside the results, so that the
-        run can be extended. It precedes everything that depends on which cycle is the last.
+    - deadline: a value of time.monotonic(), which changes of the system clock do not affect
+    - every: number of cycles between checkpoints; 0 saves only when the run stops
+    - files: STOP files; the run stops if one of them exists
+    - keep: also save before the last cycle and keep that checkpoint beside the results, so that the
+      run can be extended. Nothing in that checkpoint depends on which cycle is the last.
     """
 
     deadline: float | None = None
@@ -73,11 +73,11 @@ class Stopped(Exception):
 
 @dataclass(slots=True)
 class Stopper:
-    """Makes the decision, on the first rank.
+    """Decides on the first rank whether to continue, save or stop.
 
-    cycles: number of cycles of the whole run
-    saving_s: longest time so far for saving the state
-    owed_s: time needed for other work before the end
+    - cycles: number of cycles of the whole run
+    - saving_s: longest time so far for saving the state
+    - owed_s: time for work that must be done before the run can stop, such as deferred evaluation
     """
 
     limits: Limits
@@ -112,8 +112,8 @@ class Stopper:
 class Saver(Protocol):
     """Saves the state of the run.
 
-    stopper: decides, on the first rank, when to save and when to stop
-    save: called on all ranks together; raises RunFailed
+    - stopper: decides, on the first rank, when to save and when to stop
+    - save: called on all ranks together; raises RunFailed
     """
 
     stopper: Stopper
@@ -178,7 +178,7 @@ def why_stop(limits: Limits, needed_s: float = 0.0) -> str:
 
 
 def deadline(time_limit: str | None, environment: dict[str, str] | None = None) -> float | None:
-    """The earlier of a time limit from now on and the end of the Slurm job, as time.monotonic().
+    """Return when the time limit or the Slurm job ends, whichever is first, as time.monotonic().
 
     Returns None if there is neither. Raises UsageError.
     """
