@@ -1,1 +1,1 @@
-"""The benchmarks of `healmpi bench`. Each result has a lower bound."""
+"""The benchmarks of `healmpi bench`. Most results come with a lower bound."""

@@ -1,8 +1,8 @@
-"""The messages of benchmarks: buffers in host or GPU memory, and content that the receiver can check.
+"""The messages of benchmarks: buffers in host or GPU memory, and content that can be verified.
 
-MPI libraries report by MPIX_Query_cuda_support (Open MPI and MPICH have it) whether they can access
-a GPU's memory. With other libraries, messages are copied through host memory. This is included in
-the measured time, since a program would have to do it.
+Open MPI and MPICH report through MPIX_Query_cuda_support whether they can access a GPU's memory. If
+the library cannot, or does not report it, messages are copied through host memory. The copy is
+included in the measured time, since a program would have to make it too.
 
 Every message has different bytes: a table of random numbers plus a key, which is computed from its
 sender and number. So a lost, duplicated or reordered message differs in nearly all bytes, and a
@@ -36,22 +36,16 @@ class Buffers:
         self.parts: list[Any] = [[row, MPI.BYTE] for row in self.words]
 
     def copy_in(self) -> None:
-        """Called after `words` was written.
-
-        Copies it to the memory from which messages are sent.
-        """
+        """Copy `words`, after it was written, to the memory from which messages are sent."""
 
     def copy_back(self) -> None:
-        """Called after messages were received. Copies them to `words`."""
+        """Copy the received messages to `words`."""
 
     def before_send(self, place: int) -> None:
-        """Called before sending a message, inside the timed step.
-
-        Copies it to memory that MPI can access.
-        """
+        """Copy a message to memory that MPI can access. Called inside the timed step."""
 
     def after_receive(self, place: int) -> None:
-        """The same after receiving a message."""
+        """Copy a received message out of the memory that MPI uses. Called inside the timed step."""
 
 
 class HostMemory:
@@ -67,7 +61,7 @@ class HostMemory:
 class _GpuBuffers(Buffers):
     """Messages of a block in GPU memory.
 
-    staged: MPI uses host memory, and each message is copied in the timed step.
+    staged: whether MPI uses host memory, so that each message is copied in the timed step
     """
 
     def __init__(self, messages: int, words: int, device: Any, staged: bool):
@@ -153,7 +147,7 @@ def _table(words: int) -> np.ndarray:
 def _keys(sender: int | np.ndarray, first: int, count: int = 1) -> np.ndarray:
     """Return the keys of `count` messages from `first` on, or of one message per sender.
 
-    uint64 [count or senders].
+    The result is uint64 [count or senders].
     """
     numbers = np.arange(first, first + count, dtype=np.uint64)
     return (numbers + np.uint64(1)) * np.uint64(_OF_NUMBER) + np.atleast_1d(
@@ -162,9 +156,9 @@ def _keys(sender: int | np.ndarray, first: int, count: int = 1) -> np.ndarray:
 
 
 def write(out: np.ndarray, sender: int, first: int) -> None:
-    """Write the messages `first`, `first` + 1, ...
+    """Write consecutive messages of a sender, starting with the number `first`.
 
-    of a sender into out, uint64 [messages, words].
+    out: receives the messages, uint64 [messages, words]
     """
     np.add(_table(out.shape[1]), _keys(sender, first, len(out))[:, None], out=out)
 
@@ -191,12 +185,14 @@ def first_error(found: np.ndarray, sender: int, first: int) -> str:
 
 
 WHOLE_NUMBERS, EXACT = 2**12, 2**24
-"""Vectors for averages contain whole numbers below the first value, and sums stay below the
-second. Up to there, float32 is exact in any order of addition."""
+"""Limits for the integers in the vectors that are averaged, and for their sums.
+
+Below EXACT, float32 sums are exact in any order of addition.
+"""
 
 
 def _limit(ranks: int) -> int:
-    """Return the limit for the numbers of each rank, a power of 2."""
+    """Return the exclusive upper limit of the values in a rank's vector, a power of 2."""
     return min(WHOLE_NUMBERS, 1 << (EXACT // ranks).bit_length() - 1)
 
 

@@ -30,8 +30,10 @@ MODEL_BYTES = (4096, 246_824, 4 * 2**20)
 class Setting:
     """Parameters for all cases.
 
-    size: number of ranks of the job. sizes: message sizes in bytes from the command line; empty:
-    the defaults of each benchmark. memory: where messages between two ranks are stored (buffers.py).
+    - size: number of ranks of the job
+    - sizes: message sizes in bytes from the command line; if empty, each benchmark uses its
+      defaults
+    - memory: where messages between two ranks are stored (buffers.py)
     """
 
     size: int
@@ -71,12 +73,12 @@ class Key(NamedTuple):
 class Case:
     """One measured quantity.
 
-    variant: distinguishes the cases of a benchmark.
-    unit: 'us' or 'MB/s'.
-    awaits: what the ranks wait for; named in the error message if it does not arrive.
-    reported: False for measurements that are only used in bounds.
-    by_first: use the clock of the first rank instead of the time of the slowest rank.
-    parts: number of equal operations in a step; a sample is the time of one.
+    - variant: distinguishes the cases of a benchmark
+    - unit: 'us' or 'MB/s'
+    - awaits: what the ranks wait for; named in the error message if it does not arrive
+    - reported: False for measurements that are only used in bounds
+    - by_first: whether a sample is the time of the first rank instead of that of the slowest rank
+    - parts: number of equal operations in a step; a sample is the time of one of them
     """
 
     benchmark: ClassVar[str]
@@ -95,10 +97,11 @@ class Case:
         needs: Sequence[Case] = (),
         steps: int = 0,
     ):
-        """size: bytes.
+        """Define the case.
 
-        needs: cases from which the bound is computed. steps: per block; 0: as many as fit into
-        CACHED_BYTES.
+        - size: size of a message in bytes
+        - needs: cases from which the bound is computed
+        - steps: number of steps in a block; 0 for as many as fit into CACHED_BYTES
         """
         self.key = Key(self.benchmark, self.variant, size, ranks, degree)
         self.needs = tuple(needs)
@@ -125,8 +128,9 @@ class Case:
     def open(self, comm: Any, timeout_s: float) -> None:
         """Called once at the beginning.
 
-        comm: contains the ranks of the case, and exists longer than the case. timeout_s: that of
-        healmpi's transport. It is longer than that of the measurement, which reports the error.
+        - comm: communicator of the ranks of the case; it outlives the case
+        - timeout_s: timeout for healmpi's transport. It is longer than the limit of the watchdog,
+          so that the watchdog reports the error.
         """
         self.comm, self.rank = comm, comm.Get_rank()
 
@@ -152,7 +156,7 @@ class Case:
 
 
 def with_needs(cases: Sequence[Case]) -> list[Case]:
-    """Return these cases and all that their bounds need, in the same order on all ranks."""
+    """Return these cases and those that their bounds need, in the same order on all ranks."""
     found: dict[Key, Case] = {}
     left = [*cases]
     while left:

@@ -3,9 +3,9 @@
 The medians of rounds are compared, because samples of the same round are correlated. A case counts
 as slower if
 
-- its rounds are longer than the old ones by more than the margin, by a rank test with Holm's
-  correction for the number of cases, and
-- 90 % of them are longer than the old median by more than the margin. So a difference must be
+- its rounds are longer than the old ones by more than the margin, according to a Mann-Whitney test
+  with Holm's correction for the number of cases, and
+- 90 % of its rounds are longer than the old median by more than the margin. So a difference must be
   larger if the speed of the machine varies.
 
 Memory layout and the cores of a virtual machine can change the times between two runs. Therefore
@@ -36,8 +36,8 @@ FAST_SHARE = 0.1
 class CaseChange(NamedTuple):
     """A case that both files have.
 
-    ratio: new median divided by the old one. verdict: 'slower', 'faster', 'unknown' (too few rounds),
-    or ''.
+    - ratio: new median divided by the old one
+    - verdict: 'slower', 'faster', 'unknown' (too few rounds), or '' (no significant change)
     """
 
     key: Key
@@ -46,7 +46,10 @@ class CaseChange(NamedTuple):
 
 
 class Comparison(NamedTuple):
-    """only_old, only_new: cases that exist on one side only."""
+    """The result of comparing a new file with old ones.
+
+    only_old, only_new: cases that exist on one side only
+    """
 
     changes: list[CaseChange]
     only_old: list[Key]
@@ -86,7 +89,8 @@ class Comparison(NamedTuple):
 class _Rounds(NamedTuple):
     """Medians of a case's rounds in order of time, float64 [rounds].
 
-    all: over all samples. undisturbed: over samples without preemption.
+    - all: medians of all samples
+    - undisturbed: medians of the samples without preemption
     """
 
     all: np.ndarray
@@ -118,7 +122,10 @@ def compare(old: Sequence[BenchFile], new: BenchFile, margin: float) -> Comparis
 
 
 def _agreed(found: Sequence[CaseChange]) -> CaseChange:
-    """Combine the changes of a case relative to several old files: the smallest, if all agree."""
+    """Combine the changes of a case relative to several old files.
+
+    Returns the smallest change. It keeps its verdict only if all files with enough rounds agree.
+    """
     decidable = [one for one in found if one.verdict != "unknown"] or found
     least = min(decidable, key=lambda one: abs(math.log(one.ratio)))
     agreed = all(one.verdict == least.verdict for one in decidable)
@@ -143,7 +150,7 @@ def _changes(before: Rounds, after: Rounds, margin: float) -> list[CaseChange]:
 
 
 def _is_decidable(pair: tuple[np.ndarray, np.ndarray], cases: int) -> bool:
-    """Whether there are enough rounds to detect any difference among so many cases."""
+    """Whether there are enough rounds to detect any difference among this many cases."""
     n, m = map(len, pair)
     return min(n, m) > 0 and statistics.least_p(n, m) <= (1 - statistics.CONFIDENCE) / cases
 
@@ -160,7 +167,7 @@ def _above(pairs: Sequence[tuple[np.ndarray, np.ndarray]], margin: float) -> lis
 
 
 def _comparable(old: _Rounds, new: _Rounds) -> tuple[np.ndarray, np.ndarray]:
-    """Return the rounds without preemption, or all rounds if both files have few of them."""
+    """Return the rounds without preemption, or all rounds if most were preempted in both files."""
     if all(len(one.undisturbed) < len(one.all) / 2 for one in (old, new)):
         return old.all, new.all
     return old.undisturbed, new.undisturbed

@@ -15,7 +15,7 @@ from healmpi.cores import GIVEN
 READINGS = 2000
 
 BUSY_SHARE = 0.05
-"""Fraction of the cores from which on load by other processes is reported."""
+"""Load by other processes is reported if it takes at least this fraction of the cores."""
 
 STAT = Path("/proc/stat")
 
@@ -61,7 +61,7 @@ def cores_of_ranks(places: Sequence[Location]) -> list[frozenset[int]]:
 
     If a launcher allows all ranks of a machine to use the same cores, and there are enough, each
     rank gets its own. Two ranks that wait for each other on one core would alternate every few
-    milliseconds, and the system may not separate them.
+    milliseconds, and the scheduler might never move them apart.
     """
     found = []
     for rank, place in enumerate(places):
@@ -86,7 +86,7 @@ def clock() -> tuple[float, float]:
 def _busy_s(of: Collection[int]) -> float:
     """Return the seconds that these cores have worked since boot, for all processes.
 
-    0 if unknown.
+    Returns 0 if that is unknown.
     """
     try:
         lines = STAT.read_text(encoding="ascii").splitlines()
@@ -103,7 +103,9 @@ def _busy_s(of: Collection[int]) -> float:
 class LoadMonitor:
     """Measures the load by other processes on the cores of the ranks, from its creation on.
 
-    places: of all ranks. cores: those that each rank uses. rank: this rank.
+    - places: location of each rank
+    - cores: the cores that each rank uses
+    - rank: this rank
     """
 
     def __init__(self, places: Sequence[Location], cores: Sequence[Collection[int]], rank: int):

@@ -1,8 +1,8 @@
 """Measures all cases in rounds, until the medians are precise enough or time is up.
 
 The load of a machine changes from second to second. With rounds, this affects all cases equally.
-Rank 0 announces the next case and its number of blocks; the ranks of the case execute them and send
-it the times, and the others sleep until the next announcement.
+Rank 0 announces the next case and its number of blocks; the ranks of the case execute the blocks
+and send the times to rank 0. The other ranks sleep until the next announcement.
 """
 
 from __future__ import annotations
@@ -24,19 +24,25 @@ from healmpi.bench.case import Case
 from healmpi.transport.backoff import Backoff
 
 TURN_S, MOST_SAMPLES = 0.005, 64
-"""Approximate duration of a case in a round, and its largest number of samples. Many short
-rounds give more information than few long ones."""
+"""Approximate duration of a turn (one case in one round), and its maximum number of samples.
+
+Many short rounds give more information than a few long ones.
+"""
 
 USUAL_ROUNDS = 50
 """If there is little time, turns are shortened so that this many rounds fit."""
 
 LARGEST_SHARE = 3
-"""A case that has used this many times the average skips a round. Otherwise large messages would
-take all the time on a busy machine."""
+"""A case skips a round if it has used more than this multiple of the average time per case.
+
+Otherwise large messages would take all the time on a busy machine.
+"""
 
 CHECKED_ROUNDS = 10
-"""Rounds before the precision of a median is first checked. It is checked again after every 10 %
-more rounds."""
+"""Number of rounds before the precision of a median is first checked.
+
+It is checked again whenever the number of rounds has grown by 10 %.
+"""
 
 END = -1
 """Announced instead of a case at the end."""
@@ -46,9 +52,11 @@ END = -1
 class CaseRecord:
     """The measurements of a case, on rank 0.
 
-    rounds: samples of each round, float64 [n] seconds. medians: of each round, seconds. warmup:
-    number of ignored samples. wrong: why the case is invalid; empty if it is valid. is_precise:
-    whether the median is precise enough.
+    - rounds: samples of each round in seconds, float64 [n]
+    - medians: median of each round in seconds
+    - warmup: number of ignored samples
+    - wrong: why the case is invalid; empty if it is valid
+    - is_precise: whether the median is precise enough
     """
 
     case: Case
@@ -76,10 +84,11 @@ def ranks_of_case(ranks: int, size: int) -> list[int]:
 
 
 class Turn(NamedTuple):
-    """The result of some blocks on the first rank of a case.
+    """The result of the blocks of one case in one round, on the first rank.
 
-    seconds: of each sample, float64 [blocks, steps]. lost: whether a rank was preempted during the
-    block, bool [blocks]. wrong: description of wrong data, or empty.
+    - seconds: duration of each sample, float64 [blocks, steps]
+    - lost: whether a rank was preempted during the block, bool [blocks]
+    - wrong: description of wrong data, or empty
     """
 
     seconds: np.ndarray
@@ -88,7 +97,11 @@ class Turn(NamedTuple):
 
 
 class RoundSamples(NamedTuple):
-    """Valid samples of a case in a round, in order of time: float64 [n] seconds, bool [n]."""
+    """Valid samples of a case in a round, in order of time.
+
+    - seconds: duration of each sample, float64 [n]
+    - lost: whether a rank was preempted during the sample's block, bool [n]
+    """
 
     case: int
     round: int
@@ -109,10 +122,12 @@ class Measurement:
     ):
         """Called on all ranks together.
 
-        time_s: duration of the measurement; up to twice that if intervals need more rounds.
-        precision: it ends earlier if half the width of each interval is at most this share of the
-        median. stuck: called if a case fails on this rank while other ranks are waiting for it. It
-        must not return.
+        - time_s: duration of the measurement; up to twice that if confidence intervals need more
+          rounds
+        - precision: the measurement ends early if half the width of each interval is at most this
+          share of the median
+        - stuck: called if a case fails on this rank while other ranks are waiting for it. It must
+          not return.
         """
         self._time_s, self._precision = time_s, precision
         self._watchdog, self._stuck = watchdog, stuck
@@ -199,7 +214,7 @@ class Measurement:
         return number <= 1 or passed < (2 if number <= statistics.LEAST else 1)
 
     def _keep(self, index: int, number: int, turn: Turn) -> None:
-        """Store the result of a turn. number: of the round."""
+        """Store the result of a turn. number: index of the round."""
         record, seconds = self.records[index], turn.seconds
         if turn.wrong:
             record.wrong = turn.wrong
@@ -284,15 +299,14 @@ def _timed(case: Case) -> np.ndarray:
 
 
 GRACE_S = 30.0
-"""The other ranks wait this much longer than the first one, which saves the results and then
-ends the job."""
+"""The other ranks wait this much longer than rank 0, which saves the results and ends the job."""
 
 
 class Watchdog:
-    """The watchdog of one rank.
+    """Ends the process if this rank waits too long.
 
-    limit_s: longest time between two calls of `watch`. end: called with an error message; ends the
-    process.
+    - limit_s: longest time between two calls of `watch`
+    - end: called with an error message; ends the process
     """
 
     def __init__(self, limit_s: float, end: Callable[[str], None]):

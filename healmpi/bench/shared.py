@@ -35,7 +35,7 @@ class Copy(Case):
 
     def fill(self, first: int) -> None:
         self._out.fill(first)
-        self._into.fill(0)  # the receiver of a message has the old content in its cache
+        self._into.fill(0)  # as with a real message, the target's old content is in the cache
 
     def step(self, place: int) -> None:
         self._into[place] = self._out[place]
@@ -73,7 +73,8 @@ class Sum(Case):
 class TransportNode:
     """One rank of the transport.
 
-    floats: length of vectors to average. checks: send checksums, as with results.wire_checks.
+    - floats: length of the vectors to average
+    - checks: whether to send checksums, as with results.wire_checks
     """
 
     def __init__(self, comm: Any, timeout_s: float, floats: int = 0, checks: bool = False):
@@ -85,7 +86,7 @@ class TransportNode:
     def exchange(self, sent: Sequence[tuple[int, np.ndarray]]) -> list[Message]:
         """Send models in one tick and return the received ones, sorted by sender.
 
-        sent: (rank, float32 [floats]).
+        sent: pairs of the receiving rank and a model, float32 [floats]
         """
         transport, me, now = self.transport, self.rank, self.now
         if sent:
@@ -97,12 +98,12 @@ class TransportNode:
         return closed.inbox.get(me, [])
 
     def close(self) -> None:
-        """Called on all ranks."""
+        """Close the transport. Called on all ranks."""
         self.transport.finish()
 
 
 def hub_groups(comm: Any, timeout_s: float) -> MpiGroupBackend:
-    """Create the groups of this rank. Called on all ranks together."""
+    """Create this rank's backend for hub groups. Called on all ranks together."""
     shared, rank = cores_are_shared(comm), comm.Get_rank()
     return MpiGroupBackend(
         comm, Facts(), GuardedAverage(Mean()), lambda: Backoff(shared, timeout_s, rank)
@@ -112,8 +113,8 @@ def hub_groups(comm: Any, timeout_s: float) -> MpiGroupBackend:
 def reduction(comm: Any, epoch: int, vector: np.ndarray | None = None) -> Reduction:
     """Describe the average of a group of all ranks.
 
-    epoch: identifies the group; the same group uses the same communicator again. vector: that of
-    this rank.
+    - epoch: identifies the group; the same group uses the same communicator again
+    - vector: the vector of this rank
     """
     rank, ranks = comm.Get_rank(), tuple(range(comm.Get_size()))
     one_each = (1,) * len(ranks)

@@ -1,8 +1,8 @@
 """Medians with confidence intervals, and a test for differences. No distribution is assumed.
 
 Neighbouring samples are correlated, since the speed of a machine changes slowly. The tests of scipy
-do not correct for that, so healmpi does without it: it would add 140 MB to each installation, and
-0.2 s to the start of each rank.
+do not correct for that, so healmpi does not use scipy, which would also add 140 MB to each
+installation, and 0.2 s to the start of each rank.
 """
 
 from __future__ import annotations
@@ -17,15 +17,19 @@ import numpy as np
 CONFIDENCE = 0.95
 
 LEAST = 6
-"""Values that are needed for an interval. With five, all are on one side of the median in 1 of
-16 cases."""
+"""Minimum number of values for an interval.
+
+Five values are all on one side of the median in 1 of 16 cases.
+"""
 
 NO_INTERVAL = f"fewer than {LEAST} rounds: the range of the samples, no interval"
-"""Remark of a case whose median has no interval."""
+"""The remark for a case whose median has no interval."""
 
 MANY = 100
-"""With more values, the normal approximation of the binomial distribution is used. The limits of
-the interval differ by at most one position."""
+"""Above this number of values, the binomial distribution is approximated by a normal one.
+
+That moves the limits of the interval by at most one position.
+"""
 
 
 @functools.lru_cache(maxsize=4096)
@@ -43,9 +47,10 @@ def _outer(count: int) -> int:
 def interval(values: Sequence[float] | np.ndarray) -> tuple[float, float]:
     """Return the confidence interval of the median by order statistics; nan with too few values.
 
-    The number of values above the median is binomial. values: in the order of measurement.
-    Neighbouring values are correlated, so each counts less; but the interval is never wider than
-    the range.
+    The number of values above the median is binomial. Neighbouring values are correlated, so each
+    counts as less than one independent value. The interval is never wider than the range.
+
+    values: the values in the order of measurement
     """
     if len(values) < LEAST:
         return math.nan, math.nan
@@ -58,7 +63,7 @@ def interval(values: Sequence[float] | np.ndarray) -> tuple[float, float]:
 def half_width(values: Sequence[float] | np.ndarray) -> float:
     """Return half the width of the interval relative to the median.
 
-    Infinity with too few values.
+    Returns infinity if there are too few values.
     """
     low, high = interval(values)
     return math.inf if math.isnan(low) else (high - low) / 2 / float(np.median(values))
@@ -67,8 +72,8 @@ def half_width(values: Sequence[float] | np.ndarray) -> float:
 def p_greater(ones: np.ndarray, others: np.ndarray) -> float:
     """Return the p-value that `ones` are larger than `others`: the Mann-Whitney test.
 
-    float64 [n] and [m], in the order of measurement. It is corrected for the correlation of
-    neighbouring values.
+    The arguments are float64 [n] and [m], in the order of measurement. The test is corrected for
+    the correlation of neighbouring values.
     """
     n = len(ones)
     above = float(_ranks(np.concatenate([ones, others]))[:n].sum()) - n * (n + 1) / 2
@@ -81,9 +86,10 @@ def least_p(n: int, m: int) -> float:
 
 
 def _p(above: float, n: int, m: int, factor: float) -> float:
-    """above: number of the n * m pairs in which the first value is larger.
+    """Return the one-sided p-value of the Mann-Whitney statistic, by the normal approximation.
 
-    factor: correction of the variance.
+    - above: number of the n * m pairs in which the first value is larger
+    - factor: factor by which the variance is corrected
     """
     deviation = math.sqrt(factor * n * m * (n + m + 1) / 12)
     return 0.5 * math.erfc((above - n * m / 2 - 0.5) / deviation / math.sqrt(2))

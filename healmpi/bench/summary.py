@@ -1,4 +1,4 @@
-"""The results of `healmpi bench`: a row per case, for its file, tables and figures of merit."""
+"""The results of `healmpi bench`: one row per case, as a file, tables and figures of merit."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from healmpi.bench.measuring import CaseRecord, RoundSamples, ranks_of_case
 from healmpi.results.bench_file import BenchFile
 
 FAST_SHARE = 0.1
-"""Bounds use this quantile of the samples, because slower ones were disturbed."""
+"""Bounds use this quantile of the samples, because slower samples are likely to be disturbed."""
 
 NOT_PRECISE = "time was up before the interval was narrow"
 
@@ -49,14 +49,14 @@ class CaseRow(NamedTuple):
         return Key(self.benchmark, self.variant, self.bytes, self.ranks, self.degree)
 
     def in_unit(self, seconds: float) -> float:
-        """Return the figure that this median would give."""
+        """Convert a time in seconds to the unit of this row."""
         return self.figure * (seconds / self.p50_s if self.unit == "us" else self.p50_s / seconds)
 
 
 def rows(records: Sequence[CaseRecord], hosts: Sequence[int]) -> list[CaseRow]:
     """Return a row for each reported case, sorted by benchmark.
 
-    hosts: number of the machine of each rank.
+    hosts: for each rank, the index of its machine
     """
     known = {
         one.case.key: float(np.quantile(np.concatenate(one.rounds), FAST_SHARE))
@@ -110,7 +110,11 @@ def as_file(
     log: Sequence[RoundSamples],
     facts: dict,
 ) -> BenchFile:
-    """Return the content of the results file. log: of Measuring. facts: root attributes."""
+    """Return the content of the results file.
+
+    - log: all valid samples, from Measurement.log
+    - facts: root attributes of the file
+    """
     kinds = get_type_hints(CaseRow) | {"ranks": np.int32, "degree": np.int32}
     cases = {name: np.array([getattr(row, name) for row in found], kinds[name]) for name in kinds}
     row_of = {id(one): place for place, one in enumerate(ordered(records))}
@@ -174,7 +178,7 @@ def _known(value: float, form: str) -> str:
 
 
 def _number(value: float) -> str:
-    """Format with three digits, or more before the decimal point."""
+    """Format with three significant digits; large values keep all digits before the point."""
     if math.isnan(value):
         return "-"
     return f"{value:.0f}" if value >= 100 else f"{value:.3g}" if value >= 0.01 else f"{value:.1g}"

@@ -1,7 +1,7 @@
 """Benchmark `average`: the average of one vector per rank, compared with MPI_Allreduce.
 
 healmpi's average has the same bits on any number of ranks. MPI_Allreduce may add in any order, and
-here it only adds.
+here it computes only the sum.
 """
 
 from __future__ import annotations

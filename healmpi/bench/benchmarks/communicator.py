@@ -12,7 +12,7 @@ from healmpi.bench.case import Bound, Case, Setting
 from healmpi.bench.shared import Sum, free_communicators, hub_groups, reduction
 
 MADE_AT_ONCE = 8
-"""Communicators per block. An MPI library supports only some thousands."""
+"""Communicators per block. An MPI library supports only a few thousand."""
 
 
 class GroupCase(Case):

@@ -26,7 +26,7 @@ BURST, BURST_BYTES = 16, 2**24
 class ModelExchange(Case):
     """Models between two ranks.
 
-    both: both ranks send at the same time, otherwise one after the other.
+    both: whether the two ranks send at the same time, instead of one after the other
     """
 
     benchmark, awaits = "exchange", "a model"
@@ -104,7 +104,7 @@ class HealmpiExchange(ModelExchange):
 
 
 class CheckedExchange(HealmpiExchange):
-    """The same with checksums."""
+    """healmpi's transport with checksums (results.wire_checks)."""
 
     variant, checks = "world with sums", True
 

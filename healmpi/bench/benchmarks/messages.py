@@ -25,7 +25,8 @@ BURST, BURST_BYTES = 64, 2**23
 class RankPair(Case):
     """Messages between two ranks.
 
-    - moves: False measures the same calls with MPI_PROC_NULL, for the bound: they send nothing
+    - moves: if False, the same calls go to MPI_PROC_NULL and send nothing; the bound uses their
+      time
     - bounded_by: what the bound consists of
     - replies: whether the second rank also sends messages
     """

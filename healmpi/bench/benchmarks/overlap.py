@@ -27,7 +27,7 @@ PIECE_WORDS = 2**13
 """64 KiB."""
 
 SIDE = 64
-"""Size of the matrices. They are so small that no library uses several cores."""
+"""Rows and columns of the matrices. They are so small that no library uses several cores."""
 
 STEP_BYTES = 2**16
 """Bytes of the model per training step. With this value, training and transfer take about the
@@ -35,7 +35,7 @@ same time within a machine."""
 
 
 class Training:
-    """Training without messages. size: of the model in bytes."""
+    """Training without messages. size: size of the model in bytes."""
 
     def __init__(self, size: int) -> None:
         self._weights = np.full((SIDE, SIDE), 0.01, np.float32)
@@ -44,15 +44,17 @@ class Training:
         self.steps = max(1, size // STEP_BYTES)
 
     def step(self) -> None:
-        """Execute a step of some microseconds."""
+        """Execute one training step, which takes a few microseconds."""
         np.matmul(self._samples, self._weights, out=self._out)
 
 
 class Overlap(Case):
     """Messages, training, or both.
 
-    trains, sends: which of them. calls_mpi: call MPI between training steps. pieces: send the model in
-    several messages.
+    - trains: whether the ranks train
+    - sends: whether they send each other a model
+    - calls_mpi: whether they call MPI between training steps
+    - pieces: whether the model is sent in several messages
     """
 
     benchmark, awaits = "overlap", "a model"

@@ -3,8 +3,8 @@
 - consensus: NBX (Hoefler, Siebert and Lumsdaine, PPoPP 2010). Sends are synchronous; a rank enters
   a non-blocking barrier when its messages have been received.
 - alltoallv: exchange the sizes with MPI_Alltoall, then the data with MPI_Alltoallv.
-- healmpi: close a tick (transport/mpi.py). Messages are sent immediately, and then all ranks exchange
-  the numbers of sent messages.
+- healmpi: close a tick (transport/mpi.py). Messages are sent immediately, and then all ranks
+  exchange the numbers of sent messages.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ class Sparse(Case):
                     f"instead of {sorted(expected)}"
                 )
             for row, source in enumerate(sources):
-                # The position among the messages of this sender.
+                # Position of this message among those that its sender sent in the step.
                 number = sorted((source + self.ways[place]) % ranks).index(self.rank)
                 got, sent = self.into[place, row : row + 1], (first + place) * degree + number
                 if wrong := buffers.first_error(got, source, sent):
@@ -175,7 +175,7 @@ class Tick(Sparse):
 
 
 def cases(setting: Setting) -> Sequence[Case]:
-    """All variants with 1, 4 and 16 receivers per rank, if there are so many ranks."""
+    """All variants with 1, 4 and 16 receivers per rank, as far as there are enough ranks."""
     return [
         kind(size, setting.size, degree)
         for degree in sorted({min(degree, setting.size - 1) for degree in DEGREES})
