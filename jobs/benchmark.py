@@ -503,7 +503,7 @@ def _most_memory() -> int:
 def _codec(name: str, rounds: int) -> dict[str, list[float]]:
     """Return the ratios for a client's model, which its server unpacks, in each round."""
     from healmpi.algorithms.central import GLOBAL_MODEL
-    from healmpi.algorithms.codecs import ROUNDED, Rounding
+    from healmpi.algorithms.codecs import TOPK, rounding
     from healmpi.algorithms.largest_changes import LargestChanges
     from healmpi.hosting import allocator
     from healmpi.messages import MODEL, Message
@@ -513,9 +513,7 @@ def _codec(name: str, rounds: int) -> dict[str, list[float]]:
     size = 1_200_000
     models = np.random.default_rng(1).normal(0, 0.05, (4, size)).astype(np.float32)
     codec = (
-        Rounding(*ROUNDED[name])
-        if name in ROUNDED
-        else LargestChanges(size, 0.02, lambda node: models[0])
+        LargestChanges(size, 0.02, lambda node: models[0]) if name == TOPK else rounding(name, size)
     )
     codec.join(0, models[0])
     codec.join(1, models[0])

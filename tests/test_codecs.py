@@ -8,12 +8,14 @@ from compare import assert_same, bits_on_ranks
 from simulate import bits, simulate
 
 from healmpi.algorithms.central import GLOBAL_MODEL
-from healmpi.algorithms.codecs import ROUNDED, floats_sent
+from healmpi.algorithms.codecs import floats_sent
 from healmpi.algorithms.largest_changes import DECAY, PATIENCE, LargestChanges
 from healmpi.algorithms.packing import (
+    pack_bfloat16,
     pack_changes,
     pack_int8,
     shape_of,
+    unpack_bfloat16,
     unpack_changes,
     unpack_int8,
 )
@@ -21,6 +23,8 @@ from healmpi.config import Config
 from healmpi.messages import MODEL, Message
 from healmpi.node import GroupReport
 from healmpi.settings import UsageError
+
+ROUNDED = {"bf16": (pack_bfloat16, unpack_bfloat16), "int8": (pack_int8, unpack_int8)}
 
 SIZES = [1, 2, 3, 1023, 1024, 1025, 70_001]
 

@@ -3,7 +3,7 @@
 A model is packed when it leaves a node, after Byzantine behaviours have altered it, and unpacked
 when another node handles the message. So rules see only whole float32 models, and everything
 between two nodes, such as links, counters and MPI, sees only what is sent. An average in an MPI
-communicator of hubs is no message and stays float32.
+communicator of hubs is not a message and stays float32.
 
 `Rounding` packs each number into fewer bits. `LargestChanges` sends only the largest changes since
 the last global model (algorithms/largest_changes.py).
@@ -34,8 +34,6 @@ from healmpi.settings import option
 
 NONE, BF16, INT8, TOPK = "none", "bf16", "int8", "topk"
 
-ROUNDED = {BF16: (pack_bfloat16, unpack_bfloat16), INT8: (pack_int8, unpack_int8)}
-
 ANSWER = 4
 """With 'topk', how many times more changes an answer has than a client's message."""
 
@@ -65,7 +63,8 @@ def share_option() -> Any:
 def exact_floats(length: int, model_size: int, buffers: int) -> int:
     """Number of floats at the end of a vector that are not packed, because they may be buffers.
 
-    length: of the vector. If it is not that of a model, the places of the buffers are unknown.
+    length: number of floats in the vector. If the vector is not a model, the places of the buffers
+    are unknown, and nothing is packed.
     """
     return buffers if length == model_size or not buffers else length
 
@@ -111,10 +110,10 @@ class Codec:
         raise NotImplementedError
 
     def as_received(self, node: int, actions: Sequence[Action]) -> list[Action]:
-        """Return what `encode` has just returned with the models that the receivers will get."""
+        """Unpack the actions that `encode` has just returned, as their receivers will."""
         raise NotImplementedError
 
-    # Nodes with a state.
+    # For codecs that keep a state for each node.
 
     def join(self, node: int, model: np.ndarray) -> None:
         """Begin a run in which all nodes have this initial model."""
@@ -165,8 +164,20 @@ class Rounding(Codec):
         return [self.decode(node, [one])[0] if type(one) is Message else one for one in actions]
 
 
+def rounding(name: str, model_size: int, buffers: int = 0) -> Rounding:
+    """Create the codec 'bf16' or 'int8' for models whose last `buffers` floats are buffers."""
+    if name == BF16:
+        return Rounding(pack_bfloat16, unpack_bfloat16)
+    return Rounding(
+        lambda one: pack_int8(one, exact_floats(len(one), model_size, buffers)), unpack_int8
+    )
+
+
 class Unpacked:
-    """Vectors that were unpacked, as long as a node has them, since many can get the same one."""
+    """Cache of unpacked vectors, since many nodes can receive the same one.
+
+    An entry lasts as long as a node holds the vector.
+    """
 
     def __init__(self) -> None:
         # (source, tick) -> packed vector, what it refers to, and the vector

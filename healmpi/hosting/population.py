@@ -10,9 +10,8 @@ import numpy as np
 
 from healmpi import streams
 from healmpi.algorithms.averaging import Counts
-from healmpi.algorithms.codecs import INT8, NONE, ROUNDED, Codec, Rounding, exact_floats
+from healmpi.algorithms.codecs import NONE, TOPK, Codec, rounding
 from healmpi.algorithms.largest_changes import LargestChanges
-from healmpi.algorithms.packing import pack_int8, unpack_int8
 from healmpi.algorithms.participation import Draw
 from healmpi.config import Config
 from healmpi.faults.boundary import FaultBoundary
@@ -30,7 +29,7 @@ class Population:
     hosted: their ids, consecutive
     learner: None if only the overlay runs
 
-    topology: of the run
+    topology: the topology of the run
     incarnation: how often each node of the run was replaced
     sends_updates: whether the rule sends updates, or parts of models, instead of models
     """
@@ -54,18 +53,14 @@ class Population:
         if self._learner is None or settings.codec == NONE:
             return None
         size, buffers = self._learner.size, self._learner.buffers
-        if settings.codec == INT8:
-            return Rounding(
-                lambda one: pack_int8(one, exact_floats(len(one), size, buffers)), unpack_int8
-            )
-        if settings.codec in ROUNDED:
-            return Rounding(*ROUNDED[settings.codec])
+        if settings.codec != TOPK:
+            return rounding(settings.codec, size, buffers)
         return LargestChanges(
             size, settings.codec_share, lambda node: self.nodes[node].model, buffers
         )
 
     def unpacked(self, node: int, event: Event) -> Event:
-        """Return an event for a node with whole models."""
+        """Return the event with the models of its messages unpacked."""
         if self.codec is None or type(event) is not Step or not event.messages:
             return event
         return Step(event.tick, self.codec.decode(node, event.messages))
