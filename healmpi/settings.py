@@ -52,8 +52,8 @@ _LIST = "a list in brackets"
 class UsageError(ValueError):
     """A value from the user that cannot be used: name of the option, value, what is allowed.
 
-    The last one follows "is not allowed:". Unless it is a limit or a sentence, it begins with
-    "expected", so that nobody takes it for the reason.
+    The message is "NAME = VALUE is not allowed: ALLOWED". ALLOWED is a limit, a whole sentence, or
+    a phrase that begins with "expected".
     """
 
     def __init__(self, name: str, value: Any, allowed: str):

@@ -67,6 +67,7 @@ ALLOWED_IMPORTERS = {
         "learning/model.py",
         "learning/tasks/",
         "learning/model_checks.py",
+        "learning/task.py",
         "learning/task_checks.py",
         "learning/perceptrons.py",
         "learning/serial.py",

@@ -1,4 +1,4 @@
-"""Optimizers, whose state is kept for each node. Torch's own ones come without its compiler."""
+"""Optimizers, whose state is kept for each node. They do not load torch's compiler."""
 
 from __future__ import annotations
 
@@ -110,7 +110,7 @@ class NodeOptimizer:
 
 
 def factors(settings: LearnerSettings, cycle: int, cycles: int, steps: int) -> Iterator[float]:
-    """What to multiply the learning rate by, for each step from the start of a cycle.
+    """Yield the factor of the learning rate for each step, from the start of a cycle.
 
     - cycle: its number, from 1. It alone decides where in the schedule a node is, so a newcomer or
       a node that was absent has the learning rate of the others
@@ -129,7 +129,7 @@ def factors(settings: LearnerSettings, cycle: int, cycles: int, steps: int) -> I
 
 
 def _left(schedule: str, passed: float) -> float:
-    """What is left of the learning rate, from 1 to 0, after this share of the steps."""
+    """The remaining share of the learning rate, from 1 to 0, after this share of the steps."""
     if schedule == "cosine":
         return (1 + math.cos(math.pi * passed)) / 2
     return 1 - passed if schedule == "linear" else 1.0
@@ -214,7 +214,7 @@ def as_tensors(state: Any, device: torch.device) -> Any:
 
 
 def _copy(state: Any) -> Any:
-    """A copy of a state with other tensors."""
+    """A copy of a state, with copies of its tensors."""
     return _converted(state, torch.Tensor, torch.clone)
 
 

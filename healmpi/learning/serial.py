@@ -39,6 +39,7 @@ from healmpi.learning.learner_kinds import LearnerKind, LearnerSettings
 from healmpi.learning.model import CustomModel, text
 from healmpi.learning.models.flat import FlatModel
 from healmpi.learning.poisoning import poisoned
+from healmpi.learning.task import means_of
 from healmpi.settings import UsageError
 
 FORWARD_BATCH = 100
@@ -48,6 +49,7 @@ With 100, the values between its layers fit into the processor's cache.
 """
 
 GATHERED_BATCHES = 8
+"""Number of training batches whose samples are copied in one call."""
 
 
 class _Samples(NamedTuple):
@@ -343,7 +345,7 @@ class SerialLearner(Learner):
             return super()._evaluations(models, x, y)
         sums: list[dict[str, Any]] = [{} for _ in models]
         for row, outputs, batch in self._outputs_of(models, x, y):
-            means = task_checks.means_of(self.task, self.task.predictions(outputs), batch.y)
+            means = means_of(self.task, self.task.predictions(outputs), batch.y)
             for name, mean in means.items():
                 # Sums are in float64, so that they do not depend on the size of the test set.
                 sums[row][name] = sums[row].get(name, 0.0) + mean * len(batch.y)
@@ -356,7 +358,7 @@ class SerialLearner(Learner):
         with np.errstate(all="ignore"):
             values = self.task.evaluate(means)
         found = [(float(values[score.name]), score.worst) for score in self.task.scores]
-        # A model whose outputs are not numbers was evaluated, too.
+        # NaN would mean "not evaluated", so a model with NaN outputs gets the worst value.
         scores = tuple(worst if np.isnan(value) else value for value, worst in found)
         return Evaluation(float("nan"), float(means["loss"]), np.zeros(0, np.int64), scores)
 

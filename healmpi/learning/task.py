@@ -45,7 +45,7 @@ class Score(NamedTuple):
 
     @property
     def worst(self) -> float:
-        """The value of a model whose outputs are not numbers."""
+        """The score of a model whose outputs are NaN."""
         return -math.inf if self.higher_is_better else math.inf
 
 
@@ -100,7 +100,7 @@ class Task:
         """The mean loss of a batch, for the gradient.
 
         - outputs: the `predictions` of the model for the batch
-        - targets: those of the batch
+        - targets: the targets of the batch
         """
         raise NotImplementedError
 
@@ -129,7 +129,7 @@ class Task:
         return type(self).optimizer is not Task.optimizer
 
     def facts(self) -> dict[str, Any]:
-        """What the user of an exported network needs in order to read its outputs, as plain data."""
+        """Plain data that are exported with a network and explain how to read its outputs."""
         return {}
 
     def adopt(self, facts: Mapping[str, Any]) -> None:
@@ -142,6 +142,17 @@ class Task:
         those of torch do. These are kept for each node.
         """
         return None
+
+
+def means_of(task: Task, outputs: Any, targets: torch.Tensor) -> dict[str, np.ndarray]:
+    """The loss of a batch and the results of `task.measure`, by name, in float64."""
+    import torch
+
+    found = {"loss": task.loss(outputs, targets), **task.measure(outputs, targets)}
+    return {
+        name: torch.as_tensor(value).detach().cpu().numpy().astype(np.float64)
+        for name, value in found.items()
+    }
 
 
 def check(task: type[Task], refuse: Any) -> None:

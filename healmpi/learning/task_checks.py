@@ -12,7 +12,7 @@ from torch import nn
 from healmpi import randomness
 from healmpi.learning.data import Dataset
 from healmpi.learning.model import shape_of, text
-from healmpi.learning.task import Task
+from healmpi.learning.task import Task, means_of
 from healmpi.settings import UsageError
 
 ROUNDING = 1e-5
@@ -64,15 +64,6 @@ def try_task(task: Task, module: nn.Module, x: torch.Tensor, y: torch.Tensor) ->
     for name, _, _ in task.scores:
         if not isinstance(scores, Mapping) or name not in scores or np.ndim(scores[name]):
             raise refusal(f"its {source} must return a dictionary with one number for {name!r}")
-
-
-def means_of(task: Task, outputs: Any, targets: torch.Tensor) -> dict[str, np.ndarray]:
-    """The loss of a batch and what the task measures, by name, in float64."""
-    found = {"loss": task.loss(outputs, targets), **task.measure(outputs, targets)}
-    return {
-        name: torch.as_tensor(value).detach().cpu().numpy().astype(np.float64)
-        for name, value in found.items()
-    }
 
 
 def sees_its_targets(module: nn.Module, data: Dataset, device: torch.device) -> bool:

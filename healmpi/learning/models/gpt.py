@@ -114,7 +114,7 @@ def transformer(settings: Gpt.Settings, positions: int, tokens: int) -> nn.Modul
             self.norm = nn.LayerNorm(width, bias=False)
             for name, weight in self.named_parameters():
                 if weight.dim() == 2:
-                    # What layers add to x adds up over two sums per layer.
+                    # As in GPT-2, scale down the projections that add to x: each layer has two.
                     parts = 2 * settings.layers if name.endswith("output.weight") else 1
                     nn.init.normal_(weight, std=0.02 / math.sqrt(parts))
 
