@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 import importlib.util
 import json
+import select
+import socket
+import sqlite3
+from pathlib import Path
 
 import h5py
 import numpy as np
@@ -141,3 +146,52 @@ def test_tensorboard_reads_the_scores(tmp_path):
     found = reader.Scalars("accuracy/accuracy")
     assert [one.step for one in found] == [1, 2, 3]
     assert [one.value for one in found] == pytest.approx(means.tolist())
+
+
+def wandb_history(file: Path) -> list[dict[str, float]]:
+    """Return the logged rows of an offline run of W&B.
+
+    The file has a header of 7 bytes, then blocks of 32 KiB as in LevelDB's logs. A record has a
+    checksum (4 bytes), a length (2) and a kind (1), then a protobuf message.
+    """
+    from wandb.proto.wandb_internal_pb2 import Record
+
+    data, at, rows = file.read_bytes(), 7, []
+    assert data.startswith(b":W&B") and len(data) < 32768
+    while at < len(data):
+        end = at + 7 + int.from_bytes(data[at + 4 : at + 6], "little")
+        items, at = Record.FromString(data[at + 7 : end]).history.item, end
+        if items:
+            rows.append({one.key or one.nested_key[0]: json.loads(one.value_json) for one in items})
+    return rows
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore")  # of the two packages
+def test_wandb_and_mlflow_store_the_scores_in_the_folder_and_contact_nobody(tmp_path):
+    for name in ("wandb", "mlflow"):
+        if importlib.util.find_spec(name) is None:
+            pytest.skip(f"{name} is not installed")
+    # Any HTTP request would arrive at this proxy.
+    with socket.create_server(("127.0.0.1", 0)) as proxy:
+        address = f"http://127.0.0.1:{proxy.getsockname()[1]}"
+        given = {"http_proxy": address, "https_proxy": address, "no_proxy": ""}
+        given |= {name.upper(): value for name, value in given.items()} | {"HOME": str(tmp_path)}
+        tracked = sets('results.trackers=["wandb", "mlflow"]')
+        done = healmpi("run", *RUN, *tracked, "-o", "a.h5", cwd=tmp_path, **given)
+        assert done.code == 0 and "note" not in done.err, done
+        assert not select.select([proxy], [], [], 0)[0], "a tracker has opened a connection"
+    with h5py.File(tmp_path / "a.h5") as file:
+        means = pytest.approx(file["cycles/accuracy"][:].mean(1).tolist())
+
+    (stored,) = tmp_path.glob("wandb/offline-run-*/*.wandb")
+    rows = wandb_history(stored)
+    assert [(row["_step"], row["live"]) for row in rows] == [(1, 4), (2, 4), (3, 4)]
+    assert [row["accuracy"] for row in rows] == means
+
+    with contextlib.closing(sqlite3.connect(tmp_path / "mlflow.db")) as base:
+        assert base.execute("select name, status from runs").fetchall() == [("a", "FINISHED")]
+        assert ("run.nodes", "4") in base.execute("select key, value from params").fetchall()
+        found = base.execute("select step, value from metrics where key = 'accuracy' order by step")
+        steps, values = zip(*found, strict=True)
+    assert steps == (1, 2, 3) and list(values) == means
