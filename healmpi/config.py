@@ -262,7 +262,6 @@ class Config:
         if self._chosen is None:
             return {}
         places = {place: ("rule", f"{place}_options") for place in AVERAGED}
-        places["partition"] = "data", "partition_options"
         found = {}
         for what, choice in self._chosen.choices.items():
             section, name = places.get(what, (what, "options"))
@@ -329,8 +328,7 @@ class _Resolution:
             raise UsageError("run.nodes", given, allowed)
         nodes = fixed or given
         if not nodes:
-            partition = PARTITIONS.get(self._sections["data"].partition)
-            nodes = self._owners() if partition is not None and partition.needs_owners else 0
+            nodes = self._owners() if self._partition_choice().chosen.needs_owners else 0
         nodes = nodes or max(self._ranks, DEFAULT_NODES)
         if nodes < 2 and not fixed:
             raise UsageError("run.nodes", nodes, "at least 2 (0: one per rank, at least 8)")
@@ -353,22 +351,31 @@ class _Resolution:
 
         - named_by: the option that names shipped classes
         """
-        section, factory, options = self._sections[title], f"{title}.factory", f"{title}.options"
-        if section.factory:
-            if getattr(section, named_by) not in (AUTO, CUSTOM):
-                allowed = f"expected empty unless {title}.{named_by} is 'auto' or 'custom'"
-                raise UsageError(factory, section.factory, allowed)
-            choice = own(factory, section.factory, base, section.options, options)
-            self._check_place(title, choice)
-            return choice
-        if name == CUSTOM:
-            raise UsageError(
-                factory, "", f"expected 'module:Name' when {title}.{named_by} is 'custom'"
+        section, option = self._sections[title], f"{title}.{named_by}"
+        if not section.factory:
+            return self._shipped(title, catalogue, name, option)
+        if getattr(section, named_by) not in (AUTO, CUSTOM):
+            raise section.refusal(
+                "factory", f"expected empty unless {option} is 'auto' or 'custom'"
             )
+        return self._custom(title, base)
+
+    def _custom(self, title: str, base: type | None) -> Choice:
+        """The class that the `factory` of a section names."""
+        section = self._sections[title]
+        choice = own(f"{title}.factory", section.factory, base, section.options, f"{title}.options")
+        self._check_place(title, choice)
+        return choice
+
+    def _shipped(self, title: str, catalogue: Mapping[str, Any], name: str, option: str) -> Choice:
+        """The shipped class that `option` names, for a section without a `factory`."""
+        section = self._sections[title]
+        if name == CUSTOM:
+            raise section.refusal("factory", f"expected 'module:Name' when {option} is 'custom'")
         if section.options:
-            allowed = f"expected empty unless {factory} names a custom class"
-            raise UsageError(options, section.options, allowed)
-        return self._named(f"{title}.{named_by}", name, {}, catalogue)
+            allowed = f"expected empty unless {title}.factory names a custom class"
+            raise section.refusal("options", allowed)
+        return self._named(option, name, {}, catalogue)
 
     def _named(
         self,
@@ -676,11 +683,20 @@ class _Resolution:
         )
         return Start(path)
 
+    def _partition_choice(self) -> Choice:
+        """The class of the partition. Its name is in the section `data`, its factory is not."""
+        data, section = self._sections["data"], self._sections["partition"]
+        if section.factory:
+            if data.partition != CUSTOM:
+                _refuse_changed(data, "partition", " or 'custom' if partition.factory is set")
+            return self._custom("partition", Partition)
+        return self._shipped("partition", PARTITIONS, data.partition, "data.partition")
+
     def _partition(self) -> Partition:
-        name, table = self._sections["data"].partition, self._sections["data"].partition_options
-        choice = self._named("data.partition", name, table, PARTITIONS, Partition)
+        choice = self._partition_choice()
         if choice.own:
-            self._set("data", partition_options=table_of(choice.settings))
+            self._set("data", partition=CUSTOM)
+            self._set("partition", options=table_of(choice.settings))
         self._choices["partition"] = choice
         with choice.called(f"{choice.chosen.__name__}(settings)"):
             partition: Partition = choice.chosen(choice.settings)

@@ -61,7 +61,7 @@ def _choices(catalogue: Mapping[str, Any], **more: str) -> dict[str, Any]:
 
 @dataclass(frozen=True, slots=True)
 class RunSection(Section):
-    """What is run, on how many nodes, for how long."""
+    """The algorithm, the number of nodes and the length of the run."""
 
     title: ClassVar[str] = "run"
     algorithm: str = option(
@@ -111,15 +111,13 @@ class DataSection(Section):
     options: dict[str, Any] = option({}, "Options of the custom data set.")
     partition: str = option(
         "iid",
-        "How training samples are distributed to nodes, or 'module:Class' of a custom partition, see "
-        "docs/extending.md.",
-        meanings=_choices(PARTITIONS)["meanings"],
+        "How training samples are distributed to nodes.",
+        **_choices(PARTITIONS, custom="a custom one, which `partition.factory` names"),
     )
-    partition_options: dict[str, Any] = option({}, "Options of the custom partition.")
     validation_fraction: float = option(
         0.0,
-        "To choose hyperparameters: share of the training samples that nobody trains on, and that "
-        "gives all scores in the place of the test part. 0: scores are those of the test part.",
+        "Share of the training samples that is held out to choose hyperparameters. All scores are "
+        "then computed on it instead of on the test part. 0: no validation part.",
         low=0.0,
         high=0.9,
     )
@@ -132,6 +130,15 @@ class DataSection(Section):
             UNSCALED: "not at all. Whole numbers in npz files stay whole for custom models, as tokens",
         },
     )
+
+
+@dataclass(frozen=True, slots=True)
+class PartitionSection(Section):
+    """A custom partition, instead of those that data.partition offers."""
+
+    title: ClassVar[str] = "partition"
+    factory: str = option("", "'module:Class' of a custom partition, see docs/extending.md.")
+    options: dict[str, Any] = option({}, "Options of the custom partition.")
 
 
 @dataclass(frozen=True, slots=True)
@@ -186,7 +193,7 @@ class ModelSection(Section):
     )
     start: str = option(
         "",
-        "File of an exported or other network from which all nodes start: .safetensors, or .pt with "
+        "File with the weights from which all nodes start: .safetensors, or .pt with "
         "a state_dict. Names and shapes must be those of this run's network. Only its last layer "
         "may have another number of outputs; it then starts with random values. Empty: random "
         "values.",
@@ -515,8 +522,8 @@ def _sections() -> dict[str, type[Section]]:
     shipped += [*MODELS.values(), *LEARNERS.values()]
     shipped += [*TOPOLOGIES.values(), *RULES.values(), *AVERAGES.values()]
     declared = [kind.Settings for kind in shipped]
-    general: list[type[Section]] = [RunSection, DataSection, TaskSection, ModelSection]
-    general += [LearnerSection, TopologySection, RuleSection]
+    general: list[type[Section]] = [RunSection, DataSection, PartitionSection, TaskSection]
+    general += [ModelSection, LearnerSection, TopologySection, RuleSection]
     found: dict[str, Any] = {
         kind.title: assemble(kind.title, kind.__doc__ or "", kind, declared) for kind in general
     }

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import math
+import tomllib
 
 import numpy as np
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from launch import ROOT
 
 from healmpi.config import Config
 from healmpi.launch.preparation import without_clock
@@ -199,6 +201,8 @@ def test_partitions_by_class_reject_samples_without_one(kind, targets, classes):
     assert sorted(np.concatenate(made("iid").parts(data, 4, 1))) == [*range(20)]
 
 
+BY_FEATURE = f"partition.factory={ROOT / 'docs' / 'examples' / 'by_feature.py'}:ByFeature"
+
 OWN = """
 import numpy as np
 from healmpi.learning.partition import Partition
@@ -223,26 +227,46 @@ class Own(Partition):
 def test_mistakes_of_a_custom_partition_are_named(tmp_path, returned, reason):
     (tmp_path / "own.py").write_text(OWN.format(returned))
     table = {
-        "dataset": "synthetic",
-        "samples": 100,
-        "partition": f"{tmp_path / 'own.py'}:Own",
+        "run": {"nodes": 8},
+        "data": {"dataset": "synthetic", "samples": 100},
+        "partition": {"factory": f"{tmp_path / 'own.py'}:Own"},
     }
-    config = Config.from_table({"data": table, "run": {"nodes": 8}}).resolve()
+    config = Config.from_table(table).resolve()
     if not reason:
         assert [part.tolist() for part in without_clock(config).parts] == [[7, 8]] * 8
         return
-    with pytest.raises(UsageError, match=rf"data\.partition = .*own\.py:Own' .*{reason}"):
+    with pytest.raises(UsageError, match=rf"partition\.factory = .*own\.py:Own' .*{reason}"):
         without_clock(config)
 
 
 @pytest.mark.parametrize(
     ("options", "reason"),
     [
-        ({"partition": "even"}, r"one of iid, .* or 'module:Class' of a custom one"),
-        ({"partition_options": {"a": 1}}, "empty unless data.partition names a custom class"),
-        ({"partition": "healmpi.config:Config"}, "derived from healmpi.learning.partition"),
+        (["data.partition=even"], r"one of 'iid', .* 'custom'"),
+        (["data.partition=custom"], "partition.factory = '' .* when data.partition is 'custom'"),
+        (["partition.options.a=1"], "empty unless partition.factory names a custom class"),
+        (["partition.factory=healmpi.config:Config"], "derived from healmpi.learning.partition"),
+        ([BY_FEATURE, "data.partition=shards"], "'iid' or 'custom' if partition.factory is set"),
+        (
+            [BY_FEATURE, "partition.options.feature=0"],
+            "partition.options.feature = 0 .* at least 1",
+        ),
     ],
 )
 def test_unknown_partitions_are_rejected(options, reason):
     with pytest.raises(UsageError, match=reason):
-        Config.from_table({"data": options}).resolve()
+        Config.load(None, options).resolve()
+
+
+def test_a_resolved_configuration_with_a_custom_partition_resolves_to_itself():
+    config = Config.load(None, [BY_FEATURE, "partition.options.feature=3"]).resolve()
+    assert config.data.partition == "custom" and config.chosen.partition.settings.feature == 3
+    assert Config.from_table(tomllib.loads(config.to_toml())).resolve() == config
+
+
+def test_a_custom_partition_that_needs_owners_gets_a_node_for_each(tmp_path):
+    (tmp_path / "own.py").write_text(
+        "from healmpi.learning.partition import Natural\nclass Own(Natural): pass\n"
+    )
+    options = [f"partition.factory={tmp_path / 'own.py'}:Own", "data.dataset=shakespeare"]
+    assert Config.load(None, options).resolve().run.nodes == 100

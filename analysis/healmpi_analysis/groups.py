@@ -40,8 +40,8 @@ readers look for it first."""
 DETAILED = 6
 """Default number of groups per task that get figures of single nodes."""
 
-_DATA, _MODEL = "data.dataset", "model.name"
-_OF_A_TASK = ("data.", "model.", "task.")
+_DATA, _MODEL, _CUSTOM_PARTITION = "data.dataset", "model.name", "partition.factory"
+_OF_A_TASK = ("data.", "partition.", "model.", "task.")
 
 _WITHOUT_EFFECT_ON_ONE_NODE = (
     PARTITION, "data.alpha", "data.shards_per_node", "data.label_groups", "model.initial",
@@ -325,7 +325,13 @@ def _task_names(firsts: Sequence[Record]) -> list[str]:
         ]
         if record.config.get(PARTITION, IID) != IID and PARTITION not in options:
             options.insert(0, PARTITION)
-        values = [f"{_short(one)} {record.config.get(one)}" for one in options]
+        custom = record.config.get(_CUSTOM_PARTITION)
+        shown = record.config | ({PARTITION: custom} if custom else {})
+        if PARTITION in options and _CUSTOM_PARTITION in options:
+            options.remove(_CUSTOM_PARTITION)
+        # Only runs with a custom partition have its options.
+        options = [one for one in options if one in shown or not one.startswith("partition.")]
+        values = [f"{_short(one)} {shown.get(one)}" for one in options]
         names.append(", ".join([name, *values]))
     if len(set(names)) < len(names):
         return [f"{name}, {one.score.name}" for name, one in zip(names, firsts, strict=True)]

@@ -264,7 +264,7 @@ def _refuse_difference(
         what = f"that of rank {rank} differs from that of rank 0"
         allowed = f"expected a partition that is the same on every rank: {what}"
         how = "use only the random numbers of `rng`"
-        raise UsageError("data.partition", config.data.partition, f"{allowed}; {how}")
+        raise config.chosen.choices["partition"].refusal(f"{allowed}; {how}")
     if mine["capability"] != first["capability"]:
         # Otherwise the last bits would depend on which rank hosts a node.
         name = "ATEN_CPU_CAPABILITY"

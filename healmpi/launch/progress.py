@@ -75,7 +75,7 @@ class RunBar:
         processes = "1 rank" if size == 1 else f"{size} ranks"
         what = f"{config.title}: {nodes} on {processes}, {config.run.cycles} cycles"
         if config.learns:
-            data = f"{choices['data'].label} ({config.data.partition})"
+            data = f"{choices['data'].label} ({choices['partition'].label})"
             what += f", {choices['model'].label} on {data}"
         return f"{what}, {choices['topology'].label}{_sizes(config)}, seed {config.run.seed}"
 

@@ -204,7 +204,7 @@ def _heading(file: h5py.File) -> list[str]:
     if file["partition/sample_indices"].shape[0]:
         what += (
             f", {_chosen(table, 'model')} on {_chosen(table, 'data', 'dataset')} "
-            f"({data.get('partition')})"
+            f"({table.get('partition', {}).get('factory') or data.get('partition')})"
         )
     overlay = f"{_chosen(table, 'topology')} with views of {file.attrs['view_size']} at most"
     if file.attrs["hub_count"]:
