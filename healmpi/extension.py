@@ -119,8 +119,10 @@ def find(field: str, text: str, base: type | None = None) -> Any:
 
 def _module(field: str, text: str, name: str) -> ModuleType:
     path, relative = _file(name), f"{name.replace('.', '/')}.py"
-    if path is None and _is_missing(name) and (other := path_of(relative)).is_file():
-        name, path = str(other), other.absolute()
+    # Python imports a package in the current folder, but not a file beside the configuration.
+    is_beside = not Path(relative).is_file() and path_of(relative).is_file()
+    if path is None and is_beside and _is_missing(name):
+        name, path = str(path_of(relative)), path_of(relative).absolute()
     if path is not None and not path.is_file():
         raise UsageError(field, text, f"expected an existing file; there is no {path}")
     file = path or Path.cwd() / relative
@@ -201,6 +203,8 @@ def _loaded(name: str, path: Path) -> ModuleType:
 def _load_folder(name: str, folder: Path) -> None:
     """Load a package, or a folder without __init__.py, under another name."""
     start, inside = folder / "__init__.py", [str(folder)]
+    if list(getattr(sys.modules.get(name), "__path__", ())) == inside:
+        return
     if start.is_file():
         _load(
             importlib.util.spec_from_file_location(name, start, submodule_search_locations=inside)

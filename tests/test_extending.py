@@ -959,3 +959,24 @@ for module in (datasets, models, healmpi.config):
 """
     done = finish(start([python(), "-c", program], tmp_path), 280)
     assert (done.code, done.err) == (0, "")
+
+
+def test_a_custom_rule_can_send_messages_after_hours_of_simulated_time():
+    # A tick is a microsecond, so 32 bits last only 36 minutes.
+    options = ["clock.kind=virtual", "clock.period_s=3600", "run.cycles=3", "run.nodes=4"]
+    options += ["run.algorithm=gossip", "data.dataset=synthetic"]
+    custom = bits([*options, "rule.factory=healmpi.algorithms.gossip:Gossip"])
+    assert_same(custom, bits(options))
+
+
+@pytest.mark.parametrize("top", ["relative_imports", "wave"], ids=["new name", "installed name"])
+def test_a_package_in_the_current_folder_is_loaded_once(tmp_path, monkeypatch, top):
+    (tmp_path / top).mkdir()
+    (tmp_path / top / "__init__.py").write_text("registry = []\n")
+    for name in ("a", "b"):
+        (tmp_path / top / f"{name}.py").write_text(
+            "from . import registry\n\ndef shared():\n    return registry\n"
+        )
+    monkeypatch.chdir(tmp_path)
+    first, second = (find("model.factory", f"{top}.{name}:shared", None)() for name in "ab")
+    assert first is second

@@ -29,6 +29,7 @@ from healmpi.settings import Misuse
 
 _SMALLEST_ID, _LARGEST_ID = -(2**31), 2**31 - 1
 _SMALLEST_NUMBER, _LARGEST_NUMBER = -(2**63), 2**63 - 1
+_LARGEST_TICK = 2**48 - 1  # see transport/wire.py
 
 
 class ActionChecks:
@@ -103,12 +104,13 @@ class ActionChecks:
             )
         numbers = (
             (message.number, _SMALLEST_NUMBER, _LARGEST_NUMBER),
-            *((one, _SMALLEST_ID, _LARGEST_ID) for one in message[3:5]),
+            (message.cycle, _SMALLEST_ID, _LARGEST_ID),
+            (message.tick, 0, _LARGEST_TICK),
         )
         if not all(_is_whole(one) and low <= one <= high for one, low, high in numbers):
             raise Misuse(
                 f"{what} whose cycle, tick and number are {(*message[3:5], message.number)}: "
-                "they must be integers of 32, 32 and 64 bits"
+                "they must be integers of 32, 48 and 64 bits, and the tick must not be negative"
             )
         payload = message.payload
         if type(payload) is tuple:
