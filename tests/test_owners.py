@@ -188,6 +188,20 @@ def test_npz_files_have_owners(tmp_path):
         one = arrays(rows)
         np.savez(tmp_path / "each" / f"{name}.npz", x=one["x"], y=one["y"])
     assert_ages_by_node(*read(folder=str(tmp_path / "each")))
+    with pytest.raises(
+        UsageError, match=r"data\.owner = .*empty for a folder with a file for each"
+    ):
+        read(folder=str(tmp_path / "each"), owner="hospital")
+
+
+def test_an_array_names_the_owners_in_a_folder_with_train_and_test_files(tmp_path):
+    np.savez(tmp_path / "train.npz", **arrays(PATIENTS[10:]))
+    np.savez(tmp_path / "test.npz", **arrays(PATIENTS[:10]))
+    found, nodes = read(folder=str(tmp_path), owner="hospital")
+    assert_ages_by_node(found, nodes)
+    assert [found.owner_names[one] for one in found.test_owners] == [
+        row[0] for row in PATIENTS[:10]
+    ]
 
 
 @pytest.mark.parametrize(

@@ -156,6 +156,9 @@ class Npz(UserData):
         """
         if not self.settings.folder:
             return self._read_file(found.files[0].path, labels_only)
+        if found.owners and self.settings.owner != "":
+            allowed = "expected empty for a folder with a file for each owner"
+            raise self.settings.refusal("owner", allowed)
         parts: dict[int, list[tuple[np.ndarray, ...]]] = {}
         left = dict.fromkeys(found.left)
         for one in found.files:
@@ -167,7 +170,7 @@ class Npz(UserData):
                 x, y = (arrays[name] for name in ((pair.y,) * 2 if labels_only else pair[:2]))
                 owner = found.owners.index(one.owner) if found.owners else -1
                 part = parts.setdefault(place if one.is_test is None else int(one.is_test), [])
-                part.append((x, y, np.full(len(y), owner)))
+                part.append((x, y, arrays.get(pair.owner, np.full(len(y), owner))))
                 self.require(
                     [*map(_type, part[0])] == [*map(_type, part[-1])],
                     "expected arrays of the same type and shape in all files; those in "
@@ -274,7 +277,7 @@ class Npz(UserData):
         - names: names of the files' owners; used only with `data.folder`
         """
         found = [arrays[pair.owner] if pair.owner else None for pair in pairs]
-        if self.settings.folder:
+        if self.settings.folder and self.settings.owner == "":
             return (found, tuple(names)) if names else ([None, None], ())
         if found[0] is None:
             return found, ()
