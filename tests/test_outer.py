@@ -134,6 +134,14 @@ def test_a_step_that_overflows_is_replaced_by_the_mean(kind):
     assert one.step(-huge)[0] == -huge[0]
 
 
+def test_adam_continues_to_learn_after_a_change_whose_square_overflows():
+    one, start = outer(ADAM), np.zeros(SIZE, np.float32)
+    one.take(start)
+    one.step(np.full(SIZE, 1e30, np.float32))
+    one.take(start)
+    assert (one.step(np.ones(SIZE, np.float32)) > 0).all()
+
+
 # Complete runs.
 
 

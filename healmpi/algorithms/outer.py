@@ -196,7 +196,8 @@ class Adam(Outer):
         first, second = self._moments or (np.zeros_like(model), np.full_like(model, TAU**2))
         first = momentum * first + (1 - momentum) * change
         second = np.float32(DECAY) * second + np.float32(1 - DECAY) * change * change
-        self._moments = first, second
+        # An infinite second moment would freeze its weight for the rest of the run.
+        self._moments = (first, second) if is_finite(second) else None
         return model - rate * first / (np.sqrt(second) + np.float32(TAU))
 
 
