@@ -28,6 +28,7 @@ from launch import finish, healmpi, mpirun, sets, start, start_forked, wait_unti
 from healmpi import messages
 from healmpi.config import Config, hash_of
 from healmpi.hosting import stop_conditions
+from healmpi.identity import text_of
 from healmpi.launch import run_one
 from healmpi.launch import suite as suites
 from healmpi.results import info, merge
@@ -399,6 +400,8 @@ def test_parts_of_an_earlier_version_are_merged(good, tmp_path):
             and other.attrs["title"] == "ring"
             and len(other["cycles/cycle"]) == CYCLES
         )
+        stored = other["config"].attrs
+        assert stored["changed"] == text_of(json.loads(stored["json"])) != "{}"
         same = ("alive", "accuracy", "seconds", "messages_out", "bytes_in", "model_crc32")
         tables = [
             *(f"cycles/{name}" for name in same),
@@ -1179,7 +1182,7 @@ def test_a_run_resumes_only_from_undamaged_parts(tmp_path, spoil):
     stopped_at(out, 3)
     spoil(PartsFolder(out).part(0))
     with pytest.raises(
-        run_one.Refused, match=r"rank-00000\.h5 cannot be resumed from: .*; --force starts again"
+        run_one.Refused, match=r"rank-00000\.h5 cannot be resumed from: it .*; --force starts again"
     ):
         execute(out, resume=True)
     assert execute(out, resume=True, force=True) == out and info.conclusion(out)[0] == []

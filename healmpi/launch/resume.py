@@ -88,8 +88,8 @@ def _saved(out: Path, index: checkpoint.Index, rank: int) -> dict[str, Any]:
     """Read a rank's state, and check that its part matches the checkpoint. Raises UsageError."""
     saved, path = checkpoint.read_state(out, index, rank), PartsFolder(out).part(rank)
     parts, errors = read_parts([path])
-    for error in errors:
-        raise checkpoint.Unusable(path, str(error))
+    for error in errors.values():
+        raise checkpoint.Unusable(path, str(error).replace(str(path), "it", 1))
     for part in parts:
         if part.attrs["run_id"] != index.run_id:
             raise checkpoint.Unusable(path, "it belongs to another run than the checkpoint")

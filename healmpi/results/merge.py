@@ -21,7 +21,7 @@ from typing import Any, NamedTuple
 import h5py
 import numpy as np
 
-from healmpi.identity import Identity
+from healmpi.identity import Identity, text_of
 from healmpi.results import merged_file
 from healmpi.results.folder import PartsFolder
 from healmpi.results.info import identity_of
@@ -223,6 +223,7 @@ def _write_again(path: Path, known: Part, target: Path) -> None:
             total_nodes=int(attrs["total_nodes"]),
             config_json=config["json"],
             config_toml=config["toml"],
+            config_changed=text_of(json.loads(config["json"])),
             config_hash=attrs["config_hash"],
             title=attrs.get("title") or json.loads(config["json"])["run"]["algorithm"],
             scenario=attrs.get("scenario", "the plan is not described"),
