@@ -68,6 +68,10 @@ def collect(
     return facts | _commit()
 
 
+_OF_LAUNCH = ("clocks.py", "preparation.py")
+"""Files in launch/ that affect results: they set waiting times, and prepare data and models."""
+
+
 @functools.cache
 def code() -> str:
     """SHA-256 of the source code that affects results, as hexadecimal digits.
@@ -77,7 +81,7 @@ def code() -> str:
     found, place = hashlib.sha256(), Path(healmpi.__file__).parent
     for path in sorted(path for pattern in ("*.py", "*.toml") for path in place.rglob(pattern)):
         name = path.relative_to(place)
-        if name.parts[0] not in ("launch", "bench", "suites"):
+        if name.parts[0] not in ("launch", "bench", "suites") or name.name in _OF_LAUNCH:
             found.update(
                 f"{name.as_posix()} {hashlib.sha256(path.read_bytes()).hexdigest()}\n".encode()
             )
