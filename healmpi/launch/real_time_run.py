@@ -7,7 +7,7 @@ from pathlib import Path
 
 from healmpi.hosting.end_of_cycle import EndOfCycle
 from healmpi.launch.preparation import Prepared
-from healmpi.launch.process import Ranks, note
+from healmpi.launch.process import Ranks, say
 from healmpi.realtime.journal import Code, Journal, entries, write_head
 from healmpi.results.folder import PartsFolder
 from healmpi.results.rows import CycleRows, FaultRow, GroupRow
@@ -60,7 +60,7 @@ class RealTimeRun:
         if self.journal is not None:
             if self.journal.full:
                 journal = f"the journal of rank {self._ranks.rank}"
-                note(f"{journal} is full, so `healmpi replay` will be incomplete")
+                say(f"note: {journal} is full, so `healmpi replay` will be incomplete")
             self.journal.close()
         self.evaluate(end_of_cycle)
 

@@ -256,12 +256,12 @@ def _diverged(file: h5py.File, survey: _Survey) -> tuple[list[str], list[str]]:
     if not survey.diverged:
         return [], []
     cycles = file["cycles/cycle"]
-    what, row, node = survey.diverged[0]
+    what, row, node = min(survey.diverged, key=lambda one: one[1])
     text = (
         f"{survey.diverged_count} losses of live nodes are not finite, the first is {what} of "
         f"node {node} in cycle {cycles[row]}"
     )
-    if _had_byzantine(file, cycles[min(row for _, row, _ in survey.diverged)]):
+    if _had_byzantine(file, cycles[row]):
         return [], [f"{text}, after there were Byzantine nodes"]
     return [text], []
 

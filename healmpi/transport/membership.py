@@ -275,8 +275,9 @@ class Membership:
                 patience.renew() if meanwhile() else patience.rest()
                 continue
             buffer, rank = bytearray(status.Get_count(MPI.BYTE)), status.Get_source()
-            self.tolerate(self._comm, lambda: probe.Recv([buffer, MPI.BYTE]))  # noqa: B023 - called now
-            found[rank] = pickle.loads(buffer)
+            # The buffer is incomplete if the sender has died in the middle of the message.
+            if self.tolerate(self._comm, lambda: probe.Recv([buffer, MPI.BYTE]) or True):  # noqa: B023 - called now
+                found[rank] = pickle.loads(buffer)
             patience.renew()
         return found
 
