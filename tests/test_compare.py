@@ -309,6 +309,12 @@ def test_a_single_invalid_file_is_a_regression_as_b_and_an_error_as_a(tmp_path, 
     )
 
 
+def test_a_run_that_was_killed_before_its_first_cycle_is_a_regression(tmp_path, capsys):
+    a, b = write(tmp_path / "a.h5"), write_parts(tmp_path / "b.h5", committed=(0, 0))
+    assert main(["compare", str(a), str(b), "-q", "--include-invalid"]) == REGRESSED
+    assert "MISSING OR INVALID" in capsys.readouterr().out
+
+
 def test_sides_with_nothing_in_common_are_rejected(tmp_path, capsys):
     for side, algorithms in (("a", ("heal", "ring")), ("b", ("chord", "gaia"))):
         (tmp_path / side).mkdir()

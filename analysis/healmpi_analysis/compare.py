@@ -191,7 +191,7 @@ def compare(a: Path, b: Path, rules: Rules | None = None, *, quiet: bool = True)
             "to compare it anyway"
         )
     broken = [reason for _, reason in other.refused]
-    if not rules.include_invalid:
+    if not rules.include_invalid or not runs_b:
         broken += [_verdict_of(one) for one in other.records if not one.valid]
     groups_a, groups_b = group_records(runs_a), group_records(runs_b)
     fields = differences([group.config for group in [*groups_a, *groups_b]])
@@ -448,7 +448,7 @@ def _traffic(a: Group, b: Group, name: str, unit: str) -> Change:
         for group in (a, b)
     ]
     change = _ratio(f"{name} per cycle", unit, *values)
-    if seeds[0] == seeds[1] and len(seeds[0]) > 1 and change.a:
+    if seeds[0] == seeds[1] and len(seeds[0]) > 1 and all(values[0]):
         ratios = [right / left - 1 for left, right in zip(*values, strict=True)]
         found = statistics.difference(ratios)
         return replace(change, low=found.low, high=found.high)

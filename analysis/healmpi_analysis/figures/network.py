@@ -268,11 +268,12 @@ def _samples(run: Record) -> tuple[tuple[int, Measures], ...]:
     faults = episodes(run)[:4]
     around = {one.first + more for one in faults for more in (-1, 0)}
     around |= {one.last + more for one in faults for more in (0, 1, 3)}
-    return _sampled(str(run.path), tuple(sorted(around)))
+    return _sampled(str(run.path), run.facts.run_id, tuple(sorted(around)))
 
 
 @functools.lru_cache(maxsize=64)
-def _sampled(path: str, wanted: tuple[int, ...]) -> tuple[tuple[int, Measures], ...]:
+def _sampled(path: str, run_id: str, wanted: tuple[int, ...]) -> tuple[tuple[int, Measures], ...]:
+    """run_id is only part of the cache's key, since a notebook can replace the file at a path."""
     with open_source(path) as source:
         places = recorded(source)
         around = places[np.isin(source.view_cycles()[places], wanted)]
