@@ -966,7 +966,7 @@ def test_a_custom_rule_can_send_messages_after_hours_of_simulated_time():
     options = ["clock.kind=virtual", "clock.period_s=3600", "run.cycles=3", "run.nodes=4"]
     options += ["run.algorithm=gossip", "data.dataset=synthetic"]
     custom = bits([*options, "rule.factory=healmpi.algorithms.gossip:Gossip"])
-    assert_same(custom, bits(options))
+    assert_same(custom, bits(options), "as a custom rule")
 
 
 @pytest.mark.parametrize("top", ["relative_imports", "wave"], ids=["new name", "installed name"])
