@@ -267,7 +267,7 @@ class RealTimeTransport(TransportBase):
         return [one for _, one in sorted(found.items())] if self.rank == min(found) else None
 
     def allgather(self, value: Any) -> list[Any]:
-        return self.ranks.allgather(value)
+        return [one for _, one in sorted(self.ranks.exchange_values(value).items())]
 
     def state(self) -> Any:
         links = self.clock.links
