@@ -425,7 +425,6 @@ class Node(Stateful):
 
     - wake: the next tick in which it must be called even if nothing arrives
     - training: it is training. The host sets this if training takes time.
-    - missed: rounds that did not begin because the previous one had not ended
     """
 
     __slots__ = (
@@ -436,7 +435,6 @@ class Node(Stateful):
         "_round",
         "_step_at",
         "id",
-        "missed",
         "overlay",
         "rule",
         "training",
@@ -444,7 +442,7 @@ class Node(Stateful):
     )
 
     fleeting: ClassVar[frozenset[str]] = frozenset(
-        ("_learns", "_offset", "_pace", "_round", "_step_at", "missed", "training")
+        ("_learns", "_offset", "_pace", "_round", "_step_at", "training")
     )
     borrowed: ClassVar[frozenset[str]] = frozenset(("_pace",))
 
@@ -458,7 +456,7 @@ class Node(Stateful):
         # The tick in which the next round starts, once the overlay has made its step.
         self._round = NEVER
         self._learns = False  # whether there is a round in this cycle
-        self.training, self.missed = False, 0
+        self.training = False
 
     # Properties for the host.
 
@@ -589,7 +587,6 @@ class Node(Stateful):
             or rule.wake != NEVER
             or any(type(one) is Train for one in actions)
         ):
-            self.missed += 1
             return actions
         return actions + rule.begin(tick, self._cycle)
 

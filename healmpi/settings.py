@@ -452,6 +452,16 @@ def _said_of(section: Section) -> list[str]:
     return [f"# {line}" for line in _broken(text.splitlines()[0])]
 
 
+def plural(count: int, what: str) -> str:
+    """A number of things: '1 run', '2 runs'."""
+    return f"{count} {what}{'' if count == 1 else 's'}"
+
+
+def error_text(error: BaseException) -> str:
+    """The type of an exception and the first line of its message."""
+    return f"{type(error).__name__}: {str(error).strip().partition(chr(10))[0]}"
+
+
 def wrapped(line: str) -> str:
     """Wrap a line for people. Paths are never broken."""
     inside = " " * (len(line) - len(line.lstrip()) + 4)

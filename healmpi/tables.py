@@ -100,7 +100,7 @@ _FRACTION = re.compile(r"\d+ ?/ ?\d+")
 
 
 class TableError(ValueError):
-    """The file cannot be read as a table. The message says what was expected."""
+    """The file cannot be read as a table. The message completes "expected ..."."""
 
 
 class DoubtfulNumbers(TableError):
@@ -291,7 +291,7 @@ def _split(text: Iterable[str], separator: str, strict: bool) -> Iterator[Line]:
             return
         except csv.Error as error:
             raise TableError(
-                f"line {before + 1}: columns separated by {SEPARATORS[separator]} ({error})"
+                f"columns separated by {SEPARATORS[separator]} in line {before + 1} ({error})"
             ) from error
         # Excel can write the separator into the first line, as in "sep=;". It also writes
         # separators where cells have been cleared.

@@ -267,7 +267,7 @@ def test_an_open_verdict_says_what_is_missing(tmp_path):
     ]
     (task,) = split_tasks([read_record(path) for path in paths])
     (sentence,) = sentences(task, matrix(task))
-    assert sentence.text.startswith("it is open whether heal survives")
+    assert sentence.text.startswith("it is unclear whether heal survives")
     assert sentence.text.endswith("; more seeds are needed for a verdict.")
     assert sentence.others.startswith("Open, more seeds are needed for a verdict: gaia")
 
@@ -486,7 +486,7 @@ def test_the_range_is_given_if_there_is_no_interval():
     )
     assert (
         span(statistics.of_median([3, 1, 2]), str) == " (range 1.0 to 3.0)"
-        and span(statistics.of_mean([2, 2]), str) == " (all alike)"
+        and span(statistics.of_mean([2, 2]), str) == " (same in all runs)"
     )
 
 

@@ -47,7 +47,7 @@ def test_a_sentence_gives_the_latency_and_the_size_from_which_the_bound_is_close
     benches = [read(write(tmp_path / "a.h5", messages()))]
     # 32 KiB: (1 us + 3.28 us) / (0.5 us + 2.62 us) = 1.37; 4 KiB: 1.41 / 0.83 = 1.7.
     assert sentence("latency", benches) == (
-        "latency: 8 B take 1.00 us, 2.0 times the least possible; from 32 KiB on at most 1.4 times."
+        "latency: 8 B take 1.00 us, 2.0 times the lower bound; from 32 KiB on at most 1.4 times."
     )
     # 16 MiB reach nearly 10 GB/s. Half of it is reached at 10 kB, which take as long as the
     # latency.
@@ -64,7 +64,7 @@ def test_variants_and_files_are_compared_over_their_common_cases(tmp_path):
         [write(tmp_path / "a.h5", groups()), write(tmp_path / "b.h5", slow, mpi=MPICH)]
     )
     assert sentence("sparse", benches[:1]) == (
-        "sparse (consensus, 4 ranks): 1 message takes 60.0 us, 3.0 times the least possible; 3 "
+        "sparse (consensus, 4 ranks): 1 message takes 60.0 us, 3.0 times the lower bound; 3 "
         "messages take 180 us, 3.0 times; alltoallv takes 0.50 times as long."
     )
     assert sentence("sparse", benches).endswith(
@@ -86,7 +86,7 @@ def test_variants_that_do_different_work_have_their_own_bounds(tmp_path):
         for variant, seconds, bound_s in variants
     ]
     assert sentence("overlap", [read(write(tmp_path / "a.h5", cases))]) == (
-        "overlap: left alone with 1 MiB takes 1,200 us, 1.2 times the least possible; looked "
+        "overlap: left alone with 1 MiB takes 1,200 us, 1.2 times the lower bound; looked "
         "after with 1 MiB takes 500 us, better than its bound."
     )
 

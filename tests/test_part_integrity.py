@@ -1047,7 +1047,7 @@ def test_declared_sizes_are_checked_before_memory_is_allocated(good, tmp_path, m
     before = time.process_time()
     assert merged(claimed(total_nodes=1000, ranks=900)) == []
     assert (
-        "996 of 1000 nodes are in no part" in info.conclusion(tmp_path / "out.h5")[0]
+        "996 of 1000 nodes have no readable part" in info.conclusion(tmp_path / "out.h5")[0]
         and time.process_time() - before < 10
     )
 

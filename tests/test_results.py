@@ -286,9 +286,9 @@ def test_rows_of_all_ranks_are_merged_in_order(
         assert file["partition/label_counts"][:, 0].tolist() == list(range(1, total + 1))
         assert file["ranks/only_0"][:].tolist() == [1] + [0] * (len(counts) - 1)
         assert file["ranks/host"][:].tolist() == [b"h%d" % rank for rank in range(len(counts))]
-        reasons = verdict.judge(file)
+        reasons = verdict.conclude(file).reasons
         assert all("different members" in reason for reason in reasons), reasons
-        assert info.conclusion(out) == (reasons, verdict.summarise(file))
+        assert info.conclusion(out) == (reasons, verdict.conclude(file).figures)
 
 
 def test_small_blocks_and_chunks_give_the_same_file(tmp_path, monkeypatch):
@@ -588,7 +588,7 @@ def spoil(rows: list[list[CycleRows]], name: str, where: tuple, value) -> None:
 def reasons_of(out: Path, rows, groups=(), **changes) -> list[str]:
     merge.merge(write_run(out, rows, groups, **changes), remove_parts=True, force=True)
     with h5py.File(out) as file:
-        assert verdict.judge(file) == info.conclusion(out)[0]
+        assert verdict.conclude(file).reasons == info.conclusion(out)[0]
     return info.conclusion(out)[0]
 
 
@@ -1239,8 +1239,8 @@ def test_a_file_of_the_previous_minor_version_gives_the_same_summary(tmp_path):
     older(out, "1.2")
     assert (info.identity(out), info.conclusion(out), info.describe(out)) == new
     with h5py.File(out) as file:
-        assert verdict.judge(file) == []
-        again = {figure.name for figure in verdict.summarise(file)}
+        assert verdict.conclude(file).reasons == []
+        again = {figure.name for figure in verdict.conclude(file).figures}
     assert {figure.name for figure in new[1][1]} - again == {"own_accuracy_mean"}
 
 
@@ -1254,8 +1254,8 @@ def test_files_of_older_minor_versions_are_read(tmp_path, version):
         out
     ).startswith("ring: 3 nodes on 2 ranks")
     with h5py.File(out) as file:
-        assert verdict.judge(file) == []
-        again = {figure.name for figure in verdict.summarise(file)}
+        assert verdict.conclude(file).reasons == []
+        again = {figure.name for figure in verdict.conclude(file).figures}
     assert {figure.name for figure in new[1][1]} - again == {
         "model_messages_per_cycle",
         "own_accuracy_mean",

@@ -434,7 +434,7 @@ def test_states_of_other_ranks_other_cycles_and_other_runs_are_not_mixed(tmp_pat
         folder.state(5, 0).write_bytes(content)
         with pytest.raises(
             Unusable,
-            match=r"state-5-rank-00000 cannot be resumed from: .*belongs to another checkpoint than the index",
+            match=r"state-5-rank-00000 cannot be resumed from: .*does not match its digest in checkpoint.json",
         ):
             checkpoint.read_state(out, index, 0)
     folder.state(5, 0).unlink()

@@ -147,7 +147,8 @@ def _add_report(parser: argparse.ArgumentParser) -> None:
     parser.description = (
         "Make a page with figures and tables from results files. Folders are searched to any "
         "depth. `healmpi-report compare A B` compares two files or folders; `healmpi-report "
-        "published DIR` compares runs with published numbers."
+        "published DIR` compares runs with published numbers; `healmpi-report export` writes them "
+        "for other programs; `healmpi-report bench` shows the files of `healmpi bench`."
     )
     _add_places(parser)
     _add_invalid(parser)
@@ -169,11 +170,12 @@ def _add_report(parser: argparse.ArgumentParser) -> None:
 
 
 def _report(options: argparse.Namespace) -> int:
+    from healmpi_analysis.formatting import plural
     from healmpi_analysis.report import make_report
 
     made = make_report(**vars(options))
     _print_left_out(made.left_out)
-    unreadable = f", {len(made.refused)} files cannot be read" if made.refused else ""
+    unreadable = f", {plural(len(made.refused), 'file')} cannot be read" if made.refused else ""
     print(f"{made.page}: {made.used} of {made.runs} runs{unreadable}")
     return OK
 

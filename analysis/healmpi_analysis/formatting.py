@@ -11,6 +11,7 @@ from dataclasses import dataclass
 
 import pandas as pd
 
+from healmpi_analysis.recovery import TOLERANCE
 from healmpi_analysis.results.scores import ACCURACY, StoredScore
 from healmpi_analysis.statistics import FEWEST_FOR_MEDIAN, INTERVAL, Bounds
 
@@ -50,7 +51,7 @@ def with_unit(score: StoredScore) -> str:
 
 def near(score: StoredScore) -> str:
     """Return recovery.TOLERANCE as text: the largest gap at which a score counts as recovered."""
-    return "0.005" if ends_at_1(score) else "a 200th"
+    return f"{TOLERANCE:g}" if ends_at_1(score) else f"{100 * TOLERANCE:g} %"
 
 
 def ends_at_1(score: StoredScore) -> bool:
@@ -86,7 +87,7 @@ def time_until(value: float, digits: int) -> str:
 
 
 def span(bounds: Bounds, show: Callable[[float], str]) -> str:
-    """Format bounds: ' [low, high]', ' (range low to high)' or ' (all alike)'.
+    """Format bounds: ' [low, high]', ' (range low to high)' or ' (same in all runs)'.
 
     Empty for a single run.
     """
@@ -95,7 +96,7 @@ def span(bounds: Bounds, show: Callable[[float], str]) -> str:
         return ""
     if kind == INTERVAL:
         return f" [{show(low)}, {show(high)}]"
-    return " (all alike)" if low == high else f" (range {show(low)} to {show(high)})"
+    return " (same in all runs)" if low == high else f" (range {show(low)} to {show(high)})"
 
 
 def bars(counts: Iterable[int]) -> str:

@@ -100,7 +100,7 @@ def _problems(reading: Reading, used: Sequence[Record]) -> str:
         where = "are included below" if _any_used(bad, used) else "are left out"
         found.append(f"{len(bad)} of {len(reading.records)} runs are not VALID and {where}")
     if reading.refused:
-        found.append(f"{len(reading.refused)} files cannot be read")
+        found.append(f"{formatting.plural(len(reading.refused), 'file')} cannot be read")
     link = '<a href="#verdicts">see the reasons</a>'
     return f'<p class="warn">{"; ".join(found)}: {link}.</p>' if found else ""
 
@@ -275,7 +275,7 @@ def answer_table(results: Sequence[Result]) -> formatting.Table:
         return f"{low} to {high}" if row["pairs"] > 1 else formatting.DASH
 
     def difference(name: str) -> formatting.Column:
-        header = {"loss": "points lost" if in_points else "worse by", "least_seen": "seen from"}
+        header = {"loss": "points lost" if in_points else "worse by", "least_seen": "detectable"}
         return formatting.Column(header[name], lambda row: show(cell_of(row), row[name]))
 
     columns = (
@@ -293,10 +293,12 @@ def answer_table(results: Sequence[Result]) -> formatting.Table:
     )
     paired = "Losses are paired by seed; a point is 0.01 of the accuracy."
     if not in_points:
-        paired = "Worse by: than the fault-free runs, paired by seed; negative: better."
+        paired = (
+            "Worse by: difference from the fault-free run with the same seed; negative is better."
+        )
     note = (
         f"{paired} p: probability of such a loss if the fault has no effect; it is below 0.05 if the "
-        "interval excludes 0.0. Seen from: the smallest mean loss that would be detected. Goodput: "
+        "interval excludes 0.0. Detectable: the smallest mean loss that would be detected. Goodput: "
         "fraction of its training that the fault-free run needs to be as good as the run with the "
         "fault finally is. The rules of the verdicts are in docs/analysis.md."
     )
@@ -418,14 +420,13 @@ def _verdicts(reading: Reading, used: Sequence[Record], invalid: bool) -> str:
     reasons = [(one.path, one.facts.verdict, "; ".join(one.facts.reasons) or "-") for one in bad]
     body.append(_list(["run", "verdict", "reason"], reasons))
     foreign = [(path,) for path in reading.foreign]
-    known = "files are copies of runs that are already counted"
     for found, look, what, headers in (
-        (refused, ' class="warn"', "files cannot be read", ["file", "reason"]),
-        (reading.copies, "", known, ["file", "copy of"]),
-        (foreign, "", "HDF5 files are not healmpi results", ["file"]),
+        (refused, ' class="warn"', "Files that cannot be read", ["file", "reason"]),
+        (reading.copies, "", "Copies of runs that are already counted", ["file", "copy of"]),
+        (foreign, "", "HDF5 files that are not healmpi results", ["file"]),
     ):
         if found:
-            body += [f"<p{look}>{len(found)} {what}.</p>", _list(headers, found)]
+            body += [f"<p{look}>{what}: {len(found)}.</p>", _list(headers, found)]
     return "".join(body)
 
 

@@ -490,7 +490,7 @@ def scaling_table(kind: str, timed: Sequence[Group]) -> Table:
     what = (
         "the same nodes on more ranks" if kind == "strong" else "the same number of nodes per rank"
     )
-    gain = "base time / time" if kind == "strong" else "base time / time times ranks / base ranks"
+    gain = "base time / time" if kind == "strong" else "(base time / time) * (ranks / base ranks)"
     note = (
         f"{kind.capitalize()} scaling: {what}. Median seconds per cycle over n runs, without "
         f"evaluation and recording, {_OF_MEDIANS}. Base: the fewest ranks. Speed-up: {gain}. "

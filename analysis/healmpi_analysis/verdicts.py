@@ -404,7 +404,7 @@ _WORDS = {
     LEVEL: ("{} survives", "Survives, no difference found"),
     UNHARMED: ("{} survives unharmed", "Survives unharmed"),
     HAD_LITTLE: ("{} learns little even without the fault", "Learns little even without the fault"),
-    OPEN: ("it is open whether {} survives", "Open, more seeds are needed for a verdict"),
+    OPEN: ("it is unclear whether {} survives", "Open, more seeds are needed for a verdict"),
     NOT_HIT: ("{} was not hit", "Not hit"),
     FEW: ("{}", "Too few runs"),
     ALONE: ("{}", "No fault-free run to compare with"),
@@ -427,8 +427,8 @@ def _about_first(cell: Cell) -> str:
         return f"{opening}; only {cell.pairs} of the {FEWEST_SEEDS} pairs of runs needed for a verdict."
     if cell.diverged:
         return (
-            f"{opening}; models diverged in {cell.diverged} of {cell.pairs} runs, and not without the "
-            "fault."
+            f"{opening}; models diverged in {cell.diverged} of {cell.pairs} runs with the fault, "
+            "but not in the same runs without it."
         )
     more = "; more seeds are needed for a verdict" if cell.verdict == OPEN else ""
     return f"{opening}, {_lost(cell)}{_kept(cell)}{_learning(cell)}{_back(cell)}{more}."

@@ -127,7 +127,7 @@ class CentralSettings(Section):
     delta_ticks: int = option(
         1,
         "delta: number of ticks that a hub waits for models after the overlay step. In simulated and "
-        "real time, a tick is as long as models need to arrive, and training comes on top.",
+        "real time, a tick stands for the time that models need to arrive; training time is added.",
         low=1,
         high=10_000,
     )
@@ -182,9 +182,8 @@ class CentralSettings(Section):
     )
     trains_on: bool = option(
         False,
-        "Simulated and real time: whether a node trains on if it has no answer by the time at which "
-        "answers usually arrive. It takes over a later one. Otherwise it waits for up to two more "
-        "cycles.",
+        "Simulated and real time: whether a client continues training if its answer is later than "
+        "usual, and adopts the answer when it arrives. Otherwise it waits for up to two more cycles.",
     )
     participation: float = participation_option()
     outer: str = outer_option()
@@ -192,7 +191,7 @@ class CentralSettings(Section):
     outer_momentum: float = momentum_option()
     outer_memory: str = option(
         BY_NODES,
-        "Who knows the momentum of 'momentum' and 'nesterov'. 'nodes': all nodes, so that new hubs "
+        "Which nodes keep the momentum of 'momentum' and 'nesterov'. 'nodes': all nodes, so that new hubs "
         "continue with it. 'hubs': it is lost with its hub, as it always is with 'adam'.",
         choices=(BY_NODES, BY_HUBS),
     )

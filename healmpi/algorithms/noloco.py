@@ -39,7 +39,10 @@ class NoLoCoSettings(Section):
         0.5, "NoLoCo: share of the momentum that remains in a cycle.", low=0.0, high=1.0
     )
     beta: float = option(
-        0.7, "NoLoCo: factor of what the nodes of a pair have learnt.", low=0.0, high=10.0
+        0.7,
+        "NoLoCo: outer learning rate, applied to the mean update of a pair.",
+        low=0.0,
+        high=10.0,
     )
     gamma: float = option(
         0.7,

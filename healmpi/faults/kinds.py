@@ -517,7 +517,9 @@ class Byzantine(FaultKind):
         for kind in behaviours.kinds_of(event.behaviour):
             if needed := kind.refusal(rule):
                 raise UsageError(
-                    "faults.plan.behaviour", event.behaviour, f"expected another one, or {needed}"
+                    "faults.plan.behaviour",
+                    event.behaviour,
+                    f"expected another behaviour, or {needed}",
                 )
 
     @staticmethod

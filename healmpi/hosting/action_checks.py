@@ -83,7 +83,7 @@ class ActionChecks:
         if node.rule is not None and end <= node.rule.wake != NEVER:
             raise Misuse(
                 f"node {node.id} sets `wake` to a tick after the end of the cycle: "
-                "the `ticks` of its rule are too few"
+                "increase `ticks` of its rule"
             )
 
     def _check_message(self, node: int, tick: int, end: int, message: Message) -> None:
@@ -99,9 +99,7 @@ class ActionChecks:
             raise Misuse(f"{what} with the source {message.source!r}: it must be the node's own id")
         if tick + 1 >= end:
             whose = "topology" if kind in self._of_overlay else "rule"
-            raise Misuse(
-                f"{what} in the last tick of a cycle: the `ticks` of its {whose} are too few"
-            )
+            raise Misuse(f"{what} in the last tick of a cycle: increase `ticks` of its {whose}")
         numbers = (
             (message.number, _SMALLEST_NUMBER, _LARGEST_NUMBER),
             (message.cycle, _SMALLEST_ID, _LARGEST_ID),

@@ -259,7 +259,7 @@ def _check_state(state: Any, index: Index) -> None:
     if type(state) is not dict or set(state) != {"cycle", "host", "rows", "wall_s", "saving_s"}:
         raise Damaged("it has missing or unknown fields")
     if type(state["cycle"]) is not int or state["cycle"] != index.cycle:
-        raise Damaged(f"it belongs to another cycle than {index.cycle}")
+        raise Damaged(f"it is not the state of cycle {index.cycle}")
     if type(state["host"]) is not dict:
         raise Damaged("it has no state of the nodes")
     rows = state["rows"]

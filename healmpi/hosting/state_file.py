@@ -78,7 +78,7 @@ def read(path: Path, digest: str | None = None) -> Any:
         text_bytes, array_bytes = _lengths(file, size)
         found = _checked_digest(file, size)
         if digest not in (None, found):
-            raise Damaged("it belongs to another checkpoint than the index")
+            raise Damaged("it does not match its digest in checkpoint.json")
         file.seek(HEAD.size)
         try:
             return _value(file, text_bytes, array_bytes)

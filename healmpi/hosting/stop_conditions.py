@@ -218,6 +218,6 @@ def seconds(text: str) -> float:
         raise UsageError(
             "--time-limit",
             text,
-            f"more than {MARGIN_S:g} seconds, which are reserved for saving and ending",
+            f"expected more than {MARGIN_S:g} seconds, the time reserved for saving and exiting",
         )
     return span

@@ -447,7 +447,7 @@ def _add_replay(commands: argparse._SubParsersAction) -> None:
         "right. Needs neither MPI nor the cluster."
     )
     codes = "0 all models are the same, 2 wrong usage, 3 models differ, or the record is incomplete"
-    title = "recompute a run in real time, and compare the models"
+    title = "recompute a real-time run, and compare the models"
     replay = commands.add_parser(
         "replay", help=title, description=text, epilog=f"exit codes: {codes}"
     )
@@ -500,7 +500,7 @@ def _add_bench(commands: argparse._SubParsersAction) -> None:
     text = "approximate duration; up to twice as long if rounds are slow (default: 60)"
     bench.add_argument("--time", type=float, default=60.0, metavar="SECONDS", help=text)
     text = (
-        "stop earlier if half the width of each median's interval is at most this fraction of it "
+        "stop as soon as the confidence interval of every median is within +- this fraction "
         "(default: 0.02)"
     )
     bench.add_argument("--precision", type=float, default=0.02, metavar="SHARE", help=text)

@@ -18,7 +18,7 @@ import numpy as np
 from healmpi import streams
 from healmpi.extension import path_of as path_of
 from healmpi.learning.task import CLASSES
-from healmpi.settings import NoSettings, Section, SectionType, option
+from healmpi.settings import NoSettings, Section, SectionType, option, plural
 
 if TYPE_CHECKING:
     import torch
@@ -278,7 +278,7 @@ class Dataset:
             targets = math.prod(self.train_y.shape[1:])
             flags = all(np.isin(y, (0, 1)).all() for y in (self.train_y, self.test_y))
             kind, rest = ("label", "that can apply") if flags else ("number", "to predict")
-            what = f"{_shape_text(self.input_shape)}, {_counted(targets, kind)} {rest}"
+            what = f"{_shape_text(self.input_shape)}, {plural(targets, kind)} {rest}"
             if self.labels:
                 what += f": {_listed([label[:_LONGEST_LABEL] for label in self.labels])}"
         return _line(f"{self.name}: {count} samples of {what}", source)
@@ -306,13 +306,9 @@ def summary(
     return _line(f"{name}: {sum(sizes)} samples of {what}", source)
 
 
-def _counted(count: int, what: str) -> str:
-    return f"{count} {what}{'' if count == 1 else 's'}"
-
-
 def _shape_text(shape: Sequence[int]) -> str:
     several = f"{' x '.join(map(str, shape))} values"
-    return _counted(shape[0], "feature") if len(shape) == 1 else several
+    return plural(shape[0], "feature") if len(shape) == 1 else several
 
 
 def _listed(items: Sequence[str]) -> str:

@@ -14,7 +14,7 @@ import numpy as np
 from healmpi.extension import importable_here
 from healmpi.learning.models.files import Start
 from healmpi.learning.models.flat import OtherBuffers
-from healmpi.settings import NoSettings, Section, UsageError
+from healmpi.settings import NoSettings, Section, UsageError, error_text
 
 if TYPE_CHECKING:
     from torch import nn
@@ -140,7 +140,7 @@ class CustomModel(Model):
             module = self._function(input_shape, classes, *settings)
         except (Exception, SystemExit) as error:
             raise self.refusal(
-                f"called with {input_shape} and {classes} it must not fail ({text(error)})"
+                f"called with {input_shape} and {classes} it must not fail ({error_text(error)})"
             ) from error
         is_module, found = isinstance(module, nn.Module), type(module).__name__
         self.require(is_module, f"it must return a torch.nn.Module, not {found}")
@@ -181,7 +181,7 @@ class CustomModel(Model):
                 out = module(torch.from_numpy(np.zeros((2, *input_shape), kind)))
         except (Exception, SystemExit) as error:
             raise self.refusal(
-                f"its module must accept samples of shape {input_shape} ({text(error)}){self._hint}"
+                f"its module must accept samples of shape {input_shape} ({error_text(error)}){self._hint}"
             ) from error
         module.train(training)
         others.restore()
@@ -213,8 +213,3 @@ def shape_of(out: object) -> tuple[int, ...] | str:
     import torch
 
     return tuple(out.shape) if isinstance(out, torch.Tensor) else type(out).__name__
-
-
-def text(error: BaseException) -> str:
-    """Type and first line of an exception."""
-    return f"{type(error).__name__}: {str(error).strip().partition(chr(10))[0]}"

@@ -40,10 +40,10 @@ from torch.utils.hooks import RemovableHandle
 from healmpi import randomness
 from healmpi.learning.data import Dataset
 from healmpi.learning.learner import evaluation_batch
-from healmpi.learning.model import CustomModel, shape_of, text
+from healmpi.learning.model import CustomModel, shape_of
 from healmpi.learning.models.flat import FlatModel
 from healmpi.learning.task import Task
-from healmpi.settings import UsageError
+from healmpi.settings import UsageError, error_text, plural
 
 SEEDS = (1, 2, 3, 4)
 """Each batch is tried with these seeds, since a network may pick its parameters at random."""
@@ -67,13 +67,9 @@ class Batch(NamedTuple):
 
     def __str__(self) -> str:
         return (
-            f"a batch of {samples_text(self.size)}, which occurs at node {self.node} with "
+            f"a batch of {plural(self.size, 'sample')}, which occurs at node {self.node} with "
             f"{self.shard} training samples"
         )
-
-
-def samples_text(count: int) -> str:
-    return "1 sample" if count == 1 else f"{count} samples"
 
 
 def batches(sizes: Mapping[int, int], batch_size: int, local_steps: int) -> tuple[Batch, ...]:
@@ -251,7 +247,7 @@ class _Trial:
         with randomness.isolated(), torch.no_grad():
             for size in sorted(set(sizes)):
                 scores = functools.partial(self._scores, x[:size])
-                self._twice(scores, SEEDS[0], f"evaluation of {samples_text(size)}")
+                self._twice(scores, SEEDS[0], f"evaluation of {plural(size, 'sample')}")
         self._check_kept()
 
     def _step(self, batch: Batch, seed: int, x: torch.Tensor, y: torch.Tensor) -> frozenset[str]:
@@ -305,7 +301,7 @@ class _Trial:
             loss.backward()
         except (Exception, SystemExit) as error:
             raise self._model.refusal(
-                f"its module must support back-propagation; it failed on {batch} ({text(error)})"
+                f"its module must support back-propagation; it failed on {batch} ({error_text(error)})"
             ) from error
         gradients = {
             name: one.grad for name, one in self._module.named_parameters() if one.grad is not None
@@ -320,7 +316,7 @@ class _Trial:
         return {LOSS: loss} | gradients
 
     def _scores(self, x: torch.Tensor) -> dict[str, torch.Tensor]:
-        out = self._outputs(x, "evaluation", "evaluate", samples_text(len(x)))
+        out = self._outputs(x, "evaluation", "evaluate", plural(len(x), "sample"))
         if self._shape is not None:
             allowed = "in evaluation mode its module must return floating-point numbers"
             self._model.require(out.is_floating_point(), f"{allowed}, not {out.dtype}")
@@ -332,7 +328,7 @@ class _Trial:
             out = self._module(x.clone())  # a copy, since the module may change it in place
         except (Exception, SystemExit) as error:
             allowed = f"its module must be able to {verb} {samples}"
-            raise self._model.refusal(f"{allowed} ({text(error)})") from error
+            raise self._model.refusal(f"{allowed} ({error_text(error)})") from error
         if self._shape is not None:
             found, wanted = shape_of(out), (len(x), *self._shape)
             allowed = f"in {mode} mode its module must return the shape {wanted} for {samples}"

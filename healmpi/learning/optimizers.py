@@ -14,10 +14,9 @@ import torch
 from healmpi import randomness
 from healmpi.extension import importable_here
 from healmpi.learning.learner_kinds import LearnerSettings
-from healmpi.learning.model import text
 from healmpi.learning.models.flat import FlatModel
 from healmpi.learning.task import Task
-from healmpi.settings import UsageError
+from healmpi.settings import UsageError, error_text
 from healmpi.state import encode
 
 
@@ -155,7 +154,7 @@ def of_task(task: Task, flat: FlatModel, settings: LearnerSettings) -> NodeOptim
         with importable_here():
             found = task.optimizer(flat.trainable)
     except Exception as error:
-        raise refusal(f"its optimizer(parameters) must not fail ({text(error)})") from error
+        raise refusal(f"its optimizer(parameters) must not fail ({error_text(error)})") from error
     if found is None:
         return None
     if not isinstance(found, torch.optim.Optimizer):
@@ -174,7 +173,7 @@ def of_task(task: Task, flat: FlatModel, settings: LearnerSettings) -> NodeOptim
     except Exception as error:
         raise refusal(
             f"its optimizer must work with step() alone, and have a state of numbers and tensors "
-            f"({text(error)})"
+            f"({error_text(error)})"
         ) from error
     if not same:
         raise refusal(

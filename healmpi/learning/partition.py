@@ -73,7 +73,7 @@ class Partition:
             raise UsageError("data.partition", self.name, f"{allowed}class each")
         if self.needs_owners and not data.owner_names:
             allowed = (
-                "expected another partition unless samples have owners: data.owner names the column or array "
+                "this partition needs samples with owners: data.owner names the column or array "
                 "with the owner of each sample, data.folder a folder with a file for each owner"
             )
             raise UsageError("data.partition", self.name, allowed)

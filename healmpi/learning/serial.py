@@ -36,11 +36,11 @@ from healmpi.learning.learner import (
     run_to_end,
 )
 from healmpi.learning.learner_kinds import LearnerKind, LearnerSettings
-from healmpi.learning.model import CustomModel, text
+from healmpi.learning.model import CustomModel
 from healmpi.learning.models.flat import FlatModel
 from healmpi.learning.poisoning import poisoned
 from healmpi.learning.task import means_of
-from healmpi.settings import UsageError
+from healmpi.settings import UsageError, error_text
 
 FORWARD_BATCH = 100
 """Samples that pass through a shipped network at a time in an evaluation.
@@ -187,7 +187,7 @@ class SerialLearner(Learner):
                 try:
                     found.append(tuple(augment(x, y)))
                 except Exception as error:
-                    raise refusal(f"not fail ({text(error)})") from error
+                    raise refusal(f"not fail ({error_text(error)})") from error
             shapes = [one.shape for one in found[-1] if isinstance(one, torch.Tensor)]
             if len(shapes) != 2 or shapes[0] != x.shape or shapes[1][:1] != x.shape[:1]:
                 both = "return both as tensors, x with its shape, and a target for each sample"

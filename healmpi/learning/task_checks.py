@@ -11,9 +11,9 @@ from torch import nn
 
 from healmpi import randomness
 from healmpi.learning.data import Dataset
-from healmpi.learning.model import shape_of, text
+from healmpi.learning.model import shape_of
 from healmpi.learning.task import Task, means_of
-from healmpi.settings import UsageError
+from healmpi.settings import UsageError, error_text
 
 ROUNDING = 1e-5
 """Largest change of an output that counts as rounding, relative to the largest output."""
@@ -33,7 +33,7 @@ def try_task(task: Task, module: nn.Module, x: torch.Tensor, y: torch.Tensor) ->
         try:
             return function(*arguments)
         except Exception as error:
-            raise refusal(f"its {what} must not fail ({text(error)})") from error
+            raise refusal(f"its {what} must not fail ({error_text(error)})") from error
 
     # model_checks.py reports a network that fails, or whose outputs cannot be trained.
     try:

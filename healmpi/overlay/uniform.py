@@ -46,8 +46,8 @@ class UniformSettings(Section):
     sampling: str = option(
         LOCAL,
         "'uniform': 'local', each node samples its peers independently (EL-Local); "
-        "'oracle', all nodes send and receive equally often (EL-Oracle); 'pairs', nodes meet in "
-        "random pairs, each in view_size of them (0: 1).",
+        "'oracle', all nodes send and receive equally often (EL-Oracle); 'pairs', each node meets "
+        "view_size random partners, by default one.",
         choices=(LOCAL, ORACLE, PAIRS),
     )
 

@@ -25,7 +25,7 @@ from healmpi.results.integrity import FAULTS, Opened, attribute_of, first_line, 
 from healmpi.results.reader import open_file, open_results
 from healmpi.results.schema import GROUP_OUTCOMES, FigureOfMerit, ResultsError, figures_of
 from healmpi.results.scores import goals_of, main_values, scores_of
-from healmpi.settings import UsageError, wrapped
+from healmpi.settings import UsageError, plural, wrapped
 
 SHOWN_CYCLES = 10
 SHOWN_FAULTS = 8
@@ -196,8 +196,8 @@ def _saved_cycle(folder: PartsFolder) -> tuple[int, int] | None:
 def _heading(file: h5py.File) -> list[str]:
     table = json.loads(file["config"].attrs["json"])
     run, data = (table.get(name, {}) for name in ("run", "data"))
-    nodes, ranks = (_count(int(file.attrs[f"{one}s"]), one) for one in ("node", "rank"))
-    cycles = _count(len(file["cycles/cycle"]), "cycle")
+    nodes, ranks = (plural(int(file.attrs[f"{one}s"]), one) for one in ("node", "rank"))
+    cycles = plural(len(file["cycles/cycle"]), "cycle")
     what = f"{_facts(file).get('title') or _algorithm(table)}: {nodes} on {ranks}, {cycles}"
     if run.get("warmup_cycles"):
         what += f" ({run['warmup_cycles']} of warm-up)"
@@ -208,7 +208,7 @@ def _heading(file: h5py.File) -> list[str]:
         )
     overlay = f"{_chosen(table, 'topology')} with views of {file.attrs['view_size']} at most"
     if file.attrs["hub_count"]:
-        overlay += f", hubs wanted {file.attrs['hub_count']}"
+        overlay += f", {plural(int(file.attrs['hub_count']), 'hub')} wanted"
     # Scripts search for the hash after this word, so it has a line of its own, which is never
     # wrapped.
     return [what, f"{overlay}, seed {run.get('seed')}", f"configuration {hash_of(text_of(table))}"]
@@ -371,8 +371,8 @@ def _fault_lines(file: h5py.File) -> list[str]:
     planned = "" if plan is None else f" ({plan})"
     lines = [_fault_line(*event, number) for event, number in sorted(events.items())]
     if len(lines) > SHOWN_FAULTS:
-        lines[SHOWN_FAULTS:] = [f"  ... and in {len(lines) - SHOWN_FAULTS} more places"]
-    return ["", f"faults: {_count(hit, 'node')} hit{planned}", *lines]
+        lines[SHOWN_FAULTS:] = [f"  ... and {plural(len(lines) - SHOWN_FAULTS, 'more event')}"]
+    return ["", f"faults: {plural(hit, 'node')} hit{planned}", *lines]
 
 
 def _fault_line(cycle: int, hits: bool, kind: str, detail: str, number: int) -> str:
@@ -381,7 +381,7 @@ def _fault_line(cycle: int, hits: bool, kind: str, detail: str, number: int) -> 
     - hits: whether nodes were hit; if not, the line is a remark about the fault plan
     """
     if hits:
-        what = f"{kind} of {_count(number, 'node')}{f' ({detail})' if detail else ''}"
+        what = f"{kind} of {plural(number, 'node')}{f' ({detail})' if detail else ''}"
     else:
         what = detail if kind == "none" or kind in detail else f"{kind} of {detail}"
     return f"  cycle {cycle}: {what}"
@@ -394,9 +394,5 @@ def _group_lines(file: h5py.File) -> list[str]:
         return ["hub groups: none"]
     counts = zip(GROUP_OUTCOMES, np.bincount(outcomes, minlength=len(GROUP_OUTCOMES)), strict=False)
     by_outcome = ", ".join(f"{name} {count}" for name, count in counts if count)
-    reports = f"{_count(len(sizes), 'report')} of members ({by_outcome})"
+    reports = f"{plural(len(sizes), 'report')} of members ({by_outcome})"
     return [f"hub groups: {reports}, {sizes.min()} to {sizes.max()} members"]
-
-
-def _count(number: int, word: str) -> str:
-    return f"{number} {word}{'' if number == 1 else 's'}"

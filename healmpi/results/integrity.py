@@ -458,7 +458,7 @@ def _check_attribute(name: str, attribute: h5a.AttrID) -> int:
     varies = kind.is_variable_str() if isinstance(kind, h5t.TypeStringID) else not is_plain
     # All elements of variable length can refer to the same long text.
     if count > MOST_TEXTS and varies:
-        raise ValueError(f"its attribute {name} is a list of {count}")
+        raise ValueError(f"its attribute {name} has too many elements ({count})")
     if not is_plain and not _is_of_dimensions(name, kind.dtype):
         raise ValueError(
             f"its attribute {name} contains {kind.dtype}, which healmpi does not write"

@@ -74,7 +74,7 @@ def merge(
         raise ResultsError(f"{folder.path} cannot be read ({error.strerror})") from None
     if not found:
         owner = PartsFolder.owner(out)
-        hint = f"; name {owner}" if owner is not None else ""
+        hint = f"; pass {owner} instead" if owner is not None else ""
         raise ResultsError(f"there are no parts of {out}: no {PART_FILES} in {folder.path}{hint}")
     if out.exists() and not force:
         raise ResultsError(

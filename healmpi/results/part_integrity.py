@@ -200,7 +200,7 @@ def undamaged(found: Found, path: Path) -> tuple[np.ndarray, Damage | None]:
     tables = growing(found)
     if not np.array_equal(rows[0], first_row(found["/"], _digests(found, "partition"), tables)):
         start = "what was written at the start (configuration, provenance, partition)"
-        raise Damage(path, "/", f"and {start} do not have their SHA-256")
+        raise Damage(path, "/", f"and {start} fail their SHA-256 check")
     fitting = np.flatnonzero((rows == committed).all(axis=1))
     last = int(fitting[0]) if fitting.size else len(rows) - 1
     good, why = _follow(tables, rows[: last + 1])
@@ -231,9 +231,9 @@ def _follow(tables: Mapping[str, h5py.Dataset], rows: np.ndarray) -> tuple[int, 
             if not ascends or any(
                 counts[entry] > most for (_, entry, _), most in zip(known, there, strict=True)
             ):
-                return number, "have counts that the tables do not reach"
+                return number, "claim more rows than the tables have"
             if not np.array_equal(row, next_row(before, counts, known, read)):
-                return number, "do not have the SHA-256 that was written with them"
+                return number, "fail their SHA-256 check"
     except FAULTS as error:
         return number, f"cannot be read ({first_line(error)})"
     return len(rows) - 1, ""
@@ -262,7 +262,7 @@ def check_end(found: Found, path: Path, last: np.ndarray) -> Damage | None:
             file.attrs["finished"] == 1
             and file.attrs[END_DIGEST] == end_digest(file, last, models).encode()
         )
-        why = "do not have their SHA-256"
+        why = "fail their SHA-256 check"
     except FAULTS as error:
         holds, why = False, f"cannot be read ({first_line(error)})"
     if holds:

@@ -84,8 +84,8 @@ def _check_leftovers(parts: PartsFolder, force: bool, leftovers: bool, other: st
     if parts.journals_there() and not force and not out.exists() and not parts.path.exists():
         raise refusal(
             out,
-            f"{parts.journals} belongs to a results file that was moved or removed; move it along, "
-            "since `healmpi replay` needs it, or --force deletes it",
+            f"{parts.journals} belongs to a results file that was moved or removed; move it "
+            "next to that file, since `healmpi replay` needs it, or delete it with --force",
         )
     if parts.leftovers() and not leftovers:
         ways = f"`healmpi merge {out}` creates a results file from it, --force deletes it"

@@ -57,16 +57,6 @@ def conclude(file: h5py.File) -> Conclusion:
     return Conclusion(_reasons(file, survey, diverged), notes, _figures(file, survey))
 
 
-def judge(file: h5py.File) -> list[str]:
-    """The reasons why an open merged file is INVALID, see `Conclusion`."""
-    return conclude(file).reasons
-
-
-def summarise(file: h5py.File) -> list[FigureOfMerit]:
-    """The figures of merit of an open merged file, see `Conclusion`."""
-    return conclude(file).figures
-
-
 # Read all cycles once.
 
 
@@ -181,7 +171,7 @@ def _incomplete(file: h5py.File) -> list[str]:
         if what:
             found.append(f"the part of rank {rank} {what.decode(errors='replace')}")
     if (lost := file.attrs["nodes"] - int(counts.sum())) > 0:
-        found.append(f"{lost} of {file.attrs['nodes']} nodes are in no part")
+        found.append(f"{lost} of {file.attrs['nodes']} nodes have no readable part")
     if not file.attrs["complete"]:
         found.append(
             f"the run is not complete: {file['cycles/cycle'].shape[0]} cycles are common to "

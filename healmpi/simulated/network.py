@@ -129,7 +129,7 @@ class Network(Section):
                     f"expected one number for each of the {count} regions",
                 )
         if self.shares and not sum(self.shares) > 0:
-            raise self.refusal("shares", "at least one number above 0")
+            raise self.refusal("shares", "expected at least one share above 0")
 
     def _check_matrix(self, name: str, matrix: Matrix, least: float) -> None:
         count = len(self.regions)

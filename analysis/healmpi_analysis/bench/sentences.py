@@ -69,7 +69,7 @@ def _apart(cases: pd.DataFrame) -> Iterator[str]:
 def _least(case: pd.Series) -> str:
     if not case["over"] >= NOISY:
         return NOISE if case["over"] > 0 else ""
-    return f", {short(case['over'], 2)} times the least possible"
+    return f", {short(case['over'], 2)} times the lower bound"
 
 
 def _time(across: str, cases: pd.DataFrame) -> str:

@@ -139,10 +139,11 @@ CLIPPING_STEPS = 3
 
 
 class CentredClipping(Robust):
-    """The median, moved by the mean of the differences to it, clipped to the median distance.
+    """The median plus the mean of the models' clipped differences from it.
 
-    It repeats this step three times. The publication starts from the previous average and has a
-    fixed radius. This version keeps no state and needs no configured radius.
+    Differences are clipped to their median length, and the step is repeated three times. The
+    publication starts from the previous average and has a fixed radius. This version keeps no state
+    and needs no configured radius.
 
     Source: Karimireddy, He, Jaggi 2021, "Learning from history for Byzantine robust optimization".
     """
@@ -166,7 +167,7 @@ class CentredClipping(Robust):
 
 
 class Nna(Centred):
-    """The mean of the m - f models that are closest to the own one, itself included.
+    """The mean of the m - f models that are closest to the node's model, including it.
 
     Source: Farhadkhani et al. 2023, "Robust collaborative learning with linear gradient overhead"
     (nearest neighbour averaging, MoNNA).
@@ -195,7 +196,7 @@ class ClippedGossipSettings(Section):
 
 
 class ClippedGossip(Centred):
-    """The own model, moved by the mean of the differences to it, each clipped to a radius.
+    """The node's model plus the mean of the models' clipped differences from it.
 
     Source: He, Karimireddy, Jaggi 2022, "Byzantine-robust decentralized learning via ClippedGossip"
     (arXiv 2202.01545):

@@ -10,7 +10,7 @@ from healmpi.bench.case import Case, Setting
 from healmpi.settings import UsageError
 
 BENCHMARKS = {
-    "latency": "one message between the first and last rank: half the time there and back",
+    "latency": "one message between the first and last rank: half the round-trip time",
     "bandwidth": "a burst of messages from the first to the last rank",
     "bidirectional": "bursts in both directions; counts the bytes of both",
     "sparse": "messages to a few ranks that do not know who will send to them",

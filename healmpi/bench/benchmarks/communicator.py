@@ -18,7 +18,7 @@ MADE_AT_ONCE = 8
 class GroupCase(Case):
     """A group of all ranks of the case."""
 
-    benchmark, awaits = "communicator", "a member that does not come to its group"
+    benchmark, awaits = "communicator", "a member that does not reach its group"
 
     def __init__(self, ranks: int, needs: Sequence[Case] = (), steps: int = MADE_AT_ONCE):
         super().__init__(ranks=ranks, needs=needs, steps=steps)

@@ -91,7 +91,7 @@ class Agree(AverageCase):
 
     def bound(self, least: Callable[[Case], float]) -> Bound:
         # The first rank has the smallest id, so it proposes the group, also to the last rank.
-        what = "three messages of 8 bytes, each after the last one"
+        what = "three consecutive messages of 8 bytes"
         return Bound(HOPS * least(self.needs[0]), what)
 
 
@@ -114,7 +114,7 @@ class Heal(Agree):
         return super().check(first)
 
     def bound(self, least: Callable[[Case], float]) -> Bound:
-        return Bound(sum(map(least, self.needs)), "agreement, creation and average by themselves")
+        return Bound(sum(map(least, self.needs)), "agreement, creation and average, measured apart")
 
 
 def cases(setting: Setting) -> Sequence[Case]:

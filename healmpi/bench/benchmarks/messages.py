@@ -137,7 +137,7 @@ class Bidirectional(RankPair):
 
     benchmark, unit, awaits = "bidirectional", "MB/s", "a burst of messages"
     # Each rank copies the messages that it receives, on its own core.
-    bounded_by = "a rank's calls of mpi4py, moving nothing, and what it gets copied once"
+    bounded_by = "a rank's mpi4py calls without data, plus one copy of the received bytes"
 
     @property
     def moved(self) -> int:

@@ -104,7 +104,7 @@ class Overlap(Case):
             return super().bound(least)
         if not self._trains:
             return Bound(least(self.needs[0]), "the bytes copied once")
-        what = "the longer of training and message by themselves"
+        what = "the longer of training and message, measured apart"
         return Bound(max(map(least, self.needs)), what)
 
 

@@ -75,7 +75,7 @@ class Bloc(Collude):
 
 
 class Adaptive(Collude):
-    """Recommend the accomplices from which Lift computes most other accomplices."""
+    """Recommend the accomplices that make Lift choose the most attackers as hubs."""
 
     name: ClassVar[str] = "adaptive"
     needs: ClassVar[tuple[tuple[str, str], ...]] = (("", "lift_cycle"),)

@@ -432,12 +432,12 @@ def is_header(table: Table, names: Sequence[str]) -> bool:
             2 * numbers >= len(rest) or (at in (0, len(names) - 1) and again)
         ):
             allowed = (
-                f"line {table.head[0].number}: a sample, or names of columns; {names[at]!r} "
+                f"a sample or names of columns in line {table.head[0].number}; {names[at]!r} "
                 "is unlike everything below it"
             )
             raise tables.TableError(
-                f"{allowed}: where it is a name, data.label says which column has the labels, "
-                "by name"
+                f"{allowed}. If this line is a header, set data.label to the name of the label "
+                "column"
             )
     return False
 

@@ -46,7 +46,7 @@ from healmpi.learning.datasets.csv_columns import (
 from healmpi.learning.datasets.csv_folder import JoinedTables
 from healmpi.learning.task import FLAGS, NUMBERS
 from healmpi.learning.user_files import UserData, UserFiles, in_order
-from healmpi.settings import Section, UsageError
+from healmpi.settings import Section, UsageError, plural
 from healmpi.tables import Table
 
 _HEAD_BYTES = 2**20  # read to estimate the number of lines
@@ -92,7 +92,7 @@ class Csv(UserData):
                 "decimal", f"expected '.' or ',' with this file: {error}"
             ) from error
         except tables.TableError as error:
-            raise self.refused(str(error)) from error
+            raise self.refused(f"expected {error}") from error
 
     def samples(self) -> int:
         """Estimate the number of lines from the first ones.
@@ -122,7 +122,7 @@ class _Samples:
         self.table, self.columns = table, ColumnFinder(data.settings, table, data.wanted).find()
         reader = CellReader(data.settings, table, self.columns, data.wanted)
         self.values, self.texts, self._units, self._marks = reader.read()
-        there = _samples(len(self.values))
+        there = plural(len(self.values), "sample")
         self.settings.require(len(self.values) > 1, f"the file has {there}; at least 2 are needed")
 
     def dataset(self, seed: int, found: UserFiles, rows: Sequence[int]) -> Dataset:
@@ -160,7 +160,7 @@ class _Samples:
         left += _counted(~whole & ~unlabelled, "with empty cells")
         self.values, used[used] = self.values[whole], whole
         owners, parts = (None if one is None else one[used] for one in (owners, parts))
-        said, there = f"left out: {', '.join(left)}", _samples(len(self.values))
+        said, there = f"left out: {', '.join(left)}", plural(len(self.values), "sample")
         self.settings.require(taken, f"no column of features remains; {said}")
         self.settings.require(len(self.values) > 1, f"{there} left; at least 2 are needed; {said}")
 
@@ -536,13 +536,9 @@ class _Samples:
         return found
 
 
-def _samples(count: int) -> str:
-    return f"{count} sample{'' if count == 1 else 's'}"
-
-
 def _counted(left: np.ndarray, why: str) -> list[str]:
     """A phrase that counts the samples marked in `left`, bool [samples]; [] if there are none."""
-    return [f"{_samples(int(left.sum()))} {why}"] if left.any() else []
+    return [f"{plural(int(left.sum()), 'sample')} {why}"] if left.any() else []
 
 
 def _samples_by_value(column: np.ndarray, texts: Texts | None) -> dict[str, int]:

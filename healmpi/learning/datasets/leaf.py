@@ -29,7 +29,7 @@ _IMAGE = (28, 28)  # FEMNIST's images are lists of 784 numbers
 
 
 class Leaf(UserData):
-    """JSON files of the benchmark LEAF, such as FEMNIST and Shakespeare, with a node for each user."""
+    """JSON files of the LEAF benchmark, such as FEMNIST and Shakespeare; one node per user."""
 
     @dataclass(frozen=True, slots=True)
     class Settings(Section):

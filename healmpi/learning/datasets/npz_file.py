@@ -191,7 +191,7 @@ class Npz(UserData):
         if not zipfile.is_zipfile(path):
             with path.open("rb") as raw:
                 begin = raw.read(64)
-            what = tables.what_begins_with(begin) or "none"
+            what = tables.what_begins_with(begin) or "another format"
             if begin.startswith(b"\x93NUMPY"):
                 what = "one array, as numpy.save writes it; save samples and labels with "
                 what += "numpy.savez(FILE, x=..., y=...)"
@@ -222,7 +222,7 @@ class Npz(UserData):
             listed = ", ".join(
                 sorted(several[0] if several else {samples[one][0] for one in parts})
             )
-            allowed = f"expected a list of all but one of these arrays with this file: {listed}"
+            allowed = f"this file has several arrays that fit; list all but one of these: {listed}"
             raise self.settings.refusal("drop", allowed)
         pairs = {part: _Pair(samples[part][0], labels[part][0]) for part in parts}
         main = pairs.get("") or pairs.get("train")

@@ -34,7 +34,7 @@ from healmpi.learning.user_files import (
     file_option,
     folder_option,
 )
-from healmpi.settings import Section, UsageError, installing, option
+from healmpi.settings import Section, UsageError, error_text, installing, option
 from healmpi.tables import what_begins_with
 
 _MARKS = {
@@ -86,7 +86,7 @@ class _Texts(Data):
 
 
 class Shakespeare(_Texts):
-    """What 100 roles of Shakespeare's plays say, for language models, shipped with healmpi."""
+    """The lines of 100 Shakespeare roles, for language models, shipped with healmpi."""
 
     name: ClassVar[str] = "shakespeare"
 
@@ -162,7 +162,7 @@ class Text(_Texts, UserData):
             ) from error
         if "\0" in text:
             raise self._unusable(
-                path, "expected a text; it has zero bytes, as with data.encoding = 'utf-16-le'"
+                path, "expected a text; it contains NUL bytes, so try data.encoding = 'utf-16-le'"
             )
         return text.removeprefix("\ufeff").replace("\r\n", "\n").replace("\r", "\n")
 
@@ -259,8 +259,8 @@ def _tokenizer(settings: Any) -> tuple[Callable[[str], list[int]], int]:
     file = _tokenizer_file(settings)
     needed = settings.refusal(
         "tokenizer",
-        "expected empty, so that each character is a token, without Hugging Face's package tokenizers "
-        f"before version 1; {installing('language')}",
+        "a tokenizer needs Hugging Face's package tokenizers, below version 1; "
+        f"{installing('language')}. Without a tokenizer each character is a token",
     )
     try:
         from tokenizers import Tokenizer
@@ -272,7 +272,7 @@ def _tokenizer(settings: Any) -> tuple[Callable[[str], list[int]], int]:
     try:
         found: Any = Tokenizer.from_file(str(file)) if file else Tokenizer.from_pretrained(text)
     except Exception as error:  # the package raises many kinds
-        why = f"{type(error).__name__}: {str(error).strip().partition(chr(10))[0]}"
+        why = error_text(error)
         raise settings.refusal(
             "tokenizer",
             f"expected a tokenizer of Hugging Face that can be {'read' if file else 'downloaded'} ({why})",

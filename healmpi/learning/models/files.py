@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from healmpi.learning.data import Dataset
-from healmpi.settings import UsageError, installing
+from healmpi.settings import UsageError, error_text, installing
 
 if TYPE_CHECKING:
     import torch
@@ -125,8 +125,7 @@ def read(option: str, path: Path) -> tuple[dict[str, torch.Tensor], dict[str, An
         else:
             found = torch.load(path, map_location="cpu", weights_only=True)
     except Exception as error:  # the libraries raise many kinds, e.g. for truncated files
-        reason = str(error).strip().partition("\n")[0]
-        allowed = f"expected a readable file of tensors ({type(error).__name__}: {reason})"
+        allowed = f"expected a readable file of tensors ({error_text(error)})"
         raise UsageError(option, str(path), allowed) from None
     facts: Any = None
     if isinstance(found, dict) and isinstance(found.get(STATE), dict):
@@ -216,7 +215,9 @@ class Start:
         for name in others:
             here, there = tuple(wanted[name].shape), tuple(known[name].shape)
             if here[:1] != (outputs,) or here[1:] != there[1:] or len(others) == len(wanted):
-                raise self._refusal(f"{name} has the shape {here} there and {there} in the file")
+                raise self._refusal(
+                    f"{name} has the shape {here} in the network and {there} in the file"
+                )
         with torch.no_grad():
             for name, one in wanted.items():
                 if name not in others:

@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING, Any, ClassVar
 import numpy as np
 
 from healmpi.extension import path_of
-from healmpi.learning.model import Model, logits_of, text
-from healmpi.settings import Section, UsageError, installing, option
+from healmpi.learning.model import Model, logits_of
+from healmpi.settings import Section, UsageError, error_text, installing, option
 
 if TYPE_CHECKING:
     import torch
@@ -138,7 +138,7 @@ class HuggingFace(Model):
         except Exception as error:  # the library raises many kinds
             allowed = "expected the folder of a model"
             allowed = allowed if here else "expected a folder, or a model that can be downloaded"
-            raise self.settings.refusal("pretrained", f"{allowed} ({text(error)})") from error
+            raise self.settings.refusal("pretrained", f"{allowed} ({error_text(error)})") from error
 
     def _is_cached(self) -> bool:
         """Whether an earlier run or another program has downloaded the model."""
