@@ -269,7 +269,7 @@ def test_an_open_verdict_says_what_is_missing(tmp_path):
     (sentence,) = sentences(task, matrix(task))
     assert sentence.text.startswith("it is unclear whether heal survives")
     assert sentence.text.endswith("; more seeds are needed for a verdict.")
-    assert sentence.others.startswith("Open, more seeds are needed for a verdict: gaia")
+    assert sentence.others.startswith("Unclear, more seeds are needed for a verdict: gaia")
 
 
 def test_tasks_are_named_after_the_data_file_and_the_custom_model(tmp_path):

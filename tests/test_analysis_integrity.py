@@ -206,7 +206,7 @@ def test_a_report_names_a_damaged_file_and_includes_the_others(tmp_path, capsys,
     assert main([str(tmp_path), "-o", str(tmp_path / "out"), "-q", "--no-figures"]) == 0
     printed = capsys.readouterr()
     assert f"left out: {sealed} is damaged" in printed.err and "cycles/bytes_out" in printed.err
-    assert "1 of 1 runs, 1 files cannot be read" in printed.out
+    assert "1 of 1 runs, 1 file cannot be read" in printed.out
 
 
 def with_damaged(path: Path, table: str, **given) -> Path:
@@ -235,7 +235,7 @@ def test_a_file_found_damaged_in_the_middle_of_a_report_is_left_out(tmp_path, ca
     assert (
         "a.h5 is damaged" in printed.err
         and "models/parameters" in printed.err
-        and "1 of 1 runs, 1 files cannot be read" in printed.out
+        and "1 of 1 runs, 1 file cannot be read" in printed.out
     )
     assert main([str(tmp_path / "a.h5"), "-o", str(tmp_path / "out"), "-q", "--no-figures"]) == 2
 
@@ -585,7 +585,7 @@ def test_a_part_with_digests_is_used_up_to_the_damaged_flush(chained):
     assert cut.cycles.tolist() == [1, 2, 3, 4] and cut.series.equals(whole.series.iloc[:4])
     assert cut.rank_table["state"].tolist() == ["finished", "unfinished"]
     assert any(
-        "rank-00001.h5 is damaged: flushes from cycle 5 on do not have" in reason
+        "rank-00001.h5 is damaged: flushes from cycle 5 on fail their SHA" in reason
         for reason in cut.facts.reasons
     )
     with source_module.verification(False):

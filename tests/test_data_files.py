@@ -288,7 +288,7 @@ def test_other_files_than_npz_are_rejected(tmp_path):
     (tmp_path / "pointer.npz").write_text("version https://git-lfs.github.com/spec/v1\n")
     for name, what in (
         ("one.npy", "one array"),
-        ("text.npz", "none"),
+        ("text.npz", "another format"),
         ("pointer.npz", "a pointer of Git LFS"),
     ):
         with pytest.raises(
@@ -448,7 +448,7 @@ BAD_CSV = {
     "a slip without a header": (
         "~1,2,x\n2,1,y\n5,3,y\n7,4,x\n",
         {},
-        "line 1: a sample, or names of columns; '~1' is unlike everything below it",
+        "a sample or names of columns in line 1; '~1' is unlike everything below it",
     ),
     "a slip in a label": (
         "a,b,c\n" + "1,2,yes\n3,4,no\n" * 20 + "5,6,Yes.\n",
@@ -496,7 +496,7 @@ BAD_CSV = {
     "a column without content in a header": (
         "case,1,2,group,note\n" + "".join(f"p{n},1,2,{'xy'[n % 2]},\n" for n in range(20)),
         {},
-        "line 1: a sample, or names of columns; 'note' is unlike everything below it",
+        "a sample or names of columns in line 1; 'note' is unlike everything below it",
     ),
     "texts among numbers": (
         "1,2,0\n1,3,1\n1,3,x\n",
@@ -504,7 +504,7 @@ BAD_CSV = {
         "line 3, column 3: the label 'x' is a text, and the first one, '0', is not",
     ),
     "one class": ("1,2,x\n1,3,x\n", {}, "labels with at least two classes; all labels are 'x'"),
-    "an open quote": ('1,2,0\n1,"3,1\n', {}, r"line 2: columns separated by commas \("),
+    "an open quote": ('1,2,0\n1,"3,1\n', {}, r"columns separated by commas in line 2 \("),
     "another encoding": (
         b"1,2,caf\x81\n1,3,th\x81\n",
         {},

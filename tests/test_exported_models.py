@@ -227,8 +227,14 @@ class Harmful:
     [
         (nn.Linear(4, 3).state_dict() | {"more": torch.zeros(1)}, "the file has more, the network"),
         ({"weight": torch.zeros(3, 4)}, "the network has bias, the file does not"),
-        (nn.Linear(5, 3).state_dict(), "weight has the shape (3, 4) there and (3, 5) in the file"),
-        (nn.Linear(4, 2).state_dict(), "weight has the shape (3, 4) there and (2, 4) in the file"),
+        (
+            nn.Linear(5, 3).state_dict(),
+            "weight has the shape (3, 4) in the network and (3, 5) in the file",
+        ),
+        (
+            nn.Linear(4, 2).state_dict(),
+            "weight has the shape (3, 4) in the network and (2, 4) in the file",
+        ),
         ({"epoch": 3}, "a file with the state_dict of a network"),
         (Harmful(), "a readable file of tensors"),
     ],

@@ -681,7 +681,7 @@ def test_a_dry_run_rejects_data_whose_files_method_fails(workshop):
     assert_refused(done, "data.factory = 'wrong:FilesFail'", *DATA["FilesFail"])
 
 
-LAST = "the `ticks` of its rule are too few"
+LAST = "increase `ticks` of its rule"
 # mistake during the run -> words of the message
 RUNS_THAT_FAIL = {
     "rule.factory=wrong:Undeclared": [

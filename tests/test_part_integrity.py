@@ -314,12 +314,12 @@ def test_parts_can_be_verified_while_a_run_writes_them(
         with folder.part(0).open("r+b") as stream:
             stream.seek(place)
             stream.write(b"\7")
-        with pytest.raises(Damage, match="from the first one on do not have the SHA-256"):
+        with pytest.raises(Damage, match="from the first one on fail their SHA-256"):
             check_part(folder.part(0))
     finally:
         finish(process, 0.1)
     assert not folder.is_running()
-    with pytest.raises(Damage, match="from the first one on do not have the SHA-256"):
+    with pytest.raises(Damage, match="from the first one on fail their SHA-256"):
         check_part(folder.part(0))
 
 

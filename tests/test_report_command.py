@@ -117,8 +117,8 @@ def test_the_page_lists_omitted_files(tmp_path, capsys):
     assert shown.out.endswith("1 of 1 runs\n")
     page = (tmp_path / "out" / "index.html").read_text()
     assert (
-        "1 files are copies of runs that are already counted" in page
-        and "1 HDF5 files are not healmpi results" in page
+        "Copies of runs that are already counted: 1" in page
+        and "HDF5 files that are not healmpi results: 1" in page
     )
 
 

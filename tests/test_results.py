@@ -1007,7 +1007,7 @@ def test_more_parts_than_can_be_open_are_merged_correctly(tmp_path, monkeypatch)
 def test_merging_without_parts_gives_a_clear_message(tmp_path):
     out = write_run(tmp_path / "out.h5", random_run(tmp_path))
     with pytest.raises(
-        ResultsError, match=r"there are no parts of .*out.h5.parts: .*; name .*out.h5$"
+        ResultsError, match=r"there are no parts of .*out.h5.parts: .*; pass .*out.h5 instead$"
     ):
         merge.merge(PartsFolder(out).path, remove_parts=False)
     merge.merge(out, remove_parts=True)

@@ -404,7 +404,7 @@ _WORDS = {
     LEVEL: ("{} survives", "Survives, no difference found"),
     UNHARMED: ("{} survives unharmed", "Survives unharmed"),
     HAD_LITTLE: ("{} learns little even without the fault", "Learns little even without the fault"),
-    OPEN: ("it is unclear whether {} survives", "Open, more seeds are needed for a verdict"),
+    OPEN: ("it is unclear whether {} survives", "Unclear, more seeds are needed for a verdict"),
     NOT_HIT: ("{} was not hit", "Not hit"),
     FEW: ("{}", "Too few runs"),
     ALONE: ("{}", "No fault-free run to compare with"),

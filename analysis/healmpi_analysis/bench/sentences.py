@@ -81,7 +81,7 @@ def _time(across: str, cases: pd.DataFrame) -> str:
     if close is not None and close > first[across]:
         most = cases.loc[cases[across] >= close, "over"].max()
         return f"{text}; from {in_words(across, close)} on at most {short(max(1.0, most), 2)} times"
-    return f"{text}; {_takes(across, last)}{_least(last).removesuffix(' the least possible')}"
+    return f"{text}; {_takes(across, last)}{_least(last).removesuffix(' the lower bound')}"
 
 
 def _takes(across: str, case: pd.Series) -> str:
