@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # The main job: HEAL learns handwritten digits on 8 MPI ranks, and both hubs crash in between.
-# It runs HEAL as published (heal), then healmpi's own form (heal+), and compares their accuracy.
+# It runs HEAL as published (heal), then healmpi's variant (heal+), and compares their accuracy.
 # The first call installs healmpi; both runs take about a minute on 2 cores.
 # Results: out/main-<time>.h5 and out/main-<time>-plus.h5
 #   bash jobs/main.sh [--set section.field=value ...]
@@ -20,13 +20,13 @@ job -o "$results.h5" "$@" | tee "$results.txt"
 case "$*" in *run.algorithm*) exit ;; esac
 
 echo
-echo "The same with heal+, healmpi's own form of HEAL:"
+echo "The same with heal+, healmpi's variant of HEAL:"
 job -o "$results-plus.h5" --set run.algorithm=heal+ "$@" > "$results-plus.txt"
 echo
-echo "     cycle  HEAL as published (heal)  healmpi's own form (heal+)"
+echo "     cycle  HEAL as published (heal)  healmpi's variant (heal+)"
 awk '$1 ~ /^[0-9]+$/ && $2 ~ /^[01]\.[0-9]+$/ && NF == 5 {
     if (FNR == NR) published[$1] = $2
-    else if ($1 in published) printf "%10d %25s %27s\n", $1, published[$1], $2
+    else if ($1 in published) printf "%10d %25s %26s\n", $1, published[$1], $2
 }' "$results.txt" "$results-plus.txt"
 echo
 echo "results: $results.h5, $results-plus.h5"

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Compares HEAL with federated learning, with and without a crash of the hubs or the server. HEAL
-# runs as published (heal) and in healmpi's own form (heal+).
+# runs as published (heal) and in healmpi's variant (heal+).
 # Labels are skewed; three seeds. Takes about three minutes on 2 cores, and longer if it first has
 # to install healmpi. Results: out/pitch, and a table at the end.
 #   bash jobs/pitch.sh [--set section.field=value ... --force]
@@ -9,4 +9,4 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 bash jobs/setup.sh
 . jobs/mpi-env.sh
 .venv/bin/mpirun -n 2 .venv/bin/python -m mpi4py -m healmpi suite jobs/pitch.toml -o out/pitch "$@"
-echo "heal: HEAL as published; heal+: healmpi's own form of it"
+echo "heal: HEAL as published; heal+: healmpi's variant"
