@@ -6,10 +6,9 @@ Sources: Ormandi et al. 2013 and Hegedus et al. 2021. Ticks after the start of t
     1  average the received models and the local one, then train
 
 Either all models count equally, or each is weighted by its age, the number of trainings behind it
-(Hegedus et al. 2021). A merged model is as old as the oldest in it. A node trains once a cycle,
-even if it has received nothing. In the publication it trains after each model that arrives, which
-is once a cycle on average. A node that does not take part in a round (participation.py) only
-merges.
+(Hegedus et al. 2021). A merged model is as old as the oldest in it. Here a node trains once per
+cycle, even if it has received nothing. As published, it trains after each received model, on average
+once per cycle. A node that does not take part in a round (participation.py) only merges.
 
 If messages take longer than a tick, a node does not wait: it merges models when they arrive, or
 after its current training.

@@ -220,7 +220,7 @@ class Pooled(Layer):
         raise NotImplementedError
 
     def _to_weights(self, gradient: torch.Tensor, place: torch.Tensor) -> None:
-        """Compute the weights' gradient from the kernels' gradient and write it to `place`."""
+        """Convert the gradient of the `_kernels` matrix to that of the weights, into `place`."""
         raise NotImplementedError
 
 

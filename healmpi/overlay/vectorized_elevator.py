@@ -754,7 +754,7 @@ def _scores(ids: np.ndarray, most: int) -> np.ndarray:
 
 
 def pushed_left(ids: np.ndarray, width: int) -> np.ndarray:
-    """Move the ids of each row to the left, over gaps: int32 [rows, width]."""
+    """Close the gaps (-1) in each row by moving its ids left. Returns int32 [rows, width]."""
     gaps = ids < 0
     torn = np.flatnonzero((gaps[:, :-1] & ~gaps[:, 1:]).any(axis=1))
     if torn.size:
