@@ -140,14 +140,14 @@ class Identity:
                 effect = decides(title, name)
                 why = _planned_by_length(self.config) if effect == LENGTH else ""
                 if why or effect not in passed_over:
-                    yield f"{title}.{name} is {there_is!r} there and {here_is!r} here{why}"
+                    yield f"{title}.{name} was {there_is!r} but is now {here_is!r}{why}"
         for name, digest in self.sources.items():
             known = there.sources.get(name)
             if name.endswith(DIGEST) and digest and known not in (digest, "", None):
                 what = name.removesuffix(DIGEST)
                 file = _FILES.get(what, f"the file of your {what}")
                 path = _first_changed(self.sources.get(f"{what}_file", ""), digest, known)
-                yield f"{file}{f', {path},' if path else ''} has changed since"
+                yield f"{file}{f', {path},' if path else ''} has changed since the run started"
 
 
 def _first_changed(files: str, digests: str, before: str) -> str:

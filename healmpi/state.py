@@ -104,11 +104,11 @@ class Stateful:
         """
         own, parts, name = state["own"], state["parts"], type(self).__name__
         if state["class"] != name:
-            raise Misuse(f"a state of {state['class']} does not fit {name}")
+            raise Misuse(f"cannot restore a state saved by {state['class']} into a {name}")
         for part in parts:
             if not is_stateful(getattr(self, part, None)):
-                what = f"a new {name} has no such attribute: create it in __init__"
-                raise Misuse(f"{name}.{part} has a state, but {what}")
+                what = f"a newly created {name} has no such attribute; create it in __init__"
+                raise Misuse(f"{name}.{part} has a saved state, but {what}")
         for attribute in _attributes(self).keys() - own.keys() - parts.keys():
             delattr(self, attribute)
         for attribute, value in own.items():

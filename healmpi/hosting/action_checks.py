@@ -55,8 +55,8 @@ class ActionChecks:
         """
         if not isinstance(actions, list):
             raise Misuse(
-                f"node {node.id} returns {actions!r} for the event {type(event).__name__}: "
-                "a list of actions is needed"
+                f"node {node.id} returns {actions!r} for the event {type(event).__name__}; "
+                "expected a list of actions"
             )
         for action in actions:
             if type(action) is Message:
@@ -65,7 +65,7 @@ class ActionChecks:
                 what = f"node {node.id} trains a model that is"
                 self._check_vector(what, action.model, self._model_size)
                 if action.correction is not None:
-                    what = f"node {node.id} corrects gradients by a vector that is"
+                    what = f"node {node.id} passes a gradient correction that is"
                     self._check_vector(what, action.correction, self._model_size)
             elif type(action) is EnterGroup:
                 self._check_group(node.id, action)
@@ -90,7 +90,9 @@ class ActionChecks:
         kind = numbered(message.kind)
         what = f"node {node} sends a message of kind {kind}"
         if kind not in self._kinds:
-            raise Misuse(f"{what}: add the kind to `kinds` of the topology or rule")
+            raise Misuse(
+                f"{what}, which is not declared: add it to `kinds` of the topology or rule"
+            )
         if not (_is_whole(message.target) and 0 <= message.target < self._nodes):
             raise Misuse(
                 f"{what} to {message.target!r}, which is not a node id from 0 to {self._nodes - 1}"
@@ -108,13 +110,13 @@ class ActionChecks:
         if not all(_is_whole(one) and low <= one <= high for one, low, high in numbers):
             raise Misuse(
                 f"{what} whose cycle, tick and number are {(*message[3:5], message.number)}: "
-                "they must be integers of 32, 48 and 64 bits, and the tick must not be negative"
+                "they must be 32-bit, 48-bit and 64-bit integers respectively, and the tick must not be negative"
             )
         payload = message.payload
         if type(payload) is tuple:
             if not all(_is_whole(one) and _SMALLEST_ID <= one <= _LARGEST_ID for one in payload):
                 raise Misuse(
-                    f"{what} with the payload {payload!r}: a tuple must hold integers of 32 bits"
+                    f"{what} with the payload {payload!r}: a tuple must hold 32-bit integers"
                 )
         elif payload is not None:
             self._check_vector(f"{what} with a payload that is", payload, None)
@@ -133,7 +135,7 @@ class ActionChecks:
         if len(weights) != len(members) or not all(_is_whole(one) and one >= 0 for one in weights):
             raise Misuse(
                 f"{what} with the weights {weights}: "
-                f"each of the {len(members)} members needs an integer of at least 0"
+                f"expected one non-negative integer for each of the {len(members)} members"
             )
         self._check_vector(f"{what} with a vector that is", group.vector, self._vector_size)
 
@@ -149,8 +151,8 @@ class ActionChecks:
         )
         if not isinstance(vector, np.ndarray):
             raise Misuse(
-                f"{what} a {type(vector).__name__}: "
-                f"{needed} is needed{', or a tuple of ids' if size is None else ''}"
+                f"{what} a {type(vector).__name__}; "
+                f"expected {needed}{' or a tuple of ids' if size is None else ''}"
             )
         fits = (
             vector.ndim == 1
@@ -159,7 +161,7 @@ class ActionChecks:
             and size in (None, len(vector))
         )
         if not fits:
-            raise Misuse(f"{what} {vector.dtype} {list(vector.shape)}: {needed} is needed")
+            raise Misuse(f"{what} {vector.dtype} {list(vector.shape)}; expected {needed}")
         vector.flags.writeable = False
 
 

@@ -85,7 +85,9 @@ class Recomputed(Average):
             vectors, [1] * len(vectors) if weights is None else weights, own
         )
         if found is not None and not same(again, found):
-            self.complaints.append(f"average of {len(vectors)} models differs from the serial one")
+            self.complaints.append(
+                f"an average of {len(vectors)} models differs from its serial recomputation"
+            )
         return found, places
 
     def expected_byzantine(self, count: int) -> int:
@@ -102,7 +104,7 @@ class Recomputed(Average):
             expected = expected + np.float32(share) * vector
         if not same(expected, found):
             self.complaints.append(
-                f"a combination of {len(vectors)} models differs from the serial one"
+                f"a combination of {len(vectors)} models differs from its serial recomputation"
             )
         return found
 

@@ -79,7 +79,7 @@ class Index:
                 raise Damaged(f"{name} is not a string")
         if self.step < 1 or self.cycle > self.step or self.ranks < 1:
             raise Damaged(
-                f"{self.ranks} ranks at cycle {self.cycle} after {self.step} cycles are impossible"
+                f"invalid values: ranks = {self.ranks}, cycle = {self.cycle}, step = {self.step}"
             )
         if type(self.sources) is not dict or not all(
             type(one) is str for pair in self.sources.items() for one in pair
@@ -110,7 +110,7 @@ class Unusable(UsageError):
 
     def __str__(self) -> str:
         _, path, why = self.args
-        return f"{path} cannot be resumed from: {why}{FORCE}"
+        return f"cannot resume from {path}: {why}{FORCE}"
 
 
 class OtherCode(Unusable):
@@ -130,7 +130,7 @@ def write_state(out: Path, step: int, rank: int, state: dict[str, Any]) -> str:
     except (NotPlain, RecursionError) as error:  # custom classes can hold anything
         what = str(error) if isinstance(error, NotPlain) else "it is nested too deeply"
         plain = (
-            "only plain data, arrays and random generators can; "
+            "only plain data, arrays and random generators are supported; "
             "for anything else, define state() and restore() in the class"
         )
         raise Misuse(f"the state of nodes cannot be saved: {what}; {plain}") from None
@@ -171,7 +171,7 @@ def find(out: Path) -> Index | None:
         if not stat.S_ISREG(found.st_mode):
             raise Damaged("it is not a regular file")
         if found.st_size > LARGEST_INDEX_BYTES:
-            raise Damaged("it is larger than any index")
+            raise Damaged("it is too large to be a checkpoint index")
         return _index(path.read_bytes())
     except OSError as error:
         raise Unusable(path, f"it cannot be read ({error.strerror or error})") from None
@@ -268,7 +268,7 @@ def _check_state(state: Any, index: Index) -> None:
         or set(rows) != set(COMMITTED)
         or not all(type(one) is int and one >= 0 for one in rows.values())
     ):
-        raise Damaged(f"its row counts are not those of {', '.join(COMMITTED)}")
+        raise Damaged(f"expected a row count for each of {', '.join(COMMITTED)}")
     for name in ("wall_s", "saving_s"):
         if type(state[name]) is not float or not 0 <= state[name] < math.inf:
             raise Damaged(f"{name} is not a duration in seconds")

@@ -276,8 +276,8 @@ class Recorder:
         for node, row, view in zip(self._nodes, table, views, strict=True):
             if len(view) > self._view_size:
                 raise Misuse(
-                    f"the view of node {node} has {len(view)} ids: "
-                    f"at most {self._view_size} are allowed, the `view_size` of its topology"
+                    f"the view of node {node} has {len(view)} ids, "
+                    f"but the `view_size` of its topology allows at most {self._view_size}"
                 )
             row[: len(view)] = view
         return table

@@ -83,13 +83,13 @@ def read(path: Path, digest: str | None = None) -> Any:
         try:
             return _value(file, text_bytes, array_bytes)
         except (ValueError, TypeError, LookupError, RecursionError, OverflowError) as error:
-            raise Damaged(f"its content is not a state ({error})") from None
+            raise Damaged(f"its content is not a valid state ({error})") from None
 
 
 def _lengths(file: IO[bytes], size: int) -> tuple[int, int]:
     head = file.read(HEAD.size)
     if head[: len(MAGIC)] != MAGIC:
-        raise Damaged("it does not begin like a state file")
+        raise Damaged("it does not have the header of a state file")
     if size < HEAD.size + DIGEST_BYTES:
         raise Damaged(f"it ends after {size} bytes")
     _, text_bytes, array_bytes = HEAD.unpack(head)

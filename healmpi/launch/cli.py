@@ -124,14 +124,14 @@ def _add_run(commands: argparse._SubParsersAction) -> None:
     text = "results file; required except with --dry-run"
     run.add_argument("-o", "--out", type=path_of, metavar="OUT.h5", help=text)
     text = (
-        "replace an existing file and the parts of a killed run; with --resume: also those of "
-        "another configuration"
+        "replace an existing file and the parts of a killed run; with --resume, replace them "
+        "even if they belong to another configuration"
     )
     run.add_argument("--force", action="store_true", help=text)
     text = (
         "continue a stopped run from its checkpoint, or start again if there is none. run.cycles "
-        "may be larger than before, also after the run is complete. The options of limits, "
-        "results and evaluation, and learner.threads, may differ, since they do not change results"
+        "may be increased, even for a complete run. learner.threads and the options in [limits], "
+        "[results] and [evaluation] may also differ, since they do not affect the results"
     )
     run.add_argument("--resume", action="store_true", help=text)
     _add_limits(run, "OUT.h5.stop")
@@ -190,7 +190,7 @@ def _resolved_run(options: argparse.Namespace, ranks: Ranks) -> tuple[Config, Li
     limits = _limits(options)
     config = Config.load(options.file, options.overrides).resolve(ranks.size)
     if options.keep_state and config.clock.kind == REALTIME:
-        why = "where ranks do not wait for each other to save"
+        why = "because its ranks never pause together to save their state"
         allowed = f"not possible with clock.kind = {REALTIME!r}, {why}"
         raise UsageError("--keep-state", True, allowed)
     if not options.dry_run:
@@ -355,17 +355,17 @@ def _info(options: argparse.Namespace) -> int:
 
 def _add_export_model(commands: argparse._SubParsersAction) -> None:
     text = (
-        "Writes the network of a run made with results.save_models = true, as named tensors, with "
-        "the scaling of its inputs and the names of its classes. Needs the data and the custom "
-        "files of the run."
+        "Writes the trained network as named tensors, with its input scaling and class names. "
+        "The run must have used results.save_models = true, and its data and custom files must "
+        "still be available."
     )
     export = commands.add_parser(
         "export-model", help="write the network of a run for use with torch", description=text
     )
     export.add_argument("file", type=path_of, metavar="OUT.h5")
     text = (
-        "file for the network: .safetensors, or .pt for torch.load; or a folder for from_pretrained, "
-        "if it is a network of Hugging Face"
+        "output file: .safetensors, or .pt for torch.load; for a Hugging Face model, this can "
+        "also be a folder for from_pretrained"
     )
     export.add_argument("-o", "--out", type=path_of, required=True, metavar="FILE", help=text)
     text = (
@@ -386,7 +386,7 @@ def _export_model(options: argparse.Namespace) -> int:
 
 def _add_verify(commands: argparse._SubParsersAction) -> None:
     text = (
-        "Checks whether results files, parts and folders OUT.h5.parts are as they were written, "
+        "Checks that results files, part files and OUT.h5.parts folders are intact, "
         "and names the first damaged table of each. Exit codes: 0 all are intact, 2 a file does "
         "not exist, 3 a file is damaged."
     )
@@ -433,8 +433,8 @@ def _merge(options: argparse.Namespace) -> int:
     folder = PartsFolder(options.file)
     folder.refuse_running()
     path = merge.merge(options.file, remove_parts=False, force=options.force, note=process.note)
-    resumes = "`healmpi run --resume` continues from them"
-    use = resumes if folder.index.exists() else "no longer needed"
+    resumes = "and `healmpi run --resume` continues from them"
+    use = resumes if folder.index.exists() else "but are no longer needed"
     print(f"wrote {path}; its parts are still in {folder.path}, {use}")
     print_verdict(*info.conclusion(path))
     return VALID
@@ -504,7 +504,7 @@ def _add_bench(commands: argparse._SubParsersAction) -> None:
         "(default: 0.02)"
     )
     bench.add_argument("--precision", type=float, default=0.02, metavar="SHARE", help=text)
-    text = "memory of the messages between two ranks; cuda: that of a GPU"
+    text = "where messages between two ranks are stored: host memory, or GPU memory (cuda)"
     bench.add_argument("--memory", choices=("host", "cuda"), default="host", help=text)
     text = (
         "longest wait for a message; after that, the job saves its results and ends (default: 60)"
@@ -551,14 +551,14 @@ def _add_overrides(parser: argparse.ArgumentParser, text: str) -> None:
 
 
 def _add_world(parser: argparse.ArgumentParser) -> None:
-    text = "auto: mpi if a launcher has started this process"
+    text = "whether to use MPI; auto uses it if an MPI launcher started this process"
     parser.add_argument("--world", choices=("auto", "local", "mpi"), default="auto", help=text)
 
 
 def _add_limits(parser: argparse.ArgumentParser, file: str) -> None:
     text = (
-        "stop with the state saved (exit code 75) before this time has passed: seconds, 30m, 2h, "
-        "HH:MM:SS. The end of a Slurm job (SLURM_JOB_END_TIME) is observed as well. To stop after "
+        "save the state and stop (exit code 75) within this time: seconds, 30m, 2h or HH:MM:SS. "
+        "The run also stops before its Slurm job ends (SLURM_JOB_END_TIME). To stop after "
         f"the current cycle, create the file {file}"
     )
     parser.add_argument("--time-limit", metavar="TIME", help=text)
@@ -570,7 +570,9 @@ def _limits(options: argparse.Namespace) -> Limits:
     """Return when to stop and to save. Raises UsageError."""
     every, environment = options.checkpoint_every, dict(os.environ)
     if every < 0:
-        raise UsageError("--checkpoint-every", every, "at least 0 (0: only when stopping)")
+        raise UsageError(
+            "--checkpoint-every", every, "at least 0 (0 saves the state only when the run stops)"
+        )
     left = stop_conditions.slurm_left(environment)
     if left is not None and left <= 0:
         end = f"{stop_conditions.SLURM_END}={environment[stop_conditions.SLURM_END]}"

@@ -235,9 +235,7 @@ def _check_period(config: Config, period: int, overlay: int) -> None:
     """
     cycles = config.run.cycles + config.run.warmup_cycles
     if period <= overlay:
-        allowed = (
-            f"expected 0, or more than the {overlay / TICKS_IN_S:g} seconds of an overlay step"
-        )
+        allowed = f"expected 0, or more than {overlay / TICKS_IN_S:g} seconds, the duration of an overlay step"
         raise config.clock.refusal("period_s", allowed)
     if cycles * period >= LONGEST_RUN:
         most, years = LONGEST_RUN // cycles / TICKS_IN_S, LONGEST_RUN / TICKS_IN_S / 3600 / 24 / 365

@@ -26,13 +26,13 @@ def export(results: Path, out: Path, node: int | None, force: bool) -> str:
     if out.suffix:
         files.check_format("-o", out)
     if out.exists() and not force:
-        raise UsageError("-o", str(out), "expected a new file; --force replaces this one")
+        raise UsageError("-o", str(out), "the file exists already; --force replaces it")
     model = final_models.read(results, node)
     config = _config(results, model)
     learner: Any = without_clock(config).learner
     if len(model.vector) != learner.size:
-        numbers = f"{len(model.vector)} numbers there and {learner.size} here"
-        allowed = f"expected results of this version of healmpi; a model has {numbers}"
+        numbers = f"{len(model.vector)} values, but this version builds one with {learner.size}"
+        allowed = f"expected results from this version of healmpi; the saved model has {numbers}"
         raise UsageError("OUT.h5", str(results), allowed)
     learner.staging.put(model.vector)
     learner.flat.reset_others()
@@ -52,7 +52,9 @@ def _config(results: Path, model: final_models.FinalModel) -> Config:
     sources = config.identity().sources
     changed = Identity(model.identity.config, sources).difference(model.identity)
     if changed:
-        raise UsageError("OUT.h5", str(results), f"expected unchanged files of the run; {changed}")
+        raise UsageError(
+            "OUT.h5", str(results), f"the run's input files must be unchanged, but {changed}"
+        )
     # Use the serial learner, which holds a torch module, and the CPU, which every machine has.
     table["learner"] = {**table["learner"], "kind": "serial", "device": "cpu"}
     return Config.from_table(table, model.folder).resolve()

@@ -151,10 +151,10 @@ def _check_tolerates_deaths(ranks: Ranks) -> None:
         how = "a single process" if ranks.mpi is None else ranks.mpi.library()
         mpi = "Open MPI 5 with `mpirun --with-ft ulfm -n ...`"
         allowed = f"expected false, or an MPI in which ranks survive the death of others: {mpi}"
-        raise UsageError("faults.real", True, f"{allowed}; this is {how}")
+        raise UsageError("faults.real", True, f"{allowed}; this run uses {how}")
     version = tuple(map(int, re.findall(r"\d+", ranks.mpi.library())[:3]))
     if version < SURVIVES and ranks.rank == 0:
-        note("after a rank is killed, Open MPI can hang before version 5.0.11")
+        note("Open MPI older than 5.0.11 can hang after a rank is killed")
 
 
 def without_clock(config: Config) -> Prepared:
@@ -261,24 +261,26 @@ def _refuse_difference(
         label = config.chosen.choices["data"].label
         raise UsageError("data.dataset", label, f"{allowed} {rank} differ from those of rank 0")
     if mine["partition"] != first["partition"]:
-        what = f"that of rank {rank} differs from that of rank 0"
+        what = f"rank {rank} differs from rank 0"
         allowed = f"expected a partition that is the same on every rank: {what}"
-        how = "use only the random numbers of `rng`"
+        how = "take all random numbers from `rng`"
         raise config.chosen.choices["partition"].refusal(f"{allowed}; {how}")
     if mine["capability"] != first["capability"]:
         # Otherwise the last bits would depend on which rank hosts a node.
         name = "ATEN_CPU_CAPABILITY"
         allowed = (
-            f"expected the same on every rank: rank {rank} uses {mine['capability']} instructions, rank 0 "
-            f"{first['capability']} (set it to the lowest of them: default, avx2 or avx512)"
+            f"expected the same on every rank: rank {rank} uses {mine['capability']} instructions, but "
+            f"rank 0 uses {first['capability']} (set it to the lowest of them: default, avx2 or avx512)"
         )
         raise UsageError(name, os.environ.get(name, "not set"), allowed)
     if mine["learner"] != first["learner"]:
-        what = f"rank {rank} supports only {mine['learner']}, rank 0 {first['learner']}"
+        what = f"rank {rank} supports only {mine['learner']}, but rank 0 uses {first['learner']}"
         allowed = f"expected 'serial', since all ranks must use the same learner: {what}"
         raise UsageError("learner.kind", config.learner.kind, allowed)
     if mine["model"] != first["model"]:
-        sizes = f"it has {mine['model'][0]} floats, on rank 0 {first['model'][0]}, or other values"
+        sizes = (
+            f"its size or values differ ({mine['model'][0]} floats; rank 0 has {first['model'][0]})"
+        )
         names = dict.fromkeys([*marks, *first_marks])
         changed = (name for name in names if marks.get(name) != first_marks.get(name))
         what = next((f"{name} differs" for name in changed), sizes)
@@ -311,7 +313,7 @@ def _marks(config: Config) -> dict[str, Any]:
             mark = _topology_mark(chosen, run.nodes, run.seed, 1 - run.warmup_cycles)
             found["topology.factory: links"] = mark
     kinds = [f"{kind.name} {int(kind)}" for kind in chosen.kinds]
-    return found | {"kinds of messages, in the order of their declaration": kinds}
+    return found | {"message kinds (in declaration order)": kinds}
 
 
 def _topology_mark(chosen: Chosen, nodes: int, seed: int, cycle: int) -> int:
@@ -328,8 +330,8 @@ def _topology_mark(chosen: Chosen, nodes: int, seed: int, cycle: int) -> int:
             raise choice.refusal(f"{allowed}; they are {here} and {there}")
     offsets = list(overlay.offsets)
     if offsets != sorted({*offsets}) or any(not 0 <= offset <= overlay.ticks for offset in offsets):
-        allowed = "the `offsets` of its overlay must be ascending, from 0 to its `ticks`"
-        raise choice.refusal(f"{allowed}, {overlay.ticks}; they are {offsets}")
+        allowed = "the `offsets` of its overlay must be ascending and between 0 and its `ticks`"
+        raise choice.refusal(f"{allowed} ({overlay.ticks}); they are {offsets}")
     if not isinstance(topology, Graph):
         return 0
     mark = 0
@@ -337,8 +339,10 @@ def _topology_mark(chosen: Chosen, nodes: int, seed: int, cycle: int) -> int:
         links = topology.links(node)
         others = {peer for peer in links if 0 <= peer < nodes and peer != node}
         if len(others) < len(links):
-            allowed = f"links({node}) must be distinct other nodes, 0 to {nodes - 1}"
-            raise choice.refusal(f"{allowed}; they are {list(links)}")
+            allowed = (
+                f"links({node}) must return distinct ids of other nodes, from 0 to {nodes - 1}"
+            )
+            raise choice.refusal(f"{allowed}; it returned {list(links)}")
         mark = zlib.crc32(repr(tuple(links)).encode(), mark)
     return mark
 
@@ -381,7 +385,7 @@ def _distributed(config: Config, data: Dataset) -> tuple[Dataset, tuple[np.ndarr
         data = data.with_validation(config.data.validation_fraction, seed)
     by_class = data.has_classes and chosen.task.is_classification
     if not by_class and plan.poisonings(config.fault_events()):
-        allowed = "expected behaviours that need no classes: the samples of this task have none"
+        allowed = "these attacks need class labels, but the samples of this task have none"
         raise UsageError("faults: behaviour", "flipped labels or a backdoor", allowed)
     chosen.rule.check_samples(chosen.rule_settings, len(data.train_y))
     return data, _parts(chosen, data, config.run.nodes, seed)
@@ -407,7 +411,7 @@ def data_summary(config: Config) -> str:
     Raises UsageError if the run cannot use the data.
     """
     if not config.learns:
-        return "none: nothing is learnt"
+        return "none: this run trains no models"
     chosen = config.chosen
     if not chosen.partition.needs_owners and (known := chosen.data.summary()):
         return known

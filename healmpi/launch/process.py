@@ -169,7 +169,7 @@ class Ranks:
             for name in dict.fromkeys([*first, *mine]):
                 here, there = mine.get(name, "nothing"), first.get(name, "nothing")
                 if here != there:
-                    allowed = f"expected the same on every rank: rank {rank} has {here!r}, rank 0 {there!r}"
+                    allowed = f"expected the same on every rank: rank {rank} has {here!r}, but rank 0 has {there!r}"
                     raise Refused(str(UsageError(name, here, allowed)))
 
     def refuse_together(self) -> contextlib.AbstractContextManager[None]:
@@ -300,7 +300,7 @@ def _check_launch(ranks: Ranks) -> None:
     if ranks.mpi is not None and ranks.size == 1 and found is not None:
         allowed = f"the launcher started {found[1]} processes ({found[0]}), but this MPI library"
         how = "use the mpirun that belongs to the library"
-        raise UsageError("mpirun", ranks.mpi.library(), f"{allowed} finds 1: {how}")
+        raise UsageError("mpirun", ranks.mpi.library(), f"{allowed} sees only 1; {how}")
 
 
 def _facts(options: argparse.Namespace) -> dict[str, str]:

@@ -38,14 +38,12 @@ def replay(out: Path) -> Report:
     head = _head(folder)
     with open_run(out, False) as file:
         if file.attrs["run_id"] != head["run_id"]:
-            allowed = (
-                f"expected the results of the run to which the journals in {folder.journals} belong"
-            )
+            allowed = f"the journals in {folder.journals} belong to a different run"
             raise UsageError("OUT.h5", str(out), allowed)
         crc, cycles = file["cycles/model_crc32"][:], file["cycles/cycle"][:].tolist()
     config = Config.from_table(head["config"]).resolve()
     if any(event.kind == Byzantine.name for event in config.fault_events()):
-        allowed = "expected a run without Byzantine nodes, whose changes to models are not recorded"
+        allowed = "a run with Byzantine nodes cannot be replayed, because their changes to models are not recorded"
         raise UsageError("OUT.h5", str(out), allowed)
     prepared = without_clock(config)
     names = {kind.name for kind in KIND_OF.values()}
@@ -69,7 +67,7 @@ def _report(findings: Findings, wrong: list[tuple[int, int]]) -> Report:
     lines = [f"{findings.events} events played, {len(findings.models)} models compared"]
     if wrong:
         cycle, node = wrong[0]
-        first = f"the first is in cycle {cycle}, that of node {node}"
+        first = f"the first is the model of node {node} in cycle {cycle}"
         lines.append(f"WRONG: {len(wrong)} models differ from those of the run; {first}")
     if findings.left:
         why = "because earlier events were not recorded"

@@ -92,7 +92,7 @@ def _saved(out: Path, index: checkpoint.Index, rank: int) -> dict[str, Any]:
         raise checkpoint.Unusable(path, str(error).replace(str(path), "it", 1))
     for part in parts:
         if part.attrs["run_id"] != index.run_id:
-            raise checkpoint.Unusable(path, "it belongs to another run than the checkpoint")
+            raise checkpoint.Unusable(path, "it and the checkpoint belong to different runs")
         if any(part.committed.get(name, 0) < rows for name, rows in saved["rows"].items()):
             damaged = f": it {str(part.damage).removeprefix(f'{path} ')}" if part.damage else ""
             why = f"it has fewer rows than when the checkpoint was written{damaged}"
@@ -107,7 +107,7 @@ def _look(prepared: Prepared, ranks: Ranks, out: Path, options: Options) -> Earl
     results = None if options.force else _results(mine, out)
     other = "" if known is None else mine.difference(known.identity, MAY_CHANGE)
     if known is not None and not other and mine.cycles < known.identity.cycles:
-        other = f"run.cycles is {known.identity.cycles} there and {mine.cycles} here"
+        other = f"run.cycles was {known.identity.cycles} but is now {mine.cycles}"
     replaces = options.force or results is not None
     if known is not None and known.finished and not mine.difference(known.identity):
         return Earlier(ended=True, discard=True, replaces=replaces)
@@ -134,15 +134,21 @@ def _results(mine: Identity, out: Path) -> tuple[bool, int] | None:
         return None
     why = mine.difference(there, MAY_CHANGE)
     if not why and mine.cycles < there.cycles:
-        has = "already has" if complete else "would have had"
-        allowed = f"at least {there.cycles}, which {out} {has}; --force replaces it"
+        has = "already has" if complete else "was configured for"
+        allowed = (
+            f"{out} {has} {there.cycles} cycles; use at least that many, or replace it with --force"
+        )
         raise UsageError("run.cycles", mine.cycles, allowed)
     if not why and complete and mine.cycles == there.cycles and not _lacks_models(mine, there):
         why = mine.difference(there)
         if not why:
             return None
     if why:
-        raise UsageError("-o", str(out), f"it exists already, and {why}; --force replaces it")
+        raise UsageError(
+            "-o",
+            str(out),
+            f"it exists already and belongs to another run: {why}; --force replaces it",
+        )
     return complete, there.cycles
 
 
@@ -166,8 +172,8 @@ def _repeats(prepared: Prepared, out: Path, cycles: int) -> None:
     Raises UsageError in real time, where a repeated run yields different results.
     """
     if isinstance(prepared.clock, RealTimeClock):
-        why = "in real time a repeated run has other results; --force replaces it"
-        allowed = f"expected {cycles}, which {out} has: {why}"
+        why = "a real-time run cannot be extended, since repeating it gives different results"
+        allowed = f"{out} has {cycles} cycles, and {why}; use {cycles}, or replace it with --force"
         raise UsageError("run.cycles", prepared.config.run.cycles, allowed)
     note(
         f"{out} has {cycles} cycles, but its state was not kept (--keep-state), so the run is "
@@ -324,7 +330,7 @@ class StateSaver:
         try:
             yield
         except OSError as error:
-            again = "--resume, or the same suite again,"
+            again = "--resume (or rerunning the suite)"
             left = f"the checkpoint after cycle {self._kept} is kept, and {again} continues from it"
             if self._kept is None:
                 left = f"no checkpoint was saved before, so {again} starts from the beginning"

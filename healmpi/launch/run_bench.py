@@ -87,7 +87,7 @@ def _compare(options: argparse.Namespace) -> int:
 def _setting(options: argparse.Namespace, ranks: Ranks) -> Setting:
     """Check and convert the options. Raises UsageError."""
     if ranks.size < 2:
-        allowed = "at least 2: mpirun -n 2 python -m mpi4py -m healmpi bench"
+        allowed = "at least 2 are needed; try mpirun -n 2 python -m mpi4py -m healmpi bench"
         raise UsageError("ranks", ranks.size, allowed)
     from healmpi.bench.buffers import memory  # needs mpi4py
     from healmpi.bench.case import Setting
@@ -110,9 +110,11 @@ def sizes(text: str) -> tuple[int, ...]:
         match = re.fullmatch(r"([0-9]{1,10})([KMG]?)", one.strip(), re.ASCII)
         size = int(match[1]) * UNITS[match[2]] if match else 0
         if not 8 <= size <= LARGEST or size % 8:
-            units = "K, M and G mean 2^10, 2^20 and 2^30, such as 8,1024,1M"
+            units = "K, M and G mean 2^10, 2^20 and 2^30"
             raise UsageError(
-                "--sizes", one, f"expected multiples of 8 bytes up to 1G, where {units}"
+                "--sizes",
+                one,
+                f"expected multiples of 8 bytes up to 1G, such as 8,1024,1M ({units})",
             )
         found.add(size)
     return tuple(sorted(found))

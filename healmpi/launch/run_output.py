@@ -192,7 +192,7 @@ def _table(score: str, goals: Sequence[str], rows: Sequence[Row]) -> str:
         )
     lines.append(_legend(score, goals))
     if any("(" in cell for line in cells[1:] for cell in line):
-        lines.append("in brackets: number of runs that reached it")
+        lines.append("in brackets: number of runs that reached the target")
     return "\n".join(lines)
 
 

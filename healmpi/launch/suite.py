@@ -94,14 +94,14 @@ def load(
     table = _read(name)
     for key in table:
         if key not in KEYS:
-            allowed = f"unknown in a suite; the known ones are {', '.join(KEYS)}"
+            allowed = f"unknown key in a suite; the known keys are {', '.join(KEYS)}"
             raise UsageError(key, table[key], allowed)
     axes = [_axis(axis, values) for axis, values in _table(table, "axes").items()]
     axes.sort(key=lambda axis: axis.rank)
     # Seeds vary slowest, then numbers of nodes. Of the other axes, the last in the file is fastest.
     slow_first = sorted(axes, key=lambda axis: -axis.rank)
     if not axes:
-        allowed = "at least one axis, since experiments are named after their values"
+        allowed = "expected at least one axis, since experiments are named after their values"
         raise UsageError("axes", {}, allowed)
     base, exclusions = _table(table, "base"), _exclusions(table, axes)
     places: dict[str, tuple[dict[str, str], list[_Value]]] = {}
@@ -112,7 +112,9 @@ def load(
             called = "-".join(labels[axis.name] for axis in axes)
             if called in places:
                 raise UsageError(
-                    "axes", called, "expected unique names; two experiments have this one"
+                    "axes",
+                    called,
+                    "two experiments would both have this name; rename an axis value",
                 )
             places[called] = labels, [chosen[axis.name] for axis in axes]
     if not places:
@@ -195,8 +197,8 @@ def _axis(name: str, given: Any) -> _Axis:
             _Value(_label(name, f"{before}{value}"), {section: {item: value}}) for value in given
         ]
     else:
-        lists = f"lists are allowed for {', '.join(SHORT)} and, in quotes, 'section.option'"
-        allowed = f"expected a table of names with their sections; {lists}"
+        lists = f"a list is allowed only for {', '.join(SHORT)} or a quoted 'section.option'"
+        allowed = f"expected a table that maps each value's name to its sections; {lists}"
         raise UsageError(f"axes.{name}", given, allowed)
     labels = [value.label for value in values]
     if len(set(labels)) < len(labels):
@@ -230,7 +232,7 @@ def _exclusions(table: dict[str, Any], axes: Sequence[_Axis]) -> list[dict[str, 
     labels = {axis.name: [value.label for value in axis.values] for axis in axes}
     for rule in given if isinstance(given, list) else [given]:
         if not isinstance(rule, dict) or not isinstance(given, list):
-            allowed = "expected [[exclude]], tables of axes with the names of values"
+            allowed = "expected [[exclude]] tables that map axis names to value names"
             raise UsageError("exclude", rule, allowed)
     rules = [
         {axis: names if isinstance(names, list) else [names] for axis, names in rule.items()}
@@ -274,9 +276,7 @@ def _experiment(
             # first rank runs the experiment alone.
             config, ranks = config.fitted(fixed), min(ranks, fixed)
         if not config.run.nodes:
-            allowed = (
-                "expected a number, since it must not depend on the number of ranks in a suite"
-            )
+            allowed = "a suite must set the number of nodes, so that it does not depend on the number of ranks"
             raise UsageError("run.nodes", 0, allowed)
         return Experiment(name, labels, config.resolve(ranks))
     except UsageError as error:

@@ -106,7 +106,7 @@ def following(config: Config, out: Path, run_id: str, watch: Watch) -> Iterator[
         except subprocess.TimeoutExpired:
             program.kill()
             program.wait()
-            note(f"the trackers were ended, since they have not finished after {END_S:.0f} s")
+            note(f"the trackers were killed because they did not finish within {END_S:.0f} s")
 
 
 # In the program that writes to the trackers.
@@ -188,7 +188,7 @@ def main() -> None:
         except (Exception, SystemExit) as error:
             logs.pop(name, None)
             reason = f"{type(error).__name__}: {str(error).strip().partition(chr(10))[0]}"
-            text = f"healmpi: note: {name} gets no more values, since it has failed ({reason})"
+            text = f"healmpi: note: {name} failed and gets no more values ({reason})"
             print(text, file=output, flush=True)
 
     run = json.loads(sys.stdin.readline())

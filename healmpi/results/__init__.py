@@ -42,11 +42,12 @@ class Damage(ResultsError):
     """A damaged file.
 
     - path: the file
-    - table: path of the first damaged object; empty: HDF5 cannot open the file
+    - table: path of the first damaged object, or 'the file'; empty: HDF5 cannot open the file
     """
 
     def __init__(self, path: Path, table: str, why: str):
-        what = f"damaged: {printable(table)}" if table else "truncated or damaged:"
+        name = "root group" if table == "/" else printable(table)
+        what = f"damaged: {name}" if table else "truncated or damaged:"
         super().__init__(f"{path} is {what} {printable(why)}")
         self.path, self.table = path, table
 

@@ -87,7 +87,7 @@ def _read(path: Path, file: h5py.File, longest: int) -> BenchFile:
     """
     if root_text(file, "format") != FORMAT:
         raise ResultsError(
-            f"{path} was not written by `healmpi bench` (its attribute format is not {FORMAT!r})"
+            f"{path} was not written by `healmpi bench` (its 'format' attribute is not {FORMAT!r})"
         )
     schema = root_text(file, "schema")
     if schema.partition(".")[0] != SCHEMA.partition(".")[0]:
@@ -101,7 +101,7 @@ def _read(path: Path, file: h5py.File, longest: int) -> BenchFile:
     rows = {len(column) for column in cases.values()}
     inside = (samples["case"] >= 0) & (samples["case"] < max(rows))
     if len(rows) != 1 or len({len(column) for column in samples.values()}) != 1 or not inside.all():
-        raise ResultsError(f"{path} is damaged: its columns do not match")
+        raise ResultsError(f"{path} is damaged: its columns are inconsistent with each other")
     return BenchFile(dict(file.attrs), cases, samples)
 
 

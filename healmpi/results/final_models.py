@@ -45,9 +45,8 @@ def read(path: Path, node: int | None) -> FinalModel:
         if "parameters" not in models:
             again = "--resume --set results.save_models=true"
             allowed = (
-                "expected the results of a run with results.save_models = true; this one has no models. The "
-                f"same command with {again} adds them, except in real time, where only a new run has "
-                "them"
+                "it contains no models, because results.save_models was false. To add them, repeat "
+                f"the `healmpi run` command with {again} (a real-time run must be started afresh)"
             )
             raise UsageError("OUT.h5", str(path), allowed)
         if node is not None:
@@ -61,7 +60,9 @@ def read(path: Path, node: int | None) -> FinalModel:
             chosen = has_model & (file["cycles/alive"][-1] != 0)
             chosen[byzantine_nodes(file, int(file["cycles/cycle"][-1]))] = False
             if not chosen.any():
-                allowed = "expected the results of a run with live nodes at its end; --node selects another"
+                allowed = (
+                    "no live, non-Byzantine node is left to average; select a node with --node"
+                )
                 raise UsageError("OUT.h5", str(path), allowed)
             vector, origin = _average(models, np.flatnonzero(chosen))
         return FinalModel(vector, origin, identity_of(file), _folder(file["provenance"].attrs))

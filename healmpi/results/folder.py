@@ -220,7 +220,7 @@ class PartsFolder:
         number = os.open(self.lock, flags | OWN_FILE, 0o666)
         if not _is_own_file(os.fstat(number)):
             os.close(number)
-            raise OSError(f"{self.lock} is not a regular file with a single name")
+            raise OSError(f"{self.lock} is not a regular file, or has several hard links")
         return os.fdopen(number, "r+" if flags & os.O_RDWR else "r")
 
     def _lock(self, lock: IO[str], how: int) -> None:

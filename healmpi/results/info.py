@@ -148,7 +148,7 @@ def _check_exists(path: Path) -> None:
         owner = PartsFolder.owner(path)
         if owner is not None:
             raise ResultsError(
-                f"{path} is the folder with the parts of a run: {_what_to_do(owner)}"
+                f"{path} is the parts folder of a run, not a results file: {_what_to_do(owner)}"
             )
         raise ResultsError(f"{path} is a folder, not a results file")
     if path.exists():
@@ -168,8 +168,8 @@ def _what_to_do(path: Path) -> str:
     saved = _saved_cycle(folder)
     if saved is not None:
         return (
-            f"the run stopped, and its state after cycle {saved[0]} of {saved[1]} is saved. The "
-            "same command continues it (`healmpi run` needs --resume)"
+            f"the run stopped, and its state after cycle {saved[0]} of {saved[1]} is saved. To "
+            "continue it, repeat the command (add --resume to `healmpi run`)"
         )
     return f"run `healmpi merge {path}`"
 

@@ -34,7 +34,7 @@ from . import Damage
 from . import printable as printable
 
 DIGEST, ROOT_DIGEST = "sha256", "root_sha256"
-CHANGED = "does not have the SHA-256 that was written with it"
+CHANGED = "does not match its stored SHA-256"
 
 BLOCK_BYTES = 16 * 1024 * 1024
 """Amount of data that is held in memory at a time."""
@@ -150,14 +150,14 @@ def check_heaps(path: Path) -> int:
             at = SIZES_AT.get(data[8] if size > 8 else -1)
             if at is not None and data[at : at + 2] != b"\x08\x08":
                 raise ValueError(
-                    "its offsets and lengths do not have 8 bytes each"
+                    "its offsets and lengths are not 8 bytes wide"
                 )  # the search below assumes 8 bytes
             walk = _Walk(data, size)
             place = data.find(START)
             while place >= 0:
                 if not walk.ends(place):
                     raise ValueError(
-                        f"the texts at byte {place} (a global heap of HDF5) are damaged"
+                        f"the HDF5 global heap at byte {place}, which stores strings, is damaged"
                     )
                 # Also search inside the previous heap, since a damaged reference could point there.
                 place = data.find(START, place + 1)
@@ -270,8 +270,7 @@ def check(
             raise Damage(
                 path,
                 table,
-                "and the names and attributes of its tables do not have the SHA-256 "
-                "that was written with them",
+                "does not match its stored SHA-256, which covers all names and attributes",
             )
         return found
     except FAULTS as error:
@@ -317,7 +316,7 @@ def objects(file: h5py.File) -> Iterator[tuple[str, h5py.Group | h5py.Dataset]]:
         yield path, one
         place = h5o.get_info(one.id).addr
         if place in seen:
-            raise ValueError("it has two names or contains itself")
+            raise ValueError("it is linked under two names, or contains itself")
         seen.add(place)
         if len(seen) > MOST_OBJECTS:
             raise ValueError(f"there are more than {MOST_OBJECTS} objects")
@@ -388,14 +387,14 @@ def check_plain(one: h5py.Group | h5py.Dataset, longest: int, file_bytes: int) -
     - file_bytes: size of the file
     """
     if (count := h5a.get_num_attrs(one.id)) > MOST_ATTRIBUTES:
-        raise ValueError(f"it has {count} attributes")
+        raise ValueError(f"it has too many attributes: {count}")
     texts = 0
     for name in attribute_names(one):
         texts += _check_attribute(name.decode(), h5a.open(one.id, name))
         if texts * longest > LONGEST_TEXTS_BYTES:
             raise ValueError(
-                f"up to its attribute {name.decode()} it has {texts} texts, each of which may have "
-                f"{longest} bytes"
+                f"its attributes are too large: {texts} strings of up to {longest} bytes each, "
+                f"counted up to attribute {name.decode()}"
             )
     if isinstance(one, h5py.Group):
         return
@@ -414,7 +413,7 @@ def check_plain(one: h5py.Group | h5py.Dataset, longest: int, file_bytes: int) -
     # The product of damaged lengths can exceed 64 bits, as in `nbytes`.
     claimed, stored = math.prod(one.shape) * dtype.itemsize, one.id.get_storage_size()
     if (claimed > 1024 * 1024 and claimed > COMPRESSION_LIMIT * stored) or stored > file_bytes:
-        raise ValueError(f"it claims {claimed} bytes and has {stored}")
+        raise ValueError(f"its size is implausible: {claimed} bytes declared, {stored} stored")
     if texts:
         _check_texts(one, layout)
     if layout == h5d.CHUNKED:
@@ -429,7 +428,7 @@ def is_text(table: h5py.Dataset) -> bool:
 def _check_texts(table: h5py.Dataset, layout: int) -> None:
     """Check the claimed lengths of texts: HDF5 allocates that much memory before reading them."""
     if layout != h5d.CONTIGUOUS:
-        raise ValueError("its texts are not contiguous, as healmpi writes them")
+        raise ValueError("its strings are not stored contiguously")
     place = table.id.get_offset()
     if place is None or not table.size:
         return
@@ -440,7 +439,7 @@ def _check_texts(table: h5py.Dataset, layout: int) -> None:
             found = np.frombuffer(stream.read(count * _TEXT.itemsize), _TEXT)
             most = int(found["length"].max(initial=0))
             if most > LONGEST_TEXT_BYTES:
-                raise ValueError(f"a text in it has {most} bytes")
+                raise ValueError(f"it contains a string that is too long: {most} bytes")
 
 
 _PLAIN_TYPES = (h5t.TypeIntegerID, h5t.TypeFloatID, h5t.TypeStringID)
@@ -453,7 +452,7 @@ def _check_attribute(name: str, attribute: h5a.AttrID) -> int:
     """
     count, kind = math.prod(attribute.shape), attribute.get_type()
     if count * kind.get_size() > LONGEST_ATTRIBUTE_BYTES:
-        raise ValueError(f"its attribute {name} has {count} elements")
+        raise ValueError(f"its attribute {name} is too large: {count} elements")
     is_plain = isinstance(kind, _PLAIN_TYPES)
     varies = kind.is_variable_str() if isinstance(kind, h5t.TypeStringID) else not is_plain
     # All elements of variable length can refer to the same long text.
@@ -485,7 +484,7 @@ def _is_of_dimensions(name: str, kind: np.dtype) -> bool:
 def _check_chunks(table: h5py.Dataset, chunk: Sequence[int], filters: Sequence[int]) -> None:
     size = math.prod(chunk) * table.id.get_type().get_size()
     if size > LARGEST_CHUNK_BYTES:
-        raise ValueError(f"its chunks have {size} bytes each")
+        raise ValueError(f"its chunks are too large: {size} bytes each")
     # Compressed chunks are never much larger than their data. Anything larger could expand to any
     # size.
     most = size + size // 64 + 1024
@@ -494,7 +493,7 @@ def _check_chunks(table: h5py.Dataset, chunk: Sequence[int], filters: Sequence[i
         table.id.chunk_iter(lambda chunk: found.append((chunk.size, chunk.chunk_offset)))
     longest = max((stored for stored, _ in found), default=0)
     if longest > most:
-        raise ValueError(f"a chunk of {size} bytes has {longest} on disk")
+        raise ValueError(f"a chunk of {size} bytes takes up {longest} bytes on disk")
     if h5py.h5z.FILTER_DEFLATE in filters and size > LARGEST_BLIND_BYTES:
         for _, place in found:
             _check_inflated(table, place, size, filters)
@@ -514,7 +513,7 @@ def _check_inflated(
     except zlib.error as error:
         raise ValueError(f"a chunk of {size} bytes cannot be decompressed ({error})") from None
     if longer:
-        raise ValueError(f"a chunk of {size} bytes is larger when decompressed")
+        raise ValueError(f"a chunk decompresses to more than its declared {size} bytes")
 
 
 def begin(data: h5py.Dataset | np.ndarray) -> Any:
@@ -742,7 +741,7 @@ def table_of(text: str) -> dict[str, Any]:
     if not isinstance(table, dict) or not all(
         isinstance(section, dict) for section in table.values()
     ):
-        raise ValueError("it does not consist of sections")
+        raise ValueError("expected a JSON object with one object per section")
     return table
 
 

@@ -134,9 +134,9 @@ def _check_room(out: Path, run: Run) -> None:
         shutil.disk_usage(out.parent).free,
         os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"),
     )
-    for what, count, there in (("on disk", needed, free), ("of memory", row, memory)):
+    for what, count, there in (("of disk space", needed, free), ("of memory", row, memory)):
         if count > there:
-            size = f"about {count / 1e9:.1f} GB {what}, but there are only {there / 1e9:.1f} GB"
+            size = f"about {count / 1e9:.1f} GB {what}, but only {there / 1e9:.1f} GB are available"
             raise ResultsError(
                 f"{out} cannot be created from its parts: they claim {run.nodes} nodes "
                 f"on {len(run.states)} ranks, which need {size}"

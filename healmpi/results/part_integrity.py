@@ -199,8 +199,8 @@ def undamaged(found: Found, path: Path) -> tuple[np.ndarray, Damage | None]:
     rows = rows[: np.flatnonzero(rows.any(axis=1)).max(initial=0) + 1]
     tables = growing(found)
     if not np.array_equal(rows[0], first_row(found["/"], _digests(found, "partition"), tables)):
-        start = "what was written at the start (configuration, provenance, partition)"
-        raise Damage(path, "/", f"and {start} fail their SHA-256 check")
+        start = "the data written at the start (configuration, provenance, partition)"
+        raise Damage(path, "/", f"fails the SHA-256 check of {start}")
     fitting = np.flatnonzero((rows == committed).all(axis=1))
     last = int(fitting[0]) if fitting.size else len(rows) - 1
     good, why = _follow(tables, rows[: last + 1])
@@ -208,10 +208,10 @@ def undamaged(found: Found, path: Path) -> tuple[np.ndarray, Damage | None]:
         return rows[good], None
     cycle = last_cycle(found, int(rows[good, 0]))
     if not fitting.size:
-        table, why = "committed", "is not equal to any row of flushes"
+        table, why = "committed", "does not match any row of the table 'flushes'"
     else:
-        start = "the first one" if cycle is None else f"cycle {cycle + 1}"
-        table, why = FLUSHES, f"from {start} on {why}"
+        start = "the first cycle" if cycle is None else f"cycle {cycle + 1}"
+        table, why = FLUSHES, f"from {start} onward {why}"
     return rows[good], Damage(path, table, f"{why}; {good_to(cycle)}")
 
 

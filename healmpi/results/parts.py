@@ -229,7 +229,7 @@ def check_part(path: Path) -> str:
     if found.finished:
         return f"good, finished, {found.committed['cycles']} cycles"
     if found.last_cycle is None:
-        return "good, unfinished, without a cycle"
+        return "good, unfinished, no cycle recorded"
     return f"good to cycle {found.last_cycle}, unfinished"
 
 
@@ -294,7 +294,7 @@ def examine(path: Path, verify: bool = True, reading: bool = False) -> Part:
     _check_schema(path, file)
     try:
         if path.is_symlink() and not reading:
-            raise Damage(path, "/", "is a link, but a part must be a regular file")
+            raise Damage(path, "the file", "is a symbolic link; a part must be a regular file")
         objects = plain_objects(file, path, longest)
         found = {name.lstrip("/") or "/": one for name, one in objects.items()}
         with damage_of(path):
@@ -317,7 +317,7 @@ def _examined(found: Found, path: Path, verify: bool) -> Part:
     for place, why in configuration("config", config.get("json"), attrs["config_hash"]):
         raise Wrong(place, why)
     if not isinstance(config.get("toml"), str):
-        raise Wrong("config", "has no text toml")
+        raise Wrong("config", "attribute 'toml' is missing or not a string")
     provenance = plain_attributes(file["provenance"])
     if exact:
         _check_facts("provenance", provenance)
@@ -370,10 +370,10 @@ def _alike(found: Found, attrs: dict[str, Any], finished: bool) -> dict[str, Any
     alike["a partition"] = "partition" in found
     if "partition" in found:
         tested = found["partition/test_counts"][:].tolist()
-        alike["samples of the test set by class"] = tuple(tested)
+        alike["test samples per class"] = tuple(tested)
     if finished:
         models = found.get("models/parameters")
-        alike["floats in a model"] = 0 if models is None else models.shape[1]
+        alike["floats per model"] = 0 if models is None else models.shape[1]
     return alike
 
 
@@ -421,20 +421,27 @@ def _check_attributes(attrs: Mapping[str, Any], exact: bool) -> None:
     # No rank hosts more than twice as many nodes as another. So a part shows how many nodes the run
     # can have.
     if total > 2 * ranks * count:
-        raise Wrong("/", f"hosts {count} of {total} nodes, which is too few for {ranks} ranks")
+        raise Wrong(
+            "/", f"attribute 'node_count' is {count}, too small for {total} nodes on {ranks} ranks"
+        )
     for name in ("view_size", "hub_count"):
         _whole(attrs, name, 0, max(total, WIDEST_VIEW))
     needed = ("title", "scenario") if exact else ()
     for name in {"config_hash", "run_id", *needed, *({"title", "scenario"} & attrs.keys())}:
         if not isinstance(attrs.get(name), str):
-            raise Wrong("/", f"has {name} = {attrs.get(name)!r:.60}, which is not a text")
+            raise Wrong("/", f"attribute {name!r} is {attrs.get(name)!r:.60}; expected a string")
     kinds, carrying = (attrs.get(name, 0) for name in ("kinds", "kinds_carrying_models"))
     if not (_are_names(kinds) and _are_names(carrying) and set(carrying) <= set(kinds)):
-        raise Wrong("/", "has kinds or kinds_carrying_models that are not names of message kinds")
+        raise Wrong(
+            "/", "attribute 'kinds' or 'kinds_carrying_models' is not a valid list of message kinds"
+        )
 
     given: list[Any] = [attrs.get(name) for name in SCORE_ATTRIBUTES]
     if not all(isinstance(one, tuple) and len(set(one)) <= MOST_SCORES for one in given):
-        raise Wrong("/", f"has no lists {', '.join(SCORE_ATTRIBUTES)}")
+        raise Wrong(
+            "/",
+            f"attributes {', '.join(SCORE_ATTRIBUTES)} must be lists of at most {MOST_SCORES} items",
+        )
     scores, units, higher = given
     if (
         not all(isinstance(one, str) for one in (*scores, *units))
@@ -442,13 +449,15 @@ def _check_attributes(attrs: Mapping[str, Any], exact: bool) -> None:
         or not set(higher) <= set(scores)
         or len(set(scores)) < len(scores)
     ):
-        raise Wrong("/", f"has {', '.join(SCORE_ATTRIBUTES)} that do not describe scores")
+        raise Wrong("/", f"attributes {', '.join(SCORE_ATTRIBUTES)} are invalid or inconsistent")
 
 
 def _whole(attrs: Mapping[str, Any], name: str, low: int, high: int) -> int:
     value = attrs.get(name)
     if type(value) is not int or not low <= value <= high:
-        raise Wrong("/", f"has {name} = {value!r:.60}, not a whole number from {low} to {high}")
+        raise Wrong(
+            "/", f"attribute {name!r} is {value!r:.60}; expected an integer from {low} to {high}"
+        )
     return value
 
 
@@ -466,12 +475,14 @@ def _check_facts(group: str, found: Mapping[str, Any]) -> None:
     for name, value in found.items():
         number = type(value) is float or (type(value) is int and abs(value) < 2**63)
         if not name.isidentifier() or not (isinstance(value, str) or number):
-            raise Wrong(group, f"has {name!r:.60}, which is neither a text nor a number")
+            raise Wrong(
+                group, f"attribute {name!r:.60} has an invalid name, or is not a string or number"
+            )
         kind = np.dtype(fact_column(name, [value]).dtype).kind
         if group == "facts" and (
             isinstance(value, str) != (kind == "S") or (kind == "i" and type(value) is not int)
         ):
-            raise Wrong(group, f"has {name} = {value!r:.60}, which has the wrong type")
+            raise Wrong(group, f"attribute {name!r} has the wrong type: {value!r:.60}")
 
 
 # Check tables. These functions raise Wrong.
@@ -492,7 +503,7 @@ def _check_tables(found: Found, attrs: Mapping[str, Any], exact: bool, minor: in
     for name, one in GROWING.items():
         row = growing_shape(one, widths)
         if 0 in row and name in found and exact:
-            raise Wrong(name, "exists, but has no width")
+            raise Wrong(name, "should not exist, since its rows would be empty")
         if 0 in row or (name not in found and SINCE.get(name, 0) > minor):
             continue
         if (there := _dataset(found, name, one, 1 + len(row), exact).shape[1:]) != row:
@@ -502,7 +513,9 @@ def _check_tables(found: Found, attrs: Mapping[str, Any], exact: bool, minor: in
         numbers += 4
         flushes = _dataset(found, FLUSHES, whole, 2, exact).shape
         if flushes[1] != numbers or not flushes[0]:
-            raise Wrong(FLUSHES, f"has the shape {flushes}, not rows of {numbers} numbers")
+            raise Wrong(
+                FLUSHES, f"has the shape {flushes}; expected one or more rows of {numbers} numbers"
+            )
     committed = _dataset(found, "committed", whole, 1, exact).shape
     if committed != (numbers,):
         raise Wrong("committed", f"has the shape {committed}, not ({numbers},)")
@@ -526,7 +539,7 @@ def _partition(found: Found, count: int) -> int:
             raise Wrong(f"partition/{name}", f"has the shape {parts[name].shape}, not {shape}")
     places, samples = offsets[:], len(parts["sample_indices"])
     if places[0] != 0 or (np.diff(places) < 0).any() or places[-1] != samples:
-        why = f"does not ascend from 0 to the {samples} of sample_indices"
+        why = f"does not ascend from 0 to {samples}, the length of sample_indices"
         raise Wrong("partition/node_offsets", why)
     for name in ("sample_indices", "label_counts", "test_counts"):
         within(f"partition/{name}", parts[name][:], 0, 2**62)
@@ -539,7 +552,7 @@ def _check_end(found: Found, attrs: Mapping[str, Any]) -> None:
         _whole(attrs, name, 0, 1)
     audit = attrs.get("audit")
     if not (isinstance(audit, tuple) and all(isinstance(one, str) for one in audit)):
-        raise Wrong("/", "has an audit that is not a list of texts")
+        raise Wrong("/", "attribute 'audit' is not a list of strings")
     for one in PART_TABLES["models"]:
         if one.name == "sha256" or f"models/{one.name}" in found:
             table = _once(found, "models", one)
@@ -555,7 +568,9 @@ def _once(found: Found, group: str, one: Column) -> h5py.Dataset:
     assert one.in_parts == ONCE
     table = _dataset(found, f"{group}/{one.name}", one, len(one.dims), True)
     if table.nbytes > (stored := table.id.get_storage_size()):
-        raise Wrong(f"{group}/{one.name}", f"claims {table.nbytes} bytes and has {stored}")
+        raise Wrong(
+            f"{group}/{one.name}", f"declares {table.nbytes} bytes, but stores only {stored}"
+        )
     return table
 
 
@@ -565,10 +580,10 @@ def _dataset(found: Found, name: str, one: Column, dims: int, exact: bool) -> h5
         raise Wrong(name, "is missing")
     expected = np.dtype(one.dtype)
     if table.ndim != dims or not (table.dtype == expected if exact else has_type(table, one)):
-        there = f"the type {table.dtype} and {table.ndim} dimensions"
-        raise Wrong(name, f"has {there}, not {expected} and {dims}")
+        there = f"type {table.dtype} and {table.ndim} dimensions"
+        raise Wrong(name, f"has {there}; expected type {expected} and {dims} dimensions")
     if exact and table.id.get_create_plist().get_nfilters():
-        raise Wrong(name, "has a filter, which tables of parts do not have")
+        raise Wrong(name, "uses an HDF5 filter, which is not allowed in a part file")
     return table
 
 
@@ -580,7 +595,10 @@ def _check_committed(found: Found, committed: Mapping[str, int]) -> None:
     for name, one in GROWING.items():
         rows = committed[one.in_parts]
         if name in found and not 0 <= rows <= rows_there(found[name]):
-            raise Wrong("committed", f"has {rows} rows of {name}, which has {len(found[name])}")
+            raise Wrong(
+                "committed",
+                f"records {rows} rows for {name}, but that table has {len(found[name])}",
+            )
 
 
 def _check_ranges(found: Found, committed: Mapping[str, int]) -> None:
@@ -599,7 +617,7 @@ def _check_rows(found: Found, attrs: Mapping[str, Any], committed: Mapping[str, 
     cycles = found["cycles/cycle"][: committed["cycles"]]
     recorded = found["overlay/cycle"][: committed["views"]]
     if (np.diff(cycles) != 1).any():
-        raise Wrong("cycles/cycle", "does not ascend by one")
+        raise Wrong("cycles/cycle", "does not increase in steps of 1")
     if len(recorded) and not (
         len(cycles)
         and cycles[0] <= recorded[0]
@@ -614,7 +632,7 @@ def _check_rows(found: Found, attrs: Mapping[str, Any], committed: Mapping[str, 
         rows = within(f"groups/{name}", found[f"groups/{name}"][: committed["groups"]], 0, high)
     members = rows.sum(dtype=np.int64)
     if members != committed["members"]:
-        why = f"adds up to {members}, not to the {committed['members']} of groups/members"
+        why = f"adds up to {members}, but groups/members has {committed['members']} entries"
         raise Wrong("groups/size", why)
     within("groups/members", found["groups/members"][: committed["members"]], 0, nodes - 1)
     count = committed["faults"]
@@ -838,7 +856,7 @@ def _common_cycles(parts: Sequence[Part], files: Files) -> np.ndarray:
         cycles, views = _cycles(part, files(part), common)
         if not (np.array_equal(cycles, first) and np.array_equal(views, first_views)):
             raise ResultsError(
-                f"{part.path} and {parts[0].path} are of different runs: their cycles differ"
+                f"{part.path} and {parts[0].path} belong to different runs: their cycles differ"
             )
     return first
 
@@ -856,8 +874,8 @@ def _check_same_run(parts: Sequence[Part]) -> None:
             mine, theirs = part.attrs.get(name), first.attrs.get(name)
             if mine != theirs:
                 raise ResultsError(
-                    f"{part.path} and {first.path} are of different runs: {name} is "
-                    f"{mine} and {theirs}"
+                    f"{part.path} and {first.path} belong to different runs: {name} is "
+                    f"{mine} in the first and {theirs} in the second"
                 )
 
 

@@ -47,7 +47,7 @@ def check_output(
         free = shutil.disk_usage(out.parent).free
         if bytes_needed > free:
             needed = f"about {_size(bytes_needed)} are needed in {out.parent}"
-            raise refusal(out, f"{needed}, {_size(free)} are free")
+            raise refusal(out, f"{needed}, but only {_size(free)} are free")
 
 
 def _check_place(out: Path, parts: PartsFolder) -> None:
@@ -79,7 +79,7 @@ def _check_leftovers(parts: PartsFolder, force: bool, leftovers: bool, other: st
     if parts.path.exists() and not parts.path.is_dir():
         raise refusal(
             out,
-            f"{parts.path} exists, but a folder with this name is needed for the parts of the run",
+            f"{parts.path} exists and is not a folder; the run needs this name for its parts folder",
         )
     if parts.journals_there() and not force and not out.exists() and not parts.path.exists():
         raise refusal(
@@ -88,12 +88,12 @@ def _check_leftovers(parts: PartsFolder, force: bool, leftovers: bool, other: st
             "next to that file, since `healmpi replay` needs it, or delete it with --force",
         )
     if parts.leftovers() and not leftovers:
-        ways = f"`healmpi merge {out}` creates a results file from it, --force deletes it"
+        ways = f"`healmpi merge {out}` merges them into a results file, --force deletes them"
         if other:
             raise refusal(out, f"{parts.path} contains the parts of another run ({other}): {ways}")
         raise refusal(
             out,
-            f"{parts.path} contains the parts of an earlier run: --resume continues it, {ways}",
+            f"{parts.path} contains the parts of an earlier run: --resume continues that run, {ways}",
         )
 
 

@@ -180,14 +180,16 @@ def check_schema(path: Path, file: h5py.File, schema: str) -> None:
     found, version = (integrity.root_text(file, name) for name in ("schema", "schema_version"))
     if schema == SCHEMA and found == PART_SCHEMA:
         raise ResultsError(
-            f"{path} is the part of one rank; `healmpi merge` creates a results file from all "
+            f"{path} is the part file of a single rank; `healmpi merge` creates a results file from all "
             f"parts, and `healmpi-report {path.parent}` shows them"
         )
     if found != schema or not version:
-        raise ResultsError(
-            f"{path} is an HDF5 file, but not a healmpi results file (its attribute schema is "
-            f"not {schema!r})"
+        why = (
+            f"its 'schema' attribute is not {schema!r}"
+            if found != schema
+            else "its 'schema_version' attribute is missing, empty or not a string"
         )
+        raise ResultsError(f"{path} is an HDF5 file, but not a healmpi results file ({why})")
     known = SCHEMA_VERSION.partition(".")[0]
     major, _, minor = version.partition(".")
     if major != known or not minor.isdecimal():
@@ -270,7 +272,10 @@ def _problems(found: Found, ranges: bool) -> Problems:
     """
     sealed = integrity.is_sealed(found["/"])
     if not sealed and minor_of(found["/"].attrs["schema_version"]) >= SEALED_SINCE:
-        yield "/", f"has no {integrity.ROOT_DIGEST}, although files of its version have one"
+        yield (
+            "/",
+            f"lacks the attribute {integrity.ROOT_DIGEST!r}, which its schema version requires",
+        )
     for name in ("config", "provenance", *TABLES):
         if not isinstance(found.get(f"/{name}"), h5py.Group):
             yield f"/{name}", "is missing or not a group"
@@ -289,23 +294,23 @@ def _attributes(found: Found) -> Problems:
     for name, (least, most) in _COUNTS.items():
         value = root.get(name)
         if not isinstance(value, np.integer) or not least <= value <= most:
-            yield "/", f"has an attribute {name} that is not a whole number from {least} to {most}"
+            yield "/", f"attribute {name!r} is not an integer from {least} to {most}"
     if root["ranks"] > root["nodes"]:
-        yield "/", "has more ranks than nodes"
+        yield "/", "attribute 'ranks' is larger than attribute 'nodes'"
     for table, name in _TEXTS:
         if not isinstance(found[table].attrs.get(name), str):
-            yield table, f"has no text {name}"
+            yield table, f"attribute {name!r} is missing or not a string"
     for table, name in _LISTS:
         if not _is_list(found[table].attrs.get(name)):
-            yield table, f"has no list of texts {name}"
+            yield table, f"attribute {name!r} is missing or not a list of strings"
     for table, name in (("/", "title"), ("/", "run_id"), ("/faults", "scenario")):
         if not isinstance(found[table].attrs.get(name, ""), str | bytes):
-            yield table, f"has an attribute {name} that is not a text"
+            yield table, f"attribute {name!r} is not a string"
     verdict, reasons = (found["/summary"].attrs[name] for name in ("verdict", "reasons"))
     if verdict not in ("VALID", "INVALID"):
         yield "/summary", f"has the verdict {verdict!r}, which is neither VALID nor INVALID"
     if (verdict == "VALID") != (len(reasons) == 0):
-        yield "/summary", f"has the verdict {verdict} and {len(reasons)} reasons for INVALID"
+        yield "/summary", f"has the verdict {verdict}, but lists {len(reasons)} reasons for INVALID"
 
 
 def _is_list(value: Any) -> bool:
@@ -332,18 +337,18 @@ def configuration(place: str, text: Any, expected_hash: str) -> Problems:
     - expected_hash: see `Config.hash`
     """
     if not isinstance(text, str):
-        yield place, "has no text json"
+        yield place, "attribute 'json' is missing or not a string"
     found = hashlib.sha256(text.encode()).hexdigest()[:16]
     if found != expected_hash:
-        yield place, f"has a configuration (json) whose hash is {found}, not {expected_hash}"
+        yield place, f"attribute 'json' has the hash {found}; expected {expected_hash}"
     try:
         config = integrity.table_of(text)
     except (ValueError, RecursionError) as error:
         why = integrity.first_line(error)
-        yield place, f"has a configuration (json) that is not valid: {why}"
+        yield place, f"attribute 'json' is not a valid configuration: {why}"
     plan = config.get("faults", {}).get("plan", [])
     if not isinstance(plan, list) or not all(isinstance(event, dict) for event in plan):
-        yield place, "has a configuration (json) whose faults.plan is not a list of tables"
+        yield place, "attribute 'json' is invalid: faults.plan is not a list of tables"
     numbers = [(name, config.get(section, {}).get(name, 0)) for section, name in _WHOLE]
     wrong = [one for one in numbers if not isinstance(one[1], int)]
     for fields in (config.get("faults", {}), *plan):
@@ -354,7 +359,7 @@ def configuration(place: str, text: Any, expected_hash: str) -> Problems:
         if not isinstance(one[1], int | float) or abs(one[1]) > _LARGEST_OPTION
     ]
     for name, value in wrong:
-        yield place, f"has a configuration (json) with {name} = {value!r:.40}"
+        yield place, f"attribute 'json' contains an invalid value: {name} = {value!r:.40}"
 
 
 # Check types and shapes of tables.
@@ -476,7 +481,7 @@ def within(
         most = least if high == math.inf else reduce(values, axis=None)
     if not (low <= least and most <= high) and not (nan and np.isnan(least)):
         limits = f"at least {low}" if high == math.inf else f"{low} to {high}"
-        raise Wrong(place, f"contains numbers from {least} to {most}; allowed are {limits}")
+        raise Wrong(place, f"contains numbers from {least} to {most}; expected {limits}")
     return values
 
 
@@ -499,7 +504,7 @@ def _orders(found: Found) -> Problems:
     """Check numbers that are used as indices."""
     cycles = found["/cycles/cycle"][:].astype(np.int64)
     if (np.diff(cycles) != 1).any():
-        yield "/cycles/cycle", "does not ascend by one"
+        yield "/cycles/cycle", "does not increase in steps of 1"
     recorded = found["/overlay/cycle"][:].astype(np.int64)
     if (np.diff(recorded) <= 0).any():
         yield "/overlay/cycle", "does not ascend"
@@ -519,5 +524,5 @@ def _orders(found: Found) -> Problems:
         yield "/ranks/first_node", "and node_count do not assign a block of nodes to each rank"
     width = found["/groups/members"].shape[1]
     if (found["/groups/size"][:] > width).any():
-        why = f"contains more than {width} members, which is the width of groups/members"
+        why = f"contains a size above {width}, the width of groups/members"
         yield "/groups/size", why

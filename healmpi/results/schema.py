@@ -37,10 +37,10 @@ MEANINGS = {
     },
     "outcomes": {
         "averaged": "the members averaged their models",
-        "abandoned": "given up because a member fell silent",
+        "abandoned": "given up because a member stopped responding",
         "solo": "no other hub answered; the hub continues with its own average",
-        "empty": "the group worked, but no member had a model",
-        "alone": "no attempt was left; the hub continues with its own average",
+        "empty": "the group completed, but no member had a model",
+        "alone": "all attempts were used up; the hub continues with its own average",
         "split": "given up; the coordinator had given other hubs a different member list",
     },
     "states": {
@@ -125,7 +125,7 @@ SCALES = {
     "score": (
         f"S{SCORE_BYTES}",
         "text",
-        "score of the task, the main one first; none for classification, which has `accuracy`",
+        "name of a score of the task, main score first; empty for classification, which uses `accuracy`",
     ),
     "slot": ("i4", "1", "position in the view"),
     "report": ("i4", "1", "index of the report"),
@@ -153,14 +153,16 @@ _KIND = ("cycle", "node", "kind")
 CYCLE_COLUMNS = _in_parts(
     "cycles",
     Column("accuracy", "f4", _NODE, "1", np.nan, "accuracy of the node's model on the common test set; nan: not evaluated"),
-    Column("loss", "f4", _NODE, "nat", np.nan, "mean loss on the common test set; nan although `accuracy` is finite: the model diverged"),
+    Column("loss", "f4", _NODE, "nat", np.nan,
+        "mean loss on the common test set; nan with a finite `accuracy` means that the model diverged"),
     Column("scores", "f4", ("cycle", "node", "score"), "1", np.nan,
         "scores of the node's model on the common test set; nan: not evaluated"),
     Column("own_accuracy", "f4", _NODE, "1", np.nan,
         "accuracy on the common test set with each class weighted by its share in the node's training shard; "
-        "if nodes have the data of owners, accuracy on the test samples of these owners; nan: not evaluated"),
+        "if the data are partitioned by owner, accuracy on the test samples of the node's owners; nan: not evaluated"),
     Column("backdoor_success", "f4", _NODE, "1", np.nan,
-        "share of other classes' test samples assigned to the attack's target class when they carry the trigger; nan: no backdoor attack"),
+        "share of test samples from other classes that are classified as the attack's target class once the trigger is added; "
+        "nan: no backdoor attack"),
     Column("train_loss", "f4", _NODE, "nat", np.nan,
         "mean training loss over the local steps of the cycle; valid only where `trained` is true"),
     Column("trained", "i1", _NODE, "bool", 0, "whether the node trained in the cycle"),
@@ -183,11 +185,13 @@ CYCLE_COLUMNS = _in_parts(
     Column("work_s", "f4", _NODE, "s", np.nan, "duration of the training that the node started in the cycle"),
     Column("uplink_s", "f4", _NODE, "s", np.nan, "time for which models sent in the cycle occupy the node's uplink"),
     Column("downlink_s", "f4", _NODE, "s", np.nan, "time for which models received in the cycle occupy the node's downlink"),
-    Column("age_s", "f4", _NODE, "s", np.nan, "mean age of the received models that the node used, since they were sent; nan: none"),
+    Column("age_s", "f4", _NODE, "s", np.nan,
+        "mean age of the received models that the node used, measured from when they were sent; nan: none"),
     Column("age_cycles", "f4", _NODE, "cycle", np.nan,
         "mean difference between the node's cycle and the senders' cycles, over the received models that it used; nan: none"),
     Column("models_refused", "i4", _NODE, "model", 0, "received models that the node rejected because they contain NaN or infinity"),
-    Column("averages_short", "i4", _NODE, "average", 0, "averages over too few models to tolerate the expected number of Byzantine nodes"),
+    Column("averages_short", "i4", _NODE, "average", 0,
+        "averages that had too few models to tolerate the expected number of Byzantine nodes"),
 )  # fmt: skip
 """Data about every node in every cycle: the array fields of rows.CycleRows."""
 
@@ -221,7 +225,7 @@ _CYCLES = (
         Column("ticks", "i4", ("cycle",), "tick", 0, "supersteps in the cycle; 0 in simulated and real time"),
         Column("time_s", "f8", ("cycle",), "s", np.nan, "time at the end of the cycle; nan in lockstep"),
         Column("common_hubs", "i4", ("cycle",), "node", -1,
-            "ids that are in the views of all live nodes; counted only in runs of the overlay alone, else -1"),
+            "number of ids that are in the views of all live nodes; counted only in overlay-only runs, otherwise -1"),
     ),
     *_scales("node", "kind", "phase", "label", "score"),
     Column("score_unit", f"S{SCORE_BYTES}", ("score",), "text", b"", "unit of the score"),
@@ -267,8 +271,8 @@ FAULT_COLUMNS = _in_parts(
     Column("kind", f"S{KIND_BYTES}", _FAULT, "text", b"",
         "'crash', 'churn', 'loss' (of messages), 'partition' or 'byzantine'; 'none': an event found too few victims"),
     Column("detail", f"S{DETAIL_BYTES}", _FAULT, "text", b"",
-        "details: point of a crash, incarnation of a newcomer, Byzantine behaviour, messages lost, or the event that found too few "
-        "victims"),
+        "depends on `kind`: the crash point, the new node's incarnation, the Byzantine behaviour, the messages lost, or the event "
+        "that found too few victims"),
 )  # fmt: skip
 """The fields of rows.FaultRow."""
 
@@ -335,25 +339,25 @@ def fact_column(name: str, values: Sequence[str | int | float | None]) -> Column
 
 _AFTER_FAULTS = {
     "recovery_s": ("s",
-        "time from the last fault until the mean accuracy is back at its value before the first fault; 0: it never fell below"),
+        "time from the last fault until the mean accuracy is back at its value before the first fault; 0: it never dropped"),
     "noticed_ms": ("ms",
         "time from the death of the first killed rank until all surviving ranks had detected it; only if ranks were killed"),
     "healed_ms": ("ms",
         "time from the death of the first killed rank until hubs first averaged without the dead nodes; only if ranks were killed"),
     "idle_share": ("1", "share of the time in which live nodes did not train, over the learning cycles"),
-    "hub_uplink_share": ("1", "load of the uplinks of hubs and servers by models, over the learning cycles; above 1 a queue grows"),
+    "hub_uplink_share": ("1", "uplink utilization of hubs and servers for models, over the learning cycles; above 1, a queue builds up"),
 }  # fmt: skip
 
 _OTHER_FIGURES = {
     "backdoor_success_mean": ("1", "mean `backdoor_success` over the nodes that are not Byzantine; only with a backdoor attack"),
     "cycles_to_hubs": ("cycle",
-        "first cycle in which the views of all live nodes had `hub_count` ids in common; only in runs of the overlay alone"),
+        "first cycle in which the views of all live nodes had `hub_count` ids in common; only in overlay-only runs"),
     "common_hubs": ("node",
-        "ids in the views of all live nodes that are not Byzantine, when views were last recorded; only if the run has Byzantine nodes"),
+        "number of ids common to the last recorded views of all live, non-Byzantine nodes; only if the run has Byzantine nodes"),
     "lying_hubs": ("node", "number of Byzantine nodes among the `common_hubs`"),
     "models_refused": ("model", "models rejected because they contain NaN or infinity; only if there were any"),
     "averages_short": ("average",
-        "averages over too few models to tolerate the expected number of Byzantine nodes; only if there were any"),
+        "averages that had too few models to tolerate the expected number of Byzantine nodes; only if there were any"),
     "live_nodes": ("node", "number of live nodes in the last cycle"),
     "hubs": ("node", "number of live nodes that considered themselves hubs in the last cycle"),
     "wall_s": ("s", "longest wall time of a rank, start-up excluded"),
@@ -398,7 +402,7 @@ def figures_of(scores: Sequence[StoredScore], goals: Sequence[str]) -> dict[str,
         **{f"{one.name}_{last}": (one.unit, f"{worst} {one.name} of the nodes of `{mean}`") for one in others if one.name.startswith(OWN)},
         "own_accuracy_mean": ("1",
             "mean `own_accuracy` of the nodes of `accuracy_mean`: test classes are weighted as in each node's training shard"),
-        "own_accuracy_min": ("1", "lowest `own_accuracy` of these nodes; only if nodes have the data of owners"),
+        "own_accuracy_min": ("1", "lowest `own_accuracy` of these nodes; only if the data are partitioned by owner"),
         "loss_mean": (main.loss_unit, f"mean test loss of the nodes of `{mean}`"),
         **{f"cycles_to_{one}": ("cycle", f"first evaluated cycle with a {goal} {one}") for one in goals},
         **{f"seconds_to_{one}": ("s", f"time until the end of the first evaluated cycle with a {goal} {one}") for one in goals},

@@ -174,8 +174,8 @@ def _incomplete(file: h5py.File) -> list[str]:
         found.append(f"{lost} of {file.attrs['nodes']} nodes have no readable part")
     if not file.attrs["complete"]:
         found.append(
-            f"the run is not complete: {file['cycles/cycle'].shape[0]} cycles are common to "
-            "all parts"
+            f"the run is not complete: {file['cycles/cycle'].shape[0]} cycles were recorded "
+            "in all parts"
         )
     return found
 
@@ -189,9 +189,9 @@ def _unfinished(file: h5py.File) -> list[str]:
     states, survived = file["ranks/state"][:], file["ranks/survivors_finished"][:] != 0
     first, count = file["ranks/first_node"][:], file["ranks/node_count"][:]
     for what, ended in (
-        ("did not finish", states == RANK_STATES.index("unfinished")),
+        ("did not finish despite having live nodes", states == RANK_STATES.index("unfinished")),
         (
-            "reported survivors that did not finish",
+            "reported that some live nodes did not finish",
             (states == RANK_STATES.index("finished")) & ~survived,
         ),
     ):
@@ -201,7 +201,7 @@ def _unfinished(file: h5py.File) -> list[str]:
             if last[first[rank] : first[rank] + count[rank]].any()
         ]
         if ranks:
-            found.append(f"{_named('rank', ranks)} {what} and had live nodes")
+            found.append(f"{_named('rank', ranks)} {what}")
     return found
 
 
@@ -235,7 +235,7 @@ def _contradictions(file: h5py.File) -> list[str]:
             members = hash(row.tobytes())
             if members_of.setdefault(epoch, members) != members:
                 wrong[epoch] = None
-    return [f"group {_list(list(wrong))} is reported with different members"] if wrong else []
+    return [f"the member lists reported for group {_list(list(wrong))} differ"] if wrong else []
 
 
 def _diverged(file: h5py.File, survey: _Survey) -> tuple[list[str], list[str]]:
@@ -248,11 +248,11 @@ def _diverged(file: h5py.File, survey: _Survey) -> tuple[list[str], list[str]]:
     cycles = file["cycles/cycle"]
     what, row, node = min(survey.diverged, key=lambda one: one[1])
     text = (
-        f"{survey.diverged_count} losses of live nodes are not finite, the first is {what} of "
+        f"{survey.diverged_count} loss values of live nodes are not finite; the first is the {what} of "
         f"node {node} in cycle {cycles[row]}"
     )
     if _had_byzantine(file, cycles[row]):
-        return [], [f"{text}, after there were Byzantine nodes"]
+        return [], [f"{text}, after a Byzantine attack had begun"]
     return [text], []
 
 

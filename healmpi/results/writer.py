@@ -299,7 +299,7 @@ class PartWriter:
         OSError if it cannot be written.
         """
         if list(nodes) != list(range(nodes[0], nodes[0] + len(nodes))):
-            raise ValueError(f"a rank hosts nodes with consecutive ids, not {list(nodes)}")
+            raise ValueError(f"the nodes of a rank must have consecutive ids, not {list(nodes)}")
         path.parent.mkdir(exist_ok=True)
         self._count, self._flush_every = len(nodes), flush_every
         self._begin(path, "x")
@@ -547,7 +547,7 @@ class PartWriter:
         except OSError as error:
             self._forget()  # there is no space for the buffered data
             text = (
-                f"{error.strerror}; data that were flushed before are kept, and `healmpi "
+                f"{error.strerror}; the data written so far are kept, and `healmpi "
                 "merge` creates a results file from them"
             )
             raise OSError(error.errno, text, str(self._path)) from None
