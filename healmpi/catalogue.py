@@ -135,7 +135,7 @@ class Choice:
         except Exception as error:
             if isinstance(error, (UsageError, *passed)):
                 raise
-            reason = f"its {call} must not fail ({type(error).__name__}: {error})"
+            reason = f"its {call} failed ({type(error).__name__}: {error})"
             raise self.refusal(reason) from error
 
 
@@ -240,7 +240,7 @@ class Chosen:
         except UsageError:
             return None
         except Exception as error:  # custom code can raise anything
-            reason = f"its files() must not fail ({type(error).__name__}: {error})"
+            reason = f"its files() failed ({type(error).__name__}: {error})"
             raise self.choices["data"].refusal(reason) from error
 
     def file_sources(self) -> dict[str, str]:

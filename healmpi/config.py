@@ -324,16 +324,22 @@ class _Resolution:
     def _nodes(self, topology: Choice) -> int:
         given, fixed = self._sections["run"].nodes, topology.chosen.fixed_nodes
         if fixed and given not in (0, fixed):
-            allowed = f"expected {fixed}, or 0 for the same, with the topology {topology.label!r}"
+            allowed = (
+                f"topology {topology.label!r} needs exactly {fixed}; set {fixed}, or 0 (automatic)"
+            )
             raise UsageError("run.nodes", given, allowed)
         nodes = fixed or given
         if not nodes:
             nodes = self._owners() if self._partition_choice().chosen.needs_owners else 0
         nodes = nodes or max(self._ranks, DEFAULT_NODES)
         if nodes < 2 and not fixed:
-            raise UsageError("run.nodes", nodes, "at least 2 (0: one per rank, at least 8)")
+            raise UsageError(
+                "run.nodes",
+                nodes,
+                "at least 2 nodes are needed; 0 means one per rank, but at least 8",
+            )
         if self._ranks > nodes:
-            allowed = f"at least one node per rank; this job has {self._ranks} ranks"
+            allowed = f"at least one node per rank is needed, and this job has {self._ranks} ranks"
             raise UsageError("run.nodes", nodes, allowed)
         return nodes
 
@@ -356,7 +362,7 @@ class _Resolution:
             return self._shipped(title, catalogue, name, option)
         if getattr(section, named_by) not in (AUTO, CUSTOM):
             raise section.refusal(
-                "factory", f"expected empty unless {option} is 'auto' or 'custom'"
+                "factory", f"leave it empty, or set {option} to 'auto' or 'custom'"
             )
         return self._custom(title, base)
 
@@ -373,7 +379,7 @@ class _Resolution:
         if name == CUSTOM:
             raise section.refusal("factory", f"expected 'module:Name' when {option} is 'custom'")
         if section.options:
-            allowed = f"expected empty unless {title}.factory names a custom class"
+            allowed = f"these options are for a custom class; remove them, or set {title}.factory"
             raise section.refusal("options", allowed)
         return self._named(option, name, {}, catalogue)
 
@@ -393,10 +399,13 @@ class _Resolution:
         if ":" in name:
             return own(option, name, base, table, f"{option}_options")
         if name not in catalogue:
-            allowed = f"expected one of {', '.join(catalogue)}, or 'module:Class' of a custom one"
+            allowed = f"expected one of {', '.join(catalogue)}, or a custom class as 'module:Class'"
             raise UsageError(option, name, allowed)
         if table:
-            allowed = f"expected empty unless {option} names a custom class"
+            allowed = (
+                "these options are for a custom class; remove them, or name such a class in "
+                f"{option}"
+            )
             raise UsageError(f"{option}_options", table, allowed)
         kind = catalogue[name]
         return Choice(option, name, kind, pick(kind.Settings, self._sections))
@@ -417,7 +426,7 @@ class _Resolution:
         """Store a choice and write its resolved options back to the sections."""
         if type(settings) is not type(choice.settings):
             found = type(settings).__name__
-            raise choice.refusal(f"its resolve must return its Settings, not {found}")
+            raise choice.refusal(f"resolve() must return the class's Settings, not {found}")
         self._choices[title] = dataclasses.replace(choice, settings=settings)
         if choice.own:
             self._set(title, options=table_of(settings))
@@ -445,7 +454,9 @@ class _Resolution:
         if self._sections["rule" if title == "topology" else "topology"].factory:
             return section.name
         allowed = f"expected {preset!r} or 'auto' with run.algorithm = {algorithm!r}"
-        other = f"for another combination set run.algorithm = {CUSTOM!r} and both names"
+        other = (
+            f"for another combination, set run.algorithm = {CUSTOM!r}, topology.name and rule.name"
+        )
         raise UsageError(f"{title}.name", section.name, f"{allowed}; {other}")
 
     # Resolve each section.
@@ -476,8 +487,9 @@ class _Resolution:
             topologies = [name for name, one in TOPOLOGIES.items() if rule.needs in one.serves]
             rules = [name for name, one in RULES.items() if one.needs in topology.serves]
             raise self._choices["topology"].refusal(
-                f"expected one of {', '.join(topologies)} with rule.name = {choice.label!r}, which needs "
-                f"{rule.needs}; for this topology set rule.name to one of {', '.join(rules)}"
+                f"rule.name = {choice.label!r} needs a topology of the kind {rule.needs!r}; "
+                f"choose one of {', '.join(topologies)}, or keep this topology and set rule.name "
+                f"to one of {', '.join(rules)}"
             )
         self._check_participation(choice)
         _check_kinds(choice)
@@ -501,12 +513,12 @@ class _Resolution:
             return
         others = f"{NONE!r}, {BF16!r} or {INT8!r}"
         if not rule.common_model:
-            why = "whose nodes do not continue from a common model"
+            why = "because its nodes do not continue from a common model"
             raise section.refusal("codec", f"expected {others} with {label}, {why}")
         with choice.called("vector_size"):
             alone = rule.vector_size(settings, 1) == 1
         if not alone:
-            why = "which sends more than the model, such as control variates"
+            why = "because more than the model is sent (control variates, for example)"
             raise section.refusal(
                 "codec", f"expected {others} with {label} and these options, {why}"
             )
@@ -542,7 +554,7 @@ class _Resolution:
                 found[place] = choice.chosen(choice.settings)
             except Exception as error:
                 call = f"{choice.chosen.__name__}(settings)"
-                reason = f"{call} must not fail ({type(error).__name__}: {error})"
+                reason = f"{call} failed ({type(error).__name__}: {error})"
                 raise choice.refusal(reason) from error
             if (place, choice.label) != (AVERAGE, USUAL_AVERAGE):
                 knows_own = rule.centres and place == AVERAGE
@@ -553,9 +565,13 @@ class _Resolution:
         general, *special = (found.get(place) for place in AVERAGED)
         assert general is not None
         if self._sections["rule"].codec == TOPK and ignores_sparse_changes(general):
-            why = "for each weight most clients send no change, so nothing would be learnt"
+            why = (
+                "most clients send no change for any given weight, so this average would learn "
+                "nothing"
+            )
             raise self._choices[AVERAGE].refusal(
-                f"expected another average, or rule.before = 'nnm', with rule.codec = {TOPK!r}: {why}"
+                f"with rule.codec = {TOPK!r}, {why}; choose another average, or set rule.before = "
+                "'nnm'"
             )
         return general.elsewhere(*special) if any(special) else general
 
@@ -586,20 +602,19 @@ class _Resolution:
         if most is None:
             usual = USUAL_AVERAGE if choice.option == f"rule.{AVERAGE}" else ""
             rule = self._choices["rule"].label
-            raise choice.refusal(
-                f"expected {usual!r} with rule.name = {rule!r}, which averages no models there"
-            )
+            raise choice.refusal(f"it has no effect with rule.name = {rule!r}; expected {usual!r}")
         if average.centred and not knows_own:
-            why = "which is not marked among the models that are averaged there"
-            raise choice.refusal(
-                f"expected an averaging rule that does not start from the node's own model, {why}"
+            why = (
+                "this averaging rule starts from the node's own model, which is not identified "
+                "in this step"
             )
+            raise choice.refusal(f"{why}; choose another averaging rule")
         if all(average.falls_short(count) for count in range(1, min(most, MOST_AVERAGED) + 1)):
             models = f"{most} model{'s' if most != 1 else ''}"
             tolerated = f"f = {average.expected_byzantine(most)} Byzantine models"
             raise choice.refusal(
-                f"expected an averaging rule that tolerates {tolerated} where a node averages at most "
-                f"{models}, or a smaller f"
+                f"it cannot tolerate {tolerated} when a node averages at most {models}; choose "
+                "another averaging rule or a smaller f"
             )
 
     def _data(self) -> Data:
@@ -639,7 +654,10 @@ class _Resolution:
         with choice.called(f"{choice.chosen.__name__}(settings)"):
             task = choice.chosen(choice.settings)
         if not task.targets and isinstance(data, (Csv, Npz)):
-            how = f"how to read those in the file: one of {', '.join(map(repr, KINDS))}"
+            how = (
+                "how to read the targets in the data file; expected one of "
+                f"{', '.join(map(repr, KINDS))}"
+            )
             raise choice.refusal(f"its `targets` must say {how}")
         data.wanted, task.factory = task.targets, choice.label if choice.own else ""
         return task
@@ -648,7 +666,7 @@ class _Resolution:
         name, dataset = self._sections["model"].name, self._choices["data"]
         if name == AUTO and not self._sections["model"].factory and data.model not in MODELS:
             raise dataset.refusal(
-                f"expected a data set whose `model` is one of {', '.join(MODELS)}; its is {data.model!r}"
+                f"its `model` attribute is {data.model!r}; expected one of {', '.join(MODELS)}"
             )
         choice = self._choose("model", MODELS, None, data.model if name == AUTO else name)
         self._settle("model", choice, choice.settings)
@@ -735,11 +753,13 @@ class _Resolution:
         ticks = chosen.overlay_ticks + 1 + chosen.round_ticks
         if (run.cycles + run.warmup_cycles) * ticks >= 2**31:
             allowed = (
-                "expected a smaller number: a run has less than 2^31 ticks, and a cycle has up to"
+                "too many cycles; a run must have fewer than 2^31 ticks, and each cycle takes up to"
             )
             raise run.refusal("cycles", f"{allowed} {ticks}")
         if evaluation.nodes > nodes:
-            raise evaluation.refusal("nodes", f"at most run.nodes, {nodes} (0: all)")
+            raise evaluation.refusal(
+                "nodes", f"expected at most run.nodes ({nodes}), or 0 for all nodes"
+            )
 
     def _check_clock(self) -> None:
         """Raise UsageError for options without effect, or classes that need another clock."""

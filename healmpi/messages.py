@@ -101,12 +101,14 @@ def kind(
     }
     if known is not None:
         if vars(known) != meaning | {"name": name}:
-            raise ValueError(f"messages of kind {name!r} are already declared with another meaning")
+            raise ValueError(
+                f"messages of kind {name!r} are already declared with different properties"
+            )
         return known
     if not (name.isascii() and name.isidentifier() and len(name) <= LONGEST_NAME):
         raise ValueError(
-            f"{name!r} cannot name a kind of message: use a Python name of at most "
-            f"{LONGEST_NAME} ASCII letters"
+            f"{name!r} is not a valid name for a message kind; use a Python identifier of at most "
+            f"{LONGEST_NAME} ASCII characters"
         )
     if len(KIND_OF) >= MOST_KINDS:
         raise ValueError(f"there are already {MOST_KINDS} kinds of messages, which is the limit")

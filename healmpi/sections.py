@@ -40,7 +40,7 @@ TIMED = (VIRTUAL, REALTIME)
 COMMON, RANDOM = "common", "random"
 
 
-OWN = "a custom one, which `factory` names"
+OWN = "a custom one, given in `factory`"
 
 UNSCALED = "none"
 """Value of `data.scaling` for features that stay as they are."""
@@ -71,8 +71,8 @@ class RunSection(Section):
     )
     nodes: int = option(
         0,
-        "Number of nodes. 0: one per MPI rank, but at least 8; with data.partition = 'natural', one "
-        "per owner of samples.",
+        "Number of nodes. 0: one per MPI rank, but at least 8; with data.partition = 'natural', "
+        "one per data owner.",
         low=0,
         high=1_000_000,
     )
@@ -104,7 +104,10 @@ class DataSection(Section):
         **_choices(
             DATASETS,
             custom=OWN,
-            auto=f"the one that `factory` names, or that reads `file` or `folder`; else {DEFAULT_DATASET}",
+            auto=(
+                "chosen from `factory`, `file` or `folder` if one is set; otherwise "
+                f"{DEFAULT_DATASET}"
+            ),
         ),
     )
     factory: str = option("", "'module:Class' of a custom data set, see docs/extending.md.")
@@ -112,7 +115,7 @@ class DataSection(Section):
     partition: str = option(
         "iid",
         "How training samples are distributed to nodes.",
-        **_choices(PARTITIONS, custom="a custom one, which `partition.factory` names"),
+        **_choices(PARTITIONS, custom="a custom one, given in `partition.factory`"),
     )
     validation_fraction: float = option(
         0.0,
@@ -127,7 +130,7 @@ class DataSection(Section):
         choices=("standard", UNSCALED),
         meanings={
             "standard": "to mean 0 and standard deviation 1 on the training samples",
-            UNSCALED: "not at all. Whole numbers in npz files stay whole for custom models, as tokens",
+            UNSCALED: "no scaling; custom models get integers from npz files unchanged, as tokens",
         },
     )
 
@@ -152,7 +155,7 @@ class TaskSection(Section):
         **_choices(
             TASKS,
             custom=OWN,
-            auto="the one that `factory` names, or the usual one for the data set",
+            auto="from `factory` if set, otherwise the data set's default task",
         ),
         usual=Classification.name,
     )
@@ -160,8 +163,8 @@ class TaskSection(Section):
     options: dict[str, Any] = option({}, "Options of the custom task.")
     goals: tuple[float, ...] = option(
         (),
-        "Values of the main score. The results contain when each is reached. Accuracy has the goals "
-        "0.85, 0.90 and 0.95 in any case.",
+        "Target values of the main score. The results record when each is reached. For accuracy, "
+        "0.85, 0.90 and 0.95 are always included.",
         decides=RECORD,
     )
 
@@ -177,7 +180,7 @@ class ModelSection(Section):
         **_choices(
             MODELS,
             custom=OWN,
-            auto="the usual model for the data set, or the one that `factory` names",
+            auto="from `factory` if set, otherwise the data set's default model",
         ),
     )
     factory: str = option(
@@ -193,10 +196,10 @@ class ModelSection(Section):
     )
     start: str = option(
         "",
-        "File with the weights from which all nodes start: .safetensors, or .pt with "
-        "a state_dict. Names and shapes must be those of this run's network. Only its last layer "
-        "may have another number of outputs; it then starts with random values. Empty: random "
-        "values.",
+        "File with the weights from which all nodes start: .safetensors, or .pt with a "
+        "state_dict. Names and shapes must be those of this run's network. Only the last layer "
+        "may differ in its number of outputs; that layer is then initialized randomly. Empty: "
+        "random weights.",
     )
 
 
@@ -221,7 +224,7 @@ class TopologySection(Section):
         AUTO,
         "The topology.",
         **_choices(
-            TOPOLOGIES, custom=OWN, auto="that of run.algorithm, or the one that `factory` names"
+            TOPOLOGIES, custom=OWN, auto="from `factory` if set, otherwise from run.algorithm"
         ),
     )
     factory: str = option("", "'module:Class' of a custom topology, see docs/extending.md.")
@@ -236,9 +239,7 @@ class RuleSection(Section):
     name: str = option(
         AUTO,
         "The rule.",
-        **_choices(
-            RULES, custom=OWN, auto="that of run.algorithm, or the one that `factory` names"
-        ),
+        **_choices(RULES, custom=OWN, auto="from `factory` if set, otherwise from run.algorithm"),
     )
     factory: str = option("", "'module:Class' of a custom rule, see docs/extending.md.")
     options: dict[str, Any] = option({}, "Options of the custom rule.")
@@ -253,7 +254,8 @@ class RuleSection(Section):
     )
     hub_average_options: dict[str, Any] = option(
         {},
-        "Options of `hub_average`, for example {tolerated = 1}. Others are taken from `average`.",
+        "Options of `hub_average`, for example {tolerated = 1}. Omitted options are taken from "
+        "`average`.",
     )
     client_average: str = option(
         "",
@@ -275,7 +277,7 @@ class ClockSection(Section):
         "What drives the nodes, see docs/clocks.md.",
         choices=(LOCKSTEP, VIRTUAL, REALTIME),
         meanings={
-            LOCKSTEP: "supersteps; a message takes one, training takes no time",
+            LOCKSTEP: "supersteps; a message takes one superstep, and training takes no time",
             VIRTUAL: (
                 "simulated time; `network` sets how long messages take, `compute` how "
                 "long training takes"
@@ -307,8 +309,8 @@ class ClockSection(Section):
     )
     slack_ms: float = option(
         0.0,
-        "Real time: how much longer than the network delay nodes wait for a message, "
-        "since ranks answer only between training steps. 0: measured before the run.",
+        "Real time: extra time that nodes wait for a message, on top of the network delay. It is "
+        "needed because ranks answer only between training steps. 0: measured before the run.",
         low=0.0,
         high=1e6,
     )
@@ -367,7 +369,7 @@ class ComputeSection(Section):
     )
     sample_ms: float = option(
         0.0,
-        "Training time per sample of a typical node. 0: that of the profile.",
+        "Time that a typical node needs to train on one sample. 0: use the profile's value.",
         low=0.0,
         high=1e6,
     )
@@ -384,7 +386,9 @@ class ComputeSection(Section):
     on_s: float = option(
         600.0, "'markov': mean time for which a node is available.", above=0.0, high=1e9
     )
-    off_s: float = option(60.0, "'markov': mean time for which it is absent.", above=0.0, high=1e9)
+    off_s: float = option(
+        60.0, "'markov': mean time for which a node is absent.", above=0.0, high=1e9
+    )
 
 
 def _options_of_files() -> dict[tuple[str, str], tuple[str, tuple[str, ...]]]:
@@ -439,7 +443,7 @@ class EvaluationSection(Section):
     )
     every_s: float = option(
         0.0,
-        "Seconds between evaluations, which take place at the end of a cycle; not in "
+        "Seconds between evaluations, which take place at the end of a cycle. Not available in "
         "lockstep. 0: use `every`.",
         low=0.0,
         high=1e9,
@@ -463,7 +467,7 @@ class ResultsSection(Section):
     )
     flush_every: int = option(
         5,
-        "Cycles between flushes of the part files. A killed job loses at most this number.",
+        "Cycles between flushes of the part files. A killed job loses at most this many cycles.",
         low=1,
         decides=NOTHING,
     )
@@ -472,16 +476,17 @@ class ResultsSection(Section):
     )
     trackers: tuple[str, ...] = option(
         (),
-        "Programs that show the scores during the run, except in real time, where they are not known "
-        "before its end. TensorBoard reads the folder `runs` beside the "
-        "results file. W&B is offline, with its files in `wandb`, and MLflow writes `mlflow.db`, "
-        "unless environment variables such as WANDB_MODE or MLFLOW_TRACKING_URI name a server.",
+        "Experiment trackers that show the scores during the run (in real time, scores are known "
+        "only at the end). TensorBoard reads the folder `runs` beside the results file. W&B runs "
+        "offline and writes to `wandb`, and MLflow writes `mlflow.db`, unless environment "
+        "variables such as WANDB_MODE or MLFLOW_TRACKING_URI name a server.",
         choices=("tensorboard", "wandb", "mlflow"),
         decides=NOTHING,
     )
     audit: str = option(
         "auto",
-        "Serial recomputation of all averages: 'auto', on small runs; 'on'; 'off'.",
+        "Whether to check all averages by recomputing them serially: 'on', 'off', or 'auto' "
+        "(only in small runs).",
         choices=("auto", "on", "off"),
         decides=RECORD,
     )

@@ -72,12 +72,12 @@ def _quotes_missing(value: Any, allowed: str) -> str:
         return ""
     texts = [text.strip() for text in value[1:-1].split(",") if text.strip()]
     listed = [text if text.isdecimal() else json.dumps(text, ensure_ascii=False) for text in texts]
-    return f". In a list, texts need quotation marks: [{', '.join(listed)}]"
+    return f". Strings in a list need quotation marks: [{', '.join(listed)}]"
 
 
 def installing(extra: str) -> str:
     """How to install an extra of pyproject.toml, for the end of a message."""
-    return f"`pip install -e '.[{extra}]'` in the folder of healmpi's source installs it"
+    return f"to install it, run `pip install -e '.[{extra}]'` in healmpi's source folder"
 
 
 class Misuse(ValueError):
@@ -229,12 +229,12 @@ def _coerced(name: str, value: Any, hint: Any) -> Any:
         except OverflowError:
             raise UsageError(name, value, "expected a number that fits into a float") from None
     if not isinstance(value, plain) or (isinstance(value, bool) and hint is not bool):
-        allowed = f"{_type_name(hint)} is needed, not {_type_name(type(value))}"
+        allowed = f"expected {_type_name(hint)}, not {_type_name(type(value))}"
         if hint is str and isinstance(value, (int, float)):
-            allowed += "; a value in quotes is a text"
+            allowed += "; put the value in quotes"
         raise UsageError(name, value, allowed)
     if hint is float and not math.isfinite(value):
-        raise UsageError(name, value, "a finite number is needed")
+        raise UsageError(name, value, "expected a finite number")
     if isinstance(value, str) and not _is_unicode(value):
         allowed = "expected text in UTF-8, since it is stored with the results"
         raise UsageError(name, value, f"{allowed}; rename the file if its name is not UTF-8")
@@ -254,8 +254,8 @@ def _type_name(kind: Any) -> str:
     plain = {
         int: "a whole number",
         float: "a number",
-        str: "a text",
-        bool: "true or false (in small letters)",
+        str: "a string",
+        bool: "true or false (lowercase)",
         list: "a list",
         dict: "a table",
     }

@@ -69,7 +69,7 @@ def _run(given: list[str]) -> int:
     except ModuleNotFoundError as error:
         if (error.name or "").partition(".")[0] not in _LIBRARIES:
             raise
-        cure = "`pip install -e '.[analysis]'` in the folder of healmpi's source installs it"
+        cure = "to install it, run `pip install -e '.[analysis]'` in healmpi's source folder"
         print(f"healmpi-report: {error.name} is not installed; {cure}", file=sys.stderr)
         return USAGE
     except OSError as error:
@@ -147,8 +147,8 @@ def _add_report(parser: argparse.ArgumentParser) -> None:
     parser.description = (
         "Make a page with figures and tables from results files. Folders are searched to any "
         "depth. `healmpi-report compare A B` compares two files or folders; `healmpi-report "
-        "published DIR` compares runs with published numbers; `healmpi-report export` writes them "
-        "for other programs; `healmpi-report bench` shows the files of `healmpi bench`."
+        "published DIR` compares runs with published numbers; `healmpi-report export` exports "
+        "runs for other programs; `healmpi-report bench` shows the files of `healmpi bench`."
     )
     _add_places(parser)
     _add_invalid(parser)
@@ -161,7 +161,7 @@ def _add_report(parser: argparse.ArgumentParser) -> None:
     text = f"questions that the page answers: {', '.join(_QUESTIONS)} (default: all)"
     names: dict[str, Any] = {"type": _names(_QUESTIONS), "default": _QUESTIONS, "metavar": "Q,..."}
     add("--question", dest="questions", help=text, **names)
-    text = "only tasks whose name contains one of these texts; a task is a data set and a model"
+    text = "only tasks whose name contains one of these strings; a task is a data set and a model"
     add("--task", dest="tasks", type=_names(), default=(), metavar="T,...", help=text)
     text = "only runs of these algorithms"
     add("--algorithms", type=_names(), default=(), metavar="A,...", help=text)
@@ -197,11 +197,11 @@ def _add_compare(parser: argparse.ArgumentParser) -> None:
     add("a", type=Path, metavar="A", help="the baseline: a results file or a folder")
     add("b", type=Path, metavar="B", help="the file or folder to compare with A")
     _add_invalid(parser)
-    text = "largest relative change of time that does not count (default: 0.05)"
+    text = "ignore relative changes in time up to this size (default: 0.05)"
     add("--tolerance", type=_share, default=0.05, metavar="X", help=text)
     text = (
-        "largest change of accuracy that does not count (default: 0.005); for errors and perplexity "
-        "relative to the value in A"
+        "ignore changes in accuracy up to this size (default: 0.005); for errors and perplexity, "
+        "it is relative to the value in A"
     )
     add("--accuracy-tolerance", type=_share, default=0.005, metavar="X", help=text)
     add("--ignore-time", action="store_true", help="report times, but do not evaluate them")
@@ -231,13 +231,13 @@ def _add_published(parser: argparse.ArgumentParser) -> None:
     )
     _add_no_verify(parser)
     text = (
-        "folders or results files; without any, the pages are rewritten from the runs that they "
-        "contain"
+        "folders or results files; if omitted, the pages are rebuilt from the runs already "
+        "stored in the folder PAGE"
     )
     parser.add_argument("places", nargs="*", type=Path, metavar="DIR", help=text)
     text = (
-        "write this page and the folder PAGE next to it; runs that are already in PAGE count as "
-        "well (default: print)"
+        "write this page, and a folder PAGE next to it; runs already stored in that folder are "
+        "included (default: print to stdout)"
     )
     parser.add_argument("-o", "--out", type=Path, metavar="PAGE.md", help=text)
 
@@ -258,7 +258,7 @@ def _published(options: argparse.Namespace) -> int:
     for name, content in made.files.items():
         _write(folder / name, content, keep=True)
     _write(options.out, made.text.encode(), keep=True)
-    print(f"{options.out}: {made.used} runs, {made.added} of them read now")
+    print(f"{options.out}: {made.used} runs, {made.added} of them newly read")
     return OK
 
 
@@ -275,7 +275,7 @@ def _add_export(parser: argparse.ArgumentParser) -> None:
     text = "folder to write to"
     parser.add_argument("-o", "--out", type=Path, required=True, metavar="FOLDER", help=text)
     formats = ("csv", "tensorboard")
-    text = "tensorboard needs the package of that name (default: csv)"
+    text = "output format; 'tensorboard' needs the tensorboard package (default: csv)"
     parser.add_argument("--format", choices=formats, default="csv", help=text)
 
 
@@ -295,7 +295,7 @@ def _add_bench(parser: argparse.ArgumentParser) -> None:
     add, text = parser.add_argument, "written by `healmpi bench -o FILE`"
     add("files", nargs="+", type=Path, metavar="FILE", help=text)
     text = (
-        "write this page, and the folder PAGE with its figures and numbers next to it (default: "
+        "write this page, and next to it a folder PAGE with its figures and numbers (default: "
         "bench.html)"
     )
     add("-o", "--out", type=Path, default=Path("bench.html"), metavar="PAGE.html", help=text)

@@ -289,10 +289,10 @@ def _changed_files(a: Sequence[Record], b: Sequence[Record]) -> Iterator[tuple[s
             paths = [run.facts.provenance.get(f"{what}_file") for run in b]
             path = next(filter(None, paths), "")
             names = {
-                "samples": f"the data file has changed, {path}",
+                "samples": f"the data file has changed ({path})",
                 "code": "the source code of healmpi has changed",
             }
-            name = names.get(what, f"the file of {what} has changed, {path}")
+            name = names.get(what, f"the {what} file has changed ({path})")
             yield name, ", ".join(sorted(left)), ", ".join(sorted(right))
 
 
@@ -348,7 +348,9 @@ def _pair(a: Group, b: Group, inner: Sequence[str], rules: Rules) -> Pair:
         if _key(a, [name]) != _key(b, [name])
     ]
     if len(a.runs) == 1 or len(b.runs) == 1:
-        notes.append("only one run on a side: the spread between runs is unknown; run more seeds")
+        notes.append(
+            "A or B has only one run, so the spread between runs is unknown; run more seeds"
+        )
         if len(a.runs) != len(b.runs) and (
             shared := {run.seed for run in a.runs} & {run.seed for run in b.runs}
         ):

@@ -156,8 +156,8 @@ class Folder:
             found.append(path)
         if found:
             raise AnalysisError(
-                f"{found[0]} was not written by healmpi-report and is not replaced; choose another "
-                "folder with -o"
+                f"{found[0]} was not written by healmpi-report and will not be overwritten; "
+                "choose another folder with -o"
             )
 
     @contextlib.contextmanager

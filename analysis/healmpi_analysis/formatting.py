@@ -104,7 +104,7 @@ def bars(counts: Iterable[int]) -> str:
     known = {count >= FEWEST_FOR_MEDIAN for count in counts if count > 1}
     if known == {True}:
         return "bars: 95 % intervals"
-    some = f", or 95 % intervals from {FEWEST_FOR_MEDIAN} runs on" if True in known else ""
+    some = f", or 95 % intervals with {FEWEST_FOR_MEDIAN} or more runs" if True in known else ""
     return f"bars: range of the runs{some}"
 
 

@@ -83,7 +83,7 @@ def compare_pairs(pairs: Iterable[tuple[Record, Record]]) -> Result:
         if where:
             result.differing.append(
                 f"{a.path} and {b.path}: the same configuration, seed and versions, but different "
-                f"results; first in {where}"
+                f"results; the first difference is in {where}"
             )
         else:
             result.identical += 1

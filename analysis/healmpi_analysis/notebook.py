@@ -60,7 +60,8 @@ def pictures(
 
     if question not in ANSWERS:
         raise AnalysisError(
-            f"{question!r} is not a question that figures answer; allowed are {', '.join(ANSWERS)}"
+            f"there are no figures for the question {question!r}; expected one of "
+            f"{', '.join(ANSWERS)}"
         )
     for one in _tasks(places, task, algorithms):
         for name, make in makers(one.groups).items():

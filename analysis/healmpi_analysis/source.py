@@ -443,7 +443,7 @@ class FileSource(Source):
             }
             for name, values in columns.items():
                 if isinstance(values, list) != (name in TEXT_FACTS):
-                    raise Wrong(f"/ranks/{name}", f"contains {group[name].dtype}")
+                    raise Wrong(f"/ranks/{name}", f"has the wrong data type ({group[name].dtype})")
             states = list(map(text, group.attrs["states"]))
             columns["state"] = [states[index] for index in columns["state"]]
             return pd.DataFrame(columns, index=pd.RangeIndex(ranks, name="rank"))
@@ -644,7 +644,7 @@ def find(places: Sequence[Path]) -> Found:
             known = foreign if path != place and path.is_file() and _is_foreign(path) else paths
             known.setdefault(os.path.realpath(path), path)
     if not paths:
-        raise AnalysisError(f"found no results file of healmpi in {', '.join(map(str, places))}")
+        raise AnalysisError(f"found no healmpi results file in {', '.join(map(str, places))}")
     return Found(list(paths.values()), list(foreign.values()))
 
 

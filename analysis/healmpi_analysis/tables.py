@@ -134,8 +134,8 @@ def _count(header: str, key: str) -> Column:
 
 
 _OF_MEDIANS = (
-    f"with the 95 % interval from {statistics.FEWEST_FOR_MEDIAN} runs on, otherwise with the range "
-    "of the runs"
+    f"with the 95 % interval if there are at least {statistics.FEWEST_FOR_MEDIAN} runs, otherwise "
+    "with their range"
 )
 
 _GROUP = _text("group", "group")
@@ -263,10 +263,10 @@ def target_table(timed: Sequence[Group]) -> Table:
                 row |= _time_until(name, [NEVER if np.isnan(one) else one for one in values])
             rows.append(row)
     note = (
-        f"The first evaluated cycle with that mean {score.name}; the seconds until its end, without "
-        "evaluation and recording; the bytes that all nodes had sent by then. Medians over the "
-        f"runs that reached it, {_OF_MEDIANS}. If some runs did not reach it, the median is too "
-        "favourable. never: no run reached it."
+        f"The first evaluated cycle in which the mean {score.name} reaches the goal; the seconds "
+        "until its end, without evaluation and recording; the bytes that all nodes had sent by "
+        f"then. Medians over the runs that reached it, {_OF_MEDIANS}. If some runs did not reach "
+        "it, the median is too favourable. never: no run reached it."
     )
     texts = {value: text for text, value in goals.items()}
     columns = (
@@ -299,15 +299,16 @@ def recovery_table(timed: Sequence[Group]) -> Table:
     below, drop = ("below", "drop") if score.higher_is_better else ("above", "rise")
     note = (
         "Hubs are back when the intended number of live nodes consider themselves hubs, and the "
-        f"same ones do so a cycle later. {capitalized(score.name)} is back when it is within {near(score)} "
-        f"of its reference in the same cycle. The reference ({score.name} against) is the fault-free run with the same "
-        "seed and configuration. Without such a run, it is the last value before the fault, which "
-        "nodes that learn alone also exceed. Cycles and seconds count from the last cycle of the "
-        f"episode. They are medians over the runs that recovered, {_OF_MEDIANS}. {below}: largest "
-        f"gap until recovery; {below} at the end: gap before the next episode or at the end of the "
-        f"run; means over runs. hubs back, {score.name} back: number of runs that recovered, of "
-        f"those in which recovery could be observed. {drop}: from the last value before the fault, "
-        f"mean over runs. settled: the {drop} without nodes that were replaced in that cycle."
+        f"same ones do so a cycle later. {capitalized(score.name)} is back when it is within "
+        f"{near(score)} of its reference in the same cycle. The reference (column '{score.name} "
+        "against') is the fault-free run with the same seed and configuration. Without such a "
+        "run, it is the last value before the fault; even nodes that learn alone can pass that "
+        "value. Cycles and seconds count from the last cycle of the episode. They are medians "
+        f"over the runs that recovered, {_OF_MEDIANS}. {below}: largest gap until recovery; "
+        f"{below} at the end: gap before the next episode or at the end of the run; means over "
+        f"runs. hubs back, {score.name} back: number of runs that recovered, out of those in "
+        f"which recovery could be observed. {drop}: from the last value before the fault, mean "
+        f"over runs. settled: the {drop} without nodes that were replaced in that cycle."
     )
     name, digits = _column_of(score), _digits(timed, 3)
     columns = (

@@ -127,7 +127,8 @@ class FedAsyncSettings(Section):
     title: ClassVar[str] = "rule"
     mixing: float = option(
         0.6,
-        "FedAsync's alpha: weight of a received model that is based on the server's newest one.",
+        "FedAsync's alpha: weight of a received model that was trained from the server's latest "
+        "model.",
         above=0.0,
         high=1.0,
     )

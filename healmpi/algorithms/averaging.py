@@ -211,7 +211,8 @@ class Average(Configured):
             )
             what = f"{type(self).__name__}.{'around' if self.centred else 'average'}"
             raise Misuse(
-                f"{what} must return {one.dtype} {list(one.shape)}, as the vectors are, not {found}"
+                f"{what} returned {found}; expected a contiguous {one.dtype} {list(one.shape)} "
+                "array like its inputs"
             )
         # Read-only, because it is passed by reference within a process.
         result.setflags(write=False)
@@ -221,8 +222,8 @@ class Average(Configured):
         """Return `own`, or the median of all vectors if `own` has NaN or infinity."""
         if own is None:
             raise Misuse(
-                f"{type(self).__name__} starts from a node's own model: its rule must call "
-                "self.average(models, own=model)"
+                f"{type(self).__name__} needs the node's own model, so the learning rule must "
+                "call self.average(models, own=model)"
             )
         return own if is_finite(own) else np.median(np.stack(vectors), axis=0).astype(np.float32)
 

@@ -118,10 +118,9 @@ class CentralSettings(Section):
     fanout: int = fanout_option()
     weighting: str = option(
         BY_HUBS,
-        "Weights in hub averages. 'hubs': all models and all hub averages count "
-        "equally, as in HEAL. 'models': a hub average counts by its number of models. "
-        "'samples': models and hub averages count by their number of training samples, "
-        "as in FedAvg.",
+        "How hubs weight their averages. 'hubs': all models and all hub averages count equally, "
+        "as in HEAL. 'models': a hub's average is weighted by its number of models. 'samples': "
+        "models and hub averages are weighted by their number of training samples, as in FedAvg.",
         choices=(BY_HUBS, BY_MODELS, BY_SAMPLES),
     )
     delta_ticks: int = option(
@@ -133,8 +132,8 @@ class CentralSettings(Section):
     )
     group_attempts: int = option(
         0,
-        "Attempts per cycle to form a hub group and average in it. 0: 3, or the number "
-        "of servers if that is larger.",
+        "Attempts per cycle to form a hub group and average in it. 0 selects 3, or the number of "
+        "servers if that is larger.",
         low=0,
         high=MOST_ATTEMPTS,
     )
@@ -155,9 +154,8 @@ class CentralSettings(Section):
     )
     hub_exchange: str = option(
         GROUP,
-        "How hubs average: 'group', by a reduction in an MPI communicator of the hubs "
-        "that have agreed on it; 'p2p', each hub sends its average to all others, as "
-        "published.",
+        "How hubs average: 'group', the hubs agree on a group and run an MPI reduction in it; "
+        "'p2p', each hub sends its average to all others, as published.",
         choices=(GROUP, P2P),
     )
     confirm_commits: bool = option(
@@ -168,15 +166,15 @@ class CentralSettings(Section):
     )
     late: str = option(
         NEXT,
-        "Simulated and real time: a model that arrives after its hub has finished collecting "
-        "counts in the 'next' round, or is dropped ('drop').",
+        "Simulated and real time: what a hub does with a model that arrives after it has "
+        "finished collecting. 'next': use it in the next round. 'drop': discard it.",
         choices=(NEXT, DROP),
     )
     quorum: float = option(
         1.0,
         "Simulated and real time: a hub stops collecting before delta once it has models from "
-        "this share of its clients (for a hub of Elevator: those of its last round). 0:"
-        " it always waits until delta.",
+        "this share of its clients (with Elevator: the clients of its last round). 0: it always "
+        "waits until delta.",
         low=0.0,
         high=1.0,
     )
@@ -191,8 +189,9 @@ class CentralSettings(Section):
     outer_momentum: float = momentum_option()
     outer_memory: str = option(
         BY_NODES,
-        "Which nodes keep the momentum of 'momentum' and 'nesterov'. 'nodes': all nodes, so that new hubs "
-        "continue with it. 'hubs': it is lost with its hub, as it always is with 'adam'.",
+        "Which nodes keep the momentum of 'momentum' and 'nesterov'. 'nodes': all nodes, so that "
+        "new hubs continue with it. 'hubs': only hubs, so it is lost when a hub is lost. 'adam' "
+        "always behaves like 'hubs'.",
         choices=(BY_NODES, BY_HUBS),
     )
 
@@ -253,7 +252,7 @@ class Central(Rule):
             why = "SCAFFOLD's control variates assume that the average is the next global model"
             raise settings.refusal("outer", f"expected {NONE!r} with rule.control_variates: {why}")
         if settings.hubs_train and settings.control_variates and settings.participation < 1.0:
-            why = "SCAFFOLD's update for a share of the clients does not include hubs that train"
+            why = "SCAFFOLD with partial participation does not support hubs that train"
             raise settings.refusal(
                 "hubs_train",
                 f"expected false with rule.control_variates and rule.participation below 1: {why}",
@@ -268,8 +267,8 @@ class Central(Rule):
                 "learner.proximal and learner.clip_norm are 0"
             )
             why = (
-                "a control variate is the mean gradient (x - y) / (K * learning_rate), "
-                "which is exact only for plain steps"
+                "a control variate is the mean gradient (x - y) / (K * learning_rate), which is "
+                "exact only for plain SGD steps"
             )
             raise settings.refusal("control_variates", f"expected false unless {needed}: {why}")
 

@@ -53,8 +53,8 @@ def share_option() -> Any:
     """Return the option `rule.codec_share`."""
     return option(
         0.02,
-        "rule.codec 'topk': share of the numbers that a client sends. A hub's answer has four "
-        "times as many.",
+        "rule.codec 'topk': share of the model's entries that a client sends. A hub replies with "
+        "four times as many.",
         above=0.0,
         high=0.25,
     )

@@ -36,7 +36,10 @@ class NoLoCoSettings(Section):
 
     title: ClassVar[str] = "rule"
     alpha: float = option(
-        0.5, "NoLoCo: share of the momentum that remains in a cycle.", low=0.0, high=1.0
+        0.5,
+        "NoLoCo: share of the momentum that is kept from one cycle to the next.",
+        low=0.0,
+        high=1.0,
     )
     beta: float = option(
         0.7,
@@ -46,8 +49,8 @@ class NoLoCoSettings(Section):
     )
     gamma: float = option(
         0.7,
-        "NoLoCo: factor of the difference between the models of a pair. With gamma = beta messages "
-        "have half the size.",
+        "NoLoCo: weight of the difference between the two models of a pair. If gamma = beta, "
+        "messages are half as large.",
         low=0.0,
         high=10.0,
     )

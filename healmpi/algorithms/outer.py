@@ -62,8 +62,8 @@ def rate_option() -> Any:
     """Return the option `rule.outer_rate`."""
     return option(
         0.0,
-        "eta: learning rate of the outer optimizer. 0: 1 for 'momentum', 0.7 for 'nesterov' and for "
-        "GASLoC, 0.01 for 'adam'.",
+        "eta: learning rate of the outer optimizer. 0 selects the default: 1 for 'momentum', 0.7 "
+        "for 'nesterov' and for GASLoC, 0.01 for 'adam'.",
         low=0.0,
         high=1e3,
     )

@@ -31,8 +31,8 @@ def participation_option() -> Any:
     """Return the option `rule.participation`."""
     return option(
         1.0,
-        "C: share of the clients that train and send their models in a cycle, at least "
-        "one. Without hubs: share of all nodes. They are sampled in each cycle.",
+        "C: share of the clients that train and send their models in a cycle (at least one "
+        "client). Without hubs: share of all nodes. Participants are sampled again in each cycle.",
         above=0.0,
         high=1.0,
         draws=True,
@@ -114,8 +114,8 @@ def fanout_option() -> Any:
     """Return the option `rule.fanout`."""
     return option(
         0,
-        "s: number of hubs or peers to which a node sends its model. 0: the default of "
-        "the algorithm (1, all peers, or 10 of many peers).",
+        "s: number of hubs or peers to which a node sends its model. 0: the algorithm's default, "
+        "which is either 1 or all peers (10 if there are many).",
         low=0,
         high=1_000_000,
     )

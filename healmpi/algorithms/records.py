@@ -65,7 +65,7 @@ class PeerRecord(NamedTuple):
         """Return a sentence for each error."""
         missing = _missing(self.sources, records, "sent")
         if missing:
-            return [f"averaged models of {missing}, which sent none"]
+            return [f"averaged models from nodes {missing}, but those nodes sent no model"]
         if self.result is None:
             return []
         alone = self.sources == (node,)
@@ -77,7 +77,12 @@ class PeerRecord(NamedTuple):
         return (
             []
             if same(expected, self.result)
-            else [f"average of the models of {list(self.sources)} differs from the serial one"]
+            else [
+                (
+                    f"average of the models of {list(self.sources)} differs from its serial "
+                    "recomputation"
+                )
+            ]
         )
 
     def as_sent(self, node: int, actions: Sequence[Action]) -> PeerRecord:
@@ -144,7 +149,7 @@ class CentralRecord(NamedTuple):
         """Compare a hub's average with the models that its clients sent."""
         missing = _missing(self.contributors, records, "sent")
         if missing:
-            return [f"averaged models of {missing}, which sent none"]
+            return [f"averaged models from nodes {missing}, but those nodes sent no model"]
         sent = _sent(self.contributors, records)
         expected = (
             average.serial(sent, [records[one].counts for one in self.contributors])
@@ -156,7 +161,12 @@ class CentralRecord(NamedTuple):
         return (
             []
             if same(expected, self.average)
-            else [f"average of the models of {list(self.contributors)} differs from the serial one"]
+            else [
+                (
+                    f"average of the models of {list(self.contributors)} differs from its serial "
+                    "recomputation"
+                )
+            ]
         )
 
     def _of_group(self, records: Records, average: Average) -> list[str]:
@@ -186,7 +196,7 @@ class CentralRecord(NamedTuple):
         return (
             []
             if same(expected, self.result)
-            else [f"average of group {list(self.members)} differs from the serial one"]
+            else [f"average of group {list(self.members)} differs from its serial recomputation"]
         )
 
     def _of_client(self, records: Records, average: Average) -> list[str]:
@@ -194,7 +204,9 @@ class CentralRecord(NamedTuple):
         if self.kept is None:
             return []
         if _missing(self.answered, records, "result"):
-            return [f"uses the models of hubs {list(self.answered)}, not all of which sent one"]
+            return [
+                f"uses models from hubs {list(self.answered)}, but not all of them sent a model"
+            ]
         results = [records[hub].result for hub in self.answered]
         # A single answer is not averaged.
         expected = (

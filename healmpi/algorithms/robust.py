@@ -25,9 +25,9 @@ def tolerated_option() -> Any:
     """Return the option `rule.tolerated`."""
     return option(
         0.2,
-        "f: number of Byzantine models among those averaged that a robust rule should "
-        "tolerate; below 1: their share. If there are too few models for f, the rule "
-        "uses the largest number that it can tolerate.",
+        "f: how many Byzantine models a robust rule should tolerate in one average. A value "
+        "below 1 is a share of the models. If there are too few models for f, the rule uses the "
+        "largest number that it can tolerate.",
         low=0.0,
         high=1_000_000.0,
     )

@@ -29,7 +29,8 @@ class SpartaSettings(Section):
     title: ClassVar[str] = "rule"
     entries: float = option(
         0.005,
-        "SPARTA: p, share of a model's entries that are sent and averaged in a cycle, at least one.",
+        "SPARTA's p: share of a model's entries that are sent and averaged in each cycle (at "
+        "least one entry).",
         above=0.0,
         high=1.0,
     )

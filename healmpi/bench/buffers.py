@@ -177,7 +177,7 @@ def first_error(found: np.ndarray, sender: int, first: int) -> str:
     keys = _keys(sender, first, len(found))
     others = np.flatnonzero(keys == found[row, :1] - _table(found.shape[1])[:1])
     if len(others) and others[0] != row:
-        what = f"is its message {first + int(others[0])}"
+        what = f"has the contents of message {first + int(others[0])}"
         return f"{message} {what}: messages were lost, duplicated or reordered"
     wrong = np.flatnonzero(found[row].view(np.uint8) != expected[row].view(np.uint8))
     where = f"{len(wrong)} of {expected[row].nbytes}, the first at {wrong[0]}"

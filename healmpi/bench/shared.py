@@ -48,7 +48,7 @@ class Barrier(Case):
     """A barrier: the minimum for an exchange whose ranks do not know who sends to them."""
 
     benchmark, variant, reported = "barrier", "MPI_Barrier", False
-    awaits = "a rank that does not reach a barrier"
+    awaits = "all ranks to reach a barrier"
 
     def step(self, place: int) -> None:
         self.comm.Barrier()
@@ -58,7 +58,7 @@ class Sum(Case):
     """Sum of one number per rank, known to all ranks."""
 
     benchmark, variant, reported = "sum", "MPI_Allreduce", False
-    awaits = "a rank that does not reach an MPI_Allreduce"
+    awaits = "all ranks to reach an MPI_Allreduce"
 
     def begin(self) -> None:
         self._mine, self._all = np.ones(1, np.int64), np.zeros(1, np.int64)

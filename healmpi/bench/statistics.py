@@ -22,7 +22,7 @@ LEAST = 6
 Five values are all on one side of the median in 1 of 16 cases.
 """
 
-NO_INTERVAL = f"fewer than {LEAST} rounds: the range of the samples, no interval"
+NO_INTERVAL = f"fewer than {LEAST} rounds, so the range of the samples replaces the interval"
 """The remark for a case whose median has no interval."""
 
 MANY = 100

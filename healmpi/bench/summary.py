@@ -18,7 +18,7 @@ from healmpi.results.bench_file import BenchFile
 FAST_SHARE = 0.1
 """Bounds use this quantile of the samples, because slower samples are likely to be disturbed."""
 
-NOT_PRECISE = "time was up before the interval was narrow"
+NOT_PRECISE = "time ran out before the confidence interval was narrow enough"
 
 
 class CaseRow(NamedTuple):

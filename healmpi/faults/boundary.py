@@ -165,8 +165,8 @@ class Traffic:
         )
         if foreign:
             raise Misuse(
-                f"messages of kind {numbered(min(foreign))} were sent: "
-                "add the kind to `kinds` of the topology or rule"
+                f"messages of kind {numbered(min(foreign))} were sent, but that kind is not "
+                "declared; add it to `kinds` of the topology or rule"
             )
         return {name: table[:, self._kinds] for name, table in self._tables.items()}
 

@@ -78,14 +78,14 @@ class ShortFields(Section):
 
 
 MTBF_TEXT = (
-    "Simulated and real time: mean time between failures, in seconds. The crash then happens again "
-    "and again until the end of the run, at random moments. Its victim is a random node unless "
-    "another choice is made. 0: one crash."
+    "Simulated and real time: mean time between failures, in seconds. Crashes then recur at "
+    "random times until the end of the run. Each hits a random node unless another option "
+    "selects the victims. 0: one crash."
 )
 
 VICTIM_COUNT = (
-    "If hubs are hit: total number of victims. Random other nodes are added to the "
-    "hubs. 0: hubs only."
+    "Total number of victims when hubs are hit. Other nodes are added at random to reach it. 0: "
+    "hubs only."
 )
 """With the same total, an algorithm with five hubs loses as many nodes as one with one server."""
 
@@ -110,7 +110,8 @@ class Common(EventFields):
     dose: int = option(0, VICTIM_COUNT, low=0)
     best_connected: int = option(
         0,
-        "Number of affected nodes, starting with those in most views; ties go to the smaller id.",
+        "Number of affected nodes, starting with those that appear in the most views; ties go to "
+        "the smaller id.",
         low=0,
     )
     spare_hubs: bool = option(False, "Whether the current hubs or servers are excluded.")
@@ -218,7 +219,9 @@ class Crash(FaultKind):
         )
         crash_dose: int = option(0, VICTIM_COUNT, low=0)
         crash_best_connected: int = option(
-            0, "Number of nodes that crash, starting with those in most views.", low=0
+            0,
+            "Number of nodes that crash, starting with those that appear in the most views.",
+            low=0,
         )
         crash_point: str = option(
             START, "Point of the cycle at which the nodes crash.", choices=POINTS
@@ -340,7 +343,8 @@ class Loss(FaultKind):
             raise UsageError(
                 "faults.plan",
                 described(event),
-                "expected only fraction, above 0: the share of the messages that are lost",
+                "message loss has no victims; set only fraction (the share of lost messages), to "
+                "a value above 0",
             )
 
     @staticmethod
@@ -403,7 +407,7 @@ class Partition(FaultKind):
             raise UsageError(
                 "faults.plan",
                 described(event),
-                "expected kind, cycle, last_cycle, cut and region only: a partition has no victims",
+                "a partition has no victims; set only kind, cycle, last_cycle, cut and region",
             )
         if (event.cut == REGION) != bool(event.region):
             raise UsageError(
@@ -443,11 +447,11 @@ STRENGTH_TEXT = (
 )
 WHOLE_MODEL_TEXT = "Whether attacks alter the whole model instead of the change made by training."
 KNOWLEDGE_TEXT = (
-    "Models of the previous cycle that attackers know: 'colluders', their own; "
+    "Which models of the previous cycle the attackers know: 'colluders', their own; "
     "'omniscient', those of all nodes that are not Byzantine."
 )
 WHEN_TEXT = (
-    "When they attack: 'always'; 'as_hub', in cycles that they start as hubs or "
+    "When Byzantine nodes attack: 'always'; 'as_hub', in cycles in which they start as hubs or "
     "servers; 'once_hub', from the first such cycle on."
 )
 
@@ -509,7 +513,7 @@ class Byzantine(FaultKind):
                 raise UsageError(
                     f"faults.plan.{name}",
                     value,
-                    f"omit it with behaviour = {event.behaviour!r}; it belongs to {others}",
+                    f"it does not apply to behaviour = {event.behaviour!r}, only to {others}",
                 )
 
     @staticmethod
@@ -519,7 +523,7 @@ class Byzantine(FaultKind):
                 raise UsageError(
                     "faults.plan.behaviour",
                     event.behaviour,
-                    f"expected another behaviour, or {needed}",
+                    f"this behaviour needs {needed}; choose another behaviour or rule",
                 )
 
     @staticmethod
@@ -586,6 +590,6 @@ def interval(section: Any, kind: str, endless: bool = False) -> dict[str, Any]:
         raise UsageError(
             f"faults.{kind}_last_cycle",
             last,
-            f"expected {'0 or ' if endless else ''}at least faults.{kind}_first_cycle, {first}",
+            f"expected {'0 or ' if endless else ''}at least faults.{kind}_first_cycle ({first})",
         )
     return {"cycle": first, "last_cycle": last or NO_END}

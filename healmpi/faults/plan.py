@@ -53,14 +53,16 @@ def _check_event(event: Any) -> None:
             raise UsageError(
                 f"faults.plan.{name}",
                 value,
-                f"omit it with kind = {event.kind!r}; it belongs to {others}",
+                f"it does not apply to kind = {event.kind!r}, only to {others}",
             )
     if kind.hits_nodes:
         _check_victims(event)
     kind.check(event)
     if event.last_cycle and event.last_cycle < event.cycle:
         raise UsageError(
-            "faults.plan.last_cycle", event.last_cycle, f"at least the first cycle, {event.cycle}"
+            "faults.plan.last_cycle",
+            event.last_cycle,
+            f"it must not be before the first cycle ({event.cycle})",
         )
 
 
@@ -73,14 +75,16 @@ def _check_victims(event: Any) -> None:
         raise UsageError(
             "faults.plan",
             described(event),
-            "exactly one of fraction, nodes, hubs and best_connected must choose the victims",
+            "select the victims with exactly one of fraction, nodes, hubs and best_connected",
         )
     if event.spare_hubs and event.hubs != ANY:
         raise UsageError(
-            "faults.plan.spare_hubs", True, "expected false if hubs chooses the victims"
+            "faults.plan.spare_hubs", True, "expected false if `hubs` is 'one' or 'all'"
         )
     if event.dose and event.hubs == ANY:
-        raise UsageError("faults.plan.dose", event.dose, "expected 0 unless hubs is 'one' or 'all'")
+        raise UsageError(
+            "faults.plan.dose", event.dose, "expected 0 unless `hubs` is 'one' or 'all'"
+        )
 
 
 FaultEvent: Any = assemble(
@@ -155,11 +159,13 @@ def check(section: Any, nodes: int, rule: Any, cycles: int, regions: Sequence[st
         for name in ("best_connected", "dose"):
             if getattr(event, name) > nodes:
                 raise UsageError(
-                    f"{where}{name}", getattr(event, name), f"at most run.nodes, {nodes}"
+                    f"{where}{name}", getattr(event, name), f"expected at most run.nodes ({nodes})"
                 )
         if event.cycle > cycles:
             first = "cycle" if index >= short else FAULTS[event.kind].first_field
-            raise UsageError(f"{where}{first}", event.cycle, f"at most run.cycles, {cycles}")
+            raise UsageError(
+                f"{where}{first}", event.cycle, f"expected at most run.cycles ({cycles})"
+            )
 
 
 def check_needs(section: Any, sections: Mapping[str, Any]) -> None:
@@ -174,7 +180,8 @@ def check_needs(section: Any, sections: Mapping[str, Any]) -> None:
                 raise UsageError(
                     f"{title}.{name}",
                     getattr(sections[title], name),
-                    f"expected true or above 0, because the fault plan contains {wording(event)!r}",
+                    f"the fault {wording(event)!r} needs this option; set it to true or to a "
+                    "value above 0",
                 )
 
 

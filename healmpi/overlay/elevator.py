@@ -77,12 +77,15 @@ class Elevator(Topology):
             raise UsageError(
                 "run.nodes",
                 nodes,
-                "at least 3 with Elevator: two nodes both become hubs, so there is no client",
+                "Elevator needs at least 3 nodes; with two, both become hubs and there is no "
+                "client",
             )
         if hub_count > nodes - 1:
-            raise settings.refusal("hub_count", f"at most run.nodes - 1, {nodes - 1}")
+            raise settings.refusal("hub_count", f"expected less than run.nodes ({nodes})")
         if hub_count > view_size:
-            raise settings.refusal("hub_count", f"at most topology.view_size, {view_size}")
+            raise settings.refusal(
+                "hub_count", f"expected at most topology.view_size ({view_size})"
+            )
         return replace(settings, view_size=view_size, hub_count=hub_count)
 
     def __init__(self, settings: ElevatorSettings, nodes: int, seed: int):
@@ -92,8 +95,8 @@ class Elevator(Topology):
 
     def most_targets(self, needs: str) -> tuple[int, str] | None:
         if needs == HUBS:
-            return self.hubs_wanted, f"at most elevator.hub_count, {self.hubs_wanted}"
-        return self.view_size, f"at most topology.view_size, {self.view_size}"
+            return self.hubs_wanted, f"expected at most elevator.hub_count ({self.hubs_wanted})"
+        return self.view_size, f"expected at most topology.view_size ({self.view_size})"
 
     def overlay(self, start: Start) -> Overlay:
         key = key_of(self._keys.picks, start.cycle, start.node, LIVE)

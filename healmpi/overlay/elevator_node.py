@@ -62,7 +62,7 @@ class ElevatorSettings(Section):
     view_size: int = view_size_option()
     hub_count: int = option(
         0,
-        "h: intended number of hubs. 0: 5, but at most a quarter of the nodes.",
+        "h: intended number of hubs. 0 selects 5, but at most a quarter of the nodes.",
         low=0,
         high=1_000_000,
     )
@@ -84,15 +84,15 @@ class ElevatorSettings(Section):
     )
     counts_itself: bool = option(
         False,
-        "Whether a node's own view counts in its first cycle and when peers are silent. In the "
-        "publication it does not; in small runs all nodes then consider themselves hubs in the "
-        "first cycle, and when a hub has crashed.",
+        "Whether a node also counts its own view when it chooses hubs in its first cycle, or "
+        "when peers do not answer. If false (as published), all nodes of a small run consider "
+        "themselves hubs in the first cycle and after a hub crashes.",
     )
     confirms_hubs: bool = option(
         False,
         "Whether hubs confirm that they consider themselves hubs, so that clients send their "
-        "models only to these. In the publication clients choose among all hubs of their "
-        "view, even while views differ.",
+        "models only to confirmed hubs. If false (as published), clients choose among all hubs "
+        "in their view, even while the views disagree.",
     )
     lift_cycle: int = option(
         0,
@@ -100,7 +100,7 @@ class ElevatorSettings(Section):
         "ones. 0: never.",
         low=0,
     )
-    lift_every: int = option(0, "Lift: repeat it after this number of cycles. 0: only once.", low=0)
+    lift_every: int = option(0, "Lift: cycles between repetitions. 0: only once.", low=0)
     lift_generator: str = option(
         JAVA,
         "Lift: 'java', java.util.Random as published; 'sha256', a cryptographic generator.",
@@ -192,7 +192,9 @@ class ElevatorNode(Overlay):
         nodes: int = 0,
     ):
         if node in view or len(set(view)) != len(view):
-            raise ValueError(f"view of node {node} must be distinct ids without its own: {view}")
+            raise ValueError(
+                f"view of node {node} must not contain duplicates or the node itself: {view}"
+            )
         self.node, self.settings, self._keys, self.nodes = node, settings, keys, nodes
         self.lifts = True
         self.view: tuple[int, ...] = tuple(view)

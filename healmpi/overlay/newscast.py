@@ -117,7 +117,9 @@ class NewscastNode(Overlay):
 
     def __init__(self, node: int, size: int, view: Sequence[int], rng: random.Random):
         if node in view or len(set(view)) != len(view):
-            raise ValueError(f"view of node {node} must be distinct ids without its own: {view}")
+            raise ValueError(
+                f"view of node {node} must not contain duplicates or the node itself: {view}"
+            )
         self.node, self.size, self._rng = node, size, rng
         self.view: tuple[int, ...] = tuple(view)
         self.entries = sorted(view)
@@ -232,7 +234,7 @@ class Newscast(Topology):
         self.view_size = settings.view_size
 
     def most_targets(self, needs: str) -> tuple[int, str] | None:
-        return self.view_size, f"at most topology.view_size, {self.view_size}"
+        return self.view_size, f"expected at most topology.view_size ({self.view_size})"
 
     def overlay(self, start: Start) -> Overlay:
         view = first_view(start, self.view_size)

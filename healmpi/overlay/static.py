@@ -135,7 +135,7 @@ class Chord(Graph):
         if 2 ** (settings.fingers - 1) >= nodes:
             raise settings.refusal(
                 "fingers",
-                f"at most {(nodes - 1).bit_length()} with {nodes} nodes",
+                f"expected at most {(nodes - 1).bit_length()} with {nodes} nodes",
             )
         return settings
 
@@ -194,7 +194,7 @@ class RandomRegularSettings(Section):
     title: ClassVar[str] = "topology"
     degree: int = option(
         0,
-        "'random-regular': links per node. 0: 10, or fewer if there are too few nodes.",
+        "'random-regular': links per node. 0 selects 10, or fewer if there are too few nodes.",
         low=0,
         high=100_000,
     )
@@ -214,7 +214,8 @@ class RandomRegular(Graph):
         if degree >= nodes or degree * nodes % 2:
             raise settings.refusal(
                 "degree",
-                f"less than run.nodes, {nodes}, and even if run.nodes is odd",
+                f"it must be less than run.nodes ({nodes}), and it must be an even number if "
+                "run.nodes is odd",
                 degree,
             )
         return replace(settings, degree=degree)
@@ -300,7 +301,7 @@ class MultiStarSettings(Section):
     title: ClassVar[str] = "topology"
     servers: int = option(
         0,
-        "'multi-star': number of servers. 0: 5, but at most a quarter of the nodes.",
+        "'multi-star': number of servers. 0 selects 5, but at most a quarter of the nodes.",
         low=0,
         high=100_000,
     )
@@ -323,7 +324,9 @@ class MultiStar(Graph):
         if not 2 <= servers <= nodes // 2:
             if nodes < 4:
                 raise UsageError(
-                    "run.nodes", nodes, "at least 4 with several servers: each needs a worker"
+                    "run.nodes",
+                    nodes,
+                    "several servers need at least 4 nodes, because each server needs a worker",
                 )
             raise settings.refusal(
                 "servers",

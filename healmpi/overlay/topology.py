@@ -261,7 +261,8 @@ def view_size_option() -> Any:
     """Return the option `topology.view_size`, for topologies with random views."""
     return option(
         0,
-        "c: number of ids in a node's view. 0: 20 ('uniform': 10), but at most nodes - 1.",
+        "c: number of ids in a node's view. 0 selects 20 (10 for 'uniform'), but at most nodes - "
+        "1.",
         low=0,
         high=1_000_000,
         section="topology",
@@ -271,7 +272,7 @@ def view_size_option() -> Any:
 def resolved_view_size(settings: Any, nodes: int, usual: int = DEFAULT_VIEW_SIZE) -> int:
     """Return the view size, or its default if it is 0. Raises UsageError for too few nodes."""
     if settings.view_size >= nodes:
-        raise settings.refusal("view_size", f"less than run.nodes, {nodes}")
+        raise settings.refusal("view_size", f"expected less than run.nodes ({nodes})")
     return settings.view_size or min(usual, nodes - 1)
 
 

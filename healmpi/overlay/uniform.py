@@ -45,9 +45,9 @@ class UniformSettings(Section):
     view_size: int = view_size_option()
     sampling: str = option(
         LOCAL,
-        "'uniform': 'local', each node samples its peers independently (EL-Local); "
-        "'oracle', all nodes send and receive equally often (EL-Oracle); 'pairs', each node meets "
-        "view_size random partners, by default one.",
+        "How 'uniform' samples peers: 'local', each node samples its peers independently "
+        "(EL-Local); 'oracle', all nodes send and receive equally often (EL-Oracle); 'pairs', "
+        "each node meets view_size random partners, by default one.",
         choices=(LOCAL, ORACLE, PAIRS),
     )
 
@@ -93,7 +93,7 @@ class Uniform(Topology):
         self._distances: list[int] = []
 
     def most_targets(self, needs: str) -> tuple[int, str] | None:
-        return self.view_size, f"at most topology.view_size, {self.view_size}"
+        return self.view_size, f"expected at most topology.view_size ({self.view_size})"
 
     def most_senders(self) -> int:
         return self.view_size if self._in_pairs else super().most_senders()

@@ -110,8 +110,8 @@ class RealTimeHost(SimulatedHost):
             return 0.0
         if cycle > ranks.pause:
             text = (
-                f"it was already in cycle {cycle} when the pause after cycle {ranks.pause} "
-                "was announced: the rank is too busy"
+                f"the rank is too busy: it was already in cycle {cycle} when it was told to pause "
+                f"after cycle {ranks.pause}"
             )
             self._guard(lambda: _fail(text))
             return 0.0

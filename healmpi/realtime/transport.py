@@ -306,9 +306,9 @@ class RealTimeTransport(TransportBase):
                 ticks / 1000 for ticks in (BUSY_SHARE * self._precision, self._precision)
             )
             self.facts.faults.append(
-                f"rank {self.rank} was too busy to measure: one deadline in a hundred was "
-                f"more than {usual / 1000:.1f} ms late, but at most {allowed:.1f} ms are allowed, "
-                f"a tenth of the shortest time that nodes wait, {precision:.1f} ms; "
-                "use fewer nodes on each rank or a longer clock.slack_ms"
+                f"rank {self.rank} was too busy to measure: 1 % of its deadlines were missed by "
+                f"more than {usual / 1000:.1f} ms; the limit is {allowed:.1f} ms (a tenth of the "
+                f"shortest timeout, {precision:.1f} ms); use fewer nodes on each rank or a longer "
+                "clock.slack_ms"
             )
         self._carrier.close()

@@ -34,9 +34,9 @@ class Profile(NamedTuple):
 
 PROFILES = {
     NONE: Profile("training takes no time", 0.0, 0.0),
-    "uniform": Profile("1 ms a sample on all nodes", 1.0, 0.0),
+    "uniform": Profile("1 ms per sample on all nodes", 1.0, 0.0),
     "phones": Profile(
-        "like phones: 15 ms a sample on average, 5 to 45 ms on most nodes", 15.0, 0.6
+        "like phones: 15 ms per sample on average, 5 to 45 ms on most nodes", 15.0, 0.6
     ),
     STRAGGLERS: Profile("as 'uniform', but some nodes are slower", 1.0, 0.0),
 }
@@ -148,13 +148,14 @@ def traced_absences(path: Path, nodes: int, ticks_in_s: int) -> Absences:
                     or not (times[-1:] or [0])[0] <= begin * ticks_in_s < end * ticks_in_s < 2**62
                 ):
                     raise ValueError(
-                        f"line {line.number}: the node must be below {nodes}, and its absences "
-                        "must be in ascending order without overlaps"
+                        f"line {line.number}: the node id must be less than {nodes}, and its "
+                        "absences must be in ascending order without overlaps"
                     )
                 times += [round(begin * ticks_in_s), round(end * ticks_in_s)]
     except ValueError as error:
         allowed = (
-            f"expected 'always', 'markov', or a table of node, from and to in seconds ({error})"
+            "expected 'always', 'markov', or a table with the columns `node`, `from` and `to`, "
+            f"times in seconds ({error})"
         )
         raise UsageError("compute.availability", str(path), allowed) from None
     return Absences(found)

@@ -55,12 +55,12 @@ class Network(Section):
     shares: tuple[float, ...] = option(
         (), "Share of the nodes in each region; equal if missing.", low=0.0
     )
-    latency_ms: Matrix = option((), "Latency one way, from region to region.")
+    latency_ms: Matrix = option((), "One-way latency from region to region.")
     latency_csv: str = option("", "File with latency_ms as a table, in the folder of the profile.")
     jitter_ms: float = option(
         0.0,
-        "Random addition to the latency: "
-        "maximum of 'uniform', deviation of 'normal', scale of 'pareto'.",
+        "Size of the random extra latency: the maximum for 'uniform', sigma for 'normal', the "
+        "scale for 'pareto'.",
         low=0.0,
         high=1e6,
     )
@@ -150,7 +150,7 @@ class Network(Section):
                     raise UsageError(
                         where,
                         value,
-                        f"expected the same as in the other direction, {matrix[other][one]:g}",
+                        f"expected the same as in the other direction ({matrix[other][one]:g})",
                     )
 
     def placed(self, nodes: int) -> list[int]:

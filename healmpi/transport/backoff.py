@@ -58,6 +58,7 @@ class Backoff:
     def _check_deadline(self) -> None:
         if time.perf_counter() - self._begun > self._timeout_s:
             raise StepTimeout(
-                f"rank {self._rank} has waited {self._timeout_s:g} s for the others to close "
-                "a step: a rank hangs or trains longer than limits.step_timeout_s allows"
+                f"rank {self._rank} has waited {self._timeout_s:g} s for the other ranks to "
+                "finish a step; a rank is stuck, or is training for longer than "
+                "limits.step_timeout_s allows"
             )

@@ -147,7 +147,7 @@ def decode(buffer: Any) -> tuple[int, Message]:
     """
     size = len(buffer)
     if size < HEADER_BYTES:
-        raise WireError(f"{size} bytes are less than a header")
+        raise WireError(f"a message of {size} bytes is shorter than a header")
     kind, form, low, high, source, target, cycle, way, number = HEADER.unpack_from(buffer)
     tick = low | high << 16
     due = tick + way
@@ -166,6 +166,8 @@ def decode(buffer: Any) -> tuple[int, Message]:
     if form == GONE and size == HEADER_BYTES:
         return due, message_of((kind, source, target, cycle, tick, LOST, number))
     if size & 3 or form != IDS:
-        raise WireError(f"{size} bytes do not hold a header and values of type {form}")
+        raise WireError(
+            f"a message of {size} bytes is not a header followed by values of type {form}"
+        )
     ids = _ids((size - HEADER_BYTES) >> 2).unpack_from(buffer, HEADER_BYTES)
     return due, message_of((kind, source, target, cycle, tick, ids, number))

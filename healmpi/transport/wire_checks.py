@@ -75,8 +75,7 @@ class WireChecks:
         self._facts.add(ERRORS)
         if len(self._facts.faults) < MOST_REPORTED:
             self._facts.faults.append(
-                f"rank {self._rank} received {what} with other bits than were sent "
-                "(results.wire_checks)"
+                f"rank {self._rank} received corrupted data: {what} (results.wire_checks)"
             )
 
 

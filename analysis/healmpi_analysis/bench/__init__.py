@@ -42,8 +42,8 @@ SECTIONS = {"figures": "Figures", "numbers": "All numbers", "runs": "Measured fi
 MOST_REMARKS = 5
 
 TWO_FILES = (
-    "Colours are files; the others are compared with the first. The ratios do not take the noise "
-    "between runs into account; `healmpi bench compare` tests for significance."
+    "Each colour is one file; all files are compared with the first. The ratios do not take the "
+    "noise between runs into account; `healmpi bench compare` tests for significance."
 )
 
 
@@ -190,8 +190,8 @@ def case_table(name: str, title: str, cases: pd.DataFrame, files: bool) -> Table
         Column("valid", valid, numeric=False),
     )
     note = (
-        "Median with its 95 % interval. Times the bound: measured time divided by that of the "
-        "bound, for rates as well."
+        "Median with its 95 % interval. Times the bound: measured time divided by the lower "
+        "bound's time, even where the table shows a rate."
     )
     return Table(name, title, note, cases[_COLUMNS], columns)
 

@@ -189,8 +189,8 @@ class ClippedGossipSettings(Section):
     tolerated: float = tolerated_option()
     clip_radius: float = option(
         0.0,
-        "ClippedGossip's tau: largest distance at which another model counts fully. 0: "
-        "derived from the distances of all but the f furthest models.",
+        "ClippedGossip's tau: distance beyond which another model is clipped. 0: derived from "
+        "the distances of all but the f furthest models.",
         low=0.0,
     )
 

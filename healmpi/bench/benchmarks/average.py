@@ -49,7 +49,10 @@ class AverageCase(Case):
 
     def bound(self, least: Callable[[Case], float]) -> Bound:
         ranks, (one_number, copy) = self.key.ranks, map(least, self.needs)
-        what = "the longer of an MPI_Allreduce of one number, and 2 (n - 1) / n of the bytes copied"
+        what = (
+            "an MPI_Allreduce of one number or copying 2 (n - 1) / n of the bytes, whichever "
+            "takes longer"
+        )
         return Bound(max(one_number, 2 * (ranks - 1) / ranks * copy), f"{what} once")
 
 

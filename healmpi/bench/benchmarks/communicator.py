@@ -18,7 +18,7 @@ MADE_AT_ONCE = 8
 class GroupCase(Case):
     """A group of all ranks of the case."""
 
-    benchmark, awaits = "communicator", "a member that does not reach its group"
+    benchmark, awaits = "communicator", "all members to join their group"
 
     def __init__(self, ranks: int, needs: Sequence[Case] = (), steps: int = MADE_AT_ONCE):
         super().__init__(ranks=ranks, needs=needs, steps=steps)
@@ -59,7 +59,7 @@ class Create(GroupCase):
         return found
 
     def bound(self, least: Callable[[Case], float]) -> Bound:
-        return Bound(least(self.needs[0]), "its members agree on one number: an MPI_Allreduce")
+        return Bound(least(self.needs[0]), "an MPI_Allreduce of one number among its members")
 
 
 class Reuse(GroupCase):

@@ -53,7 +53,7 @@ class ModelExchange(Case):
         del self._out, self._models
 
     def bound(self, least: Callable[[Case], float]) -> Bound:
-        what = "one call of mpi4py that moves nothing, and the bytes copied once"
+        what = "one mpi4py call without data, plus one copy of the bytes"
         return Bound(sum(map(least, self.needs)), what)
 
 

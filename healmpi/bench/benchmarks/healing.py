@@ -37,7 +37,7 @@ class _Hubs(Overlay):
 class Agree(AverageCase):
     """Measures the time until all members know that they form a group."""
 
-    benchmark, variant, awaits = "healing", "agreement", "a hub that does not answer"
+    benchmark, variant, awaits = "healing", "agreement", "a hub to answer"
 
     def __init__(self, ranks: int, size: int = 0, needs: Sequence[Case] = ()):
         super().__init__(size, ranks, needs or [Latency(HostMemory(), WORD_BYTES)])
@@ -83,7 +83,7 @@ class Agree(AverageCase):
         wrong = [number for number, members in enumerate(self._groups, first) if members != whole]
         if wrong or len(self._groups) != self.steps:
             attempt = wrong[0] if wrong else first + len(self._groups)
-            return f"the hubs did not agree on one group of all in attempt {attempt}"
+            return f"the hubs did not agree on a single group with all hubs in attempt {attempt}"
         return super().check(first) if self._floats else ""
 
     def close(self) -> None:
@@ -114,7 +114,9 @@ class Heal(Agree):
         return super().check(first)
 
     def bound(self, least: Callable[[Case], float]) -> Bound:
-        return Bound(sum(map(least, self.needs)), "agreement, creation and average, measured apart")
+        return Bound(
+            sum(map(least, self.needs)), "agreement, creation and average, measured separately"
+        )
 
 
 def cases(setting: Setting) -> Sequence[Case]:

@@ -92,10 +92,10 @@ class RankPair(Case):
 class Latency(RankPair):
     """One rank calls Send, the other Recv, then the reverse."""
 
-    benchmark, awaits, parts = "latency", "the message there or the one back", 2
+    benchmark, awaits, parts = "latency", "the message or its reply", 2
     # Each rank makes two of the four calls, one after the other. Calls of both ranks at the same
     # time do not add up.
-    bounded_by = "one call of mpi4py that moves nothing, and the bytes copied once"
+    bounded_by = "one mpi4py call without data, plus one copy of the bytes"
 
     def step(self, place: int) -> None:
         out, into, staged = self.out, self.into, self._memory.staged
@@ -117,7 +117,7 @@ class Bandwidth(RankPair):
 
     benchmark, unit, replies = "bandwidth", "MB/s", False
     awaits = "a burst of messages, or the answer to it"
-    bounded_by = "the burst's calls of mpi4py, moving nothing, and the bytes copied once"
+    bounded_by = "the burst's mpi4py calls without data, plus one copy of the bytes"
 
     def open(self, comm: Any, timeout_s: float) -> None:
         super().open(comm, timeout_s)

@@ -104,7 +104,7 @@ class Overlap(Case):
             return super().bound(least)
         if not self._trains:
             return Bound(least(self.needs[0]), "the bytes copied once")
-        what = "the longer of training and message, measured apart"
+        what = "the training or the message alone, whichever takes longer"
         return Bound(max(map(least, self.needs)), what)
 
 

@@ -31,7 +31,7 @@ class Sparse(Case):
     All ranks use the same random numbers, so each knows afterwards who sent to it.
     """
 
-    benchmark, awaits = "sparse", "a message, or a rank that does not close the exchange"
+    benchmark, awaits = "sparse", "a message, or for all ranks to finish the exchange"
 
     def __init__(self, size: int, ranks: int, degree: int):
         super().__init__(size, ranks, degree, [Barrier(ranks=ranks), Copy(size)])
@@ -72,7 +72,7 @@ class Sparse(Case):
     def bound(self, least: Callable[[Case], float]) -> Bound:
         # Copying overlaps with waiting for the barrier.
         barrier, copy = map(least, self.needs)
-        what = "the longer of a barrier and a rank's bytes copied once"
+        what = "a barrier or one copy of a rank's bytes, whichever takes longer"
         return Bound(max(barrier, self.key.degree * copy), what)
 
 

@@ -176,7 +176,10 @@ class ModelAttack(Behaviour):
         if not kinds:
             return "a rule whose nodes send models that they have trained"
         if rule.sends_entries and KNOWLEDGE in cls.options:
-            return "a rule whose nodes send whole models, since this attack uses those of the last cycle"
+            return (
+                "a rule whose nodes send whole models, since it uses the models of the previous "
+                "cycle"
+            )
         return ""
 
     def begin_cycle(self) -> None:
