@@ -124,11 +124,11 @@ def _module(field: str, text: str, name: str) -> ModuleType:
     if path is None and is_beside and _is_missing(name):
         name, path = str(path_of(relative)), path_of(relative).absolute()
     if path is not None and not path.is_file():
-        raise UsageError(field, text, f"expected an existing file; there is no {path}")
+        raise UsageError(field, text, f"the file {path} does not exist")
     file = path or Path.cwd() / relative
-    where = f"{path} must be importable"
+    where = f"cannot import {path}"
     if path is None:
-        where = f"module {name!r} must be importable; there is no {file}"
+        where = f"cannot import module {name!r}, and there is no file {file}"
     try:
         with importable_here(), randomness.while_imported():
             return _loaded(name, path) if path else importlib.import_module(name)
@@ -258,7 +258,9 @@ def check_settings(field: str, text: str, kind: Any) -> None:
     is_section = isinstance(kind, type) and issubclass(kind, Section)
     if not is_section or "__dataclass_fields__" not in vars(kind):
         how = "its Settings must be a class derived from healmpi.settings.Section"
-        raise UsageError(field, text, f"{how}, with @dataclass(frozen=True, slots=True) above it")
+        raise UsageError(
+            field, text, f"{how} and decorated with @dataclass(frozen=True, slots=True)"
+        )
     for item in fields(kind):
         if "doc" not in item.metadata:
             how = "each option of its Settings must be made with healmpi.settings.option"

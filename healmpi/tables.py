@@ -46,7 +46,7 @@ _NO_TEXT = {
     b"<html": _HTML,
     b'{"': _JSON,
     b"[{": _JSON,
-    b"version https://git-lfs": "a pointer of Git LFS; 'git lfs pull' downloads the file itself",
+    b"version https://git-lfs": "a Git LFS pointer; run 'git lfs pull' to download the file itself",
 }
 
 _NO_TABLE = {
@@ -54,8 +54,7 @@ _NO_TABLE = {
         "an ARFF file; save it as csv, or remove all lines up to @data"
     ),
     re.compile(r"[+-]?[\d.]+( \d+:[^\s:]+)+\s*$"): (
-        "in the format of libsvm; save it as npz, for example with scikit-learn's "
-        "load_svmlight_file"
+        "in libsvm format; save it as npz, for example with scikit-learn's load_svmlight_file"
     ),
 }
 """Patterns of lines that reveal a format other than a table, and a description of that format."""
@@ -206,9 +205,9 @@ def opened(path: Path, decimal: str = "") -> Iterator[Table]:
             lines = (line for line in every if line.number >= first)
             yield Table(separator, decimal, tuple(head), lines)
     except UnicodeDecodeError as error:
-        raise TableError(f"a text in UTF-8, UTF-16 or Windows-1252 ({error.reason})") from error
+        raise TableError(f"text in UTF-8, UTF-16 or Windows-1252 ({error.reason})") from error
     except csv.Error as error:
-        raise TableError(f"lines of a table ({error})") from error
+        raise TableError(f"a valid csv table ({error})") from error
     except (OSError, EOFError, zlib.error) as error:
         raise TableError(f"a readable, complete file ({error})") from error
 

@@ -35,7 +35,7 @@ _FEW_CLASSES = 20
 With more classes and so few samples of each, the column probably does not contain labels.
 """
 
-PREDICTS = "task.name = 'regression' predicts numbers"
+PREDICTS = "set task.name = 'regression' to predict numbers"
 """Advice for labels that are numbers but do not look like classes."""
 
 _FLOAT32_ROOM = 2.0**12
@@ -166,8 +166,8 @@ class Dataset:
             is_like = x.dtype == self.train_x.dtype and x.shape[1:] == self.train_x.shape[1:]
             if x.dtype not in (np.uint8, np.float32, np.int64) or not (is_like and x.size):
                 raise ValueError(
-                    f"{part}_x must be uint8 or float32, or int64 for tokens, not empty, and have "
-                    f"the same type and shape in both parts; it is {x.dtype} {x.shape}"
+                    f"{part}_x is {x.dtype} {x.shape}; it must be a non-empty uint8 or float32 array (int64 for "
+                    "tokens), with the same type and sample shape in the training and test parts"
                 )
             wanted = x.shape[:1] + self.train_y.shape[1:]
             if y.dtype not in (np.int64, np.float32) or y.shape != wanted:
@@ -241,7 +241,7 @@ class Dataset:
         owners = self.owners, self.owner_names
         found = split(self.name, *samples, fraction, seed, self.labels, "", *owners)
         what = (
-            f"scores are those of {len(found.test_y)} validation samples; the test part with "
+            f"scores are computed on {len(found.test_y)} validation samples; the test part with "
             f"{len(self.test_y)} samples is not used"
         )
         kept = "input_shape", "mean", "std", "augment", "features", "origin"
@@ -277,7 +277,7 @@ class Dataset:
         else:
             targets = math.prod(self.train_y.shape[1:])
             flags = all(np.isin(y, (0, 1)).all() for y in (self.train_y, self.test_y))
-            kind, rest = ("label", "that can apply") if flags else ("number", "to predict")
+            kind, rest = ("binary label", "to predict") if flags else ("number", "to predict")
             what = f"{_shape_text(self.input_shape)}, {plural(targets, kind)} {rest}"
             if self.labels:
                 what += f": {_listed([label[:_LONGEST_LABEL] for label in self.labels])}"
@@ -466,17 +466,19 @@ def numbered(labels: np.ndarray) -> tuple[np.ndarray, tuple[str, ...]]:
         whole = np.isfinite(distinct) & (distinct == np.floor(distinct))
         if not whole.all():
             raise ValueError(
-                f"expected labels that are texts or whole numbers; one is {distinct[~whole][0]:g}; {PREDICTS}"
+                f"labels must be text or whole numbers, but one is {distinct[~whole][0]:g}; {PREDICTS}"
             )
     names = tuple(str(int(one) if distinct.dtype.kind == "f" else one) for one in distinct)
     if len(names) < 2:
         raise ValueError(f"expected labels with at least two classes; all labels are {names[0]!r}")
     if len(names) > MOST_CLASSES:
-        raise ValueError(f"at most {MOST_CLASSES} different labels; there are {len(names)}")
+        raise ValueError(
+            f"expected at most {MOST_CLASSES} different labels; there are {len(names)}"
+        )
     if len(names) > max(_FEW_CLASSES, len(labels) / 3):
         there = f"there are {len(names)} different values in {len(labels)} samples"
         advice = f"; {PREDICTS}" if distinct.dtype.kind in "iuf" else ""
-        raise ValueError(f"expected labels of classes; {there}, as in a measurement{advice}")
+        raise ValueError(f"the labels look like measurements, not classes: {there}{advice}")
     return classes.astype(np.int64).reshape(-1), names
 
 

@@ -39,8 +39,8 @@ def find(settings: LearnerSettings) -> torch.device:
         return torch.device("cpu")
     if not torch.cuda.is_available():
         allowed = (
-            f"expected 'cpu': torch {torch.__version__} finds no GPU "
-            f"(CUDA_VISIBLE_DEVICES={os.environ.get('CUDA_VISIBLE_DEVICES', '')!r})"
+            f"torch {torch.__version__} finds no GPU "
+            f"(CUDA_VISIBLE_DEVICES={os.environ.get('CUDA_VISIBLE_DEVICES', '')!r}); use 'cpu'"
         )
         raise settings.refusal("device", allowed)
     # Make runs on the same GPU bit-identical: cuDNN must not select algorithms by their speed.

@@ -30,18 +30,18 @@ class LearnerSettings(Section):
     learning_rate: float = option(0.001, "Learning rate.", above=0.0, high=1e3)
     schedule: str = option(
         "constant",
-        "Learning rate after `warmup`, over all steps of a node in the run. The number of the cycle "
-        "decides, also for nodes that were replaced or absent.",
+        "How the learning rate changes after `warmup`, over all of a node's steps in the run. The schedule "
+        "follows the cycle number, even for nodes that were replaced or absent.",
         choices=("constant", "cosine", "linear"),
         meanings={
-            "constant": "`learning_rate`",
-            "cosine": "falls to `final_share` of it along half a cosine",
-            "linear": "falls to `final_share` of it along a line",
+            "constant": "stays at `learning_rate`",
+            "cosine": "cosine decay to `final_share` times `learning_rate`",
+            "linear": "linear decay to `final_share` times `learning_rate`",
         },
     )
     warmup: float = option(
         0.0,
-        "Number of steps in which the learning rate rises from 0; below 1: share of all steps.",
+        "Number of steps in which the learning rate rises from 0. A value below 1 is a share of all steps.",
         low=0.0,
         high=1e9,
     )
@@ -65,14 +65,14 @@ class LearnerSettings(Section):
         "Which parameters have weight decay.",
         choices=("all", "matrices"),
         meanings={
-            "all": "all that are trained",
-            "matrices": "those with two or more dimensions: no biases, no scales of normalizations",
+            "all": "all trained parameters",
+            "matrices": "parameters with two or more dimensions, so not biases or normalization scales",
         },
     )
     proximal: float = option(
         0.0,
-        "FedProx's mu: adds mu / 2 times the squared distance from the model at the "
-        "start of the local training to the loss. 0: off.",
+        "FedProx's mu. The loss gets an extra term: mu / 2 times the squared distance from the "
+        "model at the start of local training. 0: off.",
         low=0.0,
         high=1e6,
     )
@@ -104,7 +104,7 @@ class LearnerSettings(Section):
         "float32 in any case.",
         choices=("float32", "bfloat16"),
         meanings={
-            "float32": "that of the model",
+            "float32": "full precision, like the model",
             "bfloat16": (
                 "mixed precision, as chosen by torch.autocast; slower on CPUs without instructions "
                 "for it"
@@ -152,7 +152,7 @@ class LearnerKind:
         if settings.momentum and settings.optimizer != "sgd":
             raise settings.refusal("momentum", "expected 0 unless learner.optimizer is 'sgd'")
         if -1 < settings.weight_decay < 0:
-            allowed = "at least 0, or -1 for the usual one of the task"
+            allowed = "at least 0, or -1 for the task's default"
             raise settings.refusal("weight_decay", allowed)
         if settings.final_share and settings.schedule == "constant":
             allowed = "expected 0 unless learner.schedule is 'cosine' or 'linear'"
@@ -190,7 +190,9 @@ class LearnerKind:
         remark = ""
         if apart and self.name == Batched.name:
             raise UsageError(
-                "learner.kind", self.name, f"expected 'serial' or 'auto' unless {apart}"
+                "learner.kind",
+                self.name,
+                f"batched training requires that {apart}; use 'serial' or 'auto'",
             )
         if not apart and self.batches_nodes(model, dataset, [*counts.values()]):
             from healmpi.learning.batched import BatchedLearner
@@ -200,8 +202,8 @@ class LearnerKind:
                 return batched
             remark = (
                 "nodes are trained one after another (learner.kind = 'serial'), since with "
-                "this version of torch on this machine the last bits of a node would depend on "
-                "the nodes that are trained with it"
+                "this version of torch on this machine, the last bits of a node's model would depend on "
+                "which other nodes are batched with it"
             )
         serial = SerialLearner(given)
         serial.remark = remark
@@ -269,8 +271,8 @@ class Batched(LearnerKind):
     def batches_nodes(self, model: Model, dataset: Dataset, sizes: Sequence[int]) -> bool:
         if widths_of(model, dataset) is None:
             allowed = (
-                "expected 'serial' or 'auto' with this model and data, since only perceptrons with "
-                "at least 2 neurons per layer can be trained together"
+                "batched training requires a perceptron with at least 2 neurons per layer; "
+                "use 'serial' or 'auto' with this model and data"
             )
             raise UsageError("learner.kind", self.name, allowed)
         return True

@@ -52,11 +52,11 @@ class Model:
         reads_tokens = data.train_x.dtype == np.int64
         if reads_tokens != self.reads_tokens:
             allowed = (
-                "expected a model for tokens, such as 'gpt'"
+                "consists of tokens; use a model for tokens, such as 'gpt'"
                 if reads_tokens
-                else "expected a model that reads numbers"
+                else "consists of numbers, but this model reads tokens; use a model that reads numbers"
             )
-            allowed = f"{allowed}, with data set {data.name!r}{_tokens_hint(data)}"
+            allowed = f"the data set {data.name!r} {allowed}{_tokens_hint(data)}"
             raise self.refusal(allowed)
 
     def refusal(self, allowed: str) -> UsageError:
@@ -93,7 +93,7 @@ def _tokens_hint(data: Dataset) -> str:
     first = data.train_x[:100]
     if first.dtype != np.float32 or first.ndim != 2 or (first != np.floor(first)).any():
         return ""
-    return ". If the samples are tokens, data.scaling = 'none' keeps them as whole numbers"
+    return ". If the samples are tokens, set data.scaling = 'none' to keep them as whole numbers"
 
 
 class CustomModel(Model):
@@ -140,7 +140,7 @@ class CustomModel(Model):
             module = self._function(input_shape, classes, *settings)
         except (Exception, SystemExit) as error:
             raise self.refusal(
-                f"called with {input_shape} and {classes} it must not fail ({error_text(error)})"
+                f"it failed when called with the arguments {input_shape} and {classes} ({error_text(error)})"
             ) from error
         is_module, found = isinstance(module, nn.Module), type(module).__name__
         self.require(is_module, f"it must return a torch.nn.Module, not {found}")
@@ -163,7 +163,7 @@ class CustomModel(Model):
             )
             self.require(
                 tensor.layout is torch.strided and not tensor.is_quantized,
-                f"parameters and buffers must be dense numbers; {name} is not a dense tensor",
+                f"parameters and buffers must be dense, unquantized tensors; {name} is not",
             )
 
     def _check_forward(self, module: nn.Module, input_shape: tuple[int, ...], classes: int) -> None:
@@ -187,7 +187,7 @@ class CustomModel(Model):
         others.restore()
         if shape is not None:
             found, wanted = shape_of(out), (2, *shape)
-            allowed = f"its module must map two samples to the shape {wanted}, not {found}"
+            allowed = f"its module must return the shape {wanted} for two samples, not {found}"
             self.require(found == wanted, allowed)
 
     def refusal(self, allowed: str) -> UsageError:

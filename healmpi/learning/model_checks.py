@@ -67,8 +67,8 @@ class Batch(NamedTuple):
 
     def __str__(self) -> str:
         return (
-            f"a batch of {plural(self.size, 'sample')}, which occurs at node {self.node} with "
-            f"{self.shard} training samples"
+            f"a batch of {plural(self.size, 'sample')} (at node {self.node}, which has "
+            f"{self.shard} training samples)"
         )
 
 
@@ -164,8 +164,8 @@ def _check_independent(one: nn.Module, other: nn.Module) -> None:
     values, others = _values(one, frozen=False), _values(other, frozen=False)
     if values.keys() == others.keys() and all(_same(values[name], others[name]) for name in values):
         allowed = (
-            "expected 'common', since model.factory ignores the seeds of torch, numpy and Python's "
-            "random and always returns the same values"
+            "model.factory always returns the same weights, whatever the seeds of torch, numpy and "
+            "Python's random module; use 'common'"
         )
         raise UsageError("model.initial", "independent", allowed)
 
@@ -280,9 +280,9 @@ class _Trial:
         if changed and not start.is_cuda:
             self._check_kept()  # its error may name the attribute that stores something
             raise self._model.refusal(
-                "its module must compute the same from the same parameters and seeds; "
-                f"{changed[0]} differs in {what}: it uses a random generator of its own or stores "
-                "something between calls"
+                "its module must give the same results for the same parameters and seeds, but "
+                f"{changed[0]} differs in {what}; the module uses its own random generator or keeps "
+                "state between calls"
             )
         return found
 

@@ -154,7 +154,7 @@ def of_task(task: Task, flat: FlatModel, settings: LearnerSettings) -> NodeOptim
         with importable_here():
             found = task.optimizer(flat.trainable)
     except Exception as error:
-        raise refusal(f"its optimizer(parameters) must not fail ({error_text(error)})") from error
+        raise refusal(f"its optimizer(parameters) failed ({error_text(error)})") from error
     if found is None:
         return None
     if not isinstance(found, torch.optim.Optimizer):
@@ -163,22 +163,20 @@ def of_task(task: Task, flat: FlatModel, settings: LearnerSettings) -> NodeOptim
     usual = LearnerSettings().of_task(task)
     for name in REPLACED:
         if getattr(settings, name) != getattr(usual, name):
-            allowed = (
-                f"expected {getattr(usual, name)!r}, since the task has an optimizer of its own"
-            )
+            allowed = f"the task has its own optimizer, so leave this option at its default, {getattr(usual, name)!r}"
             raise settings.refusal(name, allowed)
     optimizer = NodeOptimizer(found)
     try:
         same = _tried(optimizer, flat) == _tried(optimizer, flat)
     except Exception as error:
         raise refusal(
-            f"its optimizer must work with step() alone, and have a state of numbers and tensors "
+            f"its optimizer must support step() without arguments and keep only numbers and tensors in its state "
             f"({error_text(error)})"
         ) from error
     if not same:
         raise refusal(
-            "its optimizer must keep everything in `state` and `param_groups`, as those of torch "
-            "do, since it trains several nodes; two of them have other results"
+            "its optimizer gave different results for two identical nodes; it is shared by several nodes, so it "
+            "must keep everything in `state` and `param_groups`, as torch's optimizers do"
         )
     return optimizer
 

@@ -67,14 +67,12 @@ class Partition:
                 for name, kind in PARTITIONS.items()
                 if not kind.needs_classes and (data.owner_names or not kind.needs_owners)
             )
-            allowed = (
-                f"expected {others} with the data set {data.name!r}, whose samples do not have one "
-            )
-            raise UsageError("data.partition", self.name, f"{allowed}class each")
+            allowed = f"this partition needs one class per sample, which the data set {data.name!r} does not have"
+            raise UsageError("data.partition", self.name, f"{allowed}; use {others}")
         if self.needs_owners and not data.owner_names:
             allowed = (
-                "this partition needs samples with owners: data.owner names the column or array "
-                "with the owner of each sample, data.folder a folder with a file for each owner"
+                "this partition needs samples with owners: set data.owner to the column or array "
+                "with the owner of each sample, or set data.folder to a folder with one file per owner"
             )
             raise UsageError("data.partition", self.name, allowed)
         if len(data.train_y) < nodes:
@@ -117,7 +115,7 @@ class Natural(Partition):
     def assign(self, data: Dataset, nodes: int, rng: np.random.Generator) -> Parts:
         count = len(data.owner_names)
         if nodes > count:
-            allowed = f"at most {count}, the number of owners of samples (0: a node for each)"
+            allowed = f"at most {count}, the number of sample owners; use 0 for one node per owner"
             raise UsageError("run.nodes", nodes, allowed)
         assert data.owners is not None
         owned = _samples_of(data.owners, count)

@@ -109,8 +109,8 @@ class SerialLearner(Learner):
         self._common = self.staging.take()
         if task_checks.sees_its_targets(module, dataset, self._device):
             raise model.refusal(
-                "expected a network that reads from left to right, as GPT does; this one also reads "
-                "later positions, and so the tokens that it is to predict"
+                "this network reads later positions, so it sees the tokens that it must predict; "
+                "use one that reads from left to right, as GPT does"
             )
         own = optimizers.of_task(self.task, self.flat, settings)
         trained = [self.flat.parameters_view]
@@ -190,7 +190,7 @@ class SerialLearner(Learner):
                     raise refusal(f"not fail ({error_text(error)})") from error
             shapes = [one.shape for one in found[-1] if isinstance(one, torch.Tensor)]
             if len(shapes) != 2 or shapes[0] != x.shape or shapes[1][:1] != x.shape[:1]:
-                both = "return both as tensors, x with its shape, and a target for each sample"
+                both = "return two tensors: x with its shape unchanged, and one target per sample"
                 raise refusal(both)
         if not all(torch.equal(*both) for both in zip(*found, strict=True)):
             source = "the global generators of torch, numpy or Python"

@@ -168,8 +168,8 @@ def check(task: type[Task], refuse: Any) -> None:
         name, pattern = score.name, f"(?!loss$)[a-z][a-z0-9_]{{0,{LONGEST_SCORE_NAME - 1}}}"
         if not (isinstance(name, str) and re.fullmatch(pattern, name)):
             raise refuse(
-                "the name of a score must consist of lower-case letters, digits and underscores, "
-                f"at most {LONGEST_SCORE_NAME}, and not be 'loss'; it is {name!r}"
+                f"the score name {name!r} is invalid; use at most {LONGEST_SCORE_NAME} lower-case letters, digits "
+                "and underscores, starting with a letter ('loss' is reserved)"
             )
     if len({score.name for score in scores}) < len(scores):
         raise refuse("its `scores` must have different names")
@@ -180,5 +180,7 @@ def check(task: type[Task], refuse: Any) -> None:
 
 def refuse_data(task: Task, data: Dataset, needed: str) -> UsageError:
     """The exception to raise if the data do not fit the task. needed: the targets that it needs."""
-    why = f"this task needs {needed}, and the data set {data.name!r} has other targets"
+    why = (
+        f"this task needs {needed}, but the data set {data.name!r} has a different kind of targets"
+    )
     return UsageError("task.name", task.name, why)

@@ -33,7 +33,7 @@ def try_task(task: Task, module: nn.Module, x: torch.Tensor, y: torch.Tensor) ->
         try:
             return function(*arguments)
         except Exception as error:
-            raise refusal(f"its {what} must not fail ({error_text(error)})") from error
+            raise refusal(f"its {what} failed ({error_text(error)})") from error
 
     # model_checks.py reports a network that fails, or whose outputs cannot be trained.
     try:
@@ -48,7 +48,7 @@ def try_task(task: Task, module: nn.Module, x: torch.Tensor, y: torch.Tensor) ->
     must = "its loss(outputs, targets) must"
     if shape_of(loss) != ():
         found = f"the shape {shape_of(loss)}" if torch.is_tensor(loss) else f"a {shape_of(loss)}"
-        raise refusal(f"{must} return a tensor with one number, the mean of the batch, not {found}")
+        raise refusal(f"{must} return a scalar tensor (the mean over the batch), not {found}")
     if not loss.isfinite():
         raise refusal(f"{must} be a finite number; for the first samples it is {loss.item()}")
     if not loss.requires_grad:

@@ -62,7 +62,7 @@ def user_files(settings: Any, endings: Sequence[str]) -> UserFiles:
     if not settings.folder:
         return UserFiles((UserFile(existing_file(settings)),))
     if settings.file:
-        raise settings.refusal("folder", "expected empty if data.file is set")
+        raise settings.refusal("folder", "set either data.file or data.folder, not both")
     folder = path_of(settings.folder)
     if not folder.is_dir():
         raise settings.refusal("folder", "expected an existing folder")
@@ -151,8 +151,8 @@ def file_option() -> Any:
     """The option `data.file`: one file with all samples."""
     return option(
         "",
-        "File of the data sets 'csv', 'npz', 'leaf' and 'text'. `dataset` can then be omitted, unless it is "
-        "a text.",
+        "File to read for the data sets 'csv', 'npz', 'leaf' and 'text'. If it is set, `dataset` can be "
+        "omitted, except for 'text'.",
         path=True,
     )
 
@@ -172,8 +172,8 @@ def owner_option() -> Any:
     """The option `data.owner`."""
     return option(
         "",
-        "Who owns each sample: a column ('csv', by name or number from 1) or an array ('npz', by name). "
-        "It is no feature. data.partition = 'natural' gives nodes the samples of owners.",
+        "Column ('csv', by name or number from 1) or array ('npz', by name) with the owner of each sample. "
+        "It is not used as a feature. data.partition = 'natural' assigns samples to nodes by owner.",
     )
 
 

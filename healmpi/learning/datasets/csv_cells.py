@@ -138,9 +138,9 @@ class CellReader:
         """The error for a column of texts that was taken for numbers to predict."""
         text = next(cell for cell in cells if not tables.is_number(cell, self.table.decimal))
         return self.settings.unusable(
-            f"{self.columns.title(place)} was taken for the numbers to predict, but contains "
-            f"{text!r}; data.label = ... selects another column, task.name = 'classification' "
-            "predicts texts"
+            f"{self.columns.title(place)} should hold the numbers to predict, but contains "
+            f"{text!r}; set data.label to another column, or set task.name = 'classification' "
+            "to predict text labels"
         )
 
     def _unit(self, place: int, cells: Sequence[str]) -> str:
@@ -177,11 +177,11 @@ class CellReader:
         if "/" in first:
             why = f"{first['/']!r} can be a fraction, a date or two numbers"
         else:
-            why = f"there are {first.pop(usual)!r} and {next(iter(first.values()))!r}"
+            why = f"it contains both {first.pop(usual)!r} and {next(iter(first.values()))!r}"
         raise self.settings.unusable(
             f"{self.columns.title(place)} has numbers in several units: {why}; "
-            f"{self.settings.extended('drop', [place])} leaves it out, "
-            f"{self.settings.extended('keep', [place])} makes a feature of each text"
+            f"set {self.settings.extended('drop', [place])} to leave it out, "
+            f"or {self.settings.extended('keep', [place])} to treat its values as categories"
         )
 
     def _is_of_texts(self, place: int, cells: Sequence[str]) -> bool:
@@ -210,7 +210,7 @@ class CellReader:
         self.settings.require(
             len(others) <= _FEW_TEXTS or 2 * measured <= len(others),
             f"{self.columns.title(place)} has numbers with units, signs or dates, such as "
-            f"{others[0]!r}; {self.settings.extended('drop', [place])} leaves it out",
+            f"{others[0]!r}; set {self.settings.extended('drop', [place])} to leave it out",
         )
         return True
 
@@ -225,15 +225,15 @@ class CellReader:
         if place == self.columns.label:
             self.settings.require(
                 count <= _MOST_LABELS,
-                f"{title} was taken for the labels, but has more than {_MOST_LABELS} different "
-                "values; data.label = ... selects another column",
+                f"{title} is used as the label column, but has more than {_MOST_LABELS} different "
+                "values; set data.label to another column",
             )
         elif place != self.columns.owner:
             self.settings.require(
                 count <= MOST_TEXTS,
                 f"{title} has more than {MOST_TEXTS} different texts: "
                 f"{', '.join(map(repr, texts.names[:3]))} ...; "
-                f"{self.settings.extended('drop', [place])} leaves it out",
+                f"set {self.settings.extended('drop', [place])} to leave it out",
             )
 
     def _numbers(
@@ -285,18 +285,17 @@ class CellReader:
                     f"{where}: decimal points and commas are mixed; {has}, other numbers have a "
                     f"decimal {usual}; write all numbers in the same way"
                 )
-            way = f"data.decimal = {other!r} reads decimal {this}s"
+            way = f"set data.decimal = {other!r} to read decimal {this}s"
             return self.settings.unusable(f"{where}: {has}; {way}")
-        what = f"a number in {unit}, as the others are" if unit else "a number"
+        what = f"a number in {unit} like the others" if unit else "a number"
         if not unit and tables.is_number(cell, self.table.decimal):
             what = "finite in float32"
         if place in self.numbers:
-            way = "data.label = ... selects another column"
+            way = "set data.label to another column"
         else:
-            way = f"{self.settings.extended('drop', [place])} leaves out the column"
+            way = f"set {self.settings.extended('drop', [place])} to leave out the column"
         return self.settings.unusable(
-            f"{where}: {text!r} is not {what}; {way}, an empty cell instead of the text leaves out "
-            "the sample"
+            f"{where}: {text!r} is not {what}; {way}, or empty the cell to leave out the sample"
         )
 
 

@@ -61,10 +61,10 @@ class CsvSettings(Section):
     drop: tuple[str | int, ...] = drop_option()
     keep: tuple[str | int, ...] = option(
         (),
-        "'csv': columns to use as features although they look like sample ids, copies "
-        "of the labels, or names of a part (train, test) or client, or have numbers in "
-        "several units; by name or number from 1. With the column of the labels, labels that "
-        "differ only in their spelling are different classes.",
+        "'csv': columns (by name or number from 1) to use as features even if they look like "
+        "sample ids, copies of the labels, train/test markers or client names, or have numbers in "
+        "several units. If the label column is listed, labels that differ only in their "
+        "spelling count as different classes.",
     )
     decimal: str = option(
         "",
@@ -179,13 +179,13 @@ class ColumnFinder:
             guess = ""
             self._check_labels(labels)
         if owner in dropped or owner in labels:
-            allowed = "expected a column that data.label and data.drop do not name"
+            allowed = "the owner column cannot also be in data.label or data.drop"
             raise self.settings.refusal("owner", allowed)
         left = [title_of(names, at) for at in sorted(dropped)]
         features = [at for at in range(width) if at not in labels and at not in dropped]
         for place in [at for at in features if names and at not in kept and at != owner]:
             if _names_samples(names[place], _column(self.table, place), self.table):
-                left.append(f"{title_of(names, place)} with names of the samples")
+                left.append(f"{title_of(names, place)} with sample names")
                 features.remove(place)
         is_named = bool(names) and names[labels[0]].casefold() in csv_roles.LABEL_NAMES
         known = is_named or self.settings.label not in ("", ())
@@ -207,7 +207,7 @@ class ColumnFinder:
         if len(labels) > 1 and self.wanted not in (NUMBERS, FLAGS):
             raise self.settings.refusal(
                 "label",
-                "expected one column, since a sample has one class; several are for "
+                "expected one column, since a sample has one class; several columns need "
                 "task.name = 'regression' or 'multi-label'",
             )
 
@@ -237,8 +237,7 @@ class ColumnFinder:
         there = sorted({*range(width)} - dropped - unnamed)
         self.settings.require(
             len(there) > 1,
-            f"without empty columns and those in data.drop, {len(there)} remain; at least two "
-            "are needed",
+            f"at least two columns are needed, not counting empty columns and those in data.drop; found {len(there)}",
         )
         called = [at for at in there if names and names[at].casefold() in csv_roles.LABEL_NAMES]
         if "x" in (name.casefold() for name in names) and len(there) > 2:
@@ -248,20 +247,20 @@ class ColumnFinder:
             listed = " and ".join(repr(names[at]) for at in called)
             raise self.settings.refusal(
                 "label",
-                f"expected the name of a column with this file: {listed} can both be the labels",
+                f"{listed} could each be the label column; set data.label to one of them",
             )
         numbers = self.wanted == NUMBERS
         if not names and not numbers and len(there) > 2 and self._is_first_of_texts(there[0]):
             raise self.settings.refusal(
                 "label",
-                "expected the number of a column with this file, which has no header: column "
-                f"{there[0] + 1} and column {there[-1] + 1} can both be the labels",
+                f"the file has no header, and the labels could be in column {there[0] + 1} or "
+                f"column {there[-1] + 1}; set data.label to the column number",
             )
         label, guess = (called[0], "") if called else self._likely_label(names, there)
         self.settings.require(
             label not in empty,
             f"{title_of(names, label)} is named like a label, but is empty; "
-            "data.label = ... selects another one",
+            "set data.label to another column",
         )
         return label, guess
 
@@ -284,8 +283,7 @@ class ColumnFinder:
         others = [at for at in like if at != last]
         if not like:
             return last, (
-                "no column is named like a label; the last one was used; data.label = ... sets "
-                "another"
+                "no column is named like a label, so the last one was used (set data.label to choose another)"
             )
         if not others:
             return last, ""
@@ -302,13 +300,13 @@ class ColumnFinder:
             # Tables of numbers usually have the labels, numbers or texts, in the last column.
             listed = ", ".join(title_of(names, at) for at in others)
             return last, (
-                f"the last one was used; {listed} may contain the labels, too; "
-                f"data.label = {others[0] + 1} selects column {others[0] + 1}"
+                f"the last column was used, but the labels could also be in {listed} "
+                f"(set data.label = {others[0] + 1} to use column {others[0] + 1})"
             )
         possible = others if known else [*others, last]
         listed = " and ".join(title_of(names, at) for at in possible)
         ways = " or ".join(f"data.label = {at + 1}" for at in possible)
-        raise self.settings.unusable(f"{listed} may contain the labels; {ways} selects one")
+        raise self.settings.unusable(f"{listed} may contain the labels; set {ways} to choose one")
 
     def _is_first_of_texts(self, place: int) -> bool:
         """Whether a column contains classes as texts.
@@ -330,24 +328,26 @@ class ColumnFinder:
             if not names and chosen.isdigit():
                 chosen = int(chosen)
             else:
-                listed = "there is no header, so a number"
+                listed = "a column number, since the file has no header"
                 if names:
-                    listed = f"one of {', '.join(names)} in the first line, or a number"
+                    listed = (
+                        f"a column name from the first line ({', '.join(names)}) or a column number"
+                    )
                 raise self.settings.refusal(
-                    name, f"expected a column: {listed}, 1 to {width}", value
+                    name, f"expected {listed}; columns are numbered 1 to {width}", value
                 )
         called = [at for at, one in enumerate(names) if one == str(chosen)]
         if called and called != [chosen - 1]:
             if 1 <= chosen <= width:
                 allowed = (
-                    f"expected a name in quotes, or another number: column {chosen} is called "
-                    f"{names[chosen - 1]!r}, and column {called[0] + 1} is called {str(chosen)!r}"
+                    f"it is ambiguous: column {chosen} is called {names[chosen - 1]!r}, and column {called[0] + 1} "
+                    f"is called {str(chosen)!r}; give the column's name in quotes"
                 )
                 raise self.settings.refusal(name, allowed, value)
             return called[0]
         if not 1 <= chosen <= width:
             allowed = (
-                f"expected 1 to {width}: the number of a column, or its name in the first line"
+                f"expected a column number from 1 to {width}, or a column name from the first line"
             )
             raise self.settings.refusal(name, allowed, value)
         return chosen - 1
@@ -359,12 +359,12 @@ def title_of(names: Sequence[str], place: int) -> str:
 
 def other_width(line: Line, width: int, separator: str) -> str:
     """The error message for a line whose number of columns differs from that of the first line."""
-    problem = f"line {line.number} has {len(line.cells)} columns, and the first line has {width}"
+    problem = f"line {line.number} has {len(line.cells)} columns, but the first line has {width}"
     if separator != "," or len(line.cells) < width:
         return problem
     return (
-        f"{problem}; decimal commas, as in 36,7, split numbers in a file with commas between "
-        "columns: save it with semicolons or with decimal points"
+        f"{problem}; if the numbers have decimal commas (as in 36,7), save the file with "
+        "semicolons between columns or with decimal points"
     )
 
 
@@ -432,7 +432,7 @@ def is_header(table: Table, names: Sequence[str]) -> bool:
             2 * numbers >= len(rest) or (at in (0, len(names) - 1) and again)
         ):
             allowed = (
-                f"a sample or names of columns in line {table.head[0].number}; {names[at]!r} "
+                f"a sample or a header in line {table.head[0].number}; {names[at]!r} "
                 "is unlike everything below it"
             )
             raise tables.TableError(

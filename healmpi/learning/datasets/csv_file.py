@@ -89,7 +89,7 @@ class Csv(UserData):
                 return _Samples(self, table).dataset(seed, found, joined.rows)
         except tables.DoubtfulNumbers as error:
             raise self.settings.refusal(
-                "decimal", f"expected '.' or ',' with this file: {error}"
+                "decimal", f"the decimal mark is ambiguous: {error}; use '.' or ','"
             ) from error
         except tables.TableError as error:
             raise self.refused(f"expected {error}") from error
@@ -135,7 +135,7 @@ class _Samples:
         if self.settings.folder:
             files = np.repeat(np.arange(len(rows)), rows)
             if names and found.owners:
-                allowed = "expected empty for a folder with a file for each owner"
+                allowed = "the folder already has one file per owner; leave this option empty"
                 raise self.settings.refusal("owner", allowed)
             if found.owners:
                 names = found.owners
@@ -149,7 +149,10 @@ class _Samples:
         left = [*columns.left, *found.left, *(f"{self._title(at)} {useless[at]}" for at in useless)]
         taken = [at for at in range(len(columns.features)) if at not in useless]
         used = np.full(len(self.values), True)
-        for assigned, why in ((owners, "without an owner"), (parts, "of other parts")):
+        for assigned, why in (
+            (owners, "without an owner"),
+            (parts, "in neither the training nor the test part"),
+        ):
             if assigned is not None:
                 left += _counted(used & (assigned < 0), why)
                 used &= assigned >= 0
@@ -161,7 +164,7 @@ class _Samples:
         self.values, used[used] = self.values[whole], whole
         owners, parts = (None if one is None else one[used] for one in (owners, parts))
         said, there = f"left out: {', '.join(left)}", plural(len(self.values), "sample")
-        self.settings.require(taken, f"no column of features remains; {said}")
+        self.settings.require(taken, f"no feature column remains; {said}")
         self.settings.require(len(self.values) > 1, f"{there} left; at least 2 are needed; {said}")
 
         hot = []
@@ -182,7 +185,7 @@ class _Samples:
         x, origin = self._features(taken)
         del self.values  # free memory before the data are copied again
         has_both = parts is None or len(np.unique(parts)) > 1
-        self.settings.require(has_both, "training part or test part has no samples")
+        self.settings.require(has_both, "the training part or the test part has no samples")
         classes = 0 if y.dtype == np.float32 else len(labels) or len(hot) + 1
         share, is_test = self.settings.test_fraction, None if parts is None else parts > 0
         said = "; ".join(source)
@@ -256,19 +259,19 @@ class _Samples:
             return
         listed = ", ".join(f"{columns.title(place)} names {what}" for place, what in found.items())
         them = "them" if len(found) > 1 else "it"
-        ways = [f"{self.settings.extended('drop', found)} leaves {them} out"]
+        ways = [f"{self.settings.extended('drop', found)} to leave {them} out"]
         if features := [place for place in found if place != columns.label]:
-            use = "uses them as features" if len(features) > 1 else "uses it as a feature"
+            use = "to use them as features" if len(features) > 1 else "to use it as a feature"
             ways.append(f"{self.settings.extended('keep', features)} {use}")
         parts = csv_roles.PART, csv_roles.FOLD
         clients = [place for place, what in found.items() if what not in parts]
         if columns.owner is None and len(clients) == 1:
             way = f"data.owner = {clients[0] + 1} with data.partition = 'natural'"
-            ways.append(f"{way} gives each a node")
+            ways.append(f"{way} to give each owner a node")
         if columns.label in found:
             number = columns.label + 1
-            ways.append(f"data.label = {number} uses column {number} as labels")
-        raise self.settings.unusable(f"{listed}; {', '.join(ways)}")
+            ways.append(f"data.label = {number} to use column {number} as labels")
+        raise self.settings.unusable(f"{listed}; set {', or '.join(ways)}")
 
     def _useless(self) -> dict[int, str]:
         """Features without information, by their index in `values`, and the reason."""
@@ -276,23 +279,23 @@ class _Samples:
         for at, place in enumerate(columns.features):
             column, is_kept = self.values[:, at], place in columns.kept
             if place == columns.owner:
-                others[at] = "with the owners of samples"
+                others[at] = "with the sample owners"
             elif place == columns.part:
-                others[at] = "with the training and test part, which are used"
+                others[at] = "with the train/test split (which is applied)"
             elif place in self.texts:
                 if len(self.texts[place].names) < 2:
-                    others[at] = "with one text"
+                    others[at] = "with a constant value"
                 elif not is_kept and _is_own_id(column, columns.name(place)):
-                    others[at] = "with names of the samples"
+                    others[at] = "with sample names"
             elif np.isnan(column).all():
-                numbers[at] = "without content"
+                numbers[at] = "with only empty cells"
             elif not is_kept and _counts(column, place, columns):
-                numbers[at] = "with numbers of the samples"
+                numbers[at] = "with sample ids"
             elif not is_kept and _may_be_id(column, place, columns):
                 raise self.settings.unusable(
-                    f"{columns.title(place)} may number the samples, or be a feature; "
-                    f"{self.settings.extended('drop', [place])} leaves it out, "
-                    f"{self.settings.extended('keep', [place])} uses it as a feature"
+                    f"{columns.title(place)} could be a sample id or a feature; "
+                    f"set {self.settings.extended('drop', [place])} to leave it out, "
+                    f"or {self.settings.extended('keep', [place])} to use it as a feature"
                 )
         return numbers | others
 
@@ -309,7 +312,7 @@ class _Samples:
             raise self.settings.unusable(
                 f"only {whole.sum()} of {len(whole)} samples have no empty cell; "
                 f"{self.columns.title(place)} has the most empty cells; "
-                f"{self.settings.extended('drop', [place])} leaves it out"
+                f"set {self.settings.extended('drop', [place])} to leave it out"
             )
         return whole
 
@@ -326,7 +329,7 @@ class _Samples:
             if self.wanted == FLAGS and len(wrong):
                 raise self.settings.unusable(
                     f"{columns.title(place)} contains {wrong[0]:g}; with task.name = "
-                    "'multi-label', each column of data.label contains 0 and 1"
+                    "'multi-label', each column of data.label must contain only 0 and 1"
                 )
         return y, tuple(columns.names[place] for place in columns.labels if columns.names)
 
@@ -338,8 +341,8 @@ class _Samples:
         if not (separator := next(found, "")):
             raise self.settings.refusal(
                 "label",
-                "expected a list of columns with 0 and 1, or a column that lists all labels of a sample, "
-                f"as in 'rain|wind', with task.name = 'multi-label'; {title} contains "
+                "task.name = 'multi-label' needs a list of columns with 0 and 1, or one column that lists "
+                f"all labels of a sample, as in 'rain|wind'; {title} contains "
                 f"{texts.names[0]!r}",
             )
         # pandas writes a list as ['rain', 'wind'].
@@ -351,7 +354,7 @@ class _Samples:
         for name in names:
             other = folded.setdefault(name.casefold(), name)
             both = f"{title}: the labels {other!r} and {name!r} differ only in their spelling"
-            self.settings.require(other == name, f"{both}; write them alike")
+            self.settings.require(other == name, f"{both}; spell them the same way")
         allowed = f"{title} has more than {MOST_CLASSES} different labels"
         self.settings.require(len(names) <= MOST_CLASSES, allowed)
         flags = np.array([[name in part for name in names] for part in parts], np.float32)[codes]
@@ -361,8 +364,8 @@ class _Samples:
                 other = first.setdefault(column.tobytes(), name)
                 self.settings.require(
                     other == name,
-                    f"{title} may list labels with spaces between them, but {other!r} and {name!r} "
-                    "always occur together, as in a name with a space; write | between labels",
+                    f"{title} seems to separate labels with spaces, but {other!r} and {name!r} "
+                    "always occur together and may be one label; write | between labels",
                 )
         return flags, tuple(names)
 
@@ -418,25 +421,26 @@ class _Samples:
         if any(numeric) and not all(numeric):
             other = numeric.index(not numeric[0])
             raise self.settings.unusable(
-                f"line {texts.lines[other]}, {title}: the label {names[other]!r} is a "
-                f"{'number' if numeric[other] else 'text'}, and the first one, {names[0]!r}, is "
-                "not; an empty cell leaves out the sample"
+                f"line {texts.lines[other]}, {title}: the label {names[other]!r} is "
+                f"{'a number' if numeric[other] else 'text'}, but the first label, {names[0]!r}, is "
+                "not; correct it, or empty the cell to leave out the sample"
             )
         if not all(numeric) and columns.label not in columns.kept:
             self._check_spelling(columns.label, codes)
         are_few = not MANY_CLASSES < len(names) > len(codes) / FEWEST_OF_A_CLASS
         self.settings.require(
             are_few or columns.has_known_label or not all(numeric),
-            f"{title} was taken for the labels, but has {len(names)} "
-            f"different numbers in {len(codes)} samples; {PREDICTS}, data.label = ... selects "
-            f"another column, data.label = {columns.label + 1} confirms this one",
+            f"{title} is used as the label column, but has {len(names)} "
+            f"different numbers in {len(codes)} samples; {PREDICTS}, set data.label to "
+            f"another column, or set data.label = {columns.label + 1} to confirm this one",
         )
         known = np.array([*map(self.table.number, names)] if all(numeric) else names)
         try:
             return numbered(known[codes.astype(np.int64)])
         except ValueError as error:
             raise self.settings.refusal(
-                "file", f"{error}; {title} is used as the label, data.label selects another one"
+                "file",
+                f"{error} (the labels come from {title}; set data.label to use another column)",
             ) from error
 
     def _check_spelling(self, place: int, codes: np.ndarray) -> None:
@@ -467,8 +471,8 @@ class _Samples:
             what, different = ("owners", "owners") if is_owner else ("labels", "classes")
             raise self.settings.unusable(
                 f"line {lines[code]}, {self.columns.title(place)}: the {what} {names[code]!r} and "
-                f"{names[usual]!r} differ only in their spelling; write them alike, or "
-                f"{self.settings.extended('keep', [place])} makes them different {different}"
+                f"{names[usual]!r} differ only in their spelling; spell them the same way, or set "
+                f"{self.settings.extended('keep', [place])} to treat them as different {different}"
             )
 
     def _feature_names(self, taken: Sequence[int]) -> tuple[str, ...]:
@@ -518,7 +522,7 @@ class _Samples:
                 there = sorted(texts[place].names)
                 some = ", ".join(text[:_LONGEST_NAME] for text in there[:_SHOWN_TEXTS])
                 more = f" and {len(there) - _SHOWN_TEXTS} more" if there[_SHOWN_TEXTS:] else ""
-                name += f" (one for each of {some}{more})"
+                name += f" (one-hot: {some}{more})"
             shown.append(name)
         rest = len(taken) - len(shown)
         spread = [self._title(at) for at in taken if columns.features[at] in texts]
@@ -526,7 +530,7 @@ class _Samples:
             more = f" and {rest} more column{'s' if rest > 1 else ''}" if rest else ""
             found.append(f"features: {', '.join(shown)}{more}")
         elif spread:
-            found.append(f"a feature for each text of {', '.join(spread)}")
+            found.append(f"one-hot encoded: {', '.join(spread)}")
         if self._units:
             listed = [f"{columns.title(place)} in {unit}" for place, unit in self._units.items()]
             found.append(f"numbers with a unit: {', '.join(listed)}")

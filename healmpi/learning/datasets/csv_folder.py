@@ -58,7 +58,7 @@ class JoinedTables:
         marks.pop("", None)
         if len(marks) > 1:
             raise TableError(
-                f"files with the same decimal mark; {marks['.']} has points and {marks[',']} commas"
+                f"files with the same decimal mark; {marks['.']} uses points but {marks[',']} uses commas"
             )
         if doubt and not marks:
             raise doubt
@@ -75,7 +75,7 @@ class JoinedTables:
             for path, one in zip(self._paths, names, strict=True):
                 if differ := sorted({*one} ^ {*names[0]}):
                     raise TableError(
-                        f"files with the same names of columns in the first line; only one of "
+                        f"files with the same column names in the first line; only one of "
                         f"{self._paths[0].name} and {path.name} has {', '.join(differ)}"
                     )
         if len({*names[0]}) < len(names[0]) and any(one != names[0] for one in names):

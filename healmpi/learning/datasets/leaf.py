@@ -55,12 +55,12 @@ class Leaf(UserData):
             for name, x, y in self._users(one.path)
         ]
         if len({(x.dtype, x.shape[1:]) for _, _, x, _ in users}) != 1:
-            raise self.refused("expected samples of one kind and length, and at least one")
+            raise self.refused(
+                "expected at least one sample, and all samples of the same type and length"
+            )
         is_text = users[0][2].dtype == np.uint32
         if self.wanted in (NUMBERS, FLAGS) or (self.wanted == TOKENS and not is_text):
-            allowed = (
-                "expected another data set for this task; those of LEAF have classes, or are texts"
-            )
+            allowed = "LEAF data sets support only classification and, for texts, next-token prediction; use another data set or task"
             raise UsageError("data.dataset", self.name, allowed)
         names = sorted({name for name, *_ in users}, key=in_order)
         places = {name: place for place, name in enumerate(names)}
@@ -88,7 +88,7 @@ class Leaf(UserData):
         except (OSError, ValueError, TypeError, KeyError, AttributeError) as error:
             where = f"{path.name}, user {name}" if name else path.name
             raise self.refused(
-                "expected a JSON file as LEAF writes it: user_data has for each user a list x of equally long "
+                "expected a JSON file in LEAF's format, where each user in user_data has a list x of equally long "
                 f"samples and a list y ({where}: {type(error).__name__}: {error})"
             ) from error
 

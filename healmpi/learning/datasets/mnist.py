@@ -135,7 +135,7 @@ class _IdxFolder(Data):
         if not folder.is_dir():
             raise self.settings.refusal(
                 "folder",
-                f"expected the folder with the files, since {folder} does not exist; {self.advice}",
+                f"the default folder {folder} does not exist; {self.advice}",
             )
         return folder
 
@@ -146,10 +146,10 @@ class _IdxFolder(Data):
         images_file, labels_file = self._find(folder, images_name), self._find(folder, labels_name)
         images, labels = _read_idx(images_file, 3), _read_idx(labels_file, 1)
         if len(images) != len(labels):
-            allowed = f"expected as many labels as {images_file.name} has images, {len(images)}"
+            allowed = f"expected {len(images)} labels (one per image in {images_file.name})"
             raise _file_error(labels_file, f"{allowed}, not {len(labels)}")
         if images.size == 0:
-            allowed = "at least one image of at least one pixel"
+            allowed = "expected at least one image of at least one pixel"
             raise _file_error(images_file, f"{allowed}, not the shape {images.shape}")
         if labels.max() >= _CLASSES:
             raise _file_error(
@@ -164,7 +164,7 @@ class _IdxFolder(Data):
                     if path.is_file():
                         return path
         allowed = (
-            f"expected a folder that contains {name} or {name}.gz, also in "
+            f"expected a folder that contains {name} or {name}.gz, directly or in "
             f"{self.torchvision_folder}/raw; {_seen(folder)}"
         )
         raise self.settings.refusal("folder", allowed, str(folder))
@@ -192,8 +192,8 @@ class Mnist(_IdxFolder):
     debian_folder: ClassVar[str] = "/usr/share/datasets/mnist"
     torchvision_folder: ClassVar[str] = "MNIST"
     advice: ClassVar[str] = (
-        "name the folder with the four idx files of MNIST, or use the embedded 'mnist10k', "
-        "or 'fashion-mnist' with Debian's package dataset-fashion-mnist"
+        "set data.folder to the folder with the four idx files of MNIST, or use the built-in 'mnist10k' "
+        "or 'fashion-mnist' (from Debian's package dataset-fashion-mnist)"
     )
 
 
@@ -204,7 +204,7 @@ class FashionMnist(_IdxFolder):
     debian_folder: ClassVar[str] = "/usr/share/datasets/fashion-mnist"
     torchvision_folder: ClassVar[str] = "FashionMNIST"
     advice: ClassVar[str] = (
-        "install Debian's package dataset-fashion-mnist, or name the folder with the four idx files"
+        "install Debian's package dataset-fashion-mnist, or set data.folder to the folder with the four idx files"
     )
 
 
@@ -213,14 +213,14 @@ def _read_idx(path: Path, dimensions: int) -> np.ndarray:
     content = _content(path)
     head, magic = 4 + 4 * dimensions, bytes((0, 0, 8, dimensions)).hex()
     if (begin := content[:4].hex()) != magic:
-        allowed = f"expected an idx file that begins with {magic}, not with {begin or 'nothing'}"
+        allowed = f"expected an idx file that begins with the bytes {magic}, not with {begin or 'nothing'}"
         raise _file_error(path, allowed)
     if len(content) < head:
         allowed = f"expected an idx header of {head} bytes, but the file has only {len(content)}"
         raise _file_error(path, allowed)
     shape = struct.unpack_from(f">{dimensions}I", content, 4)
     if len(content) - head != math.prod(shape):
-        allowed = f"expected {math.prod(shape)} bytes after the header, which has the sizes {shape}"
+        allowed = f"expected {math.prod(shape)} bytes after the header (for the shape {shape})"
         raise _file_error(path, f"{allowed}, not {len(content) - head}")
     return np.frombuffer(content, np.uint8, offset=head).reshape(shape)
 

@@ -157,7 +157,7 @@ class Npz(UserData):
         if not self.settings.folder:
             return self._read_file(found.files[0].path, labels_only)
         if found.owners and self.settings.owner != "":
-            allowed = "expected empty for a folder with a file for each owner"
+            allowed = "the folder already has one file per owner; leave this option empty"
             raise self.settings.refusal("owner", allowed)
         parts: dict[int, list[tuple[np.ndarray, ...]]] = {}
         left = dict.fromkeys(found.left)
@@ -191,11 +191,11 @@ class Npz(UserData):
         if not zipfile.is_zipfile(path):
             with path.open("rb") as raw:
                 begin = raw.read(64)
-            what = tables.what_begins_with(begin) or "another format"
+            what = tables.what_begins_with(begin) or "in a different format"
             if begin.startswith(b"\x93NUMPY"):
-                what = "one array, as numpy.save writes it; save samples and labels with "
+                what = "a single array from numpy.save; save samples and labels with "
                 what += "numpy.savez(FILE, x=..., y=...)"
-            raise self.refused(f"expected an npz file, as numpy.savez writes it; this is {what}")
+            raise self.refused(f"expected an npz file written by numpy.savez; this is {what}")
         try:
             with np.load(path, allow_pickle=False) as stored:
                 names = [name for name in stored.files if name not in map(str, self.settings.drop)]
@@ -222,14 +222,14 @@ class Npz(UserData):
             listed = ", ".join(
                 sorted(several[0] if several else {samples[one][0] for one in parts})
             )
-            allowed = f"this file has several arrays that fit; list all but one of these: {listed}"
+            allowed = f"several arrays could be the samples or the labels; add all but one of these to data.drop: {listed}"
             raise self.settings.refusal("drop", allowed)
         pairs = {part: _Pair(samples[part][0], labels[part][0]) for part in parts}
         main = pairs.get("") or pairs.get("train")
         if main is None:
             raise self.refused(
-                "expected a file with the arrays x, y; or images, labels; or data, target; or x_train, "
-                f"y_train, x_test, y_test; there are {', '.join(sorted(found)) or 'none'}"
+                "expected arrays named (x, y), (images, labels), (data, target) or (x_train, "
+                f"y_train, x_test, y_test); the file has {', '.join(sorted(found)) or 'none'}"
             )
         other = pairs.get("test") or pairs.get("val")
         return [main, other] if other else [main]
@@ -246,11 +246,9 @@ class Npz(UserData):
             array = stored[name]
         except ValueError as error:
             how = "save texts with array.astype(str), and numbers as numbers"
-            raise self.refused(
-                f"expected arrays that can be read without pickle; {name} cannot ({error}): {how}"
-            ) from error
+            raise self.refused(f"{name} cannot be read without pickle ({error}); {how}") from error
         if not isinstance(array, np.ndarray) or array.dtype.kind not in "buifUS":
-            kind = array.dtype if isinstance(array, np.ndarray) else "no array"
+            kind = array.dtype if isinstance(array, np.ndarray) else "not an array"
             raise self.refused(f"expected numbers; {name} is {kind}")
         return array
 
@@ -299,19 +297,19 @@ class Npz(UserData):
         (name, x), y = (pair.x, arrays[pair.x]), arrays[pair.y]
         self.require(x.dtype.kind not in "US", f"expected numbers; {name} is {x.dtype}")
         has = f"{name} has the shape {x.shape}"
-        how = f"; {name}.reshape(-1, 1) has one feature" if x.ndim == 1 else ""
+        how = f"; for a single feature, save {name}.reshape(-1, 1)" if x.ndim == 1 else ""
         self.require(
             x.ndim in (2, 3, 4), f"expected samples with one to three axes each; {has}{how}"
         )
-        self.require(x.size, f"at least one sample of at least one feature; {has}")
+        self.require(x.size, f"expected at least one sample with at least one feature; {has}")
         count = max(y.shape[:2], default=0) if 1 in y.shape[:2] else len(y) if y.ndim else 0
         if y.ndim and count != len(x):
             allowed = (
-                f"expected as many labels as samples; {name} has {len(x)} and {pair.y} {count}"
+                f"expected as many labels as samples; {name} has {len(x)} but {pair.y} has {count}"
             )
             if x.shape[-1] == count:
-                allowed += "; its last axis contains the samples, "
-                allowed += f"numpy.moveaxis({name}, -1, 0) makes it the first"
+                allowed += f"; the samples seem to be on the last axis of {name}, "
+                allowed += f"so save numpy.moveaxis({name}, -1, 0) instead"
             raise self.refused(allowed)
         return x
 
@@ -323,7 +321,7 @@ class Npz(UserData):
         if last in _CHANNELS and first in _CHANNELS and first != middle and middle != last:
             raise self.settings.refusal(
                 "channels",
-                f"expected 'first' or 'last' with this file: {name} has the shape {x.shape}",
+                f"the channel axis is ambiguous, since {name} has the shape {x.shape}; use 'first' or 'last'",
             )
         return last in _CHANNELS and (
             first not in _CHANNELS or (first == middle and middle != last)
@@ -399,22 +397,24 @@ class Npz(UserData):
                 if array.dtype.kind in "iu" and array.ndim == 2:
                     if array.min() >= 0:
                         continue
-                    what = f"{array.min()} in some places"
+                    what = f"negative in places (down to {array.min()})"
                 raise self.refused(
-                    "expected tokens, whole numbers from 0 with the shape [samples, positions], with "
-                    f"task.name = 'next-token'; {name} is {what}"
+                    "task.name = 'next-token' needs non-negative integer tokens with the shape "
+                    f"[samples, positions]; {name} is {what}"
                 )
             self.require(
                 tokens.shape == following.shape,
-                f"expected a next token for each position; {pair.x} has the shape {tokens.shape} and "
-                f"{pair.y} {following.shape}",
+                f"expected a next token for each position; {pair.x} has the shape {tokens.shape} but "
+                f"{pair.y} has {following.shape}",
             )
             shift = np.array_equal(tokens, following)
-            allowed = f"at least two tokens in a sample; {pair.x} has one"
+            allowed = f"expected at least two tokens per sample; {pair.x} has one"
             self.require(not shift or tokens.shape[1] > 1, allowed)
             inputs.append(tokens[:, :-1] if shift else tokens)
             targets.append((following[:, 1:] if shift else following).astype(np.int64))
-        allowed = f"expected samples of one length; {' and '.join(pair.y for pair in pairs)} differ"
+        allowed = (
+            f"expected samples of equal length; {' and '.join(pair.y for pair in pairs)} differ"
+        )
         self.require(inputs[0].shape[1] == inputs[-1].shape[1], allowed)
         return inputs, targets, 1 + max(int(part.max()) for part in (*inputs, *targets))
 
@@ -428,16 +428,14 @@ class Npz(UserData):
         self.require(
             y.shape == (count,),
             f"expected one label per sample, as an array with one axis or one-hot; {pair.y} "
-            f"has the shape {arrays[pair.y].shape}; task.name = 'multi-label' or 'regression' "
-            "takes several",
+            f"has the shape {arrays[pair.y].shape}; for several targets per sample, "
+            "set task.name = 'multi-label' or 'regression'",
         )
         if y.dtype.kind == "S":
             return np.char.decode(y, "utf-8", "replace")
         if y.dtype.kind == "f" and not (whole := np.isfinite(y) & (y == np.floor(y))).all():
             place = int(whole.argmin())
-            allowed = (
-                f"expected labels that are whole numbers or texts; {pair.y}[{place}] is {y[place]}"
-            )
+            allowed = f"labels must be text or whole numbers, but {pair.y}[{place}] is {y[place]}"
             raise self.refused(f"{allowed}; {PREDICTS}")
         return y
 

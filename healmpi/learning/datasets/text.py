@@ -63,14 +63,14 @@ class _Texts(Data):
         title: ClassVar[str] = "data"
         context: int = option(
             64,
-            "'shakespeare', 'text': tokens of a sample. Each one predicts the next.",
+            "'shakespeare', 'text': number of tokens per sample. The model predicts the next token at each position.",
             low=1,
             high=1_000_000,
         )
         tokenizer: str = option(
             "",
-            "'shakespeare', 'text': a Hugging Face tokenizer: its folder, its file tokenizer.json, or "
-            "its name, which may download it. Empty: each character is a token.",
+            "'shakespeare', 'text': folder, tokenizer.json file or name of a Hugging Face tokenizer. "
+            "A tokenizer given by name is downloaded if necessary. Empty: each character is a token.",
             path=True,
         )
         test_fraction: float = test_fraction_option()
@@ -115,7 +115,7 @@ class Text(_Texts, UserData):
         folder: str = folder_option()
         encoding: str = option(
             "",
-            "'text': encoding of the files, such as 'cp1252'. Empty: UTF-8, or UTF-16 with a mark.",
+            "'text': encoding of the files, such as 'cp1252'. Empty: UTF-8, or UTF-16 with a byte order mark.",
         )
 
     name: ClassVar[str] = "text"
@@ -153,16 +153,17 @@ class Text(_Texts, UserData):
             ) from error
         except UnicodeDecodeError as error:
             if what := what_begins_with(content[:64]):
-                raise self._unusable(path, f"expected a text; it is {what}") from error
+                raise self._unusable(path, f"expected a text file; it is {what}") from error
             line = content.count(b"\n", 0, error.start) + 1
             raise self._unusable(
                 path,
                 f"expected text in {encoding}; line {line} has the byte 0x{content[error.start]:02x}; "
-                "data.encoding sets another one, such as 'cp1252' for Western texts from Windows",
+                "set data.encoding to the file's encoding, such as 'cp1252' for Western text from Windows",
             ) from error
         if "\0" in text:
             raise self._unusable(
-                path, "expected a text; it contains NUL bytes, so try data.encoding = 'utf-16-le'"
+                path,
+                "expected a text file; it contains NUL bytes, so try data.encoding = 'utf-16-le'",
             )
         return text.removeprefix("\ufeff").replace("\r\n", "\n").replace("\r", "\n")
 
@@ -198,8 +199,8 @@ def _samples(name: str, settings: Any, found: UserFiles, texts: Iterable[str]) -
     if not (parts[0] and parts[1]):
         raise settings.refusal(
             "context",
-            f"expected a smaller number, or longer texts: the longest has {max(map(len, tokens))} tokens, "
-            "and training part and test part need a sample each",
+            "the texts are too short for one training sample and one test sample: the longest has "
+            f"{max(map(len, tokens))} tokens; use a smaller number or longer texts",
         )
     if left:
         described += f"; left out: {', '.join(left)}"
@@ -242,7 +243,10 @@ def _tokenizer_file(settings: Any) -> Path | None:
     path = path_of(text)
     if not text or not path.exists():
         if text and not re.fullmatch(r"[\w.-]+(/[\w.-]+)?", text):
-            raise settings.refusal("tokenizer", "expected an existing file or folder, or a name")
+            raise settings.refusal(
+                "tokenizer",
+                "expected an existing file or folder, or the name of a Hugging Face tokenizer",
+            )
         return None
     file = path / _TOKENIZER if path.is_dir() else path
     if not file.is_file():
@@ -275,7 +279,7 @@ def _tokenizer(settings: Any) -> tuple[Callable[[str], list[int]], int]:
         why = error_text(error)
         raise settings.refusal(
             "tokenizer",
-            f"expected a tokenizer of Hugging Face that can be {'read' if file else 'downloaded'} ({why})",
+            f"expected a Hugging Face tokenizer that can be {'read' if file else 'downloaded'} ({why})",
         ) from error
     # The tokenizer's file may enable truncation to the length that a model accepts.
     found.no_truncation()

@@ -74,7 +74,9 @@ def _write_folder(path: Path, module: Any, facts: Mapping[str, Any]) -> None:
     """Write a Hugging Face network as a folder that `from_pretrained` can load."""
     if not hasattr(module, "save_pretrained"):
         allowed = f"expected a file that ends in {SAFETENSORS} or .pt"
-        raise UsageError("-o", str(path), f"{allowed}; only networks of Hugging Face are folders")
+        raise UsageError(
+            "-o", str(path), f"{allowed}; only Hugging Face networks can be written as folders"
+        )
     # Merge LoRA's updates into the weights, so that the folder can be read without peft.
     if hasattr(module, "merge_and_unload"):
         module = module.merge_and_unload()
@@ -96,7 +98,7 @@ def check_format(option: str, path: Path) -> None:
         try:
             import safetensors.torch  # noqa: F401
         except ImportError:
-            allowed = "expected a file in torch's format (.pt) without the package safetensors"
+            allowed = "this format needs the package safetensors (torch's .pt format does not)"
             raise UsageError(option, str(path), f"{allowed}; {installing('safetensors')}") from None
     elif path.suffix not in TORCH:
         allowed = f"expected a file that ends in {SAFETENSORS}, {' or '.join(TORCH)}"
@@ -178,7 +180,9 @@ class Start:
         if data.has_characters:
             self._check_names("character", self.facts.get("classes", ()), data.labels)
         if not self.has_same_targets(data):
-            self.remark = f"the last layer in {self._path} was trained for other classes or targets"
+            self.remark = (
+                f"the last layer in {self._path} was trained for different classes or targets"
+            )
         if "mean" not in self.facts or self.facts["input_shape"] != [*data.input_shape]:
             return data
         mean = np.asarray(np.subtract(self.facts["mean"], data.origin), np.float32)
@@ -226,7 +230,7 @@ class Start:
             count = known[others[0]].shape[0]
             self.remark = (
                 f"{' and '.join(others)} start with random values, since the network has {outputs} "
-                f"outputs and that in {self._path} has {count}"
+                f"outputs but the one in {self._path} has {count}"
             )
 
     def _refusal(self, difference: str) -> UsageError:

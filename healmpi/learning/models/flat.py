@@ -109,9 +109,7 @@ class FlatModel:
     ) -> None:
         for name, address in places:
             if name not in now or now[name].data_ptr() != address:
-                allowed = (
-                    f"expected a module that changes {kind} {name} in place instead of replacing it"
-                )
+                allowed = f"the module replaced {kind} {name}; it must change it in place instead"
                 raise self._refusal(allowed)
 
     def count_gradients(self) -> None:
@@ -140,7 +138,7 @@ class FlatModel:
             self._counts[name] = 0
             if count < steps:
                 raise self._refusal(
-                    f"expected a module that uses the same parameters in each step; {name} got a gradient "
+                    f"its module must use the same parameters in each step; {name} got a gradient "
                     f"in only {count} of the {steps} steps of a node's training"
                 )
 
@@ -149,7 +147,7 @@ class FlatModel:
         for name, parameter in self._unused:
             if parameter.grad is not None:
                 raise self._refusal(
-                    f"expected a module that uses the same parameters in each step; {name} is "
+                    f"its module must use the same parameters in each step; {name} is "
                     "used only in some steps"
                 )
 
@@ -158,8 +156,7 @@ class FlatModel:
         for name, parameter, changes in self._frozen:
             if _changes(parameter) != changes:
                 raise self._refusal(
-                    f"expected a module that changes frozen parameters in each step or never; {name} was "
-                    "changed only later"
+                    f"frozen parameter {name} changed partway through the run; it must change in every step or never"
                 )
 
     def _refusal(self, allowed: str) -> UsageError:

@@ -31,9 +31,14 @@ class Gpt(Model):
         title: ClassVar[str] = "model"
         layers: int = option(4, "'gpt': number of layers.", low=1, high=1000)
         heads: int = option(
-            4, "'gpt': attention heads of a layer. They divide `width`.", low=1, high=1000
+            4,
+            "'gpt': attention heads per layer. `width` must be a multiple of it.",
+            low=1,
+            high=1000,
         )
-        width: int = option(128, "'gpt': numbers for each position.", low=1, high=100_000)
+        width: int = option(
+            128, "'gpt': embedding size, the number of values per position.", low=1, high=100_000
+        )
         dropout: float = option(
             0.0, "'gpt': share of the values that are dropped in training.", low=0.0, high=0.99
         )
@@ -46,7 +51,7 @@ class Gpt(Model):
     def expect(self, data: Dataset, task: Task) -> None:
         super().expect(data, task)
         if task.targets not in (TOKENS, ""):
-            allowed = "expected 'huggingface' or 'custom' unless task.name is 'next-token'"
+            allowed = "this model needs task.name = 'next-token'; for other tasks use 'huggingface' or 'custom'"
             raise UsageError("model.name", self.name, allowed)
 
     def build(self, input_shape: tuple[int, ...], classes: int) -> nn.Module:

@@ -39,7 +39,7 @@ QUERIES_AND_VALUES = {"distilbert": ["q_lin", "v_lin"]}
 
 
 class HuggingFace(Model):
-    """A pretrained language model of Hugging Face; needs the package transformers."""
+    """A pretrained Hugging Face language model; needs the package transformers."""
 
     @dataclass(frozen=True, slots=True)
     class Settings(Section):
@@ -48,7 +48,7 @@ class HuggingFace(Model):
         title: ClassVar[str] = "model"
         pretrained: str = option(
             "",
-            "'huggingface': folder of a model, as save_pretrained writes it, or the name of one at "
+            "'huggingface': folder of a model, as written by save_pretrained, or the name of a model on "
             "huggingface.co, which is downloaded once.",
             path=True,
         )
@@ -60,8 +60,8 @@ class HuggingFace(Model):
         )
         trainable: tuple[str, ...] = option(
             (),
-            "'huggingface': what is trained: 'all'; 'head', the last layer; 'lora', LoRA's matrices "
-            "and a new last layer; or patterns of parameter names, such as '*.h.5.*'. Empty: 'lora' "
+            "'huggingface': which parameters are trained: 'all', 'head' (the last layer), 'lora' (LoRA's matrices "
+            "and a new last layer), or patterns of parameter names, such as '*.h.5.*'. Empty: 'lora' "
             "if `lora_rank` is set, else 'all'.",
         )
 
@@ -86,7 +86,7 @@ class HuggingFace(Model):
         name = self.settings.pretrained
         if not name or path_of(name).exists() or self._is_cached():
             return ""
-        return f"model.pretrained = {name!r} is downloaded from Hugging Face"
+        return f"model.pretrained = {name!r} will be downloaded from Hugging Face"
 
     def expect(self, data: Dataset, task: Task) -> None:
         super().expect(data, task)
@@ -118,9 +118,7 @@ class HuggingFace(Model):
             import torch
             import transformers
         except ImportError as error:
-            allowed = (
-                f"expected another model without the package transformers; {installing('language')}"
-            )
+            allowed = f"this model needs the package transformers; {installing('language')}"
             raise UsageError("model.name", self.name, allowed) from error
         name = self.settings.pretrained
         if not name:
@@ -166,7 +164,7 @@ class HuggingFace(Model):
     def _check_size(self, config: Any, positions: int) -> None:
         longest = getattr(config, "max_position_embeddings", None) or positions
         if positions > longest:
-            allowed = f"expected a model for {positions} tokens; this one reads at most {longest}"
+            allowed = f"the samples have {positions} tokens, but this model reads at most {longest}"
             raise self.settings.refusal("pretrained", allowed)
         if self._tokens > config.vocab_size:
             allowed = (
@@ -177,8 +175,8 @@ class HuggingFace(Model):
 
         if self._has_characters and self._tokens != config.vocab_size:
             allowed = (
-                f"expected the tokenizer of model.pretrained, usually {self.settings.pretrained!r}; "
-                f"the model has {config.vocab_size} tokens, the text {self._tokens} characters"
+                f"the model has {config.vocab_size} different tokens, but the text has {self._tokens} different "
+                f"characters; set it to the tokenizer of model.pretrained, usually {self.settings.pretrained!r}"
             )
             raise UsageError("data.tokenizer", "", allowed)
 
@@ -187,7 +185,7 @@ class HuggingFace(Model):
             from peft import LoraConfig, inject_adapter_in_model
             from peft.utils import TRANSFORMERS_MODELS_TO_LORA_TARGET_MODULES_MAPPING as USUAL
         except ImportError as error:
-            allowed = f"expected 0 without the package peft; {installing('language')}"
+            allowed = f"a value above 0 needs the package peft; {installing('language')}"
             raise self.settings.refusal("lora_rank", allowed) from error
         rank, head = self.settings.lora_rank, _head(network, dict(network.named_parameters()))
         usual: Mapping[str, Any] = USUAL | QUERIES_AND_VALUES
@@ -203,9 +201,7 @@ class HuggingFace(Model):
         """Freeze everything but `trainable`."""
         wanted = self.settings.trainable or (LORA if self.settings.lora_rank else ALL,)
         if LORA in wanted and not self.settings.lora_rank:
-            raise self.settings.refusal(
-                "trainable", "expected 'lora' only if model.lora_rank is above 0"
-            )
+            raise self.settings.refusal("trainable", "'lora' needs a model.lora_rank above 0")
         parameters = dict(network.named_parameters())
         lora = {name for name in parameters if ".lora_" in name}
         head = _head(network, parameters)

@@ -47,8 +47,8 @@ class Mlp(Model):
         there = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
         if needed > there:
             allowed = (
-                "expected widths of a network that fits into memory; training this one takes "
-                f"{needed / 1e9:.3g} GB, the machine has {there / 1e9:.3g} GB"
+                "the network does not fit into memory: training it takes "
+                f"{needed / 1e9:.3g} GB, but the machine has {there / 1e9:.3g} GB; use smaller widths"
             )
             raise self.settings.refusal("hidden", allowed)
         return perceptron(self.settings.hidden, input_shape, classes)

@@ -31,8 +31,8 @@ class Regression(Task):
         title: ClassVar[str] = "task"
         scale_targets: bool = option(
             True,
-            "'regression': train on targets with mean 0 and standard deviation 1. Scores are those "
-            "of the targets as given.",
+            "'regression': train on targets with mean 0 and standard deviation 1. Scores are computed "
+            "on the unscaled targets.",
         )
 
     name: ClassVar[str] = "regression"
