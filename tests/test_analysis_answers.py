@@ -370,7 +370,7 @@ def test_the_python_interface_gives_the_same_answers(tmp_path):
         "panel,series,row,x,y,low,high",
         "no faults,heal,,1,0.5,,",
     ]
-    with pytest.raises(AnalysisError, match="'x' is not a question"):
+    with pytest.raises(AnalysisError, match="no figures for the question 'x'"):
         list(analysis.pictures(tmp_path, "x"))
 
 

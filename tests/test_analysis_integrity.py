@@ -81,7 +81,7 @@ def test_a_file_or_part_of_this_version_without_digests_is_rejected(sealed, chai
         unseal(file, file.attrs["schema_version"])
     with pytest.raises(
         AnalysisError,
-        match=f"{re.escape(str(sealed))} is damaged: / has no root_sha256, although files of",
+        match=f"{re.escape(str(sealed))} is damaged: root group lacks the attribute 'root_sha256', which its schema",
     ):
         analysis.load(sealed, verify=verify)
     for part in chained.glob("rank-*.h5"):
@@ -128,7 +128,7 @@ def test_damage_in_an_unused_table_is_an_error_unless_verification_is_off(tmp_pa
     whole = analysis.load(path)
     flip(path, "cycles/loss")
     for read in (analysis.load, analysis.frame, analysis.runs, analysis.nodes):
-        with pytest.raises(AnalysisError, match="/cycles/loss does not have the SHA-256"):
+        with pytest.raises(AnalysisError, match="/cycles/loss does not match its stored SHA-256"):
             read(path)
     assert analysis.load(path, verify=False).identical(whole)
     for read in (analysis.frame, analysis.runs, analysis.nodes):
@@ -141,10 +141,7 @@ def test_damage_in_an_unused_table_is_an_error_unless_verification_is_off(tmp_pa
         ["compare", str(path), str(path)],
     ):
         assert main([*command, "-q"]) == 2
-        assert (
-            "/cycles/loss does not have the SHA-256 that was written with it"
-            in capsys.readouterr().err
-        )
+        assert "/cycles/loss does not match its stored SHA-256" in capsys.readouterr().err
         assert main([*command, "-q", "--no-verify"]) == 0, capsys.readouterr().err
 
 
@@ -169,7 +166,7 @@ def test_digests_are_verified_while_tables_are_read(tmp_path, monkeypatch, block
             with pytest.raises(
                 AnalysisError,
                 match=(
-                    f"/cycles/{table} does not have the SHA-256|cycles/{table} contains numbers "
+                    f"/cycles/{table} does not match its stored SHA-256|cycles/{table} contains numbers "
                     "from"
                 ),
             ):
@@ -177,7 +174,9 @@ def test_digests_are_verified_while_tables_are_read(tmp_path, monkeypatch, block
     path.write_bytes(whole)
     with analysis.open_source(flip(path, "cycles/accuracy", 0), ["accuracy", "alive"]) as source:
         source.read("accuracy", 2, 4)
-        with pytest.raises(AnalysisError, match="/cycles/accuracy does not have the SHA-256"):
+        with pytest.raises(
+            AnalysisError, match="/cycles/accuracy does not match its stored SHA-256"
+        ):
             source.check_passed()
 
 
@@ -320,7 +319,7 @@ CHANGES = {
     ),
     "more than all": (
         put("cycles/accuracy", np.full((CYCLES, NODES), 7.0)),
-        "/cycles/accuracy contains numbers from 7.0 to 7.0; allowed are 0.0 to 1.001",
+        "/cycles/accuracy contains numbers from 7.0 to 7.0; expected 0.0 to 1.001",
     ),
     "half alive": (
         put("cycles/alive", np.full((CYCLES, NODES), 2, np.int8)),
@@ -333,11 +332,11 @@ CHANGES = {
     "kinds twice": (put("cycles/kind", np.array([b"a"] * 5)), "/cycles/kind contains a name twice"),
     "cycles backwards": (
         put("cycles/cycle", np.arange(CYCLES)[::-1]),
-        "/cycles/cycle does not ascend by one",
+        "/cycles/cycle does not increase in steps of 1",
     ),
     "a fault after all cycles": (
         put("faults/cycle", np.array([CYCLES + 1])),
-        "/faults/cycle contains numbers from 7 to 7; allowed are 1 to 6",
+        "/faults/cycle contains numbers from 7 to 7; expected 1 to 6",
     ),
 }
 
@@ -476,15 +475,15 @@ def cell(name: str, value: object):
 
 
 PARTS = {
-    "negative counts": (committed(-1, 6, 0, 0, 1), "committed has -1 rows of cycles/"),
+    "negative counts": (committed(-1, 6, 0, 0, 1), "committed records -1 rows for cycles/"),
     "counts beyond the tables": (
         committed(13, 6, 0, 0, 1),
-        "committed has 13 rows of cycles/cycle, which has 12",
+        "committed records 13 rows for cycles/cycle, but that table has 12",
     ),
     "few counts": (put("committed", np.arange(3)), "committed has the shape"),
     "many nodes": (
         lambda file: file.attrs.update(total_nodes=2**20),
-        "hosts 2 of 1048576 nodes, which is too few for 2 ranks",
+        "'node_count' is 2, too small for 1048576 nodes on 2 ranks",
     ),
     "no hubs": (lambda file: file["cycles"].pop("is_hub"), "cycles/is_hub is missing"),
     "half alive": (cell("cycles/alive", 7), "cycles/alive contains numbers from . to 7"),
@@ -561,7 +560,7 @@ def test_parts_that_begin_with_different_cycles_are_rejected(tmp_path):
         file["overlay/cycle"][:] += 1
     with pytest.raises(
         AnalysisError,
-        match=r"rank-00001\.h5 and .*rank-00000\.h5 are of different runs: their cycles differ",
+        match=r"rank-00001\.h5 and .*rank-00000\.h5 belong to different runs: their cycles differ",
     ):
         read_record(folder)
 
@@ -585,7 +584,7 @@ def test_a_part_with_digests_is_used_up_to_the_damaged_flush(chained):
     assert cut.cycles.tolist() == [1, 2, 3, 4] and cut.series.equals(whole.series.iloc[:4])
     assert cut.rank_table["state"].tolist() == ["finished", "unfinished"]
     assert any(
-        "rank-00001.h5 is damaged: flushes from cycle 5 on fail their SHA" in reason
+        "rank-00001.h5 is damaged: flushes from cycle 5 onward fail their SHA" in reason
         for reason in cut.facts.reasons
     )
     with source_module.verification(False):

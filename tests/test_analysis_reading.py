@@ -293,7 +293,10 @@ def test_parts_of_different_runs_are_rejected(tmp_path):
     folder = write_parts(tmp_path / "a.h5")
     with h5py.File(folder / "rank-00001.h5", "a") as file:
         file.attrs["run_id"] = "b"
-    with pytest.raises(AnalysisError, match="are of different runs: run_id is b and a"):
+    with pytest.raises(
+        AnalysisError,
+        match="belong to different runs: run_id is b in the first and a in the second",
+    ):
         read_record(folder)
 
 
@@ -349,7 +352,7 @@ def part_alone(path):
         (lambda path: path.write_text("hello, this is no HDF5 file"), "is not an HDF5 file"),
         (truncated, "truncated or damaged"),
         (foreign, "not a healmpi results file"),
-        (part_alone, "is the part of one rank; `healmpi merge`"),
+        (part_alone, "is the part file of a single rank; `healmpi merge`"),
         (
             lambda path: write(path, version="2.0"),
             "has schema version 2.0, but this version of healmpi reads only 1.x",
@@ -379,7 +382,7 @@ def test_any_minor_version_is_read(tmp_path, version):
 def test_a_folder_without_results_is_rejected(tmp_path):
     with pytest.raises(AnalysisError, match="does not exist"):
         analysis.load(tmp_path / "no")
-    with pytest.raises(AnalysisError, match="no results file"):
+    with pytest.raises(AnalysisError, match="no healmpi results file"):
         analysis.load(tmp_path)
 
 

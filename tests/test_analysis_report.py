@@ -418,7 +418,7 @@ def test_only_files_of_an_earlier_report_are_replaced(tmp_path, capsys, what):
     in_the_way(out, what)
     was = everything_in(tmp_path)
     assert main([str(path), "-o", str(out), "-q", "--no-figures"]) == 2
-    assert "is not replaced; choose another folder with -o" in capsys.readouterr().err
+    assert "will not be overwritten; choose another folder with -o" in capsys.readouterr().err
     assert everything_in(tmp_path) == was
 
 
@@ -734,7 +734,7 @@ def test_tensorboard_reads_the_exported_files(tmp_path):
     [
         ([], "the following arguments are required: DIR"),
         (["none"], "none does not exist"),
-        (["."], "found no results file of healmpi in ."),
+        (["."], "found no healmpi results file in ."),
         ([".", "--detailed", "-1"], "'-1' is not allowed: expected a whole number, 0 or more"),
         (["compare", "a"], "the following arguments are required: B"),
         (

@@ -348,7 +348,9 @@ def test_the_audit_finds_a_wrong_combination_of_models(monkeypatch):
         lambda self, vectors, shares: right(self, vectors, shares) + np.float32(1e-3),
     )
     run = simulate(*drawn.TINY, "run.nodes=4", "run.cycles=2", "run.algorithm=fedasync")
-    assert "cycle 1: a combination of 2 models differs from the serial one" in run.complaints
+    assert (
+        "cycle 1: a combination of 2 models differs from its serial recomputation" in run.complaints
+    )
 
 
 # Partitions.

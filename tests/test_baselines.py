@@ -110,7 +110,8 @@ def test_by_default_averages_are_unweighted_as_in_the_publication_of_heal():
 
 
 @pytest.mark.parametrize(
-    "what, sentence", [("counts", "differs from the serial one"), ("weight", "but reported")]
+    "what, sentence",
+    [("counts", "differs from its serial recomputation"), ("weight", "but reported")],
 )
 def test_the_audit_finds_a_wrong_weight(what, sentence):
     run = simulate(

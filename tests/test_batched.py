@@ -251,7 +251,7 @@ def test_auto_selects_the_faster_learner_by_shapes_alone():
     )
     with pytest.raises(
         UsageError,
-        match=r"learner.kind = 'batched' is not allowed: expected 'serial' or 'auto' with this model",
+        match=r"learner.kind = 'batched' is not allowed: .*; use 'serial' or 'auto' with this model",
     ):
         chosen(Batched, mlp(1))
     with pytest.raises(UsageError, match=r"learner.kind = 'batched' is not allowed"):

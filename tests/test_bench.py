@@ -200,7 +200,7 @@ def test_a_message_in_the_place_of_another_is_reported_as_such():
     buffers.write(sent, 1, 10)
     assert (
         buffers.first_error(sent[[0, 2, 1]], 1, 10)
-        == "message 11 from rank 1 is its message 12: messages were lost, duplicated or reordered"
+        == "message 11 from rank 1 has the contents of message 12: messages were lost, duplicated or reordered"
     )
 
 

@@ -170,8 +170,8 @@ def test_a_stopped_suite_resumes_without_an_option(tmp_path):
         "the other experiment is run"
     )
     assert (
-        "healmpi: heal has failed: out/heal.h5.parts/state-3-rank-00000 cannot be resumed "
-        "from: it is damaged" in damaged.err
+        "healmpi: heal has failed: cannot resume from out/heal.h5.parts/state-3-rank-00000"
+        ": it is damaged" in damaged.err
     )
     assert "--resume" not in damaged.err and "--force starts again" in damaged.err
     done = healmpi(*command, "--force", cwd=tmp_path)
@@ -191,12 +191,14 @@ def test_resume_rejects_a_checkpoint_of_another_run(tmp_path):
     other = healmpi("run", *base, "--set", "run.seed=2", "-o", "x.h5", "--resume", cwd=tmp_path)
     assert (
         other.code == 2
-        and "run.seed is 1 there and 2 here" in other.err
+        and "run.seed was 1 but is now 2" in other.err
         and "--force starts again" in other.err
     )
     plain = healmpi("run", *base, "-o", "x.h5", cwd=tmp_path)
     assert (
-        plain.code == 2 and "--resume continues it" in plain.err and "--force deletes" in plain.err
+        plain.code == 2
+        and "--resume continues that run" in plain.err
+        and "--force deletes" in plain.err
     )
     assert healmpi("run", *base, "-o", "x.h5", "--force", cwd=tmp_path).code == 0
 
@@ -328,8 +330,11 @@ def test_without_a_checkpoint_a_longer_run_is_repeated_and_a_shorter_one_rejecte
     base, out = [*drawn.TINY, *FAULTY], tmp_path / "x.h5"
     whole_run(out, *base, "run.cycles=6")
     for fewer, why in (
-        ("run.cycles=5", "run.cycles = 5 is not allowed: at least 6, which"),
-        ("run.seed=9", "run.seed is 1 there and 9 here"),
+        (
+            "run.cycles=5",
+            "run.cycles = 5 is not allowed: .* already has 6 cycles; use at least that many",
+        ),
+        ("run.seed=9", "run.seed was 1 but is now 9"),
     ):
         with pytest.raises(run_one.Refused, match=why):
             whole_run(out, *base, "run.cycles=6", fewer, resume=True)
@@ -366,7 +371,7 @@ def test_an_extension_replaces_neither_another_run_nor_a_longer_file(tmp_path):
     before = [one.read_bytes() for one in parts.parts()]
     with pytest.raises(
         run_one.Refused,
-        match=r"contains the parts of another run \(run\.seed is 2 there and 1 here\): `healmpi merge",
+        match=r"contains the parts of another run \(run\.seed was 2 but is now 1\): `healmpi merge",
     ):
         whole_run(out, *drawn.TINY, "run.cycles=4", resume=True)
     assert before and [one.read_bytes() for one in parts.parts()] == before
@@ -375,7 +380,7 @@ def test_an_extension_replaces_neither_another_run_nor_a_longer_file(tmp_path):
     parts.remove()
     with pytest.raises(
         run_one.Refused,
-        match=r"run\.cycles = 2 is not allowed: at least 9, which .* would have had",
+        match=r"run\.cycles = 2 is not allowed: .* was configured for 9 cycles; use at least that many",
     ):
         whole_run(
             out, *drawn.TINY, "run.cycles=2", "run.seed=2", "results.flush_every=1", resume=True

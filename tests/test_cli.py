@@ -121,7 +121,7 @@ def test_a_dry_run_prints_a_file_that_loads_back_to_the_same_configuration(tmp_p
         ),
         (
             ["-o", "out.h5", *sets("run.nodes=8", "rule.fanout=3")],
-            ["rule.fanout", "3", "at most elevator.hub_count, 2"],
+            ["rule.fanout", "3", "at most elevator.hub_count (2)"],
         ),
         (
             ["-o", "out.h5", *sets("data.dataset=synthetic", "data.samples=50", "run.nodes=60")],

@@ -263,7 +263,7 @@ def test_a_stopped_run_continues_with_the_same_errors():
         (["rule.codec=int8", "run.algorithm=central"], "which sends no models"),
         (["rule.codec=int8", "run.algorithm=elevator"], "which sends no models"),
         (["rule.codec=topk", "run.algorithm=heal", "rule.control_variates=true",
-          "learner.optimizer=sgd"], "such as control variates"),
+          "learner.optimizer=sgd"], "(control variates, for example)"),
         (["rule.codec=int8", "rule.codec_share=0.1"], "0.02 unless rule.codec is 'topk'"),
         (["rule.codec=topk", "rule.average=median"], "most clients send no change"),
         (["rule.codec=zip"], "'none', 'bf16', 'int8', 'topk'"),

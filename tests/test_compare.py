@@ -400,9 +400,7 @@ def test_equal_real_runs_agree_and_a_modified_one_is_found(tmp_path):
     with h5py.File(tmp_path / "c.h5", "a") as file:
         file["cycles/messages_in"][1, 3, 0] += 1
     damaged, *_ = compare(tmp_path / "a.h5", tmp_path / "c.h5").broken
-    assert damaged.endswith(
-        "/cycles/messages_in does not have the SHA-256 that was written with it"
-    )
+    assert damaged.endswith("/cycles/messages_in does not match its stored SHA-256")
     with h5py.File(tmp_path / "c.h5", "a") as file:
         seal(file)
     (difference,) = compare(tmp_path / "a.h5", tmp_path / "c.h5").other_bits

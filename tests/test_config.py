@@ -27,14 +27,14 @@ REFUSED = [
     (["data.dataset=cifar"], 1, ["data.dataset", "'cifar'", "'spambase'"]),
     (["run.nodes=1"], 1, ["run.nodes", "1", "at least 2"]),
     (["run.nodes=4"], 8, ["run.nodes", "4", "8 ranks"]),
-    (["elevator.hub_count=8"], 1, ["elevator.hub_count", "8", "at most run.nodes - 1, 7"]),
-    (["topology.view_size=8"], 1, ["topology.view_size", "8", "less than run.nodes, 8"]),
+    (["elevator.hub_count=8"], 1, ["elevator.hub_count", "8", "less than run.nodes (8)"]),
+    (["topology.view_size=8"], 1, ["topology.view_size", "8", "less than run.nodes (8)"]),
     (
         ["elevator.hub_count=5", "topology.view_size=4"],
         1,
-        ["elevator.hub_count", "5", "topology.view_size, 4"],
+        ["elevator.hub_count", "5", "topology.view_size (4)"],
     ),
-    (["rule.fanout=3"], 1, ["rule.fanout", "3", "elevator.hub_count, 2"]),
+    (["rule.fanout=3"], 1, ["rule.fanout", "3", "elevator.hub_count (2)"]),
     (["model.hidden=[10, 0]"], 1, ["model.hidden", "0", "at least 1"]),
     (["model.hidden=ten"], 1, ["model.hidden", "'ten'", "a list"]),
     (["model.name=custom"], 1, ["model.factory", "'module:Name'", "model.name is 'custom'"]),
@@ -48,7 +48,7 @@ REFUSED = [
         ["'3,5'", "a list in brackets, separated by commas; each entry must be a whole number"],
     ),
     (["faults.crash_fraction=1.5"], 1, ["faults.crash_fraction", "1.5", "at most 1"]),
-    (["faults.crash_fraction=0.5", "faults.crash_cycle=31"], 1, ["31", "run.cycles, 30"]),
+    (["faults.crash_fraction=0.5", "faults.crash_cycle=31"], 1, ["31", "run.cycles (30)"]),
     (
         ["faults.churn_fraction=0.1", "faults.churn_first_cycle=9", "faults.churn_last_cycle=8"],
         1,
@@ -116,7 +116,7 @@ def test_numbers_may_begin_with_a_point_and_single_values_need_no_brackets():
 
 
 def test_texts_in_a_list_without_quotation_marks_are_explained():
-    hint = 'In a list, texts need quotation marks: ["age", 3]'
+    hint = 'Strings in a list need quotation marks: ["age", 3]'
     assert hint in str(UsageError("data.drop", "[age, 3]", "a column"))
     for value in ("age", "[]", '["age"]', ("age",), 3):
         assert "quotation" not in str(UsageError("data.drop", value, "a column"))
@@ -125,7 +125,7 @@ def test_texts_in_a_list_without_quotation_marks_are_explained():
 def test_the_behaviour_named_nan_can_be_set():
     asked = ["faults.byzantine_fraction=0.2", "faults.byzantine_behaviour=nan"]
     assert Config.load(None, asked).resolve().faults.byzantine_behaviour == "nan"
-    with pytest.raises(UsageError, match="a value in quotes is a text"):
+    with pytest.raises(UsageError, match="put the value in quotes"):
         Config.from_table({"faults": {"byzantine_behaviour": float("nan")}})
 
 
@@ -226,15 +226,15 @@ def test_a_difference_between_runs_is_a_field_with_both_values_or_a_file():
         {"samples_sha256": "a", "samples_file": "d.csv"},
     )
     assert mine.difference(mine) == ""
-    assert mine.difference(Identity(table_of(), {})) == "run.seed is 1 there and 2 here"
+    assert mine.difference(Identity(table_of(), {})) == "run.seed was 1 but is now 2"
     assert (
         mine.difference(Identity(table_of("run.seed=2"), {}))
-        == "results.save_models is False there and True here"
+        == "results.save_models was False but is now True"
     )
     assert mine.difference(Identity(table_of("run.seed=2"), {}), MAY_CHANGE) == ""
     assert (
         mine.difference(Identity(mine.config, {"samples_sha256": "b"}))
-        == "the data file, d.csv, has changed since"
+        == "the data file, d.csv, has changed since the run started"
     )
 
 

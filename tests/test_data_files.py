@@ -180,7 +180,7 @@ def test_ambiguous_npz_files_are_rejected_with_the_option_that_decides(tmp_path)
     images = np.ones((20, 3, 8, 4), np.uint8)
     with pytest.raises(
         UsageError,
-        match=r"data\.channels = '' is not allowed: expected 'first' or 'last' .*\(20, 3, 8, 4\)",
+        match=r"data\.channels = '' is not allowed: the channel axis is ambiguous, .*\(20, 3, 8, 4\); use 'first' or 'last'",
     ):
         npz(tmp_path, x=images, y=LABELS).load(1)
     assert load(Npz, 1, file=str(tmp_path / "set.npz"), channels="last").input_shape == (4, 3, 8)
@@ -198,14 +198,17 @@ def with_value(array: np.ndarray, place, value) -> np.ndarray:
 
 PARTS = {"x_train": ones(20, 2), "y_train": LABELS, "x_test": ones(20, 2), "y_test": LABELS}
 BAD_NPZ = {
-    "no arrays": ({}, "arrays x, y; or images, labels; .*; there are none"),
-    "other arrays": ({"a": LABELS, "b": LABELS}, "or images, labels; .*; there are a, b"),
-    "half a pair": ({"x": ones(20, 2), "y_test": LABELS}, "there are x, y_test"),
+    "no arrays": ({}, r"arrays named \(x, y\), \(images, labels\), .*; the file has none"),
+    "other arrays": ({"a": LABELS, "b": LABELS}, r"\(images, labels\), .*; the file has a, b"),
+    "half a pair": ({"x": ones(20, 2), "y_test": LABELS}, "the file has x, y_test"),
     "pickled samples": (
         {"x": np.array([[1], ["a", 2]] * 10, object), "y": LABELS},
-        "without pickle; x cannot",
+        "x cannot be read without pickle",
     ),
-    "pickled labels": ({"x": ones(20, 2), "y": np.array([None] * 20)}, "without pickle; y cannot"),
+    "pickled labels": (
+        {"x": ones(20, 2), "y": np.array([None] * 20)},
+        "y cannot be read without pickle",
+    ),
     "texts": ({"x": np.array([["a"]] * 20), "y": LABELS}, "numbers; x is <U1"),
     "one axis": (
         {"x": ones(20), "y": LABELS},
@@ -213,11 +216,11 @@ BAD_NPZ = {
     ),
     "no sample": (
         {"x": ones(0, 2), "y": LABELS[:0]},
-        r"at least one sample of at least one feature; x has the shape \(0, 2\)",
+        r"at least one sample with at least one feature; x has the shape \(0, 2\)",
     ),
     "no feature": (
         {"x": ones(20, 0), "y": LABELS},
-        r"at least one sample of at least one feature; x has the shape \(20, 0\)",
+        r"at least one sample with at least one feature; x has the shape \(20, 0\)",
     ),
     "several labels": (
         {"x": ones(20, 2), "y": np.ones((20, 3))},
@@ -229,15 +232,15 @@ BAD_NPZ = {
     ),
     "fewer labels": (
         {"x": ones(20, 2), "y": LABELS[1:]},
-        "as many labels as samples; x has 20 and y 19",
+        "as many labels as samples; x has 20 but y has 19",
     ),
     "samples last": (
         {"x": ones(2, 3, 20), "y": LABELS},
-        r"x has 2 and y 20; .*numpy\.moveaxis\(x, -1, 0\)",
+        r"x has 2 but y has 20; .*numpy\.moveaxis\(x, -1, 0\)",
     ),
     "half a label": (
         {"x": ones(20, 2), "y": with_value(LABELS * 1.0, 4, 0.5)},
-        r"whole numbers or texts; y\[4\] is 0\.5",
+        r"text or whole numbers, but y\[4\] is 0\.5",
     ),
     "a label that is not a number": (
         {"x": ones(20, 2), "y": with_value(LABELS * 1.0, 4, np.nan)},
@@ -245,7 +248,7 @@ BAD_NPZ = {
     ),
     "a measurement": (
         {"x": ones(90, 2), "y": np.arange(90) // 2},
-        "labels of classes; there are 45 different values in 90 samples",
+        "look like measurements, not classes: there are 45 different values in 90 samples",
     ),
     "one class": (
         {"x": ones(20, 2), "y": LABELS * 0 + 2},
@@ -266,7 +269,7 @@ BAD_NPZ = {
     ),
     "fewer test labels": (
         PARTS | {"y_test": LABELS[1:]},
-        "as many labels as samples; x_test has 20 and y_test 19",
+        "as many labels as samples; x_test has 20 but y_test has 19",
     ),
     "no test sample": (
         PARTS | {"x_test": ones(0, 2), "y_test": LABELS[:0]},
@@ -287,13 +290,13 @@ def test_other_files_than_npz_are_rejected(tmp_path):
     (tmp_path / "text.npz").write_text("x, y")
     (tmp_path / "pointer.npz").write_text("version https://git-lfs.github.com/spec/v1\n")
     for name, what in (
-        ("one.npy", "one array"),
-        ("text.npz", "another format"),
-        ("pointer.npz", "a pointer of Git LFS"),
+        ("one.npy", "a single array"),
+        ("text.npz", "in a different format"),
+        ("pointer.npz", "a Git LFS pointer"),
     ):
         with pytest.raises(
             UsageError,
-            match=rf"data\.file = '.*{name}' .*an npz file, as numpy\.savez writes it; this is {what}",
+            match=rf"data\.file = '.*{name}' .*an npz file written by numpy\.savez; this is {what}",
         ):
             load(Npz, 1, file=str(tmp_path / name))
 
@@ -399,11 +402,11 @@ BAD_CSV = {
         {},
         "line 1 has one column; at least two are needed, separated by commas, semicolons or tabs",
     ),
-    "a short line": ("1,2,0\n3,1\n", {}, "line 2 has 2 columns, and the first line has 3"),
+    "a short line": ("1,2,0\n3,1\n", {}, "line 2 has 2 columns, but the first line has 3"),
     "a text among features": (
         "a,b,c\n1,2,0\n\n3,x,1\n",
         {},
-        r"line 4, column 2 \(b\): 'x' is not a number; data\.drop = \[2\] leaves out the column",
+        r"line 4, column 2 \(b\): 'x' is not a number; set data\.drop = \[2\] to leave out the column",
     ),
     "a hole": (
         "1,,0\n3,4,1\n",
@@ -413,7 +416,7 @@ BAD_CSV = {
     "holes": (
         "a,b,c\n" + "1,,0\n" * 9 + "3,4,1\n" * 5,
         {},
-        r"only 5 of 14 samples have no empty cell; column 2 \(b\) has the most empty cells; data\.drop = \[2\] leaves it out",
+        r"only 5 of 14 samples have no empty cell; column 2 \(b\) has the most empty cells; set data\.drop = \[2\] to leave it out",
     ),
     "too large": (
         "1,0,2\n0,1,1e60\n",
@@ -423,22 +426,23 @@ BAD_CSV = {
     "half a label": (
         "1,2,0\n1,3,0.5\n",
         {},
-        "labels that are texts or whole numbers; one is 0.5; task.name = 'regression' predicts numbers; column 3 is used as the label",
+        r"text or whole numbers, but one is 0.5; set task.name = 'regression' to predict numbers \(the labels come from column 3",
     ),
     "a measurement": (
         "".join(f"{n % 3},{n}.5,{n * n}\n" for n in range(60)),
         {},
-        r"column 3 was taken for the labels, but has 60 different numbers in 60 samples; task\.name = 'regression' predicts numbers",
+        r"column 3 is used as the label column, but has 60 different numbers in 60 samples; set task\.name = 'regression' to predict",
     ),
     "names": (
         "".join(f"person {n},1,{n % 2}\n" for n in range(200)),
         {},
-        r"column 1 has more than 100 different texts: 'person 0', .*; data\.drop = \[1\] leaves it out",
+        r"column 1 has more than 100 different texts: 'person 0', .*; set data\.drop = \[1\] to leave it out",
     ),
     "numbers that may be ids": (
         "".join(f"{84000 + 7 * n * n},{n % 5},{n % 2}\n" for n in range(60)),
         {},
-        r"column 1 may number the samples, or be a feature; data\.drop = \[1\] leaves it out, data\.keep = \[1\] uses it as a feature",
+        r"column 1 could be a sample id or a feature; set data\.drop = \[1\] to leave it out, "
+        r"or data\.keep = \[1\] to use it as a feature",
     ),
     "a slip in the first sample": (
         "a,b,c\n~1,2,x\n2,1,y\n5,3,y\n7,4,x\n",
@@ -448,7 +452,7 @@ BAD_CSV = {
     "a slip without a header": (
         "~1,2,x\n2,1,y\n5,3,y\n7,4,x\n",
         {},
-        "a sample or names of columns in line 1; '~1' is unlike everything below it",
+        "a sample or a header in line 1; '~1' is unlike everything below it",
     ),
     "a slip in a label": (
         "a,b,c\n" + "1,2,yes\n3,4,no\n" * 20 + "5,6,Yes.\n",
@@ -459,17 +463,18 @@ BAD_CSV = {
         "size,b,kind\n"
         + "".join(f"{n} {'cm' if n else 'in'},{n % 3},{'xy'[n % 2]}\n" for n in range(30)),
         {},
-        r"column 1 \(size\) has numbers in several units: there are '1 cm' and '0 in'; data\.drop = \[1\] leaves it out, data\.keep",
+        r"column 1 \(size\) has numbers in several units: it contains both '1 cm' and '0 in'; "
+        r"set data\.drop = \[1\] to leave it out, or data\.keep",
     ),
     "a number without the unit of the others": (
         "size,kind\n" + "9 cm,x\n8 cm,y\n" * 200 + "7,x\n",
         {},
-        r"line 402, column 1 \(size\): '7' is not a number in cm, as the others are",
+        r"line 402, column 1 \(size\): '7' is not a number in cm like the others",
     ),
     "dates": (
         "day,kind\n" + "".join(f"{n + 1}.5.2024,{'xy'[n % 2]}\n" for n in range(30)),
         {},
-        r"column 1 \(day\) has numbers with units, signs or dates, such as '1\.5\.2024'; data\.drop = \[1\] leaves it out",
+        r"column 1 \(day\) has numbers with units, signs or dates, such as '1\.5\.2024'; set data\.drop = \[1\] to leave it out",
     ),
     "a column of labels that is empty": (
         "a,b,label\n1,2,\n3,4,\n",
@@ -485,30 +490,30 @@ BAD_CSV = {
     "a pointer": (
         "version https://git-lfs.github.com/spec/v1\nsize 9\n",
         {},
-        "a pointer of Git LFS; 'git lfs pull' downloads",
+        "a Git LFS pointer; run 'git lfs pull' to download",
     ),
     "ARFF": (
         "% flowers\n@relation iris\n@attribute a numeric\n@data\n1,x\n2,y\n",
         {},
         "an ARFF file; .* remove all lines up to @data",
     ),
-    "libsvm": ("+1 1:0.5 3:2\n-1 2:1\n", {}, "in the format of libsvm; save it as npz"),
+    "libsvm": ("+1 1:0.5 3:2\n-1 2:1\n", {}, "in libsvm format; save it as npz"),
     "a column without content in a header": (
         "case,1,2,group,note\n" + "".join(f"p{n},1,2,{'xy'[n % 2]},\n" for n in range(20)),
         {},
-        "a sample or names of columns in line 1; 'note' is unlike everything below it",
+        "a sample or a header in line 1; 'note' is unlike everything below it",
     ),
     "texts among numbers": (
         "1,2,0\n1,3,1\n1,3,x\n",
         {},
-        "line 3, column 3: the label 'x' is a text, and the first one, '0', is not",
+        "line 3, column 3: the label 'x' is text, but the first label, '0', is not",
     ),
     "one class": ("1,2,x\n1,3,x\n", {}, "labels with at least two classes; all labels are 'x'"),
     "an open quote": ('1,2,0\n1,"3,1\n', {}, r"columns separated by commas in line 2 \("),
     "another encoding": (
         b"1,2,caf\x81\n1,3,th\x81\n",
         {},
-        r"a text in UTF-8, UTF-16 or Windows-1252 \(",
+        r"text in UTF-8, UTF-16 or Windows-1252 \(",
     ),
 }
 
@@ -526,11 +531,11 @@ def test_an_unusable_csv_file_is_rejected_with_the_reason(tmp_path, text, option
     [
         (
             "d",
-            "'d' is not allowed: expected a column: one of a, b, a in the first line, or a number, 1 to 3",
+            r"'d' is not allowed: expected a column name from the first line \(a, b, a\) or a column number; .* 1 to 3",
         ),
         ("a", "'a' is not allowed: expected a column"),
-        (0, "0 is not allowed: expected 1 to 3"),
-        (4, "4 is not allowed: expected 1 to 3"),
+        (0, "0 is not allowed: expected a column number from 1 to 3"),
+        (4, "4 is not allowed: expected a column number from 1 to 3"),
     ],
 )
 def test_a_missing_or_ambiguous_label_column_is_rejected(tmp_path, label, reason):
@@ -563,9 +568,9 @@ def test_the_line_about_a_csv_file_says_how_it_was_read(tmp_path):
     found = csv(tmp_path, "Id,size,colour,rank,ill\n" + rows, drop=("rank",)).load(3)
     assert found.summary() == (
         "csv: 30 samples of 3 features, 2 classes: 0 = no (15), 1 = yes (15); "
-        "label: column 5 (ill); no column is named like a label; the last one was used; "
-        "data.label = ... sets another; features: size, colour (one for each of blue, red); "
-        "left out: column 4 (rank), column 1 (Id) with numbers of the samples"
+        "label: column 5 (ill); no column is named like a label, so the last one was used "
+        "(set data.label to choose another); features: size, colour (one-hot: blue, red); "
+        "left out: column 4 (rank), column 1 (Id) with sample ids"
     )
     assert set(map(tuple, found.train_x[:, 1:])) == {(0.0, 1.0), (1.0, 0.0)}, (
         "one-hot, in alphabetical order"
@@ -621,7 +626,7 @@ def test_counts_in_the_last_column_are_not_mistaken_for_labels(tmp_path):
     lines = [f"{at % 3},{at % 7}.5,{at * 7 % 60 + 10}" for at in range(200)]
     with pytest.raises(
         UsageError,
-        match=r"column 3 was taken for the labels, but has 60 different numbers in 200 samples; task\.name = 'regression'",
+        match=r"column 3 is used as the label column, but has 60 different numbers in 200 samples; set task\.name = 'regression'",
     ):
         csv(tmp_path, "\n".join(lines)).load(1)
     assert csv(tmp_path, "\n".join(lines), label=1).load(1).classes == 3
@@ -680,17 +685,17 @@ def test_numbers_with_one_unit_are_numbers(tmp_path, cells, values, unit):
 @pytest.mark.parametrize(
     ("cells", "reason"),
     [
-        (["12 kg", "500 g"], "there are '12 kg' and '500 g'"),
-        (["12%", "13%", "0.14"], r"there are '12%' and '0\.14'"),
-        (["12%"] * 29 + ["tbd"], "there are '12%' and 'tbd'"),
-        (["5.5", "7", "<5"], r"there are '5\.5' and '<5'"),
+        (["12 kg", "500 g"], "it contains both '12 kg' and '500 g'"),
+        (["12%", "13%", "0.14"], r"it contains both '12%' and '0\.14'"),
+        (["12%"] * 29 + ["tbd"], "it contains both '12%' and 'tbd'"),
+        (["5.5", "7", "<5"], r"it contains both '5\.5' and '<5'"),
         (["1/2", "3/4"], "'1/2' can be a fraction, a date or two numbers"),
     ],
 )
 def test_numbers_with_mixed_units_are_rejected_or_kept_as_text(tmp_path, cells, reason):
     with pytest.raises(
         UsageError,
-        match=rf"column 2 \(c\) has numbers in several units: {reason}; data\.drop = \[2\] .*, data\.keep = \[2\]",
+        match=rf"column 2 \(c\) has numbers in several units: {reason}; set data\.drop = \[2\] .*, or data\.keep = \[2\]",
     ):
         column(tmp_path, cells)
     assert column(tmp_path, cells, drop=("c",)).input_shape == (1,)
@@ -731,7 +736,7 @@ def test_classes_that_begin_with_numbers_are_text(tmp_path, cells):
     ],
 )
 def test_a_column_that_assigns_samples_to_clients_needs_a_decision(tmp_path, name, cells, what):
-    ways = r"data\.drop = \[2\] leaves it out, data\.keep = \[2\] uses it as a feature"
+    ways = r"set data\.drop = \[2\] to leave it out, or data\.keep = \[2\] to use it as a feature"
     with pytest.raises(UsageError, match=rf"column 2 \({name}\) names {what}; {ways}"):
         column(tmp_path, cells.split(), name)
     assert column(tmp_path, cells.split(), name, drop=(name,)).source.endswith(
@@ -745,7 +750,7 @@ def test_a_last_column_that_assigns_samples_is_not_the_label(tmp_path):
     rows = "".join(f"{n % 7}.5,{'xy'[n % 3 % 2]},c{n % 4}\n" for n in range(60))
     with pytest.raises(
         UsageError,
-        match=r"column 3 \(client\) names .*; data\.drop = \[3\] leaves it out, .*, data\.label = 3 uses",
+        match=r"column 3 \(client\) names .*; set data\.drop = \[3\] to leave it out, .*, or data\.label = 3 to use",
     ):
         csv(tmp_path, f"a,kind,client\n{rows}").load(1)
     assert csv(tmp_path, f"a,kind,client\n{rows}", drop=("client",)).load(1).labels == ("x", "y")
@@ -793,7 +798,7 @@ AGES, ILL, SEXES = [63, 55, 71, 38, 63, 49, 80], ["flu", "cold"], ["M", "F", "F"
 def test_the_label_column_is_known_by_a_word_in_its_name(tmp_path, name):
     found = csv(tmp_path, table(f"Age,{name},Sex", AGES, ILL, SEXES)).load(1)
     assert found.labels == ("cold", "flu")
-    assert found.source == f"label: column 2 ({name}); features: Age, Sex (one for each of F, M)"
+    assert found.source == f"label: column 2 ({name}); features: Age, Sex (one-hot: F, M)"
 
 
 @pytest.mark.parametrize(
@@ -805,7 +810,7 @@ def test_the_label_column_is_known_by_a_word_in_its_name(tmp_path, name):
     ],
 )
 def test_several_possible_label_columns_are_named(tmp_path, names, listed):
-    with pytest.raises(UsageError, match=f"{listed} may contain the labels; data.label = "):
+    with pytest.raises(UsageError, match=f"{listed} may contain the labels; set data.label = "):
         csv(tmp_path, table(names, ILL, SEXES, ["yes", "no"])).load(1)
 
 
@@ -813,15 +818,15 @@ def test_several_possible_label_columns_are_named(tmp_path, names, listed):
 def test_the_last_column_is_the_label_if_no_other_is_named_like_one(tmp_path, name):
     found = csv(tmp_path, table(f"Age,{name},income", AGES, [1, 2, 3], ["low", "high"])).load(1)
     assert found.source.startswith(
-        "label: column 3 (income); no column is named like a label; the last one was used; "
-        "data.label = ... sets another; features: "
+        "label: column 3 (income); no column is named like a label, so the last one was used "
+        "(set data.label to choose another); features: "
     )
 
 
 @pytest.mark.parametrize("labels", [[1, 2, 3], ["low", "high", "none"]])
 def test_the_last_column_of_a_table_of_numbers_is_the_label(tmp_path, labels):
     found = csv(tmp_path, table("Age,Status,stage", AGES, [0, 1], labels)).load(1)
-    assert found.classes == 3 and "column 2 (Status) may contain the labels, too" in found.source
+    assert found.classes == 3 and "the labels could also be in column 2 (Status)" in found.source
 
 
 @pytest.mark.parametrize("labels", ["Yes yes No no", "Died died alive", "y Y n"])
@@ -841,7 +846,7 @@ def test_letters_and_signed_numbers_are_different_labels(tmp_path, labels):
 def test_decimal_commas_between_commas_are_not_columns(tmp_path, rows):
     for names, more in (("Age,Temp,Diagnosis", ()), ("Age,Temp,BMI,Diagnosis", (["24,1"],))):
         text = table(names, AGES, ["36,7", "38,1"], *more, [0, 1], rows=rows)
-        with pytest.raises(UsageError, match=r"line 2 has \d columns, .* decimal commas, as in"):
+        with pytest.raises(UsageError, match=r"line 2 has \d columns, .* decimal commas \(as in"):
             csv(tmp_path, text).load(1)
 
 
@@ -861,7 +866,7 @@ def test_ids_that_all_differ_are_left_out(tmp_path, name, prefix):
     text = table(f"{name},Age,Diagnosis", ids, AGES, ILL)
     found = csv(tmp_path, text).load(1)
     assert found.source.endswith(
-        f"left out: column 1 ({name}) with {'names' if prefix else 'numbers'} of the samples"
+        f"left out: column 1 ({name}) with sample {'names' if prefix else 'ids'}"
     )
     if not prefix:
         assert csv(tmp_path, text, keep=(name,)).load(1).input_shape == (2,)
@@ -893,9 +898,9 @@ def test_all_columns_that_assign_samples_are_in_one_message(tmp_path):
         csv(tmp_path, text, drop=("Note",)).load(1)
     assert str(caught.value) == (
         f"{tmp_path / 'set.csv'}: column 1 (Hospital) names the hospital of a sample, column 4 "
-        '(fold) names the cross-validation fold of a sample; data.drop = ["Note", 1, 4] leaves '
-        "them out, data.keep = [1, 4] uses them as features, data.owner = 1 with data.partition = "
-        "'natural' gives each a node"
+        '(fold) names the cross-validation fold of a sample; set data.drop = ["Note", 1, 4] to leave '
+        "them out, or data.keep = [1, 4] to use them as features, or data.owner = 1 with data.partition = "
+        "'natural' to give each owner a node"
     )
 
 
@@ -933,7 +938,7 @@ def test_ambiguous_csv_files_are_rejected_with_the_option_that_decides(tmp_path)
     doubtful = "1.234;1;a\n5.678;2;b\n"
     with pytest.raises(
         UsageError,
-        match=r"data\.decimal = '' is not allowed: expected '\.' or ',' with this file: .*'(1\.234|5\.678)'",
+        match=r"data\.decimal = '' is not allowed: the decimal mark is ambiguous: '(1\.234|5\.678)'.*; use '\.' or ','",
     ):
         csv(tmp_path, doubtful).load(1)
     assert [
@@ -941,17 +946,17 @@ def test_ambiguous_csv_files_are_rejected_with_the_option_that_decides(tmp_path)
     ] == [False, True]
     with pytest.raises(
         UsageError,
-        match=r"data\.label = '' is not allowed: .*'class' and 'target' can both be the labels",
+        match=r"data\.label = '' is not allowed: .*'class' and 'target' could each be the label column",
     ):
         csv(tmp_path, "class,a,target\n1,2,0\n0,4,1\n").load(1)
     with pytest.raises(
         UsageError,
-        match=r"data\.label = '' is not allowed: .*column 1 and column 3 can both be the labels",
+        match=r"data\.label = '' is not allowed: .*the labels could be in column 1 or column 3",
     ):
         csv(tmp_path, "p,1,x\ne,2,y\n" * 6).load(1)
     with pytest.raises(
         UsageError,
-        match=r"data\.label = 2 is not allowed: expected a name in quotes, or another number: column 2 is called '1'",
+        match=r"data\.label = 2 is not allowed: it is ambiguous: column 2 is called '1'.* name in quotes",
     ):
         csv(tmp_path, "0,1,2,3\n1.5,2,0,1\n0,4.5,1,1\n", label=2, drop=("3",)).load(1)
 

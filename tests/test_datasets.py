@@ -201,7 +201,7 @@ def test_a_folder_that_does_not_exist_or_lacks_a_file_is_named(tmp_path):
 def test_files_with_different_counts_are_rejected(tmp_path):
     arrays = idx_arrays()
     arrays[IDX_NAMES[1]] = arrays[IDX_NAMES[1]][:-1]
-    with pytest.raises(UsageError, match=rf"{IDX_NAMES[1]}.*40, not 39"):
+    with pytest.raises(UsageError, match=rf"{IDX_NAMES[1]}.*expected 40 labels .*, not 39"):
         write_folder(tmp_path, False, arrays).load(1)
 
 

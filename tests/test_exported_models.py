@@ -172,8 +172,8 @@ def test_a_last_layer_of_another_size_starts_at_random(tmp_path):
     start = sets("model.start=plain.pt", "data.factory=own:More", "run.cycles=1")
     text = ran(healmpi("run", *RUN, *start, "-o", "a.h5", cwd=tmp_path))
     assert (
-        "note: 3.weight and 3.bias start with random values, since the network has 4 outputs and "
-        "that in plain.pt has 3" in text
+        "note: 3.weight and 3.bias start with random values, since the network has 4 outputs but "
+        "the one in plain.pt has 3" in text
     )
     # Another file with the same name is another run.
     torch.save(mine["net"]((4,), 3).state_dict(), tmp_path / "plain.pt")
@@ -211,7 +211,7 @@ def test_a_network_with_lora_becomes_a_folder_for_from_pretrained(way, tmp_path,
         assert torch.allclose(found(tokens).logits, expected, atol=1e-6)
     assert found.config.id2label == {0: "a", 1: "b", 2: "c"}
     assert json.loads((tmp_path / "out/metadata.json").read_text()) == {"classes": ["a", "b", "c"]}
-    with pytest.raises(UsageError, match="only networks of Hugging Face"):
+    with pytest.raises(UsageError, match="only Hugging Face networks"):
         files.write(tmp_path / "other", nn.Linear(2, 2), {})
 
 
@@ -250,7 +250,7 @@ def test_a_file_that_does_not_fit_is_refused_with_the_first_difference(
 
 def test_without_the_package_safetensors_the_error_says_what_to_do(tmp_path, monkeypatch):
     monkeypatch.setitem(sys.modules, "safetensors.torch", None)
-    with pytest.raises(UsageError, match=r"\(\.pt\) .*'\.\[safetensors\]'"):
+    with pytest.raises(UsageError, match=r"\.pt format does not.*'\.\[safetensors\]'"):
         files.check_format("-o", tmp_path / "a.safetensors")
 
 

@@ -385,15 +385,15 @@ def test_each_run_gives_the_same_bits_on_any_number_of_ranks(
     [
         ([*TREE, "topology.options.branches=3"], ["topology.options.branches = 3", "unknown key", "branching"]),
         ([*TREE, "topology.options.branching=0"], ["topology.options.branching = 0", "at least 1 and at most 1000"]),
-        ([*TREE, "topology.options.branching=wide"], ["topology.options.branching = 'wide'", "a whole number is needed"]),
+        ([*TREE, "topology.options.branching=wide"], ["topology.options.branching = 'wide'", "expected a whole number"]),
         ([*TREE, "topology.options.branching=11"], ["topology.options.branching = 11", "less than run.nodes, 11"]),
-        ([*TREE, "topology.options=3"], ["topology.options = 3", "a table is needed"]),
+        ([*TREE, "topology.options=3"], ["topology.options = 3", "expected a table"]),
         ([*TREE, "topology.name=ring"], ["topology.factory = 'tree:Tree'", "'auto' or 'custom'"]),
-        (["topology.name=ring", "topology.options.branching=3"], ["topology.options = {'branching': 3}", "empty unless topology.factory"]),
+        (["topology.name=ring", "topology.options.branching=3"], ["topology.options = {'branching': 3}", "remove them, or set topology.factory"]),
         (["topology.name=custom"], ["topology.factory = ''", "'module:Name'"]),
         ([*PULL, "rule.options.asked=0"], ["rule.options.asked = 0", "at least 1"]),
         ([*MEDIAN, "rule.average_options.middle=1.5"], ["rule.average_options.middle = 1.5", "at most 1.0"]),
-        (["rule.average_options.middle=0.5"], ["rule.average_options", "empty unless rule.average"]),
+        (["rule.average_options.middle=0.5"], ["rule.average_options", "remove them, or name such a class in rule.average"]),
         ([*OWN_DATA, "data.options.scaling=sqrt"], ["data.options.scaling = 'sqrt'", "'none', 'log'"]),
         ([*OWN_DATA, "model.options.hidden=0"], ["model.options.hidden = 0", "at least 1"]),
         ([*OWN_DATA, "model.options.width=3"], ["model.options.width = 3", "hidden, dropout"]),
@@ -545,7 +545,8 @@ def test_a_run_does_not_resume_with_a_changed_file(tmp_path):
     change(folder / "pull.py")
     assert_refused(
         run_all(folder, None),
-        "out.h5.parts cannot be resumed from",
+        "cannot resume from ",
+        "out.h5.parts: the file of your rule, ",
         "the file of your rule, ",
         "has changed since",
         "--force starts again",
@@ -581,7 +582,7 @@ def verdict(path: Path) -> str:
 TOPOLOGIES = {
     "tree": ["'module:Name'"],
     ":Tree": ["'module:Name'"],
-    "absent:Tree": ["module 'absent' must be importable", "there is no", "absent.py"],
+    "absent:Tree": ["cannot import module 'absent'", "there is no", "absent.py"],
     "tree:Bush": ["tree.py must have a class Bush derived from healmpi.overlay.topology.Topology"],
     "pull:Pull": ["pull.py must have a class Pull derived from healmpi.overlay.topology.Topology"],
     "wrong:BareSettings": [
@@ -589,13 +590,16 @@ TOPOLOGIES = {
         "@dataclass(frozen=True, slots=True)",
     ],
     "wrong:PlainDefault": ["healmpi.settings.option", "width is not"],
-    "wrong:LinkedToItself": ["links(0) must be distinct other nodes, 0 to 10", "[0]"],
+    "wrong:LinkedToItself": [
+        "links(0) must return distinct ids of other nodes, from 0 to 10",
+        "[0]",
+    ],
     "wrong:NoTicks": ["its `ticks` and those of its overlay must be the same", "0 and 1"],
     "wrong:NoKinds": ["its `kinds` and those of its overlay must be the same", "none and meet"],
-    "failing:LinksFail": ["must not fail (KeyError: 0)"],
-    "failing:ResolveFails": ["its resolve must not fail (RuntimeError: not so)"],
-    "failing:ResolvesToNothing": ["its resolve must return its Settings, not NoneType"],
-    "failing:CannotBeMade": ["CannotBeMade(settings, nodes, seed) must not fail (ValueError: no)"],
+    "failing:LinksFail": ["failed (KeyError: 0)"],
+    "failing:ResolveFails": ["its resolve failed (RuntimeError: not so)"],
+    "failing:ResolvesToNothing": ["resolve() must return the class's Settings, not NoneType"],
+    "failing:CannotBeMade": ["CannotBeMade(settings, nodes, seed) failed (ValueError: no)"],
     "failing:KindsAsTexts": ["its `kinds` must be a tuple of healmpi.messages.kind(...)"],
     "failing:SharesKinds": ["its `kinds` must differ from those of the rule; both have model"],
     "failing:ListOption": [
@@ -626,10 +630,10 @@ FILES_THAT_FAIL = {
     "import sys\nsys.exit(3)": ["SystemExit: 3, line 2"],
     "import absent_module": ["ModuleNotFoundError", "absent_module", "line 1"],
     "from healmpi.messages import kind\nkind('model')": [
-        "'model' are already declared with another meaning"
+        "'model' are already declared with different properties"
     ],
     "from healmpi.messages import kind\nkind('my kind')": [
-        "'my kind' cannot name a kind of message"
+        "'my kind' is not a valid name for a message kind"
     ],
 }
 
@@ -647,7 +651,7 @@ def test_a_file_that_cannot_be_imported_is_rejected_in_one_line(text, tmp_path):
     assert_refused(
         done,
         "topology.factory = 'fails:Tree'",
-        f"{tmp_path / 'fails.py'} must be importable",
+        f"cannot import {tmp_path / 'fails.py'}",
         *FILES_THAT_FAIL[text],
     )
     assert not (tmp_path / "out.h5.parts").exists()
@@ -655,8 +659,8 @@ def test_a_file_that_cannot_be_imported_is_rejected_in_one_line(text, tmp_path):
 
 DATA = {
     "SomethingElse": ["its load(seed) must return a healmpi.learning.data.Dataset, not tuple"],
-    "Fails": ["its load(1) must not fail (KeyError: 'x')"],
-    "FilesFail": ["its files() must not fail (KeyError: 'x')"],
+    "Fails": ["its load(1) failed (KeyError: 'x')"],
+    "FilesFail": ["its files() failed (KeyError: 'x')"],
     "FloatLabels": ["train_y must be int64"],
     "DoubleSamples": ["train_x must be uint8 or float32"],
     "MoreClasses": ["below 2, the number of classes"],
@@ -685,7 +689,7 @@ LAST = "increase `ticks` of its rule"
 # mistake during the run -> words of the message
 RUNS_THAT_FAIL = {
     "rule.factory=wrong:Undeclared": [
-        "a message of kind pull_request: add the kind to `kinds` of the topology or rule"
+        "a message of kind pull_request, which is not declared: add it to `kinds` of the topology or rule"
     ],
     "rule.factory=wrong:TooFewTicks": [
         "node 0 sets `wake` to a tick after the end of the cycle",
@@ -700,29 +704,32 @@ RUNS_THAT_FAIL = {
     ],
     "rule.factory=wrong:ToANegativeNode": ["to -1, which is not a node id"],
     "rule.factory=wrong:InTheNameOfAnother": ["with the source 5: it must be the node's own id"],
-    "rule.factory=wrong:OfFloat64": ["float64 [3]: a contiguous float32 vector is needed"],
-    "rule.factory=wrong:OfTwoAxes": ["float32 [3, 2]: a contiguous float32 vector is needed"],
+    "rule.factory=wrong:OfFloat64": ["float64 [3]; expected a contiguous float32 vector"],
+    "rule.factory=wrong:OfTwoAxes": ["float32 [3, 2]; expected a contiguous float32 vector"],
     "rule.factory=wrong:OfAList": [
-        "a list: a contiguous float32 vector is needed, or a tuple of ids"
+        "a list; expected a contiguous float32 vector or a tuple of ids"
     ],
-    "rule.factory=wrong:OfFloats": ["(0.5,): a tuple must hold integers of 32 bits"],
-    "rule.factory=wrong:OfALargeId": ["(2147483648,): a tuple must hold integers of 32 bits"],
-    "rule.factory=wrong:NumberedByAFloat": ["0.5", "they must be integers"],
+    "rule.factory=wrong:OfFloats": ["(0.5,): a tuple must hold 32-bit integers"],
+    "rule.factory=wrong:OfALargeId": ["(2147483648,): a tuple must hold 32-bit integers"],
+    "rule.factory=wrong:NumberedByAFloat": [
+        "0.5",
+        "they must be 32-bit, 48-bit and 64-bit integers",
+    ],
     "rule.factory=wrong:NoAction": ["node 0 returns 'Train', which is not an action"],
     "rule.factory=wrong:TrainsAShorterModel": [
         "node 0 trains a model",
         "a contiguous float32 vector of length 34",
     ],
     "rule.average=wrong:Double": [
-        "Double.average must return float32 [34], as the vectors are, not float64 [34]"
+        "Double.average returned float64 [34]; expected a contiguous float32 [34] array"
     ],
     "rule.factory=failing:Forgets": ["node 0 has a `wake` that is not after the current tick"],
-    "rule.factory=failing:ReturnsNothing": ["a list of actions is needed"],
+    "rule.factory=failing:ReturnsNothing": ["expected a list of actions"],
     "rule.factory=failing:EntersABadGroup": [
         "node 0 enters a group with a vector that is float64 [3]"
     ],
     "topology.factory=wrong:SmallerThanItsViews": [
-        "the view of node 0 has 8 ids: at most 2 are allowed, the `view_size` of its topology"
+        "the view of node 0 has 8 ids, but the `view_size` of its topology allows at most 2"
     ],
 }
 
@@ -809,7 +816,7 @@ def test_a_rule_without_a_record_in_every_cycle_is_not_audited(inside, tmp_path)
 def test_a_data_set_with_an_unknown_model_is_rejected(inside, tmp_path):
     with pytest.raises(
         UsageError,
-        match=r"data\.factory = 'failing:NoSuchModel' is not allowed: expected a data set whose `model` is one of",
+        match=r"data\.factory = 'failing:NoSuchModel' is not allowed: its `model` attribute is '.*'; expected one of",
     ):
         execute(
             [
@@ -847,7 +854,8 @@ def test_under_mpirun_a_mistake_ends_all_ranks_with_one_message(flavour, worksho
         cwd=workshop,
     )
     assert_failed(
-        done, "a message of kind pull_request: add the kind to `kinds` of the topology or rule"
+        done,
+        "a message of kind pull_request, which is not declared: add it to `kinds` of the topology or rule",
     )
     assert done.err.count("pull_request") == 1, done.err
 

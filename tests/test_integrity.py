@@ -201,7 +201,7 @@ def test_a_changed_number_is_reported_with_its_table(made, tmp_path):
             raw = bytearray(values.tobytes())
             raw[0] ^= 1
             file[name][...] = np.frombuffer(bytes(raw), values.dtype).reshape(file[name].shape)
-        assert f"is damaged: {name} does not have the SHA-256" in rejection_of(path)
+        assert f"is damaged: {name} does not match its stored SHA-256" in rejection_of(path)
 
 
 @pytest.mark.slow
@@ -218,7 +218,9 @@ def test_a_change_of_any_attribute_is_noticed(copy, table):
         for name in sorted(names)[::3]:
             before = file[table].attrs[name]
             file[table].attrs[name] = "another"
-            with pytest.raises(integrity.Damage, match="is damaged: / and the names"):
+            with pytest.raises(
+                integrity.Damage, match="is damaged: root group does not match its stored SHA-256"
+            ):
                 integrity.check(file, copy, 0)
             file[table].attrs[name] = before
         file[table].attrs["added"] = 1
@@ -229,11 +231,11 @@ def test_a_change_of_any_attribute_is_noticed(copy, table):
 def test_a_change_of_names_is_noticed(copy):
     with h5py.File(copy, "r+") as file:
         file.move("summary/wall_s", "summary/wall_z")
-    assert "is damaged: / and the names" in rejection_of(copy)
+    assert "is damaged: root group does not match its stored SHA-256" in rejection_of(copy)
     with h5py.File(copy, "r+") as file:
         file.move("summary/wall_z", "summary/wall_s")
         file.create_group("another")
-    assert "is damaged: / and the names" in rejection_of(copy)
+    assert "is damaged: root group does not match its stored SHA-256" in rejection_of(copy)
 
 
 # Checksums and digests in the file.
@@ -559,11 +561,11 @@ def test_output_contains_no_control_characters_and_is_limited(copy, capsys):
 
 
 RANGES: dict[str, tuple[str, object]] = {
-    "cycles/alive": ("numbers from 2 to 2; allowed are 0 to 1", 2), "cycles/accuracy": ("1.5; allowed are 0.0 to 1.001", 1.5),
-    "cycles/cycle": ("does not ascend by one", 1), "overlay/views": ("7; allowed are -1 to 6", 7),
-    "groups/outcome": ("6; allowed are 0 to 5", 6), "groups/size": ("more than", 6), "ranks/state": ("9; allowed are 0 to 3", 9),
+    "cycles/alive": ("numbers from 2 to 2; expected 0 to 1", 2), "cycles/accuracy": ("1.5; expected 0.0 to 1.001", 1.5),
+    "cycles/cycle": ("does not increase in steps of 1", 1), "overlay/views": ("7; expected -1 to 6", 7),
+    "groups/outcome": ("6; expected 0 to 5", 6), "groups/size": ("a size above", 6), "ranks/state": ("9; expected 0 to 3", 9),
     "ranks/first_node": ("a block of nodes", 1), "partition/node_offsets": ("does not ascend from 0", -1),
-    "faults/node": ("99; allowed are -1 to 6", 99),
+    "faults/node": ("99; expected -1 to 6", 99),
 }  # fmt: skip
 
 
@@ -597,7 +599,7 @@ def test_a_file_of_an_older_version_gives_the_same_output(made, copy, capsys):
 def test_a_file_of_this_version_without_digests_is_damaged(copy):
     with h5py.File(old(copy), "r+") as file:
         file.attrs["schema_version"] = SCHEMA_VERSION
-    assert "has no root_sha256" in rejection_of(copy)
+    assert "lacks the attribute 'root_sha256'" in rejection_of(copy)
 
 
 def test_a_file_of_a_later_version_is_read(copy):
@@ -616,7 +618,7 @@ def test_without_verification_a_changed_number_is_accepted(copy, capsys):
     assert cli.main(["info", "--no-verify", str(copy)]) == 0
     printed = capsys.readouterr()
     assert (
-        "/cycles/bytes_out does not have the SHA-256" in printed.err
+        "/cycles/bytes_out does not match its stored SHA-256" in printed.err
         and "verdict: VALID" in printed.out
     )
 

@@ -161,7 +161,7 @@ def test_a_classifier_ignores_padding(pretrained):
 @pytest.mark.parametrize(
     ("options", "text"),
     [
-        ({"trainable": ("lora",)}, "'lora' only if model.lora_rank is above 0"),
+        ({"trainable": ("lora",)}, "'lora' needs a model.lora_rank above 0"),
         ({"trainable": ("*nothing*",)}, r"no name matches '\*nothing\*'"),
         ({"path": ""}, "the folder or the name of a model"),
         ({"path": "."}, r"the folder of a model \("),
@@ -173,7 +173,7 @@ def test_options_that_cannot_be_used_are_rejected(pretrained, options, text):
 
 
 def test_texts_must_fit_the_pretrained_model(pretrained):
-    with pytest.raises(ValueError, match="a model for 9 tokens; this one reads at most 8"):
+    with pytest.raises(ValueError, match="have 9 tokens, but this model reads at most 8"):
         learner_of(pretrained / "gpt2")
 
 
@@ -190,7 +190,7 @@ def test_a_model_that_cannot_be_downloaded_ends_the_run_before_it_starts(pretrai
     )
     first, last = done.err.splitlines()[0], done.err.splitlines()[-1]
     assert done.code == 2 and not (tmp_path / "out.h5").exists()
-    assert "'owner/model' is downloaded from Hugging Face" in first
+    assert "'owner/model' will be downloaded from Hugging Face" in first
     assert "model.pretrained = 'owner/model' is not allowed" in done.err and last
 
 
@@ -205,7 +205,7 @@ def test_a_run_is_another_one_with_changed_weights(pretrained, tmp_path):
     weights.write_bytes(weights.read_bytes() + b"?")
     assert (
         config.identity().difference(before)
-        == f"the file of model.pretrained, {weights}, has changed since"
+        == f"the file of model.pretrained, {weights}, has changed since the run started"
     )
 
 
@@ -232,7 +232,7 @@ def test_a_model_that_reads_in_both_directions_does_not_predict_tokens(tmp_path)
     sizes = {"hidden_size": 16, "intermediate_size": 16, "num_attention_heads": 2}
     config = transformers.BertConfig(vocab_size=11, num_hidden_layers=1, **sizes)
     transformers.BertForMaskedLM(config).save_pretrained(tmp_path)
-    with pytest.raises(ValueError, match="expected a network that reads from left to right"):
+    with pytest.raises(ValueError, match="use one that reads from left to right"):
         learner_of(tmp_path, predicts_tokens=True)
 
 
@@ -240,5 +240,8 @@ def test_characters_are_not_taken_for_the_tokens_of_a_pretrained_model(pretraine
     data = dataset("text", *[texts()[:, :8] % 3] * 4, 3, "abc")
     model = HuggingFace(HuggingFace.Settings(pretrained=str(pretrained / "gpt2")))
     model.expect(data, NextToken(None))
-    with pytest.raises(ValueError, match=r"data\.tokenizer = .* 11 tokens, the text 3 characters"):
+    with pytest.raises(
+        ValueError,
+        match=r"data\.tokenizer = .* 11 different tokens, but the text has 3 different characters",
+    ):
         model.build(data.input_shape, 3)

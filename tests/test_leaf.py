@@ -73,7 +73,7 @@ def test_characters_of_shakespeare_are_predicted_at_each_position_or_at_the_end(
     [
         ("{", "JSONDecodeError"),
         ('{"users": []}', "KeyError: 'user_data'"),
-        ('{"user_data": {}}', "samples of one kind and length, and at least one"),
+        ('{"user_data": {}}', "at least one sample, and all samples of the same type and length"),
         ('{"user_data": {"ann": {"x": [[1, 2], [3, 4]], "y": [1]}}}', "user ann: ValueError"),
         ('{"user_data": {"ann": {"x": [[1, 2], [3]], "y": [1, 2]}}}', "user ann: ValueError"),
         ('{"user_data": {"ann": {"x": ["ab", "c"], "y": ["d", "e"]}}}', "different lengths"),

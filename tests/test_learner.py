@@ -206,8 +206,8 @@ def test_a_factory_that_declares_settings_is_called_with_them(nets):
 @pytest.mark.parametrize(
     ("factory", "text"),
     [
-        ("healmpi_no_such_module:f", "must be importable.*ModuleNotFoundError"),
-        ("healmpi_test_broken:f", "must be importable.*SyntaxError"),
+        ("healmpi_no_such_module:f", "cannot import.*ModuleNotFoundError"),
+        ("healmpi_test_broken:f", "cannot import.*SyntaxError"),
         ("healmpi_test_nets:absent", "must have a function or class absent"),
         ("healmpi_test_nets:number", "must have a function or class number"),
         ("healmpi_test_nets:", "'module:Name'"),
@@ -348,7 +348,7 @@ def test_momentum_requires_sgd():
 def test_cuda_is_rejected_without_a_gpu():
     with pytest.raises(
         UsageError,
-        match=r"learner.device = 'cuda' is not allowed: expected 'cpu': torch .* finds no GPU",
+        match=r"learner.device = 'cuda' is not allowed: torch .* finds no GPU .*; use 'cpu'",
     ):
         make_learner(Task(learner={"device": "cuda"}))
 
@@ -524,7 +524,9 @@ def test_a_diverged_model_has_a_loss_that_is_not_finite_and_does_not_stop_the_ru
 
 
 def test_a_module_that_replaces_a_float_buffer_is_rejected_before_the_start(nets):
-    with pytest.raises(UsageError, match=r"model\.factory.*buffer seen in place"):
+    with pytest.raises(
+        UsageError, match=r"model\.factory.*replaced buffer seen; it must change it in place"
+    ):
         make_learner(Task(model=own(f"{nets}:Replaces")))
 
 
@@ -597,6 +599,6 @@ def test_lenet5_on_half_of_mnist10k_exceeds_90_percent_in_three_epochs():
 def test_a_network_that_does_not_fit_into_memory_is_rejected_before_it_is_built():
     with pytest.raises(
         UsageError,
-        match=r"model\.hidden = .*fits into memory; training this one takes 1\.2e\+04 GB",
+        match=r"model\.hidden = .*does not fit into memory: training it takes 1\.2e\+04 GB",
     ):
         Mlp(Mlp.Settings(hidden=(1_000_000, 1_000_000))).build((20,), 2)

@@ -415,8 +415,8 @@ def test_a_run_destroyed_by_an_attack_is_valid_with_a_note(algorithm, tmp_path):
         assert file["summary"].attrs["verdict"] == "VALID"
         (note,) = file["summary"].attrs["notes"]
         assert (
-            "losses of live nodes are not finite" in note
-            and "after there were Byzantine nodes" in note
+            "loss values of live nodes are not finite" in note
+            and "after a Byzantine attack had begun" in note
         )
 
 

@@ -453,7 +453,7 @@ def test_state_outside_buffers_is_rejected_by_name(name, attribute):
 def test_a_network_with_irreproducible_results_is_rejected(name, text):
     with pytest.raises(
         UsageError,
-        match=f"must compute the same from the same parameters and seeds; {text}.*: it uses",
+        match=f"must give the same results for the same parameters and seeds, but {text}.*; the module uses",
     ):
         learner(name)
 
@@ -470,7 +470,8 @@ def test_random_numbers_during_an_import_are_equal_in_every_process():
 
 
 @pytest.mark.parametrize(
-    ("name", "text"), [("Sparse", "edges is not a dense tensor"), ("Meta", "edges is on meta")]
+    ("name", "text"),
+    [("Sparse", "dense, unquantized tensors; edges is not"), ("Meta", "edges is on meta")],
 )
 def test_tensors_that_do_not_fit_into_the_flat_vector_are_rejected(name, text):
     with pytest.raises(UsageError, match=text):
@@ -514,7 +515,9 @@ def test_fingerprints_of_a_network_are_equal_in_every_process_and_show_differenc
 
 
 def test_a_network_that_replaces_a_parameter_is_rejected():
-    with pytest.raises(UsageError, match=r"parameter layer\.weight in place instead of replacing"):
+    with pytest.raises(
+        UsageError, match=r"replaced parameter layer\.weight; it must change it in place"
+    ):
         learner("Reparameterises")
 
 
@@ -535,7 +538,7 @@ def test_a_factory_must_return_a_new_network_with_the_same_bits(name, text):
 def test_independent_initial_models_must_differ(name):
     with pytest.raises(
         UsageError,
-        match=r"model\.initial = 'independent' is not allowed: expected 'common', since model\.factory ignores",
+        match=r"model\.initial = 'independent' is not allowed: model\.factory always returns the same .*; use 'common'",
     ):
         learner(name, initial="independent")
     assert learner(name).size == 21
@@ -544,7 +547,7 @@ def test_independent_initial_models_must_differ(name):
 @pytest.mark.parametrize(
     ("name", "text"),
     [
-        ("Norm", r"a batch of 1 sample, which occurs at node 0 with 225 training samples \(ValueError"),
+        ("Norm", r"a batch of 1 sample \(at node 0, which has 225 training samples\) \(ValueError"),
         ("Fails", r"\(RuntimeError: no luck\)"), ("GivesPair", "not tuple"), ("Detaches", "detached"), ("OneRow", r"not \(1, 3\)"),
         ("NotANumber", "its loss is NaN"), ("BadGradient", r"the gradient of layer\.bias is NaN"), ("Doubles", "torch.float64"),
     ],
@@ -566,7 +569,7 @@ def test_a_rejected_network_gives_exit_code_2_and_no_file(tmp_path):
     done = healmpi("run", *options, "-o", "one.h5", cwd=tmp_path)
     assert (
         done.code == 2
-        and "a batch of 1 sample, which occurs at node 0 with" in done.err
+        and "a batch of 1 sample (at node 0, which has" in done.err
         and "Traceback" not in done.err
     ), done
     assert not list(tmp_path.glob("one.h5*"))
@@ -637,7 +640,7 @@ def test_with_independent_models_the_frozen_part_is_common():
 
 
 def test_a_frozen_parameter_that_changes_only_later_ends_the_run_with_a_message():
-    with pytest.raises(UsageError, match=r"body\.bias was changed only later"):
+    with pytest.raises(UsageError, match=r"body\.bias changed partway through the run"):
         history(learner("ThawsLater"), [0])
 
 

@@ -104,7 +104,9 @@ def test_an_object_without_logits_is_rejected_with_its_type():
 
     x, y = np.ones((9, 2), np.float32), np.arange(9) % 3
     data = dataset("drawn", x, y, x, y, 3)
-    with pytest.raises(ValueError, match=r"to the shape \(2, 3\), not SimpleNamespace"):
+    with pytest.raises(
+        ValueError, match=r"the shape \(2, 3\) for two samples, not SimpleNamespace"
+    ):
         LEARNERS["serial"](LearnerSettings()).make(
             1, "common", CustomModel("nets:pair", pair), data, {0: np.arange(9)}
         )

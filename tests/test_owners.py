@@ -60,7 +60,9 @@ def as_table(rows: list[tuple[object, ...]], names: str, separator: str = ",") -
 def test_a_column_names_the_owner_of_each_sample(tmp_path):
     file = tmp_path / "a.csv"
     file.write_text(as_table(PATIENTS, "hospital,age,temperature,diagnosis"))
-    with pytest.raises(UsageError, match=r"data\.owner = 1 with data\.partition = 'natural' gives"):
+    with pytest.raises(
+        UsageError, match=r"data\.owner = 1 with data\.partition = 'natural' to give"
+    ):
         read(file=str(file))
     for owner in ("hospital", 1):
         found, parts = read(file=str(file), owner=owner)
@@ -78,9 +80,11 @@ def test_fewer_nodes_than_owners_have_whole_owners_and_more_are_rejected(tmp_pat
     owned = [{*found.owners[part]} for part in parts]
     assert owned[0].isdisjoint(owned[1]) and owned[0] | owned[1] == {0, 1, 2}
     assert sum(map(len, parts)) == len(found.train_x)
-    with pytest.raises(UsageError, match=r"run\.nodes = 4 .*at most 3, the number of owners"):
+    with pytest.raises(
+        UsageError, match=r"run\.nodes = 4 .*at most 3, the number of sample owners"
+    ):
         read(file=str(file), owner="hospital", nodes=4)
-    with pytest.raises(UsageError, match=r"data\.owner = 'hospital' .*data\.label and data\.drop"):
+    with pytest.raises(UsageError, match=r"data\.owner = 'hospital' .*data\.label or data\.drop"):
         read(file=str(file), owner="hospital", drop=["hospital"])
 
 
@@ -100,22 +104,24 @@ def test_owners_that_differ_only_in_case_are_rejected_or_kept(tmp_path):
         (name.upper() if at % 9 == 0 else name, *row) for at, (name, *row) in enumerate(PATIENTS)
     ]
     file.write_text(as_table(rows, "hospital,age,temperature,diagnosis"))
-    with pytest.raises(UsageError, match=r"the owners '.*' differ only .*data\.keep = \[1\] makes"):
+    with pytest.raises(
+        UsageError, match=r"the owners '.*' differ only .*data\.keep = \[1\] to treat"
+    ):
         read(file=str(file), owner="hospital")
     found, _ = read(file=str(file), owner="hospital", keep=["hospital"])
     assert len(found.owner_names) > 3 and found.input_shape == (2,)
 
 
 def test_samples_without_owners_cannot_be_partitioned_by_them(tmp_path):
-    with pytest.raises(UsageError, match=r"data\.owner names the column or array .*data\.folder"):
+    with pytest.raises(UsageError, match=r"set data\.owner to the column or array .*data\.folder"):
         read(dataset="spambase")
 
 
 @pytest.mark.parametrize(
     ("options", "reason"),
     [
-        (["data.dataset=spambase"], r"data\.owner names the column"),
-        (["data.dataset=synthetic", "run.nodes=5"], r"data\.owner names the column"),
+        (["data.dataset=spambase"], r"set data\.owner to the column"),
+        (["data.dataset=synthetic", "run.nodes=5"], r"set data\.owner to the column"),
         (["data.owner=hospital", "run.nodes=4"], r"run\.nodes = 4 .*at most 3"),
     ],
 )
@@ -156,7 +162,9 @@ def test_errors_in_a_folder_name_the_file(tmp_path):
     with pytest.raises(UsageError, match=r"line 32 of b\.csv, column 1 \(age\): 'many' is not a"):
         read(folder=str(tmp_path))
     (tmp_path / "b.csv").write_text("age;kind\n" + "1,5;x\n2,5;y\n" * 15)
-    with pytest.raises(UsageError, match=r"same decimal mark; a\.csv has points and b\.csv commas"):
+    with pytest.raises(
+        UsageError, match=r"same decimal mark; a\.csv uses points but b\.csv uses commas"
+    ):
         read(folder=str(tmp_path))
 
 
@@ -189,7 +197,7 @@ def test_npz_files_have_owners(tmp_path):
         np.savez(tmp_path / "each" / f"{name}.npz", x=one["x"], y=one["y"])
     assert_ages_by_node(*read(folder=str(tmp_path / "each")))
     with pytest.raises(
-        UsageError, match=r"data\.owner = .*empty for a folder with a file for each"
+        UsageError, match=r"data\.owner = .*one file per owner; leave this option empty"
     ):
         read(folder=str(tmp_path / "each"), owner="hospital")
 

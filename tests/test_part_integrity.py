@@ -314,12 +314,12 @@ def test_parts_can_be_verified_while_a_run_writes_them(
         with folder.part(0).open("r+b") as stream:
             stream.seek(place)
             stream.write(b"\7")
-        with pytest.raises(Damage, match="from the first one on fail their SHA-256"):
+        with pytest.raises(Damage, match="from the first cycle onward fail their SHA-256"):
             check_part(folder.part(0))
     finally:
         finish(process, 0.1)
     assert not folder.is_running()
-    with pytest.raises(Damage, match="from the first one on fail their SHA-256"):
+    with pytest.raises(Damage, match="from the first cycle onward fail their SHA-256"):
         check_part(folder.part(0))
 
 
@@ -560,7 +560,7 @@ def test_verify_reports_how_many_cycles_a_part_has(tmp_path):
     )
     assert (
         check_part(write_part(tmp_path / "c.h5", 0, 0, ended=False))
-        == "good, unfinished, without a cycle"
+        == "good, unfinished, no cycle recorded"
     )
 
 
@@ -639,23 +639,23 @@ def hard_loop(file: h5py.File) -> None:
 
 # error -> (how it is made, pattern of the message)
 WRONG = {
-    "ranks of a billion": (attribute("ranks", 2**31), "ranks = 2147483648"),
-    "more ranks than nodes": (attribute("ranks", 5), "ranks = 5"),
-    "no ranks": (attribute("ranks", 0), "ranks = 0"),
-    "ranks as text": (attribute("ranks", "2"), "ranks = '2'"),
-    "ranks as fraction": (attribute("ranks", 2.0), "ranks = 2.0"),
-    "rank beyond": (attribute("rank", 2), "rank = 2"),
-    "hubs without end": (attribute("hub_count", 2**30), "hub_count = 1073741824"),
-    "views without end": (attribute("view_size", 2**30), "view_size = 1073741824"),
+    "ranks of a billion": (attribute("ranks", 2**31), "'ranks' is 2147483648"),
+    "more ranks than nodes": (attribute("ranks", 5), "'ranks' is 5"),
+    "no ranks": (attribute("ranks", 0), "'ranks' is 0"),
+    "ranks as text": (attribute("ranks", "2"), "'ranks' is '2'"),
+    "ranks as fraction": (attribute("ranks", 2.0), "'ranks' is 2.0"),
+    "rank beyond": (attribute("rank", 2), "'rank' is 2"),
+    "hubs without end": (attribute("hub_count", 2**30), "'hub_count' is 1073741824"),
+    "views without end": (attribute("view_size", 2**30), "'view_size' is 1073741824"),
     "views of another width": (attribute("view_size", 4), "overlay/views has rows of shape"),
     "fewer nodes": (attribute("node_count", 1), "has the shape|has rows of shape"),
-    "more nodes": (attribute("node_count", 3), "node_count = 3"),
-    "nodes elsewhere": (attribute("first_node", -1), "first_node = -1"),
+    "more nodes": (attribute("node_count", 3), "'node_count' is 3"),
+    "nodes elsewhere": (attribute("first_node", -1), "'first_node' is -1"),
     "kinds of nothing": (attribute("kinds", 7), "kinds"),
     "kinds without ASCII": (attribute("kinds", np.array(["ä", "model"], h5py.string_dtype())), "kinds"),
-    "another configuration": (lambda file: file["config"].attrs.__setitem__("json", '{"run": {"cycles": 3}}'), r"json\) whose hash is"),
-    "another hash": (attribute("config_hash", "0" * 16), r"json\) whose hash is"),
-    "a title that is a number": (attribute("title", 3), "title = 3"),
+    "another configuration": (lambda file: file["config"].attrs.__setitem__("json", '{"run": {"cycles": 3}}'), "'json' has the hash"),
+    "another hash": (attribute("config_hash", "0" * 16), "'json' has the hash"),
+    "a title that is a number": (attribute("title", 3), "'title' is 3"),
     "no configuration": (without("config"), "cannot be read|config"),
     "no provenance": (without("provenance"), "cannot be read|provenance"),
     "no hubs": (without("cycles/is_hub"), "cycles/is_hub is missing"),
@@ -664,22 +664,22 @@ WRONG = {
     "nothing committed": (without("committed"), "committed is missing"),
     "half a partition": (without("partition/test_counts"), "partition/test_counts is missing"),
     "a table as group": (lambda file: (file.__delitem__("cycles/loss"), file.create_group("cycles/loss")), "cycles/loss is missing"),
-    "another type": (instead("cycles/loss", data=np.zeros((8, COUNT))), "cycles/loss has the type float64"),
+    "another type": (instead("cycles/loss", data=np.zeros((8, COUNT))), "cycles/loss has type float64"),
     "another width": (instead("cycles/loss", data=np.zeros((8, 3), "f4")), "cycles/loss has rows of shape"),
     "too few rows": (instead("cycles/loss", shape=(3, COUNT), dtype="f4"), "flushes from"),
-    "a shape of nothing": (instead("cycles/loss", shape=(2**40, COUNT), dtype="f4", chunks=(4, COUNT)), "claims"),
+    "a shape of nothing": (instead("cycles/loss", shape=(2**40, COUNT), dtype="f4", chunks=(4, COUNT)), "bytes declared"),
     "compressed": (instead("cycles/loss", data=np.zeros((8, COUNT), "f4"), compression=1), "filter"),
-    "texts of any length": (instead("cycles/loss", shape=(8, COUNT), dtype=h5py.string_dtype()), "has the type object"),
+    "texts of any length": (instead("cycles/loss", shape=(8, COUNT), dtype=h5py.string_dtype()), "has type object"),
     "references": (instead("cycles/loss", shape=(8, COUNT), dtype=h5py.ref_dtype), "which healmpi does not write"),
     "a link to elsewhere": (external, "to another place"),
     "a soft link": (soft, "to another place"),
     "another file's numbers": (virtual, "in another file"),
     "a group that holds itself": (hard_loop, "contains itself"),
-    "cycles with a gap": (number("cycles/cycle", (3,), 9), "cycles/cycle does not ascend"),
+    "cycles with a gap": (number("cycles/cycle", (3,), 9), "cycles/cycle does not increase"),
     "views of no cycle": (number("overlay/cycle", (6,), 9), "overlay/cycle does not ascend"),
     "a size beyond": (number("groups/size", (5,), 2**27 + 2), "groups/size contains numbers from 2 to 134217730"),
     "a size below": (number("groups/size", (5,), -1), "groups/size contains numbers from -1"),
-    "sizes of others": (number("groups/size", (5,), 3), "groups/size adds up to 15, not to the 14"),
+    "sizes of others": (number("groups/size", (5,), 3), "groups/size adds up to 15, but groups/members has 14"),
     "a member that is no node": (number("groups/members", (0,), 4), "groups/members contains numbers from . to 4"),
     "a reporter that is no node": (number("groups/node", (0,), 4), "groups/node contains numbers from . to 4"),
     "a fault of no node": (number("faults/node", (2,), 4), "faults/node contains numbers from . to 4"),
@@ -688,15 +688,15 @@ WRONG = {
     "samples backwards": (number("partition/node_offsets", (1,), 9), "node_offsets does not ascend"),
     "samples beyond": (number("partition/node_offsets", (2,), 2**40), "node_offsets does not ascend"),
     "samples below": (number("partition/sample_indices", (0,), -1), "sample_indices contains numbers from -1"),
-    "a fact that is a path": (lambda file: file["facts"].attrs.__setitem__("../cycles/x", 1), "facts has"),
-    "a fact of many numbers": (lambda file: file["facts"].attrs.__setitem__("many", np.arange(3)), "facts has"),
-    "a time that is a text": (lambda file: file["facts"].attrs.__setitem__("wall_s", "long"), "facts has wall_s"),
+    "a fact that is a path": (lambda file: file["facts"].attrs.__setitem__("../cycles/x", 1), "facts attribute"),
+    "a fact of many numbers": (lambda file: file["facts"].attrs.__setitem__("many", np.arange(3)), "facts attribute"),
+    "a time that is a text": (lambda file: file["facts"].attrs.__setitem__("wall_s", "long"), "facts attribute 'wall_s'"),
     "an audit that is a number": (attribute("audit", 3), "audit"),
     "models of other nodes": (instead("models/sha256", data=np.array([b"x"] * 3, "S64")), "models/sha256 has the shape"),
-    "committed without end": (number("committed", (0,), 2**62), "committed is not equal"),
-    "committed below": (number("committed", (0,), -1), "committed is not equal"),
-    "committed of an earlier flush": (number("committed", slice(0, 5), (2, 2, 2, 4, 2)), "committed is not equal"),
-    "committed zeroed": (number("committed", slice(None), 0), "committed is not equal"),
+    "committed without end": (number("committed", (0,), 2**62), "committed does not match"),
+    "committed below": (number("committed", (0,), -1), "committed does not match"),
+    "committed of an earlier flush": (number("committed", slice(0, 5), (2, 2, 2, 4, 2)), "committed does not match"),
+    "committed zeroed": (number("committed", slice(None), 0), "committed does not match"),
 }  # fmt: skip
 
 
@@ -825,8 +825,8 @@ def of_an_earlier_version(file: h5py.File) -> None:
             lambda file: file.attrs.modify("title", "a chord"),
             "does not match the other parts: title = 'a chord', not 'a ring'",
         ),
-        (with_one_class, "does not match the other parts: samples of the test set by class"),
-        (with_wider_models, "does not match the other parts: floats in a model"),
+        (with_one_class, "does not match the other parts: test samples per class"),
+        (with_wider_models, "does not match the other parts: floats per model"),
         (
             of_an_earlier_version,
             "has schema version 1.3, but this version of healmpi merges only parts of",
@@ -875,7 +875,9 @@ def test_links_pipes_and_folders_in_place_of_a_part_are_not_read(good, tmp_path,
     ]()
     (note,) = merged(out)
     assert note.startswith(str(part)) and note.endswith(
-        {"link": "is a link, but a part must be a regular file"}.get(kind, "is not a regular file")
+        {"link": "is a symbolic link; a part must be a regular file"}.get(
+            kind, "is not a regular file"
+        )
     )
 
 
@@ -907,7 +909,7 @@ def test_a_flush_that_is_not_committed_is_ignored(tmp_path):
     with h5py.File(part, "r+") as file:
         file["committed"][7] += 1
     with pytest.raises(
-        Damage, match="committed is not equal to any row of flushes; good to cycle 4"
+        Damage, match="committed does not match any row of the table 'flushes'; good to cycle 4"
     ):
         check_part(part)
 
@@ -918,9 +920,9 @@ def test_cycles_from_a_damaged_flush_on_are_ignored(good, tmp_path, row, cycle):
     with h5py.File(part, "r+") as file:
         file["flushes"][row, 8] ^= 1
     said = (
-        "from the first one on .*; no cycle is good"
+        "from the first cycle onward .*; no cycle is good"
         if cycle is None
-        else f"from cycle {cycle + 1} on .*; good to cycle {cycle}$"
+        else f"from cycle {cycle + 1} onward .*; good to cycle {cycle}$"
     )
     with pytest.raises(Damage, match=said) as caught:
         check_part(part)
@@ -1034,7 +1036,7 @@ def test_declared_sizes_are_checked_before_memory_is_allocated(good, tmp_path, m
             assert check_part(path) == "good, finished, 7 cycles"
         return out
 
-    with pytest.raises(Damage, match="hosts 2 of 1048576 nodes, which is too few for 2 ranks"):
+    with pytest.raises(Damage, match="'node_count' is 2, too small for 1048576 nodes on 2 ranks"):
         claimed(total_nodes=2**20)
     full, small = lambda path: types.SimpleNamespace(free=1000), lambda name: 9
     for module, name, value in ((merge.shutil, "disk_usage", full), (merge.os, "sysconf", small)):
@@ -1157,12 +1159,12 @@ def test_a_part_damaged_before_merging_makes_the_run_invalid(tmp_path, monkeypat
     assert execute(out) == out
     said = capsys.readouterr().err
     assert (
-        said.count("rank-00000.h5 is damaged: flushes from cycle 4 on") == 1
+        said.count("rank-00000.h5 is damaged: flushes from cycle 4 onward") == 1
         and len(said.splitlines()) == 1
     )
     reasons = info.conclusion(out)[0]
-    assert reasons[0].startswith("the part of rank 0 is damaged: flushes from cycle 4 on")
-    assert "rank 0 did not finish and had live nodes" in reasons
+    assert reasons[0].startswith("the part of rank 0 is damaged: flushes from cycle 4 onward")
+    assert "rank 0 did not finish despite having live nodes" in reasons
     monkeypatch.undo()
     assert PartsFolder(out).parts(), "parts and checkpoint are kept"
     assert execute(out, resume=True) == out and info.conclusion(out)[0] == []
@@ -1182,7 +1184,7 @@ def test_a_run_resumes_only_from_undamaged_parts(tmp_path, spoil):
     stopped_at(out, 3)
     spoil(PartsFolder(out).part(0))
     with pytest.raises(
-        run_one.Refused, match=r"rank-00000\.h5 cannot be resumed from: it .*; --force starts again"
+        run_one.Refused, match=r"cannot resume from .*rank-00000\.h5: it .*; --force starts again"
     ):
         execute(out, resume=True)
     assert execute(out, resume=True, force=True) == out and info.conclusion(out)[0] == []
@@ -1193,7 +1195,7 @@ def test_damage_after_the_checkpoint_is_overwritten(tmp_path):
     stopped_at(out, 3)
     flip(PartsFolder(out).part(0), "committed", (0,))
     with pytest.raises(
-        Damage, match="committed is not equal to any row of flushes; good to cycle 3"
+        Damage, match="committed does not match any row of the table 'flushes'; good to cycle 3"
     ):
         check_part(PartsFolder(out).part(0))
     assert execute(out, resume=True) == out and info.conclusion(out)[0] == []

@@ -194,8 +194,8 @@ def test_partitions_by_class_reject_samples_without_one(kind, targets, classes):
     data = dataset("drawn", x, targets, x, targets, classes)
     with pytest.raises(
         UsageError,
-        match=f"data.partition = '{kind}' is not allowed: expected 'iid' with the data set 'drawn', whose "
-        "samples do not have one class each",
+        match=f"data.partition = '{kind}' is not allowed: this partition needs one class per sample, "
+        "which the data set 'drawn' does not have; use 'iid'$",
     ):
         made(kind).parts(data, 4, 1)
     assert sorted(np.concatenate(made("iid").parts(data, 4, 1))) == [*range(20)]
@@ -220,7 +220,7 @@ class Own(Partition):
         ("[[1]] * (nodes - 1)", "return an array for each of 8 nodes, not 7"),
         ("[[1]] * (nodes - 1) + [[]]", "return at least one index for each node, .* node 7 has"),
         ("[[-1]] * nodes", "return indices from 0 to 89; node 0 has -1 to -1"),
-        ("data.nothing", "not fail .*nothing"),
+        ("data.nothing", "failed .*nothing"),
         ("[[7, 8]] * nodes", ""),
     ],
 )
@@ -244,7 +244,7 @@ def test_mistakes_of_a_custom_partition_are_named(tmp_path, returned, reason):
     [
         (["data.partition=even"], r"one of 'iid', .* 'custom'"),
         (["data.partition=custom"], "partition.factory = '' .* when data.partition is 'custom'"),
-        (["partition.options.a=1"], "empty unless partition.factory names a custom class"),
+        (["partition.options.a=1"], "for a custom class; remove them, or set partition.factory"),
         (["partition.factory=healmpi.config:Config"], "derived from healmpi.learning.partition"),
         ([BY_FEATURE, "data.partition=shards"], "'iid' or 'custom' if partition.factory is set"),
         (

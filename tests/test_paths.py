@@ -162,7 +162,7 @@ def test_a_custom_package_has_precedence_over_a_standard_one_of_the_same_name(he
 
 
 def test_a_named_file_must_exist(here):
-    with pytest.raises(UsageError, match=rf"an existing file; there is no {here / 'absent.py'}"):
+    with pytest.raises(UsageError, match=rf"the file {here / 'absent.py'} does not exist"):
         find("model.factory", "absent.py:f")
 
 

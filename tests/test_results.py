@@ -287,7 +287,7 @@ def test_rows_of_all_ranks_are_merged_in_order(
         assert file["ranks/only_0"][:].tolist() == [1] + [0] * (len(counts) - 1)
         assert file["ranks/host"][:].tolist() == [b"h%d" % rank for rank in range(len(counts))]
         reasons = verdict.conclude(file).reasons
-        assert all("different members" in reason for reason in reasons), reasons
+        assert all("the member lists reported for group" in reason for reason in reasons), reasons
         assert info.conclusion(out) == (reasons, verdict.conclude(file).figures)
 
 
@@ -386,7 +386,7 @@ def test_a_damaged_string_heap_is_rejected_before_hdf5_reads_it(tmp_path):
             info.describe(out)
     # A free object of size 0, on which HDF5 would loop for ever.
     out.write_bytes(good[: place + 16] + bytes(free - place - 16) + good[free:])
-    with pytest.raises(ResultsError, match=f"the texts at byte {place} .* are damaged"):
+    with pytest.raises(ResultsError, match=f"global heap at byte {place}, .* is damaged"):
         info.describe(out)
 
 
@@ -456,7 +456,7 @@ def test_a_killed_run_keeps_what_all_ranks_have_flushed(tmp_path):
         "rank 1 left no part file",
         "2 of 6 nodes",
         "not complete: 6 cycles",
-        "ranks 0, 2 did not finish and had live nodes",
+        "ranks 0, 2 did not finish despite having live nodes",
     ):
         assert text in reasons
     assert "NOT complete" in info.describe(out)
@@ -545,7 +545,7 @@ def test_a_full_disk_is_reported_and_flushed_rows_are_kept(tmp_path):
     assert (done.returncode, done.stderr) == (0, ""), done.stderr
     assert (
         "File too large" in done.stdout
-        and "data that were flushed before are kept" in done.stdout
+        and "the data written so far are kept" in done.stdout
         and "rank-00000.h5" in done.stdout
     )
     merge.merge(out, remove_parts=False)
@@ -602,7 +602,7 @@ def reasons_of(out: Path, rows, groups=(), **changes) -> list[str]:
             "loss",
             (1,),
             np.nan,
-            "1 losses of live nodes are not finite, the first is loss of node 1 in cycle 3",
+            "1 loss values of live nodes are not finite; the first is the loss of node 1 in cycle 3",
         ),
         ("train_loss", (0,), np.inf, "the first is train_loss of node 0 in cycle 3"),
     ],
@@ -630,16 +630,16 @@ def test_errors_of_groups_audit_and_ranks_make_a_run_invalid(tmp_path):
     same = [group_row(1, 5), group_row(2, 5, reused=True, node=1)]
     assert reasons_of(tmp_path / "a.h5", rows, same) == []
     assert reasons_of(tmp_path / "b.h5", rows, [*same, group_row(3, 5, (0, 2))]) == [
-        "group 5 is reported with different members"
+        "the member lists reported for group 5 differ"
     ]
     assert reasons_of(tmp_path / "c.h5", rows, audit=["cycle 1, node 0: off"]) == [
         "audit: cycle 1, node 0: off"
     ]
     assert reasons_of(tmp_path / "d.h5", rows, survivors_finished=False) == [
-        "ranks 0, 1 reported survivors that did not finish and had live nodes"
+        "ranks 0, 1 reported that some live nodes did not finish"
     ]
     assert reasons_of(tmp_path / "e.h5", rows, asked=4) == [
-        "the run is not complete: 3 cycles are common to all parts"
+        "the run is not complete: 3 cycles were recorded in all parts"
     ]
     many = reasons_of(tmp_path / "f.h5", rows, audit=[f"{i} " + "x" * 1000 for i in range(300)])
     assert len(many) == 100 and many[-1] == "audit: and 201 more"
@@ -723,7 +723,7 @@ def test_files_of_other_programs_are_rejected_by_name(tmp_path):
     refused(tmp_path / "no.h5", "does not exist")
     refused(tmp_path, "is a folder, not a results file")
     refused(PartsFolder(good).path, r"run `healmpi merge .*good.h5`")
-    refused(PartsFolder(good).part(0), "is the part of one rank")
+    refused(PartsFolder(good).part(0), "is the part file of a single rank")
     (tmp_path / "empty.h5").touch()
     refused(tmp_path / "empty.h5", "is empty")
     (tmp_path / "text.h5").write_text("cycle,accuracy\n")
@@ -731,6 +731,10 @@ def test_files_of_other_programs_are_rejected_by_name(tmp_path):
     with h5py.File(tmp_path / "foreign.h5", "w") as file:
         file["x"] = 1
     refused(tmp_path / "foreign.h5", "not a healmpi results file")
+    refused(tmp_path / "foreign.h5", "its 'schema' attribute is not")
+    with h5py.File(good) as file, h5py.File(tmp_path / "unversioned.h5", "w") as other:
+        other.attrs["schema"] = file.attrs["schema"]
+    refused(tmp_path / "unversioned.h5", "its 'schema_version' attribute is missing")
     for share in (0.02, 0.5, 0.99):
         (tmp_path / "cut.h5").write_bytes(good.read_bytes()[: int(good.stat().st_size * share)])
         refused(tmp_path / "cut.h5", "truncated or damaged")
@@ -759,7 +763,7 @@ def test_merge_rejects_parts_of_different_runs(tmp_path):
     assert merge.merge(out, remove_parts=False, force=True).read_bytes() == before
     other = write_run(tmp_path / "other.h5", random_run(tmp_path), asked=4)
     os.replace(PartsFolder(other).part(1), PartsFolder(out).part(1))
-    with pytest.raises(ResultsError, match="are of different runs: config_hash"):
+    with pytest.raises(ResultsError, match="belong to different runs: config_hash"):
         merge.merge(out, remove_parts=False, force=True)
     assert out.read_bytes() == before
 
@@ -918,7 +922,10 @@ def test_parts_of_two_equal_runs_are_not_mixed(tmp_path):
     with h5py.File(merge.merge(out, remove_parts=False)) as file:
         assert file.attrs["run_id"] == "first"
     write(1, "second")
-    with pytest.raises(ResultsError, match="are of different runs: run_id is second and first"):
+    with pytest.raises(
+        ResultsError,
+        match="belong to different runs: run_id is second in the first and first in the second",
+    ):
         merge.merge(out, remove_parts=False, force=True)
 
 
@@ -930,7 +937,7 @@ def test_parts_with_different_message_kinds_are_not_mixed(tmp_path):
         finish(writer, 1)
     with pytest.raises(
         ResultsError,
-        match=r"are of different runs: kinds is \('test_answer', .*\) and \('test_ask', ",
+        match=r"belong to different runs: kinds is \('test_answer', .*\) in the first and \('test_ask', ",
     ):
         merge.merge(out, remove_parts=False)
 
@@ -1021,7 +1028,7 @@ def test_an_incomplete_run_has_only_this_reason_for_invalid(tmp_path):
     rows = random_run(tmp_path)
     spoil(rows, "messages_in", (0, 1), -1000)
     assert reasons_of(tmp_path / "a.h5", rows, asked=9) == [
-        "the run is not complete: 3 cycles are common to all parts"
+        "the run is not complete: 3 cycles were recorded in all parts"
     ]
 
 

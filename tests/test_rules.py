@@ -171,7 +171,7 @@ def test_the_audit_finds_a_wrong_average():
         in recompute(2, records | {3: wrong}, average)[0]
     )
     assert (
-        "averaged models of [4], which sent none"
+        "averaged models from nodes [4], but those nodes sent no model"
         in recompute(2, records | {4: records[4]._replace(sent=None)}, average)[0]
     )
 

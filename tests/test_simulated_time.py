@@ -385,7 +385,7 @@ BAD = {
     [
         (
             ("network.profile=aws", "clock.period_s=0.5"),
-            "clock.period_s = 0.5 is not allowed: expected 0, or more than the 0.8324 seconds of an overlay step",
+            "clock.period_s = 0.5 is not allowed: expected 0, or more than 0.8324 seconds, the duration of an overlay step",
         ),
         (
             ("clock.period_s=1e6", "run.cycles=300"),

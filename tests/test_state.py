@@ -338,7 +338,7 @@ def test_a_change_of_any_byte_of_an_index_is_noticed(tmp_path):
         path.write_bytes(one)
         with pytest.raises(
             Unusable,
-            match=r"checkpoint.json cannot be resumed from: it is .*; --force starts again",
+            match=r"cannot resume from .*checkpoint.json: it is .*; --force starts again",
         ):
             checkpoint.find(tmp_path / "x.h5")
 
@@ -380,10 +380,10 @@ SAME = {"ranks": 2, "healmpi": "0.1", "code": "c" * 64}
             None,
         ),
         ({"config": {"run": {"cycles": 4}}}, "run.cycles is 4, but 4 cycles are already complete"),
-        ({"config": {"run": {"cycles": 9, "seed": 7}}}, "run.seed is 1 there and 7 here"),
+        ({"config": {"run": {"cycles": 9, "seed": 7}}}, "run.seed was 1 but is now 7"),
         (
             {"sources": {"rule_sha256": "other", "rule_file": "/a/rule.py"}},
-            "the file of your rule, /a/rule.py, has changed since",
+            "the file of your rule, /a/rule.py, has changed since the run started",
         ),
         ({"sources": {"samples_sha256": "not known there"}}, None),
         ({"ranks": 3}, "it was written by 2 ranks, and this run has 3"),
@@ -404,7 +404,7 @@ def test_the_difference_between_a_run_and_its_checkpoint_is_named(here, why, tmp
         checkpoint.check(index, out, mine, **facts)
     assert (
         str(refusal.value)
-        == f"{PartsFolder(out).path} cannot be resumed from: {why}; --force starts again"
+        == f"cannot resume from {PartsFolder(out).path}: {why}; --force starts again"
     )
 
 
@@ -434,7 +434,7 @@ def test_states_of_other_ranks_other_cycles_and_other_runs_are_not_mixed(tmp_pat
         folder.state(5, 0).write_bytes(content)
         with pytest.raises(
             Unusable,
-            match=r"state-5-rank-00000 cannot be resumed from: .*does not match its digest in checkpoint.json",
+            match=r"cannot resume from .*state-5-rank-00000: .*does not match its digest in checkpoint.json",
         ):
             checkpoint.read_state(out, index, 0)
     folder.state(5, 0).unlink()
@@ -460,7 +460,7 @@ def test_an_impossible_state_with_a_valid_digest_is_rejected(change, tmp_path):
     for one in (held(0, 4) | change, [], "x"):
         digest = checkpoint.write_state(out, 4, 0, one)
         with pytest.raises(
-            Unusable, match=r"state-4-rank-00000 cannot be resumed from: it is damaged \("
+            Unusable, match=r"cannot resume from .*state-4-rank-00000: it is damaged \("
         ):
             checkpoint.read_state(out, dataclasses.replace(index, states=(digest,)), 0)
 
@@ -475,7 +475,7 @@ def test_pipes_and_folders_in_place_of_a_file_are_rejected_immediately(name, kin
         kind
     ]()
     with pytest.raises(
-        Unusable, match=rf"{name} cannot be resumed from: it (is damaged|cannot be read) \("
+        Unusable, match=rf"cannot resume from .*{name}: it (is damaged|cannot be read) \("
     ):
         checkpoint.find(out) if name == "checkpoint.json" else checkpoint.read_state(out, index, 0)
 
@@ -581,13 +581,13 @@ def test_all_attributes_are_saved_except_those_declared_as_fleeting(path):
 
 
 def test_a_state_must_match_the_class_and_its_initial_attributes():
-    with pytest.raises(Misuse, match="a state of Inner does not fit Base"):
+    with pytest.raises(Misuse, match="cannot restore a state saved by Inner into a Base"):
         Stateful.restore(Base(), Inner().state())
     one = Inner()
     one.more = Inner()
     with pytest.raises(
         Misuse,
-        match=r"Inner\.more has a state, but a new Inner has no such attribute: create it in __init__",
+        match=r"Inner\.more has a saved state, but a newly created Inner has no such attribute; create it in __init__",
     ):
         Inner().restore(one.state())
 

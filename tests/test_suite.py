@@ -104,7 +104,7 @@ def test_experiments_with_equal_names_are_rejected(tmp_path):
         "[axes.b.z]\n"
         "[axes.b.y-z]\n"
     )
-    with pytest.raises(UsageError, match=r"x-y-z.*unique names"):
+    with pytest.raises(UsageError, match=r"x-y-z.*two experiments would both have this name"):
         suites.load(written(tmp_path, text))
     with pytest.raises(UsageError, match="at least one axis"):
         suites.load(written(tmp_path, "[base.run]\nnodes = 6\n"))
@@ -154,7 +154,7 @@ def test_overrides_need_not_be_valid_for_omitted_experiments(tmp_path):
 @pytest.mark.parametrize(
     "change, words",
     [
-        (("title", "titel"), ["titel", "unknown in a suite", "title, base, axes, exclude"]),
+        (("title", "titel"), ["titel", "unknown key in a suite", "title, base, axes, exclude"]),
         (
             ('["heal", "ring"]', '["heal", "rings"]'),
             ["rings-none-s1: run.algorithm", "'rings'", "'ring'"],
@@ -162,12 +162,12 @@ def test_overrides_need_not_be_valid_for_omitted_experiments(tmp_path):
         (("nodes = 6", "cores = 6"), ["heal-none-s1: run.cores", "6", "unknown key"]),
         (
             ("nodes = 6\n", ""),
-            ["heal-none-s1: run.nodes", "must not depend on the number of ranks"],
+            ["heal-none-s1: run.nodes", "does not depend on the number of ranks"],
         ),
         (("seed = [1, 2]", "seed = [1, 1]"), ["axes.seed", "each value once"]),
         (
             ("seed = [1, 2]", "seeds = [1, 2]"),
-            ["axes.seeds", "lists are allowed for algorithm, nodes, seed"],
+            ["axes.seeds", "a list is allowed only for algorithm, nodes, seed"],
         ),
         (("scenario.none]", "scenario.'a/b']"), ["axes.scenario", "a/b", "letters, digits"]),
         (
@@ -384,7 +384,7 @@ def test_the_median_of_some_runs_is_shown_with_their_number():
     assert (
         "8(2)" in table(rows)
         and "medians" in table(rows)
-        and last == "in brackets: number of runs that reached it"
+        and last == "in brackets: number of runs that reached the target"
     )
     rows[0].figures["cycles_to_0.85"].append(9.0)
     assert "brackets" not in table(rows)
@@ -418,7 +418,7 @@ def test_a_repeated_suite_runs_nothing_again(tmp_path):
     refused = healmpi("suite", changed, "-o", "out/tiny", cwd=tmp_path)
     assert (
         refused.code == 2
-        and "run.cycles is 3 there and 4 here" in refused.err
+        and "run.cycles was 3 but is now 4" in refused.err
         and "--force" in refused.err
     )
     assert [path.stat().st_mtime_ns for path in files] == times
@@ -636,7 +636,7 @@ def test_a_suite_reports_a_changed_configuration_of_a_finished_run(tmp_path):
     assert (
         refused.code == 2
         and (
-            "ring-s1.h5 belongs to another run: learner.learning_rate is 0.001 there and 0.5 here; "
+            "ring-s1.h5 belongs to another run: learner.learning_rate was 0.001 but is now 0.5; "
             "--force"
         )
         in refused.err

@@ -42,7 +42,9 @@ def rows(data: Dataset) -> list[tuple[float, ...]]:
 
 
 def test_a_column_of_numbers_is_predicted_by_regression(tmp_path):
-    with pytest.raises(UsageError, match=r"31000\.5; task\.name = 'regression' predicts numbers"):
+    with pytest.raises(
+        UsageError, match=r"31000\.5; set task\.name = 'regression' to predict numbers"
+    ):
         read(tmp_path, HOUSES, label="price")
     found = read(tmp_path, HOUSES, label="price", task_name="regression")
     assert found.labels == ("price",) and found.train_y.dtype == np.float32
@@ -63,7 +65,9 @@ def test_several_columns_are_predicted(tmp_path):
 
 
 def test_regression_rejects_texts_and_names_them(tmp_path):
-    with pytest.raises(UsageError, match=r"column 3 \(near\) .* but contains 'city'; data\.label"):
+    with pytest.raises(
+        UsageError, match=r"column 3 \(near\) .* but contains 'city'; set data\.label"
+    ):
         read(tmp_path, HOUSES, task_name="regression")
 
 
@@ -79,9 +83,9 @@ def test_columns_of_0_and_1_are_labels_that_can_apply(tmp_path, one):
     found = read(tmp_path, text, label=["toxic", "rude"], task_name="multi-label")
     assert found.labels == ("toxic", "rude")
     assert rows(found) == [(n + 0.5, n % 2, n % 3 // 2) for n in range(30)]
-    assert "30 samples of 1 feature, 2 labels that can apply: toxic, rude" in found.summary()
+    assert "30 samples of 1 feature, 2 binary labels to predict: toxic, rude" in found.summary()
     for label, reason in (
-        ("toxic", r"with 0 and 1, or a column that lists .*\(toxic\) contains"),
+        ("toxic", r"with 0 and 1, or one column that lists .*\(toxic\) contains"),
         (["toxic", "length"], r"column 1 \(length\) contains"),
     ):
         with pytest.raises(UsageError, match=reason):
@@ -111,7 +115,7 @@ def test_names_with_spaces_are_not_lists_of_labels(tmp_path):
     text = "hours,finding\n" + "".join(
         f"{n}.5,{'No finding' if n % 3 else 'Mass'}\n" for n in range(9)
     )
-    with pytest.raises(UsageError, match=r"'No' and 'finding' always occur together, .* write \|"):
+    with pytest.raises(UsageError, match=r"'No' and 'finding' always occur together .* write \|"):
         read(tmp_path, text, task_name="multi-label")
 
 
@@ -151,7 +155,10 @@ def test_tokens_stay_whole_and_each_has_the_next_one_as_target(tmp_path):
         assert found.train_x.shape == (27, 8)
         assert np.array_equal(found.train_x[:, 1:], found.train_y[:, :-1])
         assert np.array_equal(found.scaled(found.train_x), found.train_x)
-    for y, reason in ((TOKENS - 100, "y is -100 in some places"), (TOKENS[:, 0], r"shape \(30,\)")):
+    for y, reason in (
+        (TOKENS - 100, r"y is negative in places \(down to -100\)"),
+        (TOKENS[:, 0], r"shape \(30,\)"),
+    ):
         with pytest.raises(UsageError, match=reason):
             read(tmp_path, {"x": TOKENS, "y": y}, task_name="next-token", **given)
 

@@ -176,13 +176,16 @@ def test_a_custom_task_gives_the_same_bits_on_any_number_of_ranks(tmp_path):
 @pytest.mark.parametrize(
     ("options", "allowed"),
     [
-        (["task.factory=own:Nameless"], "the name of a score must consist of lower-case letters"),
+        (["task.factory=own:Nameless"], "is invalid; use at most 32 lower-case letters"),
         (["task.factory=own:Endless"], "'own:Endless' is not allowed: its loss(outputs, targets)"),
         (["task.factory=own:Lines"], "derived from healmpi.learning.task.Task"),
         (["task.name=next-token"], "a token for each position"),
         (["task.name=classification"], "needs one class for each sample"),
-        (["learner.kind=batched"], "unless task.name is 'classification'"),
-        (['faults.plan=[{kind="byzantine", behaviour="label_flip", nodes=1}]'], "need no classes"),
+        (["learner.kind=batched"], "requires that task.name is 'classification'"),
+        (
+            ['faults.plan=[{kind="byzantine", behaviour="label_flip", nodes=1}]'],
+            "need class labels",
+        ),
     ],
 )
 def test_what_does_not_fit_is_refused_before_the_run(tmp_path, options, allowed):
@@ -232,13 +235,13 @@ def test_a_custom_loss_of_a_regression_gets_predictions_in_the_unit_of_the_targe
     ("hook", "wrong", "text"),
     [
         ("loss", lambda error: error.mean() * math.nan, "for the first samples it is nan"),
-        ("loss", lambda error: error.mean().item(), "the mean of the batch, not a float"),
+        ("loss", lambda error: error.mean().item(), r"the mean over the batch\), not a float"),
         ("loss", lambda error: error, r"not the shape \(32, 2\)"),
         ("loss", lambda error: error.mean().detach(), "must have a gradient"),
-        ("loss", lambda error: error[:, 2], r"must not fail \(IndexError"),
+        ("loss", lambda error: error[:, 2], r"failed \(IndexError"),
         ("measure", lambda error: {"other": error.mean()}, "one number for 'mae'"),
         ("measure", lambda error: {"mae": error}, "one number for 'mae'"),
-        ("measure", lambda error: error.mean(), r"must not fail \(TypeError"),
+        ("measure", lambda error: error.mean(), r"failed \(TypeError"),
     ],
 )
 def test_a_custom_task_is_tried_before_the_run(hook, wrong, text):
@@ -249,7 +252,7 @@ def test_a_custom_task_is_tried_before_the_run(hook, wrong, text):
 
 def test_outputs_are_not_broadcast_to_the_targets_of_a_custom_task():
     model = CustomModel("own:one", lambda shape, outputs: torch.nn.Linear(3, 1))
-    with pytest.raises(UsageError, match=r"to the shape \(2, 2\), not \(2, 1\)"):
+    with pytest.raises(UsageError, match=r"the shape \(2, 2\) for two samples, not \(2, 1\)"):
         learner_of(Absolute(None), data_of(NUMBERS), model)
 
 

@@ -107,9 +107,13 @@ def test_a_test_part_of_its_own_is_taken_as_it_is(tmp_path, names):
     [
         (b"x" * 99, {"context": 98}, r"data\.context = 98 .* the longest has 99 tokens"),
         (b"x" * 99, {"encoding": "rot13"}, r"data\.encoding = 'rot13'"),
-        (b"ab\nc\xe9" * 99, {}, "line 2 has the byte 0xe9; data.encoding sets another one"),
-        (b"PK\x03\x04\xff" * 99, {}, "a text; it is an Excel"),
-        (b"x" * 99, {"tokenizer": "./no/folder"}, "an existing file or folder, or a name"),
+        (
+            b"ab\nc\xe9" * 99,
+            {},
+            "line 2 has the byte 0xe9; set data.encoding to the file's encoding",
+        ),
+        (b"PK\x03\x04\xff" * 99, {}, "a text file; it is an Excel"),
+        (b"x" * 99, {"tokenizer": "./no/folder"}, "an existing file or folder, or the name of a"),
         (
             b"x" * 99,
             {"tokenizer": str(Path(__file__).parent)},

@@ -168,7 +168,7 @@ def test_fedlay_links_each_node_to_its_neighbours_in_every_ring():
                 "run.nodes=9",
                 "topology.degree=3",
             ],
-            ["topology.degree", "3", "even if run.nodes is odd"],
+            ["topology.degree", "3", "an even number if run.nodes is odd"],
         ),
         (
             ["faults.loss_fraction=0.1", "faults.loss_first_cycle=9", "faults.loss_last_cycle=3"],
@@ -176,9 +176,9 @@ def test_fedlay_links_each_node_to_its_neighbours_in_every_ring():
         ),
         (
             ["faults.crash_best_connected=99"],
-            ["faults.crash_best_connected", "99", "at most run.nodes, 8"],
+            ["faults.crash_best_connected", "99", "at most run.nodes (8)"],
         ),
-        (["evaluation.nodes=9"], ["evaluation.nodes", "9", "at most run.nodes, 8"]),
+        (["evaluation.nodes=9"], ["evaluation.nodes", "9", "at most run.nodes (8)"]),
     ],
 )
 def test_invalid_configurations_are_rejected_with_valid_values(overrides, words):

@@ -97,7 +97,7 @@ def test_a_tracker_that_fails_is_reported_once(tmp_path, wandb, capfd):
     assert follow(tmp_path, 5) == [0, 1, 2, 3, 4, 5]
     assert len(read()) == 2
     errors = capfd.readouterr().err
-    reason = "wandb gets no more values, since it has failed (ValueError: the server is full)"
+    reason = "wandb failed and gets no more values (ValueError: the server is full)"
     assert errors.count(reason) == errors.count("note") == 1
 
 
@@ -106,7 +106,7 @@ def test_a_tracker_that_hangs_does_not_hold_up_the_run(tmp_path, wandb, capfd, m
     monkeypatch.setattr(trackers, "END_S", 3.0)
     # More than fits into a pipe that nobody reads.
     assert len(follow(tmp_path, 3000)) == 3001
-    assert "the trackers were ended, since they have not finished" in capfd.readouterr().err
+    assert "the trackers were killed because they did not finish" in capfd.readouterr().err
 
 
 def test_a_missing_package_is_reported_before_the_run(monkeypatch):
@@ -122,7 +122,7 @@ def test_a_run_on_three_ranks_has_one_tracker_and_the_same_bits(tmp_path, wandb)
     given = {"PYTHONPATH": str(tmp_path), "SEEN": str(tmp_path / "seen")}
     tracked = [*RUN, *sets("results.trackers=wandb"), "-o", "a.h5"]
     done = healmpi_mpi("mpich", 3, "run", *tracked, cwd=tmp_path, **given)
-    assert done.code == 0 and "has failed" not in done.err, done
+    assert done.code == 0 and "failed" not in done.err, done
     assert healmpi("run", *RUN, "-o", "b.h5", cwd=tmp_path).code == 0
     with h5py.File(tmp_path / "a.h5") as one, h5py.File(tmp_path / "b.h5") as other:
         name = "cycles/model_crc32"

@@ -185,7 +185,7 @@ def test_the_task_decides_about_the_usual_weight_decay():
     assert same[0].hash() == same[1].hash()
     other = Config.load(None, ["learner.weight_decay=0"]).resolve()
     found = same[0].identity().difference(other.identity())
-    assert found == "learner.weight_decay is 0.0 there and 0.01 here"
+    assert found == "learner.weight_decay was 0.0 but is now 0.01"
 
 
 # A custom task's own optimizer.
@@ -402,7 +402,7 @@ def test_a_run_whose_schedule_depends_on_its_length_is_not_continued(tmp_path):
     run = run_of("learner.schedule=cosine")
     assert healmpi(*run, "-o", "a.h5", "--keep-state", cwd=tmp_path).code == 0
     done = healmpi(*run, *sets("run.cycles=5"), "-o", "a.h5", "--resume", cwd=tmp_path)
-    why = "run.cycles is 3 there and 5 here, and learner.schedule = 'cosine' depends on it"
+    why = "run.cycles was 3 but is now 5, and learner.schedule = 'cosine' depends on it"
     assert done.code == 2 and why in " ".join(done.err.split())
 
 
@@ -413,10 +413,13 @@ def test_a_run_whose_schedule_depends_on_its_length_is_not_continued(tmp_path):
             ["learner.final_share=0.1"],
             "learner.final_share = 0.1 is not allowed: expected 0 unless",
         ),
-        (["task.factory=own:Lbfgs"], "its optimizer must work with step() alone"),
+        (["task.factory=own:Lbfgs"], "its optimizer must support step() without arguments"),
         (["task.factory=own:Counting"], "must keep everything in `state` and `param_groups`"),
         (["task.factory=own:Nothing"], "must return a torch.optim.Optimizer, not str"),
-        (["task.factory=own:Own", "learner.learning_rate=0.1"], "0.001, since the task has an"),
+        (
+            ["task.factory=own:Own", "learner.learning_rate=0.1"],
+            "own optimizer, so leave this option at its default, 0.001",
+        ),
         (
             ["task.factory=own:Own", "learner.optimizer=sgd", "rule.control_variates=true"],
             "false unless learner.optimizer = 'sgd'",
@@ -425,8 +428,8 @@ def test_a_run_whose_schedule_depends_on_its_length_is_not_continued(tmp_path):
             ["data.factory=own:Random"],
             "must take random numbers from the global generators of torch, numpy or Python",
         ),
-        (["data.factory=own:Single"], "must return both as tensors"),
-        (["learner.weight_decay=-0.5"], "at least 0, or -1 for the usual one"),
+        (["data.factory=own:Single"], "must return two tensors"),
+        (["learner.weight_decay=-0.5"], "at least 0, or -1 for the task's default"),
         (["learner.warmup=1.5"], "a whole number of steps, or a share below 1"),
         (
             ["learner.schedule=cosine", "learner.optimizer=sgd", "rule.control_variates=true"],
@@ -434,7 +437,7 @@ def test_a_run_whose_schedule_depends_on_its_length_is_not_continued(tmp_path):
         ),
         (
             ["learner.clip_norm=1", "learner.kind=batched"],
-            "'serial' or 'auto' unless learner.clip_norm is 0",
+            "requires that learner.clip_norm is 0; use 'serial' or 'auto'",
         ),
     ],
 )

@@ -95,11 +95,11 @@ def test_a_kind_is_found_by_name_and_number_and_can_be_pickled():
 
 def test_a_kind_can_be_declared_again_only_with_the_same_meaning():
     assert kind("model", carries_model=True) is MODEL
-    with pytest.raises(ValueError, match="'model' are already declared with another meaning"):
+    with pytest.raises(ValueError, match="'model' are already declared with different properties"):
         kind("model")
 
 
 @pytest.mark.parametrize("name", ["", "two words", "8th", "gr\u00f6\u00dfe", "x" * 17])
 def test_a_kind_needs_a_valid_name(name):
-    with pytest.raises(ValueError, match="at most 16 ASCII letters"):
+    with pytest.raises(ValueError, match="at most 16 ASCII characters"):
         kind(name)

@@ -39,7 +39,7 @@ def test_any_flipped_bit_and_any_lost_message_is_noticed(message, data):
     second[bit // 8] ^= 1 << bit % 8
     assert receiver.opened(second, 0) is None
     assert facts.faults == [
-        "rank 1 received message 1 from rank 0 with other bits than were sent (results.wire_checks)"
+        "rank 1 received corrupted data: message 1 from rank 0 (results.wire_checks)"
     ]
     third = sender.sealed([message[:9], message[9:]], 1)
     del third
