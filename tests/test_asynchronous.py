@@ -461,6 +461,6 @@ def test_an_invalid_table_of_absences_is_rejected(tmp_path):
         "run.nodes=5", "clock.kind=virtual", "compute.availability=away.csv", *drawn.TINY
     )
     done = healmpi("run", *options, "-o", "x.h5", cwd=tmp_path)
-    assert done.code == 2 and "line 1: the node must be below 5" in " ".join(done.err.split()), (
-        done.err
-    )
+    assert done.code == 2 and "line 1: the node id must be less than 5" in " ".join(
+        done.err.split()
+    ), done.err

@@ -174,12 +174,12 @@ def test_the_file_of_centralized_training_is_valid_and_has_no_messages(tmp_path)
 def test_a_topology_with_a_fixed_number_of_nodes_rejects_others(given):
     with pytest.raises(
         UsageError,
-        match=rf"run.nodes = {given} is not allowed: expected 1, or 0 for the same, with the topology 'single'",
+        match=rf"run.nodes = {given} is not allowed: topology 'single' needs exactly 1; set 1, or 0",
     ):
         Config.load(None, ["run.algorithm=central", f"run.nodes={given}"]).resolve()
     with pytest.raises(
         UsageError,
-        match=r"run.nodes = 1 is not allowed: at least one node per rank; this job has 2 ranks",
+        match=r"run.nodes = 1 is not allowed: at least one node per rank is needed, and this job has 2 ranks",
     ):
         Config.load(None, ["run.algorithm=central"]).resolve(2)
     with pytest.raises(UsageError, match=r"run.nodes = 1 is not allowed: at least 2"):
@@ -238,7 +238,7 @@ def test_a_custom_topology_can_fix_the_number_of_nodes(tmp_path, monkeypatch):
     ).column("alive").shape == (2, 2)
     with pytest.raises(
         UsageError,
-        match=r"run.nodes = 3 is not allowed: expected 2, or 0 for the same, with the topology 'pair_of:Pair'",
+        match=r"run.nodes = 3 is not allowed: topology 'pair_of:Pair' needs exactly 2; set 2, or 0",
     ):
         Config.load(None, [*given, "run.nodes=3"]).resolve()
     with pytest.raises(
@@ -610,7 +610,7 @@ def test_control_variates_require_plain_sgd(other):
     Config.load(None, given).resolve()
     with pytest.raises(
         UsageError,
-        match=r"rule.control_variates = True is not allowed: expected false unless learner.optimizer = 'sgd', .*plain steps",
+        match=r"rule.control_variates = True is not allowed: expected false unless learner.optimizer = 'sgd', .*plain SGD steps",
     ):
         Config.load(None, [*given, other]).resolve()
 

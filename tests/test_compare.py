@@ -96,7 +96,7 @@ def test_changed_data_are_reported_and_need_not_give_the_same_bits(tmp_path, cap
     assert main(["compare", str(a), str(b), "-q", "--ignore-time"]) == OK
     printed = " ".join(capsys.readouterr().out.split())
     assert (
-        f"the data file has changed, d.csv: {'a' * 12} -> {'b' * 12}" in printed
+        f"the data file has changed (d.csv): {'a' * 12} -> {'b' * 12}" in printed
         and "NOT IDENTICAL" not in printed
     )
     older = seeds(tmp_path / "older", 2)
@@ -336,7 +336,10 @@ def test_different_bits_in_runs_that_must_agree_are_a_regression(tmp_path, capsy
     )
     assert main(["compare", str(a), str(b), "-q"]) == REGRESSED
     text = " ".join(capsys.readouterr().out.split())
-    assert "NOT IDENTICAL: " in text and "first in cycles/accuracy from cycle 5 on" in text
+    assert (
+        "NOT IDENTICAL: " in text
+        and "the first difference is in cycles/accuracy from cycle 5 on" in text
+    )
     assert "verdict: results not identical" in text
 
 
@@ -404,7 +407,7 @@ def test_equal_real_runs_agree_and_a_modified_one_is_found(tmp_path):
     with h5py.File(tmp_path / "c.h5", "a") as file:
         seal(file)
     (difference,) = compare(tmp_path / "a.h5", tmp_path / "c.h5").other_bits
-    assert difference.endswith("first in cycles/messages_in from cycle 2 on")
+    assert difference.endswith("the first difference is in cycles/messages_in from cycle 2 on")
 
 
 # Reading.

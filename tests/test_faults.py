@@ -597,20 +597,20 @@ def test_an_event_with_a_field_of_another_kind_is_rejected(entry, words):
     [
         (
             "faults.plan=[{fraction=0.1, dose=3}]",
-            ["faults.plan.dose", "3", "hubs is 'one' or 'all'"],
+            ["faults.plan.dose", "3", "`hubs` is 'one' or 'all'"],
         ),
         ("faults.plan=[{nodes=[1], dose=3}]", ["faults.plan.dose", "3"]),
         ("faults.plan=[{best_connected=1, dose=3}]", ["faults.plan.dose", "3"]),
         ("faults.plan=[{kind='churn', fraction=0.1, dose=3}]", ["faults.plan.dose", "3"]),
         (
             "faults.plan=[{kind='loss', fraction=0.1, dose=3}]",
-            ["faults.plan", "'dose': 3", "share of the messages"],
+            ["faults.plan", "'dose': 3", "share of lost messages"],
         ),
-        ("faults.plan=[{dose=3}]", ["faults.plan", "must choose the victims"]),
+        ("faults.plan=[{dose=3}]", ["faults.plan", "select the victims with exactly one of"]),
         ("faults.plan=[{hubs='all', dose=-1}]", ["dose", "-1", "at least 0"]),
         (
             "faults.plan=[{hubs='all', dose=9}]",
-            ["faults.plan[0].dose", "9", "at most run.nodes, 8"],
+            ["faults.plan[0].dose", "9", "at most run.nodes (8)"],
         ),
         ("faults.crash_dose=3", ["faults.crash_dose", "3", "faults.crash_hubs is 'one' or 'all'"]),
     ],
@@ -619,7 +619,7 @@ def test_a_number_of_victims_needs_hubs_and_enough_nodes(given, words):
     with pytest.raises(UsageError) as raised:
         Config.load(None, ["run.nodes=8", given]).resolve()
     assert all(word in str(raised.value) for word in words), str(raised.value)
-    with pytest.raises(UsageError, match=r"faults\.crash_dose = 9 .*at most run\.nodes, 8"):
+    with pytest.raises(UsageError, match=r"faults\.crash_dose = 9 .*at most run\.nodes \(8\)"):
         Config.load(None, ["run.nodes=8", "faults.crash_hubs=all", "faults.crash_dose=9"]).resolve()
 
 

@@ -289,11 +289,11 @@ def test_a_backdoor_succeeds_with_a_mean_and_fails_with_a_median(learner, tmp_pa
     [
         (
             ["faults.byzantine_behaviour=sign_flip", "faults.byzantine_knowledge=omniscient"],
-            "omit it with behaviour = 'sign_flip'",
+            "does not apply to behaviour = 'sign_flip'",
         ),
         (
             ["faults.byzantine_behaviour=mimic", "faults.byzantine_strength=2"],
-            "it belongs to alie, ",
+            "only to alie, ",
         ),
         (["faults.byzantine_behaviour=silent", "faults.byzantine_whole_model=true"], "whole_model"),
         (["faults.byzantine_behaviour=dissensus", "run.algorithm=heal"], "peers exchange models"),

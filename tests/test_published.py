@@ -380,9 +380,9 @@ def test_pages_include_the_runs_of_earlier_calls(tmp_path, capsys):
         write(folder / "a.h5", settings(run__seed=seed), scenario=FAULT_FREE)
     write(second / "b.h5", settings(data__dataset="mnist10k"), scenario=FAULT_FREE)
     assert main(["published", str(first), "-q", "-o", str(page)]) == 0
-    assert capsys.readouterr().out == f"{page}: 1 runs, 1 of them read now\n"
+    assert capsys.readouterr().out == f"{page}: 1 runs, 1 of them newly read\n"
     assert main(["published", str(second), "-q", "-o", str(page)]) == 0
-    assert capsys.readouterr().out == f"{page}: 3 runs, 2 of them read now\n"
+    assert capsys.readouterr().out == f"{page}: 3 runs, 2 of them newly read\n"
     written = {path.name: path.read_bytes() for path in (tmp_path / "page").iterdir()} | {
         "": page.read_bytes()
     }

@@ -42,8 +42,8 @@ def test_a_missing_library_is_named_with_the_command_that_installs_it(tmp_path):
     done = command("REPORT a.h5", tmp_path, PYTHONPATH=str(tmp_path))
     assert (done.code, done.out) == (2, "")
     assert done.err == (
-        "healmpi-report: pandas is not installed; `pip install -e '.[analysis]'` in the folder "
-        "of healmpi's source installs it\n"
+        "healmpi-report: pandas is not installed; to install it, run `pip install -e '.[analysis]'` "
+        "in healmpi's source folder\n"
     )
 
 

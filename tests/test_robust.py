@@ -181,8 +181,8 @@ def test_averages_of_too_few_models_are_counted():
         (["rule.hub_average=meen"], ["rule.hub_average = 'meen'", "one of", "module:Class"]),
         (["rule.hub_average=median", "rule.hub_average_options={f=1}"], ["rule.hub_average_options.f", "tolerated, before"]),
         (["rule.average=nna"], ["rule.average = 'nna'", "own model"]),
-        (["run.algorithm=gossip", "rule.hub_average=mean"], ["rule.hub_average = 'mean'", "''", "averages no models there"]),
-        (["run.algorithm=fedasync", "rule.average=median"], ["rule.average = 'median'", "'mean'", "averages no models there"]),
+        (["run.algorithm=gossip", "rule.hub_average=mean"], ["rule.hub_average = 'mean'", "''", "has no effect with rule.name"]),
+        (["run.algorithm=fedasync", "rule.average=median"], ["rule.average = 'median'", "'mean'", "has no effect with rule.name"]),
         (["run.algorithm=custom", "topology.name=ring", "rule.name=epidemic", "rule.average=krum"], ["rule.average = 'krum'", "3 models"]),
     ],
 )  # fmt: skip

@@ -368,11 +368,11 @@ def verdict(path) -> str:
 BAD = {
     "asymmetric": (
         'regions = ["a", "b"]\nlatency_ms = [[1, 2], [3, 1]]',
-        "from a to b = 2.0 is not allowed: expected the same as in the other direction, 3",
+        "from a to b = 2.0 is not allowed: expected the same as in the other direction (3)",
     ),
     "negative": ('regions = ["a"]\nlatency_ms = [[-1]]', "latency_ms from a to a = -1.0 is not allowed: at least 0"),
     "missing region": ('regions = ["a", "b"]\nlatency_ms = [[1, 2]]', "'1 rows' is not allowed: expected a square matrix"),
-    "nan": ('regions = ["a"]\nlatency_ms = [[nan]]', "latency_ms[0][0] = nan is not allowed: a finite number is needed"),
+    "nan": ('regions = ["a"]\nlatency_ms = [[nan]]', "latency_ms[0][0] = nan is not allowed: expected a finite number"),
     "unknown key": ('regions = ["a"]\nlatency = 1', "latency = 1 is not allowed: unknown key"),
     "no toml": ("regions = [", "the file is not valid TOML"),
     "no csv": ('regions = ["a"]\nlatency_csv = "none.csv"', "latency_csv = 'none.csv' is not allowed: expected a file that can be read"),

@@ -260,7 +260,9 @@ def test_a_custom_task_must_say_how_the_targets_in_a_file_are_read(tmp_path):
     """Otherwise 30, 40 and 50 would become the classes 0, 1 and 2."""
     (tmp_path / "undecided.py").write_text(OWN)
     options = ["data.file=counts.npz", f"task.factory={tmp_path}/undecided.py:Absolute"]
-    with pytest.raises(UsageError, match="its `targets` must say how to read those in the file"):
+    with pytest.raises(
+        UsageError, match="its `targets` must say how to read the targets in the data file"
+    ):
         Config.load(None, options).resolve()
 
 

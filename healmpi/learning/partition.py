@@ -219,7 +219,7 @@ class LabelGroups(Partition):
     def assign(self, data: Dataset, nodes: int, rng: np.random.Generator) -> Parts:
         labels, groups = data.train_y, self.settings.label_groups
         if groups > nodes:
-            raise self.settings.refusal("label_groups", f"at most run.nodes, {nodes}")
+            raise self.settings.refusal("label_groups", f"at most run.nodes ({nodes})")
         borders = np.arange(groups + 1)
         classes = np.unique(labels)
         of_groups = np.split(classes, len(classes) * borders[1:-1] // groups)
