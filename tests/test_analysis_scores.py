@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
@@ -14,15 +15,17 @@ from analysis_sample import CYCLES, NODES, config, write
 from healmpi_analysis.cli import main
 from healmpi_analysis.export import export, series
 from healmpi_analysis.figures.by_fault import costs, survival
+from healmpi_analysis.figures.catalogue import makers, styled
 from healmpi_analysis.figures.learning import on_own_data
 from healmpi_analysis.figures.style import house_style, looks_of
-from healmpi_analysis.groups import split_tasks
+from healmpi_analysis.groups import group_records, split_tasks
 from healmpi_analysis.metrics import cycles_to, final_score
 from healmpi_analysis.records import read_record
 from healmpi_analysis.recovery import recoveries
 from healmpi_analysis.scenario import FAULT_FREE
 from healmpi_analysis.tables import score_table
 from healmpi_analysis.verdicts import FAILS, HAD_LITTLE, UNHARMED, matrix, sentences
+from simulate import execute
 
 from healmpi.launch.run_output import Row, table
 
@@ -203,3 +206,14 @@ def test_the_table_of_a_suite_shows_the_score_and_the_goals_of_its_task():
     assert first.split()[:3] == ["runs", "perplexity", "12"] and "8.5000 +- 0.7071 3(1)" in first
     assert "cycles until perplexity is 12, models" in first and "accuracy" not in first
     assert second.split()[:3] == ["runs", "accuracy", "0.85"] and "perplexity" not in second
+
+
+def test_seeds_on_different_numbers_of_ranks_are_one_curve_over_simulated_time(tmp_path):
+    options = ["data.dataset=synthetic", "run.cycles=2", "clock.kind=virtual"]
+    first, second = (
+        read_record(execute([*options, f"run.seed={seed}"], tmp_path / f"{seed}.h5"))
+        for seed in (1, 2)
+    )
+    second = replace(second, facts=replace(second.facts, ranks=2))
+    (picture,) = styled(makers(group_records([first, second]))["score_seconds"])
+    assert [text.get_text() for text in picture.figure.legends[0].get_texts()] == ["heal (n=2)"]

@@ -7,6 +7,7 @@ preferring groups whose hubs were hit.
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Callable, Iterator, Sequence
 
 from healmpi_analysis.figures import by_fault, learning, network, time, time_until, traffic
@@ -58,7 +59,10 @@ def makers(
         "heal": lambda: by_fault.around_the_fault(groups, looks),
         "score_cycles": lambda: learning.over_cycles(groups, looks),
         "score_scenarios": lambda: learning.over_scenarios(groups),
-        "score_seconds": lambda: learning.over_seconds(timed, timed_looks),
+        "score_seconds": lambda: itertools.chain(
+            learning.over_seconds(timed, timed_looks),
+            learning.over_simulated_seconds(groups, looks),
+        ),
         "score_bytes": lambda: learning.over_bytes(groups, looks),
         "score_own": lambda: learning.on_own_data(groups, looks),
         "accuracy_classes": lambda: learning.by_class(groups, looks),

@@ -202,7 +202,7 @@ def _over_cycles(
 
 
 def over_seconds(timed: Sequence[Group], looks: style.Palette) -> Iterator[Picture]:
-    """One figure per scenario, with separate figures for real and simulated seconds."""
+    """One figure per scenario over real seconds. timed: the groups, split by number of ranks."""
     real = [group for group in timed if not group.runs[0].simulated]
     yield from _over_cost(
         "{}_seconds",
@@ -214,10 +214,14 @@ def over_seconds(timed: Sequence[Group], looks: style.Palette) -> Iterator[Pictu
         "Seconds without evaluation and recording, mean over runs.",
         all_runs=True,
     )
+
+
+def over_simulated_seconds(groups: Sequence[Group], looks: style.Palette) -> Iterator[Picture]:
+    """One figure per scenario. Simulated time does not depend on the number of ranks."""
     yield from _over_cost(
         "{}_simulated_seconds",
         "{} over simulated seconds",
-        [group for group in timed if group.runs[0].simulated],
+        [group for group in groups if group.runs[0].simulated],
         looks,
         lambda run: run.series["elapsed"],
         "simulated seconds",
