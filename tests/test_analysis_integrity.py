@@ -596,7 +596,7 @@ def test_a_part_with_a_damaged_header_is_unreadable(chained):
         file["provenance"].attrs["healmpi"] = "1"
     record = read_record(chained)
     assert record.rank_table["state"].tolist() == ["unreadable", "finished"]
-    assert any("fail their SHA-256 check" in reason for reason in record.facts.reasons)
+    assert any("fails the SHA-256 check of the data" in reason for reason in record.facts.reasons)
 
 
 def test_a_part_with_a_damaged_end_counts_as_unfinished_and_its_facts_are_ignored(

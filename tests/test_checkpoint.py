@@ -472,7 +472,7 @@ def test_damaged_checkpoints_are_rejected_and_force_starts_again(what, damage, t
     elif what == "part" and path.exists() and path.stat().st_size:
         return  # test_part_integrity.py tests single flipped bits in parts
     else:
-        assert rejection_of(config, out).startswith(str(path))
+        assert rejection_of(config, out).startswith(f"cannot resume from {path}: ")
     run_one.execute(
         run_one.prepare(config, run_one.Ranks()), run_one.Ranks(), out, seen.append, forced
     )

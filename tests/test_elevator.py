@@ -44,7 +44,7 @@ def cycle(
 
 
 def test_the_first_view_must_contain_distinct_ids_of_other_nodes():
-    with pytest.raises(ValueError, match="distinct"):
+    with pytest.raises(ValueError, match="must not contain duplicates or the node itself"):
         node((1, 1))
     with pytest.raises(ValueError, match="must not contain duplicates or the node itself"):
         node((1, 9))

@@ -427,7 +427,7 @@ def test_a_rule_that_needs_hubs_says_which_rules_suit_a_tree(inside):
         for word in (
             "topology.factory = 'tree:Tree'",
             "'central'",
-            "needs hubs",
+            "needs a topology of the kind 'hubs'",
             "epidemic,",
             "gossip,",
         )
@@ -663,7 +663,7 @@ DATA = {
     "Fails": ["its load(1) failed (KeyError: 'x')"],
     "FilesFail": ["its files() failed (KeyError: 'x')"],
     "FloatLabels": ["train_y must be int64"],
-    "DoubleSamples": ["train_x must be uint8 or float32"],
+    "DoubleSamples": ["train_x is float64", "uint8 or float32 array"],
     "MoreClasses": ["below 2, the number of classes"],
     "NotFinite": ["must be finite numbers"],
 }
@@ -776,7 +776,7 @@ def test_an_error_in_custom_code_ends_only_this_run(overrides, inside, tmp_path,
 # mistake inside a hub group, which all ranks must survive -> words of the message
 GROUPS = {
     "failing:FailsForTwo": "ArithmeticError: two are too few",
-    "failing:DoubleForTwo": "DoubleForTwo.average must return float32",
+    "failing:DoubleForTwo": "DoubleForTwo.average returned float64 [17]; expected a contiguous float32",
 }
 
 

@@ -216,7 +216,7 @@ def test_a_factory_that_declares_settings_is_called_with_them(nets):
         ("healmpi_test_nets:double", "weight is torch.float64"),
         ("healmpi_test_nets:no_parameters", "trainable parameter"),
         ("healmpi_test_nets:frozen", "trainable parameter"),
-        ("healmpi_test_nets:too_wide", r"\(2, 3\), not \(2, 4\)"),
+        ("healmpi_test_nets:too_wide", r"\(2, 3\) for two samples, not \(2, 4\)"),
         ("healmpi_test_nets:wrong_input", r"samples of shape \(6,\)"),
     ],
 )

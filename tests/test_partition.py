@@ -159,7 +159,7 @@ def test_groups_of_nodes_have_different_classes():
     assert np.all(counts.sum(axis=1) == 300) and counts[:10, :5].min() > 30, (
         "samples are divided evenly within a group"
     )
-    with pytest.raises(UsageError, match=r"data\.label_groups = 5 .*at most run\.nodes, 4"):
+    with pytest.raises(UsageError, match=r"data\.label_groups = 5 .*at most run\.nodes \(4\)"):
         made("groups", label_groups=5).parts(labelled(labels), 4, 1)
 
 

@@ -51,7 +51,7 @@ DIFFERENT = {
     "a field": (
         RUN,
         [*RUN, "--set", "run.cycles=3"],
-        "run.cycles = 3 is not allowed: expected the same on every rank: rank 1 has 3, rank 0 2",
+        "run.cycles = 3 is not allowed: expected the same on every rank: rank 1 has 3, but rank 0 has 2",
     ),
     "seeds": (RUN, [*RUN, "--set", "run.seed=7"], "run.seed = 7"),
     "resume alone": (RUN, [*RUN, "--resume"], "--resume = 'True'"),

@@ -604,7 +604,7 @@ def reasons_of(out: Path, rows, groups=(), **changes) -> list[str]:
             np.nan,
             "1 loss values of live nodes are not finite; the first is the loss of node 1 in cycle 3",
         ),
-        ("train_loss", (0,), np.inf, "the first is train_loss of node 0 in cycle 3"),
+        ("train_loss", (0,), np.inf, "the first is the train_loss of node 0 in cycle 3"),
     ],
 )
 def test_wrong_numbers_make_a_run_invalid(tmp_path, name, where, value, expected):

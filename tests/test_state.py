@@ -439,7 +439,7 @@ def test_states_of_other_ranks_other_cycles_and_other_runs_are_not_mixed(tmp_pat
             checkpoint.read_state(out, index, 0)
     folder.state(5, 0).unlink()
     with pytest.raises(
-        Unusable, match=r"state-5-rank-00000 .* cannot be read \(No such file or directory"
+        Unusable, match=r"state-5-rank-00000: it cannot be read \(No such file or directory"
     ):
         checkpoint.read_state(out, index, 0)
     folder.state(5, 0).write_bytes(mine)
