@@ -336,7 +336,7 @@ class _Resolution:
             raise UsageError(
                 "run.nodes",
                 nodes,
-                "at least 2 nodes are needed; 0 means one per rank, but at least 8",
+                "expected at least 2, or 0 for the number of ranks or 8, whichever is larger",
             )
         if self._ranks > nodes:
             allowed = f"at least one node per rank is needed, and this job has {self._ranks} ranks"

@@ -143,7 +143,7 @@ payload: float32 [size]. number: its meaning depends on the rule.
 GROUP_REDUCTION = kind("group_reduction", carries_model=True)
 """Stands for the average in a hub group. It is an MPI collective, so no such message is sent.
 
-Results count it as the messages that would replace it.
+Results count the messages that the hubs would have sent without the collective.
 """
 
 

@@ -424,12 +424,17 @@ def test_a_checkpoint_of_other_code_is_rejected_and_a_suite_repeats_the_run(tmp_
         seen.append,
         run_one.Options(resume=True, renew=True),
     )
-    assert [one.cycle for one in seen] == [
-        1,
-        2,
-        3,
-        4,
-    ] and "has changed since it was written; the run starts again" in capfd.readouterr().err
+    assert (
+        [one.cycle for one in seen]
+        == [
+            1,
+            2,
+            3,
+            4,
+        ]
+        and "has changed since the checkpoint was written; the run starts again"
+        in capfd.readouterr().err
+    )
 
 
 def test_a_run_does_not_resume_with_other_data(tmp_path):

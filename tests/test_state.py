@@ -388,7 +388,10 @@ SAME = {"ranks": 2, "healmpi": "0.1", "code": "c" * 64}
         ({"sources": {"samples_sha256": "not known there"}}, None),
         ({"ranks": 3}, "it was written by 2 ranks, and this run has 3"),
         ({"healmpi": "0.2"}, "it was written by healmpi 0.1, and this is 0.2"),
-        ({"code": "d" * 64}, "the source code of healmpi 0.1 has changed since it was written"),
+        (
+            {"code": "d" * 64},
+            "the source code of healmpi 0.1 has changed since the checkpoint was written",
+        ),
     ],
     ids=str,
 )

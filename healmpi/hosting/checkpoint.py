@@ -231,7 +231,8 @@ def check(
         raise OtherCode(path, f"it was written by healmpi {index.healmpi}, and this is {healmpi}")
     if index.code != code:
         raise OtherCode(
-            path, f"the source code of healmpi {healmpi} has changed since it was written"
+            path,
+            f"the source code of healmpi {healmpi} has changed since the checkpoint was written",
         )
 
 

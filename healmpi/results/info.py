@@ -61,7 +61,7 @@ def conclusion(path: Path, *, verify: bool = True) -> tuple[list[str], list[Figu
 
 
 def ending(path: Path, *, new: bool = False) -> tuple[str, tuple[list[str], list[FigureOfMerit]]]:
-    """Return the summary without verdict and figures of merit, and the result of `conclusion`.
+    """Return a pair: the summary (without verdict or figures of merit) and the `conclusion`.
 
     - new: whether this process has just written the file, which then needs no check
 

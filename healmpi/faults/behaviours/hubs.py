@@ -90,7 +90,7 @@ class Poison(Behaviour):
         return action
 
     def push(self, target: int) -> float:
-        """Return the factor of `change` in the model that `target` receives."""
+        """Return k such that `target` receives `learnt + k * change`."""
         return -self.factor
 
     def _poisoned_model(self, push: float, made: dict[float, np.ndarray]) -> np.ndarray:
