@@ -182,7 +182,7 @@ def test_a_topology_with_a_fixed_number_of_nodes_rejects_others(given):
         match=r"run.nodes = 1 is not allowed: at least one node per rank is needed, and this job has 2 ranks",
     ):
         Config.load(None, ["run.algorithm=central"]).resolve(2)
-    with pytest.raises(UsageError, match=r"run.nodes = 1 is not allowed: at least 2"):
+    with pytest.raises(UsageError, match=r"run.nodes = 1 is not allowed: expected at least 2"):
         Config.load(None, ["run.algorithm=ring", "run.nodes=1"]).resolve()
 
 
