@@ -30,7 +30,7 @@ case "${1:-}" in
 esac
 .venv/bin/ruff check .
 case "${1:-}" in
-    fast) shift; set -- -q "${together[@]}" -m "smoke or not (mpi or slurm or slow)" "$@" ;;
+    fast) shift; set -- -q "${together[@]}" -m "smoke or not (mpi or slurm or hosts or slow)" "$@" ;;
     "") set -- "${together[@]}" ;;
 esac
 # mypy takes half a minute in a new checkout. Meanwhile the tests start.

@@ -4,7 +4,7 @@
 
 does what `python -m healmpi run ...` does, without 2 s of imports. This process, the client, sends
 its standard streams to the server that listens at SOCKET, and waits. The server forks a process with
-the arguments, environment, folder and cores of the client. The client forwards signals to it and
+the arguments, environment, folder, host and cores of the client. The client forwards signals to it and
 returns its exit code. If the client is killed, the server kills the forked process. The server also
 imports the modules that the client's variable FORK_SERVER_IMPORTS lists, so that each is imported once.
 
@@ -152,6 +152,17 @@ def _accept(listener: int) -> tuple[int, list[int]] | None:
                 connection.close()
 
 
+def _enter_host(place: str) -> None:
+    """If the client runs on a test host (hosts.py), enter its namespaces. place: it in /proc."""
+    import ctypes
+
+    for name in ("net", "uts"):
+        if os.readlink(f"{place}/ns/{name}") != os.readlink(f"/proc/self/ns/{name}"):
+            with open(f"{place}/ns/{name}") as space:
+                if ctypes.CDLL(None).setns(space.fileno(), 0):
+                    raise OSError(f"the namespace {name} of the client cannot be entered")
+
+
 def _run(client: int, files: list[int], variables: dict[str, str]) -> None:
     """Become the process that the client stands for, and run its program.
 
@@ -165,6 +176,7 @@ def _run(client: int, files: list[int], variables: dict[str, str]) -> None:
 
     os.setsid()
     place = f"/proc/{client}"
+    _enter_host(place)
     with open(f"{place}/cmdline", "rb") as file:
         interpreter, *given = file.read().split(b"\0")[:-1]
     # mpi4py searches the folder of the environment for the MPI.

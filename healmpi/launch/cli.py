@@ -62,11 +62,13 @@ def main(given: Sequence[str] | None = None) -> int:
     if given is None:
         process.guard_output()
     search_here()
+    exit_file = None
     try:
         options = _parsed(given)
-        return process.leave(COMMANDS[options.command][1](options))
+        exit_file = getattr(options, "exit_file", None)
+        return process.leave(COMMANDS[options.command][1](options), exit_file)
     except Refused as error:  # raised on all ranks
-        return process.leave(complain(error))
+        return process.leave(complain(error), exit_file)
     except BaseException as error:
         return process.fail(error)
 
@@ -143,6 +145,7 @@ def _add_run(commands: argparse._SubParsersAction) -> None:
     text = "print the complete configuration and its hash without running it"
     run.add_argument("--dry-run", action="store_true", help=text)
     _add_world(run)
+    _add_exit_file(run)
 
 
 def _run(options: argparse.Namespace) -> int:
@@ -278,6 +281,7 @@ def _add_suite(commands: argparse._SubParsersAction) -> None:
     _add_no_verify(suite)
     _add_world(suite)
     _add_limits(suite, "FOLDER/STOP")
+    _add_exit_file(suite)
 
 
 def _suite(options: argparse.Namespace) -> int:
@@ -514,6 +518,7 @@ def _add_bench(commands: argparse._SubParsersAction) -> None:
     bench.add_argument("--margin", type=float, default=0.1, metavar="SHARE", help=text)
     text = "print the benchmarks without running them"
     bench.add_argument("--list", action="store_true", help=text)
+    _add_exit_file(bench)
 
 
 def _bench(options: argparse.Namespace) -> int:
@@ -553,6 +558,14 @@ def _add_overrides(parser: argparse.ArgumentParser, text: str) -> None:
 def _add_world(parser: argparse.ArgumentParser) -> None:
     text = "whether to use MPI; auto uses it if an MPI launcher started this process"
     parser.add_argument("--world", choices=("auto", "local", "mpi"), default="auto", help=text)
+
+
+def _add_exit_file(parser: argparse.ArgumentParser) -> None:
+    text = (
+        "write the exit code to this file once the results or the state are saved. Scripts should "
+        "read it, because mpirun can report success for a job that has died"
+    )
+    parser.add_argument("--exit-file", type=path_of, metavar="FILE", help=text)
 
 
 def _add_limits(parser: argparse.ArgumentParser, file: str) -> None:

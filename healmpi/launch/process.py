@@ -231,9 +231,14 @@ def join(options: argparse.Namespace, hint: Callable[[], str], error: str | None
     return ranks
 
 
-def leave(code: int) -> int:
-    """Leave MPI, if this process is a rank, before it ends with this exit code."""
+def leave(code: int, exit_file: Path | None = None) -> int:
+    """Leave MPI, if this process is a rank, before it ends with this exit code.
+
+    - exit_file: the first live rank writes the code to it
+    """
     global _mpi
+    if exit_file is not None and launched_rank() == (0 if _mpi is None else _mpi.first()):
+        write_exit_code(exit_file, code)
     if _mpi is not None:
         # If another rank has ended with an error, the launcher sends signals to the rest. This rank
         # has nothing more to print, so it exits with its own code.
@@ -242,6 +247,15 @@ def leave(code: int) -> int:
         _mpi.leave(code)
         _mpi = None
     return code
+
+
+def write_exit_code(path: Path, code: int) -> None:
+    """Write the file of `--exit-file`, after all output."""
+    sys.stdout.flush()
+    try:
+        path.write_text(f"{code}\n", encoding="ascii")
+    except OSError as error:
+        say(f"--exit-file {path} was not written: {error.strerror}")
 
 
 def fail(error: BaseException) -> int:
