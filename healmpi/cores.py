@@ -7,11 +7,21 @@ query would return that one core only.
 from __future__ import annotations
 
 import os
+import platform
 
 GIVEN = frozenset(os.sched_getaffinity(0))
 """Numbers of the cores that this process could run on when it started."""
 
 BINDING_VARIABLES = ("OMP_PROC_BIND", "OMP_PLACES", "GOMP_CPU_AFFINITY", "KMP_AFFINITY")
+
+
+def machine() -> str:
+    """Identifies the running kernel, and so the machine whose cores this process uses."""
+    try:
+        with open("/proc/sys/kernel/random/boot_id", encoding="ascii") as file:
+            return file.read()
+    except OSError:
+        return platform.node()
 
 
 def as_text(cores: frozenset[int] = GIVEN) -> str:

@@ -369,6 +369,10 @@ class Rule(Stateful):
         """
         return 0
 
+    def set_pace(self, pace: Pace) -> None:
+        """Use other durations from now on. In real time they follow the speed of the network."""
+        self.pace = pace
+
     def begin(self, tick: int, cycle: int) -> list[Action]:
         """Start a round."""
         raise NotImplementedError
@@ -489,6 +493,12 @@ class Node(Stateful):
     def is_idle(self) -> bool:
         """Whether the node has nothing to do until its next cycle or message."""
         return self.wake == NEVER and not self.training
+
+    def set_pace(self, pace: Pace) -> None:
+        """Use other durations for the deadlines that are set from now on."""
+        self._pace = pace
+        if self.rule is not None:
+            self.rule.set_pace(pace)
 
     def take_ages(self) -> list[tuple[int, int]]:
         """Return the ages, in ticks and cycles, of the models used since the last call.

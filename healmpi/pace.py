@@ -31,5 +31,14 @@ class Pace(NamedTuple):
     free: bool = False
     spread: int = 0
 
+    def longer(self, each: int, models: int = 0) -> Pace:
+        """This pace with more time for each message, and further time for those with a model."""
+        return self._replace(
+            hop=self.hop + each,
+            haul=self.haul + each + models,
+            gather=self.gather + each + models,
+            scatter=self.scatter + each + models,
+        )
+
 
 LOCKSTEP = Pace()

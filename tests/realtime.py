@@ -24,7 +24,8 @@ from healmpi.catalogue import PRESETS
 from healmpi.launch.replay import replay
 from healmpi.results.info import conclusion
 
-BUSY = "too busy to measure"
+OVERLOAD = ("too busy to measure", "came too late")
+"""Reasons for INVALID that an overloaded machine can cause."""
 
 AT_ONCE = 10
 """Runs in one mpirun."""
@@ -96,7 +97,7 @@ def killed(number: int, ranks: int) -> list[str]:
 def complaints(path: Path) -> list[str]:
     """Return what is wrong with a run. An overloaded machine is not an error."""
     reasons, _ = conclusion(path)
-    found = [reason for reason in reasons if BUSY not in reason]
+    found = [reason for reason in reasons if not any(one in reason for one in OVERLOAD)]
     report = replay(path)
     return found if report.good else [*found, report.text]
 

@@ -91,7 +91,7 @@ def simulate_config(
     average = config.chosen.average.among_hubs
     transport = transport_of(
         prepared.clock,
-        ranks.mpi,
+        ranks.job,
         config.run.nodes,
         prepared.vector_size,
         average,

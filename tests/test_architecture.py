@@ -48,8 +48,8 @@ ALLOWED_IMPORTERS = {
         *(
             f"transport/{name}.py"
             for name in (
-                "membership",
                 "mpi",
+                "mpi_channel",
                 "mpi_hub_groups",
                 "steps",
             )

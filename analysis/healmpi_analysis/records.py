@@ -126,6 +126,13 @@ class Record:
         return self.facts.scenario or scenario_of(self.facts.config.get("faults", {}))
 
     @property
+    def incidents(self) -> list[str]:
+        """A sentence for each rank that has died or was silent."""
+        return [
+            text for text in self.rank_table.get("incident", ()) if isinstance(text, str) and text
+        ]
+
+    @property
     def valid(self) -> bool:
         return self.facts.verdict == "VALID"
 

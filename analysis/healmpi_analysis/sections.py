@@ -93,16 +93,19 @@ def _what_was_run(results: Sequence[Result], used: Sequence[Record]) -> str:
 
 
 def _problems(reading: Reading, used: Sequence[Record]) -> str:
-    """Return a warning about runs that are not VALID and unreadable files, or ''."""
+    """Return a warning about invalid runs, dead or silent ranks and unreadable files, or ''."""
     bad = [record for record in reading.records if not record.valid]
     found = []
     if bad:
         where = "are included below" if _any_used(bad, used) else "are left out"
         found.append(f"{len(bad)} of {len(reading.records)} runs are not VALID and {where}")
+    if hit := sum(bool(record.incidents) for record in reading.records):
+        found.append(f"in {formatting.plural(hit, 'run')} a process died or was cut off")
     if reading.refused:
         found.append(f"{formatting.plural(len(reading.refused), 'file')} cannot be read")
     link = '<a href="#verdicts">see the reasons</a>'
-    return f'<p class="warn">{"; ".join(found)}: {link}.</p>' if found else ""
+    text = formatting.capitalized("; ".join(found))
+    return f'<p class="warn">{text}: {link}.</p>' if found else ""
 
 
 def _any_used(records: Sequence[Record], used: Sequence[Record]) -> bool:
@@ -420,7 +423,9 @@ def _verdicts(reading: Reading, used: Sequence[Record], invalid: bool) -> str:
     reasons = [(one.path, one.facts.verdict, "; ".join(one.facts.reasons) or "-") for one in bad]
     body.append(_list(["run", "verdict", "reason"], reasons))
     foreign = [(path,) for path in reading.foreign]
+    incidents = [(one.path, text) for one in records for text in one.incidents]
     for found, look, what, headers in (
+        (incidents, ' class="warn"', "Ranks that died or were silent", ["run", "what happened"]),
         (refused, ' class="warn"', "Files that cannot be read", ["file", "reason"]),
         (reading.copies, "", "Copies of runs that are already counted", ["file", "copy of"]),
         (foreign, "", "HDF5 files that are not healmpi results", ["file"]),

@@ -44,10 +44,11 @@ BLOCK_BYTES = 32 * 1024 * 1024
 
 RANK_FACTS = (
     "state", "first_node", "node_count", "cycles", "host", "wall_s", "startup_s", "tail_s", "cpu_capability", "cores", "threads", "binding",
+    "incident",
 )  # fmt: skip
 """Columns of /ranks that are read."""
 
-TEXT_FACTS = ("host", "cpu_capability", "binding")
+TEXT_FACTS = ("host", "cpu_capability", "binding", "incident")
 
 TABLES = tuple(one.name for one in CYCLE_COLUMNS)
 """Tables of /cycles with a column per node."""

@@ -167,6 +167,10 @@ class HubAveraging(Stateful):
         self._most, self._cycle, self.wake = most, 0, NEVER
         self.result: np.ndarray | None = None
 
+    def set_pace(self, pace: Pace) -> None:
+        """Use other durations from now on."""
+        self._pace = pace
+
     def _behind(self, tick: int) -> int:
         """Return how many more ticks other hubs may need until they are ready."""
         return min(self._pace.apart, max(0, self.latest - tick))
@@ -252,6 +256,10 @@ class Agreement(HubAveraging):
         self._asked = 0  # number of hubs that got a proposal
         # Proposals that arrived before this hub had an average to contribute.
         self._offers: dict[int, Message] = {}
+
+    def set_pace(self, pace: Pace) -> None:
+        super().set_pace(pace)
+        self._more = pace.hop if self._checked else 0
 
     def state(self) -> dict[str, Any]:
         """Return the state between cycles. In lockstep this is only the last successful group."""

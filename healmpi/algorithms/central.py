@@ -374,6 +374,10 @@ class Central(Rule):
 
     # How long a node waits, in ticks.
 
+    def set_pace(self, pace: Pace) -> None:
+        super().set_pace(pace)
+        self.agreement.set_pace(pace)
+
     def collecting_time(self) -> int:
         """Return how long this hub waits for the models of its clients."""
         usual = self.collecting(self.settings, self.pace)

@@ -31,6 +31,8 @@ EXAMPLES = """examples:
   mpirun -n 8 python -m mpi4py -m healmpi run -o out.h5
   mpirun -n 2 python -m mpi4py -m healmpi run --set run.nodes=100 \\
       --set data.dataset=spambase -o out.h5
+  healmpi run --hosts alpha,beta --set clock.kind=realtime -o out.h5
+                                       on each of these hosts, without MPI
   healmpi run experiment.toml --set faults.crash_fraction=0.2 -o out.h5
   healmpi run --dry-run                all options with descriptions, as TOML
   healmpi info out.h5
@@ -154,7 +156,8 @@ def _run(options: argparse.Namespace) -> int:
 
         config = Config.load(options.file, options.overrides).resolve()
         return _show(config, data_summary(config))
-    ranks = process.join(options, lambda: _left(options.out))
+    key_file = _key_file(options, lambda out: out.with_name(f".{out.name}.key"))
+    ranks = process.join(options, lambda: _left(options.out), key_file=key_file)
     from healmpi.launch import preparation, run_one
     from healmpi.launch.progress import RunBar
     from healmpi.launch.run_output import conclude
@@ -168,6 +171,8 @@ def _run(options: argparse.Namespace) -> int:
     if options.dry_run:
         data = ranks.of_first(lambda: preparation.data_summary(config))
         return _show(config, data) if ranks.rank == 0 else VALID
+    ranks.of_first(lambda: _check_out(options))
+    ranks.check_shared(options.out.parent)
     if options.resume and ranks.of_first(lambda: _is_done(options.out, config)):
         return conclude(options.out) if ranks.rank == 0 else VALID
     limits = limits.with_files(stop_path(options.out))
@@ -181,11 +186,11 @@ def _run(options: argparse.Namespace) -> int:
             process.say(f"the run has failed: {error}")
         return FAULT
     except Stopped as stop:
-        if ranks.rank == 0:
+        if ranks.leads:
             again = "the same command with --resume continues the run"
             process.say(f"stopped {stop}. The state is saved; {again}")
         return STOPPED
-    return ranks.allgather(VALID if done is None else conclude(done, new=True))[0]
+    return ranks.exit_code(None if done is None else conclude(done, new=True))
 
 
 def _resolved_run(options: argparse.Namespace, ranks: Ranks) -> tuple[Config, Limits]:
@@ -196,8 +201,9 @@ def _resolved_run(options: argparse.Namespace, ranks: Ranks) -> tuple[Config, Li
         why = "because its ranks never pause together to save their state"
         allowed = f"not possible with clock.kind = {REALTIME!r}, {why}"
         raise UsageError("--keep-state", True, allowed)
-    if not options.dry_run:
-        _check_out(options)
+    if options.hosts is not None and config.clock.kind != REALTIME:
+        allowed = f"expected {REALTIME!r} with --hosts; the other clocks need MPI or one process"
+        raise config.clock.refusal("kind", allowed)
     return config, limits
 
 
@@ -288,7 +294,9 @@ def _suite(options: argparse.Namespace) -> int:
     if options.list and not process.launched():
         return _list(options)
     ranks = process.join(
-        options, lambda: "the same command continues with the remaining experiments"
+        options,
+        lambda: "the same command continues with the remaining experiments",
+        key_file=_key_file(options, lambda out: out / ".key"),
     )
     with ranks.refuse_together():
         suite, limits = _resolved_suite(options, ranks)
@@ -304,8 +312,8 @@ def _suite(options: argparse.Namespace) -> int:
         if ranks.leads:
             process.say(f"stopped {stop}. The same command continues the suite")
         return STOPPED
-    code = conclude_suite(outcomes, options.out, options.verify) if ranks.leads else VALID
-    return ranks.allgather(code)[0]
+    code = conclude_suite(outcomes, options.out, options.verify) if ranks.leads else None
+    return ranks.exit_code(code)
 
 
 def _list(options: argparse.Namespace) -> int:
@@ -558,6 +566,38 @@ def _add_overrides(parser: argparse.ArgumentParser, text: str) -> None:
 def _add_world(parser: argparse.ArgumentParser) -> None:
     text = "whether to use MPI; auto uses it if an MPI launcher started this process"
     parser.add_argument("--world", choices=("auto", "local", "mpi"), default="auto", help=text)
+    text = (
+        "real time without MPI, so that the run survives the death of hosts: start the same "
+        "command once for each entry of this list, on the host of that entry"
+    )
+    parser.add_argument("--hosts", metavar="HOST[:PORT],...", help=text)
+    text = (
+        "how long ranks wait for each other at the start; with --hosts also how long a host may "
+        f"be silent until it counts as dead (default: {process.HOST_TIMEOUT_S:g})"
+    )
+    default = process.HOST_TIMEOUT_S
+    parser.add_argument(
+        "--host-timeout", type=_host_timeout, default=default, metavar="SECONDS", help=text
+    )
+
+
+def _host_timeout(text: str) -> float:
+    with contextlib.suppress(ValueError):
+        if 2 <= float(text) <= 86400:
+            return float(text)
+    raise argparse.ArgumentTypeError(f"{text!r} is not allowed: expected 2 to 86400 seconds")
+
+
+def _key_file(options: argparse.Namespace, beside: Callable[[Path], Path]) -> Path | None:
+    """The file through which the ranks of --hosts get their key; None without --hosts.
+
+    - beside: returns that file, given the value of -o
+    """
+    if options.hosts is None:
+        return None
+    if options.out is None or not options.out.absolute().name:
+        raise UsageError("-o", "", "with --hosts, name results in a folder that all hosts share")
+    return beside(options.out.absolute())
 
 
 def _add_exit_file(parser: argparse.ArgumentParser) -> None:

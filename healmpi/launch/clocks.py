@@ -24,8 +24,10 @@ from healmpi.hosting.host import Host
 from healmpi.learning.learner import Learner, TrainJob
 from healmpi.node import HUBS
 from healmpi.pace import Pace
+from healmpi.realtime.carrier import Carrier, ChannelCarrier
 from healmpi.realtime.host import RealTimeHost
-from healmpi.realtime.transport import Carrier, RealTimeTransport
+from healmpi.realtime.round_trips import RoundTrips
+from healmpi.realtime.transport import RealTimeTransport
 from healmpi.sections import COMMON, LOCKSTEP, REALTIME
 from healmpi.simulated import network
 from healmpi.simulated.host import SimulatedHost
@@ -46,9 +48,11 @@ from healmpi.transport.clock import (
     Lockstep,
     RealTimeClock,
     SimulatedClock,
+    way_of,
 )
-from healmpi.transport.interface import Facts, Transport, blocks
+from healmpi.transport.interface import Job, Transport, blocks, rank_of_nodes
 from healmpi.transport.local import LocalTransport
+from healmpi.transport.membership import Membership
 
 MESSAGE_US = 40
 """Estimated time that a rank needs for a message and its answer, in real time."""
@@ -69,7 +73,7 @@ Shared machines do not schedule a process much more precisely than this.
 
 def transport_of(
     clock: Clock,
-    mpi: Any,
+    job: Job | None,
     nodes: int,
     model_size: int,
     average: Average,
@@ -79,31 +83,37 @@ def transport_of(
 ) -> Transport:
     """The transport between all nodes of a run.
 
-    - mpi: the module transport.mpi; None for a single process
+    - job: None for a single process
     - model_size: number of floats that are sent as a model
     - timeout_s: maximum wait for other ranks
     - wire_checks: see transport/wire_checks.py
     - direct: whether a single process may compute overlay steps without messages, see Transport
     """
-    if mpi is None:
-        if isinstance(clock, RealTimeClock):
-            rank_of = [0] * nodes
-            return RealTimeTransport(
-                clock, rank_of.__getitem__, model_size, average, Carrier(), Facts()
-            )
+    if isinstance(clock, RealTimeClock):
+        carrier = Carrier(clock) if job is None else _carrier(clock, job, timeout_s, wire_checks)
+        rank_of = rank_of_nodes(nodes, carrier.size)
+        return RealTimeTransport(clock, rank_of.__getitem__, model_size, average, carrier)
+    if job is None:
         if isinstance(clock, SimulatedClock):
             return SimulatedTransport(clock, model_size, average, direct)
         return LocalTransport(model_size, average, direct)
     options = nodes, model_size, average, timeout_s, wire_checks
-    if isinstance(clock, RealTimeClock):
-        from healmpi.realtime.mpi import transport
-
-        return transport(clock, *options)
     if isinstance(clock, SimulatedClock):
         from healmpi.simulated.mpi import SimulatedMpiTransport
 
         return SimulatedMpiTransport(clock, *options)
-    return mpi.MpiTransport(*options)
+    from healmpi.transport.mpi import MpiTransport
+
+    return MpiTransport(*options)
+
+
+def _carrier(clock: RealTimeClock, job: Job, timeout_s: float, wire_checks: bool) -> Carrier:
+    channel: Any = job.channel()
+    if job.WORLD != "mpi":
+        return ChannelCarrier(clock, channel, timeout_s, wire_checks)
+    from healmpi.realtime.mpi import MpiCarrier
+
+    return MpiCarrier(clock, channel, timeout_s, wire_checks)
 
 
 def host_of(clock: Clock) -> Callable[..., Host]:
@@ -114,14 +124,26 @@ def host_of(clock: Clock) -> Callable[..., Host]:
 
 
 class Needs(NamedTuple):
-    """How long training takes on this rank in real time, in ticks.
+    """How long training and messages take on this rank in real time, in ticks.
 
     - work: time to train all nodes of the rank in one cycle
     - step: time for one optimizer step, after which the rank polls for messages
+    - round_trip: time for a small message to the slowest other rank and back
+    - transfer: additional time for a message with a model
     """
 
     work: int = 0
     step: int = 0
+    round_trip: int = 0
+    transfer: int = 0
+
+
+def with_network(needs: Needs, job: Job, model_size: int, timeout_s: float) -> Needs:
+    """Measure the network, on all ranks together. model_size: floats that are sent as a model."""
+    channel = job.channel()
+    round_trip, transfer = RoundTrips(Membership(channel, timeout_s)).survey(4 * model_size)
+    channel.close()
+    return needs._replace(round_trip=round_trip, transfer=transfer)
 
 
 def measured(learner: Learner | None, nodes: Sequence[int]) -> Needs:
@@ -160,7 +182,7 @@ def clock_of(
 
     - model_size: number of floats in a model; 0 if nothing is learnt
     - sizes: number of samples of each node; empty without learning
-    - needs: measured training times of each rank; used only in real time
+    - needs: measured times of each rank; used only in real time
     - buffers: how many of a model's floats belong to buffers
 
     Raises UsageError.
@@ -183,13 +205,15 @@ def clock_of(
     pace = _pace(chosen, nodes, links, vector_size, largest_size)
     pace = pace._replace(work=machines.waited_for(patience, samples))
     real = config.clock.kind == REALTIME
+    slowest, hosted = Needs(*map(max, zip(*needs, strict=True))), math.ceil(nodes / ranks)
     if real:
-        pace = _in_real_time(config, pace, needs, ranks)
-        fastest = max(fastest, *(one.work for one in needs))
+        pace = _in_real_time(config, pace, slowest, hosted)
+        fastest = max(fastest, slowest.work)
     as_in_lockstep = links is None and not pace.work and not real
     # A period lasts until the fastest nodes have trained, or until a model has arrived, whichever
     # is later. Slower nodes miss some rounds. Rules can ask for a longer period.
     way = 0 if links is None else pace.hop + links.usual(usual_size)
+    way += way_of(slowest.round_trip) + hosted * slowest.transfer
     whole = chosen.rule.least_period(pace, chosen.topology.view_size) if chosen.rule.learns else 0
     soonest = chosen.overlay_ticks * pace.hop + max(way, fastest, whole) + 1
     in_lockstep = chosen.overlay_ticks + 1 + (chosen.round_ticks if chosen.rule.learns else 0)
@@ -200,31 +224,51 @@ def clock_of(
     phases = [0] * nodes
     if config.clock.phases != COMMON:
         phases = streams.generator(seed, "phases").integers(0, period, nodes).tolist()
+
+    def round_time(pace: Pace) -> int:
+        return chosen.rule.round_time(chosen.rule_settings, pace, chosen.topology.hubs_wanted)
+
     if any(phases) or not as_in_lockstep:
-        usual = chosen.rule.round_time(chosen.rule_settings, pace, chosen.topology.hubs_wanted)
+        usual = round_time(pace)
         apart, overlay = max(phases) + usual, chosen.overlay_ticks * pace.hop
         together = not any(phases) and 3 * overlay + usual <= period
         pace = pace._replace(apart=apart, spread=overlay if together else 0)
     lookahead = 1 if links is None else links.shortest(blocks(nodes, ranks)) or period
     timing = pace, period, phases, links, lookahead, machines.work, _absences(config, period)
     if real:
-        return RealTimeClock(*timing, precision=pace.hop)
+        return RealTimeClock(
+            *timing,
+            precision=pace.hop,
+            round_trip=slowest.round_trip,
+            overlay_ticks=chosen.overlay_ticks,
+            round_time=round_time,
+        )
     timeless = as_in_lockstep and not any(phases) and period >= in_lockstep
     return SimulatedClock(*timing, timeless)
 
 
-def _in_real_time(config: Config, pace: Pace, needs: Sequence[Needs], ranks: int) -> Pace:
-    """Extend the pace by the time that the ranks need to train and to answer messages.
+def _in_real_time(config: Config, pace: Pace, needs: Needs, hosted: int) -> Pace:
+    """Extend the pace by the time that the ranks and the real network need.
 
     A rank answers messages only between two optimizer steps, and for one node after another.
+
+    - needs: the longest times of all ranks
+    - hosted: largest number of nodes on a rank
     """
-    hosted, asked = math.ceil(config.run.nodes / ranks), config.chosen.topology.view_size
-    answering = math.ceil(hosted * asked * MESSAGE_US)
+    chosen = config.chosen
+    answering = math.ceil(hosted * chosen.topology.view_size * MESSAGE_US)
     slack = round(1000 * config.clock.slack_ms) or max(
-        LEAST_SLACK, STEPS_OF_SLACK * max(one.step for one in needs), 2 * answering
+        LEAST_SLACK, STEPS_OF_SLACK * needs.step, 2 * answering
     )
-    longer = {name: getattr(pace, name) + slack for name in ("hop", "haul", "gather", "scatter")}
-    return pace._replace(work=max(pace.work, *(one.work for one in needs)), **longer)
+    # The nodes of a rank share its link. If it hosts all hubs, all models cross that link.
+    models = _fanout(chosen) * (config.run.nodes if chosen.rule.needs == HUBS else hosted)
+    pace = pace.longer(slack + way_of(needs.round_trip), models * needs.transfer)
+    return pace._replace(work=max(pace.work, needs.work))
+
+
+def _fanout(chosen: Chosen) -> int:
+    """Number of nodes to which a node sends its model in a round."""
+    return getattr(chosen.rule_settings, "fanout", 1) or 1
 
 
 def _check_period(config: Config, period: int, overlay: int) -> None:
@@ -266,8 +310,7 @@ def _pace(
     """
     if links is None:
         return Pace(free=True)
-    hop = links.longest()
-    fanout = getattr(chosen.rule_settings, "fanout", 1) or 1
+    hop, fanout = links.longest(), _fanout(chosen)
     at_once, whole = fanout, packed_size
     if chosen.rule.needs == HUBS:
         at_once = math.ceil(nodes * fanout / max(1, chosen.topology.hubs_wanted))

@@ -24,7 +24,7 @@ from healmpi.hosting.audit import Recomputed
 from healmpi.hosting.end_of_cycle import wants_audit
 from healmpi.identity import Identity
 from healmpi.launch import trackers
-from healmpi.launch.clocks import Needs, clock_of, measured
+from healmpi.launch.clocks import Needs, clock_of, measured, with_network
 from healmpi.launch.process import Ranks, note, say
 from healmpi.learning.data import Data, Dataset
 from healmpi.learning.learner import Learner
@@ -147,13 +147,13 @@ SURVIVES = (5, 0, 11)
 
 def _check_tolerates_deaths(ranks: Ranks) -> None:
     """Raise UsageError if a killed rank would end the others."""
-    if ranks.mpi is None or not ranks.mpi.tolerates_deaths():
-        how = "a single process" if ranks.mpi is None else ranks.mpi.library()
-        mpi = "Open MPI 5 with `mpirun --with-ft ulfm -n ...`"
-        allowed = f"expected false, or an MPI in which ranks survive the death of others: {mpi}"
+    if ranks.job is None or not ranks.job.tolerates_deaths():
+        how = "a single process" if ranks.job is None else ranks.job.library()
+        ways = "--hosts, or Open MPI 5 with `mpirun --with-ft ulfm -n ...`"
+        allowed = f"expected false, or ranks that survive the death of others: {ways}"
         raise UsageError("faults.real", True, f"{allowed}; this run uses {how}")
-    version = tuple(map(int, re.findall(r"\d+", ranks.mpi.library())[:3]))
-    if version < SURVIVES and ranks.rank == 0:
+    version = tuple(map(int, re.findall(r"\d+", ranks.job.library())[:3]))
+    if version and version < SURVIVES and ranks.rank == 0:
         note("Open MPI older than 5.0.11 can hang after a rank is killed")
 
 
@@ -175,7 +175,9 @@ def _in_time(prepared: Prepared, ranks: Ranks) -> Prepared:
     if config.clock.kind == REALTIME:
         with ranks.refuse_together():
             mine = measured(prepared.learner, prepared.nodes)
-        needs = ranks.allgather(mine)
+        if ranks.job is not None:
+            mine = with_network(mine, ranks.job, prepared.vector_size, config.limits.step_timeout_s)
+        needs = ranks.of_all(mine)
     sizes = [len(part) for part in prepared.parts]
     with ranks.refuse_together():
         buffers = prepared.learner.buffers if prepared.learner else 0

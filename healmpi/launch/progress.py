@@ -95,7 +95,7 @@ class RunBar:
 
 def _crowded(config: Config, ranks: Ranks) -> str:
     """Return a warning if there are more threads than cores. Called on all ranks together."""
-    here, there = ranks.mpi.ranks_and_cores() if ranks.mpi else (1, len(cores.GIVEN))
+    here, there = ranks.job.ranks_and_cores() if ranks.job else (1, len(cores.GIVEN))
     threads = config.chosen.learner.threads()
     if here * threads <= there:
         lost = cores.lost()

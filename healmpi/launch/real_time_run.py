@@ -1,24 +1,31 @@
-"""The extra output of a real-time run: journals, deferred evaluations, parts of killed ranks."""
+"""The extra output of a real-time run: journals, deferred evaluations, and ranks that have died."""
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Sequence
 from pathlib import Path
 
+from healmpi.faults.boundary import CRASH
 from healmpi.hosting.end_of_cycle import EndOfCycle
 from healmpi.launch.preparation import Prepared
 from healmpi.launch.process import Ranks, say
+from healmpi.realtime import incidents
+from healmpi.realtime.incidents import Death, Observations
 from healmpi.realtime.journal import Code, Journal, entries, write_head
 from healmpi.results.folder import PartsFolder
 from healmpi.results.rows import CycleRows, FaultRow, GroupRow
-from healmpi.results.writer import PartWriter, finish_dead_rank
+from healmpi.results.writer import DeadPart, PartWriter
+from healmpi.transport.clock import TICKS_IN_S
+
+RankFacts = dict[str, int | float | str]
 
 
 class RealTimeRun:
     """Passes one rank's rows to the writer, and rewrites them once the models are evaluated.
 
     Models are evaluated later, while the clock is stopped. Their accuracies are then added to the
-    rows. Raises OSError.
+    rows. All ranks create this object together. Raises OSError.
 
     - journal: records the events of the nodes; None if they are not recorded
     - resumed: whether the run continues from a checkpoint
@@ -33,10 +40,14 @@ class RealTimeRun:
         writer: PartWriter,
         resumed: bool,
     ):
+        self._hosts = ranks.of_all(socket.gethostname())
         self._prepared, self._ranks, self._writer = prepared, ranks, writer
         self._folder = PartsFolder(out)
         self._rows: list[tuple[CycleRows, list[GroupRow], list[FaultRow]]] = []
         self._position, self._evaluated = writer.mark(), 0  # where the unevaluated rows begin
+        self._written = 0  # number of cycles that were passed to the writer
+        self._reported: list[int] = []  # ranks whose deaths were printed
+        self._observed: dict[int, Observations] = {}  # by survivor, after the last cycle
         self.journal: Journal | None = None
         config = prepared.config
         if config.results.journal_mb:
@@ -46,26 +57,67 @@ class RealTimeRun:
             self.journal = Journal(self._folder.journal(ranks.rank), size, resumed)
 
     def __call__(self, rows: CycleRows, groups: list[GroupRow], faults: list[FaultRow]) -> None:
+        """Take the rows of a cycle. They are written once the rank is idle.
+
+        Writing them now would delay all nodes that begin their next cycle.
+        """
+        self.write()
         self._rows.append((rows, groups, faults))
-        self._writer.append(rows, groups, faults)
+        if self._prepared.config.faults.real:
+            self.write()  # the next cycle may begin with the death of this rank
+        for rank in self._ranks.dead:
+            if rank not in self._reported and self._ranks.leads:
+                say(f"{self._named(rank)} has died; the run continues without its nodes")
+        self._reported = self._ranks.dead
+
+    def write(self) -> bool:
+        """Write the rows of the last cycle. Returns False if that is done already."""
+        if self._written == len(self._rows):
+            return False
+        self._written += 1
+        self._writer.append(*self._rows[-1])
+        return True
 
     def evaluate(self, end_of_cycle: EndOfCycle) -> None:
         """Evaluate models while the clock is stopped. Raises OSError."""
+        self.write()
         if end_of_cycle.evaluate_kept():
             self._writer.write_again(self._position, self._rows[self._evaluated :])
         self._position, self._evaluated = self._writer.mark(), len(self._rows)
 
-    def end(self, end_of_cycle: EndOfCycle) -> None:
-        """Complete the journal and the evaluation. Raises OSError."""
+    def end(self, end_of_cycle: EndOfCycle, observed: Observations) -> RankFacts:
+        """Complete the journal and the evaluation, on all ranks together.
+
+        Returns facts about this rank for the results. Raises OSError.
+        """
+        self._observed = dict(self._ranks.allgather((self._ranks.rank, observed)))
         if self.journal is not None:
             if self.journal.full:
                 journal = f"the journal of rank {self._ranks.rank}"
                 say(f"note: {journal} is full, so `healmpi replay` will be incomplete")
             self.journal.close()
         self.evaluate(end_of_cycle)
+        return self._silence()
 
-    def complete_killed(self, end_of_cycle: EndOfCycle, faults: Sequence[str]) -> None:
-        """Complete the parts of killed ranks.
+    # Ranks that were silent or have died.
+
+    def _named(self, rank: int) -> str:
+        return f"rank {rank} on {self._hosts[rank].partition('.')[0][:40]}"
+
+    def _cycle_at(self, tick: int) -> int:
+        """The cycle of the run in which this tick lies."""
+        return tick // self._prepared.clock.period + 1 - self._prepared.config.run.warmup_cycles
+
+    def _silence(self) -> RankFacts:
+        """Facts about the longest silence of this rank, as the others have observed it."""
+        length, since = incidents.silence(self._observed, self._ranks.rank)
+        if not length:
+            return {}
+        what = f"was silent for {length / TICKS_IN_S:.1f} s, from cycle {self._cycle_at(since)} on"
+        return {"silent_us": length, "incident": f"{self._named(self._ranks.rank)} {what}"}
+
+    def complete_dead(self, end_of_cycle: EndOfCycle, faults: Sequence[str]) -> None:
+        """Complete the parts of the ranks that have died.
 
         One rank calls this after all survivors have finished their parts. Raises ResultsError and
         OSError.
@@ -73,12 +125,36 @@ class RealTimeRun:
         size = self._prepared.model_size if self._prepared.config.results.save_models else 0
         rows = [row for row, _, _ in self._rows]
         complaints = end_of_cycle.complaints + list(faults)
+        planned = {rank: tick for rank in self._ranks.dead if (tick := self._planned_death(rank))}
+        deaths = incidents.deaths(self._observed, planned)
         for rank in self._ranks.dead:
-            facts = {"killed": 1}
-            # The time of death is known if the events were recorded.
-            journal = entries(self._folder.journal(rank)) if self.journal else ()
-            died = [event.tick for event in journal if event.code is Code.DIED]
-            if died:
-                facts["died_us"] = died[0]
-            part = self._folder.part(rank)
-            finish_dead_rank(part, rows, facts, complaints, end_of_cycle.audited, size)
+            death = deaths.get(rank)
+            last = rows[-1].cycle if death is None else self._cycle_at(death.died) - 1
+            part = DeadPart(self._folder.part(rank), last)
+            facts: RankFacts = {"killed": 1, "host": self._hosts[rank]}
+            facts |= self._course(rank, part.last_cycle + 1, death)
+            # The fault plan has recorded its own victims.
+            crashes = [
+                FaultRow(part.last_cycle + 1, death.died, node, CRASH, "rank died")
+                for node in part.live_nodes
+                if death is not None and rank not in planned
+            ]
+            part.finish(rows, crashes, facts, complaints, end_of_cycle.audited, size)
+
+    def _planned_death(self, rank: int) -> int:
+        """The tick in which the fault plan has killed a rank; 0 if its journal does not say so."""
+        journal = entries(self._folder.journal(rank)) if self.journal else ()
+        return next((event.tick for event in journal if event.code is Code.DIED), 0)
+
+    def _course(self, rank: int, cycle: int, death: Death | None) -> RankFacts:
+        """Facts about the death of a rank. death: None if it died after the last cycle."""
+        if death is None:
+            return {"incident": f"{self._named(rank)} died after the last cycle"}
+        facts: RankFacts = {"died_us": death.died, "noticed_us": death.noticed}
+        text = f"died in cycle {cycle}; noticed after {(death.noticed - death.died) / 1000:.0f} ms"
+        if death.healed is not None:
+            facts["healed_us"] = death.healed
+            text += f", healed after {(death.healed - death.died) / 1000:.0f} ms"
+        elif self._prepared.config.hubs_wanted and self._prepared.learner:
+            text += ", not healed"
+        return facts | {"incident": f"{self._named(rank)} {text}"}

@@ -131,7 +131,7 @@ class _Session:
         self._places = ranks.allgather(machine.here())
         names = list(dict.fromkeys(place.host for place in self._places))
         self._hosts = tuple(names.index(place.host) for place in self._places)
-        here, there = ranks.mpi.ranks_and_cores()
+        here, there = ranks.job.ranks_and_cores()
         crowded = f"{here} ranks share {there} cores, so they wait for each other"
         self._warnings = [crowded] * (here > there) + list(filter(None, [cores.lost()]))
         self._cores = machine.cores_of_ranks(self._places)
@@ -153,7 +153,7 @@ class _Session:
         return {
             "healmpi_version": healmpi.__version__,
             "started": datetime.datetime.now(datetime.UTC).isoformat(timespec="seconds"),
-            "mpi": " ".join(self._ranks.mpi.library().split()),
+            "mpi": " ".join(self._ranks.job.library().split()),
             "ranks": self._ranks.size,
             "hosts": len(set(self._hosts)),
             "placement": "\n".join(placement),

@@ -32,6 +32,7 @@ from healmpi.launch.process import Ranks, Refused, note
 from healmpi.launch.real_time_run import RealTimeRun
 from healmpi.launch.resume import Options, StateSaver, earlier_run, lock_parts
 from healmpi.realtime.host import RealTimeHost, clock_of_state
+from healmpi.realtime.transport import RealTimeTransport
 from healmpi.results import merge
 from healmpi.results.folder import PartsFolder
 from healmpi.results.writer import Partition, PartWriter
@@ -94,7 +95,7 @@ def _execute(
             return _merge(ranks, out, left.replaces, options)
         index = left.index
         capability = _capability(ranks, index)
-        run_id = index.run_id if index else ranks.allgather(secrets.token_hex(8))[0]
+        run_id = index.run_id if index else ranks.of_all(secrets.token_hex(8))[0]
         if ranks.rank == 0:
             say_data(prepared)
         started(index.step if index else 0)
@@ -140,7 +141,7 @@ def _run(
     with _closing(writer):
         transport = transport_of(
             prepared.clock,
-            ranks.mpi,
+            ranks.job,
             config.run.nodes,
             prepared.vector_size,
             config.chosen.average.among_hubs,
@@ -157,19 +158,19 @@ def _run(
             _restore(ranks, transport, host, saved, out)
         host.run()
         host.finish()
-        facts = transport.facts.counts | saver.seconds()
+        facts: dict[str, Any] = transport.facts.counts | saver.seconds()
         faults = list(itertools.chain(*ranks.allgather(transport.facts.faults)))
         if real is not None:
-            assert isinstance(host, RealTimeHost)
+            assert isinstance(host, RealTimeHost) and isinstance(transport, RealTimeTransport)
             end = host.end_of_cycle
             with ranks.fail_together():
-                real.end(end)
+                facts |= real.end(end, transport.observed)
         with ranks.fail_together():
             _finish_part(prepared, writer, host, facts, faults)
         if real is not None:
             with ranks.fail_together():
                 if ranks.leads:
-                    real.complete_killed(end, faults)
+                    real.complete_dead(end, faults)
 
 
 def _restore(
@@ -198,7 +199,7 @@ def _host(
 ) -> AnyHost:
     """Create the host and its nodes. Any exception, as from a custom class, becomes RunFailed."""
     config, nodes, learner = prepared.config, prepared.nodes, prepared.learner
-    real_time = (sink.journal, sink.evaluate) if isinstance(sink, RealTimeRun) else ()
+    real_time = (sink.journal, sink.evaluate, sink.write) if isinstance(sink, RealTimeRun) else ()
     try:
         with ranks.fail_together((Exception,)):
             if isinstance(prepared.clock, Lockstep) and overlay_only.fits(config, ranks.size):
@@ -236,9 +237,13 @@ def _part_writer(
         "toml": config.to_toml(),
         "changed": text_of(config.to_table()),
     }
+    # A rank that dies cannot flush, and the survivors need its rows.
+    mortal = ranks.job is not None and ranks.job.tolerates_deaths()
+    in_real_time = isinstance(prepared.clock, RealTimeClock)
+    flush_every = 1 if mortal and in_real_time else config.results.flush_every
     if saved is not None:
         return PartWriter.reopen(
-            path, prepared.nodes, config.results.flush_every, saved["rows"], saved["cycle"], texts
+            path, prepared.nodes, flush_every, saved["rows"], saved["cycle"], texts
         )
     return PartWriter(
         path,
@@ -255,8 +260,7 @@ def _part_writer(
         kinds=config.chosen.kinds,
         view_size=config.chosen.topology.view_size,
         hub_count=config.hubs_wanted,
-        # A killed rank cannot flush.
-        flush_every=1 if config.faults.real else config.results.flush_every,
+        flush_every=flush_every,
         provenance=_facts(prepared, ranks),
         run_id=run_id,
         partition=_partition(prepared),
@@ -267,11 +271,11 @@ def _part_writer(
 def _facts(prepared: Prepared, ranks: Ranks) -> dict[str, str | int | float]:
     config = prepared.config
     facts = provenance.collect(
-        world="local" if ranks.mpi is None else "mpi",
+        world="local" if ranks.job is None else ranks.job.WORLD,
         ranks=ranks.size,
         seed=config.run.seed,
         threads=config.chosen.learner.threads(),
-        mpi_library="none" if ranks.mpi is None else ranks.mpi.library(),
+        mpi_library="none" if ranks.job is None else ranks.job.library(),
     )
     if prepared.learner is not None:
         facts["learner"] = prepared.learner.kind

@@ -17,6 +17,7 @@ from healmpi.results.folder import PartsFolder
 from healmpi.results.info import identity
 from healmpi.results.merge import state_of_parts
 from healmpi.results.schema import ResultsError
+from healmpi.sections import REALTIME
 from healmpi.settings import UsageError
 
 SIGN_OF_LIFE_S = 10.0
@@ -82,6 +83,7 @@ def run(
     Stopped and StepTimeout.
     """
     states = ranks.of_first(lambda: _states(suite, folder, force, verify))
+    ranks.check_shared(folder)
     outcomes = [Outcome(one) for one in suite.experiments]
     todo = [one for one, state in zip(outcomes, states, strict=True) if state != DONE]
     with SuiteBar(suite, [one.experiment for one in todo], ranks.rank == 0) as bar:
@@ -130,6 +132,13 @@ def _remove_merged_parts(experiment: Experiment, folder: Path) -> None:
     parts.remove()
 
 
+def _fits(experiment: Experiment, ranks: Ranks) -> bool:
+    """Whether the experiment can run on all ranks. Over TCP only real time can."""
+    has_clock = ranks.job is None or ranks.job.WORLD == "mpi"
+    config = experiment.config
+    return config.run.nodes >= ranks.size and (has_clock or config.clock.kind == REALTIME)
+
+
 Failure = tuple[str, bool]
 """Why an experiment has no results, and whether it was refused, see Outcome."""
 
@@ -155,7 +164,7 @@ class _Runner:
         )
         if ranks.dead:
             killed = ", ".join(map(str, ranks.dead))
-            reason = f"it needs all ranks, but these were killed: {killed}"
+            reason = f"it needs all ranks, but these have died: {killed}"
         else:
             reason = ranks.allgather(why_stop(limits))[0]
         if reason:
@@ -163,7 +172,7 @@ class _Runner:
         taken, failure = self._taken(experiment), None
         if not taken:
             self.bar.begin(experiment)
-            if experiment.config.run.nodes >= ranks.size:
+            if _fits(experiment, ranks):
                 failure = self._run(experiment, limits, ranks, self.bar.watch)
             else:
                 failure = self._run_on_first(experiment, limits)
@@ -203,7 +212,7 @@ class _Runner:
         return None
 
     def _run_on_first(self, experiment: Experiment, limits: Limits) -> Failure | None:
-        """Run an experiment with fewer nodes than ranks on the first rank alone.
+        """Run an experiment that does not fit all ranks on the first rank alone.
 
         The first rank sends the others a message every SIGN_OF_LIFE_S, so that they do not time
         out. Raises Stopped on all ranks.
@@ -211,7 +220,7 @@ class _Runner:
         ranks = self.ranks
         ended: tuple[Failure | None, str | None] | None = None  # failure, why it was stopped
         if ranks.rank != 0:
-            while (ended := ranks.allgather(None)[0]) is None:
+            while (ended := ranks.of_all(None)[0]) is None:
                 pass
         else:
             sent = time.monotonic()

@@ -7,6 +7,7 @@ model is replaced, never changed in place, so keeping it costs only memory.
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
 from typing import Any
 
 import numpy as np
@@ -22,7 +23,8 @@ MOST_KEPT_BYTES = 2**30
 class DeferredEvaluation(EndOfCycle):
     """Like EndOfCycle, but adds accuracies later to the rows that were already passed on.
 
-    journal: records which models were kept; None if the run has no journal
+    - journal: records which models were kept; None if the run has no journal
+    - lost_nodes: returns the nodes of the ranks that have died
     """
 
     def __init__(self, *arguments: Any):
@@ -31,6 +33,7 @@ class DeferredEvaluation(EndOfCycle):
         self._bytes, self._count = 0, 0  # size and number of the kept models
         self._evaluation_s = self._measured()
         self.journal: Journal | None = None
+        self.lost_nodes: Callable[[], set[int]] = set
 
     def _measured(self) -> float:
         """Seconds to evaluate one model, measured before the run's time begins."""
@@ -65,7 +68,8 @@ class DeferredEvaluation(EndOfCycle):
         if self._transport.rank == 0:
             standing = self._population.standing()
             hubs = len(standing[0].overlay.hubs()) if standing else 0
-            self._watch(Progress(cycle, len(self._transport.live), hubs, float("nan")))
+            live = len(self._transport.live - self.lost_nodes())
+            self._watch(Progress(cycle, live, hubs, float("nan")))
 
     def end_run(self) -> None:
         found = self._transport.gather(self.complaints)

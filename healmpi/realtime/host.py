@@ -23,17 +23,18 @@ from healmpi.hosting.guard import RunFailed
 from healmpi.hosting.recorder import Sink
 from healmpi.hosting.stop_conditions import GO_ON, SAVE, STOP, Saver
 from healmpi.learning.learner import Learner, TrainJob, TrainResult
-from healmpi.node import Event, Node
+from healmpi.node import Action, Event, GroupReport, Node
+from healmpi.pace import Pace
 from healmpi.realtime.deferred_evaluation import DeferredEvaluation
 from healmpi.realtime.journal import Code, Journal
 from healmpi.realtime.training import RealTimeSchedule, TrainingQueue
 from healmpi.realtime.transport import RealTimeTransport
 from healmpi.simulated.host import SimulatedHost
 from healmpi.transport.clock import TICKS_IN_S, Clock, RealTimeClock, WallClock
-from healmpi.transport.interface import blocks
+from healmpi.transport.interface import blocks, nothing
 
 AHEAD_S = 0.3
-"""Minimum time between the announcement of a pause and the pause."""
+"""Minimum time between the arrival of the announcement of a pause and the pause."""
 
 
 class RealTimeHost(SimulatedHost):
@@ -41,6 +42,7 @@ class RealTimeHost(SimulatedHost):
 
     - journal: records the events of the nodes, for `healmpi replay`; None if the run has no journal
     - settle: evaluates models and writes rows with their accuracies
+    - write: writes rows that the sink has kept back; returns whether there were any
     """
 
     end_of_cycle_type = DeferredEvaluation
@@ -56,15 +58,20 @@ class RealTimeHost(SimulatedHost):
         saver: Saver | None = None,
         journal: Journal | None = None,
         settle: Callable[[DeferredEvaluation], None] = lambda end: None,
+        write: Callable[[], bool] = nothing,
     ):
         self._journal = journal
         super().__init__(config, transport, hosted, learner, sink, watch, saver)
         end, clock = self.end_of_cycle, transport.clock
         assert isinstance(end, DeferredEvaluation) and isinstance(clock, RealTimeClock)
+        of_ranks = blocks(config.run.nodes, transport.size)
         end.journal = journal
+        end.lost_nodes = lambda: {node for rank in transport.ranks.dead for node in of_ranks[rank]}
         self._inner, self._watch, self._saver = transport, clock.watch, saver
-        self._deferred, self._settle = end, settle
+        self._deferred, self._settle, self._write = end, settle, write
         self._decision = GO_ON
+        # node -> its incarnation and pace when the pace was last set
+        self._paces: dict[int, tuple[int, Pace]] = {}
         self._queue: TrainingQueue | None = None
         if learner is not None:
             assert isinstance(self._schedule, RealTimeSchedule)
@@ -87,6 +94,25 @@ class RealTimeHost(SimulatedHost):
         self._inner.begin(self._tick)
         super().run()
 
+    def _run_cycle(self, cycle: int, tick: int, learns: bool) -> tuple[int, int]:
+        """Adapt the timeouts of the nodes to the network, then run the cycle."""
+        pace, population = self._inner.adapt(), self.population
+        for node in population.standing():
+            wanted = population.incarnation[node.id], pace
+            if self._paces.get(node.id) != wanted:
+                self._paces[node.id] = wanted
+                self._guard(lambda: node.set_pace(pace))  # noqa: B023 - called immediately
+                if self._journal is not None:
+                    self._journal.put(Code.PACED, node.id, tick, pace)
+        return super()._run_cycle(cycle, tick, learns)
+
+    def _carry_out(self, node: Node, tick: int, action: Action) -> None:
+        super()._carry_out(node, tick, action)
+        # A hub counts as averaging without others only if it is meant to be the only one.
+        enough = ("averaged", "solo") if self._config.hubs_wanted == 1 else ("averaged",)
+        if isinstance(action, GroupReport) and action.outcome in enough:
+            self._inner.note_average(tick, action)
+
     def _choose_participants(self) -> None:
         """Keep all nodes eligible, so that the choice does not depend on the timing of crashes."""
 
@@ -103,6 +129,7 @@ class RealTimeHost(SimulatedHost):
         if ranks.pause is None and self._wants_pause(cycle):
             # A late rank must not choose a cycle that the others have already completed.
             behind = max(0, self._watch.now() - self._tick) + AHEAD_S * TICKS_IN_S
+            behind += self._inner.adapt().hop
             pause = cycle + 1 + math.ceil(behind / self._clock.period)
             if pause < self._config.run.cycles:
                 ranks.announce_pause(pause)
@@ -110,7 +137,7 @@ class RealTimeHost(SimulatedHost):
             return 0.0
         if cycle > ranks.pause:
             text = (
-                f"the rank is too busy: it was already in cycle {cycle} when it was told to pause "
+                f"the rank is too busy or was cut off: it was already in cycle {cycle} when it was told to pause "
                 f"after cycle {ranks.pause}"
             )
             self._guard(lambda: _fail(text))
@@ -158,10 +185,12 @@ class RealTimeHost(SimulatedHost):
     # Training.
 
     def _use_idle_time(self) -> bool:
-        """Do one optimizer step. Returns whether there was anything to do."""
+        """Do one optimizer step, or write rows. Returns whether there was anything to do."""
         queue, isolated = self._queue, self._transport.isolated
         # After a failure return True, so that the host takes notice of it.
-        return queue is not None and self._guard.value(lambda: queue.work(isolated), True)
+        return self._guard.value(
+            lambda: (queue is not None and queue.work(isolated)) or self._write(), True
+        )
 
     def _ask_for_training(self, job: TrainJob, tick: int) -> None:
         assert self._queue is not None

@@ -90,7 +90,7 @@ class RealTimeGroups:
         send: Send,
     ):
         self._rank, self._rank_of, self._average, self._cost = rank, rank_of, average, cost
-        self._patience, self._send = patience, send
+        self.patience, self._send = patience, send
         self._open: dict[int, _OpenGroup] = {}
         # node -> seconds of work for groups since the host last cleared it
         self.seconds_of: dict[int, float] = {}
@@ -145,7 +145,7 @@ class RealTimeGroups:
 
     def _outcome_at(self, one: _OpenGroup, since: int) -> int:
         """When a member that has waited since this tick receives an outcome."""
-        given_up = since + self._patience
+        given_up = since + self.patience
         return given_up if one.ready is None else min(given_up, one.ready)
 
     def earliest(self) -> int:
@@ -178,15 +178,10 @@ class RealTimeGroups:
                 found.append((node, event))
         return sorted(found, key=lambda pair: pair[0])
 
-    def members(self, epoch: int) -> tuple[int, ...]:
-        """Members of a group that a node of this rank has entered."""
-        group = self._open[epoch].group
-        return () if group is None else group.members
-
     def end_cycle(self, now: int) -> None:
         """Remove groups that no member can enter any more."""
         for epoch, one in list(self._open.items()):
-            if not one.waiting and one.since + KEPT_FOR * self._patience < now:
+            if not one.waiting and one.since + KEPT_FOR * self.patience < now:
                 del self._open[epoch]
 
     def state(self) -> Any:

@@ -51,6 +51,7 @@ class Code(IntEnum):
     REPLACED = 7  # a newcomer replaced the node: cycle, ids that it may know
     EVALUATED = 8  # the current model was kept for evaluation: cycle
     DIED = 9  # the rank was killed with all its nodes: no details
+    PACED = 10  # the node's timeouts were adapted to the network: the fields of Pace
 
 
 @functools.cache

@@ -2,7 +2,7 @@
 
 A rank repeatedly receives messages and processes what is due. If nothing is due, it does one
 optimizer step of a training, and if there is nothing to train, it sleeps. So messages are answered
-between two steps. A `Carrier` exchanges messages with other ranks; the one for MPI is in mpi.py. If
+between two steps. A `Carrier` exchanges messages with other ranks (carrier.py). If
 a network is emulated, the sender computes when a message is due, and the receiving rank keeps it
 until then.
 """
@@ -11,97 +11,27 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from healmpi.algorithms.averaging import Average
 from healmpi.messages import Message
-from healmpi.node import NEVER, Action, EnterGroup, GroupAbandoned, GroupAveraged
+from healmpi.node import NEVER, Action, EnterGroup, GroupReport
+from healmpi.pace import Pace
+from healmpi.realtime.carrier import Carrier
 from healmpi.realtime.hub_groups import RealTimeGroups
 from healmpi.simulated.transport import TimedQueue
-from healmpi.transport.clock import TICKS_IN_S, Clock, RealTimeClock, WallClock
-from healmpi.transport.interface import FAILED, Facts, Seconds, TickEnd, TransportBase, nothing
+from healmpi.transport.clock import TICKS_IN_S, Clock, RealTimeClock
+from healmpi.transport.interface import FAILED, Seconds, TickEnd, TransportBase, nothing
 from healmpi.transport.wire import NOTICE
-
-if TYPE_CHECKING:
-    from healmpi.transport.membership import Membership
 
 AT_ONCE = 64
 """Number of nodes that receive messages before the rank looks for new ones."""
-
-BUSY_SHARE = 0.1
-"""Allowed lateness of deadlines, as a share of RealTimeClock.precision.
-
-If more than 1 % of the deadlines are later than this, the run measures the load of the machine
-instead of the algorithm.
-"""
 
 LONG_TICKS = 100
 """A gap between two polls for messages is recorded if it is longer than this."""
 
 LONGEST_REST_S = 0.01
 """Maximum time that an idle rank sleeps before it looks for messages again."""
-
-Put = Callable[[int, Message], None]
-"""Receives a message and the tick in which it is due."""
-
-
-class One:
-    """Stands in for transport.membership.Membership if the run has only one process."""
-
-    first = 0
-
-    def __init__(self) -> None:
-        self.dead: set[int] = set()
-        self.noticed: int | None = None
-        self.pause: int | None = None
-        self.stopped = False
-
-    def stop(self) -> None:
-        self.stopped = True
-
-    def announce_pause(self, cycle: int) -> None:
-        self.pause = cycle
-
-    def exchange_values(self, value: Any) -> dict[int, Any]:
-        return {0: value}
-
-
-class Carrier:
-    """Exchanges messages with the other ranks. In one process there are none.
-
-    all: tracks the ranks of the run and exchanges values among them
-    """
-
-    rank, size = 0, 1
-
-    def __init__(self) -> None:
-        self.all: One | Membership = One()
-
-    def begin(self, watch: WallClock, tick: int) -> None:
-        """Start the run's time at this tick, when all ranks are ready."""
-        watch.start(time.monotonic_ns() - 1000 * tick)
-
-    def send(self, rank: int, due: int, message: Message) -> None:
-        """Start to send a message to another rank."""
-        raise AssertionError("there is no other rank")
-
-    def receive(self, put: Put) -> bool:
-        """Pass all messages that have arrived to `put`. Returns whether there were any."""
-        return False
-
-    def settle(self, put: Put) -> None:
-        """Receive all messages that are under way.
-
-        All ranks call this together, even after one of them has failed. Raises StepTimeout.
-        """
-        self.all.pause = None
-
-    def rest(self, seconds: float) -> None:
-        """Wait for at most this time. The carrier over MPI returns early, to poll for messages."""
-        time.sleep(seconds)
-
-    def close(self) -> None:
-        """Free all resources."""
 
 
 class RealTimeTransport(TransportBase):
@@ -121,15 +51,14 @@ class RealTimeTransport(TransportBase):
         model_size: int,
         average: Average,
         carrier: Carrier,
-        facts: Facts,
     ):
         super().__init__(average)
         self.clock: Clock = clock
-        self.seconds, self.facts, self._precision = Seconds(), facts, clock.precision
+        self.seconds, self.facts, self._precision = Seconds(), carrier.facts, clock.precision
         self.rank, self.size = carrier.rank, carrier.size
         self.idle_work: Callable[[], bool] = nothing
         self._carrier, self.ranks, self._rank_of = carrier, carrier.all, rank_of
-        self._watch = clock.watch
+        self._watch, self.observed = clock.watch, carrier.observed
         self._post = TimedQueue(clock.links)
         links = clock.links
         self.hub_groups = RealTimeGroups(
@@ -141,8 +70,6 @@ class RealTimeTransport(TransportBase):
             send=carrier.send,
         )
         self._begun = False
-        # tick of the first average without dead ranks
-        self._healed: int | None = None
         self._looked_at = 0  # tick of the last poll for messages
         # Sum and maximum of the gaps between polls that exceed LONG_TICKS, in ticks.
         self._blind, self._blind_most = (0, 0)
@@ -180,7 +107,17 @@ class RealTimeTransport(TransportBase):
         After a pause `advance` does this.
         """
         self._begun, self._looked_at = True, tick
-        self._carrier.begin(self._watch, tick)
+        self._carrier.begin(tick)
+
+    def adapt(self) -> Pace:
+        """Return how long nodes should wait from now on, given the latest round trips."""
+        pace = self._carrier.adapt()
+        self.hub_groups.patience = 2 * pace.haul
+        return pace
+
+    def note_average(self, tick: int, report: GroupReport) -> None:
+        """Note that a hub of this rank has averaged, to find the recovery from a death."""
+        self.observed.averages.append((tick, frozenset(map(self._rank_of, report.members))))
 
     def advance(self, tick: int, wake: int, end: int = NEVER) -> TickEnd:
         if not self._begun:
@@ -202,26 +139,13 @@ class RealTimeTransport(TransportBase):
             if worked:
                 break
             self._carrier.rest(min(LONGEST_REST_S, (min(following, end) - now) / TICKS_IN_S))
+            self._looked_at = self._watch.now()  # a message would have ended the rest
         self.seconds.wait += (
             time.perf_counter() - begun - worked_s - (self.seconds.messaging - moved_s)
         )
         if now == FAILED or now >= end:
             return TickEnd(min(now, end), [], {})
-        outcomes = self.hub_groups.outcomes(now)
-        if (
-            self.ranks.dead
-            and self._healed is None
-            and any(self._is_without_dead(event) for _, event in outcomes)
-        ):
-            self._healed = now
-        return TickEnd(now, outcomes, self._due(now))
-
-    def _is_without_dead(self, event: GroupAveraged | GroupAbandoned) -> bool:
-        """Whether this is an average to which no dead rank contributed."""
-        members = self.hub_groups.members(event.epoch) if isinstance(event, GroupAveraged) else ()
-        return bool(members) and not any(
-            self._rank_of(member) in self.ranks.dead for member in members
-        )
+        return TickEnd(now, self.hub_groups.outcomes(now), self._due(now))
 
     def _look(self) -> None:
         """Receive messages from other ranks."""
@@ -271,7 +195,7 @@ class RealTimeTransport(TransportBase):
 
     def state(self) -> Any:
         links = self.clock.links
-        seen = self._watch.late.state(), self._blind, self._blind_most
+        seen = self._watch.late.state(), self._blind, self._blind_most, self.observed.silent
         return (
             self.facts.counts,
             self._post.state(),
@@ -281,7 +205,8 @@ class RealTimeTransport(TransportBase):
         )
 
     def resume(self, state: Any) -> None:
-        counts, mail, groups, links, (late, self._blind, self._blind_most) = state
+        counts, mail, groups, links, (late, self._blind, self._blind_most, *silent) = state
+        self.observed.silent.update(*silent)
         self._watch.late.restore(late)
         self.facts.counts.update(counts)
         self._post.restore(mail)
@@ -295,20 +220,7 @@ class RealTimeTransport(TransportBase):
         The record has the lateness of deadlines and the long gaps between polls for messages.
         """
         late, counts = self._watch.late, self.facts.counts
-        usual = late.percentile(0.99)
-        counts.update(late_p50_us=late.percentile(0.5), late_p99_us=usual, late_most_us=late.most)
+        counts.update(late_p50_us=late.percentile(0.5), late_p99_us=late.percentile(0.99))
+        counts.update(late_most_us=late.most, timeout_us=self._precision)
         counts.update(blind_us=self._blind, blind_most_us=self._blind_most)
-        for name, tick in (("noticed_us", self.ranks.noticed), ("healed_us", self._healed)):
-            if tick is not None:
-                counts[name] = tick
-        if usual > BUSY_SHARE * self._precision:
-            allowed, precision = (
-                ticks / 1000 for ticks in (BUSY_SHARE * self._precision, self._precision)
-            )
-            self.facts.faults.append(
-                f"rank {self.rank} was too busy to measure: 1 % of its deadlines were missed by "
-                f"more than {usual / 1000:.1f} ms; the limit is {allowed:.1f} ms (a tenth of the "
-                f"shortest timeout, {precision:.1f} ms); use fewer nodes on each rank or a longer "
-                "clock.slack_ms"
-            )
         self._carrier.close()

@@ -356,8 +356,12 @@ def _evaluated_rows(group: h5py.Group) -> np.ndarray:
 def _fault_lines(file: h5py.File) -> list[str]:
     group = file["faults"]
     columns = [group[name][:].tolist() for name in ("cycle", "node", "kind", "detail")]
+    of_ranks = file["ranks"].get("incident", np.zeros(0))[:].tolist()
+    incidents = [f"  {printable(text, None)}" for text in of_ranks if text]
     if not columns[0]:
-        return ["", "faults: none"]
+        return (
+            ["", "faults: none planned", *_first(incidents)] if incidents else ["", "faults: none"]
+        )
     events: Counter[tuple[int, bool, str, str]] = Counter()
     for cycle, node, kind, detail in zip(*columns, strict=True):
         # Ignore details that end in a number, such as an incarnation: they differ from node to
@@ -369,10 +373,16 @@ def _fault_lines(file: h5py.File) -> list[str]:
     # Files up to schema 1.1 do not contain the plan.
     plan = _facts(file["faults"]).get("scenario")
     planned = "" if plan is None else f" ({plan})"
+    if incidents and plan is not None:
+        planned = f" (planned: {plan})"
     lines = [_fault_line(*event, number) for event, number in sorted(events.items())]
-    if len(lines) > SHOWN_FAULTS:
-        lines[SHOWN_FAULTS:] = [f"  ... and {plural(len(lines) - SHOWN_FAULTS, 'more event')}"]
-    return ["", f"faults: {plural(hit, 'node')} hit{planned}", *lines]
+    return ["", f"faults: {plural(hit, 'node')} hit{planned}", *_first(lines), *_first(incidents)]
+
+
+def _first(lines: list[str]) -> list[str]:
+    """The first lines about faults, and how many more there are."""
+    more = len(lines) - SHOWN_FAULTS
+    return lines[:SHOWN_FAULTS] + [f"  ... and {plural(more, 'more event')}"] * (more > 0)
 
 
 def _fault_line(cycle: int, hits: bool, kind: str, detail: str, number: int) -> str:

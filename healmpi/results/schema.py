@@ -18,7 +18,7 @@ from .scores import ACCURACY, ACCURACY_TARGETS, OWN, StoredScore
 
 SCHEMA = "healmpi-results"
 PART_SCHEMA = "healmpi-results-part"
-SCHEMA_VERSION = "1.12"
+SCHEMA_VERSION = "1.13"
 """A reader must reject files with another major version.
 
 A higher minor version only adds data, which older readers can ignore.
@@ -314,6 +314,7 @@ _RANKS = (
     Column("checkpoint_s", "f8", _RANK, "s", np.nan, "wall time of saving checkpoints"),
     Column("tail_s", "f8", _RANK, "s", np.nan, "wall time after the last cycle: writing it, and waiting for other ranks that do so"),
     Column("damage", _TEXT, _RANK, "text", b"", "what is wrong with the rank's part file; empty: nothing"),
+    Column("incident", _TEXT, _RANK, "text", b"", "real time: the death or the longest silence of the rank, in a sentence; empty: none"),
 )  # fmt: skip
 
 
@@ -341,9 +342,10 @@ _AFTER_FAULTS = {
     "recovery_s": ("s",
         "time from the last fault until the mean accuracy is back at its value before the first fault; 0: it never dropped"),
     "noticed_ms": ("ms",
-        "time from the death of the first killed rank until all surviving ranks had detected it; only if ranks were killed"),
+        "time from the first death of a rank until all surviving ranks had detected it; only if ranks have died"),
     "healed_ms": ("ms",
-        "time from the death of the first killed rank until hubs first averaged without the dead nodes; only if ranks were killed"),
+        "time from the first death of a rank until hubs first averaged without the dead nodes; only if ranks have died"),
+    "late_share": ("1", "share of the messages between ranks that took longer than nodes wait; only in real time on several ranks"),
     "idle_share": ("1", "share of the time in which live nodes did not train, over the learning cycles"),
     "hub_uplink_share": ("1", "uplink utilization of hubs and servers for models, over the learning cycles; above 1, a queue builds up"),
 }  # fmt: skip

@@ -35,6 +35,16 @@ from healmpi.results.writer import BLOCK_BYTES, row_ranges
 
 MOST_NAMED = 5
 
+BUSY_SHARE = 0.1
+"""Real time: allowed lateness of deadlines, as a share of the nodes' shortest timeout.
+
+If more than 1 % of a rank's deadlines are later than this, the run measures the load of the machine
+instead of the algorithm.
+"""
+
+LATE_SHARE = 0.05
+"""Real time: allowed share of the messages between ranks that take longer than nodes wait."""
+
 
 class Conclusion(NamedTuple):
     """The verdict and the figures of merit of a merged file.
@@ -147,14 +157,52 @@ def _reasons(file: h5py.File, survey: _Survey, diverged: list[str]) -> list[str]
         *unbalanced,
         *_contradictions(file),
         *diverged,
+        *_too_busy(file),
+        *_too_late(file),
     ]
     return bounded([*found, *(f"audit: {reason}" for reason in file.attrs["audit_reasons"])])
 
 
+def _of_ranks(file: h5py.File, name: str) -> np.ndarray:
+    """A counter or time of each rank: int64 [ranks], 0 if it was not recorded."""
+    return file["ranks"].get(name, np.zeros(len(file["ranks/state"]), np.int64))[:]
+
+
 def _killed(file: h5py.File) -> np.ndarray:
-    """Which ranks were killed while the others continued: bool [ranks]."""
-    killed = file["ranks"].get("killed", np.zeros(len(file["ranks/state"])))
-    return killed[:] == 1
+    """Which ranks have died while the others continued: bool [ranks]."""
+    return _of_ranks(file, "killed") == 1
+
+
+def _too_busy(file: h5py.File) -> list[str]:
+    """Ranks that have missed their deadlines in real time."""
+    late, timeout = _of_ranks(file, "late_p99_us"), int(_of_ranks(file, "timeout_us").max())
+    ranks = np.flatnonzero(late > BUSY_SHARE * timeout)
+    if not timeout or not ranks.size:
+        return []
+    return [
+        f"{_named('rank', ranks)} {'was' if len(ranks) == 1 else 'were'} too busy to measure: 1 % "
+        f"of the deadlines were missed by {late[ranks].min() / 1000:.1f} ms or more; the limit is "
+        f"{BUSY_SHARE * timeout / 1000:.1f} ms, a tenth of the shortest timeout. Use fewer nodes "
+        "on each rank or a longer clock.slack_ms"
+    ]
+
+
+def _late_share(file: h5py.File) -> dict[str, float]:
+    """The share of late messages between ranks, in real time on several ranks."""
+    crossed = _of_ranks(file, "messages_crossed").sum()
+    return {"late_share": _of_ranks(file, "messages_late").sum() / crossed} if crossed else {}
+
+
+def _too_late(file: h5py.File) -> list[str]:
+    share = _late_share(file).get("late_share", 0.0)
+    if share <= LATE_SHARE:
+        return []
+    start, most = (_of_ranks(file, f"round_trip{name}_us").max() / 1000 for name in ("", "_most"))
+    return [
+        f"{100 * share:.0f} % of the messages between ranks came too late; the limit is "
+        f"{100 * LATE_SHARE:.0f} %. A round trip took {start:.1f} ms before the run and up to "
+        f"{most:.1f} ms during it. Use a longer clock.period_s or clock.slack_ms"
+    ]
 
 
 def _incomplete(file: h5py.File) -> list[str]:
@@ -276,6 +324,7 @@ def _figures(file: h5py.File, survey: _Survey) -> list[FigureOfMerit]:
         | _simulated(file, survey, learnt)
         | _hubs(file)
         | _deaths(file)
+        | _late_share(file)
         | _work(file, survey)
         | _groups(file)
     )
@@ -391,22 +440,18 @@ def _recovery(file: h5py.File, survey: _Survey, times: np.ndarray) -> dict[str, 
 
 
 def _deaths(file: h5py.File) -> dict[str, float]:
-    """Time until killed ranks were noticed, and until hubs averaged without them.
-
-    The time of death is known only for ranks that the fault plan killed.
-    """
-    ranks, killed = file["ranks"], _killed(file)
-    if not killed.any() or killed.all() or "died_us" not in ranks:
+    """Time until the first death of a rank was noticed, and until hubs averaged again."""
+    killed, died = _killed(file), _of_ranks(file, "died_us")
+    if killed.all() or not died.any():
         return {}
-    first = int(ranks["died_us"][:][killed].min())
+    rank = int(np.argmin(np.where(died > 0, died, died.max() + 1)))
     found = {}
-    for name, fact, last in (
-        ("noticed_ms", "noticed_us", np.max),
-        ("healed_ms", "healed_us", np.min),
-    ):
-        ticks = ranks.get(fact, np.zeros(len(killed), np.int64))[:][~killed]
-        if (ticks > first).any():
-            found[name] = float(last(ticks[ticks > first]) - first) / 1000
+    for name, last in (("noticed", np.max), ("healed", np.min)):
+        ticks = _of_ranks(file, f"{name}_us")
+        # Before version 1.13 each survivor recorded these times instead of the dead rank.
+        ticks = ticks[rank : rank + 1] if ticks[rank] else ticks[~killed & (ticks > died[rank])]
+        if ticks.size:
+            found[f"{name}_ms"] = float(last(ticks) - died[rank]) / 1000
     return found
 
 

@@ -13,6 +13,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import functools
+import json
 import math
 import os
 import shutil
@@ -689,47 +690,70 @@ def _column_blocks(
     return blocks
 
 
-# Complete the part of a killed rank.
+# Complete the part of a rank that has died.
 
 
-def finish_dead_rank(
-    path: Path,
-    cycles: Sequence[CycleRows],
-    facts: Mapping[str, int | float | str],
-    audit: Sequence[str],
-    audited: bool,
-    model_size: int,
-) -> None:
-    """Complete the part of a killed rank. Its nodes count as crashed from then on.
+class DeadPart:
+    """The part of a rank that has died. Raises ResultsError if it cannot be read, and OSError.
 
-    - path: the part file
-    - cycles: all cycles of the run, as a surviving rank recorded them
-    - facts: facts about the killed rank
-    - audit, audited: result of the audit, needed if the killed rank is rank 0
-    - model_size: number of floats in a final model; 0: models are not stored
+    last_cycle: later cycles are removed
 
-    Raises ResultsError if the part cannot be read, and OSError.
+    - last_cycle: the last cycle that it has then
+    - live_nodes: its nodes that were alive at the end of that cycle
     """
-    part = examine(path)
-    last = cycles[0].cycle - 1 if part.last_cycle is None else part.last_cycle
-    writer = PartWriter.reopen(
-        path, range(part.first, part.first + part.count), len(cycles), part.committed, last
-    )
-    try:
-        for row in cycles:
-            if row.cycle > last:
-                writer.append(_crashed(row, part.count), [], [])
-        models = np.full((part.count, model_size), np.nan, np.float32) if model_size else None
-        writer.finish(
-            model_digests=[],
-            models=models,
-            rank_facts=facts,
-            audit=audit,
-            audited=audited,
-            survivors_finished=True,
-        )
-    finally:
-        writer.close()
+
+    def __init__(self, path: Path, last_cycle: int):
+        # A rank that was only cut off may still have the file open. It must not write to ours.
+        copy = path.with_name(f"{path.name}.new")
+        shutil.copyfile(path, copy)
+        os.replace(copy, path)
+        part = examine(path)
+        self._path, self._nodes = path, range(part.first, part.first + part.count)
+        with open_file(path, "r") as file:
+            first = 1 - json.loads(file["config"].attrs["json"])["run"]["warmup_cycles"]
+            wanted = min(part.committed["cycles"], max(0, last_cycle - first + 1))
+            counts = file[FLUSHES][:, : len(COMMITTED)].tolist()
+            self._done = dict(
+                zip(COMMITTED, max(one for one in counts if one[0] <= wanted), strict=True)
+            )
+            kept = self._done["cycles"]
+            alive = file["cycles/alive"][kept - 1] if kept else np.ones(part.count)
+        self.last_cycle = first + kept - 1
+        self.live_nodes = [node for node, is_up in zip(self._nodes, alive, strict=True) if is_up]
+
+    def finish(
+        self,
+        cycles: Sequence[CycleRows],
+        faults: Sequence[FaultRow],
+        facts: Mapping[str, int | float | str],
+        audit: Sequence[str],
+        audited: bool,
+        model_size: int,
+    ) -> None:
+        """Complete the part. Its nodes count as crashed after `last_cycle`. Raises OSError.
+
+        - cycles: the cycles of the run, as a surviving rank recorded them
+        - faults: added to the first missing cycle
+        - facts: facts about the rank
+        - audit, audited: result of the audit, needed if this is rank 0
+        - model_size: number of floats in a final model; 0: models are not stored
+        """
+        count, last = len(self._nodes), self.last_cycle
+        writer = PartWriter.reopen(self._path, self._nodes, len(cycles), self._done, last)
+        try:
+            for row in cycles:
+                if row.cycle > last:
+                    writer.append(_crashed(row, count), [], faults if row.cycle == last + 1 else [])
+            writer.finish(
+                model_digests=[],
+                models=np.full((count, model_size), np.nan, np.float32) if model_size else None,
+                rank_facts=facts,
+                audit=audit,
+                audited=audited,
+                survivors_finished=True,
+            )
+        finally:
+            writer.close()
 
 
 def _crashed(row: CycleRows, count: int) -> CycleRows:

@@ -144,6 +144,10 @@ class WallClock:
         """
         self._start_ns = at_ns
 
+    def advance(self, ns: int) -> None:
+        """Set the run's time forward, or back if `ns` is negative."""
+        self._start_ns -= ns
+
     def now(self) -> int:
         """The current tick."""
         return (time.monotonic_ns() - self._start_ns) // 1000
@@ -156,21 +160,50 @@ class RealTimeClock(SimulatedClock):
     The fields of SimulatedClock apply. A training takes as long as it takes, but at least the
     number of ticks that `work` returns.
 
-    precision: the shortest time that nodes wait, in ticks. If deadlines are late by more than a
-        tenth of it, the machine is too busy for a valid measurement.
+    - precision: the shortest time that nodes wait, in ticks. If deadlines are late by more than a
+      tenth of it, the machine is too busy for a valid measurement.
+    - round_trip: the slowest round trip between two ranks before the run; `pace` allows for it
+    - overlay_ticks: number of hops in an overlay step
+    - round_time: the usual length of a round at a given pace
     """
 
     watch: WallClock = field(default_factory=WallClock)
     precision: int = 1
+    round_trip: int = 0
+    overlay_ticks: int = 0
+    round_time: Callable[[Pace], int] = field(default=lambda pace: 0)
+
+    def pace_for(self, round_trip: int) -> Pace:
+        """The pace if round trips between ranks now take this many ticks.
+
+        It is never faster than `pace`. The period does not change, and an overlay step must fit
+        into it, which limits how slow the pace can get.
+        """
+        pace, more = self.pace, way_of(round_trip - self.round_trip)
+        if self.overlay_ticks:
+            more = min(more, (self.period - 1) // self.overlay_ticks - pace.hop)
+        if more <= pace.hop // 4:
+            return pace
+        slower = pace.longer(more)
+        return slower._replace(
+            apart=pace.apart + self.round_time(slower) - self.round_time(pace),
+            spread=pace.spread and self.overlay_ticks * slower.hop,
+        )
 
     def state(self) -> Any:
         """The timing that was determined before the run began, for a checkpoint."""
-        return tuple(self.pace), self.period, list(self.phases), self.precision
+        return tuple(self.pace), self.period, list(self.phases), self.precision, self.round_trip
 
     def resumed(self, state: Any) -> RealTimeClock:
         """The clock of a run that resumes from a checkpoint.
 
         state: what `state` returned
         """
-        pace, period, phases, precision = state
-        return replace(self, pace=Pace(*pace), period=period, phases=phases, precision=precision)
+        pace, period, phases, precision, *round_trip = state
+        timing = {"period": period, "phases": phases, "precision": precision}
+        return replace(self, pace=Pace(*pace), round_trip=sum(round_trip), **timing)
+
+
+def way_of(round_trip: int) -> int:
+    """The time that nodes allow for one way: half of the round trip, plus 50 % for jitter."""
+    return 3 * round_trip // 4

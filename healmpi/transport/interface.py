@@ -16,13 +16,22 @@ import operator
 from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from healmpi.algorithms.averaging import Average
 from healmpi.messages import Commitment, Message
 from healmpi.node import NEVER, Action, EnterGroup, GroupAbandoned, GroupAveraged
 from healmpi.transport.clock import Clock
 from healmpi.transport.hub_groups import GuardedAverage
+
+if TYPE_CHECKING:
+    from healmpi.transport.membership import Channel
+
+LONGEST_WAIT_S = 3600.0
+"""Maximum wait outside of a run, for example while a rank loads data or rank 0 merges results."""
+
+FOLDER_S = 3.0
+"""How long a file that another host has written into a shared folder may take to appear."""
 
 
 class StepTimeout(RuntimeError):
@@ -211,6 +220,50 @@ class Transport(Protocol):
 
     def finish(self) -> None:
         """Complete all open communication and release its resources."""
+
+
+class Job(Protocol):
+    """The ranks of a command, outside of a run: the module mpi.py, or tcp.py:TcpJob.
+
+    WORLD: 'mpi' or 'tcp'
+    """
+
+    WORLD: str
+
+    def place(self) -> tuple[int, int]:
+        """This process's rank and the number of ranks."""
+
+    def library(self) -> str:
+        """Name and version of the MPI library in one line; 'none' without MPI."""
+
+    def tolerates_deaths(self) -> bool:
+        """Whether a rank can die while the others continue."""
+
+    def dead(self) -> set[int]:
+        """The ranks that have died."""
+
+    def first(self) -> int:
+        """The lowest live rank, which prints the output and writes the results."""
+
+    def abort(self, code: int) -> None:
+        """End this process immediately, and with MPI the whole job."""
+
+    # All ranks call these methods together.
+
+    def allgather(self, value: Any) -> list[Any]:
+        """The values of all live ranks, in rank order. Raises StepTimeout."""
+
+    def local_rank(self) -> int:
+        """This process's rank among those on its machine."""
+
+    def ranks_and_cores(self) -> tuple[int, int]:
+        """Number of ranks on this machine, and of cores that they may use."""
+
+    def channel(self) -> Channel:
+        """Create a channel, for a run in real time."""
+
+    def leave(self, code: int) -> None:
+        """Leave the job before this process ends with this exit code."""
 
 
 class TransportBase:

@@ -6,12 +6,16 @@ to it (steps.py). simulated/mpi.py uses the same steps.
 One separate communicator serves `allreduce` and the gathering of results, another the creation of
 hub groups. A waiting rank yields its core and soon sleeps. If there are more ranks than cores, it
 would otherwise take the core from ranks that train.
+
+The functions of this module are the job of MPI's ranks, see interface.py:Job.
 """
 
 from __future__ import annotations
 
 import os
+import socket
 import sys
+import zlib
 from collections import defaultdict
 from collections.abc import Callable
 from typing import Any
@@ -37,6 +41,7 @@ from healmpi.transport.clock import Lockstep  # noqa: E402
 from healmpi.transport.hub_groups import LockstepGroups, Notice  # noqa: E402
 from healmpi.transport.interface import (  # noqa: E402
     FAILED,
+    LONGEST_WAIT_S,
     Facts,
     Seconds,
     StepTimeout,
@@ -47,14 +52,14 @@ from healmpi.transport.interface import (  # noqa: E402
     rank_of_nodes,
     source_of,
 )
-from healmpi.transport.membership import job  # noqa: E402
+from healmpi.transport.membership import Membership  # noqa: E402
+from healmpi.transport.mpi_channel import DEAD, MpiChannel  # noqa: E402
 from healmpi.transport.mpi_hub_groups import MpiGroupBackend  # noqa: E402
 from healmpi.transport.steps import OPEN_MPI, Steps  # noqa: E402
 from healmpi.transport.wire import NOTICE  # noqa: E402
 from healmpi.transport.wire_checks import WireChecks  # noqa: E402
 
-LONGEST_WAIT_S = 3600.0
-"""Maximum wait outside of a run, for example while a rank loads data or rank 0 merges results."""
+WORLD = "mpi"
 
 START_S = 600.0
 """Maximum wait until all ranks have started."""
@@ -227,21 +232,26 @@ class MpiTransport(MpiRank):
 
 
 def cores_are_shared(comm: MPI.Intracomm) -> bool:
-    """Whether the ranks of `comm` on this machine outnumber the cores that they may use."""
-    ranks, there = ranks_and_cores(comm)
+    """Whether the ranks of `comm` on this machine outnumber the cores that they may use.
+
+    Containers on one machine share its cores, although MPI takes them for different hosts.
+    """
+    ranks, there = _ranks_and_cores(comm.Split(zlib.crc32(cores.machine().encode()) >> 1))
     return ranks > there
 
 
 def ranks_and_cores(comm: MPI.Intracomm | None = None) -> tuple[int, int]:
-    """Number of ranks on this machine, and of cores that they may use.
+    """Number of ranks on this host, and of cores that they may use.
 
     comm: communicator of the ranks, which call this together; None for all ranks
     """
-    local = (comm or MPI.COMM_WORLD).Split_type(MPI.COMM_TYPE_SHARED)
+    return _ranks_and_cores((comm or MPI.COMM_WORLD).Split_type(MPI.COMM_TYPE_SHARED))
+
+
+def _ranks_and_cores(local: MPI.Comm) -> tuple[int, int]:
     masks = local.allgather(sorted(cores.GIVEN))
-    ranks = local.Get_size()
     local.Free()
-    return ranks, len({core for mask in masks for core in mask})
+    return len(masks), len({core for mask in masks for core in mask})
 
 
 def library() -> str:
@@ -267,14 +277,49 @@ def place() -> tuple[int, int]:
     return MPI.COMM_WORLD.Get_rank(), MPI.COMM_WORLD.Get_size()
 
 
+def roll_call(timeout_s: float) -> str:
+    """Exchange a first message between rank 0 and each other rank.
+
+    Returns '' if this succeeds, and otherwise says who cannot reach whom. Ranks that have failed
+    cannot agree on anything, so each must report for itself.
+    """
+    world, (rank, size) = MPI.COMM_WORLD, place()
+    peers, patience = [0] if rank else range(1, size), Backoff(True, timeout_s, rank)
+    calls = {peer: world.Irecv(bytearray(1), peer) for peer in peers}
+    sends = [world.Isend(b"?", 0)] if rank else []
+    try:
+        while calls:
+            for peer in [peer for peer, call in calls.items() if call.Test()]:
+                del calls[peer]
+                sends += [] if rank else [world.Isend(b"!", peer)]
+            patience.rest()
+        while not MPI.Request.Testall(sends):
+            patience.rest()
+    except StepTimeout:
+        missing = ", ".join(map(str, [*(calls or peers)][:10]))
+        return f"rank {rank} on {socket.gethostname()} cannot reach rank {missing} within {timeout_s:.0f} s"
+    return ""
+
+
 _all_started = False
+
+_survivors: Membership | None = None
+"""Replaces MPI's collective operations once ranks can be killed, since these would fail."""
+
+
+def channel() -> MpiChannel:
+    """Create a channel, for a run in real time."""
+    global _survivors
+    if tolerates_deaths() and _survivors is None:
+        _survivors = Membership(MpiChannel(True, True), LONGEST_WAIT_S)
+    return MpiChannel(cores_are_shared(MPI.COMM_WORLD), tolerates_deaths())
 
 
 def allgather(value: Any) -> list[Any]:
     """Gather the values of all ranks on every rank, outside of a run. Raises StepTimeout."""
     global _all_started
-    if job.membership is not None:
-        return job.membership.allgather(value)
+    if _survivors is not None:
+        return _survivors.allgather(value)
     limit_s = LONGEST_WAIT_S if _all_started else START_S
     try:
         _allreduce(MPI.COMM_WORLD, Backoff(True, limit_s, MPI.COMM_WORLD.Get_rank()))
@@ -302,12 +347,12 @@ def tolerates_deaths() -> bool:
 
 def first() -> int:
     """The lowest live rank, which prints the output and writes the results."""
-    return 0 if job.membership is None else job.membership.first
+    return 0 if _survivors is None else _survivors.first
 
 
 def dead() -> set[int]:
-    """Ranks that were killed in a completed run."""
-    return job.dead
+    """The ranks that have died."""
+    return DEAD
 
 
 def leave(code: int) -> None:
@@ -315,7 +360,7 @@ def leave(code: int) -> None:
 
     code: if a rank was killed, the process exits here, with this exit code
     """
-    if job.dead:
+    if DEAD:
         # MPI_Finalize sometimes waits for dead ranks.
         sys.stdout.flush()
         sys.stderr.flush()

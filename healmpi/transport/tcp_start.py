@@ -1,0 +1,291 @@
+"""Connects the ranks of `--hosts` to each other (tcp.py).
+
+All are started with the same list of addresses. Each takes the first one on which it can listen, and
+the position in the list is its rank. It connects to the lower ranks, then waits for the higher ones.
+
+Ranks send each other pickles, which can run code, so only ranks of this job may connect. Rank 0
+writes a random key into the results folder, readable only by its owner, and removes it when all
+have connected. Both ends of each connection prove that they know the key:
+
+    caller      GREETING: MAGIC, its rank, a digest of the list, random bytes
+    listener    random bytes, and its proof
+    caller      its proof
+
+A proof is the HMAC of the greeting and the listener's random bytes. Nothing is encrypted.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import hmac
+import ipaddress
+import os
+import re
+import secrets
+import socket
+import struct
+import time
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from healmpi.settings import UsageError
+from healmpi.transport.interface import FOLDER_S
+from healmpi.transport.tcp import Connections
+
+PORT = 7460
+"""The port of a host's first rank, unless the list names one. Its next ranks take the next ports."""
+
+MAGIC = b"healmpi1"
+GREETING = struct.Struct("<8sI8s16s")
+RANDOM_BYTES, PROOF_BYTES = 16, 32
+
+ANSWER_S = 10.0
+"""Maximum wait for the other end during the greeting."""
+
+RETRY_S = 0.05
+
+TCP_RTO_MAX_MS = 44
+"""Linux's option for the longest wait before a packet is sent again. It exists since Linux 6.15."""
+
+
+class Address(NamedTuple):
+    """An entry of the list. name: as the user has written it."""
+
+    name: str
+    port: int
+
+
+def addresses(text: str) -> list[Address]:
+    """Parse the list: HOST or HOST:PORT, separated by commas. Raises UsageError."""
+    found, seen = list[Address](), Counter[str]()
+    for entry in text.split(","):
+        parts = re.fullmatch(r"(?:([\w.-]+)|\[([\w:.%]+)\])(?::(\d{1,9}))?", entry.strip(), re.A)
+        if parts is None:
+            allowed = "expected HOST or HOST:PORT for each rank, separated by commas"
+            raise UsageError("--hosts", text, f"{allowed}, but one entry is {entry!r}")
+        name = parts[1] or parts[2]
+        found.append(Address(name, int(parts[3] or PORT + seen[name])))
+        seen[name] += 1
+        if not 1024 <= found[-1].port < 2**16:
+            allowed = "the number after a colon is a port, from 1024 to 65535"
+            raise UsageError("--hosts", text, f"{allowed}; for several ranks, repeat the host")
+    if len(set(found)) < len(found):
+        raise UsageError("--hosts", text, "each rank needs a port of its own")
+    return found
+
+
+def connect(text: str, key_file: Path, silent_s: float) -> Connections:
+    """Connect this process with all other ranks. Raises UsageError.
+
+    - text: the value of `--hosts`
+    - silent_s: maximum wait for the others now, and maximum silence of a connection later
+    """
+    start = _Start(text, key_file, silent_s)
+    with contextlib.ExitStack() as undo:
+        with start.listen() as listener, start.key():
+            for rank in range(start.rank):
+                start.connected[rank] = undo.enter_context(start.call(rank))
+            while len(start.connected) + 1 < len(start.hosts):
+                if (connection := start.accept(listener)) is not None:
+                    undo.enter_context(connection)
+        undo.pop_all()
+    for connection in start.connected.values():
+        _set_options(connection, silent_s)
+    return Connections(start.rank, start.connected, silent_s)
+
+
+class _Start:
+    """The state of this rank until all are connected. Its methods raise UsageError."""
+
+    def __init__(self, text: str, key_file: Path, wait_s: float):
+        self._text, self._key_file, self._wait_s = text, key_file, wait_s
+        self.hosts = addresses(text)
+        self._places = self._resolved()
+        self._digest = hashlib.sha256(repr(self.hosts).encode()).digest()[:8]
+        self._deadline = time.monotonic() + wait_s
+        self.rank, self._key = 0, b""
+        self.connected: dict[int, socket.socket] = {}
+
+    def _refusal(self, why: str) -> UsageError:
+        return UsageError("--hosts", self._text, why)
+
+    def _named(self, ranks: Sequence[int]) -> str:
+        return ", ".join(f"rank {rank} on {self.hosts[rank].name}" for rank in ranks)
+
+    def _resolved(self) -> list[tuple[socket.AddressFamily, Any]]:
+        """The family and the socket address of each rank."""
+        found: list[tuple[socket.AddressFamily, Any]] = []
+        for name, port in self.hosts:
+            try:
+                choices = socket.getaddrinfo(name, port, type=socket.SOCK_STREAM)
+            except (OSError, UnicodeError):
+                here = socket.gethostname()
+                raise self._refusal(f"the host {name} is not known on {here}") from None
+            # IPv4 first, so that all hosts choose the same address.
+            family, *_, place = min(choices, key=lambda one: one[0] != socket.AF_INET)
+            found.append((family, place))
+        local = [ipaddress.ip_address(place[0]).is_loopback for _, place in found]
+        if any(local) and not all(local):
+            rank = local.index(True)
+            what = f"{self.hosts[rank].name} means {found[rank][1][0]} on {socket.gethostname()}"
+            raise self._refusal(f"{what}, which other hosts cannot reach; use its network address")
+        return found
+
+    def listen(self) -> socket.socket:
+        """Listen on the first address that belongs to this host and is free."""
+        for rank, (family, place) in enumerate(self._places):
+            with contextlib.suppress(OSError):
+                listener = socket.create_server(place, family=family, backlog=len(self.hosts))
+                self.rank = rank
+                return listener
+        raise self._refusal(
+            f"none of these addresses belongs to {socket.gethostname()}, or their ports are in "
+            "use; start the command once for each entry, on the host of that entry"
+        )
+
+    # The key.
+
+    @contextlib.contextmanager
+    def key(self) -> Iterator[None]:
+        """Context manager: on rank 0, write a new key, and remove it afterwards."""
+        if self.rank:
+            yield
+            return
+        self._key, path = secrets.token_bytes(PROOF_BYTES), self._key_file
+        try:
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.unlink(missing_ok=True)
+            with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+                file.write(self._key)
+        except OSError as error:
+            allowed = f"expected a folder that can be written ({error.strerror})"
+            raise UsageError("-o", str(path.parent), allowed) from None
+        try:
+            yield
+        finally:
+            path.unlink(missing_ok=True)
+
+    def _proof(self, role: bytes, exchanged: bytes) -> bytes:
+        return hmac.digest(self._key, role + exchanged, "sha256")
+
+    def _knows_key(self, exchanged: bytes, proof: bytes) -> bool:
+        """Whether the listener's proof fits the key in the folder."""
+        deadline = time.monotonic() + FOLDER_S
+        while not (self._key and hmac.compare_digest(proof, self._proof(b"listener", exchanged))):
+            if self.connected or time.monotonic() > deadline:
+                return False
+            time.sleep(RETRY_S if self._key else RETRY_S / 10)
+            with contextlib.suppress(OSError):
+                os.listdir(self._key_file.parent)  # renews NFS's cache of the folder
+                self._key = self._key_file.read_bytes()
+        return True
+
+    def _not_shared(self, rank: int) -> UsageError:
+        return UsageError(
+            "-o",
+            str(self._key_file.parent),
+            f"{self._named([rank])} does not see the files of {self._named([0])} in this folder; "
+            "all ranks need one shared folder, with the same path and the same user",
+        )
+
+    # The two ends of a connection.
+
+    def call(self, rank: int) -> socket.socket:
+        """Connect to a lower rank, and retry until the deadline."""
+        family, place = self._places[rank]
+        while True:
+            with contextlib.ExitStack() as undo:
+                connection = undo.enter_context(socket.socket(family))
+                try:
+                    # The listener answers when it has itself reached all lower ranks.
+                    connection.settimeout(max(RETRY_S, self._deadline - time.monotonic()))
+                    connection.connect(place)
+                    self._greet(connection)
+                    undo.pop_all()
+                    return connection
+                except OSError as error:
+                    why = error.strerror or "no answer"
+            if time.monotonic() + RETRY_S > self._deadline:
+                raise self._refusal(
+                    f"{self._named([rank])}, port {self.hosts[rank].port}, cannot be reached from "
+                    f"{socket.gethostname()} within {self._wait_s:g} s ({why}); check that it was "
+                    "started and that no firewall blocks the port, or raise --host-timeout"
+                )
+            time.sleep(RETRY_S)
+
+    def _greet(self, connection: socket.socket) -> None:
+        random = secrets.token_bytes(RANDOM_BYTES)
+        exchanged = GREETING.pack(MAGIC, self.rank, self._digest, random)
+        connection.sendall(exchanged)
+        exchanged += _read(connection, RANDOM_BYTES)
+        if not self._knows_key(exchanged, _read(connection, PROOF_BYTES)):
+            connection.sendall(bytes(PROOF_BYTES))  # so that the listener can name this host
+            raise self._not_shared(self.rank)
+        connection.sendall(self._proof(b"caller", exchanged))
+
+    def accept(self, listener: socket.socket) -> socket.socket | None:
+        """Accept a higher rank. Returns None if the caller was something else."""
+        missing = [
+            rank for rank in range(self.rank + 1, len(self.hosts)) if rank not in self.connected
+        ]
+        try:
+            if (left_s := self._deadline - time.monotonic()) <= 0:
+                raise TimeoutError
+            listener.settimeout(left_s)
+            connection, (caller, *_) = listener.accept()
+        except TimeoutError:
+            raise self._refusal(
+                f"{self._named(missing)} did not connect within {self._wait_s:g} s; start the "
+                "same command on every host, or raise --host-timeout"
+            ) from None
+        with contextlib.ExitStack() as undo, contextlib.suppress(OSError):
+            undo.enter_context(connection).settimeout(ANSWER_S)
+            exchanged = _read(connection, GREETING.size)
+            magic, rank, digest, _ = GREETING.unpack(exchanged)
+            if magic == MAGIC and digest != self._digest:
+                raise self._refusal(
+                    f"expected the same on all hosts, but {caller} has another list"
+                )
+            if magic != MAGIC or rank not in missing:
+                return None
+            random = secrets.token_bytes(RANDOM_BYTES)
+            exchanged += random
+            connection.sendall(random + self._proof(b"listener", exchanged))
+            proof = _read(connection, PROOF_BYTES)
+            if not hmac.compare_digest(proof, self._proof(b"caller", exchanged)):
+                raise self._not_shared(rank)
+            undo.pop_all()
+            self.connected[rank] = connection
+            return connection
+        return None
+
+
+def _read(connection: socket.socket, count: int) -> bytes:
+    """Read exactly this number of bytes. Raises OSError."""
+    found = b""
+    while len(found) < count:
+        if not (more := connection.recv(count - len(found))):
+            raise ConnectionResetError(0, "it has closed the connection")
+        found += more
+    return found
+
+
+def _set_options(connection: socket.socket, silent_s: float) -> None:
+    """Send small messages at once, and let the kernel end the connection after this silence.
+
+    The kernel probes an idle connection, and answers probes even while the process is busy.
+    """
+    connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    for name, value in (
+        (socket.TCP_NODELAY, 1),
+        (socket.TCP_KEEPIDLE, 1),
+        (socket.TCP_KEEPINTVL, 1),
+        (socket.TCP_USER_TIMEOUT, round(1000 * silent_s)),
+    ):
+        connection.setsockopt(socket.IPPROTO_TCP, name, value)
+    # Otherwise a connection can stay silent after an outage for as long as the outage lasted.
+    with contextlib.suppress(OSError):
+        connection.setsockopt(socket.IPPROTO_TCP, TCP_RTO_MAX_MS, 1000)
