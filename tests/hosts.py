@@ -19,7 +19,7 @@ import shutil
 import signal
 import subprocess
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import launch
@@ -129,6 +129,20 @@ class Hosts:
             placing = ["-hosts", ",".join(used), "-launcher", "rsh"]
             placing += ["-launcher-exec", self.remote_shell]
         return [*self.on("h1"), launcher, *placing, *options, "-n", str(ranks), python]
+
+    def start(
+        self,
+        arguments: Sequence[str | Path],
+        cwd: Path,
+        order: Sequence[str] = (),
+        port: int = 7460,
+    ) -> list[subprocess.Popen]:
+        """Start healmpi with --hosts, once on each host. order: the host of each rank."""
+        listed = ",".join(f"{self.address(name)}:{port}" for name in order or self.names)
+        command = [launch.python(), "-m", "healmpi", *arguments, "--hosts", listed]
+        return [
+            launch.start_forked([*self.on(name), *command], cwd) for name in order or self.names
+        ]
 
     # Faults.
 

@@ -3,6 +3,7 @@
     python tests/realtime.py local 200          in this process
     python tests/realtime.py mpirun 60          on 2 to 6 ranks, Open MPI and MPICH alternately
     python tests/realtime.py killed 40          under Open MPI with ULFM; some ranks are killed
+    python tests/realtime.py tcp 40             with --hosts; in every other run ranks are killed
 
 All surviving ranks must finish. Failures are printed with the number of the run; `--first N` starts
 with run N. test_realtime.py uses the same functions.
@@ -11,17 +12,23 @@ with run N. test_realtime.py uses the same functions.
 from __future__ import annotations
 
 import argparse
+import contextlib
 import random
+import signal
+import socket
 import sys
 import tempfile
+from collections.abc import Sequence
 from pathlib import Path
+from subprocess import Popen
 
 import drawn
-from launch import mpirun, python, run_command, run_many, sets
+from launch import finish, mpirun, python, run_command, run_many, sets, start_forked, wait_until
 from simulate import execute
 
 from healmpi.catalogue import PRESETS
 from healmpi.launch.replay import replay
+from healmpi.results.folder import PartsFolder
 from healmpi.results.info import conclusion
 
 OVERLOAD = ("too busy to measure", "came too late")
@@ -102,6 +109,48 @@ def complaints(path: Path) -> list[str]:
     return found if report.good else [*found, report.text]
 
 
+def wait_for_start(path: Path) -> None:
+    """Wait until the run that writes this file has begun its first cycle."""
+
+    def has_events() -> bool:
+        with (
+            contextlib.suppress(FileNotFoundError),
+            PartsFolder(path).journal(0).open("rb") as file,
+        ):
+            return any(file.read(8))
+        return False
+
+    wait_until(has_events, 120, f"the run of {path.name} has begun")
+
+
+def on_loopback(arguments: Sequence[str | Path], ranks: int, folder: Path) -> list[Popen]:
+    """Start healmpi with --hosts, as this many ranks on this machine; in any order of ranks."""
+    listed = ",".join(f"127.0.0.1:{port}" for port in free_ports(ranks))
+    command = [python(), "-m", "healmpi", *arguments, "--hosts", listed]
+    return [start_forked(command, folder) for _ in range(ranks)]
+
+
+def free_ports(count: int) -> list[int]:
+    """Return unused ports, below those that the kernel gives to outgoing connections."""
+    found: list[int] = []
+    while len(found) < count:
+        port = random.SystemRandom().randrange(10_000, 30_000)
+        with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", port)):
+            found += [port] * (port not in found)
+    return found
+
+
+def run_over_tcp(number: int, folder: Path) -> list[str]:
+    """Execute a run with --hosts, and return what is wrong with it. Odd ones kill ranks."""
+    ranks, path = random.Random(number).randint(2, 5), folder / f"{number}.h5"
+    settings = killed(number, ranks) if number % 2 else job(number, ranks)
+    started = on_loopback(["run", *sets(*settings), "-o", path], ranks, folder)
+    ended = [finish(one, 180) for one in started]
+    if {one.code for one in ended} - {0, 3, -signal.SIGKILL} or not path.exists():
+        return [f"exit code {one.code}\n{one.out}\n{one.err}" for one in ended]
+    return complaints(path)
+
+
 def _local(numbers: range, folder: Path) -> dict[int, list[str]]:
     return {number: complaints(execute(job(number), folder / f"{number}.h5")) for number in numbers}
 
@@ -153,7 +202,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("how", choices=("local", "mpirun", "killed"))
+    parser.add_argument("how", choices=("local", "mpirun", "killed", "tcp"))
     parser.add_argument("runs", type=int)
     parser.add_argument("--first", type=int, default=0)
     options = parser.parse_args()
@@ -163,8 +212,9 @@ def main() -> int:
         some = range(first, min(first + AT_ONCE, options.first + options.runs))
         with tempfile.TemporaryDirectory() as name:
             folder = Path(name)
-            if options.how == "killed":
-                found = {number: run_killed(number, folder) for number in some}
+            if options.how in ("killed", "tcp"):
+                run = run_killed if options.how == "killed" else run_over_tcp
+                found = {number: run(number, folder) for number in some}
             else:
                 found = (_local if options.how == "local" else _mpirun)(some, folder)
         for number, texts in found.items():

@@ -3,6 +3,7 @@
 import os
 import signal
 import time
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -28,10 +29,13 @@ from healmpi.launch.run_one import Ranks, prepare
 from healmpi.learning.learner import TrainJob, run_to_end
 from healmpi.messages import Message
 from healmpi.node import NEVER, EnterGroup, GroupAbandoned, GroupAveraged
-from healmpi.realtime import journal
+from healmpi.pace import Pace
+from healmpi.realtime import incidents, journal
 from healmpi.realtime.hub_groups import RealTimeGroups
+from healmpi.realtime.incidents import Observations
 from healmpi.realtime.journal import Code, Journal, entries
-from healmpi.transport.clock import Lateness
+from healmpi.realtime.round_trips import RoundTrips, Trip
+from healmpi.transport.clock import Lateness, RealTimeClock, WallClock
 from healmpi.transport.hub_groups import GuardedAverage
 
 SHORT = [
@@ -127,6 +131,7 @@ def test_a_run_continues_if_a_rank_is_killed_from_outside(tmp_path):
         done = finish(process, 280)
     assert done.code in (0, 3), done.err
     assert realtime.complaints(tmp_path / "x.h5") == []
+    assert " died in cycle " in done.out and "crash of 1 node (rank died)" in done.out
 
 
 def test_real_crashes_require_real_time_and_mpi_with_fault_tolerance(tmp_path):
@@ -269,3 +274,41 @@ def test_training_in_pieces_gives_the_same_bits(kind):
             (a.model == b.model).all() and a.loss == b.loss
             for a, b in zip(one.train(some), paused, strict=True)
         )
+
+
+# The real network.
+
+
+def test_the_pace_slows_down_with_the_network_until_the_overlay_step_fills_the_period():
+    pace = Pace(100, 200, 300, 400, apart=500, free=True, spread=400)
+    options = {"round_trip": 40, "overlay_ticks": 4, "round_time": lambda pace: pace.gather}
+    clock = RealTimeClock(pace, 2001, [0], **options)
+    assert clock.pace_for(0) == clock.pace_for(60) == pace
+    assert clock.pace_for(440) == Pace(400, 500, 600, 700, apart=800, free=True, spread=1600)
+    assert clock.pace_for(10**6).hop == 500
+
+
+def test_a_drifting_clock_is_corrected_but_a_delayed_ping_changes_nothing():
+    trips, watch = RoundTrips(SimpleNamespace(rank=1, channel=None)), WallClock()
+    trips.reference, start = Trip(0, 0, 5050, 100), watch._start_ns
+    for delayed in (Trip(0, 1000, 6050, 1900), Trip(0, 1000, 6850, 1900)):  # on either way
+        trips._follow_clock(watch, delayed)
+    assert trips.drift_ns == 0
+    trips._follow_clock(watch, Trip(0, 2000, 7080, 2100))
+    assert trips.drift_ns == start - watch._start_ns == 30
+
+
+def test_a_death_has_healed_with_the_first_average_that_does_without_the_dead():
+    averages = [(90, frozenset({0})), (130, frozenset({0, 2})), (170, frozenset({0, 1}))]
+    observed = {
+        0: Observations({2: 100}, {2: 120}, {1: (50, 7)}, averages),
+        1: Observations({2: 110}, {2: 140}),
+    }
+    assert incidents.deaths(observed, {}) == {2: (110, 140, 170)}
+    assert incidents.deaths(observed, {2: 180}) == {2: (180, 180, None)}
+
+
+def test_only_the_rank_that_was_cut_off_counts_as_silent():
+    observed = {rank: Observations(silent={2: (80, 5)}) for rank in (0, 1, 3)}
+    observed[2] = Observations(silent=dict.fromkeys((0, 1, 3), (80, 5)))
+    assert [incidents.silence(observed, rank)[0] for rank in range(4)] == [0, 0, 80, 0]

@@ -12,6 +12,7 @@ The functions of this module are the job of MPI's ranks, see interface.py:Job.
 
 from __future__ import annotations
 
+import functools
 import os
 import socket
 import sys
@@ -312,7 +313,12 @@ def channel() -> MpiChannel:
     global _survivors
     if tolerates_deaths() and _survivors is None:
         _survivors = Membership(MpiChannel(True, True), LONGEST_WAIT_S)
-    return MpiChannel(cores_are_shared(MPI.COMM_WORLD), tolerates_deaths())
+    return MpiChannel(_world_shares_cores(), tolerates_deaths())
+
+
+@functools.cache
+def _world_shares_cores() -> bool:
+    return cores_are_shared(MPI.COMM_WORLD)
 
 
 def allgather(value: Any) -> list[Any]:
@@ -321,16 +327,17 @@ def allgather(value: Any) -> list[Any]:
     if _survivors is not None:
         return _survivors.allgather(value)
     limit_s = LONGEST_WAIT_S if _all_started else START_S
+    rank, size = place()
     try:
-        _allreduce(MPI.COMM_WORLD, Backoff(True, limit_s, MPI.COMM_WORLD.Get_rank()))
+        has_values = _allreduce(MPI.COMM_WORLD, Backoff(True, limit_s, rank), value is not None)
     except StepTimeout:
-        rank = MPI.COMM_WORLD.Get_rank()
         raise StepTimeout(
             f"rank {rank} has waited {limit_s:g} s for the other ranks: "
             "one has not reached this point"
         ) from None
     _all_started = True
-    return MPI.COMM_WORLD.allgather(value)
+    # Most calls only confirm that no rank has an error. On a slow network each trip counts.
+    return MPI.COMM_WORLD.allgather(value) if has_values else [None] * size
 
 
 FAULT_TOLERANCE = "OMPI_MCA_mpi_ft_enable"
