@@ -11,11 +11,11 @@ import h5py
 import pytest
 import realtime
 from hypothesis import given, strategies
-from launch import finish, healmpi, sets, wait_until
+from launch import finish, healmpi, sets, start, wait_until
 
 from healmpi.settings import UsageError
 from healmpi.transport import tcp_start
-from healmpi.transport.tcp import Connections, CutOff
+from healmpi.transport.tcp import CutOff
 from healmpi.transport.tcp_start import PORT, addresses
 
 SHORT = ["clock.kind=realtime", "clock.slack_ms=10", "clock.period_s=0.1", *realtime.drawn.TINY]
@@ -54,7 +54,7 @@ def test_any_list_is_parsed_or_rejected(text):
 
 
 def connect(lists, keys, wait_s=20.0, meanwhile=lambda: None):
-    """Start a rank for each list and key file, in this order. Return Connections or errors."""
+    """Start a rank for each list and key file, in this order. Return their jobs or errors."""
     with ThreadPoolExecutor(len(lists)) as pool:
         started = []
         for text, key in zip(lists, keys, strict=True):
@@ -76,12 +76,12 @@ def ranks(tmp_path):
 
     def make(count):
         made.extend(connect([listed(count)] * count, [tmp_path / "key"] * count))
-        return sorted(made, key=lambda one: one.rank)
+        return sorted((job.connections for job in made), key=lambda one: one.rank)
 
     yield make
-    for one in made:
-        one._silent_s = 0  # do not wait for the others, which are in this thread
-        one.close()
+    for job in made:
+        job.connections._silent_s = 0  # do not wait for the others, which are in this thread
+        job.leave(0)
 
 
 def test_a_stranger_is_ignored_and_the_key_is_private_and_removed(tmp_path):
@@ -94,9 +94,9 @@ def test_a_stranger_is_ignored_and_the_key_is_private_and_removed(tmp_path):
                 stranger.sendall(garbage)
 
     both = connect([text] * 2, [key] * 2, meanwhile=intrude)
-    assert [one.rank for one in both] == [0, 1] and not key.exists()
+    assert [job.place() for job in both] == [(0, 2), (1, 2)] and not key.exists()
     with ThreadPoolExecutor(2) as pool:
-        list(pool.map(Connections.close, both))
+        list(pool.map(lambda job: job.leave(0), both))
 
 
 def test_a_rank_without_the_key_is_not_admitted(tmp_path, monkeypatch):
@@ -191,6 +191,39 @@ def test_a_run_with_large_models_stops_and_resumes(tmp_path):
     ended = [finish(one, 120) for one in realtime.on_loopback([*command, "--resume"], 2, tmp_path)]
     assert {one.code for one in ended} in ({0}, {3}), ended
     assert realtime.complaints(tmp_path / "x.h5") == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("how", ["rejoins", "resumes"])
+def test_newcomers_replace_the_nodes_of_a_dead_rank_that_is_started_again(how, tmp_path):
+    """It joins the running ranks, or all resume after a stop. Node 5 has crashed before, for good."""
+    plan = "run.nodes=9", "run.cycles=50", "faults.crash_cycle=2", "faults.crash_nodes=[5]"
+    command, path = ["run", *sets(*SHORT, *plan), "-o", "x.h5"], tmp_path / "x.h5"
+    started = realtime.on_loopback(command, 3, tmp_path)
+    realtime.wait_for_start(path)
+    time.sleep(0.5)
+    # Those that are not rank 0 say their rank first.
+    victim = next(one for one in started if "rank 1 of 3" in one.stderr.readline())
+    victim.kill()
+    finish(victim, 120)
+    others = [one for one in started if one is not victim]
+    if how == "rejoins":
+        others.append(start(victim.args, tmp_path))
+    else:
+        (tmp_path / "x.h5.stop").touch()
+        assert [finish(one, 120).code for one in others] == [75, 75]
+        (tmp_path / "x.h5.stop").unlink()
+        others = realtime.on_loopback([*command, "--resume"], 3, tmp_path)
+    ended = [finish(one, 120) for one in others]
+    assert {one.code for one in ended} in ({0}, {3}), ended
+    assert realtime.complaints(path) == []
+    with h5py.File(path) as file:
+        alive, lives = file["cycles/alive"][:], file["cycles/incarnation"][-1]
+        back = file["faults/cycle"][-1]
+        assert alive[-1].tolist() == [1, 1, 1, 1, 1, 0, 1, 1, 1] and lives.tolist()[3:5] == [1, 1]
+        assert not alive[back - 2, 3:6].any() and alive[back - 1 :, 3:5].all()
+        assert file["ranks/incident"][1].decode().endswith(f"; back in cycle {back}")
+        assert file["cycles/staleness"][-1, 3] >= 0, "a newcomer has received a global model"
 
 
 @pytest.mark.slow

@@ -244,9 +244,14 @@ class FaultBoundary:
         """Nodes of this rank that have crashed or are absent."""
         return self._isolated
 
+    @property
+    def remaining(self) -> set[int]:
+        """Nodes of the run that have not crashed by the end of this cycle, even if absent."""
+        return self._live - self._crashing
+
     def survivors(self) -> list[int]:
         """Live nodes that do not crash during this cycle, ascending; the same on all ranks."""
-        return sorted(self._live - self._crashing - self._absent)
+        return sorted(self.remaining - self._absent)
 
     # Faults. These methods are called on all ranks.
 

@@ -107,7 +107,7 @@ class GeneralOptions(ShortFields):
     )
     real: bool = option(
         False,
-        "Real time with Open MPI and `mpirun --with-ft ulfm`: a crash kills the MPI "
+        "Real time with --hosts, or with Open MPI's `mpirun --with-ft ulfm`: a crash kills the "
         "rank of the victim with SIGKILL, and with it all nodes of that rank.",
     )
     plan: tuple[FaultEvent, ...] = option(

@@ -17,10 +17,13 @@ from typing import Any, Protocol
 
 from healmpi.hosting.guard import Guard, RunFailed
 from healmpi.settings import UsageError
-from healmpi.transport.interface import Transport
+from healmpi.transport.interface import Transport, nothing
 
-GO_ON, SAVE, STOP = 0, 1, 2
-"""The decisions at the end of a cycle. If ranks decide differently, the largest value wins."""
+GO_ON, SAVE, REJOIN, STOP = range(4)
+"""The decisions at the end of a cycle. If ranks decide differently, the largest value wins.
+
+REJOIN: save and stop, then resume at once together with dead ranks that were started again.
+"""
 
 MARGIN_S = 5.0
 """Safety margin before a time limit, in addition to the time for a cycle and for saving."""
@@ -71,6 +74,10 @@ class Stopped(Exception):
     """
 
 
+class Rejoining(Exception):
+    """Like Stopped, but dead ranks were started again: connect to all ranks anew, and resume."""
+
+
 @dataclass(slots=True)
 class Stopper:
     """Decides on the first rank whether to continue, save or stop.
@@ -78,6 +85,7 @@ class Stopper:
     - cycles: number of cycles of the whole run
     - saving_s: longest time so far for saving the state
     - owed_s: time for work that must be done before the run can stop, such as deferred evaluation
+    - are_back: whether ranks have died, and all of them were started again
     """
 
     limits: Limits
@@ -85,11 +93,12 @@ class Stopper:
     reason: str = ""
     saving_s: float = 0.0
     owed_s: float = 0.0
+    are_back: Callable[[], bool] = nothing
     _longest_s: float = 0.0
     _before: float = field(default_factory=time.monotonic)
 
     def decide(self, cycle: int) -> int:
-        """Decide what to do at the end of this cycle: GO_ON, SAVE or STOP."""
+        """Decide what to do at the end of this cycle: GO_ON, SAVE, REJOIN or STOP."""
         now = time.monotonic()
         self._longest_s, self._before = max(self._longest_s, now - self._before), now
         if cycle >= self.cycles:
@@ -97,6 +106,8 @@ class Stopper:
         self.reason = self._why_stop()
         if self.reason:
             return STOP
+        if self.are_back():
+            return REJOIN
         kept = self.limits.keep and cycle == self.cycles - 1
         return SAVE if kept or (self.limits.every and cycle % self.limits.every == 0) else GO_ON
 
@@ -138,7 +149,7 @@ class Checkpointing:
 
         decided: the decision, if it has already been made
 
-        Returns the seconds that this took. Raises RunFailed or Stopped.
+        Returns the seconds that this took. Raises RunFailed, Stopped or Rejoining.
         """
         started = time.perf_counter()
         saver, transport = self._saver, self._transport
@@ -151,9 +162,11 @@ class Checkpointing:
             # The state of a failed rank must not be saved.
             self._guard.fail_together()
             self._save(saver, cycle, state)
-            if decision == STOP:
+            if decision != SAVE:
                 reason = transport.allgather(saver.stopper.reason)[0]
                 transport.finish()
+                if decision == REJOIN:
+                    raise Rejoining(f"after cycle {cycle}")
                 raise Stopped(f"after cycle {cycle}: {reason}")
         return time.perf_counter() - started
 

@@ -19,7 +19,7 @@ import healmpi
 from healmpi.config import Config
 from healmpi.extension import path_of, search_here
 from healmpi.hosting import stop_conditions
-from healmpi.hosting.stop_conditions import Limits, Stopped, stop_path
+from healmpi.hosting.stop_conditions import Limits, Rejoining, Stopped, stop_path
 from healmpi.launch import process
 from healmpi.launch import suite as suites
 from healmpi.launch.process import FAULT, INVALID, STOPPED, USAGE, VALID, Ranks, Refused, complain
@@ -68,11 +68,22 @@ def main(given: Sequence[str] | None = None) -> int:
     try:
         options = _parsed(given)
         exit_file = getattr(options, "exit_file", None)
-        return process.leave(COMMANDS[options.command][1](options), exit_file)
+        return process.leave(_execute(options), exit_file)
     except Refused as error:  # raised on all ranks
         return process.leave(complain(error), exit_file)
     except BaseException as error:
         return process.fail(error)
+
+
+def _execute(options: argparse.Namespace) -> int:
+    """Execute the command, and again whenever dead ranks of --hosts have returned."""
+    while True:
+        try:
+            return COMMANDS[options.command][1](options)
+        except Rejoining as pause:
+            if process.leads():
+                process.say(f"the dead ranks are back; the state {pause} is saved, and they join")
+            process.leave(VALID)
 
 
 def _parsed(given: Sequence[str] | None) -> argparse.Namespace:
@@ -162,6 +173,9 @@ def _run(options: argparse.Namespace) -> int:
     from healmpi.launch.progress import RunBar
     from healmpi.launch.run_output import conclude
 
+    # Only the ranks that were part of the run before know that it must be resumed.
+    rejoins = any(ranks.allgather("limits" in options or None))
+    resume = options.resume or rejoins
     with ranks.refuse_together():
         config, limits = _resolved_run(options, ranks)
     table = config.to_table()
@@ -171,12 +185,12 @@ def _run(options: argparse.Namespace) -> int:
     if options.dry_run:
         data = ranks.of_first(lambda: preparation.data_summary(config))
         return _show(config, data) if ranks.rank == 0 else VALID
-    ranks.of_first(lambda: _check_out(options))
+    ranks.of_first(lambda: _check_out(options, resume))
     ranks.check_shared(options.out.parent)
-    if options.resume and ranks.of_first(lambda: _is_done(options.out, config)):
+    if options.resume and not rejoins and ranks.of_first(lambda: _is_done(options.out, config)):
         return conclude(options.out) if ranks.rank == 0 else VALID
     limits = limits.with_files(stop_path(options.out))
-    how = run_one.Options(options.force, options.resume, limits=limits)
+    how = run_one.Options(options.force, resume, limits=limits)
     try:
         prepared = run_one.prepare(config, ranks)
         with contextlib.closing(RunBar(prepared.config, ranks, options.out)) as bar:
@@ -207,7 +221,7 @@ def _resolved_run(options: argparse.Namespace, ranks: Ranks) -> tuple[Config, Li
     return config, limits
 
 
-def _check_out(options: argparse.Namespace) -> None:
+def _check_out(options: argparse.Namespace, resume: bool) -> None:
     from healmpi.results import preflight
 
     if options.out is None:
@@ -216,7 +230,7 @@ def _check_out(options: argparse.Namespace) -> None:
     with contextlib.suppress(OSError):
         options.out.parent.mkdir()
     # With --resume, existing files are checked again later.
-    preflight.check_output(options.out, options.force or options.resume, 0)
+    preflight.check_output(options.out, options.force or resume, 0)
 
 
 def _is_done(out: Path, config: Config) -> bool:
@@ -620,7 +634,12 @@ def _add_limits(parser: argparse.ArgumentParser, file: str) -> None:
 
 
 def _limits(options: argparse.Namespace) -> Limits:
-    """Return when to stop and to save. Raises UsageError."""
+    """Return when to stop and to save. Raises UsageError.
+
+    The result is kept as `options.limits`, so that a time limit does not begin anew if ranks rejoin.
+    """
+    if "limits" in options:
+        return options.limits
     every, environment = options.checkpoint_every, dict(os.environ)
     if every < 0:
         raise UsageError(
@@ -631,4 +650,6 @@ def _limits(options: argparse.Namespace) -> Limits:
         end = f"{stop_conditions.SLURM_END}={environment[stop_conditions.SLURM_END]}"
         process.note(f"{end} is in the past and is ignored")
     keep = getattr(options, "keep_state", False)  # suites have no such option
-    return Limits(stop_conditions.deadline(options.time_limit, environment), every, keep=keep)
+    deadline = stop_conditions.deadline(options.time_limit, environment)
+    options.limits = Limits(deadline, every, keep=keep)
+    return options.limits

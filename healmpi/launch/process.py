@@ -85,6 +85,11 @@ def launched_rank() -> int:
     return _launched() or 0 if _job is None else _job.place()[0]
 
 
+def leads() -> bool:
+    """Whether this process is the first live rank, or alone."""
+    return launched_rank() == (0 if _job is None else _job.first())
+
+
 def launched_size() -> tuple[str, int] | None:
     """Return the variable with the number of launched processes, and that number.
 
@@ -302,7 +307,7 @@ def leave(code: int, exit_file: Path | None = None) -> int:
     - exit_file: the first live rank writes the code to it
     """
     global _job
-    if exit_file is not None and launched_rank() == (0 if _job is None else _job.first()):
+    if exit_file is not None and leads():
         write_exit_code(exit_file, code)
     if _job is not None:
         # If another rank has ended with an error, the launcher sends signals to the rest. This rank
@@ -347,11 +352,11 @@ def fail(error: BaseException) -> int:
 
 def _connect(options: argparse.Namespace, key_file: Path, timeout_s: float) -> Job:
     """Connect the ranks of --hosts. Raises UsageError."""
-    from healmpi.transport import tcp, tcp_start
+    from healmpi.transport import tcp_start
 
     if options.world != "auto":
         raise UsageError("--world", options.world, "expected auto with --hosts, which uses no MPI")
-    job = tcp.TcpJob(tcp_start.connect(options.hosts, key_file, timeout_s))
+    job = tcp_start.connect(options.hosts, key_file, timeout_s)
     rank, size = job.place()
     if rank:
         say(f"this is rank {rank} of {size}; the first live rank prints the output")
@@ -404,11 +409,12 @@ def _check_launch(ranks: Ranks) -> None:
 def _facts(options: argparse.Namespace) -> dict[str, str]:
     """Return the command-line options and package versions, which must be equal on all ranks.
 
-    The file and `--set` are left out: the ranks compare the resulting configuration instead.
+    The file and `--set` are left out: the ranks compare the resulting configuration instead. So
+    are the limits, which a rank has already computed if it connects for a second time.
     """
     found = {}
     for name, value in vars(options).items():
-        if name not in ("file", "overrides"):
+        if name not in ("file", "overrides", "limits"):
             title = {"command": "the command", "out": "-o"}.get(name, f"--{name.replace('_', '-')}")
             # Ranks can start in different folders.
             found[title] = os.path.abspath(value) if isinstance(value, Path) else str(value)

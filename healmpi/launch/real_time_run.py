@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
+from typing import Any
 
 from healmpi.faults.boundary import CRASH
 from healmpi.hosting.end_of_cycle import EndOfCycle
 from healmpi.launch.preparation import Prepared
 from healmpi.launch.process import Ranks, say
 from healmpi.realtime import incidents
+from healmpi.realtime.host import state_of_dead
 from healmpi.realtime.incidents import Death, Observations
-from healmpi.realtime.journal import Code, Journal, entries, write_head
+from healmpi.realtime.journal import Code, Journal, entries, length_of, write_head
 from healmpi.results.folder import PartsFolder
 from healmpi.results.rows import CycleRows, FaultRow, GroupRow
 from healmpi.results.writer import DeadPart, PartWriter
@@ -28,6 +30,7 @@ class RealTimeRun:
     rows. All ranks create this object together. Raises OSError.
 
     - journal: records the events of the nodes; None if they are not recorded
+    - observed: what this rank observes of the others
     - resumed: whether the run continues from a checkpoint
     """
 
@@ -38,6 +41,7 @@ class RealTimeRun:
         out: Path,
         run_id: str,
         writer: PartWriter,
+        observed: Observations,
         resumed: bool,
     ):
         self._hosts = ranks.of_all(socket.gethostname())
@@ -47,7 +51,8 @@ class RealTimeRun:
         self._position, self._evaluated = writer.mark(), 0  # where the unevaluated rows begin
         self._written = 0  # number of cycles that were passed to the writer
         self._reported: list[int] = []  # ranks whose deaths were printed
-        self._observed: dict[int, Observations] = {}  # by survivor, after the last cycle
+        self._own_observations = observed
+        self._observed: dict[int, Observations] = {}  # of each survivor, see `_share`
         self.journal: Journal | None = None
         config = prepared.config
         if config.results.journal_mb:
@@ -85,12 +90,12 @@ class RealTimeRun:
             self._writer.write_again(self._position, self._rows[self._evaluated :])
         self._position, self._evaluated = self._writer.mark(), len(self._rows)
 
-    def end(self, end_of_cycle: EndOfCycle, observed: Observations) -> RankFacts:
+    def end(self, end_of_cycle: EndOfCycle) -> RankFacts:
         """Complete the journal and the evaluation, on all ranks together.
 
         Returns facts about this rank for the results. Raises OSError.
         """
-        self._observed = dict(self._ranks.allgather((self._ranks.rank, observed)))
+        self._share()
         if self.journal is not None:
             if self.journal.full:
                 journal = f"the journal of rank {self._ranks.rank}"
@@ -101,8 +106,12 @@ class RealTimeRun:
 
     # Ranks that were silent or have died.
 
+    def _share(self) -> None:
+        """Collect the observations of all live ranks, on all of them together."""
+        self._observed = dict(self._ranks.allgather((self._ranks.rank, self._own_observations)))
+
     def _named(self, rank: int) -> str:
-        return f"rank {rank} on {self._hosts[rank].partition('.')[0][:40]}"
+        return f"rank {rank} on {self._hosts[rank].partition('.')[0][:24]}"
 
     def _cycle_at(self, tick: int) -> int:
         """The cycle of the run in which this tick lies."""
@@ -123,23 +132,42 @@ class RealTimeRun:
         OSError.
         """
         size = self._prepared.model_size if self._prepared.config.results.save_models else 0
-        rows = [row for row, _, _ in self._rows]
         complaints = end_of_cycle.complaints + list(faults)
-        planned = {rank: tick for rank in self._ranks.dead if (tick := self._planned_death(rank))}
+        for _, part, facts in self._filled(self._ranks.dead):
+            part.finish(facts | {"killed": 1}, complaints, end_of_cycle.audited, size)
+
+    def states_of_dead(self, state: dict[str, Any], dead: list[int]) -> dict[int, dict[str, Any]]:
+        """The states with which dead ranks can resume, see StateSaver.of_dead.
+
+        Raises ResultsError and OSError.
+        """
+        self._share()
+        found = {}
+        for rank, part, facts in self._filled(dead if self._ranks.leads else ()):
+            facts["incident"] = f"{facts['incident']}; back in cycle {state['cycle'] + 1}"
+            journal = length_of(self._folder.journal(rank)) if self.journal else None
+            host = state_of_dead(state["host"], journal, facts | {"returned": 1})
+            found[rank] = state | {"host": host, "rows": part.rows}
+        return found
+
+    def _filled(self, dead: Sequence[int]) -> Iterator[tuple[int, DeadPart, RankFacts]]:
+        """Add the missing cycles to the parts of dead ranks. Yields facts about each death."""
+        rows = [row for row, _, _ in self._rows]
+        planned = {rank: tick for rank in dead if (tick := self._planned_death(rank))}
         deaths = incidents.deaths(self._observed, planned)
-        for rank in self._ranks.dead:
+        for rank in dead:
             death = deaths.get(rank)
             last = rows[-1].cycle if death is None else self._cycle_at(death.died) - 1
             part = DeadPart(self._folder.part(rank), last)
-            facts: RankFacts = {"killed": 1, "host": self._hosts[rank]}
-            facts |= self._course(rank, part.last_cycle + 1, death)
+            cycle = part.last_cycle + 1
             # The fault plan has recorded its own victims.
             crashes = [
-                FaultRow(part.last_cycle + 1, death.died, node, CRASH, "rank died")
+                FaultRow(cycle, death.died, node, CRASH, "rank died")
                 for node in part.live_nodes
                 if death is not None and rank not in planned
             ]
-            part.finish(rows, crashes, facts, complaints, end_of_cycle.audited, size)
+            part.fill(rows, crashes)
+            yield rank, part, {"host": self._hosts[rank]} | self._course(rank, cycle, death)
 
     def _planned_death(self, rank: int) -> int:
         """The tick in which the fault plan has killed a rank; 0 if its journal does not say so."""
@@ -147,9 +175,10 @@ class RealTimeRun:
         return next((event.tick for event in journal if event.code is Code.DIED), 0)
 
     def _course(self, rank: int, cycle: int, death: Death | None) -> RankFacts:
-        """Facts about the death of a rank. death: None if it died after the last cycle."""
+        """Facts about the death of a rank. death: None if it died while the clock was stopped."""
         if death is None:
-            return {"incident": f"{self._named(rank)} died after the last cycle"}
+            what = f"died after cycle {cycle - 1}, while the clock was stopped"
+            return {"incident": f"{self._named(rank)} {what}"}
         facts: RankFacts = {"died_us": death.died, "noticed_us": death.noticed}
         text = f"died in cycle {cycle}; noticed after {(death.noticed - death.died) / 1000:.0f} ms"
         if death.healed is not None:

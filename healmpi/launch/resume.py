@@ -27,6 +27,8 @@ from healmpi.sections import REALTIME
 from healmpi.settings import UsageError
 from healmpi.transport.clock import RealTimeClock
 
+State = dict[str, Any]
+
 
 @dataclass(frozen=True, slots=True)
 class Options:
@@ -243,6 +245,9 @@ class StateSaver:
 
     - saved: the state from which the run continues, with its wall times; None for a new run
     - capability: see checkpoint.Index
+
+    of_dead: called on all ranks with their states and the ranks that have saved none. On the first
+        live rank it returns the states of those ranks.
     """
 
     def __init__(
@@ -265,6 +270,9 @@ class StateSaver:
         self._capability = capability
         self._kept: int | None = saved["cycle"] if saved else None
         self.stopper = Stopper(limits, prepared.config.run.cycles)
+        if ranks.job is not None:
+            self.stopper.are_back = ranks.job.are_back
+        self.of_dead: Callable[[State, list[int]], dict[int, State]] = lambda state, dead: {}
 
     def seconds(self) -> dict[str, float]:
         """Return the wall times for the results file."""
@@ -280,31 +288,32 @@ class StateSaver:
         ranks = self._ranks
         # A custom state() can raise any exception.
         with ranks.fail_together((Exception,)):
-            digest = self._write(step, cycle, state())
-        states = ranks.allgather(digest)
+            whole = self._whole(cycle, state())
+            digest = self._write(step, ranks.rank, whole)
+        digests = dict(ranks.allgather((ranks.rank, digest)))
         with ranks.fail_together():
-            if ranks.rank == 0:
-                self._commit(step, cycle, states)
+            dead = [rank for rank in range(ranks.size) if rank not in digests]
+            for rank, one in self.of_dead(whole, dead).items():
+                digests[rank] = self._write(step, rank, one)
+            if ranks.leads:
+                self._commit(step, cycle, [digest for _, digest in sorted(digests.items())])
         self._kept = cycle
         took_s = time.perf_counter() - started
         self._saving_s += took_s
         self.stopper.saved(took_s)
 
-    def _write(self, step: int, cycle: int, state: dict[str, Any]) -> str:
-        """Write the state of this rank and return its digest. Raises OSError, Misuse."""
-        folder, rank = PartsFolder(self._out), self._ranks.rank
+    def _whole(self, cycle: int, host: State) -> State:
+        """Add what this rank has written so far to the state of its host. Raises OSError."""
         # Flush the rows first: a state must not refer to rows that are not on disk.
-        with self._telling(folder.part(rank)):
+        with self._telling(PartsFolder(self._out).part(self._ranks.rank)):
             rows = self._writer.progress()
         known = self.seconds()
-        whole = {
-            "cycle": cycle,
-            "host": state,
-            "rows": rows,
-            "wall_s": known["wall_s"],
-            "saving_s": known["checkpoint_s"],
-        }
-        with self._telling(folder.state(step, rank)):
+        times = {"wall_s": known["wall_s"], "saving_s": known["checkpoint_s"]}
+        return {"cycle": cycle, "host": host, "rows": rows} | times
+
+    def _write(self, step: int, rank: int, whole: State) -> str:
+        """Write the state of a rank and return its digest. Raises OSError, Misuse."""
+        with self._telling(PartsFolder(self._out).state(step, rank)):
             return checkpoint.write_state(self._out, step, rank, whole)
 
     def _commit(self, step: int, cycle: int, states: Sequence[str]) -> None:

@@ -61,7 +61,7 @@ def execute(
     - watch: called on rank 0 after each cycle
     - started: called with the number of completed cycles once all checks have passed
 
-    Raises Refused, RunFailed, Stopped and StepTimeout. RunFailed and Stopped are raised on all
+    Raises Refused, RunFailed, Stopped, Rejoining and StepTimeout. RunFailed and Stopped are raised on all
     ranks, and another run can start afterwards.
     """
     options = options or Options()
@@ -150,9 +150,13 @@ def _run(
         )
         real: RealTimeRun | None = None
         if isinstance(prepared.clock, RealTimeClock):
+            assert isinstance(transport, RealTimeTransport)
             with ranks.fail_together():
-                real = RealTimeRun(prepared, ranks, out, run_id, writer, saved is not None)
+                observed, resumed = transport.observed, saved is not None
+                real = RealTimeRun(prepared, ranks, out, run_id, writer, observed, resumed)
         saver = StateSaver(ranks, out, writer, options.limits, prepared, run_id, saved, capability)
+        if real is not None:
+            saver.of_dead = real.states_of_dead
         host = _host(prepared, ranks, transport, real or writer.append, watch, saver)
         if saved is not None:
             _restore(ranks, transport, host, saved, out)
@@ -161,10 +165,10 @@ def _run(
         facts: dict[str, Any] = transport.facts.counts | saver.seconds()
         faults = list(itertools.chain(*ranks.allgather(transport.facts.faults)))
         if real is not None:
-            assert isinstance(host, RealTimeHost) and isinstance(transport, RealTimeTransport)
+            assert isinstance(host, RealTimeHost)
             end = host.end_of_cycle
             with ranks.fail_together():
-                facts |= real.end(end, transport.observed)
+                facts = real.end(end) | facts
         with ranks.fail_together():
             _finish_part(prepared, writer, host, facts, faults)
         if real is not None:

@@ -7,21 +7,26 @@ with the other clocks, and announces the pause some cycles ahead. Any rank can r
 keeps too many models for evaluation. At the end of the announced cycle all ranks meet. They receive
 all messages that are under way, complete the trainings that have begun, and evaluate models. Then
 the run's time continues where it stopped, in this process or in one that resumes the run.
+
+If the run stops after ranks have died, a survivor saves a state in their place (`state_of_dead`).
+When it resumes, with all ranks, newcomers replace the nodes of those ranks, as in churn.
 """
 
 from __future__ import annotations
 
+import itertools
 import math
 import os
 import signal
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from healmpi.config import Config
+from healmpi.faults.kinds import Byzantine, Churn
 from healmpi.hosting.end_of_cycle import Watch
 from healmpi.hosting.guard import RunFailed
 from healmpi.hosting.recorder import Sink
-from healmpi.hosting.stop_conditions import GO_ON, SAVE, STOP, Saver
+from healmpi.hosting.stop_conditions import GO_ON, REJOIN, SAVE, Saver
 from healmpi.learning.learner import Learner, TrainJob, TrainResult
 from healmpi.node import Action, Event, GroupReport, Node
 from healmpi.pace import Pace
@@ -64,7 +69,7 @@ class RealTimeHost(SimulatedHost):
         super().__init__(config, transport, hosted, learner, sink, watch, saver)
         end, clock = self.end_of_cycle, transport.clock
         assert isinstance(end, DeferredEvaluation) and isinstance(clock, RealTimeClock)
-        of_ranks = blocks(config.run.nodes, transport.size)
+        self._of_ranks = of_ranks = blocks(config.run.nodes, transport.size)
         end.journal = journal
         end.lost_nodes = lambda: {node for rank in transport.ranks.dead for node in of_ranks[rank]}
         self._inner, self._watch, self._saver = transport, clock.watch, saver
@@ -72,6 +77,7 @@ class RealTimeHost(SimulatedHost):
         self._decision = GO_ON
         # node -> its incarnation and pace when the pace was last set
         self._paces: dict[int, tuple[int, Pace]] = {}
+        self._returning: list[int] = []  # nodes of ranks that had died, until they are replaced
         self._queue: TrainingQueue | None = None
         if learner is not None:
             assert isinstance(self._schedule, RealTimeSchedule)
@@ -96,6 +102,9 @@ class RealTimeHost(SimulatedHost):
 
     def _run_cycle(self, cycle: int, tick: int, learns: bool) -> tuple[int, int]:
         """Adapt the timeouts of the nodes to the network, then run the cycle."""
+        returning, self._returning = self._returning, []
+        for identity in sorted(self._transport.remaining.intersection(returning)):
+            self._guard(lambda: self._injector.replace(identity, Churn.name))  # noqa: B023
         pace, population = self._inner.adapt(), self.population
         for node in population.standing():
             wanted = population.incarnation[node.id], pace
@@ -149,14 +158,22 @@ class RealTimeHost(SimulatedHost):
         if saver is not None and self._inner.rank == self._inner.ranks.first:
             saver.stopper.owed_s = self._deferred.owed_s
             self._decision = saver.stopper.decide(cycle)
-            if self._decision == SAVE and self._cannot_save:
+            # Only a run that stops can save a state in place of dead ranks.
+            if (self._decision == SAVE and self._inner.ranks.dead) or (
+                self._decision in (SAVE, REJOIN) and self._cannot_save
+            ):
                 self._decision = GO_ON
         return self._decision != GO_ON or self._deferred.is_full
 
     @property
     def _cannot_save(self) -> bool:
-        """Whether the state would be incomplete, because ranks are killed."""
-        return self._config.faults.real or bool(self._inner.ranks.dead)
+        """Whether newcomers cannot take the place of dead ranks.
+
+        The victims of the fault plan must stay dead, and a dead rank's share in an attack is lost.
+        """
+        config = self._config
+        has_attack = any(event.kind == Byzantine.name for event in config.fault_events())
+        return config.faults.real or (has_attack and bool(self._inner.ranks.dead))
 
     def _pause(self, cycle: int) -> float:
         """Pause the run to evaluate models, then save the state or stop if that was decided.
@@ -171,8 +188,11 @@ class RealTimeHost(SimulatedHost):
             self._guard(self._queue.finish)
         self._guard(lambda: self._settle(self._deferred))
         decision, self._decision = self._decision, GO_ON
-        decisions, bars = zip(*self._inner.allgather((decision, self._cannot_save)), strict=True)
-        if max(decisions) == STOP and any(bars):
+        found = self._inner.allgather((decision, self._cannot_save, bool(self._inner.ranks.dead)))
+        decision, cannot_save, has_dead = map(max, zip(*found, strict=True))
+        if decision == SAVE and has_dead:
+            decision = GO_ON
+        if decision != GO_ON and cannot_save:
             reason = "" if self._saver is None else self._saver.stopper.reason
             text = (
                 f"stopped after cycle {cycle} ({reason}): "
@@ -204,13 +224,41 @@ class RealTimeHost(SimulatedHost):
     def state(self) -> dict[str, Any]:
         assert isinstance(self._clock, RealTimeClock)
         journal = None if self._journal is None else self._journal.state()
-        return super().state() | {"real_time": (self._clock.state(), journal)}
+        real_time = self._clock.state(), journal
+        return super().state() | {"real_time": real_time, "remaining": self._transport.remaining}
 
     def resume(self, cycle: int, state: dict[str, Any]) -> None:
         """Resume as Host.resume does, and restore the journal, which can raise OSError."""
-        super().resume(cycle, state)
+        had_died = self._inner.allgather("facts_of_death" in state)
+        self._returning = [*itertools.chain(*itertools.compress(self._of_ranks, had_died))]
+        if "facts_of_death" in state:
+            self._next_cycle, self._tick = cycle + 1, state["tick"]
+            self.population.incarnation = state["incarnation"]
+            for node in set(range(self._config.run.nodes)) - state["remaining"]:
+                self._transport.crash(node, node in self.population.hosted)
+            self._inner.facts.counts.update(state["facts_of_death"])
+        else:
+            super().resume(cycle, state)
         if self._journal is not None:
             self._journal.restore(state["real_time"][1])
+
+
+def state_of_dead(
+    state: dict[str, Any], journal: tuple[int, int] | None, facts: Mapping[str, Any]
+) -> dict[str, Any]:
+    """The state with which a rank that has died can resume.
+
+    - state: that of a surviving host
+    - journal: the length of the dead rank's journal; None if the run has no journal
+    - facts: facts about its death, for the results
+    """
+    return {
+        "tick": state["tick"],
+        "remaining": state["remaining"],
+        "incarnation": state["population"]["incarnation"],
+        "real_time": (state["real_time"][0], journal),
+        "facts_of_death": dict(facts),
+    }
 
 
 def clock_of_state(clock: Clock, state: dict[str, Any]) -> Clock:

@@ -184,6 +184,17 @@ def entries(path: Path) -> Iterator[Entry]:
             place += length
 
 
+def length_of(path: Path) -> tuple[int, int]:
+    """What `Journal.state` would return after the last entry of this file. Raises OSError."""
+    chunks = path.stat().st_size // (8 * CHUNK)
+    if not chunks:
+        return 0, CHUNK
+    numbers, place = np.fromfile(path, np.int64, CHUNK, offset=8 * CHUNK * (chunks - 1)), 0
+    while place < CHUNK and numbers[place] >= HEAD:
+        place += int(numbers[place])
+    return chunks, place
+
+
 # The part that all ranks share.
 
 

@@ -148,9 +148,8 @@ def _survey_learning(survey: _Survey, group: h5py.Group, block: slice) -> None:
 def _reasons(file: h5py.File, survey: _Survey, diverged: list[str]) -> list[str]:
     # After an interruption or the death of a rank, the parts end at different points. The
     # message counts then need not add up.
-    unbalanced = (
-        _unbalanced(file, survey) if file.attrs["complete"] and not _killed(file).any() else []
-    )
+    has_deaths = _killed(file).any() or _of_ranks(file, "returned").any()
+    unbalanced = _unbalanced(file, survey) if file.attrs["complete"] and not has_deaths else []
     found = [
         *_incomplete(file),
         *_unfinished(file),

@@ -700,6 +700,7 @@ class DeadPart:
 
     - last_cycle: the last cycle that it has then
     - live_nodes: its nodes that were alive at the end of that cycle
+    - rows: its number of rows of each kind, see PartWriter.progress
     """
 
     def __init__(self, path: Path, last_cycle: int):
@@ -713,47 +714,56 @@ class DeadPart:
             first = 1 - json.loads(file["config"].attrs["json"])["run"]["warmup_cycles"]
             wanted = min(part.committed["cycles"], max(0, last_cycle - first + 1))
             counts = file[FLUSHES][:, : len(COMMITTED)].tolist()
-            self._done = dict(
+            self.rows = dict(
                 zip(COMMITTED, max(one for one in counts if one[0] <= wanted), strict=True)
             )
-            kept = self._done["cycles"]
+            kept = self.rows["cycles"]
             alive = file["cycles/alive"][kept - 1] if kept else np.ones(part.count)
         self.last_cycle = first + kept - 1
         self.live_nodes = [node for node, is_up in zip(self._nodes, alive, strict=True) if is_up]
 
+    def _reopened(self, flush_every: int = 1) -> contextlib.closing[PartWriter]:
+        return contextlib.closing(
+            PartWriter.reopen(self._path, self._nodes, flush_every, self.rows, self.last_cycle)
+        )
+
+    def fill(self, cycles: Sequence[CycleRows], faults: Sequence[FaultRow]) -> None:
+        """Add the missing cycles, in which its nodes count as crashed. Raises OSError.
+
+        - cycles: the cycles of the run, as a surviving rank recorded them
+        - faults: added to the first missing cycle
+        """
+        missing = [row for row in cycles if row.cycle > self.last_cycle]
+        with self._reopened(len(cycles)) as writer:
+            for row in missing:
+                writer.append(
+                    _crashed(row, len(self._nodes)), [], faults if row is missing[0] else []
+                )
+            self.rows, self.last_cycle = writer.progress(), cycles[-1].cycle
+
     def finish(
         self,
-        cycles: Sequence[CycleRows],
-        faults: Sequence[FaultRow],
         facts: Mapping[str, int | float | str],
         audit: Sequence[str],
         audited: bool,
         model_size: int,
     ) -> None:
-        """Complete the part. Its nodes count as crashed after `last_cycle`. Raises OSError.
+        """Mark the part as finished, after `fill`. Raises OSError.
 
-        - cycles: the cycles of the run, as a surviving rank recorded them
-        - faults: added to the first missing cycle
         - facts: facts about the rank
         - audit, audited: result of the audit, needed if this is rank 0
         - model_size: number of floats in a final model; 0: models are not stored
         """
-        count, last = len(self._nodes), self.last_cycle
-        writer = PartWriter.reopen(self._path, self._nodes, len(cycles), self._done, last)
-        try:
-            for row in cycles:
-                if row.cycle > last:
-                    writer.append(_crashed(row, count), [], faults if row.cycle == last + 1 else [])
+        shape = len(self._nodes), model_size
+        with self._reopened() as writer:
             writer.finish(
                 model_digests=[],
-                models=np.full((count, model_size), np.nan, np.float32) if model_size else None,
+                models=np.full(shape, np.nan, np.float32) if model_size else None,
                 rank_facts=facts,
                 audit=audit,
                 audited=audited,
                 survivors_finished=True,
             )
-        finally:
-            writer.close()
 
 
 def _crashed(row: CycleRows, count: int) -> CycleRows:

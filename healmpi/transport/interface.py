@@ -242,6 +242,9 @@ class Job(Protocol):
     def dead(self) -> set[int]:
         """The ranks that have died."""
 
+    def are_back(self) -> bool:
+        """Whether ranks have died, and all of them were started again and wait to connect."""
+
     def first(self) -> int:
         """The lowest live rank, which prints the output and writes the results."""
 

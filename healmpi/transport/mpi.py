@@ -362,6 +362,11 @@ def dead() -> set[int]:
     return DEAD
 
 
+def are_back() -> bool:
+    """A dead rank cannot return to a job of MPI."""
+    return False
+
+
 def leave(code: int) -> None:
     """Leave MPI. A non-zero exit code of this process then no longer aborts the job.
 

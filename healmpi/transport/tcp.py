@@ -37,11 +37,18 @@ GONE = -1
 AT_A_TIME = 64
 """Maximum number of reads, or of buffers to write, before the next connection has its turn."""
 
+PROBE_S = 0.5
+"""Time between two attempts to find out whether dead ranks were started again."""
+
 DOUBT_S = 2.0
 """A connection that ends within this time after a long silence counts as lost through silence.
 
 The other side may have given up on this rank in the meantime, instead of having died.
 """
+
+
+Place = tuple[socket.AddressFamily, Any]
+"""The family and the socket address of a rank."""
 
 
 class CutOff(ConnectionError):
@@ -243,16 +250,22 @@ class TcpChannel:
 
 
 class TcpJob:
-    """The ranks of `--hosts`, see interface.py:Job. All create it together."""
+    """The ranks of `--hosts`, see interface.py:Job. All create it together.
+
+    - listener: stays open, so that a rank that is started again on this host takes another port
+    - places: the address of each rank
+    """
 
     WORLD = "tcp"
 
-    def __init__(self, connections: Connections):
-        self._connections, self._channels = connections, itertools.count()
+    def __init__(self, connections: Connections, listener: socket.socket, places: Sequence[Place]):
+        self._listener, self._places = listener, places
+        self._probes, self._probed_at = list[socket.socket](), 0.0
+        self.connections, self._channels = connections, itertools.count()
         self._all = Membership(self.channel(), LONGEST_WAIT_S)
 
     def channel(self) -> TcpChannel:
-        return TcpChannel(self._connections, next(self._channels))
+        return TcpChannel(self.connections, next(self._channels))
 
     def place(self) -> tuple[int, int]:
         return self._all.rank, self._all.size
@@ -285,8 +298,26 @@ class TcpJob:
     def dead(self) -> set[int]:
         return self._all.dead
 
+    def are_back(self) -> bool:
+        """Whether the last attempts to connect to the ports of all dead ranks have succeeded."""
+        dead = self._all.dead
+        if not dead or time.monotonic() < self._probed_at + PROBE_S:
+            return False
+        answered = 0
+        for probe in self._probes:
+            with probe, contextlib.suppress(OSError):
+                answered += bool(probe.getpeername())
+        self._probes, self._probed_at = [], time.monotonic()
+        for family, place in (self._places[rank] for rank in dead):
+            self._probes.append(probe := socket.socket(family))
+            probe.setblocking(False)
+            probe.connect_ex(place)
+        return answered == len(dead)
+
     def leave(self, code: int) -> None:
-        self._connections.close()
+        for one in (self._listener, *self._probes):
+            one.close()
+        self.connections.close()
 
     def abort(self, code: int) -> None:
         sys.stdout.flush()

@@ -29,11 +29,11 @@ import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from healmpi.settings import UsageError
 from healmpi.transport.interface import FOLDER_S
-from healmpi.transport.tcp import Connections
+from healmpi.transport.tcp import Connections, Place, TcpJob
 
 PORT = 7460
 """The port of a host's first rank, unless the list names one. Its next ranks take the next ports."""
@@ -77,7 +77,7 @@ def addresses(text: str) -> list[Address]:
     return found
 
 
-def connect(text: str, key_file: Path, silent_s: float) -> Connections:
+def connect(text: str, key_file: Path, silent_s: float) -> TcpJob:
     """Connect this process with all other ranks. Raises UsageError.
 
     - text: the value of `--hosts`
@@ -85,7 +85,8 @@ def connect(text: str, key_file: Path, silent_s: float) -> Connections:
     """
     start = _Start(text, key_file, silent_s)
     with contextlib.ExitStack() as undo:
-        with start.listen() as listener, start.key():
+        listener = undo.enter_context(start.listen())
+        with start.key():
             for rank in range(start.rank):
                 start.connected[rank] = undo.enter_context(start.call(rank))
             while len(start.connected) + 1 < len(start.hosts):
@@ -94,7 +95,7 @@ def connect(text: str, key_file: Path, silent_s: float) -> Connections:
         undo.pop_all()
     for connection in start.connected.values():
         _set_options(connection, silent_s)
-    return Connections(start.rank, start.connected, silent_s)
+    return TcpJob(Connections(start.rank, start.connected, silent_s), listener, start.places)
 
 
 class _Start:
@@ -103,7 +104,7 @@ class _Start:
     def __init__(self, text: str, key_file: Path, wait_s: float):
         self._text, self._key_file, self._wait_s = text, key_file, wait_s
         self.hosts = addresses(text)
-        self._places = self._resolved()
+        self.places = self._resolved()
         self._digest = hashlib.sha256(repr(self.hosts).encode()).digest()[:8]
         self._deadline = time.monotonic() + wait_s
         self.rank, self._key = 0, b""
@@ -115,9 +116,8 @@ class _Start:
     def _named(self, ranks: Sequence[int]) -> str:
         return ", ".join(f"rank {rank} on {self.hosts[rank].name}" for rank in ranks)
 
-    def _resolved(self) -> list[tuple[socket.AddressFamily, Any]]:
-        """The family and the socket address of each rank."""
-        found: list[tuple[socket.AddressFamily, Any]] = []
+    def _resolved(self) -> list[Place]:
+        found: list[Place] = []
         for name, port in self.hosts:
             try:
                 choices = socket.getaddrinfo(name, port, type=socket.SOCK_STREAM)
@@ -136,9 +136,9 @@ class _Start:
 
     def listen(self) -> socket.socket:
         """Listen on the first address that belongs to this host and is free."""
-        for rank, (family, place) in enumerate(self._places):
+        for rank, (family, place) in enumerate(self.places):
             with contextlib.suppress(OSError):
-                listener = socket.create_server(place, family=family, backlog=len(self.hosts))
+                listener = socket.create_server(place, family=family, backlog=socket.SOMAXCONN)
                 self.rank = rank
                 return listener
         raise self._refusal(
@@ -195,7 +195,7 @@ class _Start:
 
     def call(self, rank: int) -> socket.socket:
         """Connect to a lower rank, and retry until the deadline."""
-        family, place = self._places[rank]
+        family, place = self.places[rank]
         while True:
             with contextlib.ExitStack() as undo:
                 connection = undo.enter_context(socket.socket(family))
