@@ -14,7 +14,7 @@ from launch import ROOT, healmpi, healmpi_mpi, mpirun, run_command, without
 from healmpi.bench import buffers, statistics, summary
 from healmpi.bench.benchmarks import BENCHMARKS, check_names, messages
 from healmpi.bench.buffers import HostMemory
-from healmpi.bench.case import Setting
+from healmpi.bench.case import Setting, with_needs
 from healmpi.bench.comparing import compare
 from healmpi.bench.machine import Location, cores_of_ranks
 from healmpi.bench.measuring import CaseRecord
@@ -213,6 +213,29 @@ def test_sums_are_exact_in_any_order():
             == sum(reversed(vectors)).tolist()
             == exact.tolist()
         )
+
+
+# Bounds.
+
+
+def test_messages_start_at_a_page_boundary_wherever_malloc_puts_them():
+    kept = [HostMemory().allocate(2, words).words for words in (1, 512, 4096, 4096, 30_853)]
+    assert [one.ctypes.data % 4096 for one in kept] == [0] * len(kept)
+
+
+def record(case, seconds):
+    """Return the record of six rounds in which this case always took the same time."""
+    return CaseRecord(case, [np.array([seconds])] * 6, [seconds] * 6, is_precise=True)
+
+
+@pytest.mark.parametrize(("seconds", "remark"), [(10e-6, ""), (4e-6, "faster than its bound")])
+def test_a_time_below_its_bound_has_a_remark(seconds, remark):
+    """MPI's calls take 1 us, and the copy 9.5 us, of which numpy's call takes 0.5 us."""
+    cases = with_needs([messages.Latency(HostMemory(), 4096)])
+    rows = summary.rows(list(map(record, cases, [seconds, 1e-6, 9.5e-6, 0.5e-6])), [0, 0])
+    assert [(row.bound_s, row.remark) for row in rows] == [(pytest.approx(10e-6), remark)]
+    assert summary.table(rows).splitlines()[2].endswith(f"0.4  {remark}" if remark else "1.0")
+    assert len(summary.warnings(rows)) == bool(remark)
 
 
 # Statistics.

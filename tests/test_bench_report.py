@@ -13,6 +13,7 @@ pytest.importorskip("matplotlib", reason="the extra `analysis` is not installed"
 from analysis_browser import browser, look
 from analysis_sample import write as write_results
 from bench_sample import case, groups, messages, write
+from healmpi_analysis.bench import case_table
 from healmpi_analysis.bench.figure import figures
 from healmpi_analysis.bench.reading import library, panels, read, read_all
 from healmpi_analysis.bench.sentences import sentence
@@ -89,6 +90,8 @@ def test_variants_that_do_different_work_have_their_own_bounds(tmp_path):
         "overlap: left alone with 1 MiB takes 1,200 us, 1.2 times the lower bound; looked "
         "after with 1 MiB takes 500 us, better than its bound."
     )
+    table = case_table("cases", "Cases", read(tmp_path / "a.h5").cases.assign(file="a"), False)
+    assert table.files()["md"].count("(the bound is too high)") == 1
 
 
 def test_panels_differ_in_ranks_and_not_in_the_length_of_bursts(tmp_path):

@@ -22,6 +22,20 @@ from healmpi.settings import UsageError
 
 # Memory.
 
+PAGE_BYTES = 4096
+
+
+def aligned(messages: int, words: int) -> np.ndarray:
+    """Return memory for messages that starts at a page boundary: uint64 [messages, words].
+
+    Some processors, such as AMD's Zen 3, copy ten times more slowly if the target lies a few bytes
+    further into its page than the source. Two arrays that malloc creates in a row often do.
+    """
+    size = messages * words * WORD_BYTES
+    room = np.ones(size + PAGE_BYTES, np.uint8)  # touch all pages before the measurement
+    start = -room.ctypes.data % PAGE_BYTES
+    return room[start : start + size].view(np.uint64).reshape(messages, words)
+
 
 class Buffers:
     """Messages of a block in host memory.
@@ -31,8 +45,7 @@ class Buffers:
     """
 
     def __init__(self, messages: int, words: int):
-        self.words = np.zeros((messages, words), np.uint64)
-        self.words.fill(1)  # touch all pages before the measurement
+        self.words = aligned(messages, words)
         self.parts: list[Any] = [[row, MPI.BYTE] for row in self.words]
 
     def copy_in(self) -> None:

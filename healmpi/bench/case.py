@@ -79,6 +79,7 @@ class Case:
     - reported: False for measurements that are only used in bounds
     - by_first: whether a sample is the time of the first rank instead of that of the slowest rank
     - parts: number of equal operations in a step; a sample is the time of one of them
+    - overhead: a case in `needs` whose time is deducted where a bound uses this case
     """
 
     benchmark: ClassVar[str]
@@ -88,6 +89,7 @@ class Case:
     reported = True
     by_first = False
     parts = 1
+    overhead: Case | None = None
 
     def __init__(
         self,

@@ -22,16 +22,21 @@ from healmpi.transport.mpi_hub_groups import MpiGroupBackend
 
 
 class Copy(Case):
-    """Copy a number of bytes from one array to another, on one core."""
+    """Copy a number of bytes from one array to another, on one core.
 
-    benchmark, variant, reported = "copy", "numpy", False
+    net: whether bounds deduct the time of numpy's call, which a message does not need
+    """
 
-    def __init__(self, size: int):
-        super().__init__(size, ranks=1)
+    benchmark, reported = "copy", False
+
+    def __init__(self, size: int, net: bool = True):
+        self.variant = "numpy" if net else "call"
+        self.overhead = Copy(buffers.WORD_BYTES, net=False) if net else None
+        super().__init__(size, ranks=1, needs=[self.overhead] if self.overhead else [])
 
     def begin(self) -> None:
         shape = self.steps, self.key.bytes // buffers.WORD_BYTES
-        self._out, self._into = np.zeros(shape, np.uint64), np.zeros(shape, np.uint64)
+        self._out, self._into = buffers.aligned(*shape), buffers.aligned(*shape)
 
     def fill(self, first: int) -> None:
         self._out.fill(first)

@@ -20,6 +20,9 @@ FAST_SHARE = 0.1
 
 NOT_PRECISE = "time ran out before the confidence interval was narrow enough"
 
+CLEARLY_BELOW, BELOW = 0.95, "faster than its bound"
+"""A median below this multiple of its bound gets a remark."""
+
 
 class CaseRow(NamedTuple):
     """Results of a case; docs/performance.md describes the columns."""
@@ -48,6 +51,11 @@ class CaseRow(NamedTuple):
         """Identifies the case."""
         return Key(self.benchmark, self.variant, self.bytes, self.ranks, self.degree)
 
+    @property
+    def is_below_bound(self) -> bool:
+        """Whether the median is clearly shorter than the bound, which is therefore wrong."""
+        return self.p50_s < CLEARLY_BELOW * self.bound_s
+
     def in_unit(self, seconds: float) -> float:
         """Convert a time in seconds to the unit of this row."""
         return self.figure * (seconds / self.p50_s if self.unit == "us" else self.p50_s / seconds)
@@ -63,9 +71,12 @@ def rows(records: Sequence[CaseRecord], hosts: Sequence[int]) -> list[CaseRow]:
         for one in records
         if one.rounds
     }
-    return [
-        _row(one, lambda case: known.get(case.key, math.nan), hosts) for one in ordered(records)
-    ]
+
+    def least(case: Case) -> float:
+        seconds = known.get(case.key, math.nan)
+        return max(seconds - least(case.overhead), 0.0) if case.overhead else seconds
+
+    return [_row(one, least, hosts) for one in ordered(records)]
 
 
 def ordered(records: Sequence[CaseRecord]) -> list[CaseRecord]:
@@ -93,12 +104,13 @@ def _row(record: CaseRecord, least: Callable[[Case], float], hosts: Sequence[int
         remark = record.wrong or "it was not measured"
     valid = bool(len(samples)) and not record.wrong
     times = case.figure(p50), p50, p95, p99, low, high
-    return CaseRow(*case.key, case.unit, *times, *bound, len(samples), record.warmup, valid, remark)
+    row = CaseRow(*case.key, case.unit, *times, *bound, len(samples), record.warmup, valid, remark)
+    return row._replace(remark="; ".join(filter(None, [remark, BELOW * row.is_below_bound])))
 
 
 def _bound(case: Case, least: Callable[[Case], float], hosts: Sequence[int]) -> Bound:
     bound = case.bound(least)
-    if math.isnan(bound.seconds):
+    if not bound.seconds > 0:
         return UNKNOWN
     apart = len({hosts[rank] for rank in ranks_of_case(case.key.ranks, len(hosts))}) > 1
     return Bound(bound.seconds, bound.what + "; without the network between machines" * apart)
@@ -160,16 +172,29 @@ def _lines(rows: Sequence[CaseRow]) -> list[str]:
         known = [str(getattr(row, name) or "-") for name in counts]
         seconds = row.p50_s, row.p95_s, row.p99_s, row.bound_s
         median, *others = (_number(row.in_unit(one)) for one in seconds)
-        has_interval = row.remark != statistics.NO_INTERVAL
+        has_interval = statistics.NO_INTERVAL not in row.remark
         half = (row.high_s - row.low_s) / 2 / row.p50_s if has_interval else math.nan
         spread = ">100%" if half > 1 else _known(half, "{:.0%}")
         ratio = _known(row.p50_s / row.bound_s, "{:.1f}")
-        mark = "" if row.valid else "INVALID"
+        mark = BELOW * row.is_below_bound if row.valid else "INVALID"
         cells.append([row.variant, *known, median, spread, *others, ratio, mark])
     widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
     return [
         f"  {first:{widths[0]}}  " + "  ".join(map(str.rjust, others, widths[1:])).rstrip()
         for first, *others in cells
+    ]
+
+
+def warnings(rows: Sequence[CaseRow]) -> list[str]:
+    """Return a warning if cases were clearly faster than their bounds."""
+    below = [row for row in rows if row.is_below_bound]
+    if not below:
+        return []
+    worst = min(below, key=lambda row: row.p50_s / row.bound_s)
+    return [
+        f"the bound is too high in {len(below)} of {len(rows)} cases, most of all for {worst.key}: "
+        "what it is computed from was slower than the case itself; the measured times are not "
+        "affected"
     ]
 
 

@@ -192,6 +192,7 @@ class _Session:
 
         measuring = self._measurement
         rows = summary.rows(measuring.records, self._hosts)
+        self._warnings += summary.warnings(rows)
         reasons = (
             [reason] if reason else [f"{row.key}: {row.remark}" for row in rows if not row.valid]
         )

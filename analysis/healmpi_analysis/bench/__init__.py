@@ -17,7 +17,7 @@ import pandas as pd
 from healmpi_analysis import page, terminal
 from healmpi_analysis.bench.figure import figures
 from healmpi_analysis.bench.reading import FIELDS, KEY, Bench, in_words, library, read_all
-from healmpi_analysis.bench.sentences import sentence
+from healmpi_analysis.bench.sentences import NOISY, sentence
 from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.figures.style import house_style
 from healmpi_analysis.folder import Folder
@@ -185,7 +185,7 @@ def case_table(name: str, title: str, cases: pd.DataFrame, files: bool) -> Table
         Column("p95", lambda row: short(row["p95"])),
         Column("p99", lambda row: short(row["p99"])),
         Column("bound", lambda row: short(row["least"])),
-        Column("times the bound", lambda row: short(row["over"], 2)),
+        Column("times the bound", _over),
         Column("samples", lambda row: f"{row['samples']:,}"),
         Column("valid", valid, numeric=False),
     )
@@ -194,6 +194,10 @@ def case_table(name: str, title: str, cases: pd.DataFrame, files: bool) -> Table
         "bound's time, even where the table shows a rate."
     )
     return Table(name, title, note, cases[_COLUMNS], columns)
+
+
+def _over(row: dict) -> str:
+    return short(row["over"], 2) + " (the bound is too high)" * (row["over"] < NOISY)
 
 
 def _median(row: dict) -> str:

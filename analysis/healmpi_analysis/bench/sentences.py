@@ -25,7 +25,7 @@ MOST_RANGES = 2
 """The range of the ratios is shown only if at most this many other variants are compared."""
 
 NOISY, NOISE = 0.95, ", better than its bound"
-"""If a time is below this multiple of its bound, the measurement of the bound was disturbed."""
+"""If a time is below this multiple of its bound, the bound is too high."""
 
 CLOSE = 1.5
 """A time up to this multiple of the bound counts as close."""

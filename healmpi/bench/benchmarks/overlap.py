@@ -69,7 +69,7 @@ class Overlap(Case):
 
     def begin(self) -> None:
         shape = self.steps, self.key.bytes // buffers.WORD_BYTES
-        self._out, self._into = np.zeros(shape, np.uint64), np.ones(shape, np.uint64)
+        self._out, self._into = buffers.aligned(*shape), buffers.aligned(*shape)
 
     def fill(self, first: int) -> None:
         buffers.write(self._out, self.rank, first)

@@ -37,8 +37,13 @@ class Sparse(Case):
         super().__init__(size, ranks, degree, [Barrier(ranks=ranks), Copy(size)])
 
     def begin(self) -> None:
-        shape = self.steps, self.key.degree, self.key.bytes // buffers.WORD_BYTES
-        self.out, self.into = np.zeros(shape, np.uint64), np.ones(shape, np.uint64)
+        steps, degree = self.steps, self.key.degree
+        self.out, self.into = (
+            buffers.aligned(steps * degree, self.key.bytes // buffers.WORD_BYTES).reshape(
+                steps, degree, -1
+            )
+            for _ in range(2)
+        )
 
     def fill(self, first: int) -> None:
         degree, ranks = self.key.degree, self.key.ranks
