@@ -123,9 +123,11 @@ def test_a_lost_message_ends_the_job_with_a_message(benchmark, tmp_path):
         limit_s,
         "-o",
         "a.h5",
+        "--exit-file",
+        "code",
         cwd=tmp_path,
     )
-    assert done.code == 3, done.out + done.err
+    assert done.code == 3 and (tmp_path / "code").read_text() == "3\n", done.out + done.err
     found = read(tmp_path / "a.h5")
     assert found.facts["verdict"] == "INVALID" and not found.cases["valid"].all()
     assert f"{benchmark} (" in found.facts["reasons"] and what in found.facts["reasons"]

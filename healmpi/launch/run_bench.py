@@ -245,6 +245,8 @@ class _Session:
         except Exception:
             traceback.print_exc()
         finally:
+            if self._ranks.rank == 0 and self._options.exit_file is not None:
+                process.write_exit_code(self._options.exit_file, code)
             sys.stdout.flush()
             sys.stderr.flush()
             os._exit(code)
