@@ -14,7 +14,7 @@ from launch import ROOT, healmpi, healmpi_mpi, mpirun, run_command, without
 from healmpi.bench import buffers, statistics, summary
 from healmpi.bench.benchmarks import BENCHMARKS, check_names, messages
 from healmpi.bench.buffers import HostMemory
-from healmpi.bench.case import Setting, with_needs
+from healmpi.bench.case import MOST_STEPS, Setting, with_needs
 from healmpi.bench.comparing import compare
 from healmpi.bench.machine import Location, cores_of_ranks
 from healmpi.bench.measuring import CaseRecord
@@ -23,7 +23,7 @@ from healmpi.results.bench_file import BenchFile, read, write
 from healmpi.results.schema import ResultsError
 from healmpi.settings import UsageError
 
-SMALL = ["--sizes", "8,4096", "--time", "0.5", "--timeout", "30"]
+SMALL = ["--sizes", "0,1,4,4096", "--time", "0.3", "--timeout", "30"]
 
 
 # Complete runs.
@@ -57,6 +57,15 @@ def test_all_benchmarks_are_valid(flavour, ranks, tmp_path):
             median
         )
     assert f"FOM valid_cases {len(cases['valid'])} case" in done.out
+    smallest = {name: cases["bytes"][cases["benchmark"] == name].min() for name in BENCHMARKS}
+    assert [smallest[name] for name in ("latency", "bandwidth", "sparse", "average")] == [
+        0,
+        1,
+        4,
+        4,
+    ]
+    assert "not measured: 0 bytes in bandwidth, bidirectional; 0, 1 bytes in" in facts["warnings"]
+    assert "FOM latency_host_0B_2r " in done.out and "FOM communicator_create_2r " in done.out
 
 
 def with_fault(fault, *arguments, cwd):
@@ -152,11 +161,8 @@ def test_invalid_options_are_rejected_with_a_message(tmp_path):
 
 @pytest.mark.mpi
 def test_a_rejection_ends_all_ranks(tmp_path):
-    done = healmpi_mpi("openmpi", 2, "bench", "latency", "--sizes", "7", cwd=tmp_path)
-    assert (
-        done.code == 2
-        and "healmpi: --sizes = '7' is not allowed: expected multiples of 8 bytes" in done.err
-    )
+    done = healmpi_mpi("openmpi", 2, "bench", "bandwidth", "--sizes", "0", cwd=tmp_path)
+    assert done.code == 2 and "--sizes = '0' is not allowed: too small for bandwidth" in done.err
 
 
 def test_each_rank_is_bound_to_a_core_unless_a_launcher_has_done_so():
@@ -171,8 +177,8 @@ def test_each_rank_is_bound_to_a_core_unless_a_launcher_has_done_so():
 
 
 def test_sizes_are_parsed():
-    assert sizes("1M,8,1K,8") == (8, 1024, 2**20)
-    for text in ("", "0", "12", "8k", "2G", "1e3", "8,,8"):
+    assert sizes("1M,8,1K,8,0,1,2,4") == (0, 1, 2, 4, 8, 1024, 2**20)
+    for text in ("", "3", "-1", "12", "8k", "2G", "1e3", "8,,8"):
         with pytest.raises(UsageError, match="--sizes"):
             sizes(text)
     with pytest.raises(UsageError, match="one of latency, bandwidth"):
@@ -195,6 +201,17 @@ def test_any_flipped_bit_and_any_wrong_message_is_detected(first, sender, messag
     assert f"1 of {8 * words}" in buffers.first_error(
         sent, sender, first
     ) or "reordered" in buffers.first_error(sent, sender, first)
+
+
+@pytest.mark.parametrize("size", [1, 2, 4])
+def test_a_short_message_is_checked_and_differs_from_that_of_the_block_before(size):
+    count = MOST_STEPS * messages.BURST
+    sent = buffers.aligned(count, size)
+    buffers.write(sent, 1, 0)
+    assert sent[0].nbytes == size and buffers.first_error(sent, 1, 0) == ""
+    assert buffers.first_error(sent[:1], 1, count) and buffers.first_error(sent[:1], 1, 1)
+    sent[5] ^= 1
+    assert f"message 5 from rank 1 has wrong bytes: 1 of {size}" in buffers.first_error(sent, 1, 0)
 
 
 def test_a_message_in_the_place_of_another_is_reported_as_such():
@@ -221,7 +238,7 @@ def test_sums_are_exact_in_any_order():
 
 
 def test_messages_start_at_a_page_boundary_wherever_malloc_puts_them():
-    kept = [HostMemory().allocate(2, words).words for words in (1, 512, 4096, 4096, 30_853)]
+    kept = [HostMemory().allocate(2, size).words for size in (1, 4096, 2**15, 2**15, 246_824)]
     assert [one.ctypes.data % 4096 for one in kept] == [0] * len(kept)
 
 

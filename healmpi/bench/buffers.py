@@ -25,27 +25,34 @@ from healmpi.settings import UsageError
 PAGE_BYTES = 4096
 
 
-def aligned(messages: int, words: int) -> np.ndarray:
-    """Return memory for messages that starts at a page boundary: uint64 [messages, words].
+def word(size: int) -> np.dtype:
+    """Return the type of the words of a message of `size` bytes.
+
+    It is uint64, except that a message of 1, 2 or 4 bytes is one shorter word.
+    """
+    return np.dtype(f"u{size % WORD_BYTES or WORD_BYTES}")
+
+
+def aligned(messages: int, size: int) -> np.ndarray:
+    """Return memory for messages of `size` bytes that starts at a page boundary: [messages, words].
 
     Some processors, such as AMD's Zen 3, copy ten times more slowly if the target lies a few bytes
     further into its page than the source. Two arrays that malloc creates in a row often do.
     """
-    size = messages * words * WORD_BYTES
-    room = np.ones(size + PAGE_BYTES, np.uint8)  # touch all pages before the measurement
+    room = np.ones(messages * size + PAGE_BYTES, np.uint8)  # touch all pages before the measurement
     start = -room.ctypes.data % PAGE_BYTES
-    return room[start : start + size].view(np.uint64).reshape(messages, words)
+    return room[start : start + messages * size].view(word(size)).reshape(messages, -1)
 
 
 class Buffers:
     """Messages of a block in host memory.
 
-    - words: uint64 [messages, words]
+    - words: [messages, words], see `word`
     - parts: buffers for MPI, one per message
     """
 
-    def __init__(self, messages: int, words: int):
-        self.words = aligned(messages, words)
+    def __init__(self, messages: int, size: int):
+        self.words = aligned(messages, size)
         self.parts: list[Any] = [[row, MPI.BYTE] for row in self.words]
 
     def copy_in(self) -> None:
@@ -66,9 +73,9 @@ class HostMemory:
 
     name, staged = "host", False
 
-    def allocate(self, messages: int, words: int) -> Buffers:
-        """Allocate memory for messages."""
-        return Buffers(messages, words)
+    def allocate(self, messages: int, size: int) -> Buffers:
+        """Allocate memory for messages of `size` bytes."""
+        return Buffers(messages, size)
 
 
 class _GpuBuffers(Buffers):
@@ -77,20 +84,17 @@ class _GpuBuffers(Buffers):
     staged: whether MPI uses host memory, so that each message is copied in the timed step
     """
 
-    def __init__(self, messages: int, words: int, device: Any, staged: bool):
+    def __init__(self, messages: int, size: int, device: Any, staged: bool):
         import torch
 
-        super().__init__(messages, words)
+        super().__init__(messages, size)
         self._cuda = torch.cuda
         if staged:  # copies between GPU and pinned memory are the fastest
-            self.words = (
-                torch.empty((messages, words), dtype=torch.int64, pin_memory=True)
-                .numpy()
-                .view(np.uint64)
-            )
+            pinned = torch.empty(messages * size, dtype=torch.uint8, pin_memory=True)
+            self.words = np.frombuffer(pinned.numpy(), word(size)).reshape(messages, -1)
             self.parts = [[row, MPI.BYTE] for row in self.words]
-        self._host = torch.from_numpy(self.words.view(np.int64))
-        self._there = torch.zeros((messages, words), dtype=torch.int64, device=device)
+        self._host = torch.from_numpy(self.words.view(np.uint8))
+        self._there = torch.zeros((messages, size), dtype=torch.uint8, device=device)
         if not staged:
             self.parts = [[row, MPI.BYTE] for row in self._there]  # by its __cuda_array_interface__
 
@@ -116,9 +120,9 @@ class GpuMemory:
         self._device, self.staged = device, staged
         self.name = "cuda, through the host" if staged else "cuda"
 
-    def allocate(self, messages: int, words: int) -> Buffers:
-        """Allocate memory for messages."""
-        return _GpuBuffers(messages, words, self._device, self.staged)
+    def allocate(self, messages: int, size: int) -> Buffers:
+        """Allocate memory for messages of `size` bytes."""
+        return _GpuBuffers(messages, size, self._device, self.staged)
 
 
 def supports_gpus() -> bool:
@@ -171,13 +175,16 @@ def _keys(sender: int | np.ndarray, first: int, count: int = 1) -> np.ndarray:
 def write(out: np.ndarray, sender: int, first: int) -> None:
     """Write consecutive messages of a sender, starting with the number `first`.
 
-    out: receives the messages, uint64 [messages, words]
+    out: receives the messages, [messages, words]
     """
-    np.add(_table(out.shape[1]), _keys(sender, first, len(out))[:, None], out=out)
+    # A short word gets the key's highest bits: the lowest 8 repeat after 256 messages, so that the
+    # remains of an earlier block would pass for a new message.
+    keys = _keys(sender, first, len(out)) >> np.uint64(8 * (WORD_BYTES - out.itemsize))
+    np.add(_table(out.shape[1]), keys[:, None], out=out)
 
 
 def first_error(found: np.ndarray, sender: int, first: int) -> str:
-    """Check received messages, uint64 [messages, words].
+    """Check received messages, [messages, words].
 
     Returns a description of the first error, or ''.
     """
@@ -209,13 +216,15 @@ def _limit(ranks: int) -> int:
     return min(WHOLE_NUMBERS, 1 << (EXACT // ranks).bit_length() - 1)
 
 
-def vector(sender: int, ranks: int, number: int, floats: int) -> np.ndarray:
-    """Return the vector of one rank for the average with this number, float32 [floats].
+def _halves(count: int) -> np.ndarray:
+    """Random numbers, uint32 [count]."""
+    return _table(-(-count // 2)).view(np.uint32)[:count]
 
-    floats must be even.
-    """
+
+def vector(sender: int, ranks: int, number: int, floats: int) -> np.ndarray:
+    """Return the vector of one rank for the average with this number, float32 [floats]."""
     key = np.uint32(_keys(sender, number)[0] >> np.uint64(32))
-    return ((_table(floats // 2).view(np.uint32) + key) % _limit(ranks)).astype(np.float32)
+    return ((_halves(floats) + key) % _limit(ranks)).astype(np.float32)
 
 
 def total(ranks: int, number: int, floats: int) -> np.ndarray:
@@ -231,7 +240,7 @@ def total(ranks: int, number: int, floats: int) -> np.ndarray:
         keys, below - values
     )  # number of ranks for which value + key is not below the limit
     sums = ranks * values + keys.sum() - below * too_large
-    return sums.astype(np.float32)[_table(floats // 2).view(np.uint32) % below]
+    return sums.astype(np.float32)[_halves(floats) % below]
 
 
 def difference(found: np.ndarray | None, expected: np.ndarray, what: str) -> str:

@@ -22,6 +22,9 @@ cache when they are sent, as after training."""
 
 MOST_STEPS = 16
 
+FLOAT_BYTES = 4
+"""Size of the smallest model: one float32."""
+
 MODEL_BYTES = (4096, 246_824, 4 * 2**20)
 """Default sizes of models in bytes. The second is that of a LeNet5."""
 
@@ -40,9 +43,9 @@ class Setting:
     sizes: tuple[int, ...]
     memory: Any
 
-    def sizes_or(self, usual: Sequence[int]) -> Sequence[int]:
-        """Return the sizes from the command line, or these defaults."""
-        return self.sizes or usual
+    def sizes_or(self, usual: Sequence[int], smallest: int = FLOAT_BYTES) -> list[int]:
+        """Return the sizes from the command line, or these defaults, from `smallest` on."""
+        return [size for size in self.sizes or usual if size >= smallest]
 
 
 class Bound(NamedTuple):
@@ -55,6 +58,10 @@ class Bound(NamedTuple):
 UNKNOWN = Bound(float("nan"), "none is known")
 
 
+COUNTS = {"bytes": "bytes", "ranks": "ranks", "degree": "at once"}
+"""The numbers in a Key, and what the output calls them."""
+
+
 class Key(NamedTuple):
     """Identifies a case."""
 
@@ -64,9 +71,20 @@ class Key(NamedTuple):
     ranks: int
     degree: int
 
+    def counts(self) -> dict[str, int]:
+        """Return those of `bytes`, `ranks` and `degree` that apply.
+
+        0 means that one does not apply, except for the empty message of `latency`.
+        """
+        found = {"bytes": self.bytes, "ranks": self.ranks, "degree": self.degree}
+        return {
+            name: count
+            for name, count in found.items()
+            if count or (self.benchmark, name) == ("latency", "bytes")
+        }
+
     def __str__(self) -> str:
-        counts = {"bytes": self.bytes, "ranks": self.ranks, "at once": self.degree}
-        known = [f"{count} {name}" for name, count in counts.items() if count]
+        known = [f"{count} {COUNTS[name]}" for name, count in self.counts().items()]
         return ", ".join([f"{self.benchmark} ({self.variant})", *known])
 
 

@@ -35,11 +35,11 @@ class Copy(Case):
         super().__init__(size, ranks=1, needs=[self.overhead] if self.overhead else [])
 
     def begin(self) -> None:
-        shape = self.steps, self.key.bytes // buffers.WORD_BYTES
+        shape = self.steps, self.key.bytes
         self._out, self._into = buffers.aligned(*shape), buffers.aligned(*shape)
 
     def fill(self, first: int) -> None:
-        self._out.fill(first)
+        self._out.fill(first % 256)
         self._into.fill(0)  # as with a real message, the target's old content is in the cache
 
     def step(self, place: int) -> None:

@@ -11,7 +11,7 @@ import numpy as np
 
 from healmpi.bench import statistics
 from healmpi.bench.benchmarks import BENCHMARKS
-from healmpi.bench.case import UNKNOWN, Bound, Case, Key
+from healmpi.bench.case import COUNTS, UNKNOWN, Bound, Case, Key
 from healmpi.bench.measuring import CaseRecord, RoundSamples, ranks_of_case
 from healmpi.results.bench_file import BenchFile
 
@@ -147,8 +147,8 @@ def as_file(
 
 # Text.
 
-COUNTS = {"bytes": "bytes", "ranks": "ranks", "degree": "at once"}
-"""Columns that are left out if all values are 0, with their titles."""
+LETTERS = {"bytes": "B", "ranks": "r", "degree": "m"}
+"""Units in the name of a figure of merit."""
 
 LEGEND = """+-: half the width of the median's 95 % interval. p95, p99: 95 and 99 % of the
 samples were not slower. bound: lower bound from measurements in the same run.
@@ -165,11 +165,11 @@ def table(rows: Sequence[CaseRow]) -> str:
 
 
 def _lines(rows: Sequence[CaseRow]) -> list[str]:
-    counts = [name for name in COUNTS if any(getattr(row, name) for row in rows)]
+    counts = [name for name in COUNTS if any(name in row.key.counts() for row in rows)]
     titles = [COUNTS[name] for name in counts]
     cells = [["", *titles, rows[0].unit, "+-", "p95", "p99", "bound", "ratio", ""]]
     for row in rows:
-        known = [str(getattr(row, name) or "-") for name in counts]
+        known = [str(row.key.counts().get(name, "-")) for name in counts]
         seconds = row.p50_s, row.p95_s, row.p99_s, row.bound_s
         median, *others = (_number(row.in_unit(one)) for one in seconds)
         has_interval = statistics.NO_INTERVAL not in row.remark
@@ -217,11 +217,7 @@ def figures(rows: Sequence[CaseRow]) -> list[str]:
     ]
     for row in rows:
         if not math.isnan(row.figure):
-            counts = [
-                f"{count}{letter}"
-                for count, letter in ((row.bytes, "B"), (row.ranks, "r"), (row.degree, "m"))
-                if count
-            ]
+            counts = [f"{count}{LETTERS[name]}" for name, count in row.key.counts().items()]
             name = "_".join([row.benchmark, *row.variant.replace(",", "").split(), *counts])
             lines.append(f"FOM {name} {row.figure:.6g} {row.unit}")
     return lines

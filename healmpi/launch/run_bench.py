@@ -31,7 +31,7 @@ from healmpi.results.schema import ResultsError
 from healmpi.settings import UsageError, wrapped
 
 if TYPE_CHECKING:
-    from healmpi.bench.case import Setting
+    from healmpi.bench.case import Case
 
 COMPARE = "compare"
 
@@ -49,14 +49,14 @@ def bench(options: argparse.Namespace) -> int:
         return VALID
     ranks = join(options, lambda: "nothing was written")
     with ranks.refuse_together():
-        setting = _setting(options, ranks)
+        cases, warning = _cases(options, ranks)
     allocator.keep_freed_memory()
     allocator.collect_rarely(True)
     if options.memory == "cuda":
         from healmpi.learning.device import take_gpu
 
         take_gpu(ranks.local_rank())
-    return ranks.allgather(_Session(ranks, options, setting).run())[0]
+    return ranks.allgather(_Session(ranks, options, cases, warning).run())[0]
 
 
 def _compare(options: argparse.Namespace) -> int:
@@ -84,8 +84,8 @@ def _compare(options: argparse.Namespace) -> int:
 # Measurement. Runs on all ranks.
 
 
-def _setting(options: argparse.Namespace, ranks: Ranks) -> Setting:
-    """Check and convert the options. Raises UsageError."""
+def _cases(options: argparse.Namespace, ranks: Ranks) -> tuple[list[Case], str]:
+    """Check the options. Returns the cases, and a warning about sizes or ''. Raises UsageError."""
     if ranks.size < 2:
         allowed = "at least 2 are needed; try mpirun -n 2 python -m mpi4py -m healmpi bench"
         raise UsageError("ranks", ranks.size, allowed)
@@ -100,7 +100,11 @@ def _setting(options: argparse.Namespace, ranks: Ranks) -> Setting:
     if options.out is not None:
         preflight.check_output(options.out, options.force, 0)
     chosen = () if options.sizes is None else sizes(options.sizes)
-    return Setting(ranks.size, chosen, memory(options.memory))
+    found = benchmarks.cases(options.names, Setting(ranks.size, chosen, memory(options.memory)))
+    if not found:
+        allowed = f"too small for {', '.join(options.names)}; {benchmarks.SMALLEST}"
+        raise UsageError("--sizes", options.sizes, allowed)
+    return found, benchmarks.too_small(options.names, chosen, found)
 
 
 def sizes(text: str) -> tuple[int, ...]:
@@ -108,14 +112,11 @@ def sizes(text: str) -> tuple[int, ...]:
     found = set()
     for one in text.split(","):
         match = re.fullmatch(r"([0-9]{1,10})([KMG]?)", one.strip(), re.ASCII)
-        size = int(match[1]) * UNITS[match[2]] if match else 0
-        if not 8 <= size <= LARGEST or size % 8:
+        size = int(match[1]) * UNITS[match[2]] if match else -1
+        if not 0 <= size <= LARGEST or (size % 8 and size not in (1, 2, 4)):
             units = "K, M and G mean 2^10, 2^20 and 2^30"
-            raise UsageError(
-                "--sizes",
-                one,
-                f"expected multiples of 8 bytes up to 1G, such as 8,1024,1M ({units})",
-            )
+            allowed = "expected 0, 1, 2, 4 or multiples of 8 bytes up to 1G, such as 8,1024,1M"
+            raise UsageError("--sizes", one, f"{allowed} ({units})")
         found.add(size)
     return tuple(sorted(found))
 
@@ -123,7 +124,7 @@ def sizes(text: str) -> tuple[int, ...]:
 class _Session:
     """One execution of the command on one rank."""
 
-    def __init__(self, ranks: Ranks, options: argparse.Namespace, setting: Setting):
+    def __init__(self, ranks: Ranks, options: argparse.Namespace, cases: list[Case], warning: str):
         from healmpi.bench.case import with_needs
         from healmpi.bench.measuring import GRACE_S, Measurement, Watchdog
 
@@ -133,14 +134,13 @@ class _Session:
         self._hosts = tuple(names.index(place.host) for place in self._places)
         here, there = ranks.mpi.ranks_and_cores()
         crowded = f"{here} ranks share {there} cores, so they wait for each other"
-        self._warnings = [crowded] * (here > there) + list(filter(None, [cores.lost()]))
+        self._warnings = [crowded] * (here > there) + list(filter(None, [cores.lost(), warning]))
         self._cores = machine.cores_of_ranks(self._places)
         os.sched_setaffinity(0, self._cores[ranks.rank])
         self._facts = self._known_before()
-        cases = with_needs(benchmarks.cases(options.names, setting))
         self._watchdog = Watchdog(options.timeout + (GRACE_S if ranks.rank else 0), self._leave)
         self._measurement = Measurement(
-            cases, options.time, options.precision, self._watchdog, self._stuck
+            with_needs(cases), options.time, options.precision, self._watchdog, self._stuck
         )
 
     def _known_before(self) -> dict[str, Any]:

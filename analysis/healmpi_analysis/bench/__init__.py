@@ -16,7 +16,7 @@ import pandas as pd
 
 from healmpi_analysis import page, terminal
 from healmpi_analysis.bench.figure import figures
-from healmpi_analysis.bench.reading import FIELDS, KEY, Bench, in_words, library, read_all
+from healmpi_analysis.bench.reading import FIELDS, KEY, Bench, applies, in_words, library, read_all
 from healmpi_analysis.bench.sentences import NOISY, sentence
 from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.figures.style import house_style
@@ -135,7 +135,7 @@ def _state(bench: Bench) -> str:
 
 
 def _case(row: dict) -> str:
-    fields = [in_words(name, row[name]) for name in FIELDS if row[name]]
+    fields = [in_words(name, row[name]) for name in FIELDS if applies(name, row)]
     return " ".join([row["benchmark"], row["variant"], f"({', '.join(fields)})"])
 
 
@@ -178,7 +178,7 @@ def case_table(name: str, title: str, cases: pd.DataFrame, files: bool) -> Table
     columns = (
         *((Column("file", lambda row: row["file"], numeric=False),) if files else ()),
         Column("variant", lambda row: row["variant"], numeric=False),
-        Column("bytes", lambda row: binary(row["bytes"]) if row["bytes"] else DASH),
+        Column("bytes", lambda row: binary(row["bytes"]) if applies("bytes", row) else DASH),
         Column("ranks", lambda row: str(row["ranks"])),
         Column("messages", lambda row: str(row["degree"] or DASH)),
         Column("median", _median),

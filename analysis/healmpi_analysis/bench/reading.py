@@ -178,7 +178,8 @@ def panels(cases: pd.DataFrame, apart: Sequence[str] = ()) -> list[Panel]:
     apart: further columns that separate panels, such as the variant.
     """
     across = max(
-        [name for name in FIELDS if cases[name].any()] or ["ranks"],
+        [name for name in FIELDS if any(applies(name, one) for one in cases.to_dict("records"))]
+        or ["ranks"],
         key=lambda name: cases[name].nunique(),
     )
     # In a burst, the number of messages depends on their size, so it does not separate panels.
@@ -191,6 +192,11 @@ def panels(cases: pd.DataFrame, apart: Sequence[str] = ()) -> list[Panel]:
         Panel(across, ", ".join(map(in_words, shared, key)), mine.sort_values(across))
         for key, mine in cases.groupby(shared, sort=True)
     ]
+
+
+def applies(name: str, case: dict[str, Any]) -> bool:
+    """Whether one of FIELDS applies to a case: it is not 0, or the size of an empty message."""
+    return bool(case[name]) or (case["benchmark"], name) == ("latency", "bytes")
 
 
 def in_words(name: str, value: Any) -> str:

@@ -85,7 +85,7 @@ def _time(across: str, cases: pd.DataFrame) -> str:
 
 
 def _takes(across: str, case: pd.Series) -> str:
-    verb = "takes" if case[across] == 1 and across != "bytes" else "take"
+    verb = "takes" if case[across] == 1 else "take"
     return f"{in_words(across, case[across])} {verb} {short(case['figure'])} {case['unit']}"
 
 

@@ -21,6 +21,8 @@ BENCHMARKS = {
     "overlap": "models are sent in both directions while both ranks train",
 }
 
+SMALLEST = "a bandwidth needs at least 1 byte, and a model or vector 4"
+
 
 def check_names(names: Sequence[str]) -> None:
     """Raise UsageError if a benchmark does not exist."""
@@ -37,3 +39,18 @@ def cases(names: Sequence[str], setting: Setting) -> list[Case]:
     found = [case for module in modules for case in module.cases(setting)]
     wanted = [name for name in BENCHMARKS if name in names or not names]
     return [case for name in wanted for case in found if case.benchmark == name]
+
+
+def too_small(names: Sequence[str], sizes: Sequence[int], found: Sequence[Case]) -> str:
+    """Say which of these sizes have no case in which of these benchmarks; '' if all have one.
+
+    found: the result of `cases`
+    """
+    measured = {(case.benchmark, case.key.counts().get("bytes")) for case in found}
+    lacking: dict[str, list[str]] = {}  # sizes -> benchmarks
+    for name in BENCHMARKS:
+        missing = [str(size) for size in sizes if (name, size) not in measured]
+        if missing and name != "communicator" and (name in names or not names):
+            lacking.setdefault(", ".join(missing), []).append(name)
+    parts = [f"{missing} bytes in {', '.join(where)}" for missing, where in lacking.items()]
+    return f"not measured: {'; '.join(parts)} ({SMALLEST})" if parts else ""

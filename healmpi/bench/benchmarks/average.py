@@ -13,10 +13,8 @@ import numpy as np
 from mpi4py import MPI
 
 from healmpi.bench import buffers
-from healmpi.bench.case import MODEL_BYTES, Bound, Case, Setting
+from healmpi.bench.case import FLOAT_BYTES, MODEL_BYTES, Bound, Case, Setting
 from healmpi.bench.shared import Copy, Sum, hub_groups, reduction
-
-FLOAT_BYTES = 4
 
 
 class AverageCase(Case):

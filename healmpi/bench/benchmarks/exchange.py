@@ -38,8 +38,8 @@ class ModelExchange(Case):
         self._both, self.by_first, self.parts = both, not both, degree * (1 if both else 2)
 
     def begin(self) -> None:
-        shape = self.steps * self.key.degree, self.key.bytes // buffers.WORD_BYTES
-        self._out = np.zeros(shape, np.uint64)
+        word = buffers.word(self.key.bytes)
+        self._out = np.zeros((self.steps * self.key.degree, self.key.bytes // word.itemsize), word)
         self._models = list(self._out.view(np.float32))
 
     def fill(self, first: int) -> None:
@@ -90,7 +90,7 @@ class HealmpiExchange(ModelExchange):
         for number, came in enumerate(self._got, first):
             if len(came) != degree:
                 return f"{len(came)} of {degree} models came from rank {other} in exchange {number}"
-            found = np.stack([one.payload for one in came]).view(np.uint64)
+            found = np.stack([one.payload for one in came]).view(self._out.dtype)
             if wrong := buffers.first_error(found, other, number * degree):
                 return wrong
         return ""

@@ -15,8 +15,8 @@ from healmpi.bench import buffers
 from healmpi.bench.case import Bound, Case, Setting
 from healmpi.bench.shared import Copy
 
-SIZES = tuple(8**power for power in range(1, 9))
-"""8 bytes to 16 MiB."""
+SIZES = (0, 1, 2, 4, *(8**power for power in range(1, 9)))
+"""Up to 16 MiB. An empty message has a latency, but no bandwidth."""
 
 BURST, BURST_BYTES = 64, 2**23
 """Number of messages in a burst. Bursts of large messages are shorter, but have at least two."""
@@ -48,7 +48,7 @@ class RankPair(Case):
         self.other = 1 - self.rank if self._moves else MPI.PROC_NULL
 
     def begin(self) -> None:
-        shape = self.steps * self._burst, self.key.bytes // buffers.WORD_BYTES
+        shape = self.steps * self._burst, self.key.bytes
         self.out, self.into = self._memory.allocate(*shape), self._memory.allocate(*shape)
 
     def fill(self, first: int) -> None:
@@ -149,9 +149,11 @@ class Bidirectional(RankPair):
 
 def cases(setting: Setting) -> Sequence[Case]:
     """One case per benchmark and size."""
-    sizes, memory = setting.sizes_or(SIZES), setting.memory
-    bursts = [(size, max(2, min(BURST, BURST_BYTES // size))) for size in sizes]
+    memory = setting.memory
+    bursts = [
+        (size, max(2, min(BURST, BURST_BYTES // size))) for size in setting.sizes_or(SIZES, 1)
+    ]
     return [
-        *(Latency(memory, size) for size in sizes),
+        *(Latency(memory, size) for size in setting.sizes_or(SIZES, 0)),
         *(kind(memory, *burst) for kind in (Bandwidth, Bidirectional) for burst in bursts),
     ]

@@ -65,10 +65,10 @@ class Overlap(Case):
         super().__init__(size, needs=needs or [Copy(size)])
         self._training, self._trains = training, trains
         self._sends, self._calls_mpi = sends, calls_mpi
-        self._words = PIECE_WORDS if pieces else size // buffers.WORD_BYTES
+        self._words = PIECE_WORDS if pieces else size // buffers.word(size).itemsize
 
     def begin(self) -> None:
-        shape = self.steps, self.key.bytes // buffers.WORD_BYTES
+        shape = self.steps, self.key.bytes
         self._out, self._into = buffers.aligned(*shape), buffers.aligned(*shape)
 
     def fill(self, first: int) -> None:

@@ -39,9 +39,7 @@ class Sparse(Case):
     def begin(self) -> None:
         steps, degree = self.steps, self.key.degree
         self.out, self.into = (
-            buffers.aligned(steps * degree, self.key.bytes // buffers.WORD_BYTES).reshape(
-                steps, degree, -1
-            )
+            buffers.aligned(steps * degree, self.key.bytes).reshape(steps, degree, -1)
             for _ in range(2)
         )
 
@@ -93,7 +91,7 @@ class Consensus(Sparse):
 
     def begin(self) -> None:
         super().begin()
-        self._spare = np.ones(self.into.shape[2], np.uint64)  # for unexpected messages
+        self._spare = np.ones_like(self.into[0, 0])  # for unexpected messages
 
     def step(self, place: int) -> None:
         comm, status, into = self.comm, self._status, self.into[place]
@@ -129,6 +127,7 @@ class Alltoallv(Sparse):
     def fill(self, first: int) -> None:
         super().fill(first)
         ranks, words = self.key.ranks, self.into.shape[2]
+        self._word = MPI.Datatype.fromcode(self.into.dtype.char)
         self._counts = np.zeros((self.steps, ranks), np.int32)
         for counts, targets in zip(self._counts, self.targets, strict=True):
             counts[targets] = words
@@ -137,8 +136,8 @@ class Alltoallv(Sparse):
     def step(self, place: int) -> None:
         sent_counts, received_counts = self._counts[place], self._received_counts[place]
         self.comm.Alltoall([sent_counts, MPI.INT32_T], [received_counts, MPI.INT32_T])
-        sent = self.out[place], (sent_counts, _offsets(sent_counts)), MPI.UINT64_T
-        received = self.into[place], (received_counts, _offsets(received_counts)), MPI.UINT64_T
+        sent = self.out[place], (sent_counts, _offsets(sent_counts)), self._word
+        received = self.into[place], (received_counts, _offsets(received_counts)), self._word
         self.comm.Alltoallv(sent, received)
         self.sources.append([int(rank) for rank in np.flatnonzero(received_counts)])
 
@@ -168,7 +167,7 @@ class Tick(Sparse):
         for place, messages in enumerate(self._got):
             self.sources.append([one.source for one in messages])
             for row, one in enumerate(messages[: self.key.degree]):
-                self.into[place, row] = one.payload.view(np.uint64)
+                self.into[place, row] = one.payload.view(self.into.dtype)
         return super().check(first)
 
     def end(self) -> None:
