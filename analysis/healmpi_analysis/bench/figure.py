@@ -97,6 +97,17 @@ def _places(piece: Sequence[Panel]) -> dict[int, float]:
     return {value: float(value) if value > 0 else before for value in values}
 
 
+def _ticks(places: dict[int, float], most: int) -> list[int]:
+    """Return at most this many values, so far apart on the axis that their labels do not touch."""
+    first, *others = places
+    factor = (max(places.values()) / places[first]) ** (1 / (most - 0.5))
+    chosen = [first]
+    for value in others:
+        if places[value] >= factor * places[chosen[-1]]:
+            chosen.append(value)
+    return chosen
+
+
 def _scale(
     grid: Sequence[Axes], piece: Sequence[Panel], places: dict[int, float], *, shared: bool
 ) -> None:
@@ -104,7 +115,7 @@ def _scale(
 
     Ticks are measured values. shared: all panels have the same vertical axis.
     """
-    chosen = list(places)[:: -(-len(places) // TICKS[min(2, len(piece))])]
+    chosen = _ticks(places, TICKS[min(2, len(piece))])
     labels = [binary(value) if piece[0].across == "bytes" else str(value) for value in chosen]
     for axes, panel in zip(grid, piece, strict=True):
         axes.set(xscale="log", yscale="log")
