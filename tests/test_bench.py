@@ -3,21 +3,24 @@
 from __future__ import annotations
 
 import math
+import subprocess
 
 import h5py
 import numpy as np
 import pytest
+from hosts import Hosts
 from hypothesis import given
 from hypothesis import strategies as st
 from launch import ROOT, healmpi, healmpi_mpi, mpirun, run_command, without
 
-from healmpi.bench import buffers, statistics, summary
+from healmpi.bench import benchmarks, buffers, statistics, summary
 from healmpi.bench.benchmarks import BENCHMARKS, check_names, messages
 from healmpi.bench.buffers import HostMemory
 from healmpi.bench.case import MOST_STEPS, Setting, with_needs
 from healmpi.bench.comparing import compare
 from healmpi.bench.machine import Location, cores_of_ranks
 from healmpi.bench.measuring import CaseRecord
+from healmpi.bench.network import Network, RoundTrip
 from healmpi.launch.run_bench import sizes
 from healmpi.results.bench_file import BenchFile, read, write
 from healmpi.results.schema import ResultsError
@@ -113,8 +116,9 @@ def test_flipped_bytes_and_a_wrong_order_make_each_case_invalid(fault, tmp_path)
 
 @pytest.mark.mpi
 @pytest.mark.slow
-@pytest.mark.parametrize("benchmark", BENCHMARKS)
+@pytest.mark.parametrize("benchmark", ["latency", "sparse", "communicator", "average", "exchange"])
 def test_a_lost_message_ends_the_job_with_a_message(benchmark, tmp_path):
+    """One benchmark for each kind of wait: Recv, consensus, a group, a collective, a tick."""
     # Only the exchange by consensus ends without the lost message.
     limit_s, what = (
         ("30", "messages came from ranks [] instead of [1]")
@@ -140,6 +144,46 @@ def test_a_lost_message_ends_the_job_with_a_message(benchmark, tmp_path):
     found = read(tmp_path / "a.h5")
     assert found.facts["verdict"] == "INVALID" and not found.cases["valid"].all()
     assert f"{benchmark} (" in found.facts["reasons"] and what in found.facts["reasons"]
+
+
+def on_slow_hosts(flavour, count, kbit_per_s, *arguments, cwd):
+    """Run `healmpi bench` with one rank on each host. The last host is 5 ms away."""
+    with Hosts(count) as hosts:
+        hosts.delay(hosts.names[-1], 5)
+        shaper = f"tc qdisc add dev eth0 root tbf rate {kbit_per_s}kbit burst 3200 limit 1000000"
+        subprocess.run([*hosts.on("h1"), *shaper.split()], check=True)
+        command = [*hosts.mpirun(flavour, count), "-m", "mpi4py", "-m", "healmpi", "bench"]
+        # MPICH's UCX would find that the hosts share memory, and bypass their network.
+        return run_command([*command, *arguments, "-o", "a.h5"], cwd, UCX_TLS="tcp,self")
+
+
+@pytest.mark.mpi
+@pytest.mark.hosts
+@pytest.mark.parametrize(("flavour", "count"), [("openmpi", 2), ("mpich", 4)])
+def test_between_hosts_bounds_are_those_of_the_measured_network(flavour, count, tmp_path):
+    arguments = "latency", "average", "--sizes", "0,4096,1G", "--time", "0.1"
+    done = on_slow_hosts(flavour, count, 4000, *arguments, cwd=tmp_path)
+    assert done.code == 0 and "\nVALID\n" in done.out, done.out + done.err
+    found = read(tmp_path / "a.h5")
+    cases, facts = found.cases, found.facts
+    latency_s, rate = facts["network_latency_s"], facts["network_bytes_per_s"]
+    # 5 ms and 0.5 MB/s. A busy machine only makes the network slower.
+    assert latency_s > 0.004 and 0 < rate < 1e6
+    assert f"network between h1 and h{count}: latency " in done.out
+    assert "FOM network_latency " in done.out and "FOM network_rate " in done.out
+    share = np.where(cases["benchmark"] == "average", 2 * (count - 1) / count, 1)
+    assert cases["bound_s"] == pytest.approx(latency_s + share * cases["bytes"] / rate)
+    assert cases["bytes"].max() <= 4096 and "of 7 cases were left out" in facts["warnings"]
+
+
+@pytest.mark.mpi
+@pytest.mark.hosts
+def test_a_network_that_is_too_slow_for_the_timeout_ends_with_a_verdict(tmp_path):
+    """The first probe of the rate takes 1.2 s."""
+    arguments = "latency", "--timeout", "0.3", "--exit-file", "code"
+    done = on_slow_hosts("openmpi", 2, 200, *arguments, cwd=tmp_path)
+    assert "\nINVALID: " in done.out and (tmp_path / "code").read_text() == "3\n", done.err
+    assert "timeout after 0.3 s of waiting for" in read(tmp_path / "a.h5").facts["reasons"]
 
 
 def test_invalid_options_are_rejected_with_a_message(tmp_path):
@@ -250,11 +294,31 @@ def record(case, seconds):
 @pytest.mark.parametrize(("seconds", "remark"), [(10e-6, ""), (4e-6, "faster than its bound")])
 def test_a_time_below_its_bound_has_a_remark(seconds, remark):
     """MPI's calls take 1 us, and the copy 9.5 us, of which numpy's call takes 0.5 us."""
-    cases = with_needs([messages.Latency(HostMemory(), 4096)])
+    cases = with_needs([messages.Latency(HostMemory(), 4096)], [0, 0])
     rows = summary.rows(list(map(record, cases, [seconds, 1e-6, 9.5e-6, 0.5e-6])), [0, 0])
     assert [(row.bound_s, row.remark) for row in rows] == [(pytest.approx(10e-6), remark)]
     assert summary.table(rows).splitlines()[2].endswith(f"0.4  {remark}" if remark else "1.0")
-    assert len(summary.warnings(rows)) == bool(remark)
+    assert len(summary.warnings(rows, [])) == bool(remark)
+
+
+def test_the_rate_is_that_of_the_best_large_transfer_without_its_round_trip():
+    empty, probe = RoundTrip(0, 0.01, True), RoundTrip(2**18, 0.03, True)
+    shaped, long = RoundTrip(2**15, 0.0101, False), RoundTrip(2**23, 0.21, False)
+    assert Network.measured([empty, probe, shaped]) == pytest.approx((0.005, 2**18 / 0.02))
+    assert Network.measured([empty, probe, long]) == pytest.approx((0.005, 2**23 / 0.2))
+    assert math.isnan(Network.measured([empty, shaped]).bytes_per_s)
+
+
+def test_only_what_must_leave_a_machine_counts_for_the_network():
+    def crossing(name, hosts):
+        found = benchmarks.cases([name], Setting(len(hosts), (1000,), HostMemory()))
+        return found[-1].crossing(hosts)
+
+    assert crossing("latency", [0, 1, 0]) is None, "the first and last rank share a machine"
+    assert crossing("bandwidth", [0, 1]) == (2, 64_000)
+    assert crossing("sparse", [0, 1, 2, 3]) == (1, 3000)
+    assert crossing("sparse", [0, 0, 1, 1]) == crossing("sparse", [0, 1, 2]) == (1, 2000)
+    assert crossing("healing", [0, 0, 1, 1]) == (5, 1000)
 
 
 # Statistics.

@@ -103,6 +103,16 @@ def test_panels_differ_in_ranks_and_not_in_the_length_of_bursts(tmp_path):
     assert titles == {"bandwidth": [""], "sparse": ["2 ranks", "4 ranks"]}
 
 
+def test_an_empty_message_has_a_place_on_the_logarithmic_axis(tmp_path):
+    cases = [case("latency", "host", 1e-6, bytes=size) for size in (0, 1, 2, 4)] + messages()
+    benches = [read(write(tmp_path / "a.h5", cases))]
+    assert sentence("latency", benches).startswith("latency: 0 B take 1.00 us")
+    (picture,) = figures("latency", "Latency", benches)
+    axes = picture.figure.axes[0]
+    assert axes.get_xticklabels()[0].get_text() == "0 B" and 0 < axes.get_xticks()[0] < 1
+    assert "| 0 B " in case_table("a", "A", benches[0].cases.assign(file="a"), False).files()["md"]
+
+
 def test_invalid_cases_are_left_out_of_sentences_and_figures(tmp_path):
     cases = messages()
     cases[0] |= {"valid": False, "remark": "a byte flipped"}
@@ -173,6 +183,9 @@ def test_the_page_begins_with_the_verdict_the_machine_and_the_measurement(
     write(
         tmp_path / "a.h5",
         messages() + groups(),
+        network_between="h1 and <h2>",
+        network_latency_s=2.5e-5,
+        network_bytes_per_s=1.17e8,
         warnings="more ranks than cores\nother processes were busy: <a>",
     )
     write(
@@ -192,6 +205,7 @@ def test_the_page_begins_with_the_verdict_the_machine_and_the_measurement(
             "a.h5: VALID",
             "b.h5: INVALID: latency, 4 KiB: 3 bytes are &lt;wrong&gt;",
             "4 ranks on 1 host",
+            "Network between h1 and &lt;h2&gt;: latency 25.0 us, rate 117 MB/s",
             "clock resolution 1.0 ns, reading it takes 45 ns",
         ),
         *("other processes were busy: &lt;a&gt;", "MPICH 5.0.2 takes 1.4 times as long"),
@@ -224,6 +238,7 @@ def test_the_page_begins_with_the_verdict_the_machine_and_the_measurement(
         (lambda file: file.attrs.update(verdict="FINE"), "its verdict is 'FINE'"),
         (lambda file: file.attrs.update(ranks="many"), "could not convert"),
         (lambda file: file.attrs.__delitem__("duration_s"), "duration_s"),
+        (lambda file: file.attrs.update(network_between="a and b"), "network_latency_s"),
         (lambda file: file.__delitem__("cases/p50_s"), "/cases"),
         (
             lambda file: file["cases"].update(other=h5py.ExternalLink("another.h5", "/")),

@@ -58,6 +58,17 @@ class Bound(NamedTuple):
 UNKNOWN = Bound(float("nan"), "none is known")
 
 
+class Traffic(NamedTuple):
+    """The least that a step needs of the network between machines.
+
+    - trips: messages that must cross it one after the other
+    - bytes: bytes that must pass the busiest link in one direction
+    """
+
+    trips: int = 0
+    bytes: float = 0
+
+
 COUNTS = {"bytes": "bytes", "ranks": "ranks", "degree": "at once"}
 """The numbers in a Key, and what the output calls them."""
 
@@ -137,11 +148,34 @@ class Case:
         return 1e6 * seconds if self.unit == "us" else self.moved / seconds / 1e6
 
     def bound(self, least: Callable[[Case], float]) -> Bound:
-        """Return the lower bound of a sample.
+        """Return the lower bound of a sample on one machine.
 
         least: returns the shortest time of a case in `needs`, in seconds.
         """
         return UNKNOWN
+
+    def traffic(self, hosts: Sequence[int]) -> Traffic:
+        """Return what a step needs of the network, if the ranks are on several machines.
+
+        hosts: for each rank of the case, the index of its machine
+        """
+        return Traffic()
+
+    def members(self, hosts: Sequence[int]) -> tuple[int, ...]:
+        """Return the ranks that take part, evenly spaced from the first to the last.
+
+        hosts: for each rank of the job, the index of its machine
+        """
+        ranks = self.key.ranks
+        return tuple(place * (len(hosts) - 1) // max(1, ranks - 1) for place in range(ranks))
+
+    def crossing(self, hosts: Sequence[int]) -> Traffic | None:
+        """Return the traffic of a step, or None if all its ranks are on one machine.
+
+        hosts: as for `members`
+        """
+        own = [hosts[rank] for rank in self.members(hosts)]
+        return self.traffic(own) if len(set(own)) > 1 else None
 
     # Called on all ranks of the case together.
 
@@ -175,12 +209,17 @@ class Case:
         """Called once at the end."""
 
 
-def with_needs(cases: Sequence[Case]) -> list[Case]:
-    """Return these cases and those that their bounds need, in the same order on all ranks."""
+def with_needs(cases: Sequence[Case], hosts: Sequence[int]) -> list[Case]:
+    """Return these cases and those that their bounds need, in the same order on all ranks.
+
+    hosts: for each rank, the index of its machine
+    """
     found: dict[Key, Case] = {}
     left = [*cases]
     while left:
         case = left.pop(0)
         if found.setdefault(case.key, case) is case:
-            left = [*case.needs, *left]
+            # Between machines the bound is that of the network, which needs no other case.
+            is_local = case.crossing(hosts) is None
+            left = [*(one for one in case.needs if is_local or one.reported), *left]
     return list(found.values())

@@ -3,10 +3,14 @@
 The load of a machine changes from second to second. With rounds, this affects all cases equally.
 Rank 0 announces the next case and its number of blocks; the ranks of the case execute the blocks
 and send the times to rank 0. The other ranks sleep until the next announcement.
+
+Between machines a single round could take hours. So the first round begins with the network, and
+leaves out the cases that would take too long on it.
 """
 
 from __future__ import annotations
 
+import math
 import resource
 import threading
 import time
@@ -20,7 +24,8 @@ import numpy as np
 from mpi4py import MPI
 
 from healmpi.bench import statistics
-from healmpi.bench.case import Case
+from healmpi.bench.case import MOST_STEPS, Case, Traffic
+from healmpi.bench.network import LARGE_BYTES, PROBE_BYTES, Network, Probe, RoundTrip
 from healmpi.transport.backoff import Backoff
 
 TURN_S, MOST_SAMPLES = 0.005, 64
@@ -44,6 +49,18 @@ CHECKED_ROUNDS = 10
 It is checked again whenever the number of rounds has grown by 10 %.
 """
 
+SHORTEST_FIRST_S = 2.0
+"""Between machines the first round may take the time of the measurement, or this if it is longer.
+
+The second round is no longer than the first, so every case in it is measured in twice that time.
+"""
+
+PROBE_SHARE = 0.2
+"""Share of the first round that one measurement of the network's rate may take."""
+
+MARGIN, TURN_TRIPS = 2, 8
+"""A turn is expected to take MARGIN times its bound, and TURN_TRIPS trips to start and end it."""
+
 END = -1
 """Announced instead of a case at the end."""
 
@@ -57,6 +74,8 @@ class CaseRecord:
     - warmup: number of ignored samples
     - wrong: why the case is invalid; empty if it is valid
     - is_precise: whether the median is precise enough
+    - fastest_s: the shortest sample, including ignored ones
+    - left_out: whether the case would take too long on the network, and is not measured
     """
 
     case: Case
@@ -65,6 +84,8 @@ class CaseRecord:
     warmup: int = 0
     wrong: str = ""
     is_precise: bool = False
+    fastest_s: float = math.inf
+    left_out: bool = False
     next_check: int = CHECKED_ROUNDS
     block_s: float = 0.0  # duration of a block with its untimed parts
     spent_s: float = 0.0  # duration of all turns
@@ -78,9 +99,18 @@ class CaseRecord:
             self.next_check += 1 + self.next_check // 10
 
 
-def ranks_of_case(ranks: int, size: int) -> list[int]:
-    """Return the ranks that take part in a case, evenly spaced from the first to the last."""
-    return [0] if ranks == 1 else [place * (size - 1) // (ranks - 1) for place in range(ranks)]
+def network_of(records: Sequence[CaseRecord], hosts: Sequence[int]) -> Network:
+    """Return the network between the machines, as far as it has been measured.
+
+    hosts: for each rank, the index of its machine
+    """
+    return Network.measured(
+        [
+            RoundTrip(traffic.bytes, one.fastest_s * one.case.parts, isinstance(one.case, Probe))
+            for one in records
+            if one.warmup and (traffic := one.case.crossing(hosts)) and _by_first(one.case, hosts)
+        ]
+    )
 
 
 class Turn(NamedTuple):
@@ -115,6 +145,7 @@ class Measurement:
     def __init__(
         self,
         cases: Sequence[Case],
+        hosts: Sequence[int],
         time_s: float,
         precision: float,
         watchdog: Watchdog,
@@ -122,6 +153,7 @@ class Measurement:
     ):
         """Called on all ranks together.
 
+        - hosts: for each rank, the index of its machine
         - time_s: duration of the measurement; up to twice that if confidence intervals need more
           rounds
         - precision: the measurement ends early if half the width of each interval is at most this
@@ -129,12 +161,16 @@ class Measurement:
         - stuck: called if a case fails on this rank while other ranks are waiting for it. It must
           not return.
         """
+        self._hosts, self._is_apart = hosts, len(set(hosts)) > 1
+        cases = [*(map(Probe, PROBE_BYTES) if self._is_apart else ()), *cases]
         self._time_s, self._precision = time_s, precision
         self._watchdog, self._stuck = watchdog, stuck
         self._comm = MPI.COMM_WORLD.Dup()
         self._rank = self._comm.Get_rank()
-        # Number of ranks -> their communicator, or None if this rank is not included.
-        self._comms: dict[int, MPI.Intracomm | None] = {}
+        self._members = [case.members(hosts) for case in cases]
+        self._by_first = [_by_first(case, hosts) for case in cases]
+        # Ranks -> their communicator, if this rank is one of them.
+        self._comms: dict[tuple[int, ...], MPI.Intracomm] = {}
         self._steps = [0] * len(cases)  # executed steps of each case
         self._current = 0  # index of the current case
         self.records = [CaseRecord(case) for case in cases]
@@ -142,34 +178,29 @@ class Measurement:
 
     def run(self) -> None:
         """Measure everything. Called on all ranks."""
-        for index, record in enumerate(self.records):
-            self._current = index
-            self._watchdog.watch(str(record.case.key), "the other ranks, before the first message")
-            comm = self._comm_of(record.case.key.ranks)
-            if comm is not None:
-                record.case.open(comm, 2 * self._watchdog.limit_s)
+        self._watchdog.watch(f"rank {self._rank}", "the other ranks, before the first message")
         if self._rank == 0:
             self._lead()
         else:
-            while (announced := self._broadcast(array("q", [0, 0])))[0] != END:
+            while (announced := self._broadcast(array("q", [0, 0, 0])))[0] != END:
                 self._turn(*announced)
-        for record in self.records:
+        for record, steps in zip(self.records, self._steps, strict=True):
             self._watchdog.watch(str(record.case.key), "the other ranks, after the last message")
-            if self._comms[record.case.key.ranks] is not None:
+            if steps:
                 record.case.close()
-        for comm in [*filter(None, self._comms.values()), self._comm]:
+        for comm in [*self._comms.values(), self._comm]:
             comm.Free()
 
-    def _comm_of(self, ranks: int) -> MPI.Intracomm | None:
-        """Return the communicator for cases with this number of ranks, created on first use."""
-        if ranks not in self._comms:
-            chosen = ranks_of_case(ranks, self._comm.Get_size())
+    def _open(self, case: Case, members: tuple[int, ...]) -> None:
+        """Prepare a case for its first turn. Called on its ranks together."""
+        self._watchdog.watch(str(case.key), "the other ranks, before the first message")
+        if members not in self._comms:
             with_all = self._comm.Get_group()
-            group = with_all.Incl(chosen)
-            self._comms[ranks] = self._comm.Create_group(group) if self._rank in chosen else None
+            group = with_all.Incl(members)
+            self._comms[members] = self._comm.Create_group(group)
             group.Free()
             with_all.Free()
-        return self._comms[ranks]
+        case.open(self._comms[members], 2 * self._watchdog.limit_s)
 
     def mark_failed(self, reason: str) -> None:
         """Mark the current case as the one that ended the measurement."""
@@ -178,39 +209,94 @@ class Measurement:
     # Rank 0.
 
     def _lead(self) -> None:
-        self._begun, number = time.perf_counter(), 0
-        turn_s = min(TURN_S, self._time_s / USUAL_ROUNDS / len(self.records))
+        self._begun = time.perf_counter()
+        if self._is_apart:
+            self._first_round_between_machines(max(self._time_s, SHORTEST_FIRST_S))
+        else:
+            for index in range(len(self.records)):
+                self._announce(index, 0)
+        number = 1
+        while self._round(number):
+            number += 1
+        self._broadcast(array("q", [END, 0, 0]))
+
+    def _round(self, number: int) -> bool:
+        """Measure a round after the first. Returns False if time is up or no round is needed."""
+        going = {
+            index: one for index, one in enumerate(self.records) if not (one.wrong or one.left_out)
+        }
         # Continue with precise cases while others need more rounds, so that all were measured in
         # the same period.
-        while self._has_time(number) and any(
-            not (one.is_precise or one.wrong) for one in self.records
-        ):
-            unfinished = [index for index, one in enumerate(self.records) if not one.wrong]
-            spent_s = sum(self.records[index].spent_s for index in unfinished)
-            most_s = LARGEST_SHARE * spent_s / len(unfinished)
-            for index in unfinished:
-                record = self.records[index]
-                if record.rounds and record.spent_s > most_s:
-                    continue
-                fit = int(turn_s / record.block_s) if record.block_s else 1
-                blocks = max(1, min(fit, MOST_SAMPLES // record.case.steps))
-                self._broadcast(array("q", [index, blocks]))
-                started = time.perf_counter()
-                turn = self._turn(index, blocks)
-                took_s = time.perf_counter() - started
-                record.block_s, record.spent_s = took_s / blocks, record.spent_s + took_s
-                self._keep(index, number, turn)
-                if not self._has_time(number):
-                    break
-            number += 1
-        self._broadcast(array("q", [END, 0]))
+        if all(one.is_precise for one in going.values()):
+            return False
+        most_s = LARGEST_SHARE * sum(one.spent_s for one in going.values()) / len(going)
+        for index, record in going.items():
+            if record.rounds and record.spent_s > most_s:
+                continue
+            if not self._has_time(number, record.block_s):
+                return False
+            self._announce(index, number)
+        return True
 
-    def _has_time(self, number: int) -> bool:
-        """Whether there is time for this round.
+    def _first_round_between_machines(self, most_s: float) -> None:
+        """Measure the network, then the other cases, the quickest first, for `most_s` seconds."""
+        network, left_s = self._probe(PROBE_SHARE * most_s), most_s
+        others = range(len(PROBE_BYTES), len(self.records))
+        # Cases whose steps are short beside the rest of a turn keep their order.
+        turn_s = TURN_TRIPS * network.latency_s
+        for index in sorted(others, key=lambda one: self._step_s(one, network) // turn_s):
+            case = self.records[index].case
+            case.steps = _fitting_steps(case.steps, self._step_s(index, network))
+            if self._fits(index, network, left_s):
+                self._announce(index, 0)
+                left_s = most_s - (time.perf_counter() - self._begun)
+            else:
+                self.records[index].left_out = True
+
+    def _probe(self, most_s: float) -> Network:
+        """Measure the network with growing messages, as long as one takes at most `most_s`."""
+        empty = self.records[0]
+        self._announce(0, 0)
+        empty.case.steps = _fitting_steps(MOST_STEPS, empty.fastest_s)
+        self._announce(0, 0)
+        self._announce(1, 0)
+        for index in range(2, len(PROBE_BYTES)):
+            if self._fits(index, network_of(self.records, self._hosts), most_s):
+                self.records[index - 1].left_out = PROBE_BYTES[index - 1] < LARGE_BYTES
+                self._announce(index, 0)
+            else:
+                self.records[index].left_out = True
+        return network_of(self.records, self._hosts)
+
+    def _step_s(self, index: int, network: Network) -> float:
+        """Return the time that a step of a case spends on the network at least."""
+        return network.seconds(self.records[index].case.crossing(self._hosts) or Traffic())
+
+    def _fits(self, index: int, network: Network, left_s: float) -> bool:
+        """Whether a block of a case is expected to end within this time, and before the timeout."""
+        block_s = self.records[index].case.steps * self._step_s(index, network)
+        expected_s = MARGIN * block_s + TURN_TRIPS * network.latency_s
+        return expected_s <= min(left_s, self._watchdog.limit_s)
+
+    def _announce(self, index: int, number: int) -> None:
+        """Give a case its turn in the round with this number."""
+        record = self.records[index]
+        turn_s = min(TURN_S, self._time_s / USUAL_ROUNDS / len(self.records))
+        fit = int(turn_s / record.block_s) if record.block_s else 1
+        blocks = max(1, min(fit, MOST_SAMPLES // record.case.steps))
+        announced = self._broadcast(array("q", [index, blocks, record.case.steps]))
+        started = time.perf_counter()
+        turn = self._turn(*announced)
+        took_s = time.perf_counter() - started
+        record.block_s, record.spent_s = took_s / blocks, record.spent_s + took_s
+        self._keep(index, number, turn)
+
+    def _has_time(self, number: int, needed_s: float) -> bool:
+        """Whether there is time for a turn of `needed_s` seconds in this round.
 
         If intervals need more rounds, the time may double.
         """
-        passed = (time.perf_counter() - self._begun) / self._time_s
+        passed = (time.perf_counter() + needed_s - self._begun) / self._time_s
         return number <= 1 or passed < (2 if number <= statistics.LEAST else 1)
 
     def _keep(self, index: int, number: int, turn: Turn) -> None:
@@ -219,6 +305,7 @@ class Measurement:
         if turn.wrong:
             record.wrong = turn.wrong
             return
+        record.fastest_s = min(record.fastest_s, float(seconds.min()))
         if number == 0:
             record.warmup += seconds.size
             return
@@ -232,7 +319,7 @@ class Measurement:
     # All ranks.
 
     def _broadcast(self, announced: array) -> array:
-        """Broadcast or receive the next case and its number of blocks.
+        """Broadcast or receive the next case, its number of blocks, and the steps in each.
 
         Waiting ranks leave their cores to others.
         """
@@ -243,15 +330,17 @@ class Measurement:
         self._watchdog.watch(f"rank {self._rank}", "an announcement of the first rank")
         return announced
 
-    def _turn(self, index: int, blocks: int) -> Turn:
+    def _turn(self, index: int, blocks: int, steps: int) -> Turn:
         """Execute blocks of a case, if this is one of its ranks."""
         self._current, case = index, self.records[index].case
-        comm = self._comms[case.key.ranks]
+        case.steps, members = steps, self._members[index]
         # First column: how often this rank was preempted; then seconds per step.
         found, wrong = np.zeros((blocks, case.steps + 1)), ""
-        if comm is None:
+        if self._rank not in members:
             return Turn(found[:, 1:], found[:, 0] > 0, wrong)
-        name = str(case.key)
+        if not self._steps[index]:
+            self._open(case, members)
+        name, comm = str(case.key), self._comms[members]
         try:
             case.begin()
             for row in found:
@@ -273,8 +362,23 @@ class Measurement:
         most = np.zeros_like(found)
         comm.Reduce([found, MPI.DOUBLE], [most, MPI.DOUBLE], MPI.MAX)
         errors = comm.gather(wrong)
-        seconds = (found if case.by_first else most)[:, 1:]
+        seconds = (found if self._by_first[index] else most)[:, 1:]
         return Turn(seconds / case.parts, most[:, 0] > 0, next(filter(None, errors or ()), ""))
+
+
+def _fitting_steps(steps: int, step_s: float) -> int:
+    """Shorten a block to about one turn. It keeps two steps, because the first is ignored."""
+    return min(steps, max(2, int(TURN_S / step_s))) if steps * step_s > TURN_S else steps
+
+
+def _by_first(case: Case, hosts: Sequence[int]) -> bool:
+    """Whether the time of the first rank counts, instead of that of the slowest one.
+
+    Between machines ranks begin a step up to a trip apart, so that one clock suffices only for a
+    round trip.
+    """
+    traffic = case.crossing(hosts)
+    return case.by_first and (traffic is None or traffic.trips > 1)
 
 
 def _preemptions() -> int:

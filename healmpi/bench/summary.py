@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import itertools
 import math
-from collections.abc import Callable, Sequence
-from typing import NamedTuple, get_type_hints
+from collections import Counter
+from collections.abc import Sequence
+from typing import Any, NamedTuple, get_type_hints
 
 import numpy as np
 
-from healmpi.bench import statistics
+from healmpi.bench import network, statistics
 from healmpi.bench.benchmarks import BENCHMARKS
 from healmpi.bench.case import COUNTS, UNKNOWN, Bound, Case, Key
-from healmpi.bench.measuring import CaseRecord, RoundSamples, ranks_of_case
+from healmpi.bench.measuring import CaseRecord, RoundSamples, network_of
 from healmpi.results.bench_file import BenchFile
 
 FAST_SHARE = 0.1
@@ -76,19 +77,26 @@ def rows(records: Sequence[CaseRecord], hosts: Sequence[int]) -> list[CaseRow]:
         seconds = known.get(case.key, math.nan)
         return max(seconds - least(case.overhead), 0.0) if case.overhead else seconds
 
-    return [_row(one, least, hosts) for one in ordered(records)]
+    def bound(case: Case) -> Bound:
+        traffic = case.crossing(hosts)
+        if traffic is None:
+            return case.bound(least)
+        return Bound(between.seconds(traffic) / case.parts, network.BOUND)
+
+    between = network_of(records, hosts)
+    return [_row(one, bound(one.case)) for one in ordered(records)]
 
 
 def ordered(records: Sequence[CaseRecord]) -> list[CaseRecord]:
-    """Return the reported cases, sorted by benchmark."""
-    reported = [one for one in records if one.case.reported]
+    """Return the reported cases that were not left out, sorted by benchmark."""
+    reported = [one for one in records if one.case.reported and not one.left_out]
     names = [one.case.benchmark for one in reported]
     return sorted(reported, key=lambda one: names.index(one.case.benchmark))
 
 
-def _row(record: CaseRecord, least: Callable[[Case], float], hosts: Sequence[int]) -> CaseRow:
+def _row(record: CaseRecord, bound: Bound) -> CaseRow:
     case, samples = record.case, np.concatenate([*record.rounds, np.empty(0)])
-    bound = _bound(case, least, hosts)
+    bound = bound if bound.seconds > 0 else UNKNOWN
     remark = record.wrong or ("" if record.is_precise else NOT_PRECISE)
     if len(samples):
         p50, p95, p99 = np.quantile(samples, (0.5, 0.95, 0.99)).tolist()
@@ -108,12 +116,21 @@ def _row(record: CaseRecord, least: Callable[[Case], float], hosts: Sequence[int
     return row._replace(remark="; ".join(filter(None, [remark, BELOW * row.is_below_bound])))
 
 
-def _bound(case: Case, least: Callable[[Case], float], hosts: Sequence[int]) -> Bound:
-    bound = case.bound(least)
-    if not bound.seconds > 0:
-        return UNKNOWN
-    apart = len({hosts[rank] for rank in ranks_of_case(case.key.ranks, len(hosts))}) > 1
-    return Bound(bound.seconds, bound.what + "; without the network between machines" * apart)
+def network_facts(
+    records: Sequence[CaseRecord], hosts: Sequence[int], names: Sequence[str]
+) -> dict[str, Any]:
+    """Return the root attributes that describe the network; none if it was not measured.
+
+    hosts, names: for each rank, the index and the name of its machine
+    """
+    found = network_of(records, hosts)
+    if math.isnan(found.bytes_per_s):
+        return {}
+    return {
+        "network_between": f"{names[0]} and {names[network.far_rank(hosts)]}",
+        "network_latency_s": found.latency_s,
+        "network_bytes_per_s": found.bytes_per_s,
+    }
 
 
 def as_file(
@@ -185,17 +202,46 @@ def _lines(rows: Sequence[CaseRow]) -> list[str]:
     ]
 
 
-def warnings(rows: Sequence[CaseRow]) -> list[str]:
-    """Return a warning if cases were clearly faster than their bounds."""
-    below = [row for row in rows if row.is_below_bound]
-    if not below:
-        return []
-    worst = min(below, key=lambda row: row.p50_s / row.bound_s)
-    return [
-        f"the bound is too high in {len(below)} of {len(rows)} cases, most of all for {worst.key}: "
-        "what it is computed from was slower than the case itself; the measured times are not "
-        "affected"
+def about_network(facts: dict[str, Any]) -> str:
+    """Describe the network. facts: from `network_facts`."""
+    latency, rate = 1e6 * facts["network_latency_s"], facts["network_bytes_per_s"] / 1e6
+    return (
+        f"network between {facts['network_between']}: latency {_number(latency)} us, rate "
+        f"{_number(rate)} MB/s\nbound between machines: trips x latency + bytes / rate"
+    )
+
+
+def reasons(rows: Sequence[CaseRow], records: Sequence[CaseRecord]) -> list[str]:
+    """Return why a measurement that has ended by itself is not valid; nothing if it is valid."""
+    found = [f"{row.key}: {row.remark}" for row in rows if not row.valid]
+    found += [
+        f"{one.case.key}: {one.wrong}" for one in records if one.wrong and not one.case.reported
     ]
+    return found if found or rows else ["no case would end within --time or --timeout"]
+
+
+def warnings(rows: Sequence[CaseRow], records: Sequence[CaseRecord]) -> list[str]:
+    """Return warnings about cases that were left out, or were clearly faster than their bounds."""
+    found = []
+    left_out = [one.case.benchmark for one in records if one.case.reported and one.left_out]
+    # After a damaged probe nothing is known about the network, and all cases are left out.
+    if left_out and not any(one.wrong for one in records if not one.case.reported):
+        counts = ", ".join(f"{count} of {name}" for name, count in Counter(left_out).items())
+        found.append(
+            f"{len(left_out)} of {len(left_out) + len(rows)} cases were left out, because they "
+            f"would not end within --time or --timeout ({counts}); allow more time, or choose "
+            "fewer benchmarks or smaller --sizes"
+        )
+    if below := [row for row in rows if row.is_below_bound]:
+        worst = min(below, key=lambda row: row.p50_s / row.bound_s)
+        shaper = ", or a traffic shaper lets short messages exceed the rate"
+        found.append(
+            f"the bound is too high in {len(below)} of {len(rows)} cases, most of all for "
+            f"{worst.key}: the measurements for the bound were disturbed or too few"
+            + shaper
+            * (worst.bound == network.BOUND)
+        )
+    return found
 
 
 def _known(value: float, form: str) -> str:
@@ -209,8 +255,11 @@ def _number(value: float) -> str:
     return f"{value:.0f}" if value >= 100 else f"{value:.3g}" if value >= 0.01 else f"{value:.1g}"
 
 
-def figures(rows: Sequence[CaseRow]) -> list[str]:
-    """Return the figures of merit: the number of cases, and one line per case."""
+def figures(rows: Sequence[CaseRow], facts: dict[str, Any]) -> list[str]:
+    """Return the figures of merit: the number of cases, one line per case, and the network.
+
+    facts: from `network_facts`
+    """
     lines = [
         f"FOM cases {len(rows)} case",
         f"FOM valid_cases {sum(row.valid for row in rows)} case",
@@ -220,4 +269,7 @@ def figures(rows: Sequence[CaseRow]) -> list[str]:
             counts = [f"{count}{LETTERS[name]}" for name, count in row.key.counts().items()]
             name = "_".join([row.benchmark, *row.variant.replace(",", "").split(), *counts])
             lines.append(f"FOM {name} {row.figure:.6g} {row.unit}")
+    if facts:
+        lines.append(f"FOM network_latency {1e6 * facts['network_latency_s']:.6g} us")
+        lines.append(f"FOM network_rate {facts['network_bytes_per_s'] / 1e6:.6g} MB/s")
     return lines

@@ -140,7 +140,12 @@ class _Session:
         self._facts = self._known_before()
         self._watchdog = Watchdog(options.timeout + (GRACE_S if ranks.rank else 0), self._leave)
         self._measurement = Measurement(
-            with_needs(cases), options.time, options.precision, self._watchdog, self._stuck
+            with_needs(cases, self._hosts),
+            self._hosts,
+            options.time,
+            options.precision,
+            self._watchdog,
+            self._stuck,
         )
 
     def _known_before(self) -> dict[str, Any]:
@@ -173,15 +178,15 @@ class _Session:
             print(wrapped(self._opening()), flush=True)
         load = machine.LoadMonitor(self._places, self._cores, self._ranks.rank)
         self._measurement.run()
-        self._watchdog.close()
         self._warnings += filter(None, [load.warning(self._ranks.allgather)])
+        self._watchdog.close()
         return self._conclude("") if self._ranks.rank == 0 else VALID
 
     def _opening(self) -> str:
         facts, cases = self._facts, sum(one.case.reported for one in self._measurement.records)
         hosts = f"{facts['hosts']} machine{'s' if facts['hosts'] > 1 else ''}"
         where = f"{facts['ranks']} ranks on {hosts}, {facts['mpi']}, mpi4py {facts['mpi4py']}"
-        return f"{where}: {cases} cases, for about {self._options.time:g} s"
+        return f"{where}: {cases} case{'s' * (cases > 1)}, for about {self._options.time:g} s"
 
     def _conclude(self, reason: str) -> int:
         """On the first rank, write the file, print tables and verdict, and return the exit code.
@@ -192,17 +197,24 @@ class _Session:
 
         measuring = self._measurement
         rows = summary.rows(measuring.records, self._hosts)
-        self._warnings += summary.warnings(rows)
-        reasons = (
-            [reason] if reason else [f"{row.key}: {row.remark}" for row in rows if not row.valid]
+        self._warnings += summary.warnings(rows, measuring.records)
+        reasons = [reason] if reason else summary.reasons(rows, measuring.records)
+        network = summary.network_facts(
+            measuring.records, self._hosts, [one.host for one in self._places]
         )
-        facts = self._facts | {
-            "duration_s": time.monotonic() - self._begun,
-            "verdict": "INVALID" if reasons else "VALID",
-            "reasons": "\n".join(reasons),
-            "warnings": "\n".join(self._warnings),
-        }
+        facts = (
+            self._facts
+            | network
+            | {
+                "duration_s": time.monotonic() - self._begun,
+                "verdict": "INVALID" if reasons else "VALID",
+                "reasons": "\n".join(reasons),
+                "warnings": "\n".join(self._warnings),
+            }
+        )
         print(f"\n{summary.table(rows)}\n")
+        if network:
+            print(summary.about_network(network))
         for warning in self._warnings:
             print(wrapped(f"warning: {warning}"))
         is_kept = self._options.out is None or self._save(
@@ -212,7 +224,7 @@ class _Session:
             print(wrapped(f"also: {one}"))
         more = f"; and {len(reasons) - 1} more, above" if reasons[1:] else ""
         print(f"INVALID: {reasons[0]}{more}" if reasons else "VALID")
-        print("\n".join(summary.figures(rows)), flush=True)
+        print("\n".join(summary.figures(rows, network)), flush=True)
         return FAULT if not is_kept else INVALID if reasons else VALID
 
     def _save(self, found: bench_file.BenchFile) -> bool:

@@ -18,7 +18,7 @@ from healmpi.results.integrity import damage_of, plain_objects, root_text, stora
 from healmpi.results.reader import open_unchecked
 from healmpi.results.schema import ResultsError
 
-FORMAT, SCHEMA = "healmpi-bench", "1.0"
+FORMAT, SCHEMA = "healmpi-bench", "1.1"
 
 CASES, SAMPLES = "cases", "samples"
 

@@ -130,7 +130,21 @@ def _state(bench: Bench) -> str:
     look = "good" if bench.valid else "bad"
     return (
         f'<p class="answer {look}"><strong>{escape(f"{bench.path.name}: {verdict}")}</strong><br>'
-        f"{about}{left_out * bool(remarks)}</p>"
+        f"{about}{_network(facts)}{left_out * bool(remarks)}</p>"
+    )
+
+
+def _network(facts: dict) -> str:
+    """Return a line about the network, if it was measured."""
+    if "network_between" not in facts:
+        return ""
+    latency, rate = (
+        short(1e6 * facts["network_latency_s"]),
+        short(facts["network_bytes_per_s"] / 1e6),
+    )
+    return "<br>" + escape(
+        f"Network between {facts['network_between']}: latency {latency} us, rate {rate} MB/s. The "
+        "bounds of cases between hosts are computed from these."
     )
 
 

@@ -34,6 +34,9 @@ NUMBERS = (
 MEASURED = ("ranks", "hosts", "duration_s", "clock_resolution_s", "clock_cost_s")
 """Root attributes that are numbers."""
 
+NETWORK = ("network_latency_s", "network_bytes_per_s")
+"""Root attributes that are numbers, in files that were measured between hosts since schema 1.1."""
+
 FIELDS = ("bytes", "ranks", "degree")
 """What distinguishes the cases of a benchmark, besides their variant."""
 
@@ -87,7 +90,8 @@ def read(path: Path) -> Bench:
                 raise ValueError(f"its verdict is {verdict!r}")
             reasons, warnings = (_lines(file.attrs[name]) for name in ("reasons", "warnings"))
             facts = printable(dict(file.attrs))
-            facts |= {name: _number(facts, name) for name in MEASURED} | {
+            numbers = (*MEASURED, *(NETWORK if "network_between" in facts else ()))
+            facts |= {name: _number(facts, name) for name in numbers} | {
                 "started": text(facts["started"])
             }
             return Bench(path, path.stem, verdict == "VALID", reasons, warnings, facts, cases)

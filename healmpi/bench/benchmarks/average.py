@@ -13,7 +13,7 @@ import numpy as np
 from mpi4py import MPI
 
 from healmpi.bench import buffers
-from healmpi.bench.case import FLOAT_BYTES, MODEL_BYTES, Bound, Case, Setting
+from healmpi.bench.case import FLOAT_BYTES, MODEL_BYTES, Bound, Case, Setting, Traffic
 from healmpi.bench.shared import Copy, Sum, hub_groups, reduction
 
 
@@ -52,6 +52,10 @@ class AverageCase(Case):
             "takes longer"
         )
         return Bound(max(one_number, 2 * (ranks - 1) / ranks * copy), f"{what} once")
+
+    def traffic(self, hosts: Sequence[int]) -> Traffic:
+        count = len(set(hosts))
+        return Traffic(1, 2 * (count - 1) / count * self.key.bytes)
 
 
 class Healmpi(AverageCase):

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from healmpi.bench.case import Bound, Case, Setting
+from healmpi.bench.case import Bound, Case, Setting, Traffic
 from healmpi.bench.shared import Sum, free_communicators, hub_groups, reduction
 
 MADE_AT_ONCE = 8
@@ -60,6 +60,9 @@ class Create(GroupCase):
 
     def bound(self, least: Callable[[Case], float]) -> Bound:
         return Bound(least(self.needs[0]), "an MPI_Allreduce of one number among its members")
+
+    def traffic(self, hosts: Sequence[int]) -> Traffic:
+        return Traffic(1)
 
 
 class Reuse(GroupCase):

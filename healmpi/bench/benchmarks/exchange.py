@@ -16,7 +16,7 @@ from mpi4py import MPI
 from healmpi.bench import buffers
 from healmpi.bench.benchmarks.messages import Latency
 from healmpi.bench.buffers import HostMemory
-from healmpi.bench.case import MODEL_BYTES, Bound, Case, Setting
+from healmpi.bench.case import MODEL_BYTES, Bound, Case, Setting, Traffic
 from healmpi.bench.shared import Copy, TransportNode
 
 BURST, BURST_BYTES = 16, 2**24
@@ -55,6 +55,9 @@ class ModelExchange(Case):
     def bound(self, least: Callable[[Case], float]) -> Bound:
         what = "one mpi4py call without data, plus one copy of the bytes"
         return Bound(sum(map(least, self.needs)), what)
+
+    def traffic(self, hosts: Sequence[int]) -> Traffic:
+        return Traffic(1 if self._both else 2, self.parts * self.key.bytes)
 
 
 class HealmpiExchange(ModelExchange):

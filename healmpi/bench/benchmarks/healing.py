@@ -16,7 +16,7 @@ from healmpi.bench.benchmarks.average import AverageCase, Healmpi
 from healmpi.bench.benchmarks.communicator import Create
 from healmpi.bench.benchmarks.messages import Latency
 from healmpi.bench.buffers import WORD_BYTES, HostMemory
-from healmpi.bench.case import MODEL_BYTES, Bound, Case, Setting
+from healmpi.bench.case import MODEL_BYTES, Bound, Case, Setting, Traffic
 from healmpi.bench.shared import TransportNode
 from healmpi.node import Action, EnterGroup, GroupAveraged, GroupReport, Overlay
 
@@ -94,6 +94,9 @@ class Agree(AverageCase):
         what = "three consecutive messages of 8 bytes"
         return Bound(HOPS * least(self.needs[0]), what)
 
+    def traffic(self, hosts: Sequence[int]) -> Traffic:
+        return Traffic(HOPS)
+
 
 class Heal(Agree):
     """Measures the time until all members have the average."""
@@ -117,6 +120,10 @@ class Heal(Agree):
         return Bound(
             sum(map(least, self.needs)), "agreement, creation and average, measured separately"
         )
+
+    def traffic(self, hosts: Sequence[int]) -> Traffic:
+        parts = [case.traffic(hosts) for case in self.needs]
+        return Traffic(sum(one.trips for one in parts), sum(one.bytes for one in parts))
 
 
 def cases(setting: Setting) -> Sequence[Case]:

@@ -12,7 +12,7 @@ import numpy as np
 from mpi4py import MPI
 
 from healmpi.bench import buffers
-from healmpi.bench.case import Bound, Case, Setting
+from healmpi.bench.case import Bound, Case, Setting, Traffic
 from healmpi.bench.shared import Copy
 
 SIZES = (0, 1, 2, 4, *(8**power for power in range(1, 9)))
@@ -111,6 +111,9 @@ class Latency(RankPair):
                 out.before_send(place)
             self.comm.Send(out.parts[place], self.other)
 
+    def traffic(self, hosts: Sequence[int]) -> Traffic:
+        return Traffic(2, 2 * self.key.bytes)
+
 
 class Bandwidth(RankPair):
     """One rank calls Isend for all messages, the other Irecv, and then replies."""
@@ -131,6 +134,9 @@ class Bandwidth(RankPair):
             self.wait(self.receives(place), place)
             self.comm.Send(self._answer, self.other)
 
+    def traffic(self, hosts: Sequence[int]) -> Traffic:
+        return Traffic(2, self._burst * self.key.bytes)
+
 
 class Bidirectional(RankPair):
     """Both ranks call Irecv and Isend for all messages."""
@@ -145,6 +151,9 @@ class Bidirectional(RankPair):
 
     def step(self, place: int) -> None:
         self.wait(self.receives(place) + self.sends(place), place)
+
+    def traffic(self, hosts: Sequence[int]) -> Traffic:
+        return Traffic(1, self._burst * self.key.bytes)
 
 
 def cases(setting: Setting) -> Sequence[Case]:

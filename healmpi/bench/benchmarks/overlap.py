@@ -18,7 +18,7 @@ import numpy as np
 from mpi4py import MPI
 
 from healmpi.bench import buffers
-from healmpi.bench.case import MODEL_BYTES, Bound, Case, Setting
+from healmpi.bench.case import MODEL_BYTES, Bound, Case, Setting, Traffic
 from healmpi.bench.shared import Copy
 
 SIZES = MODEL_BYTES[1:]
@@ -106,6 +106,9 @@ class Overlap(Case):
             return Bound(least(self.needs[0]), "the bytes copied once")
         what = "the training or the message alone, whichever takes longer"
         return Bound(max(map(least, self.needs)), what)
+
+    def traffic(self, hosts: Sequence[int]) -> Traffic:
+        return Traffic(1, self.key.bytes) if self._sends else Traffic()
 
 
 def cases(setting: Setting) -> Sequence[Case]:

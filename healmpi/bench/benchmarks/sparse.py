@@ -9,6 +9,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -16,7 +17,7 @@ import numpy as np
 from mpi4py import MPI
 
 from healmpi.bench import buffers
-from healmpi.bench.case import Bound, Case, Setting
+from healmpi.bench.case import Bound, Case, Setting, Traffic
 from healmpi.bench.shared import Barrier, Copy, TransportNode
 from healmpi.transport.backoff import Backoff
 from healmpi.transport.mpi import cores_are_shared
@@ -77,6 +78,12 @@ class Sparse(Case):
         barrier, copy = map(least, self.needs)
         what = "a barrier or one copy of a rank's bytes, whichever takes longer"
         return Bound(max(barrier, self.key.degree * copy), what)
+
+    def traffic(self, hosts: Sequence[int]) -> Traffic:
+        # The rate is that of one pair of ranks, and several pairs together can exceed it. So only
+        # one rank counts, with the messages that cannot stay on its machine.
+        neighbours = min(Counter(hosts).values()) - 1
+        return Traffic(1, max(0, self.key.degree - neighbours) * self.key.bytes)
 
 
 class Consensus(Sparse):

@@ -1,0 +1,107 @@
+"""The network between machines: its latency and rate, and the bound that follows from them.
+
+The bound is Hockney's model (Parallel Computing 20, 1994): trips x latency + bytes / rate. Both
+numbers are measured between the first rank and the last one on another machine.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from healmpi.bench import buffers
+from healmpi.bench.case import Case, Traffic
+
+BOUND = "trips x latency + bytes / rate of the network"
+
+PROBE_BYTES = (0, 2**15, 2**18, 2**21, 2**24)
+"""Sizes of the probes. Those after the second are sent only if there is time for them."""
+
+LARGE_BYTES = 2**21
+"""Transfers count for the rate from this size on, or from that of the largest probe if it is less.
+
+A traffic shaper lets short ones exceed the rate.
+"""
+
+
+def far_rank(hosts: Sequence[object]) -> int:
+    """Return the last rank that is not on the machine of the first. hosts: that of each rank."""
+    return max(rank for rank, host in enumerate(hosts) if host != hosts[0])
+
+
+class Probe(Case):
+    """One message to another machine, and an empty answer."""
+
+    benchmark, variant, awaits = "network", "probe", "a message from another machine"
+    reported, by_first = False, True
+
+    def __init__(self, size: int):
+        super().__init__(size, steps=1 if size else 2)
+
+    def members(self, hosts: Sequence[int]) -> tuple[int, ...]:
+        return 0, far_rank(hosts)
+
+    def traffic(self, hosts: Sequence[int]) -> Traffic:
+        return Traffic(2, self.key.bytes)
+
+    def begin(self) -> None:
+        self._messages = buffers.Buffers(self.steps, self.key.bytes)
+        self._answer = buffers.Buffers(1, 0).parts[0]
+
+    def fill(self, first: int) -> None:
+        if self.rank == 0:
+            buffers.write(self._messages.words, 0, first)
+
+    def step(self, place: int) -> None:
+        if self.rank == 0:
+            self.comm.Send(self._messages.parts[place], 1)
+            self.comm.Recv(self._answer, 1)
+        else:
+            self.comm.Recv(self._messages.parts[place], 0)
+            self.comm.Send(self._answer, 0)
+
+    def check(self, first: int) -> str:
+        return buffers.first_error(self._messages.words, 0, first) if self.rank else ""
+
+    def end(self) -> None:
+        del self._messages
+
+
+class RoundTrip(NamedTuple):
+    """The fastest step of a case that sends something to the other machine and awaits an answer."""
+
+    bytes: float
+    seconds: float
+    is_probe: bool
+
+
+class Network(NamedTuple):
+    """The best that was measured; nan if nothing was.
+
+    - latency_s: half the time of a round trip
+    - bytes_per_s: the rate in one direction
+    """
+
+    latency_s: float
+    bytes_per_s: float
+
+    @classmethod
+    def measured(cls, found: Sequence[RoundTrip]) -> Network:
+        """Return the network that these round trips have seen.
+
+        Not only probes count: TCP reaches its rate late, so that a longer transfer can beat them.
+        """
+        shortest_s = min((one.seconds for one in found), default=math.nan)
+        large = min(LARGE_BYTES, max((one.bytes for one in found if one.is_probe), default=0))
+        # If the latency is nearly all of the time, the rest is noise.
+        rates = [
+            one.bytes / max(one.seconds - shortest_s, one.seconds / 10)
+            for one in found
+            if one.bytes >= large > 0
+        ]
+        return cls(shortest_s / 2, max(rates, default=math.nan))
+
+    def seconds(self, traffic: Traffic) -> float:
+        """Return the shortest time that this traffic can take."""
+        return traffic.trips * self.latency_s + traffic.bytes / self.bytes_per_s
