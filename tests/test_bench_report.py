@@ -13,6 +13,7 @@ pytest.importorskip("matplotlib", reason="the extra `analysis` is not installed"
 from analysis_browser import browser, look
 from analysis_sample import write as write_results
 from bench_sample import case, groups, messages, write
+from healmpi_analysis.bench import case_table
 from healmpi_analysis.bench.figure import figures
 from healmpi_analysis.bench.reading import library, panels, read, read_all
 from healmpi_analysis.bench.sentences import sentence
@@ -89,6 +90,8 @@ def test_variants_that_do_different_work_have_their_own_bounds(tmp_path):
         "overlap: left alone with 1 MiB takes 1,200 us, 1.2 times the lower bound; looked "
         "after with 1 MiB takes 500 us, better than its bound."
     )
+    table = case_table("cases", "Cases", read(tmp_path / "a.h5").cases.assign(file="a"), False)
+    assert table.files()["md"].count("(the bound is too high)") == 1
 
 
 def test_panels_differ_in_ranks_and_not_in_the_length_of_bursts(tmp_path):
@@ -98,6 +101,16 @@ def test_panels_differ_in_ranks_and_not_in_the_length_of_bursts(tmp_path):
         for name in ("bandwidth", "sparse")
     }
     assert titles == {"bandwidth": [""], "sparse": ["2 ranks", "4 ranks"]}
+
+
+def test_an_empty_message_has_a_place_on_the_logarithmic_axis(tmp_path):
+    cases = [case("latency", "host", 1e-6, bytes=size) for size in (0, 1, 2, 4)] + messages()
+    benches = [read(write(tmp_path / "a.h5", cases))]
+    assert sentence("latency", benches).startswith("latency: 0 B take 1.00 us")
+    (picture,) = figures("latency", "Latency", benches)
+    axes = picture.figure.axes[0]
+    assert axes.get_xticklabels()[0].get_text() == "0 B" and 0 < axes.get_xticks()[0] < 1
+    assert "| 0 B " in case_table("a", "A", benches[0].cases.assign(file="a"), False).files()["md"]
 
 
 def test_invalid_cases_are_left_out_of_sentences_and_figures(tmp_path):
@@ -170,6 +183,9 @@ def test_the_page_begins_with_the_verdict_the_machine_and_the_measurement(
     write(
         tmp_path / "a.h5",
         messages() + groups(),
+        network_between="h1 and <h2>",
+        network_latency_s=2.5e-5,
+        network_bytes_per_s=1.17e8,
         warnings="more ranks than cores\nother processes were busy: <a>",
     )
     write(
@@ -189,6 +205,7 @@ def test_the_page_begins_with_the_verdict_the_machine_and_the_measurement(
             "a.h5: VALID",
             "b.h5: INVALID: latency, 4 KiB: 3 bytes are &lt;wrong&gt;",
             "4 ranks on 1 host",
+            "Network between h1 and &lt;h2&gt;: latency 25.0 us, rate 117 MB/s",
             "clock resolution 1.0 ns, reading it takes 45 ns",
         ),
         *("other processes were busy: &lt;a&gt;", "MPICH 5.0.2 takes 1.4 times as long"),
@@ -221,6 +238,7 @@ def test_the_page_begins_with_the_verdict_the_machine_and_the_measurement(
         (lambda file: file.attrs.update(verdict="FINE"), "its verdict is 'FINE'"),
         (lambda file: file.attrs.update(ranks="many"), "could not convert"),
         (lambda file: file.attrs.__delitem__("duration_s"), "duration_s"),
+        (lambda file: file.attrs.update(network_between="a and b"), "network_latency_s"),
         (lambda file: file.__delitem__("cases/p50_s"), "/cases"),
         (
             lambda file: file["cases"].update(other=h5py.ExternalLink("another.h5", "/")),

@@ -22,6 +22,9 @@ cache when they are sent, as after training."""
 
 MOST_STEPS = 16
 
+FLOAT_BYTES = 4
+"""Size of the smallest model: one float32."""
+
 MODEL_BYTES = (4096, 246_824, 4 * 2**20)
 """Default sizes of models in bytes. The second is that of a LeNet5."""
 
@@ -40,9 +43,9 @@ class Setting:
     sizes: tuple[int, ...]
     memory: Any
 
-    def sizes_or(self, usual: Sequence[int]) -> Sequence[int]:
-        """Return the sizes from the command line, or these defaults."""
-        return self.sizes or usual
+    def sizes_or(self, usual: Sequence[int], smallest: int = FLOAT_BYTES) -> list[int]:
+        """Return the sizes from the command line, or these defaults, from `smallest` on."""
+        return [size for size in self.sizes or usual if size >= smallest]
 
 
 class Bound(NamedTuple):
@@ -55,6 +58,21 @@ class Bound(NamedTuple):
 UNKNOWN = Bound(float("nan"), "none is known")
 
 
+class Traffic(NamedTuple):
+    """The least that a step needs of the network between machines.
+
+    - trips: messages that must cross it one after the other
+    - bytes: bytes that must pass the busiest link in one direction
+    """
+
+    trips: int = 0
+    bytes: float = 0
+
+
+COUNTS = {"bytes": "bytes", "ranks": "ranks", "degree": "at once"}
+"""The numbers in a Key, and what the output calls them."""
+
+
 class Key(NamedTuple):
     """Identifies a case."""
 
@@ -64,9 +82,20 @@ class Key(NamedTuple):
     ranks: int
     degree: int
 
+    def counts(self) -> dict[str, int]:
+        """Return those of `bytes`, `ranks` and `degree` that apply.
+
+        0 means that one does not apply, except for the empty message of `latency`.
+        """
+        found = {"bytes": self.bytes, "ranks": self.ranks, "degree": self.degree}
+        return {
+            name: count
+            for name, count in found.items()
+            if count or (self.benchmark, name) == ("latency", "bytes")
+        }
+
     def __str__(self) -> str:
-        counts = {"bytes": self.bytes, "ranks": self.ranks, "at once": self.degree}
-        known = [f"{count} {name}" for name, count in counts.items() if count]
+        known = [f"{count} {COUNTS[name]}" for name, count in self.counts().items()]
         return ", ".join([f"{self.benchmark} ({self.variant})", *known])
 
 
@@ -79,6 +108,7 @@ class Case:
     - reported: False for measurements that are only used in bounds
     - by_first: whether a sample is the time of the first rank instead of that of the slowest rank
     - parts: number of equal operations in a step; a sample is the time of one of them
+    - overhead: a case in `needs` whose time is deducted where a bound uses this case
     """
 
     benchmark: ClassVar[str]
@@ -88,6 +118,7 @@ class Case:
     reported = True
     by_first = False
     parts = 1
+    overhead: Case | None = None
 
     def __init__(
         self,
@@ -117,11 +148,34 @@ class Case:
         return 1e6 * seconds if self.unit == "us" else self.moved / seconds / 1e6
 
     def bound(self, least: Callable[[Case], float]) -> Bound:
-        """Return the lower bound of a sample.
+        """Return the lower bound of a sample on one machine.
 
         least: returns the shortest time of a case in `needs`, in seconds.
         """
         return UNKNOWN
+
+    def traffic(self, hosts: Sequence[int]) -> Traffic:
+        """Return what a step needs of the network, if the ranks are on several machines.
+
+        hosts: for each rank of the case, the index of its machine
+        """
+        return Traffic()
+
+    def members(self, hosts: Sequence[int]) -> tuple[int, ...]:
+        """Return the ranks that take part, evenly spaced from the first to the last.
+
+        hosts: for each rank of the job, the index of its machine
+        """
+        ranks = self.key.ranks
+        return tuple(place * (len(hosts) - 1) // max(1, ranks - 1) for place in range(ranks))
+
+    def crossing(self, hosts: Sequence[int]) -> Traffic | None:
+        """Return the traffic of a step, or None if all its ranks are on one machine.
+
+        hosts: as for `members`
+        """
+        own = [hosts[rank] for rank in self.members(hosts)]
+        return self.traffic(own) if len(set(own)) > 1 else None
 
     # Called on all ranks of the case together.
 
@@ -155,12 +209,17 @@ class Case:
         """Called once at the end."""
 
 
-def with_needs(cases: Sequence[Case]) -> list[Case]:
-    """Return these cases and those that their bounds need, in the same order on all ranks."""
+def with_needs(cases: Sequence[Case], hosts: Sequence[int]) -> list[Case]:
+    """Return these cases and those that their bounds need, in the same order on all ranks.
+
+    hosts: for each rank, the index of its machine
+    """
     found: dict[Key, Case] = {}
     left = [*cases]
     while left:
         case = left.pop(0)
         if found.setdefault(case.key, case) is case:
-            left = [*case.needs, *left]
+            # Between machines the bound is that of the network, which needs no other case.
+            is_local = case.crossing(hosts) is None
+            left = [*(one for one in case.needs if is_local or one.reported), *left]
     return list(found.values())

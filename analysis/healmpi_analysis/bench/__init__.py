@@ -16,8 +16,8 @@ import pandas as pd
 
 from healmpi_analysis import page, terminal
 from healmpi_analysis.bench.figure import figures
-from healmpi_analysis.bench.reading import FIELDS, KEY, Bench, in_words, library, read_all
-from healmpi_analysis.bench.sentences import sentence
+from healmpi_analysis.bench.reading import FIELDS, KEY, Bench, applies, in_words, library, read_all
+from healmpi_analysis.bench.sentences import NOISY, sentence
 from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.figures.style import house_style
 from healmpi_analysis.folder import Folder
@@ -130,12 +130,26 @@ def _state(bench: Bench) -> str:
     look = "good" if bench.valid else "bad"
     return (
         f'<p class="answer {look}"><strong>{escape(f"{bench.path.name}: {verdict}")}</strong><br>'
-        f"{about}{left_out * bool(remarks)}</p>"
+        f"{about}{_network(facts)}{left_out * bool(remarks)}</p>"
+    )
+
+
+def _network(facts: dict) -> str:
+    """Return a line about the network, if it was measured."""
+    if "network_between" not in facts:
+        return ""
+    latency, rate = (
+        short(1e6 * facts["network_latency_s"]),
+        short(facts["network_bytes_per_s"] / 1e6),
+    )
+    return "<br>" + escape(
+        f"Network between {facts['network_between']}: latency {latency} us, rate {rate} MB/s. The "
+        "bounds of cases between hosts are computed from these."
     )
 
 
 def _case(row: dict) -> str:
-    fields = [in_words(name, row[name]) for name in FIELDS if row[name]]
+    fields = [in_words(name, row[name]) for name in FIELDS if applies(name, row)]
     return " ".join([row["benchmark"], row["variant"], f"({', '.join(fields)})"])
 
 
@@ -178,14 +192,14 @@ def case_table(name: str, title: str, cases: pd.DataFrame, files: bool) -> Table
     columns = (
         *((Column("file", lambda row: row["file"], numeric=False),) if files else ()),
         Column("variant", lambda row: row["variant"], numeric=False),
-        Column("bytes", lambda row: binary(row["bytes"]) if row["bytes"] else DASH),
+        Column("bytes", lambda row: binary(row["bytes"]) if applies("bytes", row) else DASH),
         Column("ranks", lambda row: str(row["ranks"])),
         Column("messages", lambda row: str(row["degree"] or DASH)),
         Column("median", _median),
         Column("p95", lambda row: short(row["p95"])),
         Column("p99", lambda row: short(row["p99"])),
         Column("bound", lambda row: short(row["least"])),
-        Column("times the bound", lambda row: short(row["over"], 2)),
+        Column("times the bound", _over),
         Column("samples", lambda row: f"{row['samples']:,}"),
         Column("valid", valid, numeric=False),
     )
@@ -194,6 +208,10 @@ def case_table(name: str, title: str, cases: pd.DataFrame, files: bool) -> Table
         "bound's time, even where the table shows a rate."
     )
     return Table(name, title, note, cases[_COLUMNS], columns)
+
+
+def _over(row: dict) -> str:
+    return short(row["over"], 2) + " (the bound is too high)" * (row["over"] < NOISY)
 
 
 def _median(row: dict) -> str:

@@ -34,6 +34,9 @@ NUMBERS = (
 MEASURED = ("ranks", "hosts", "duration_s", "clock_resolution_s", "clock_cost_s")
 """Root attributes that are numbers."""
 
+NETWORK = ("network_latency_s", "network_bytes_per_s")
+"""Root attributes that are numbers, in files that were measured between hosts since schema 1.1."""
+
 FIELDS = ("bytes", "ranks", "degree")
 """What distinguishes the cases of a benchmark, besides their variant."""
 
@@ -87,7 +90,8 @@ def read(path: Path) -> Bench:
                 raise ValueError(f"its verdict is {verdict!r}")
             reasons, warnings = (_lines(file.attrs[name]) for name in ("reasons", "warnings"))
             facts = printable(dict(file.attrs))
-            facts |= {name: _number(facts, name) for name in MEASURED} | {
+            numbers = (*MEASURED, *(NETWORK if "network_between" in facts else ()))
+            facts |= {name: _number(facts, name) for name in numbers} | {
                 "started": text(facts["started"])
             }
             return Bench(path, path.stem, verdict == "VALID", reasons, warnings, facts, cases)
@@ -178,7 +182,8 @@ def panels(cases: pd.DataFrame, apart: Sequence[str] = ()) -> list[Panel]:
     apart: further columns that separate panels, such as the variant.
     """
     across = max(
-        [name for name in FIELDS if cases[name].any()] or ["ranks"],
+        [name for name in FIELDS if any(applies(name, one) for one in cases.to_dict("records"))]
+        or ["ranks"],
         key=lambda name: cases[name].nunique(),
     )
     # In a burst, the number of messages depends on their size, so it does not separate panels.
@@ -191,6 +196,11 @@ def panels(cases: pd.DataFrame, apart: Sequence[str] = ()) -> list[Panel]:
         Panel(across, ", ".join(map(in_words, shared, key)), mine.sort_values(across))
         for key, mine in cases.groupby(shared, sort=True)
     ]
+
+
+def applies(name: str, case: dict[str, Any]) -> bool:
+    """Whether one of FIELDS applies to a case: it is not 0, or the size of an empty message."""
+    return bool(case[name]) or (case["benchmark"], name) == ("latency", "bytes")
 
 
 def in_words(name: str, value: Any) -> str:

@@ -25,7 +25,7 @@ MOST_RANGES = 2
 """The range of the ratios is shown only if at most this many other variants are compared."""
 
 NOISY, NOISE = 0.95, ", better than its bound"
-"""If a time is below this multiple of its bound, the measurement of the bound was disturbed."""
+"""If a time is below this multiple of its bound, the bound is too high."""
 
 CLOSE = 1.5
 """A time up to this multiple of the bound counts as close."""
@@ -85,7 +85,7 @@ def _time(across: str, cases: pd.DataFrame) -> str:
 
 
 def _takes(across: str, case: pd.Series) -> str:
-    verb = "takes" if case[across] == 1 and across != "bytes" else "take"
+    verb = "takes" if case[across] == 1 else "take"
     return f"{in_words(across, case[across])} {verb} {short(case['figure'])} {case['unit']}"
 
 

@@ -18,7 +18,7 @@ import numpy as np
 from mpi4py import MPI
 
 from healmpi.bench import buffers
-from healmpi.bench.case import MODEL_BYTES, Bound, Case, Setting
+from healmpi.bench.case import MODEL_BYTES, Bound, Case, Setting, Traffic
 from healmpi.bench.shared import Copy
 
 SIZES = MODEL_BYTES[1:]
@@ -65,11 +65,11 @@ class Overlap(Case):
         super().__init__(size, needs=needs or [Copy(size)])
         self._training, self._trains = training, trains
         self._sends, self._calls_mpi = sends, calls_mpi
-        self._words = PIECE_WORDS if pieces else size // buffers.WORD_BYTES
+        self._words = PIECE_WORDS if pieces else size // buffers.word(size).itemsize
 
     def begin(self) -> None:
-        shape = self.steps, self.key.bytes // buffers.WORD_BYTES
-        self._out, self._into = np.zeros(shape, np.uint64), np.ones(shape, np.uint64)
+        shape = self.steps, self.key.bytes
+        self._out, self._into = buffers.aligned(*shape), buffers.aligned(*shape)
 
     def fill(self, first: int) -> None:
         buffers.write(self._out, self.rank, first)
@@ -106,6 +106,9 @@ class Overlap(Case):
             return Bound(least(self.needs[0]), "the bytes copied once")
         what = "the training or the message alone, whichever takes longer"
         return Bound(max(map(least, self.needs)), what)
+
+    def traffic(self, hosts: Sequence[int]) -> Traffic:
+        return Traffic(1, self.key.bytes) if self._sends else Traffic()
 
 
 def cases(setting: Setting) -> Sequence[Case]:

@@ -9,6 +9,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -16,7 +17,7 @@ import numpy as np
 from mpi4py import MPI
 
 from healmpi.bench import buffers
-from healmpi.bench.case import Bound, Case, Setting
+from healmpi.bench.case import Bound, Case, Setting, Traffic
 from healmpi.bench.shared import Barrier, Copy, TransportNode
 from healmpi.transport.backoff import Backoff
 from healmpi.transport.mpi import cores_are_shared
@@ -37,8 +38,11 @@ class Sparse(Case):
         super().__init__(size, ranks, degree, [Barrier(ranks=ranks), Copy(size)])
 
     def begin(self) -> None:
-        shape = self.steps, self.key.degree, self.key.bytes // buffers.WORD_BYTES
-        self.out, self.into = np.zeros(shape, np.uint64), np.ones(shape, np.uint64)
+        steps, degree = self.steps, self.key.degree
+        self.out, self.into = (
+            buffers.aligned(steps * degree, self.key.bytes).reshape(steps, degree, -1)
+            for _ in range(2)
+        )
 
     def fill(self, first: int) -> None:
         degree, ranks = self.key.degree, self.key.ranks
@@ -75,6 +79,12 @@ class Sparse(Case):
         what = "a barrier or one copy of a rank's bytes, whichever takes longer"
         return Bound(max(barrier, self.key.degree * copy), what)
 
+    def traffic(self, hosts: Sequence[int]) -> Traffic:
+        # The rate is that of one pair of ranks, and several pairs together can exceed it. So only
+        # one rank counts, with the messages that cannot stay on its machine.
+        neighbours = min(Counter(hosts).values()) - 1
+        return Traffic(1, max(0, self.key.degree - neighbours) * self.key.bytes)
+
 
 class Consensus(Sparse):
     """Non-blocking consensus (NBX)."""
@@ -88,7 +98,7 @@ class Consensus(Sparse):
 
     def begin(self) -> None:
         super().begin()
-        self._spare = np.ones(self.into.shape[2], np.uint64)  # for unexpected messages
+        self._spare = np.ones_like(self.into[0, 0])  # for unexpected messages
 
     def step(self, place: int) -> None:
         comm, status, into = self.comm, self._status, self.into[place]
@@ -124,6 +134,7 @@ class Alltoallv(Sparse):
     def fill(self, first: int) -> None:
         super().fill(first)
         ranks, words = self.key.ranks, self.into.shape[2]
+        self._word = MPI.Datatype.fromcode(self.into.dtype.char)
         self._counts = np.zeros((self.steps, ranks), np.int32)
         for counts, targets in zip(self._counts, self.targets, strict=True):
             counts[targets] = words
@@ -132,8 +143,8 @@ class Alltoallv(Sparse):
     def step(self, place: int) -> None:
         sent_counts, received_counts = self._counts[place], self._received_counts[place]
         self.comm.Alltoall([sent_counts, MPI.INT32_T], [received_counts, MPI.INT32_T])
-        sent = self.out[place], (sent_counts, _offsets(sent_counts)), MPI.UINT64_T
-        received = self.into[place], (received_counts, _offsets(received_counts)), MPI.UINT64_T
+        sent = self.out[place], (sent_counts, _offsets(sent_counts)), self._word
+        received = self.into[place], (received_counts, _offsets(received_counts)), self._word
         self.comm.Alltoallv(sent, received)
         self.sources.append([int(rank) for rank in np.flatnonzero(received_counts)])
 
@@ -163,7 +174,7 @@ class Tick(Sparse):
         for place, messages in enumerate(self._got):
             self.sources.append([one.source for one in messages])
             for row, one in enumerate(messages[: self.key.degree]):
-                self.into[place, row] = one.payload.view(np.uint64)
+                self.into[place, row] = one.payload.view(self.into.dtype)
         return super().check(first)
 
     def end(self) -> None:
