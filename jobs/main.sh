@@ -13,7 +13,7 @@ mkdir -p out
 results="out/main-$(date +%Y%m%d-%H%M%S)"
 
 job() {
-    .venv/bin/mpirun -n 8 .venv/bin/python -m mpi4py -m healmpi run jobs/main.toml "$@"
+    bash jobs/launch.sh .venv/bin/mpirun -n 8 .venv/bin/python -m mpi4py -m healmpi run jobs/main.toml "$@"
 }
 
 job -o "$results.h5" "$@" | tee "$results.txt"

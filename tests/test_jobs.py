@@ -1,4 +1,5 @@
-"""The job scripts read Slurm's and MPI's variables correctly, and set-up finds the right torch.
+"""The job scripts read Slurm's and MPI's variables correctly and return healmpi's own exit code,
+and set-up finds the right torch.
 
 These tests need no Slurm.
 """
@@ -6,8 +7,10 @@ These tests need no Slurm.
 from __future__ import annotations
 
 import os
+import re
 import runpy
 import shutil
+import signal
 import subprocess
 import sys
 import zipfile
@@ -15,7 +18,8 @@ from pathlib import Path
 
 import pip
 import pytest
-from launch import ROOT
+from hosts import Hosts
+from launch import ROOT, finish, mpirun, run_command, sets, start, start_forked, wait_until
 
 SCRIPT = """
 squeue() { echo "${SQUEUE_FORMAT:-}${SQUEUE_PARTITION:-}${SLURM_TIME_FORMAT:-}" >&2; echo "$ANSWER"; }
@@ -97,17 +101,19 @@ def test_mpi_variables_set_by_others_are_reported():
 def german(tmp_path_factory) -> dict[str, str]:
     """Return the environment of a user whose numbers have a decimal comma."""
     if shutil.which("localedef") is None:
-        pytest.skip("there is no localedef, which makes the locale de_DE.UTF-8")
+        pytest.skip("there is no localedef, which makes the locale de_DE")
     folder = tmp_path_factory.mktemp("locales")
+    # A whole locale would take seconds.
+    (folder / "numbers").write_text('LC_NUMERIC\ncopy "de_DE"\nEND LC_NUMERIC\n')
     made = subprocess.run(
-        ["localedef", "-i", "de_DE", "-f", "UTF-8", folder / "de_DE.UTF-8"],
+        ["localedef", "--force", "-i", folder / "numbers", folder / "de_DE"],
         capture_output=True,
         text=True,
         timeout=280,
     )
-    if not (folder / "de_DE.UTF-8" / "LC_NUMERIC").exists():
-        pytest.skip(f"localedef cannot make the locale de_DE.UTF-8: {made.stderr.strip()[-200:]}")
-    environment = {"LOCPATH": str(folder), "LC_ALL": "de_DE.UTF-8"}
+    if not (folder / "de_DE" / "LC_NUMERIC").exists():
+        pytest.skip(f"localedef cannot make the locale de_DE: {made.stderr.strip()[-200:]}")
+    environment = {"LOCPATH": str(folder), "LC_ALL": "de_DE"}
     assert shell("printf %.2f 0,5", **environment).stdout == "0,50", "the locale is not in effect"
     return environment
 
@@ -117,12 +123,12 @@ def test_the_scaling_table_has_the_same_numbers_in_every_locale(
 ):
     for ranks in (1, 2):
         (tmp_path / f"strong-{ranks}.h5").touch()
-    python = tmp_path / "python"
-    python.write_text(
+    program = tmp_path / "python"
+    program.write_text(
         '#!/bin/sh\necho "figures of merit:"\necho "  cycles_per_s  12.5 1/s"\necho "  wait_share  0.57"\n'
     )
-    python.chmod(0o755)
-    own = {"HEALMPI_PYTHON": str(python), "DIR": str(tmp_path)}
+    program.chmod(0o755)
+    own = {"HEALMPI_PYTHON": str(program), "DIR": str(tmp_path)}
     done, plain = (
         shell("bash jobs/slurm/scaling.sh strong", **own, **locale) for locale in (german, {})
     )
@@ -133,11 +139,124 @@ def test_the_scaling_table_has_the_same_numbers_in_every_locale(
     ]
 
 
+# Exit codes.
+
+LAUNCH = ["bash", ROOT / "jobs" / "launch.sh"]
+NO_VERDICT = "the job ended without a verdict"
+TINY = sets("data.dataset=synthetic", "data.samples=200", "model.name=logistic", "run.nodes=4")
+
+
+def launcher(folder: Path, lines: str) -> Path:
+    """Write a launcher that runs these lines of bash. `$file` is the value of --exit-file."""
+    path = folder / "launcher"
+    path.write_text(f'#!/usr/bin/env bash\nulimit -c 0\nfile="${{*: -1}}"\n{lines}\n')
+    path.chmod(0o755)
+    return path
+
+
+def exit_files(folder: Path) -> list[Path]:
+    return list(folder.glob("**/.healmpi-exit.*"))
+
+
+@pytest.mark.parametrize(
+    ("lines", "code", "says"),
+    [
+        ("echo 0 > $file; exit 1", 0, False),
+        ("echo 3 > $file; exit 0", 3, False),
+        ("echo 75 > $file; kill -SEGV $$", 75, False),
+        ("exit 0", 1, True),
+        ("exit 3", 1, True),
+        ("exit 75", 1, True),
+        ("printf 7 > $file; exit 0", 1, True),
+        ("exit 213", 213, True),
+        ("exit 2", 2, False),
+    ],
+)
+def test_only_the_exit_file_can_report_a_verdict_or_a_saved_state(tmp_path, lines, code, says):
+    done = finish(start([*LAUNCH, launcher(tmp_path, lines)], tmp_path), 280)
+    assert (done.code, NO_VERDICT in done.err) == (code, says), done
+    assert ("healmpi merge" in done.err and "--resume" in done.err) == says
+    assert not exit_files(tmp_path)
+
+
+def test_a_launcher_that_hangs_after_the_job_is_ended(tmp_path):
+    lines = "trap 'echo TERM' TERM; echo 75 > $file; while true; do sleep 0.1; done"
+    done = finish(start([*LAUNCH, launcher(tmp_path, lines)], tmp_path, HEALMPI_GRACE_S="1"), 280)
+    assert (done.code, re.findall(r"gets the signal (\w+)", done.err)) == (75, ["TERM", "KILL"])
+
+
+@pytest.mark.parametrize("number", [signal.SIGHUP, signal.SIGINT, signal.SIGTERM])
+def test_a_signal_reaches_the_launcher(tmp_path, number):
+    lines = f"trap 'echo received; exit 0' {number.name}; touch ready; while sleep 0.1; do :; done"
+    process = start([*LAUNCH, launcher(tmp_path, lines)], tmp_path)
+    try:
+        wait_until((tmp_path / "ready").exists, 280, "the launcher has started")
+        process.send_signal(number)
+    finally:
+        done = finish(process, 280)
+    assert (done.code, done.out) == (128 + number, "received\n"), done
+    assert NO_VERDICT in done.err and not exit_files(tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("words", "folder"),
+    [
+        ([], "."),
+        (["-o", "log", "run", "-o", "all hosts/a.h5"], "all hosts"),
+        (["suite", "--out", "all hosts"], "all hosts"),
+        (["run", "--out=all hosts/new/a.h5"], "all hosts"),
+    ],
+)
+def test_the_exit_file_lies_with_the_results_which_all_hosts_see(tmp_path, words, folder):
+    (tmp_path / "all hosts").mkdir()
+    command = [*LAUNCH, launcher(tmp_path, 'echo "$file"; echo 0 > "$file"'), *words]
+    done = finish(start(command, tmp_path), 280)
+    assert (done.code, Path(done.out).parent) == (0, tmp_path / folder), done
+
+
+@pytest.mark.parametrize(("written", "code"), [("", 1), ("echo 75 > $file", 75)])
+def test_the_slurm_scripts_do_not_trust_a_launcher_that_returns_0(tmp_path, written, code):
+    own = {"HEALMPI_MPIRUN": str(launcher(tmp_path, written)), "OUT": str(tmp_path / "a.h5")}
+    done = shell("bash jobs/slurm/single-node.sh", **own)
+    assert done.returncode == code, done
+    assert ("submit again" in done.stdout, NO_VERDICT in done.stderr) == (code == 75, code == 1)
+
+
+@pytest.mark.mpi
+@pytest.mark.parametrize(
+    ("word", "code", "text"),
+    [("--help", 0, "usage: "), ("--dry-run", 0, "configuration hash"), ("--wrong", 2, "--wrong")],
+)
+def test_a_command_that_runs_nothing_needs_no_verdict(tmp_path, word, code, text):
+    command = [*LAUNCH, *mpirun("mpich", 2), "-m", "mpi4py", "-m", "healmpi", "run", *TINY, word]
+    done = run_command(command, tmp_path)
+    assert done.code == code and text in done.out + done.err, done
+    assert NO_VERDICT not in done.err and not exit_files(tmp_path)
+
+
+@pytest.mark.mpi
+@pytest.mark.hosts
+def test_a_job_fails_if_a_host_dies_with_the_daemon_of_open_mpi(tmp_path):
+    """Open MPI's mpirun returns 0 here: https://github.com/open-mpi/ompi/issues/12227"""
+    endless = [*TINY, *sets("run.cycles=100000"), "--checkpoint-every", "2", "-o", "a.h5"]
+    with Hosts(2) as hosts:
+        ranks = [*hosts.mpirun("openmpi", 2), "-m", "mpi4py", "-m", "healmpi"]
+        process = start_forked([*LAUNCH, *ranks, "run", *endless], tmp_path)
+        try:
+            wait_until((tmp_path / "a.h5.parts" / "checkpoint.json").exists, 280, "a checkpoint")
+        finally:
+            hosts.crash("h2")
+            done = finish(process, 280)
+    assert done.code not in (None, 0, 3, 75) and NO_VERDICT in done.err, done
+    assert not exit_files(tmp_path)
+
+
 # Where torch is installed from.
 
 
 BACKEND = """
 import shutil
+import signal
 
 def build_editable(folder, config_settings=None, metadata_directory=None):
     return shutil.copy("healmpi-0-py3-none-any.whl", folder).rpartition("/")[2]
@@ -202,7 +321,7 @@ def test_torch_is_installed_from_the_given_index_or_its_size_is_announced(
     environment = {
         "PATH": os.environ["PATH"], "HOME": str(checkout), "PYTHON": sys.executable, "PIP_CONFIG_FILE": os.devnull,
         "PIP_INDEX_URL": usual, "PIP_EXTRA_INDEX_URL": usual, "PIP_FIND_LINKS": f"{checkout.parent}/usual/torch",
-        "TORCH_INDEX": index.format(checkout.parent),
+        "TORCH_INDEX": index.format(checkout.parent), "PIP_DISABLE_PIP_VERSION_CHECK": "1",
     }  # fmt: skip
     done = subprocess.run(
         ["bash", "jobs/setup.sh"],

@@ -14,6 +14,7 @@ HEALMPI_PYTHON selects a Python in which healmpi is installed; default: .venv of
 
 import os
 import re
+import shlex
 from pathlib import Path
 
 import reframe as rfm
@@ -37,6 +38,10 @@ class Healmpi(rfm.RunOnlyRegressionTest):
     def start(self, *words: str) -> None:
         """Set the command line of healmpi. The words are interpreted by a shell."""
         self.num_tasks, self.num_cpus_per_task = self.ranks, self.cpus
+        self.use_multithreading = False
+        # This script returns healmpi's own exit code instead of the launcher's.
+        self.job.launcher.modifier = "bash"
+        self.job.launcher.modifier_options = [shlex.quote(str(CHECKOUT / "jobs" / "launch.sh"))]
         self.env_vars = {"OMP_NUM_THREADS": self.cpus}
         self.executable = os.environ.get(
             "HEALMPI_PYTHON", str(CHECKOUT / ".venv" / "bin" / "python")

@@ -11,6 +11,7 @@ cpus="${SLURM_CPUS_PER_TASK:-1}"
 job="${SLURM_JOB_NAME:-local}-${SLURM_ARRAY_JOB_ID:-${SLURM_JOB_ID:-$$}}"  # the same after a requeue
 # Cycles between checkpoints, in case a machine fails. Before a time limit there is always one.
 every="${CHECKPOINT_EVERY:-100}"
+launch_script=$(realpath "$(dirname "${BASH_SOURCE[0]}")/../launch.sh")
 wrap=()  # precedes the command of each rank
 export OMP_NUM_THREADS="$cpus"
 
@@ -57,14 +58,19 @@ tell_end_time
 
 # launch RANKS COMMAND...   run a command on this many ranks
 launch() {
-    local ranks=$1; shift
+    local ranks=$1 start; shift
     case "$launcher" in
-        mpirun) "$mpirun" "${mpirun_options[@]}" -n "$ranks" "${wrap[@]}" "$@" ;;
-        # srun of Slurm 22.05 and 23.02 ignores sbatch's --cpus-per-task. --wait ends the other
-        # ranks after one was killed.
-        srun) srun --mpi="$mpi_type" --cpus-per-task="$cpus" --wait=60 "${srun_options[@]}" --ntasks="$ranks" "${wrap[@]}" "$@" ;;
+        mpirun) start=("$mpirun" "${mpirun_options[@]}" -n "$ranks") ;;
+        srun)
+            # srun of Slurm 22.05 and 23.02 ignores sbatch's --cpus-per-task. --wait ends the other
+            # ranks after one was killed.
+            start=(srun --mpi="$mpi_type" --cpus-per-task="$cpus" --wait=60)
+            start+=("${srun_options[@]}" --ntasks="$ranks") ;;
         *) echo "jobs/site.sh: launcher = '$launcher' is not allowed: expected mpirun or srun" >&2; return 2 ;;
     esac
+    # Return healmpi's own exit code instead of the launcher's.
+    if [[ "$* " =~ healmpi\ (run|suite|bench)\  ]]; then start=(bash "$launch_script" "${start[@]}"); fi
+    "${start[@]}" "${wrap[@]}" "$@"
 }
 
 # experiment OUT.h5 RANKS ARGUMENTS...   `healmpi run`, which resumes a stopped run

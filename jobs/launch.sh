@@ -1,0 +1,68 @@
+#!/usr/bin/env bash
+# Runs `healmpi run`, `suite` or `bench` under a launcher, and returns healmpi's own exit code:
+#   bash jobs/launch.sh mpirun -n 8 python -m mpi4py -m healmpi run -o out.h5
+# The launcher's code is not reliable: Open MPI's mpirun returns 0 if a host dies, and can crash or
+# hang after a job has ended. So this script appends --exit-file to the command and reads that file.
+# Without a code in it, the script never returns 0, 3 or 75.
+# HEALMPI_GRACE_S (10) is the number of seconds that the launcher has to end after healmpi or after
+# a signal. Then it gets TERM, and after the same time again KILL.
+set -u
+
+say() { echo "jobs/launch.sh: $*" >&2; }
+
+grace_s="${HEALMPI_GRACE_S:-10}"
+[[ "$grace_s" =~ ^[1-9][0-9]*$ ]] || { say "HEALMPI_GRACE_S = '$grace_s' is not allowed: expected whole seconds, at least 1"; exit 2; }
+case "${1:--}" in -*) sed -n '2,/^set/s/^# //p' "$0" >&2; exit 2 ;; esac
+
+folder=. before=""
+for word in "$@"; do
+    case "$before" in -o | --out) folder=$word ;; esac
+    case "$word" in
+        -h | --help | --version) exec "$@" ;;  # only prints a text
+        --out=*) folder=${word#--out=} ;;
+        -o?*) folder=${word#-o} ;;
+    esac
+    before=$word
+done
+
+# All hosts see the folder of the results. healmpi may still have to create it.
+[[ "$folder" = /* ]] || folder="$PWD/$folder"
+until [ -d "$folder" ]; do folder=$(dirname "$folder"); done
+# The file exists from the start, and each look opens it. NFS can hide a new file of another host
+# for a minute, but fetches the content of a known file whenever it is opened.
+file=$(mktemp "$folder/.healmpi-exit.XXXXXX") || exit 2
+trap 'rm -f "$file"' EXIT
+has_code() { read -r code 2> /dev/null < "$file" && [[ "$code" =~ ^[0-9]+$ ]]; }
+
+received="" pending=""
+trap 'received=1 pending=HUP' HUP
+trap 'received=2 pending=INT' INT
+trap 'received=15 pending=TERM' TERM
+
+# A command in the background would otherwise ignore INT and lose its standard input.
+(trap - INT QUIT; exec "$@" --exit-file "$file") <&0 &
+launcher=$!
+
+late=0 next=TERM  # late: fifths of a second since the launcher should have ended
+while kill -0 "$launcher" 2> /dev/null; do
+    if [ -n "$received" ] || has_code; then late=$((late + 1)); fi
+    if [ "$late" -gt $((5 * grace_s)) ]; then
+        say "the launcher has not ended, so it gets the signal $next"
+        pending=$next late=0 next=KILL
+    fi
+    if [ -n "$pending" ]; then
+        kill -s "$pending" "$launcher" 2> /dev/null
+        pending=""
+    fi
+    sleep 0.2
+done
+wait "$launcher"
+launchers_code=$?
+
+if has_code; then exit "$code"; fi
+# With wrong arguments healmpi says what is wrong, and writes no file.
+if [ "$launchers_code" = 2 ] && [ -z "$received" ]; then exit 2; fi
+say "the job ended without a verdict (the launcher returned $launchers_code); if a run had begun," \
+    "\`healmpi merge OUT.h5\` makes a file from its parts, and --resume continues it"
+if [ -n "$received" ]; then exit $((128 + received)); fi
+case "$launchers_code" in 0 | 3 | 75) exit 1 ;; *) exit "$launchers_code" ;; esac
