@@ -75,6 +75,12 @@ def test_the_number_of_ranks_follows_from_tasks_or_nodes(job, ranks):
     assert (refused.returncode, refused.stdout) == (2, "")
 
 
+def test_ranks_fill_machines_that_have_different_numbers_of_tasks():
+    script = "scontrol() { printf '%s\\n' a b c d e; }; . jobs/slurm/functions.sh; machines_of 9"
+    done = shell(script, SLURM_TASKS_PER_NODE="3,2(x2),1,12")
+    assert "".join(done.stdout.split()) == "aaabbccde", done
+
+
 def test_outside_slurm_the_script_sets_the_number_of_ranks():
     assert shell(SCRIPT).stdout == "none 8\n"
 

@@ -9,6 +9,7 @@
 #SBATCH --nodes=4
 #SBATCH --ntasks-per-node=1
 #SBATCH --cpus-per-task=1
+#SBATCH --hint=nomultithread
 #SBATCH --time=00:15:00
 #SBATCH --signal=B:USR1@120
 #SBATCH --requeue

@@ -11,6 +11,7 @@
 #SBATCH --nodes=2
 #SBATCH --ntasks-per-node=1
 #SBATCH --cpus-per-task=1
+#SBATCH --hint=nomultithread
 #SBATCH --exclusive
 #SBATCH --time=00:10:00
 #SBATCH --requeue

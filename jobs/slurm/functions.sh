@@ -56,15 +56,30 @@ tasks() {
 }
 tell_end_time
 
-# launch RANKS COMMAND...   run a command on this many ranks
+# machines_of RANKS   print the machine of each rank if ranks fill one machine after another
+machines_of() {
+    # SLURM_TASKS_PER_NODE=3,2(x2) means 3, 2 and 2 tasks.
+    scontrol show hostnames "$SLURM_JOB_NODELIST" | awk -v ranks="$1" -v tasks="$SLURM_TASKS_PER_NODE" '
+        BEGIN {split(tasks, groups, ",")}
+        repeats < 1 {split(groups[++group], part, /[(x)]+/); repeats = part[2] ? part[2] : 1}
+        {repeats--; for (i = 0; i < part[1] && ranks-- > 0; i++) print}'
+}
+
+# launch RANKS COMMAND...   run a command on this many ranks, which fill one machine after another
 launch() {
-    local ranks=$1 start; shift
+    local ranks=$1 start machines; shift
     case "$launcher" in
         mpirun) start=("$mpirun" "${mpirun_options[@]}" -n "$ranks") ;;
         srun)
             # srun of Slurm 22.05 and 23.02 ignores sbatch's --cpus-per-task. --wait ends the other
             # ranks after one was killed.
             start=(srun --mpi="$mpi_type" --cpus-per-task="$cpus" --wait=60)
+            # srun would spread fewer ranks than the job has over all machines.
+            if [ "$ranks" -lt "$(tasks "$ranks")" ]; then
+                machines=$(machines_of "$ranks")
+                start=(env -u SLURM_NTASKS_PER_NODE "${start[@]}" --distribution=arbitrary
+                    --nodes="$(uniq <<< "$machines" | wc -l)" --nodelist="${machines//$'\n'/,}")
+            fi
             start+=("${srun_options[@]}" --ntasks="$ranks") ;;
         *) echo "jobs/site.sh: launcher = '$launcher' is not allowed: expected mpirun or srun" >&2; return 2 ;;
     esac

@@ -12,6 +12,7 @@
 #SBATCH --nodes=2
 #SBATCH --ntasks-per-node=4
 #SBATCH --cpus-per-task=4
+#SBATCH --hint=nomultithread
 #SBATCH --gpus-per-node=4
 #SBATCH --time=00:30:00
 #SBATCH --signal=B:USR1@120

@@ -10,6 +10,7 @@
 #SBATCH --nodes=4
 #SBATCH --ntasks-per-node=4
 #SBATCH --cpus-per-task=1
+#SBATCH --hint=nomultithread
 #SBATCH --exclusive
 #SBATCH --time=00:30:00
 #SBATCH --signal=B:USR1@120

@@ -10,6 +10,7 @@
 #SBATCH --nodes=1
 #SBATCH --ntasks=8
 #SBATCH --cpus-per-task=1
+#SBATCH --hint=nomultithread
 #SBATCH --time=00:15:00
 #SBATCH --signal=B:USR1@120
 #SBATCH --requeue
