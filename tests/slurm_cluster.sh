@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Starts a real Slurm on this machine, with four nodes of two CPUs each, to test job scripts.
+# Starts a real Slurm on this machine, to test job scripts. The default partition has four nodes of
+# two cores. The partition `threads` has two nodes of two cores with two threads each.
 # Needs root, but neither systemd nor cgroups. Starts in a few seconds and writes only to DIR.
 #
 #   tests/slurm_cluster.sh install          installs Debian's packages if they are missing
@@ -11,6 +12,10 @@
 # Exit code 77: Slurm cannot run on this machine; the reason is on stderr.
 # All sockets are on the loopback interface and use free ports. A new key excludes other users.
 set -euo pipefail
+
+# What the nodes t1 and t2 take their processor for. Core 0 has the CPUs 0 and 2, and core 1 has 1
+# and 3, so that each core has one CPU that exists on a machine with only two.
+TWO_THREADS="package:1 core:2 pu:2(indexes=0,2,1,3)"
 
 main() {
     case "${1:-}" in
@@ -30,8 +35,9 @@ install_slurm() {
     [ "$(id -u)" = 0 ] || impossible "not installed, and only root can install it"
     command -v apt-get > /dev/null || impossible "not installed, and there is no apt-get"
     # In a container the packages cannot start their daemons, which are not needed here.
+    # libpmix-dev has the file libpmix.so, which `srun --mpi=pmix` loads.
     export DEBIAN_FRONTEND=noninteractive
-    { timeout 120 apt-get update && timeout 240 apt-get install -y --no-install-recommends slurmctld slurmd slurm-client munge; } > /dev/null 2>&1 ||
+    { timeout 120 apt-get update && timeout 240 apt-get install -y --no-install-recommends slurmctld slurmd slurm-client munge libpmix-dev; } > /dev/null 2>&1 ||
         impossible "apt-get could not install slurmctld, slurmd and slurm-client"
 }
 
@@ -51,10 +57,16 @@ start() {
     await "munged" test -S "$dir/munge.socket"
     daemon slurmctld slurmctld -D -i -f "$dir/slurm.conf"
     await "slurmctld" timeout 2 scontrol ping
-    for node in n1 n2 n3 n4; do daemon "$node" slurmd -D -N "$node" -f "$dir/slurm.conf"; done
+    for node in n1 n2 n3 n4; do start_node "$node"; done
+    for node in t1 t2; do HWLOC_SYNTHETIC="$TWO_THREADS" start_node "$node"; done
     await "the nodes" nodes_are_idle
     [ -n "${2:-}" ] || kill "$guard"
     trap - EXIT
+}
+
+start_node() {  # NAME   PMIx finds the ranks of a node only if it knows the node by Slurm's name
+    mkdir -p "$dir/tmp.$1"
+    PMIX_HOSTNAME="$1" daemon "$1" slurmd -D -N "$1" -f "$dir/slurm.conf"
 }
 
 configure() {
@@ -66,12 +78,12 @@ import contextlib, random, socket
 low, high = map(int, open("/proc/sys/net/ipv4/ip_local_port_range").read().split())
 free = sorted(set(range(10_000, 65_536)) - set(range(low, high + 1)))
 held = []
-while len(held) < 5:
+while len(held) < 7:
     with contextlib.suppress(OSError):
         held.append(socket.create_server(("127.0.0.1", random.choice(free or [0]))))
 print(*(one.getsockname()[1] for one in held), sep="\n")')
     (umask 077; head -c 128 /dev/urandom > "$dir/munge.key")
-    rm -rf "$dir/state" "$dir"/spool.n?
+    rm -rf "$dir/state" "$dir"/spool.??
     mkdir -p "$dir/state"
     cat > "$dir/slurm.conf" <<CONF
 ClusterName=healmpi
@@ -91,7 +103,7 @@ AccountingStorageType=accounting_storage/none
 GresTypes=gpu
 SelectType=select/cons_tres
 SelectTypeParameters=CR_Core
-SchedulerParameters=bf_interval=2,sched_interval=2,sched_min_interval=100000
+SchedulerParameters=bf_interval=1,sched_interval=1,sched_min_interval=100000
 ReturnToService=2
 EnforcePartLimits=ALL
 MpiDefault=none
@@ -101,12 +113,16 @@ MinJobAge=86400
 MessageTimeout=20
 StateSaveLocation=$dir/state
 SlurmdSpoolDir=$dir/spool.%n
+# PMIx creates a folder of the same name on each node.
+TmpFS=$dir/tmp.%n
 SlurmctldPidFile=$dir/slurmctld.pid
 SlurmdPidFile=$dir/slurmd.%n.pid
 SlurmctldLogFile=$dir/slurmctld.log
 SlurmdLogFile=$dir/slurmd.%n.log
 $(for number in 1 2 3 4; do echo "NodeName=n$number NodeHostname=$(hostname -s) NodeAddr=127.0.0.1 Port=${ports[$number]} CPUs=2 RealMemory=4000 Gres=gpu:2"; done)
+$(for number in 1 2; do echo "NodeName=t$number NodeHostname=$(hostname -s) NodeAddr=127.0.0.1 Port=${ports[4 + number]} Sockets=1 CoresPerSocket=2 ThreadsPerCore=2 RealMemory=4000 Gres=gpu:2"; done)
 PartitionName=test Nodes=n[1-4] Default=YES MaxTime=1-0 State=UP
+PartitionName=threads Nodes=t[1-2] MaxTime=1-0 State=UP
 CONF
     # Two devices that every machine has represent GPUs. Slurm only counts and assigns them.
     printf 'Name=gpu File=%s\n' /dev/null /dev/zero > "$dir/gres.conf"
@@ -126,11 +142,11 @@ await() {  # WHAT COMMAND...
     done
 }
 
-nodes_are_idle() { [ "$(timeout 5 sinfo -h -N -t idle -o %N | sort -u | wc -l)" = 4 ]; }
+nodes_are_idle() { [ "$(timeout 5 sinfo -h -N -t idle -o %N | sort -u | wc -l)" = 6 ]; }
 
 guard() {  # PID   stop the cluster when this process has ended
     # shellcheck disable=SC2016
-    HEALMPI_CLUSTER="$dir" exec setsid bash -c 'tail --pid="$1" -f /dev/null; exec bash "$2" stop "$3"' guard "$1" "$0" "$dir" \
+    HEALMPI_CLUSTER="$dir" exec setsid bash -c 'tail --pid="$1" --sleep-interval=0.3 -f /dev/null; exec bash "$2" stop "$3"' guard "$1" "$0" "$dir" \
         < /dev/null > /dev/null 2>&1
 }
 
@@ -138,9 +154,10 @@ stop() {
     dir=$(cd "$1" && pwd) || exit 0
     [ -e "$dir/slurm.conf" ] || return 0
     local signal until
-    for signal in TERM KILL; do
-        end_all "$signal"
-        until=$((SECONDS + 3))
+    # slurmstepd ignores TERM.
+    for signal in TERM:1 KILL:3; do
+        end_all "${signal%:*}"
+        until=$((SECONDS + ${signal#*:}))
         while [ -n "$(ours)" ] && [ "$SECONDS" -lt "$until" ]; do sleep 0.1; done
     done
     rm -f "$dir/slurm.conf" "$dir/munge.key" "$dir/munge.socket"

@@ -3,25 +3,28 @@
 from __future__ import annotations
 
 import re
+import shlex
 import shutil
 import subprocess
 import time
 from dataclasses import dataclass
 from pathlib import Path
 
+import launch
 import pytest
 from launch import PREFIXES, ROOT, Done, finish, python, start
 
 SCRIPT = ROOT / "tests" / "slurm_cluster.sh"
 IMPOSSIBLE = 77
 ENDED = ("COMPLETED", "FAILED", "TIMEOUT", "CANCELLED", "NODE_FAIL", "OUT_OF_MEMORY", "BOOT_FAIL")
-POLL_S = 0.2
+POLL_S = 0.3
 
 SITES = {
     "openmpi": ["launcher=mpirun", f"mpirun={PREFIXES['openmpi']}/bin/mpirun"],
     # With UCX, MPICH's addresses contain uninitialized memory, and Slurm's PMI2 truncates long
     # lines (docs/clusters.md).
     "mpich": ["launcher=srun", "mpi_type=pmi2", "export MPIR_CVAR_CH4_NETMOD=ofi"],
+    "pmix": ["launcher=srun", "mpi_type=pmix"],
     "mismatch": ["launcher=srun", "mpi_type=none"],
 }
 
@@ -38,7 +41,7 @@ class Job:
 
 
 class Cluster:
-    """A local Slurm cluster with four nodes."""
+    """A local Slurm cluster with four nodes, and two more in the partition `threads`."""
 
     def __init__(self, folder: Path):
         self.folder = folder
@@ -144,6 +147,17 @@ class Cluster:
             raise
 
 
+def interpreter(folder: Path, flavour: str = "openmpi") -> Path:
+    """Return a program that acts as Python. If the test allows it, a server forks its processes."""
+    if not launch.forked:
+        return python(flavour)
+    client = shlex.join(map(str, [python(flavour), "-I", "-S", launch.SERVER, launch._server()]))
+    path = folder / "python"
+    path.write_text(f'#!/bin/sh\nexec {client} "$@"\n')
+    path.chmod(0o755)
+    return path
+
+
 def checkout(folder: Path, site: str, *lines: str, bound: bool = False) -> Path:
     """Copy jobs/ to `folder` and append the settings of a site to site.sh.
 
@@ -156,7 +170,10 @@ def checkout(folder: Path, site: str, *lines: str, bound: bool = False) -> Path:
     # The four nodes share this machine's cores. With binding, their first ranks would all run on
     # the same core.
     loose = ["mpirun_options=(--bind-to none)", "srun_options=(--cpu-bind=none)"]
-    edits = [". jobs/mpi-env.sh", f"python={python(flavour)}", *([] if bound else loose)]
+    # Open MPI does not know that, and its waiting ranks would keep their cores.
+    shared = "export OMPI_MCA_btl_tcp_if_include=lo OMPI_MCA_mpi_yield_when_idle=1"
+    edits = [". jobs/mpi-env.sh", shared]
+    edits += [f"python={interpreter(folder, flavour)}", *([] if bound else loose)]
     with open(folder / "jobs" / "site.sh", "a") as file:
         file.write("\n".join([*edits, *SITES[site], *lines]) + "\n")
     return folder

@@ -1,8 +1,10 @@
 """The shipped job scripts work on a real Slurm, which runs on this machine."""
 
+import contextlib
 import os
 import re
 import shutil
+import signal
 import subprocess
 from pathlib import Path
 
@@ -10,16 +12,55 @@ import h5py
 import numpy as np
 import pytest
 from launch import PREFIXES, ROOT, finish, healmpi, python, sets, start
-from slurm_jobs import Cluster, checkout, log
+from slurm_jobs import SCRIPT, Cluster, checkout, interpreter, log
 
 pytestmark = pytest.mark.slow
 
 SCRIPTS = sorted(ROOT.glob("jobs/slurm/*.sh"))
 JOBS = [path for path in SCRIPTS if "\n#SBATCH " in path.read_text()]
-SHELL = [*SCRIPTS, ROOT / "jobs" / "site.sh", ROOT / "tests" / "slurm_cluster.sh"]
+SHELL = [*SCRIPTS, *(ROOT / "jobs" / f"{name}.sh" for name in ("site", "launch", "main"))]
+SHELL.append(ROOT / "tests" / "slurm_cluster.sh")
 
-SPAMBASE = ["data.dataset=spambase", "learner.optimizer=sgd", "learner.learning_rate=0.1"]
-QUICK = [*SPAMBASE, "model.name=logistic", "faults.crash_cycle=4", "run.cycles=6"]
+TINY = ["data.dataset=synthetic", "data.samples=200", "model.name=logistic"]
+QUICK = [*TINY, "faults.crash_cycle=4", "run.cycles=6"]
+
+SUITE = """
+[base.run]
+nodes = 4
+cycles = 6
+[base.data]
+dataset = "synthetic"
+samples = 200
+[base.model]
+{model}
+[axes]
+seed = [1, 2]
+"""
+
+WAITING = """
+import os, time
+from pathlib import Path
+
+import torch
+
+class Waiting(torch.nn.Linear):
+    def forward(self, x):
+        if "PAUSED" in os.environ and "SLURM_RESTART_COUNT" not in os.environ:
+            out = os.environ["PAUSED"]
+            while Path(f"{out}.parts/checkpoint.json").exists() and not Path(os.environ["UNTIL"]).exists():
+                if not Path(f"{out}.pid").exists():
+                    Path(f"{out}.{os.getpid()}").write_text(str(os.getpid()))
+                    Path(f"{out}.{os.getpid()}").rename(f"{out}.pid")
+                time.sleep(0.05)
+        return super().forward(x)
+
+def make(shape, classes):
+    return Waiting(shape[0], classes)
+"""
+"""A model with which tests need not be faster than a run. In the first attempt of a job, the run
+that writes the file $PAUSED waits after its first checkpoint until the file $UNTIL exists. Meanwhile
+$PAUSED.pid has the id of a waiting process.
+"""
 
 # Tables that must agree bit for bit. Durations may differ.
 RESULTS = {
@@ -68,6 +109,7 @@ def test_a_job_script_says_what_it_does_how_long_it_takes_and_how_to_submit_it(p
     assert f"sbatch jobs/slurm/{path.name}" in head, "the script must say how to submit it"
     assert "Results: " in head
     assert "set -euo pipefail" in body
+    assert "--hint=nomultithread" in body
     assert "--time=" in body and "--requeue" in body
     goes_on_later = re.search(r"^ *(stoppable|experiment|step) ", body, re.MULTILINE) is not None
     assert ("--signal=B:USR1@" in body) == goes_on_later
@@ -88,7 +130,7 @@ def owner(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def slurm(owner, tmp_path_factory):
-    """Start a cluster of four nodes for all tests of this file."""
+    """Start a cluster for all tests of this file."""
     cluster = Cluster(tmp_path_factory.mktemp("slurm"))
     try:
         cluster.up(owner.pid)
@@ -121,56 +163,171 @@ def ranks_of(path: Path) -> int:
         return int(file.attrs["ranks"])
 
 
+# Jobs that wait for Slurm. They start first, and the last tests of this file look at their ends.
+
+
 @pytest.fixture(scope="module")
 def limited(slurm, tmp_path_factory):
-    """Submit a job that reaches its time limit of two minutes. The other tests run in the meantime,
-    since a run in real time with long cycles hardly needs the processor.
+    """Submit a job that Slurm warns of its time limit at its first check after 20 s. It checks
+    every 30 s. A run in real time with long cycles hardly needs the processor. No server forks it.
     """
-    endless = [
-        *SPAMBASE,
-        "model.name=logistic",
-        "run.cycles=100000",
-        "results.views_every=0",
-        "clock.kind=realtime",
-        "clock.period_s=1",
-        "clock.slack_ms=100",
-    ]
-    folder = checkout(tmp_path_factory.mktemp("limited") / "cluster", "openmpi")
-    options = ("--ntasks=1", "--time=2", "--signal=B:USR1@45")
+    endless = [*TINY, "run.nodes=4", "run.cycles=100000", "results.views_every=0"]
+    endless += ["clock.kind=realtime", "clock.period_s=1", "clock.slack_ms=100"]
+    folder = checkout(tmp_path_factory.mktemp("limited"), "openmpi", f"python={python()}")
+    options = ("--ntasks=1", "--time=10", "--signal=B:USR1@550")
+    variables = {"OUT": "out/long.h5", "MAX_RESTARTS": "0"}
     return folder, slurm.submit(
+        folder, "single-node.sh", *sets(*endless), options=options, **variables
+    )
+
+
+@pytest.fixture(scope="module")
+def stopped_array(slurm, tmp_path_factory):
+    """Submit an array. On its first attempt the last task, which has the job number of the array
+    itself, ends like a stopped healmpi.
+    """
+    folder = checkout(tmp_path_factory.mktemp("stopped"), "openmpi")
+    body = """
+    echo "task $SLURM_ARRAY_TASK_ID"
+    code=$((SLURM_ARRAY_TASK_ID == 1 && ${SLURM_RESTART_COUNT:-0} == 0 ? 75 : 0))
+    stoppable task.stop bash -c "exit $code"
+    """
+    return folder, slurm.script(folder, body, "--array=0-1", "--ntasks=1")
+
+
+@pytest.fixture(scope="module")
+def failed_array(slurm, tmp_path_factory):
+    """Submit a suite as an array. The node of task 0 fails while both tasks are running."""
+    paused = "export PAUSED=out/S/s$((SLURM_ARRAY_TASK_ID + 1)).h5 UNTIL=go-$SLURM_ARRAY_TASK_ID"
+    folder = checkout(tmp_path_factory.mktemp("failed"), "openmpi", paused)
+    (folder / "waiting.py").write_text(WAITING)
+    model = 'name = "custom"\nfactory = "waiting.py:make"'
+    (folder / "two.toml").write_text(SUITE.format(model=model))
+    options = ("--array=0-1", "--ntasks=1", "--exclusive")
+    variables = {"SUITE": "two.toml", "DIR": "out/S", "CHECKPOINT_EVERY": "2"}
+    number = slurm.submit(folder, "array.sh", options=options, **variables)
+    slurm.until("both tasks wait", lambda: len(list(folder.glob("out/S/*.pid"))) == 2, 280)
+    (node,) = (job.facts["NodeList"] for job in slurm.jobs(f"{number}_0"))
+    slurm.tool("scontrol", "update", f"nodename={node}", "state=down", "reason=test")
+    with contextlib.suppress(ProcessLookupError):  # Slurm was faster
+        os.kill(int((folder / "out/S/s1.h5.pid").read_text()), signal.SIGKILL)
+    # The node may have returned by itself.
+    slurm.tool("bash", "-c", f"scontrol update nodename={node} state=idle || true")
+    (folder / "go-1").touch()
+    return folder, number
+
+
+RESUMED = sets(*QUICK, "model.name=custom", "model.factory=waiting.py:make")
+
+
+@pytest.fixture(scope="module")
+def signalled(slurm, tmp_path_factory):
+    """Submit a job, and send it the signal USR1 after its first checkpoint."""
+    folder = checkout(tmp_path_factory.mktemp("signalled"), "openmpi")
+    (folder / "waiting.py").write_text(WAITING)
+    variables = {"OUT": "out/a.h5", "PAUSED": "out/a.h5", "UNTIL": "out/a.h5.stop"}
+    number = slurm.submit(
         folder,
         "single-node.sh",
-        *sets(*endless),
-        options=options,
-        OUT="out/long.h5",
-        MAX_RESTARTS="0",
+        *RESUMED,
+        options=("--ntasks=2",),
+        CHECKPOINT_EVERY="2",
+        **variables,
     )
+    slurm.until("the run waits", (folder / "out/a.h5.pid").exists, 280)
+    slurm.tool("scancel", "--batch", "--signal=USR1", number)
+    return folder, number
 
 
 @on_slurm
-@pytest.mark.usefixtures("limited")
-def test_mpirun_in_a_batch_job_gives_the_same_bits_as_a_local_run(slurm, tmp_path):
-    folder = checkout(tmp_path / "cluster", "openmpi")
-    (job,) = slurm.ended(
-        slurm.submit(folder, "single-node.sh", *sets(*QUICK), options=("--ntasks=2", "--time=20"))
-    )
-    assert (job.state, job.code) == ("COMPLETED", 0), log(folder)
-    assert "\nVALID\n" in log(folder)
-    assert ranks_of(only(folder)) == 2
-    home = healmpi("run", "jobs/main.toml", *sets(*QUICK), "-o", tmp_path / "home.h5", cwd=ROOT)
-    assert home.code == 0, home.err
-    assert_same_bits(only(folder), tmp_path / "home.h5")
+@pytest.mark.usefixtures("limited", "stopped_array", "failed_array")
+def test_a_job_signalled_before_its_limit_is_requeued(slurm, signalled):
+    folder, number = signalled
+    slurm.until("the queue again", lambda: slurm.jobs(number)[0].restarts == 1, 280)
+    assert "the job is requeued" in log(folder)
+
+
+# Where ranks run. These tests use the nodes that the jobs above leave free.
+
+PLACE = r"""#!/bin/sh
+case "$*" in *" info "*) printf 'figures of merit\n cycles_per_s 1\n'; exit ;; esac
+cpu=$(awk '/Cpus_allowed_list/ {print $2 + 0}' /proc/self/status)
+echo "${OMPI_COMM_WORLD_SIZE:-$PMI_SIZE} ${OMPI_COMM_WORLD_RANK:-$PMI_RANK} $SLURMD_NODENAME $cpu" >> places
+for exit_file; do :; done
+echo 0 > "$exit_file"
+"""
+"""Stands in for Python. Each rank notes the number of ranks, its own, its node and its first CPU."""
+
+TWO_THREADS = re.search(r"^TWO_THREADS=(.*)", SCRIPT.read_text(), re.MULTILINE)[1]
+
+
+def places(
+    slurm, folder: Path, site: str, script: str, *options: str, bound=False
+) -> list[list[str]]:
+    """Run a script on the nodes with two threads per core, and return what its ranks have noted."""
+    processor = f"export HWLOC_SYNTHETIC={TWO_THREADS} HWLOC_THISSYSTEM=1"
+    checkout(folder, site, "python=./place", processor, bound=bound)
+    (folder / "place").write_text(PLACE)
+    (folder / "place").chmod(0o755)
+    (job,) = slurm.ended(slurm.submit(folder, script, options=("--partition=threads", *options)))
+    assert job.code == 0 and "Warning" not in log(folder), log(folder)
+    return sorted(line.split() for line in (folder / "places").read_text().splitlines())
 
 
 @on_slurm
-def test_srun_with_pmi2_starts_a_rank_on_each_of_four_nodes(slurm, tmp_path):
-    folder = checkout(tmp_path, "mpich")
-    (job,) = slurm.ended(
-        slurm.submit(folder, "rank-per-node.sh", *sets(*QUICK), options=("--nodes=4", "--time=20"))
-    )
+@pytest.mark.parametrize("site", ["openmpi", "mpich"], ids=["mpirun", "srun"])
+def test_with_two_threads_per_core_each_rank_has_a_core_of_its_own(slurm, tmp_path, site):
+    """Slurm would otherwise put four ranks on two cores, and Open MPI would end with code 213."""
+    if (os.cpu_count() or 1) < 2:
+        pytest.skip("one core")
+    found = places(slurm, tmp_path, site, "single-node.sh", "--nodes=1-2", "--ntasks=4", bound=True)
+    assert [one[2:] for one in found] == [["t1", "0"], ["t1", "1"], ["t2", "0"], ["t2", "1"]]
+
+
+@on_slurm
+@pytest.mark.parametrize("site", ["openmpi", "mpich"], ids=["mpirun", "srun"])
+def test_scaling_fills_one_machine_after_another_with_every_launcher(slurm, tmp_path, site):
+    options = ("--nodes=2", "--ntasks-per-node=3", "--hint=multithread")
+    assert [one[:3] for one in places(slurm, tmp_path, site, "scaling.sh", *options)] == [
+        [str(ranks), str(rank), f"t{1 + rank // 3}"]
+        for ranks in (1, 2, 4, 6)
+        for rank in range(ranks)
+    ]
+
+
+# Other jobs.
+
+
+@pytest.fixture(scope="module")
+def local_run(tmp_path_factory) -> Path:
+    """Return the results of a quick main job in one process."""
+    path = tmp_path_factory.mktemp("local") / "local.h5"
+    done = healmpi("run", "jobs/main.toml", *sets(*QUICK), "-o", path, cwd=ROOT)
+    assert done.code == 0, done.err
+    return path
+
+
+@on_slurm
+@pytest.mark.parametrize(
+    ("site", "script", "options", "ranks", "library"),
+    [
+        ("openmpi", "single-node.sh", ["--ntasks=2"], 2, "Open MPI"),
+        ("mpich", "rank-per-node.sh", ["--nodes=2"], 2, "MPICH"),
+        ("pmix", "rank-per-node.sh", ["--nodes=2", "--ntasks-per-node=2"], 4, "Open MPI"),
+    ],
+    ids=["mpirun", "srun-pmi2", "srun-pmix"],
+)
+def test_each_launcher_gives_the_same_bits_as_a_local_run(
+    slurm, tmp_path, local_run, site, script, options, ranks, library
+):
+    if site == "pmix" and "can not load PMIx" in (slurm.folder / "slurmd.n1.log").read_text():
+        pytest.skip("Slurm cannot load libpmix.so: on Debian, libpmix-dev has it")
+    folder, quick = checkout(tmp_path, site), sets(*QUICK, "run.nodes=8")
+    (job,) = slurm.ended(slurm.submit(folder, script, *quick, options=options))
     assert (job.state, job.code) == ("COMPLETED", 0), log(folder)
-    assert "\nVALID\n" in log(folder) and "MPICH" in log(folder)
-    assert ranks_of(only(folder)) == 4
+    assert "\nVALID\n" in log(folder) and library in log(folder)
+    assert ranks_of(only(folder)) == ranks
+    assert_same_bits(only(folder), local_run)
 
 
 @on_slurm
@@ -187,16 +344,16 @@ def test_a_launcher_that_does_not_match_the_mpi_is_rejected_with_advice(slurm, t
 
 @on_slurm
 def test_the_other_scripts_run_at_the_same_time(slurm, tmp_path):
-    quick = sets("run.cycles=3", "learner.local_steps=2")
+    quick = sets(*TINY, "run.cycles=3")
     folder = checkout(tmp_path, "openmpi", *apptainer_site(tmp_path / "bin"))
-    stand_in_for_apptainer(tmp_path / "bin" / "apptainer")
+    stand_in_for_apptainer(tmp_path / "bin" / "apptainer", interpreter(tmp_path))
     submitted = {
-        "ranks-per-node": slurm.submit(folder, "ranks-per-node.sh", *sets("run.cycles=3"), options=("--nodes=2", "--ntasks-per-node=1")),
+        "ranks-per-node": slurm.submit(folder, "ranks-per-node.sh", *quick, NODES="8", options=("--nodes=2", "--ntasks-per-node=1")),
         "scaling": slurm.submit(
             folder, "scaling.sh", "strong", *quick, options=("--nodes=1", "--ntasks-per-node=2"), PER_RANK="2"
         ),
         "crashes": slurm.submit(
-            folder, "crashes.sh", *sets("run.cycles=4", "faults.crash_cycle=2"), options=("--ntasks=1",), FRACTIONS="0.3", SEEDS="1"
+            folder, "crashes.sh", *quick, *sets("run.nodes=10", "faults.crash_cycle=2"), options=("--ntasks=1",), FRACTIONS="0.3", SEEDS="1"
         ),
         "gpu": slurm.submit(
             folder, "gpu.sh", *sets(*QUICK), DEVICE="cpu",
@@ -214,7 +371,7 @@ def test_the_other_scripts_run_at_the_same_time(slurm, tmp_path):
     scaling = (folder / f"healmpi-scaling-{submitted['scaling']}.log").read_text()
     assert re.search(r"ranks +cycles/s.*\n +1 .* 1\.00 .*\n +2 ", scaling), scaling
     crashes = (folder / f"healmpi-crashes-{submitted['crashes']}.log").read_text()
-    assert re.search(r"fraction +seed +accuracy.*\n +0\.3 +1 +0\.\d+ .* 70\n", crashes), crashes
+    assert re.search(r"fraction +seed +accuracy.*\n +0\.3 +1 +0\.\d+ .* 7\n", crashes), crashes
     # Both containers had to open the host's MPI.
     containers = (tmp_path / "bin" / "apptainer.log").read_text().splitlines()
     assert len(containers) == 2 and all(
@@ -248,9 +405,9 @@ def apptainer_site(bin_folder: Path) -> list[str]:
     ]
 
 
-def stand_in_for_apptainer(path: Path) -> None:
+def stand_in_for_apptainer(path: Path, inside: Path) -> None:
     """Write a replacement for apptainer. It records its arguments and runs the command on the host,
-    with the variables for the container.
+    with the variables for the container. inside: stands for the container's Python.
     """
     path.parent.mkdir()
     path.write_text(
@@ -263,7 +420,7 @@ while [ "${{1#--}}" != "$1" ]; do
     shift 2
 done
 [ "$1 $2" = "healmpi.sif /opt/healmpi/bin/python" ]; shift 2
-exec {python()} "$@"
+exec {inside} "$@"
 """
     )
     path.chmod(0o755)
@@ -386,24 +543,6 @@ def test_each_rank_knows_the_end_of_the_job(slurm, tmp_path):
 
 
 @on_slurm
-def test_a_stopped_task_of_an_array_is_requeued_without_the_others(slurm, tmp_path):
-    folder = checkout(tmp_path, "openmpi")
-    # On its first attempt each odd task ends like a stopped healmpi. The last task has the job
-    # number of the array itself.
-    body = """
-    echo "task $SLURM_ARRAY_TASK_ID"
-    code=$((SLURM_ARRAY_TASK_ID % 2 == 1 && ${SLURM_RESTART_COUNT:-0} == 0 ? 75 : 0))
-    stoppable task.stop bash -c "exit $code"
-    """
-    jobs = slurm.ended(slurm.script(folder, body, "--array=0-1", "--ntasks=1"))
-    assert {(job.facts["ArrayTaskId"], job.state, job.restarts) for job in jobs} == {
-        ("0", "COMPLETED", 0),
-        ("1", "COMPLETED", 1),
-    }, log(folder)
-    assert (log(folder).count("task 0"), log(folder).count("task 1")) == (1, 2)
-
-
-@on_slurm
 def test_a_job_stays_stopped_after_a_stop_file_or_too_many_restarts(slurm, tmp_path):
     submitted = []
     for number, (stop, restarts, message) in enumerate(
@@ -426,80 +565,12 @@ def test_a_job_stays_stopped_after_a_stop_file_or_too_many_restarts(slurm, tmp_p
 
 
 @on_slurm
-def test_an_array_continues_after_a_node_fails(slurm, tmp_path):
-    folder = checkout(tmp_path, "openmpi")
-    names = [
-        line.split()[0] for line in healmpi("suite", "S", "--list", cwd=ROOT).out.splitlines()
-    ][:4]
-    number = slurm.submit(
-        folder,
-        "array.sh",
-        options=("--array=0-3", "--ntasks=1", "--exclusive", "--time=20"),
-        SUITE="S",
-        DIR="out/S",
-    )
-
-    def running():
-        return [job for job in slurm.jobs(number) if job.state == "RUNNING"]
-
-    victim = slurm.until("a running task", running, 280)[0]
-    node = victim.facts["NodeList"]
-    slurm.tool("scontrol", "update", f"nodename={node}", "state=down", "reason=test")
-    try:
-        jobs = slurm.ended(number)
-    finally:
-        slurm.tool("bash", "-c", f"scontrol update nodename={node} state=idle || true")
-    assert len(jobs) == 4
-    assert {(job.state, job.code) for job in jobs} == {("COMPLETED", 0)}, log(folder)
-    assert {job.id for job in jobs if job.restarts} == {victim.id}
-    assert sorted(path.stem for path in folder.glob("out/S/*.h5")) == sorted(names)
-    for name in names:
-        assert (
-            "verdict: VALID" in healmpi("info", folder / "out" / "S" / f"{name}.h5", cwd=ROOT).out
-        )
-
-
-@on_slurm
 def test_an_array_task_beyond_the_suite_ends_with_a_message(slurm, tmp_path):
     folder = checkout(tmp_path, "openmpi")
     number = slurm.submit(folder, "array.sh", options=("--array=500", "--ntasks=1"), SUITE="S")
     (job,) = slurm.ended(number)
     assert job.code == 0
     assert "nothing to do for task 500" in log(folder)
-
-
-@on_slurm
-def test_a_job_signalled_before_its_limit_resumes_with_the_same_bits(slurm, tmp_path):
-    long = [
-        *SPAMBASE,
-        "model.name=logistic",
-        "run.cycles=200",
-        "faults.crash_cycle=120",
-        "results.views_every=50",
-    ]
-    folder = checkout(tmp_path / "cluster", "openmpi")
-    number = slurm.submit(
-        folder,
-        "single-node.sh",
-        *sets(*long),
-        options=("--ntasks=2", "--time=20"),
-        CHECKPOINT_EVERY="40",
-    )
-    slurm.until("a checkpoint", lambda: list(folder.glob("out/*.parts/checkpoint.json")), 280)
-    slurm.tool("scancel", "--batch", "--signal=USR1", number)
-    slurm.until("the queue again", lambda: slurm.jobs(number)[0].restarts == 1, 280)
-    assert "the job is requeued" in log(folder)
-    assert not list(folder.glob("out/*.h5")), "the job ended before the signal"
-    (job,) = slurm.ended(number)
-    assert (job.state, job.code, job.restarts) == ("COMPLETED", 0, 1), log(folder)
-    assert "\nVALID\n" in log(folder)
-    done, cycles = map(
-        int, re.search(r"continuing after (\d+) of (\d+) cycles", log(folder)).groups()
-    )
-    assert 40 <= done < cycles == 200
-    home = healmpi("run", "jobs/main.toml", *sets(*long), "-o", tmp_path / "home.h5", cwd=ROOT)
-    assert home.code == 0, home.err
-    assert_same_bits(only(folder / "out"), tmp_path / "home.h5")
 
 
 # ReFrame.
@@ -524,12 +595,13 @@ def reframe(folder: Path, system: str, *settings: str, run=start, test="HealmpiS
         ROOT / "jobs/reframe/healmpi_checks.py",
     ]
     environment = {
-        "HEALMPI_PYTHON": str(python()),
+        "HEALMPI_PYTHON": str(interpreter(folder)),
         "HEALMPI_MPI_BIN": f"{PREFIXES['openmpi']}/bin",
-        "HOME": str(folder),
+        "HOME": str(
+            folder.parent
+        ),  # ReFrame examines the processor once, and keeps the result here
         "TMPDIR": str(folder),
     }
-    environment["TMPDIR"] = str(folder)
     arguments = [
         command,
         "--nocolor",
@@ -544,21 +616,27 @@ def reframe(folder: Path, system: str, *settings: str, run=start, test="HealmpiS
     return finish(run(arguments, folder, **environment), 280)
 
 
+def small_suite(folder: Path) -> list[str]:
+    """Write a suite, and return the settings with which ReFrame runs one of its two experiments."""
+    (folder / "two.toml").write_text(SUITE.format(model='name = "logistic"'))
+    return [f"suite={folder / 'two.toml'}", "only=s1"]
+
+
 def assert_figures(done, system: str) -> None:
     assert done.code == 0, f"{done.out}\n{done.err}"
     assert "PASSED" in done.out and f"@{system}" in done.out
-    assert re.search(r"spambase-heal-none-s1\.accuracy_mean .* 0\.[89]", done.out), done.out
-    assert re.search(r"spambase-heal-none-s1\.wall_s +│ s ", done.out), done.out
+    assert re.search(r"s1\.accuracy_mean .* 0\.[5-9]", done.out), done.out
+    assert re.search(r"s1\.wall_s +│ s ", done.out) and "s2.wall_s" not in done.out, done.out
 
 
 @on_slurm
 def test_reframe_passes_a_valid_suite_on_slurm_and_reads_its_figures(slurm, tmp_path):
-    done = reframe(tmp_path, "cluster", "only=spambase-heal-none-s1", "ranks=2", run=slurm.start)
+    done = reframe(tmp_path, "cluster", *small_suite(tmp_path), "ranks=2", run=slurm.start)
     assert_figures(done, "cluster")
 
 
 def test_reframe_passes_a_valid_suite_without_a_scheduler_and_reads_its_figures(tmp_path):
-    assert_figures(reframe(tmp_path, "laptop", "only=spambase-heal-none-s1", "ranks=1"), "laptop")
+    assert_figures(reframe(tmp_path, "laptop", *small_suite(tmp_path), "ranks=1"), "laptop")
 
 
 def test_reframe_fails_a_suite_that_could_not_run(tmp_path):
@@ -583,7 +661,39 @@ def test_reframe_compares_bench_with_the_figures_of_an_earlier_job(tmp_path):
     assert done.code == 1 and re.search(r"latency_host_8B_2r.*expected 1e-06", done.out), done.out
 
 
-# The tests that come last: the job of `limited` has ended in the meantime.
+# The ends of the jobs that have waited for Slurm.
+
+
+@on_slurm
+def test_a_stopped_task_of_an_array_is_requeued_without_the_others(slurm, stopped_array):
+    folder, number = stopped_array
+    assert {(job.facts["ArrayTaskId"], job.state, job.restarts) for job in slurm.ended(number)} == {
+        ("0", "COMPLETED", 0),
+        ("1", "COMPLETED", 1),
+    }, log(folder)
+    assert (log(folder).count("task 0"), log(folder).count("task 1")) == (1, 2)
+
+
+@on_slurm
+def test_an_array_continues_after_a_node_fails(slurm, failed_array):
+    folder, number = failed_array
+    assert {
+        (job.facts["ArrayTaskId"], job.state, job.code, job.restarts) for job in slurm.ended(number)
+    } == {("0", "COMPLETED", 0, 1), ("1", "COMPLETED", 0, 0)}, log(folder)
+    assert sorted(path.stem for path in folder.glob("out/S/*.h5")) == ["s1", "s2"]
+    for path in folder.glob("out/S/*.h5"):
+        assert "verdict: VALID" in healmpi("info", path, cwd=ROOT).out
+
+
+@on_slurm
+def test_a_job_signalled_before_its_limit_resumes_with_the_same_bits(slurm, signalled):
+    folder, number = signalled
+    (job,) = slurm.ended(number)
+    assert (job.state, job.code, job.restarts) == ("COMPLETED", 0, 1), log(folder)
+    assert "continuing after 3 of 6 cycles" in log(folder) and "\nVALID\n" in log(folder)
+    home = healmpi("run", "jobs/main.toml", *RESUMED, "-o", "home.h5", cwd=folder)
+    assert home.code == 0, home.err
+    assert_same_bits(folder / "out" / "a.h5", folder / "home.h5")
 
 
 @on_slurm
@@ -591,6 +701,7 @@ def test_slurms_time_limit_stops_a_run_cleanly(slurm, limited):
     folder, number = limited
     (job,) = slurm.ended(number)
     assert (job.state, job.code) == ("FAILED", 75), log(folder)
+    assert "long.h5.stop exists" in log(folder), "Slurm's signal has not stopped the run"
     assert "submit again with the same OUT to resume" in log(folder)
     assert (folder / "out" / "long.h5.parts" / "checkpoint.json").exists()
     assert not (folder / "out" / "long.h5.stop").exists()
