@@ -13,9 +13,9 @@
 python="${HEALMPI_PYTHON:-.venv/bin/python}"
 
 # The launcher of the ranks: mpirun (of the MPI that mpi4py uses) or srun.
-#   Open MPI from `jobs/setup.sh`   mpirun
+#   Open MPI from `jobs/setup.sh`   mpirun, or srun with pmix
 #   MPICH, Intel MPI                srun with pmi2, or their mpirun
-#   the site's Open MPI             srun with pmix if `srun --mpi=list` has it, else mpirun
+#   the site's Open MPI             srun with pmix if `srun --mpi=pmix true` works, else mpirun
 launcher="${HEALMPI_LAUNCHER:-mpirun}"
 mpirun="${HEALMPI_MPIRUN:-.venv/bin/mpirun}"
 mpi_type="${HEALMPI_MPI_TYPE:-pmi2}"
