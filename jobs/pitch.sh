@@ -8,5 +8,5 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 bash jobs/setup.sh
 . jobs/mpi-env.sh
-.venv/bin/mpirun -n 2 .venv/bin/python -m mpi4py -m healmpi suite jobs/pitch.toml -o out/pitch "$@"
+bash jobs/launch.sh .venv/bin/mpirun -n 2 .venv/bin/python -m mpi4py -m healmpi suite jobs/pitch.toml -o out/pitch "$@"
 echo "heal: HEAL as published; heal+: healmpi's variant"

@@ -128,6 +128,8 @@ class Hosts:
         else:
             placing = ["-hosts", ",".join(used), "-launcher", "rsh"]
             placing += ["-launcher-exec", self.remote_shell]
+            # Otherwise UCX finds out that the hosts share memory, and bypasses their network.
+            placing += ["-genv", "UCX_TLS", "tcp,self"]
         return [*self.on("h1"), launcher, *placing, *options, "-n", str(ranks), python]
 
     def start(

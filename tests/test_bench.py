@@ -153,8 +153,7 @@ def on_slow_hosts(flavour, count, kbit_per_s, *arguments, cwd):
         shaper = f"tc qdisc add dev eth0 root tbf rate {kbit_per_s}kbit burst 3200 limit 1000000"
         subprocess.run([*hosts.on("h1"), *shaper.split()], check=True)
         command = [*hosts.mpirun(flavour, count), "-m", "mpi4py", "-m", "healmpi", "bench"]
-        # MPICH's UCX would find that the hosts share memory, and bypass their network.
-        return run_command([*command, *arguments, "-o", "a.h5"], cwd, UCX_TLS="tcp,self")
+        return run_command([*command, *arguments, "-o", "a.h5"], cwd)
 
 
 @pytest.mark.mpi

@@ -512,7 +512,7 @@ is slower
 def _add_bench(commands: argparse._SubParsersAction) -> None:
     bench = commands.add_parser(
         "bench",
-        help="measure messages, hub groups and averages on this machine",
+        help="measure messages, hub groups and averages between ranks",
         description=BENCH_HELP,
         formatter_class=AS_WRITTEN,
     )
@@ -521,7 +521,7 @@ def _add_bench(commands: argparse._SubParsersAction) -> None:
     text = "file for the results and samples"
     bench.add_argument("-o", "--out", type=path_of, metavar="FILE.h5", help=text)
     bench.add_argument("--force", action="store_true", help="replace an existing file")
-    text = "sizes of messages and vectors, such as 8,1024,1M (default: depends on the benchmark)"
+    text = "sizes of messages and vectors, such as 0,8,1024,1M (default: depends on the benchmark)"
     bench.add_argument("--sizes", metavar="BYTES", help=text)
     text = "approximate duration; up to twice as long if rounds are slow (default: 60)"
     bench.add_argument("--time", type=float, default=60.0, metavar="SECONDS", help=text)

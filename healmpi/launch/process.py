@@ -304,10 +304,11 @@ def join(
 def leave(code: int, exit_file: Path | None = None) -> int:
     """Leave the job, if this process is a rank, before it ends with this exit code.
 
-    - exit_file: the first live rank writes the code to it
+    - exit_file: receives the code; under a launcher only from the first live rank
     """
     global _job
-    if exit_file is not None and leads():
+    has_launcher = _job is None or _job.WORLD == "mpi"
+    if exit_file is not None and (leads() or not has_launcher):
         write_exit_code(exit_file, code)
     if _job is not None:
         # If another rank has ended with an error, the launcher sends signals to the rest. This rank
@@ -410,11 +411,11 @@ def _facts(options: argparse.Namespace) -> dict[str, str]:
     """Return the command-line options and package versions, which must be equal on all ranks.
 
     The file and `--set` are left out: the ranks compare the resulting configuration instead. So
-    are the limits, which a rank has already computed if it connects for a second time.
+    are `--exit-file`, and the limits that a rank has computed before it connects a second time.
     """
     found = {}
     for name, value in vars(options).items():
-        if name not in ("file", "overrides", "limits"):
+        if name not in ("file", "overrides", "limits", "exit_file"):
             title = {"command": "the command", "out": "-o"}.get(name, f"--{name.replace('_', '-')}")
             # Ranks can start in different folders.
             found[title] = os.path.abspath(value) if isinstance(value, Path) else str(value)

@@ -132,6 +132,8 @@ class _Session:
         self._places = ranks.allgather(machine.here())
         names = list(dict.fromkeys(place.host for place in self._places))
         self._hosts = tuple(names.index(place.host) for place in self._places)
+        assert ranks.job is not None
+        self._library = " ".join(ranks.job.library().split())
         here, there = ranks.job.ranks_and_cores()
         crowded = f"{here} ranks share {there} cores, so they wait for each other"
         self._warnings = [crowded] * (here > there) + list(filter(None, [cores.lost(), warning]))
@@ -158,7 +160,7 @@ class _Session:
         return {
             "healmpi_version": healmpi.__version__,
             "started": datetime.datetime.now(datetime.UTC).isoformat(timespec="seconds"),
-            "mpi": " ".join(self._ranks.job.library().split()),
+            "mpi": self._library,
             "ranks": self._ranks.size,
             "hosts": len(set(self._hosts)),
             "placement": "\n".join(placement),
