@@ -102,10 +102,8 @@ def numbers(path: Path) -> dict[str, float]:
     """
     reasons, figures = conclusion(path)
     with h5py.File(path) as file:
-        alive, staleness = (
-            file["cycles"][one][FAULT_CYCLE - 1 :] for one in ("alive", "staleness")
-        )
-    found = {"valid": float(not reasons), "updated": float(np.mean(staleness[alive != 0] == 0))}
+        alive, age_s = (file["cycles"][one][FAULT_CYCLE - 1 :] for one in ("alive", "age_s"))
+    found = {"valid": float(not reasons), "updated": float(np.isfinite(age_s[alive != 0]).mean())}
     return found | {one.name: one.value for one in figures}
 
 
