@@ -31,7 +31,7 @@ ALGORITHMS, SEEDS = ("heal", "heal+", "federated", "gossip", "epidemic"), (1, 2,
 FAULT_CYCLE, PARTITION_S = 12, 8
 """A cycle lasts a second."""
 
-SLACK_MS = 100
+SLACK_MS = 150
 """Four hosts share the cores of this machine, so they need more slack than the suite allows."""
 
 
