@@ -15,7 +15,7 @@ from launch import finish, healmpi, sets, start, wait_until
 
 from healmpi.settings import UsageError
 from healmpi.transport import tcp_start
-from healmpi.transport.tcp import CutOff
+from healmpi.transport.tcp import ENDED, LEFT, SILENT, CutOff
 from healmpi.transport.tcp_start import PORT, addresses
 
 SHORT = ["clock.kind=realtime", "clock.slack_ms=10", "clock.period_s=0.1", *realtime.drawn.TINY]
@@ -152,19 +152,35 @@ def test_the_last_rank_continues_if_all_others_have_certainly_ended(ranks):
 
 def test_a_rank_that_one_finds_silent_is_dropped_by_all_and_ends(ranks):
     first, second, silent = ranks(3)
-    first._drop(2, silent=True)
+    first._drop(2, SILENT)
     pump([second], lambda: second.dead == {2})
     with pytest.raises(CutOff, match="continue alone"):
         pump([silent], lambda: False)
 
 
+def test_a_rank_that_has_finished_still_counts_for_the_larger_side(ranks):
+    _, finished, last = ranks(3)
+    last._drop(0, SILENT)
+    finished.send(2, LEFT, 1)
+    pump([last], lambda: last.dead == {0, 1})
+
+
+def test_if_only_one_connection_breaks_one_of_its_ranks_must_end(ranks):
+    first, second, third = ranks(3)
+    first._peers[1].socket.shutdown(socket.SHUT_RDWR)
+    pump([first, third], lambda: third.dead == {1})
+    with pytest.raises(CutOff):
+        pump([second], lambda: False)
+
+
 @pytest.mark.parametrize(("rank", "continues"), [(0, True), (1, False)])
 def test_of_two_equal_sides_only_that_of_the_lowest_rank_continues(ranks, rank, continues):
-    """After a long silence the end of a connection does not prove that the other rank has ended."""
+    """After a long silence a reset connection does not prove that the other rank has ended."""
     both = ranks(2)
     here, there = both[rank], both[1 - rank]
     here._peers[there.rank].heard -= 60
-    there._peers[rank].socket.shutdown(socket.SHUT_RDWR)
+    there._peers[rank].outgoing.append(memoryview(b"so that it cannot say why"))
+    there._drop(rank, ENDED)
     select.select([here._peers[there.rank].socket], [], [], 20)
     with contextlib.nullcontext() if continues else pytest.raises(CutOff, match="are silent"):
         here.poll()
@@ -196,8 +212,12 @@ def test_a_run_with_large_models_stops_and_resumes(tmp_path):
 @pytest.mark.slow
 @pytest.mark.parametrize("how", ["rejoins", "resumes"])
 def test_newcomers_replace_the_nodes_of_a_dead_rank_that_is_started_again(how, tmp_path):
-    """It joins the running ranks, or all resume after a stop. Node 5 has crashed before, for good."""
-    plan = "run.nodes=9", "run.cycles=50", "faults.crash_cycle=2", "faults.crash_nodes=[5]"
+    """It joins the running ranks, or all resume after a stop.
+
+    Of its nodes, 5 has crashed for good, and 4 is replaced in every cycle.
+    """
+    faults = '[{cycle=2, nodes=[5]}, {kind="churn", cycle=3, last_cycle=50, nodes=[4]}]'
+    plan = "run.nodes=9", "run.cycles=50", f"faults.plan={faults}"
     command, path = ["run", *sets(*SHORT, *plan), "-o", "x.h5"], tmp_path / "x.h5"
     started = realtime.on_loopback(command, 3, tmp_path)
     realtime.wait_for_start(path)
@@ -208,7 +228,7 @@ def test_newcomers_replace_the_nodes_of_a_dead_rank_that_is_started_again(how, t
     finish(victim, 120)
     others = [one for one in started if one is not victim]
     if how == "rejoins":
-        others.append(start(victim.args, tmp_path))
+        others.append(start([*victim.args, "--resume"], tmp_path))
     else:
         (tmp_path / "x.h5.stop").touch()
         assert [finish(one, 120).code for one in others] == [75, 75]
@@ -219,11 +239,25 @@ def test_newcomers_replace_the_nodes_of_a_dead_rank_that_is_started_again(how, t
     assert realtime.complaints(path) == []
     with h5py.File(path) as file:
         alive, lives = file["cycles/alive"][:], file["cycles/incarnation"][-1]
-        back = file["faults/cycle"][-1]
-        assert alive[-1].tolist() == [1, 1, 1, 1, 1, 0, 1, 1, 1] and lives.tolist()[3:5] == [1, 1]
+        back = file["faults/cycle"][file["faults/node"][:] == 3][-1]
+        assert alive[-1].tolist() == [1, 1, 1, 1, 1, 0, 1, 1, 1] and lives[3] == 1
         assert not alive[back - 2, 3:6].any() and alive[back - 1 :, 3:5].all()
         assert file["ranks/incident"][1].decode().endswith(f"; back in cycle {back}")
         assert file["cycles/staleness"][-1, 3] >= 0, "a newcomer has received a global model"
+
+
+@pytest.mark.slow
+def test_if_a_rank_returns_with_another_command_the_run_stops_with_its_state_saved(tmp_path):
+    command = ["run", *sets(*SHORT, "run.cycles=1000"), "-o", "x.h5"]
+    survivor, victim = realtime.on_loopback(command, 2, tmp_path)
+    realtime.wait_for_start(tmp_path / "x.h5")
+    victim.kill()
+    finish(victim, 120)
+    other = start([*victim.args, *sets("run.seed=9")], tmp_path)
+    ended = [finish(one, 120) for one in (survivor, other)]
+    assert [one.code for one in ended] == [75, 75], ended
+    assert any("the ranks cannot join: run.seed" in one.err for one in ended)
+    assert "the run stopped, and its state" in healmpi("info", "x.h5", cwd=tmp_path).err
 
 
 @pytest.mark.slow

@@ -190,13 +190,17 @@ def why_stop(limits: Limits, needed_s: float = 0.0) -> str:
     return "" if left is None or left > needed_s + MARGIN_S else "the time limit is near"
 
 
-def deadline(time_limit: str | None, environment: dict[str, str] | None = None) -> float | None:
+def deadline(
+    time_limit: str | None, environment: dict[str, str] | None = None, used_s: float = 0.0
+) -> float | None:
     """Return when the time limit or the Slurm job ends, whichever is first, as time.monotonic().
+
+    used_s: the part of the time limit that has already passed
 
     Returns None if there is neither. Raises UsageError.
     """
     now, left = time.monotonic(), slurm_left(environment or {})
-    found = [] if time_limit is None else [now + seconds(time_limit)]
+    found = [] if time_limit is None else [now + seconds(time_limit) - used_s]
     if left is not None and left > 0:
         found.append(now + left - SLURM_MARGIN_S)
     return min(found, default=None)

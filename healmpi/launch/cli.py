@@ -12,6 +12,7 @@ from __future__ import annotations
 import argparse
 import contextlib
 import os
+import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
@@ -31,7 +32,7 @@ EXAMPLES = """examples:
   mpirun -n 8 python -m mpi4py -m healmpi run -o out.h5
   mpirun -n 2 python -m mpi4py -m healmpi run --set run.nodes=100 \\
       --set data.dataset=spambase -o out.h5
-  healmpi run --hosts alpha,beta --set clock.kind=realtime -o out.h5
+  healmpi run --hosts a,b,c --set clock.kind=realtime -o out.h5
                                        on each of these hosts, without MPI
   healmpi run experiment.toml --set faults.crash_fraction=0.2 -o out.h5
   healmpi run --dry-run                all options with descriptions, as TOML
@@ -68,6 +69,9 @@ def main(given: Sequence[str] | None = None) -> int:
     try:
         options = _parsed(given)
         exit_file = getattr(options, "exit_file", None)
+        with contextlib.suppress(OSError):
+            if exit_file is not None:
+                os.truncate(exit_file, 0)  # an earlier code must not remain if this job dies
         return process.leave(_execute(options), exit_file)
     except Refused as error:  # raised on all ranks
         return process.leave(complain(error), exit_file)
@@ -77,6 +81,7 @@ def main(given: Sequence[str] | None = None) -> int:
 
 def _execute(options: argparse.Namespace) -> int:
     """Execute the command, and again whenever dead ranks of --hosts have returned."""
+    options.begun_at, options.rejoins = time.time(), False
     while True:
         try:
             return COMMANDS[options.command][1](options)
@@ -84,6 +89,14 @@ def _execute(options: argparse.Namespace) -> int:
             if process.leads():
                 process.say(f"the dead ranks are back; the state {pause} is saved, and they join")
             process.leave(VALID)
+            options.rejoins = options.resume = True
+        except (UsageError, Refused) as error:
+            if not options.rejoins:
+                raise
+            if process.leads():
+                again = "start the command again on all hosts; `healmpi run` needs --resume"
+                process.say(f"the ranks cannot join: {error}. The state is saved: {again}")
+            return STOPPED
 
 
 def _parsed(given: Sequence[str] | None) -> argparse.Namespace:
@@ -173,9 +186,6 @@ def _run(options: argparse.Namespace) -> int:
     from healmpi.launch.progress import RunBar
     from healmpi.launch.run_output import conclude
 
-    # Only the ranks that were part of the run before know that it must be resumed.
-    rejoins = any(ranks.allgather("limits" in options or None))
-    resume = options.resume or rejoins
     with ranks.refuse_together():
         config, limits = _resolved_run(options, ranks)
     table = config.to_table()
@@ -185,12 +195,16 @@ def _run(options: argparse.Namespace) -> int:
     if options.dry_run:
         data = ranks.of_first(lambda: preparation.data_summary(config))
         return _show(config, data) if ranks.rank == 0 else VALID
-    ranks.of_first(lambda: _check_out(options, resume))
+    ranks.of_first(lambda: _check_out(options))
     ranks.check_shared(options.out.parent)
-    if options.resume and not rejoins and ranks.of_first(lambda: _is_done(options.out, config)):
-        return conclude(options.out) if ranks.rank == 0 else VALID
+    if (
+        options.resume
+        and not options.rejoins
+        and ranks.of_first(lambda: _is_done(options.out, config))
+    ):
+        return ranks.exit_code(conclude(options.out) if ranks.rank == 0 else None)
     limits = limits.with_files(stop_path(options.out))
-    how = run_one.Options(options.force, resume, limits=limits)
+    how = run_one.Options(options.force, options.resume, limits=limits)
     try:
         prepared = run_one.prepare(config, ranks)
         with contextlib.closing(RunBar(prepared.config, ranks, options.out)) as bar:
@@ -221,7 +235,7 @@ def _resolved_run(options: argparse.Namespace, ranks: Ranks) -> tuple[Config, Li
     return config, limits
 
 
-def _check_out(options: argparse.Namespace, resume: bool) -> None:
+def _check_out(options: argparse.Namespace) -> None:
     from healmpi.results import preflight
 
     if options.out is None:
@@ -230,7 +244,7 @@ def _check_out(options: argparse.Namespace, resume: bool) -> None:
     with contextlib.suppress(OSError):
         options.out.parent.mkdir()
     # With --resume, existing files are checked again later.
-    preflight.check_output(options.out, options.force or resume, 0)
+    preflight.check_output(options.out, options.force or options.resume, 0)
 
 
 def _is_done(out: Path, config: Config) -> bool:
@@ -634,12 +648,7 @@ def _add_limits(parser: argparse.ArgumentParser, file: str) -> None:
 
 
 def _limits(options: argparse.Namespace) -> Limits:
-    """Return when to stop and to save. Raises UsageError.
-
-    The result is kept as `options.limits`, so that a time limit does not begin anew if ranks rejoin.
-    """
-    if "limits" in options:
-        return options.limits
+    """Return when to stop and to save. Raises UsageError."""
     every, environment = options.checkpoint_every, dict(os.environ)
     if every < 0:
         raise UsageError(
@@ -650,6 +659,6 @@ def _limits(options: argparse.Namespace) -> Limits:
         end = f"{stop_conditions.SLURM_END}={environment[stop_conditions.SLURM_END]}"
         process.note(f"{end} is in the past and is ignored")
     keep = getattr(options, "keep_state", False)  # suites have no such option
-    deadline = stop_conditions.deadline(options.time_limit, environment)
-    options.limits = Limits(deadline, every, keep=keep)
-    return options.limits
+    used_s = time.time() - options.begun_at if options.rejoins else 0.0
+    deadline = stop_conditions.deadline(options.time_limit, environment, used_s)
+    return Limits(deadline, every, keep=keep)

@@ -358,6 +358,9 @@ def _connect(options: argparse.Namespace, key_file: Path, timeout_s: float) -> J
     if options.world != "auto":
         raise UsageError("--world", options.world, "expected auto with --hosts, which uses no MPI")
     job = tcp_start.connect(options.hosts, key_file, timeout_s)
+    # Ranks that join a run take these options from those that were part of it.
+    mine = {name: vars(options).get(name) for name in ("rejoins", "resume", "force", "begun_at")}
+    vars(options).update(next((one for one in job.allgather(mine) if one["rejoins"]), {}))
     rank, size = job.place()
     if rank:
         say(f"this is rank {rank} of {size}; the first live rank prints the output")
@@ -411,11 +414,11 @@ def _facts(options: argparse.Namespace) -> dict[str, str]:
     """Return the command-line options and package versions, which must be equal on all ranks.
 
     The file and `--set` are left out: the ranks compare the resulting configuration instead. So
-    are `--exit-file`, and the limits that a rank has computed before it connects a second time.
+    are `--exit-file`, and the time at which the process began.
     """
     found = {}
     for name, value in vars(options).items():
-        if name not in ("file", "overrides", "limits", "exit_file"):
+        if name not in ("file", "overrides", "begun_at", "exit_file"):
             title = {"command": "the command", "out": "-o"}.get(name, f"--{name.replace('_', '-')}")
             # Ranks can start in different folders.
             found[title] = os.path.abspath(value) if isinstance(value, Path) else str(value)

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import socket
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -16,8 +17,11 @@ from healmpi.realtime.host import state_of_dead
 from healmpi.realtime.incidents import Death, Observations
 from healmpi.realtime.journal import Code, Journal, entries, length_of, write_head
 from healmpi.results.folder import PartsFolder
+from healmpi.results.parts import examine
 from healmpi.results.rows import CycleRows, FaultRow, GroupRow
+from healmpi.results.schema import ResultsError
 from healmpi.results.writer import DeadPart, PartWriter
+from healmpi.settings import UsageError
 from healmpi.transport.clock import TICKS_IN_S
 
 RankFacts = dict[str, int | float | str]
@@ -32,6 +36,7 @@ class RealTimeRun:
     - journal: records the events of the nodes; None if they are not recorded
     - observed: what this rank observes of the others
     - resumed: whether the run continues from a checkpoint
+    - until_merged: is closed when the results are merged
     """
 
     def __init__(
@@ -43,6 +48,7 @@ class RealTimeRun:
         writer: PartWriter,
         observed: Observations,
         resumed: bool,
+        until_merged: contextlib.ExitStack,
     ):
         self._hosts = ranks.of_all(socket.gethostname())
         self._prepared, self._ranks, self._writer = prepared, ranks, writer
@@ -51,6 +57,7 @@ class RealTimeRun:
         self._position, self._evaluated = writer.mark(), 0  # where the unevaluated rows begin
         self._written = 0  # number of cycles that were passed to the writer
         self._reported: list[int] = []  # ranks whose deaths were printed
+        self._until_merged, self._has_lock = until_merged, False
         self._own_observations = observed
         self._observed: dict[int, Observations] = {}  # of each survivor, see `_share`
         self.journal: Journal | None = None
@@ -70,10 +77,18 @@ class RealTimeRun:
         self._rows.append((rows, groups, faults))
         if self._prepared.config.faults.real:
             self.write()  # the next cycle may begin with the death of this rank
+        if self._ranks.dead and self._ranks.leads:
+            self._lead()
+
+    def _lead(self) -> None:
+        """On the first live rank: print new deaths, and take the lock that rank 0 has held."""
         for rank in self._ranks.dead:
-            if rank not in self._reported and self._ranks.leads:
+            if rank not in self._reported:
                 say(f"{self._named(rank)} has died; the run continues without its nodes")
         self._reported = self._ranks.dead
+        if self._ranks.rank and not self._has_lock and not self._folder.is_running():
+            with contextlib.suppress(UsageError):
+                self._has_lock = bool(self._until_merged.enter_context(self._folder.hold()))
 
     def write(self) -> bool:
         """Write the rows of the last cycle. Returns False if that is done already."""
@@ -81,6 +96,8 @@ class RealTimeRun:
             return False
         self._written += 1
         self._writer.append(*self._rows[-1])
+        if self._ranks.job is not None and self._ranks.job.WORLD == "tcp":
+            self._writer.sync()  # this host may die with everything in its cache
         return True
 
     def evaluate(self, end_of_cycle: EndOfCycle) -> None:
@@ -128,13 +145,16 @@ class RealTimeRun:
     def complete_dead(self, end_of_cycle: EndOfCycle, faults: Sequence[str]) -> None:
         """Complete the parts of the ranks that have died.
 
-        One rank calls this after all survivors have finished their parts. Raises ResultsError and
-        OSError.
+        One rank calls this after all survivors have finished their parts. Raises OSError.
         """
         size = self._prepared.model_size if self._prepared.config.results.save_models else 0
         complaints = end_of_cycle.complaints + list(faults)
-        for _, part, facts in self._filled(self._ranks.dead):
-            part.finish(facts | {"killed": 1}, complaints, end_of_cycle.audited, size)
+        for rank in self._ranks.dead:
+            # The merge reports a part that cannot be read, and keeps the others.
+            with contextlib.suppress(ResultsError, FileNotFoundError):
+                if not examine(self._folder.part(rank)).attrs.get("finished"):
+                    part, facts = self._filled(rank)
+                    part.finish(facts | {"killed": 1}, complaints, end_of_cycle.audited, size)
 
     def states_of_dead(self, state: dict[str, Any], dead: list[int]) -> dict[int, dict[str, Any]]:
         """The states with which dead ranks can resume, see StateSaver.of_dead.
@@ -143,35 +163,35 @@ class RealTimeRun:
         """
         self._share()
         found = {}
-        for rank, part, facts in self._filled(dead if self._ranks.leads else ()):
+        for rank in dead if self._ranks.leads else ():
+            part, facts = self._filled(rank)
             facts["incident"] = f"{facts['incident']}; back in cycle {state['cycle'] + 1}"
             journal = length_of(self._folder.journal(rank)) if self.journal else None
             host = state_of_dead(state["host"], journal, facts | {"returned": 1})
             found[rank] = state | {"host": host, "rows": part.rows}
         return found
 
-    def _filled(self, dead: Sequence[int]) -> Iterator[tuple[int, DeadPart, RankFacts]]:
-        """Add the missing cycles to the parts of dead ranks. Yields facts about each death."""
+    def _filled(self, rank: int) -> tuple[DeadPart, RankFacts]:
+        """Add the missing cycles to the part of a dead rank. Also returns facts about its death."""
         rows = [row for row, _, _ in self._rows]
-        planned = {rank: tick for rank in dead if (tick := self._planned_death(rank))}
-        deaths = incidents.deaths(self._observed, planned)
-        for rank in dead:
-            death = deaths.get(rank)
-            last = rows[-1].cycle if death is None else self._cycle_at(death.died) - 1
-            part = DeadPart(self._folder.part(rank), last)
-            cycle = part.last_cycle + 1
-            # The fault plan has recorded its own victims.
-            crashes = [
-                FaultRow(cycle, death.died, node, CRASH, "rank died")
-                for node in part.live_nodes
-                if death is not None and rank not in planned
-            ]
-            part.fill(rows, crashes)
-            yield rank, part, {"host": self._hosts[rank]} | self._course(rank, cycle, death)
+        planned = {dead: tick for dead in self._ranks.dead if (tick := self._planned_death(dead))}
+        death = incidents.deaths(self._observed, planned).get(rank)
+        last = rows[-1].cycle if death is None else self._cycle_at(death.died) - 1
+        part = DeadPart(self._folder.part(rank), max(last, rows[0].cycle - 1))
+        cycle = part.last_cycle + 1
+        # The fault plan has recorded its own victims.
+        crashes = [
+            FaultRow(cycle, death.died, node, CRASH, "rank died")
+            for node in part.live_nodes
+            if death is not None and rank not in planned
+        ]
+        part.fill(rows, crashes)
+        return part, {"host": self._hosts[rank]} | self._course(rank, cycle, death)
 
     def _planned_death(self, rank: int) -> int:
         """The tick in which the fault plan has killed a rank; 0 if its journal does not say so."""
-        journal = entries(self._folder.journal(rank)) if self.journal else ()
+        is_recorded = self.journal is not None and self._prepared.config.faults.real
+        journal = entries(self._folder.journal(rank)) if is_recorded else ()
         return next((event.tick for event in journal if event.code is Code.DIED), 0)
 
     def _course(self, rank: int, cycle: int, death: Death | None) -> RankFacts:

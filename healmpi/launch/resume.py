@@ -14,6 +14,7 @@ from typing import IO, Any
 
 import healmpi
 from healmpi.hosting import checkpoint
+from healmpi.hosting.guard import RunFailed
 from healmpi.hosting.stop_conditions import Limits, Stopper
 from healmpi.identity import MAY_CHANGE, Identity
 from healmpi.launch.preparation import Prepared
@@ -295,8 +296,10 @@ class StateSaver:
             dead = [rank for rank in range(ranks.size) if rank not in digests]
             for rank, one in self.of_dead(whole, dead).items():
                 digests[rank] = self._write(step, rank, one)
-            if ranks.leads:
+            if commits := ranks.leads and len(digests) == ranks.size:
                 self._commit(step, cycle, [digest for _, digest in sorted(digests.items())])
+        if not any(ranks.allgather(commits or None)):
+            raise RunFailed(f"a rank has died while the state after cycle {cycle} was being saved")
         self._kept = cycle
         took_s = time.perf_counter() - started
         self._saving_s += took_s

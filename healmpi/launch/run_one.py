@@ -101,7 +101,7 @@ def _execute(
         started(index.step if index else 0)
         if ranks.rank == 0:
             watch = stack.enter_context(trackers.following(config, out, run_id, watch))
-        _run(prepared, ranks, out, run_id, watch, options, saved, capability)
+        _run(prepared, ranks, out, run_id, watch, options, saved, capability, stack)
         # From here on all parts are complete.
         return _merge(ranks, out, left.replaces, options)
 
@@ -131,6 +131,7 @@ def _run(
     options: Options,
     saved: dict[str, Any] | None,
     capability: str,
+    until_merged: contextlib.ExitStack,
 ) -> None:
     """Run all remaining cycles, and complete the part of this rank."""
     config = prepared.config
@@ -152,8 +153,8 @@ def _run(
         if isinstance(prepared.clock, RealTimeClock):
             assert isinstance(transport, RealTimeTransport)
             with ranks.fail_together():
-                observed, resumed = transport.observed, saved is not None
-                real = RealTimeRun(prepared, ranks, out, run_id, writer, observed, resumed)
+                more = transport.observed, saved is not None, until_merged
+                real = RealTimeRun(prepared, ranks, out, run_id, writer, *more)
         saver = StateSaver(ranks, out, writer, options.limits, prepared, run_id, saved, capability)
         if real is not None:
             saver.of_dead = real.states_of_dead

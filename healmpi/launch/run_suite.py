@@ -162,11 +162,10 @@ class _Runner:
         limits = self.limits.with_files(
             self.folder / STOP_FILE, stop_path(result_path(experiment, self.folder))
         )
-        if ranks.dead:
-            killed = ", ".join(map(str, ranks.dead))
-            reason = f"it needs all ranks, but these have died: {killed}"
-        else:
-            reason = ranks.allgather(why_stop(limits))[0]
+        reasons = ranks.allgather(why_stop(limits))
+        reason = reasons[0]
+        if len(reasons) < ranks.size:
+            reason = f"it needs all ranks, but these have died: {', '.join(map(str, ranks.dead))}"
         if reason:
             raise Stopped(f"before {experiment.name}: {reason}")
         taken, failure = self._taken(experiment), None

@@ -129,9 +129,10 @@ class ChannelCarrier(Carrier):
         counts.update(round_trip_us=clock.round_trip, round_trip_most_us=clock.round_trip)
 
     def begin(self, tick: int) -> None:
+        others = set(range(self.size)) - {self.rank} - self.observed.noticed.keys()
+        self.observed.heard |= dict.fromkeys(others, tick)
         self._trips.begin(self._watch, tick, max(self._clock.round_trip, self._trips.slowest()))
         self._is_running, self._now, self._listens_since = True, tick, tick
-        self.observed.heard |= dict.fromkeys(self.all.others(), tick)
         trip = self._trips.reference
         self.facts.counts.update(
             clock_offset_us=trip.offset // 1000, clock_error_us=-(-trip.took // 2000)
@@ -167,7 +168,7 @@ class ChannelCarrier(Carrier):
             if buffer is not None and rank not in dead:
                 self._unpack(buffer, rank, put)
         self._trips.poll(self._watch, self._is_running)
-        self.all.receive_announcement()
+        self.all.receive_announcements()
         if len(dead) > len(self.observed.noticed):
             self.observed.noticed = dict.fromkeys(dead, self._watch.now()) | self.observed.noticed
         return taken > 0

@@ -72,8 +72,9 @@ class DeferredEvaluation(EndOfCycle):
             self._watch(Progress(cycle, live, hubs, float("nan")))
 
     def end_run(self) -> None:
-        found = self._transport.gather(self.complaints)
-        self.complaints = [text for part in found or () for text in part][:LARGEST_COMPLAINT_COUNT]
+        # Every rank keeps them, since any may be the one that survives.
+        found = self._transport.allgather(self.complaints)
+        self.complaints = [text for part in found for text in part][:LARGEST_COMPLAINT_COUNT]
 
     def evaluate_kept(self) -> bool:
         kept, self._kept, self._bytes, self._count = self._kept, [], 0, 0

@@ -14,7 +14,6 @@ When it resumes, with all ranks, newcomers replace the nodes of those ranks, as 
 
 from __future__ import annotations
 
-import itertools
 import math
 import os
 import signal
@@ -69,7 +68,7 @@ class RealTimeHost(SimulatedHost):
         super().__init__(config, transport, hosted, learner, sink, watch, saver)
         end, clock = self.end_of_cycle, transport.clock
         assert isinstance(end, DeferredEvaluation) and isinstance(clock, RealTimeClock)
-        self._of_ranks = of_ranks = blocks(config.run.nodes, transport.size)
+        of_ranks = blocks(config.run.nodes, transport.size)
         end.journal = journal
         end.lost_nodes = lambda: {node for rank in transport.ranks.dead for node in of_ranks[rank]}
         self._inner, self._watch, self._saver = transport, clock.watch, saver
@@ -229,8 +228,8 @@ class RealTimeHost(SimulatedHost):
 
     def resume(self, cycle: int, state: dict[str, Any]) -> None:
         """Resume as Host.resume does, and restore the journal, which can raise OSError."""
-        had_died = self._inner.allgather("facts_of_death" in state)
-        self._returning = [*itertools.chain(*itertools.compress(self._of_ranks, had_died))]
+        mine = self.population.hosted if "facts_of_death" in state else ()
+        self._returning = [node for nodes in self._inner.allgather(mine) for node in nodes]
         if "facts_of_death" in state:
             self._next_cycle, self._tick = cycle + 1, state["tick"]
             self.population.incarnation = state["incarnation"]
@@ -241,6 +240,8 @@ class RealTimeHost(SimulatedHost):
             super().resume(cycle, state)
         if self._journal is not None:
             self._journal.restore(state["real_time"][1])
+            for node in mine:
+                self._journal.put(Code.RETURNED, node, self._tick, [state["incarnation"][node]])
 
 
 def state_of_dead(

@@ -52,6 +52,7 @@ class Code(IntEnum):
     EVALUATED = 8  # the current model was kept for evaluation: cycle
     DIED = 9  # the rank was killed with all its nodes: no details
     PACED = 10  # the node's timeouts were adapted to the network: the fields of Pace
+    RETURNED = 11  # the node's rank is back after its death: the node's incarnation by then
 
 
 @functools.cache

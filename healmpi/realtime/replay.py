@@ -111,6 +111,8 @@ class Replay:
             return True
         if code is Code.REPLACED:
             self.population.replace(node, more[1:], more[0])
+        elif code is Code.RETURNED:
+            self.population.incarnation[node] = more[0]
         elif code is Code.PACED:
             self.population.nodes[node].set_pace(Pace._make(more))
         elif code is Code.EVALUATED:

@@ -156,18 +156,25 @@ class RoundTrips:
 
         round_trip: the slowest round trip between two ranks, in ticks
         """
+        proposals: list[int | None] = [None]
+        while None in proposals:  # the first rank has died before all had compared their clocks
+            proposals = self._ranks.allgather(self._proposed_start(round_trip), self._receive)
+        start = max(filter(None, proposals)) - self.reference.offset
+        time.sleep(max(0, start - time.monotonic_ns()) / 1e9)
+        watch.start(start - 1000 * tick)
+        for rank in self._ranks.others():
+            self.forget(rank)
+
+    def _proposed_start(self, round_trip: int) -> int | None:
+        """Compare this rank's clock with the first one's, and return a start on that clock."""
         self.meet()
         first = self._ranks.first
         self.reference, self.drift_ns = Trip(first, 0, 0, 0), 0
         for trips in self._measure([first] if first != self._ranks.rank else [], PINGS):
             self.reference = min(trips, key=lambda trip: trip.took)
-        offset = self.reference.offset
-        ready = max(self._ranks.allgather(time.monotonic_ns() + offset, self._receive))
-        start = ready + 1000 * round_trip + HEAD_START_NS - offset
-        time.sleep(max(0, start - time.monotonic_ns()) / 1e9)
-        watch.start(start - 1000 * tick)
-        for rank in self._ranks.others():
-            self.forget(rank)
+        if first in self._ranks.dead:
+            return None
+        return time.monotonic_ns() + self.reference.offset + 1000 * round_trip + HEAD_START_NS
 
     # While the run's time passes.
 

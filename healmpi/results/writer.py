@@ -451,6 +451,10 @@ class PartWriter:
         self._commit({name: self._tables[name].put(places[name], blocks[name]) for name in blocks})
         self._forget()
 
+    def sync(self) -> None:
+        """Wait until all that was flushed is on the disk, or on the file server. Raises OSError."""
+        os.fdatasync(self._file.id.get_vfd_handle())
+
     def finish(
         self,
         *,

@@ -108,9 +108,9 @@ class Membership:
         for rank in self.others():
             self.channel.send(rank, WORD, word.to_bytes(8, "little", signed=True))
 
-    def receive_announcement(self) -> None:
-        """Receive an announcement, if there is one, and continue open sends."""
-        if (found := self.channel.receive(WORD)) is not None:
+    def receive_announcements(self) -> None:
+        """Receive the announcements that have arrived, and continue open sends."""
+        while (found := self.channel.receive(WORD)) is not None:
             self._apply(int.from_bytes(found[1], "little", signed=True))
         self.channel.is_sending()
 
@@ -143,6 +143,7 @@ class Membership:
         found = self._exchange(
             value, FIRST + ROUNDS + self._settled % SETTLES, meanwhile, lambda: False
         )
+        self.receive_announcements()  # those that were sent before belong to the calls before
         self._settled, self._round, self.pause = self._settled + 1, 0, None
         return found
 
@@ -159,7 +160,7 @@ class Membership:
                 patience.renew()
             if all(rank in found for rank in self.others()) or is_over():
                 return found
-            self.receive_announcement()
+            self.receive_announcements()
             patience.renew() if meanwhile() else patience.rest()
 
     def patience(self) -> Backoff:

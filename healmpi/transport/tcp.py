@@ -6,7 +6,7 @@ has one connection (tcp_start.py), which carries frames: a header, then the byte
 A rank is dead when its connection ends. If its process has ended, the kernel says so at once. If
 its host or the network has failed, the connection ends after a time of silence. A silent rank may
 still be running, and must not write results too. So a rank that has lost at least half of the
-others through silence ends itself, and a rank that finds another one silent tells all to drop it.
+others through silence ends itself, and a rank that loses a connection tells all to drop that rank.
 """
 
 from __future__ import annotations
@@ -21,7 +21,8 @@ import struct
 import sys
 import time
 from collections import defaultdict, deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
 from typing import Any
 
 from healmpi import cores
@@ -31,8 +32,13 @@ from healmpi.transport.membership import FIRST, Membership
 HEADER = struct.Struct("<iiq")
 """The number of the channel, the tag, and the length of the message."""
 
-GONE = -1
-"""In place of a channel: the rank in place of the tag is gone. This may be the sender itself."""
+LEFT, ENDED, SILENT = -1, -2, -3
+"""Why a rank is gone. A frame with one of these in place of the channel has that rank as its tag.
+
+- LEFT: the sender itself has finished its command
+- ENDED: its connection has ended, as it does when a process is killed
+- SILENT: its connection was silent for too long, so it may still be running
+"""
 
 AT_A_TIME = 64
 """Maximum number of reads, or of buffers to write, before the next connection has its turn."""
@@ -41,7 +47,7 @@ PROBE_S = 0.5
 """Time between two attempts to find out whether dead ranks were started again."""
 
 DOUBT_S = 2.0
-"""A connection that ends within this time after a long silence counts as lost through silence.
+"""A connection that is reset within this time after a long silence counts as lost through silence.
 
 The other side may have given up on this rank in the meantime, instead of having died.
 """
@@ -74,10 +80,13 @@ class _Peer:
         self._missing = memoryview(self._buffer)
 
     def read(self) -> tuple[int, int, bytearray] | None:
-        """Read once. Returns channel, tag and message if a frame is complete. Raises OSError."""
+        """Read once. Returns channel, tag and message if a frame is complete.
+
+        Raises OSError, and EOFError if the other side has closed the connection.
+        """
         count = self.socket.recv_into(self._missing)
         if not count:
-            raise ConnectionResetError
+            raise EOFError
         self._missing = self._missing[count:]
         if not self._missing and self._header is None:
             channel, tag, length = HEADER.unpack(self._buffer)
@@ -110,7 +119,7 @@ class Connections:
     def __init__(self, rank: int, connected: Mapping[int, socket.socket], silent_s: float):
         self.rank, self.size, self._silent_s = rank, len(connected) + 1, silent_s
         self.dead: set[int] = set()
-        self._silent: set[int] = set()  # dead ranks that may still be running
+        self._gone: dict[int, set[int]] = {why: set() for why in (LEFT, ENDED, SILENT)}
         self._peers = {other: _Peer(other, one) for other, one in connected.items()}
         # (channel, tag) -> senders and messages
         self.arrived: defaultdict[tuple[int, int], deque[tuple[int, Any]]] = defaultdict(deque)
@@ -164,35 +173,39 @@ class Connections:
                 frame = peer.read()
             except BlockingIOError:
                 return
+            except EOFError:
+                return self._drop(peer.rank, ENDED)
             except OSError as error:
-                silent = now < peer.doubt_until or not isinstance(error, ConnectionError)
-                return self._drop(peer.rank, silent)
+                is_certain = isinstance(error, ConnectionError) and now >= peer.doubt_until
+                return self._drop(peer.rank, ENDED if is_certain else SILENT)
             if frame is None:
                 continue
             channel, tag, message = frame
-            if channel != GONE:
+            if channel >= 0:
                 self.arrived[channel, tag].append((peer.rank, message))
             elif tag == self.rank:
                 raise CutOff("the other ranks have lost contact with this one and continue alone")
             else:
-                self._drop(tag, silent=tag != peer.rank)
+                self._drop(tag, channel)
                 if tag == peer.rank:
                     return
 
-    def _drop(self, rank: int, silent: bool) -> None:
-        """End the connection to a rank for good. silent: whether it may still be running."""
+    def _drop(self, rank: int, why: int) -> None:
+        """End the connection to a rank for good, and tell all ranks, including that one."""
         if rank not in self._peers:
             return
-        for other in list(self._peers) if silent else ():
-            self.send(other, GONE, rank)
+        for other in list(self._peers) if why != LEFT else ():
+            self.send(other, why, rank)
         peer = self._peers.pop(rank)
         self._selector.unregister(peer.socket)
+        if peer.outgoing:
+            # The rank has not been told. After an orderly end it would take this one for dead.
+            peer.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         peer.socket.close()
         self.dead.add(rank)
-        if silent:
-            self._silent.add(rank)
+        self._gone[why].add(rank)
         # The larger side continues. Of two equal sides, the one with the lowest rank does.
-        here, there = {self.rank, *self._peers}, self._silent
+        here, there = {self.rank, *self._peers, *self._gone[LEFT]}, self._gone[SILENT]
         if there and (len(there), -min(there)) > (len(here), -min(here)):
             raise CutOff(
                 f"{len(there)} of the {self.size} ranks are silent, and only {len(here)} can be "
@@ -204,7 +217,7 @@ class Connections:
         deadline = time.monotonic() + self._silent_s
         with contextlib.suppress(CutOff):
             for rank in list(self._peers):
-                self.send(rank, GONE, self.rank)
+                self.send(rank, LEFT, self.rank)
             while self._peers and time.monotonic() < deadline:
                 self.wait(deadline - time.monotonic())
                 self.poll()
@@ -254,12 +267,19 @@ class TcpJob:
 
     - listener: stays open, so that a rank that is started again on this host takes another port
     - places: the address of each rank
+    - sign: returns the file that a rank keeps while it waits for the others to connect
     """
 
     WORLD = "tcp"
 
-    def __init__(self, connections: Connections, listener: socket.socket, places: Sequence[Place]):
-        self._listener, self._places = listener, places
+    def __init__(
+        self,
+        connections: Connections,
+        listener: socket.socket,
+        places: Sequence[Place],
+        sign: Callable[[int], Path],
+    ):
+        self._listener, self._places, self._sign = listener, places, sign
         self._probes, self._probed_at = list[socket.socket](), 0.0
         self.connections, self._channels = connections, itertools.count()
         self._all = Membership(self.channel(), LONGEST_WAIT_S)
@@ -299,7 +319,10 @@ class TcpJob:
         return self._all.dead
 
     def are_back(self) -> bool:
-        """Whether the last attempts to connect to the ports of all dead ranks have succeeded."""
+        """Whether all dead ranks have left their sign, and have answered on their ports.
+
+        The signs are then removed, which tells those ranks to wait longer.
+        """
         dead = self._all.dead
         if not dead or time.monotonic() < self._probed_at + PROBE_S:
             return False
@@ -308,6 +331,12 @@ class TcpJob:
             with probe, contextlib.suppress(OSError):
                 answered += bool(probe.getpeername())
         self._probes, self._probed_at = [], time.monotonic()
+        signs = [self._sign(rank) for rank in dead]
+        with contextlib.suppress(OSError):
+            if not {sign.name for sign in signs} <= set(os.listdir(signs[0].parent)):
+                return False
+            for sign in signs if answered == len(dead) else ():
+                sign.unlink()
         for family, place in (self._places[rank] for rank in dead):
             self._probes.append(probe := socket.socket(family))
             probe.setblocking(False)

@@ -45,6 +45,9 @@ RANDOM_BYTES, PROOF_BYTES = 16, 32
 ANSWER_S = 10.0
 """Maximum wait for the other end during the greeting."""
 
+REJOIN_S = 600.0
+"""Maximum wait of a rank that was started again, once the running ranks have noticed it."""
+
 RETRY_S = 0.05
 
 TCP_RTO_MAX_MS = 44
@@ -86,7 +89,7 @@ def connect(text: str, key_file: Path, silent_s: float) -> TcpJob:
     start = _Start(text, key_file, silent_s)
     with contextlib.ExitStack() as undo:
         listener = undo.enter_context(start.listen())
-        with start.key():
+        with start.key(), start.waiting():
             for rank in range(start.rank):
                 start.connected[rank] = undo.enter_context(start.call(rank))
             while len(start.connected) + 1 < len(start.hosts):
@@ -95,7 +98,9 @@ def connect(text: str, key_file: Path, silent_s: float) -> TcpJob:
         undo.pop_all()
     for connection in start.connected.values():
         _set_options(connection, silent_s)
-    return TcpJob(Connections(start.rank, start.connected, silent_s), listener, start.places)
+    return TcpJob(
+        Connections(start.rank, start.connected, silent_s), listener, start.places, start.sign
+    )
 
 
 class _Start:
@@ -107,7 +112,7 @@ class _Start:
         self.places = self._resolved()
         self._digest = hashlib.sha256(repr(self.hosts).encode()).digest()[:8]
         self._deadline = time.monotonic() + wait_s
-        self.rank, self._key = 0, b""
+        self.rank, self._key, self._has_sign = 0, b"", False
         self.connected: dict[int, socket.socket] = {}
 
     def _refusal(self, why: str) -> UsageError:
@@ -145,6 +150,30 @@ class _Start:
             f"none of these addresses belongs to {socket.gethostname()}, or their ports are in "
             "use; start the command once for each entry, on the host of that entry"
         )
+
+    # The deadline.
+
+    def sign(self, rank: int) -> Path:
+        """The file that shows running ranks that this dead rank was started again."""
+        return self._key_file.with_name(f"{self._key_file.name}-{rank}")
+
+    @contextlib.contextmanager
+    def waiting(self) -> Iterator[None]:
+        """Context manager: keep the sign of this rank in the folder, if that exists."""
+        with contextlib.suppress(OSError):
+            self.sign(self.rank).touch()
+            self._has_sign = True
+        try:
+            yield
+        finally:
+            with contextlib.suppress(OSError):
+                self.sign(self.rank).unlink()
+
+    def _left_s(self) -> float:
+        """Seconds until the deadline. It is extended if running ranks have removed the sign."""
+        if self._has_sign and not self.sign(self.rank).exists():
+            self._has_sign, self._deadline = False, self._deadline + REJOIN_S
+        return self._deadline - time.monotonic()
 
     # The key.
 
@@ -201,14 +230,14 @@ class _Start:
                 connection = undo.enter_context(socket.socket(family))
                 try:
                     # The listener answers when it has itself reached all lower ranks.
-                    connection.settimeout(max(RETRY_S, self._deadline - time.monotonic()))
+                    connection.settimeout(max(RETRY_S, self._left_s()))
                     connection.connect(place)
                     self._greet(connection)
                     undo.pop_all()
                     return connection
                 except OSError as error:
                     why = error.strerror or "no answer"
-            if time.monotonic() + RETRY_S > self._deadline:
+            if self._left_s() < RETRY_S:
                 raise self._refusal(
                     f"{self._named([rank])}, port {self.hosts[rank].port}, cannot be reached from "
                     f"{socket.gethostname()} within {self._wait_s:g} s ({why}); check that it was "
@@ -227,20 +256,20 @@ class _Start:
         connection.sendall(self._proof(b"caller", exchanged))
 
     def accept(self, listener: socket.socket) -> socket.socket | None:
-        """Accept a higher rank. Returns None if the caller was something else."""
+        """Accept a higher rank. Returns None if none has called, or something else has."""
         missing = [
             rank for rank in range(self.rank + 1, len(self.hosts)) if rank not in self.connected
         ]
-        try:
-            if (left_s := self._deadline - time.monotonic()) <= 0:
-                raise TimeoutError
-            listener.settimeout(left_s)
-            connection, (caller, *_) = listener.accept()
-        except TimeoutError:
+        if (left_s := self._left_s()) <= 0:
             raise self._refusal(
                 f"{self._named(missing)} did not connect within {self._wait_s:g} s; start the "
                 "same command on every host, or raise --host-timeout"
-            ) from None
+            )
+        try:
+            listener.settimeout(left_s)
+            connection, (caller, *_) = listener.accept()
+        except TimeoutError:
+            return None
         with contextlib.ExitStack() as undo, contextlib.suppress(OSError):
             undo.enter_context(connection).settimeout(ANSWER_S)
             exchanged = _read(connection, GREETING.size)
