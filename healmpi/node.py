@@ -267,6 +267,9 @@ class Rule(Stateful):
     - centres: it passes its own model to averages, so it can use `centred` ones
     - common_model: its nodes continue from a common global model, so `rule.codec` can be 'topk'
     - keeps_record: it has a `record`; otherwise each average is audited when it is computed
+    - direct: one process may run its rounds without a transport (hosting/direct_rounds.py). It
+      only sends and trains, and if nothing takes time, all nodes end a round in the same tick.
+      Custom rules always exchange real messages
 
     Attributes:
 
@@ -289,6 +292,7 @@ class Rule(Stateful):
     centres: ClassVar[bool] = False
     common_model: ClassVar[bool] = False
     keeps_record: ClassVar[bool] = True
+    direct: ClassVar[bool] = False
     fleeting: ClassVar[frozenset[str]] = frozenset(("overlay", "pace", "record", "model_ages"))
     borrowed: ClassVar[frozenset[str]] = fleeting
     model: np.ndarray
@@ -499,6 +503,17 @@ class Node(Stateful):
         if self.rule is not None and self._pace.free:
             ages, self.rule.model_ages = self.rule.model_ages, ages
         return ages
+
+    def skip_to_round(self, tick: int, cycle: int) -> Rule:
+        """Begin a cycle in which the host calls the rule itself. Returns the rule.
+
+        An overlay step that takes no ticks is made now. Any other must have been made already.
+        """
+        self._cycle, self._learns, overlay = cycle, True, self.overlay
+        if overlay.offsets and not overlay.ticks:
+            overlay.advance(0, tick, cycle)
+        assert self.rule is not None
+        return self.rule
 
     def receive(self, tick: int, messages: Sequence[Message]) -> list[Action]:
         """Handle messages that arrive before `wake`.

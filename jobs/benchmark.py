@@ -190,7 +190,7 @@ def _floor(name: str, rounds: int) -> dict:
 def _host_rate(config, prepared, direct) -> float:
     """Return the trainings per second in the fastest cycle of a run.
 
-    direct: whether overlays may compute their steps without messages.
+    direct: whether overlay steps and rounds may be computed without messages.
     """
     from healmpi.launch.clocks import host_of, transport_of
 

@@ -81,7 +81,7 @@ def simulate_config(
 ) -> Simulated:
     """Run a configuration, on all ranks together.
 
-    - direct: whether overlay steps may be computed without messages
+    - direct: whether overlay steps and rounds may be computed without messages
     - saver: see hosting/stop_conditions.py
     - saved: the cycle after which the run continues, and the state of its host
     """

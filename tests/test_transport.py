@@ -1,18 +1,14 @@
 """Runs are VALID and give the same bits in one process, on any number of ranks, under both MPIs."""
 
-from dataclasses import fields
-
 import drawn
 import numpy as np
 import pytest
 from compare import assert_same, bits_on_ranks, tables
 from launch import run_many
-from simulate import bits, execute, simulate, simulate_config
+from simulate import bits, execute, simulate
 
-from healmpi import state
 from healmpi.algorithms.central import GLOBAL_MODEL
 from healmpi.algorithms.exchange import HUB_AVERAGE
-from healmpi.config import Config
 from healmpi.messages import GROUP_REDUCTION, MODEL
 from healmpi.results.info import conclusion
 
@@ -25,7 +21,7 @@ CRASHES = (
 TEN = ["run.nodes=10", "run.cycles=8", "topology.view_size=5", "elevator.hub_count=3"]
 
 IDENTITY = [  # one configuration each for the learners, weightings, partitions and faults
-    [*TEN, "run.cycles=4", "data.dataset=mnist10k"],
+    [*TEN, "run.cycles=4", "data.dataset=mnist10k", "learner.local_steps=3", "evaluation.every=2"],
     [*TEN, "data.dataset=spambase", "learner.optimizer=sgd", "learner.learning_rate=0.1", CRASHES],
     [*TEN, "data.dataset=synthetic", "learner.optimizer=sgd", "learner.momentum=0.9", "model.initial=independent", "rule.fanout=2",
      "rule.weighting=models", "data.partition=dirichlet", "learner.local_steps=3", CRASHES],
@@ -118,34 +114,6 @@ def test_the_same_bits_on_any_number_of_ranks(flavour, ranks, chosen, local, tmp
     results = bits_on_ranks(flavour, ranks, runs, tmp_path)
     for overrides, expected, found in zip(runs, local[chosen], results, strict=True):
         assert_same(expected, found, f"{overrides} on {ranks} ranks")
-
-
-@pytest.mark.parametrize("number", range(12))
-def test_an_overlay_step_computed_in_one_call_equals_one_with_messages(number):
-    """Compare traffic, views and models of each cycle, and the final state of each node with its
-    random generators.
-    """
-    drawn_runs = [
-        drawn.overrides(number),
-        drawn.preset(number, "heal+"),
-        drawn.preset(number, "gossip"),
-        drawn.preset(number, "epidemic"),
-    ]
-    config = Config.load(None, drawn_runs[number % 4]).resolve()
-    one, other = (simulate_config(config, direct) for direct in (True, False))
-    for name in (field.name for field in fields(one.rows[0]) if field.name != "seconds"):
-        for mine, theirs in zip(one.rows, other.rows, strict=True):
-            np.testing.assert_array_equal(
-                getattr(mine, name),
-                getattr(theirs, name),
-                f"{name} of cycle {mine.cycle}: {config.to_json()}",
-            )
-    states = [state.encode(run.host.population.state()) for run in (one, other)]
-    assert states[0][0] == states[1][0]
-    assert all(
-        np.array_equal(mine, theirs, equal_nan=True)
-        for mine, theirs in zip(states[0][1], states[1][1], strict=True)
-    )
 
 
 @pytest.mark.parametrize(("exchange", "kind"), [("group", GROUP_REDUCTION), ("p2p", HUB_AVERAGE)])

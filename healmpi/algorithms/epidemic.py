@@ -18,8 +18,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Any, ClassVar
 
-import numpy as np
-
 from healmpi.algorithms.participation import (
     PEERS_ENOUGH,
     check_fanout,
@@ -49,6 +47,7 @@ class Epidemic(Rule):
     Settings: ClassVar[type[Section]] = EpidemicSettings
     asynchronous: ClassVar[bool] = True
     centres: ClassVar[bool] = True
+    direct: ClassVar[bool] = True
     fleeting: ClassVar[frozenset[str]] = frozenset(("_received",))
 
     @classmethod
@@ -91,18 +90,17 @@ class Epidemic(Rule):
     def receive(self, tick: int, messages: Sequence[Message]) -> list[Action]:
         """Store the models of this cycle until they are averaged."""
         if self.pace.free or self.wake != NEVER:
-            self._received.update(
-                {one.source: one for one in messages if one.kind == MODEL and self.is_current(one)}
-            )
+            for one in messages:
+                if one.kind == MODEL and self.is_current(one):
+                    self._received[one.source] = one
         return []
 
     def alarm(self, tick: int) -> list[Action]:
         """Average all models in ascending order of node ids, the local one included."""
         self.wake = NEVER
         sent = self.model
-        models: dict[int, np.ndarray] = {
-            source: one.payload for source, one in self._received.items()
-        } | {self.node: sent}
+        models = {source: one.payload for source, one in self._received.items()}
+        models[self.node] = sent
         sources = tuple(sorted(models))
         if self._received:
             self.model = self.average([models[source] for source in sources], own=sent)

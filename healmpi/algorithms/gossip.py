@@ -58,6 +58,7 @@ class Gossip(Rule):
     Settings: ClassVar[type[Section]] = GossipSettings
     asynchronous: ClassVar[bool] = True
     centres: ClassVar[bool] = True
+    direct: ClassVar[bool] = True
     fleeting: ClassVar[frozenset[str]] = frozenset(("_received", "_rests"))
     _rests: bool = False
 
@@ -129,9 +130,8 @@ class Gossip(Rule):
         weights = (1,) * len(sources)
         # A node trains at most once a cycle, so a model cannot be older than the cycle in which it
         # was sent. This limits what Byzantine nodes claim.
-        ages = {source: min(one.number, one.cycle) for source, one in received.items()} | {
-            own: self.age
-        }
+        ages = {source: min(one.number, one.cycle) for source, one in received.items()}
+        ages[own] = self.age
         oldest = max(ages.values())
         # Before the first training all ages are 0, and all models count equally.
         if self._by_age and oldest:

@@ -33,6 +33,7 @@ class Isolated(Rule):
     kinds: ClassVar[tuple[Kind, ...]] = ()
     ticks: ClassVar[int] = 0
     asynchronous: ClassVar[bool] = True
+    direct: ClassVar[bool] = True
 
     @classmethod
     def most_averaged(cls, settings: Any, topology: Any, senders: int) -> dict[str, int]:

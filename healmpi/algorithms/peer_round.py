@@ -32,6 +32,7 @@ class PeerRound(Rule):
 
     asynchronous: ClassVar[bool] = True
     centres: ClassVar[bool] = True
+    direct: ClassVar[bool] = True
     fleeting: ClassVar[frozenset[str]] = frozenset(("_sent", "_received", "_peers"))
 
     @classmethod

@@ -14,7 +14,7 @@ from __future__ import annotations
 import math
 import random
 from array import array
-from collections.abc import Callable, Iterable, Sequence, Set
+from collections.abc import Callable, Container, Iterable, Sequence, Set
 from typing import Any
 
 import numpy as np
@@ -115,6 +115,18 @@ class Traffic:
             place, payload = row + message[0], message[5]
             into[place] += 1
             size[place] += HEADER_BYTES if payload is None else HEADER_BYTES + 4 * len(payload)
+
+    def passed(self, messages: Sequence[Message], live: Container[int]) -> None:
+        """Count messages that bypassed the transport: all were sent, those to live nodes arrived."""
+        kinds, sources, targets, _, _, payloads, _ = zip(*messages, strict=True)
+        sizes = HEADER_BYTES + 4 * np.array([0 if one is None else len(one) for one in payloads])
+        out, into = (np.array((sources, targets)) - self._first) * self._width + kinds
+        arrived = np.array([target in live for target in targets])
+        _add(self._out, out, 1)
+        _add(self._bytes_out, out, sizes)
+        _add(self._into, into[arrived], 1)
+        _add(self._bytes_in, into[arrived], sizes[arrived])
+        _add(self._lost, into[~arrived], 1)
 
     def tally(
         self,

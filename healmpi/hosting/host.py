@@ -22,6 +22,7 @@ from healmpi.config import Config
 from healmpi.faults.boundary import FaultBoundary
 from healmpi.faults.plan import Plan
 from healmpi.hosting.action_checks import ActionChecks
+from healmpi.hosting.direct_rounds import run_rounds
 from healmpi.hosting.end_of_cycle import EndOfCycle, RankResult, Watch
 from healmpi.hosting.fault_injector import FaultInjector
 from healmpi.hosting.guard import Guard
@@ -187,7 +188,10 @@ class Host:
         # All live nodes start in the first tick. No message is under way between cycles.
         before = self._guard.value(lambda: self._advance_overlays(cycle), 0)
         ticks, first = before + 1, tick + (self._config.chosen.overlay_ticks if before else 0)
-        self._guard(lambda: self._begin_cycle(first, cycle, learns, before > 0))
+        if learns and self._has_direct_rounds(before > 0):
+            ticks = before + self._guard.value(lambda: self._run_direct_rounds(first, cycle), 1)
+        else:
+            self._guard(lambda: self._begin_cycle(first, cycle, learns, before > 0))
         closed = self._advance(first, end)
         while closed.tick < end:
             ticks += 1
@@ -294,13 +298,13 @@ class Host:
     def _hand_out(self, results: Sequence[TrainResult], tick: int) -> None:
         """Pass the results of training to the nodes."""
         nodes = self.population.nodes
+        self._recorder.trained_now(results)
         self._since = time.perf_counter()
-        for node, model, loss, _, _, steps in results:
-            self._recorder.trained_now(node, loss)
+        for node, model, _, _, _, steps in results:
             nodes[node].training = False
             self._handle(nodes[node], tick, Trained(tick, model, steps))
 
-    # Overlay steps without messages, if one process hosts all nodes: same bits in half the time.
+    # Fast paths without messages, if one process hosts all nodes. They give the same bits.
 
     @property
     def _needs_no_messages(self) -> bool:
@@ -323,6 +327,40 @@ class Host:
             overlays, cycle, self._recorder.traffic.tally, self._transport.altered_answers
         )
         self._recorder.spread(MESSAGING, time.perf_counter() - started)
+        return ticks
+
+    def _has_direct_rounds(self, stepped: bool) -> bool:
+        """Whether the learning round of this cycle can do without the transport.
+
+        stepped: whether the overlays have made their steps
+        """
+        chosen = self._config.chosen
+        return (
+            chosen.rule.direct
+            and self._needs_no_messages
+            and (stepped or not chosen.overlay_ticks)
+            and self.population.codec is None
+            and not self._transport.attackers
+        )
+
+    def _run_direct_rounds(self, tick: int, cycle: int) -> int:
+        """Run the round of all nodes, see direct_rounds.py. Returns the number of its ticks."""
+        recorder, incarnation = self._recorder, self.population.incarnation
+        started, training_s = time.perf_counter(), 0.0
+
+        def train(wanted: Sequence[tuple[int, Train]]) -> list[TrainResult]:
+            nonlocal training_s
+            begun = time.perf_counter()
+            results = self._train_now(
+                [TrainJob(node, incarnation[node], cycle, *action) for node, action in wanted]
+            )
+            training_s += time.perf_counter() - begun
+            recorder.trained_now(results)
+            return results
+
+        rules = {node.id: node.skip_to_round(tick, cycle) for node in self.population.standing()}
+        ticks = run_rounds(rules, tick, cycle, train, recorder.traffic)
+        recorder.spread(MESSAGING, time.perf_counter() - started - training_s)
         return ticks
 
 

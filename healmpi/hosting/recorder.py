@@ -180,10 +180,11 @@ class Recorder:
         places = [one.node - self._nodes.start for one in results]
         self.seconds[places, TRAIN] += [one.seconds for one in results]
 
-    def trained_now(self, node: int, loss: float) -> None:
-        """Record that a node received the result of its training."""
-        place = node - self._nodes.start
-        self.trained[place], self.train_loss[place] = True, loss
+    def trained_now(self, results: Sequence[TrainResult]) -> None:
+        """Record that nodes received the results of their training."""
+        first, trained, loss = self._nodes.start, self.trained, self.train_loss
+        for one in results:
+            trained[one.node - first], loss[one.node - first] = True, one.loss
 
     def fault(self, tick: int, node: int, kind: str, detail: str) -> None:
         self.faults.append(FaultRow(self.cycle, tick, node, kind, detail))

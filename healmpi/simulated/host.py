@@ -114,6 +114,12 @@ class SimulatedHost(Host):
             self._transport.drain()
         return end, 0
 
+    def _run_direct_rounds(self, tick: int, cycle: int) -> int:
+        ticks = super()._run_direct_rounds(tick, cycle)
+        for node in self.population.standing():
+            self._recorder.times.is_at_work(node.id, tick + ticks - 1, False)
+        return ticks
+
     def _cycle_ticks(self, learns: bool) -> int:
         return self._clock.period
 

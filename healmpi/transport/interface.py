@@ -138,7 +138,8 @@ class Transport(Protocol):
     - failure: an error inside a collective operation, deferred so that the operation could
       complete; None if there was none
     - direct: whether all nodes are in this process and every message to a live node arrives.
-      Overlay steps can then be computed without messages (Topology.advance_all).
+      Overlay steps can then be computed without messages (Topology.advance_all), and so can
+      the rounds of some rules (hosting/direct_rounds.py).
     """
 
     rank: int
