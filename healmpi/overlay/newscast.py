@@ -147,16 +147,13 @@ class NewscastNode(Overlay):
     def choose_partner(self) -> int | None:
         """Begin a cycle. Returns the peer to exchange views with, or None if the view is empty."""
         entries = self.entries
-        if (
-            entries and entries[-1] < OLDEST
-        ):  # the usual case, since the oldest entry is the last one
-            self.entries = [entry + YEAR for entry in entries]
+        if entries and entries[-1] < OLDEST:  # the usual case; the oldest entry is the last one
+            entries = [entry + YEAR for entry in entries]
         else:
-            self.entries = [entry + YEAR if entry < OLDEST else entry for entry in entries]
-        self.news = (self.node, *self.entries)
-        self.random_bits, self._answered = self._rng.getrandbits(RANDOM_BITS), not self.entries
-        place = (self.random_bits >> 96) * len(self.entries) >> 32
-        return self.entries[place] & IDS if self.entries else None
+            entries = [entry + YEAR if entry < OLDEST else entry for entry in entries]
+        self.entries, self.news, self._answered = entries, (self.node, *entries), not entries
+        bits = self.random_bits = self._rng.getrandbits(RANDOM_BITS)
+        return entries[(bits >> 96) * len(entries) >> 32] & IDS if entries else None
 
     def has_all(self) -> bool:
         """Whether the partner has answered."""
@@ -268,14 +265,14 @@ def _merge_all(
 
     With 100 nodes and a logistic regression, a cycle of gossip takes a fifth less time.
     """
-    own = np.unique(np.array(met, np.int64))
+    ends = np.array(met, np.int64)
+    own = np.unique(ends)
     nodes = [overlays[node] for node in own.tolist()]
     if not nodes:
         return
-    news = np.full((len(own), size + 1), NOTHING)
-    for row, one in zip(news, nodes, strict=True):
-        row[: len(one.news)] = one.news
-    every, pairs = np.arange(len(own)), np.searchsorted(own, np.array(met)).T
+    padded = [one.news + (NOTHING,) * (size + 1 - len(one.news)) for one in nodes]
+    news = np.fromiter(chain.from_iterable(padded), np.int64).reshape(-1, size + 1)
+    every, pairs = np.arange(len(own)), np.searchsorted(own, ends).T
     node = np.concatenate([every, *pairs]).repeat(size + 1)
     entry = news[np.concatenate([every, *pairs[::-1]])].ravel()
 
@@ -287,9 +284,9 @@ def _merge_all(
     node, peer, age = key >> 31, key >> AGE_BITS & IDS, key & 2**AGE_BITS - 1
 
     # Keep the `size` latest: sort each node's entries by age, the value of `_some_of` and id.
-    square, linear, constant = (
-        np.array([one.random_bits >> shift & PRIME for one in nodes])[node] for shift in (64, 32, 0)
-    )
+    bits = b"".join([one.random_bits.to_bytes(RANDOM_BITS // 8, "little") for one in nodes])
+    words = np.frombuffer(bits, "<u4").astype(np.int64).reshape(len(own), -1) & PRIME
+    constant, linear, square = (words[:, place][node] for place in range(3))
     value = ((square * peer % PRIME + linear) * peer + constant) % PRIME
     counts = np.bincount(node, minlength=len(own))
     table = np.full((len(own), counts.max()), 2**62)
@@ -299,4 +296,6 @@ def _merge_all(
     entries = np.sort(table >> 31 & ~IDS | table & IDS, axis=1)
     ids = (entries & IDS).tolist()
     for one, row, view, count in zip(nodes, entries.tolist(), ids, counts.tolist(), strict=True):
-        one.entries, one.view = row[:count], tuple(view[:count])
+        if count < size:
+            del row[count:], view[count:]
+        one.entries, one.view = row, tuple(view)
