@@ -107,6 +107,12 @@ def option(default: Any, doc: str, **limits: Any) -> Any:
     return field(default=default, metadata=metadata)
 
 
+_VALID_DEFAULTS: set[dataclasses.Field] = set()
+"""Options whose default has passed all checks. Checking it in each section would double the time to
+load a suite.
+"""
+
+
 @dataclass(frozen=True, slots=True)
 class Section:
     """A group of options. Each value is checked against its annotation and limits on creation.
@@ -121,10 +127,15 @@ class Section:
     def __post_init__(self) -> None:
         hints = hints_of(type(self))
         for item in fields(self):
+            given = getattr(self, item.name)
+            if given is item.default and item in _VALID_DEFAULTS:
+                continue
             name = full_name(type(self), item)
-            value = _coerced(name, getattr(self, item.name), hints[item.name])
+            value = _coerced(name, given, hints[item.name])
             _check_limits(name, value, item.metadata)
             object.__setattr__(self, item.name, value)
+            if value is item.default:
+                _VALID_DEFAULTS.add(item)
 
     def refusal(self, name: str, allowed: str, value: Any = None) -> UsageError:
         """The exception to raise if the value of the option `name` cannot be used.
