@@ -261,7 +261,8 @@ def check(
     try:
         names = _names(found)
         for table, one in found.items():
-            known = _text(one.attrs[DIGEST]) if isinstance(one, h5py.Dataset) else ""
+            is_table = isinstance(one, h5py.Dataset)
+            known = _text(attribute_of(one, DIGEST.encode())) if is_table else ""
             if known and table not in later and digest(one) != known:
                 raise Damage(path, table, CHANGED)
             total.update(_described(names, table, one, known))
