@@ -78,6 +78,7 @@ def server(listener: int) -> None:
                 importlib.import_module(module.name)
     for name in [name for name in sys.modules if name.partition(".")[0] == "mpi4py"]:
         del sys.modules[name]
+    _prepare()
     assert len(os.listdir("/proc/self/task")) == 1, "only a process with one thread can be forked"
     set_here = {name: value for name, value in os.environ.items() if name not in kept}
     gc.collect()
@@ -86,6 +87,20 @@ def server(listener: int) -> None:
     accepted = _accept(listener)
     if accepted is not None:
         _run(*accepted, set_here)
+
+
+def _prepare() -> None:
+    """Do what each run would do once: import further modules, and fill caches of healmpi."""
+    import importlib
+
+    from healmpi.config import Config
+    from healmpi.hosting import provenance
+
+    for name in ("multiprocessing.synchronize", "networkx", "numpy.ma"):
+        importlib.import_module(name)
+    Config.load(None, []).resolve().to_toml()
+    provenance.code()
+    provenance._versions()
 
 
 def _accept(listener: int) -> tuple[int, list[int]] | None:
