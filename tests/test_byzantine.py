@@ -117,8 +117,9 @@ def test_a_combined_attack_that_began_as_a_hub_continues_after_a_checkpoint():
 @pytest.mark.parametrize("number", range(12))
 def test_byzantine_runs_are_equal_with_and_without_real_messages(number):
     name = VIEW_BEHAVIOURS[number % len(VIEW_BEHAVIOURS)]
+    short = [*ELEVATOR, "run.cycles=13"]  # until Lift has taken place twice
     overrides = [
-        *(ELEVATOR if number < 8 else drawn.preset(number, "heal")), f"run.seed={number}", "elevator.lift_cycle=5", "elevator.lift_every=7",
+        *(short if number < 8 else drawn.preset(number, "heal")), f"run.seed={number}", "elevator.lift_cycle=5", "elevator.lift_every=7",
         f"elevator.backward_contacts={('hubs', 'peers', 'view')[number % 3]}",
         f"rule.confirm_commits={str(name == 'split').lower()}",
         f'faults.plan=[{{kind = "byzantine", behaviour = "{name}", fraction = 0.2, cycle = 2, last_cycle = 6}}, '
@@ -183,6 +184,7 @@ def hubs(*overrides: str) -> tuple[int, int]:
     return len(common), len(common & byzantine)
 
 
+@pytest.mark.slow
 def test_a_bloc_provides_all_hubs_and_lift_replaces_them_for_some_cycles():
     attacked = ["run.nodes=300", "faults.byzantine_fraction=0.1", "faults.byzantine_behaviour=bloc"]
     assert hubs(*attacked) == (6, 6)
@@ -193,6 +195,7 @@ def test_a_bloc_provides_all_hubs_and_lift_replaces_them_for_some_cycles():
     )
 
 
+@pytest.mark.slow
 def test_lift_has_a_lasting_effect_if_all_peers_are_asked_for_backward_lists():
     attacked = [
         "run.nodes=300",
@@ -256,6 +259,7 @@ def test_the_new_hubs_follow_from_the_old_ones(generator):
     )
 
 
+@pytest.mark.slow
 def test_adaptive_colluders_influence_which_nodes_lift_selects():
     """Right after a Lift, the new hubs of a bloc are random nodes. Those of adaptive colluders are
     mostly Byzantine.

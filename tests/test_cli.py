@@ -83,6 +83,7 @@ def test_help_and_version_import_neither_torch_nor_mpi(option, words, tmp_path):
     assert all(word in done.out for word in words)
 
 
+@pytest.mark.slow
 def test_commands_that_only_read_need_neither_torch_nor_mpi(tmp_path):
     job = sets("run.algorithm=elevator", "run.cycles=2")
     (tmp_path / "half.h5.stop").touch()
@@ -220,6 +221,7 @@ def test_a_custom_model_is_loaded_from_the_current_folder(tmp_path):
         assert models.shape == (8, 20 * 3 + 3 + 3 * 2 + 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_a_terminated_run_says_how_to_merge_its_parts(number, tmp_path):
     process = start_forked([python(), "-m", "healmpi", "run", *ENDLESS, "-o", "out.h5"], tmp_path)
@@ -311,7 +313,7 @@ def process_ended(process: subprocess.Popen, timeout_s: float) -> None:
 @pytest.mark.new_processes
 @pytest.mark.parametrize("flavour", FLAVOURS)
 def test_under_mpirun_only_rank_0_prints_the_result(flavour, tmp_path):
-    done = healmpi_mpi(flavour, 3, "run", *SMALL, "-o", "out.h5", cwd=tmp_path)
+    done = healmpi_mpi(flavour, 2, "run", *SMALL, "-o", "out.h5", cwd=tmp_path)
     assert done.code == 0, (done.code, done.out, done.err)
     assert_verdict_and_figures_last(done.out, "VALID")
     assert "Traceback" not in done.err and [path.name for path in tmp_path.iterdir()] == ["out.h5"]

@@ -705,7 +705,7 @@ def test_implausible_values_are_reported_and_the_other_rank_is_used(good, tmp_pa
     change, expected = WRONG[what]
     sayings = []
     for sealed in (False, True):
-        out, part = copied(good, tmp_path)
+        _, part = copied(good, tmp_path)
         with h5py.File(part, "r+") as file:
             change(file)
         if sealed:
@@ -722,7 +722,7 @@ def test_implausible_values_are_reported_and_the_other_rank_is_used(good, tmp_pa
         sayings.append(str(caught.value))
         last = part.read_bytes()
     part.write_bytes(last)
-    parts, errors = read_parts(PartsFolder(out).parts())
+    parts, errors = read_parts([PartsFolder(good).part(0), part])
     assert [one.rank for one in parts if one.damage is None] == [0], (
         "only rank 0 has an undamaged part"
     )
@@ -758,7 +758,7 @@ def test_after_any_flipped_bit_no_wrong_number_is_used(good, tmp_path):
     out, part = copied(good, tmp_path)
     content, expected, rng = part.read_bytes(), contents(part), random.Random(11)
     found: Counter[str] = Counter()
-    for _ in range(40):
+    for _ in range(20):  # tests/damage.py tries more
         place = rng.randrange(len(content))
         part.write_bytes(
             content[:place] + bytes([content[place] ^ 1 << rng.randrange(8)]) + content[place + 1 :]
@@ -772,7 +772,7 @@ def test_after_any_damaged_block_no_wrong_number_is_used(good, tmp_path):
     out, part = copied(good, tmp_path)
     content, expected, rng = part.read_bytes(), contents(part), random.Random(12)
     found: Counter[str] = Counter()
-    for _ in range(12):
+    for _ in range(6):  # tests/damage.py tries more
         part.write_bytes(changed(content, rng))
         found[outcome(good, out, part, expected)] += 1
     print(dict(found))

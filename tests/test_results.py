@@ -177,6 +177,7 @@ def group_row(
 # Reading what was written.
 
 
+@pytest.mark.slow
 @settings(max_examples=5, deadline=None)
 @given(
     # as many nodes on each rank as in a run, where some ranks host one more than others
@@ -291,6 +292,7 @@ def test_rows_of_all_ranks_are_merged_in_order(
         assert info.conclusion(out) == (reasons, verdict.conclude(file).figures)
 
 
+@pytest.mark.slow
 def test_small_blocks_and_chunks_give_the_same_file(tmp_path, monkeypatch):
     rows = random_run(tmp_path, counts=(40, 30), cycles=40)
     write_run(tmp_path / "a.h5", rows, [group_row(c, c, tuple(range(9))) for c in range(1, 41)])
@@ -331,6 +333,7 @@ def test_a_very_long_configuration_fits(tmp_path):
         )
 
 
+@pytest.mark.slow
 def test_xarray_opens_every_group(tmp_path):
     xarray = pytest.importorskip("xarray")
     pytest.importorskip("h5netcdf")
@@ -412,6 +415,7 @@ def run_script(text: str, *arguments: object) -> subprocess.CompletedProcess:
     return subprocess.run(command, capture_output=True, text=True, timeout=280)
 
 
+@pytest.mark.slow
 def test_a_killed_run_keeps_what_all_ranks_have_flushed(tmp_path):
     out = tmp_path / "out.h5"
     script = """
@@ -527,6 +531,7 @@ LIMITED = """
 """
 
 
+@pytest.mark.slow
 def test_a_full_disk_is_reported_and_flushed_rows_are_kept(tmp_path):
     out = tmp_path / "out.h5"
     script = (
@@ -557,6 +562,7 @@ def test_a_full_disk_is_reported_and_flushed_rows_are_kept(tmp_path):
         )
 
 
+@pytest.mark.slow
 def test_a_full_disk_while_merging_keeps_the_parts(tmp_path):
     out = write_run(tmp_path / "out.h5", random_run(tmp_path, counts=(60,), cycles=60))
     script = (
@@ -587,9 +593,16 @@ def spoil(rows: list[list[CycleRows]], name: str, where: tuple, value) -> None:
 
 def reasons_of(out: Path, rows, groups=(), **changes) -> list[str]:
     merge.merge(write_run(out, rows, groups, **changes), remove_parts=True, force=True)
+    reasons = info.conclusion(out)[0]
     with h5py.File(out) as file:
-        assert verdict.conclude(file).reasons == info.conclusion(out)[0]
-    return info.conclusion(out)[0]
+        assert verdict.conclude(file).reasons == reasons
+    return reasons
+
+
+def test_a_run_without_wrong_numbers_is_valid(tmp_path):
+    rows = random_run(tmp_path)
+    spoil(rows, "trained", (0,), True)
+    assert reasons_of(tmp_path / "a.h5", rows) == []
 
 
 @pytest.mark.slow
@@ -610,7 +623,6 @@ def reasons_of(out: Path, rows, groups=(), **changes) -> list[str]:
 def test_wrong_numbers_make_a_run_invalid(tmp_path, name, where, value, expected):
     rows = random_run(tmp_path)
     spoil(rows, "trained", (0,), True)
-    assert reasons_of(tmp_path / "a.h5", rows) == []
     spoil(rows, name, where, value)
     (reason,) = reasons_of(tmp_path / "b.h5", rows)
     assert re.search(expected, reason), reason
@@ -625,6 +637,7 @@ def test_a_loss_that_was_not_measured_does_not_count_as_diverged(tmp_path):
     assert reasons_of(tmp_path / "a.h5", rows) == []
 
 
+@pytest.mark.slow
 def test_errors_of_groups_audit_and_ranks_make_a_run_invalid(tmp_path):
     rows = random_run(tmp_path)
     same = [group_row(1, 5), group_row(2, 5, reused=True, node=1)]
@@ -645,6 +658,7 @@ def test_errors_of_groups_audit_and_ranks_make_a_run_invalid(tmp_path):
     assert len(many) == 100 and many[-1] == "audit: and 201 more"
 
 
+@pytest.mark.slow
 def test_figures_of_merit_equal_values_computed_by_hand(tmp_path):
     rows = random_run(tmp_path, counts=(2, 2), cycles=4)
     for rank, mine in enumerate(rows):
@@ -694,6 +708,7 @@ def test_figures_of_merit_equal_values_computed_by_hand(tmp_path):
         assert found[name] == pytest.approx(value, abs=1e-6), name
 
 
+@pytest.mark.slow
 def test_a_run_without_learning_has_no_figures_of_learning(tmp_path):
     rows = random_run(tmp_path)
     for one in (one for mine in rows for one in mine):
@@ -710,6 +725,7 @@ def test_a_run_without_learning_has_no_figures_of_learning(tmp_path):
 # Rejected files.
 
 
+@pytest.mark.slow
 def test_files_of_other_programs_are_rejected_by_name(tmp_path):
     def refused(path: Path, text: str) -> None:
         for read in (info.describe, info.conclusion):
@@ -860,6 +876,7 @@ def test_errors_of_the_file_system_are_reported_before_the_run(tmp_path, monkeyp
         preflight.check_output(tmp_path / "out.h5", False, 0)
 
 
+@pytest.mark.slow
 def test_parts_that_another_process_writes_are_not_touched(tmp_path):
     out = write_run(tmp_path / "out.h5", random_run(tmp_path))
     script = (
@@ -1079,6 +1096,7 @@ def test_a_summary_shows_faults_groups_and_figures(tmp_path):
     assert set(short.splitlines()) < set(text.splitlines())
 
 
+@pytest.mark.slow
 def test_a_configuration_that_is_not_a_table_is_rejected(tmp_path):
     out = merge.merge(write_run(tmp_path / "a.h5", random_run(tmp_path)), remove_parts=True)
     for wrong in ("[1, 2]", '{"run": 3}', "7", "{"):
@@ -1240,6 +1258,7 @@ def older(path: Path, version: str) -> Path:
     return path
 
 
+@pytest.mark.slow
 def test_a_file_of_the_previous_minor_version_gives_the_same_summary(tmp_path):
     out = merge.merge(write_run(tmp_path / "a.h5", random_run(tmp_path)), remove_parts=True)
     new = info.identity(out), info.conclusion(out), info.describe(out)
@@ -1251,6 +1270,7 @@ def test_a_file_of_the_previous_minor_version_gives_the_same_summary(tmp_path):
     assert {figure.name for figure in new[1][1]} - again == {"own_accuracy_mean"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", ["1.0", "1.1"])
 def test_files_of_older_minor_versions_are_read(tmp_path, version):
     out = merge.merge(write_run(tmp_path / "a.h5", random_run(tmp_path)), remove_parts=True)

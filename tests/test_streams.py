@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 from pathlib import Path
 
 import h5py
@@ -124,10 +125,11 @@ def test_a_tilde_means_the_home_folder_in_every_path(tmp_path):
         "suite '~/s.toml' --out='~/s'",
         "run '~/c.toml' --dry-run",
     ]
-    done = shell(" && ".join(f"healmpi {one}" for one in commands), here, HOME=str(home))
-    assert done.code == 0, done
+    for command in commands:
+        done = healmpi(*shlex.split(command), cwd=here, HOME=str(home))
+        assert done.code == 0, done
     assert sorted(os.listdir(home)) == ["a.h5", "c.toml", "s", "s.toml"] and os.listdir(here) == []
-    done = shell("healmpi info '~nobody-of-this-name/a.h5'", here)
+    done = healmpi("info", "~nobody-of-this-name/a.h5", cwd=here)
     assert done.code == 2 and "~nobody-of-this-name" in done.err and "Traceback" not in done.err
 
 
@@ -195,10 +197,12 @@ def test_a_custom_module_has_precedence_over_a_standard_one_without_replacing_it
     assert done.code == 0, done
     with h5py.File(folder_of_namesakes / out) as file:
         assert file["provenance"].attrs["model_file"] == str(folder_of_namesakes / "test.py")
-    assert (
-        "test.py must have a function or class g"
-        in shell(f"{how} run {small} --set model.factory=test:g -o b.h5", folder_of_namesakes).err
-    )
+
+
+def test_a_name_that_a_custom_module_lacks_is_reported_for_that_module(folder_of_namesakes):
+    small = sets("data.dataset=synthetic", "run.nodes=3", "run.cycles=1", "model.factory=test:g")
+    done = healmpi("run", *small, "-o", "b.h5", cwd=folder_of_namesakes)
+    assert "test.py must have a function or class g" in done.err, done
 
 
 @pytest.mark.mpi

@@ -101,6 +101,7 @@ def test_a_tracker_that_fails_is_reported_once(tmp_path, wandb, capfd):
     assert errors.count(reason) == errors.count("note") == 1
 
 
+@pytest.mark.slow
 def test_a_tracker_that_hangs_does_not_hold_up_the_run(tmp_path, wandb, capfd, monkeypatch):
     wandb(hangs=True)
     monkeypatch.setattr(trackers, "END_S", 3.0)
@@ -119,9 +120,8 @@ def test_a_missing_package_is_reported_before_the_run(monkeypatch):
 @pytest.mark.mpi
 def test_a_run_on_three_ranks_has_one_tracker_and_the_same_bits(tmp_path, wandb):
     read = wandb()
-    given = {"PYTHONPATH": str(tmp_path), "SEEN": str(tmp_path / "seen")}
     tracked = [*RUN, *sets("results.trackers=wandb"), "-o", "a.h5"]
-    done = healmpi_mpi("mpich", 3, "run", *tracked, cwd=tmp_path, **given)
+    done = healmpi_mpi("mpich", 3, "run", *tracked, cwd=tmp_path)
     assert done.code == 0 and "failed" not in done.err, done
     assert healmpi("run", *RUN, "-o", "b.h5", cwd=tmp_path).code == 0
     with h5py.File(tmp_path / "a.h5") as one, h5py.File(tmp_path / "b.h5") as other:
@@ -132,6 +132,7 @@ def test_a_run_on_three_ranks_has_one_tracker_and_the_same_bits(tmp_path, wandb)
     assert found == pytest.approx(means.tolist())
 
 
+@pytest.mark.slow
 def test_tensorboard_reads_the_scores(tmp_path):
     pytest.importorskip("tensorboard")
     done = healmpi("run", *RUN, *sets("results.trackers=tensorboard"), "-o", "a.h5", cwd=tmp_path)
