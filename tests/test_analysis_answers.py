@@ -222,6 +222,7 @@ def test_a_difference_that_rounds_to_zero_is_not_reported(tmp_path):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("accuracy", [0.0, 0.5, 1.0])
 def test_equal_runs_are_reported_as_such(tmp_path, accuracy):
     paths = [run(tmp_path, name, seed, (accuracy,) * CYCLES, crash=crash) for name in ("heal", "gaia") for seed in (1, 2, 3)
@@ -374,6 +375,7 @@ def test_the_python_interface_gives_the_same_answers(tmp_path):
         list(analysis.pictures(tmp_path, "x"))
 
 
+@pytest.mark.slow
 def test_the_notebook_in_docs_runs(tmp_path, monkeypatch, capsys):
     (tmp_path / "out" / "S").mkdir(parents=True)
     for seed in (1, 2, 3):
@@ -599,6 +601,7 @@ def test_plans_with_the_same_short_name_are_numbered():
     ]
 
 
+@pytest.mark.slow
 def test_many_settings_of_an_algorithm_all_look_different(tmp_path):
     paths = [run(tmp_path, name, 1, QUIET, crash=False, learner__learning_rate=0.001 * 1.5**place) for name in ("heal", "gaia")
              for place in range(14)]  # fmt: skip

@@ -108,6 +108,7 @@ def test_a_run_has_recovered_when_its_perplexity_has_fallen_again(tmp_path):
     assert (one.score_cycles, one.score_gap, one.score_drop) == (2, 13, 5)
 
 
+@pytest.mark.slow
 def test_models_that_diverge_only_with_the_fault_do_not_survive(tmp_path):
     for seed in (1, 2, 3):
         run(tmp_path, "heal", seed, QUIET)

@@ -74,6 +74,7 @@ def same(one, other) -> bool:
     return np.array_equal(one[0], other[0], equal_nan=True) and one[1:] == other[1:]
 
 
+@pytest.mark.slow
 @settings(max_examples=20, deadline=None)
 @given(st.data())
 def test_a_result_does_not_depend_on_the_other_nodes_of_the_batch(data):
@@ -234,6 +235,7 @@ def test_a_diverged_model_does_not_affect_the_next_one(hidden):
         assert np.isfinite(one.loss) and np.array_equal(one.model, other.model)
 
 
+@pytest.mark.slow
 def test_auto_selects_the_faster_learner_by_shapes_alone():
     samples, sizes = blobs(12, 3), [40, 40]
 

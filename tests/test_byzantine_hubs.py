@@ -285,6 +285,7 @@ def test_colluders_that_become_all_hubs_can_poison_learning():
     assert found["bloc"][0] > 0.7 > 0.4 > found["bloc+poison"][0] and found["bloc+poison"][1] >= 5
 
 
+@pytest.mark.slow
 def test_one_poisoning_hub_of_five_affects_means_but_not_medians_of_three():
     plan = 'faults.plan=[{kind = "byzantine", behaviour = "poison", hubs = "one", cycle = 2, last_cycle = 99}]'
     run = ["run.warmup_cycles=10", "rule.fanout=3", "rule.average=median"]

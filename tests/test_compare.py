@@ -63,6 +63,7 @@ def verdict(capsys) -> str:
 # Verdicts from numbers.
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "changes, expected, code",
     [
@@ -210,6 +211,7 @@ def test_an_accuracy_that_b_did_not_measure_is_ignored(tmp_path, capsys):
 # Time.
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count, turns", [(1, (0, 1)), (2, (0, 1)), (4, (None, None))])
 def test_time_is_compared_only_between_alternating_repeats(tmp_path, capsys, count, turns):
     a = seeds(tmp_path / "a", count, turn=turns[0])
@@ -387,6 +389,7 @@ def test_times_and_the_order_of_message_kinds_are_not_compared(tmp_path):
     assert (found.other_bits, found.agreed) == ((), 1)
 
 
+@pytest.mark.slow
 def test_equal_real_runs_agree_and_a_modified_one_is_found(tmp_path):
     small = [
         "data.dataset=synthetic",

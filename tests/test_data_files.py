@@ -971,6 +971,7 @@ def test_a_table_is_read_with_units_titles_and_empty_columns(tmp_path, seed):
     assert Written(seed, plain=False).complaint(tmp_path) == ""
 
 
+@pytest.mark.slow
 @given(
     st.lists(
         st.lists(st.sampled_from(CELLS) | st.text(max_size=5), min_size=1, max_size=5), max_size=12

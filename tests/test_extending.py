@@ -891,6 +891,7 @@ def test_an_error_in_a_custom_restore_method_ends_the_run_on_all_ranks(inside, t
 # Where files are found.
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["test", "numpy"])
 def test_a_file_is_found_although_an_installed_module_has_its_name(name, tmp_path):
     shutil.copy(EXAMPLES / "tree.py", tmp_path / f"{name}.py")
@@ -944,6 +945,7 @@ def test_random_numbers_that_ignore_the_seed_are_rejected_on_several_ranks(works
 # Programs written for earlier versions.
 
 
+@pytest.mark.slow
 def test_modules_and_names_of_earlier_versions_are_aliases(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     program = """

@@ -152,6 +152,7 @@ def blocks_of_damage(data: bytes, draw: random.Random) -> dict[str, bytes]:
     }
 
 
+@pytest.mark.slow
 def test_removed_zeroed_random_swapped_and_inserted_blocks_are_noticed(made, tmp_path):
     data, original, draw = made.read_bytes(), read(made), random.Random(SEED)
     for _ in range(5):

@@ -177,6 +177,7 @@ def test_texts_must_fit_the_pretrained_model(pretrained):
         learner_of(pretrained / "gpt2")
 
 
+@pytest.mark.slow
 def test_a_model_that_cannot_be_downloaded_ends_the_run_before_it_starts(pretrained, tmp_path):
     np.savez(tmp_path / "texts.npz", tokens=texts(60), y=texts(60))
     done = healmpi(

@@ -591,6 +591,7 @@ def test_logistic_regression_on_half_of_spambase_exceeds_88_percent():
     assert accuracy > 0.88
 
 
+@pytest.mark.slow
 def test_lenet5_on_half_of_mnist10k_exceeds_90_percent_in_three_epochs():
     accuracy = last_accuracy(Task(chosen(Mnist10k), chosen(Lenet5), nodes=2), 3)
     assert accuracy > 0.9

@@ -265,6 +265,7 @@ def test_the_success_of_a_backdoor_is_measured_on_samples_of_other_classes():
         assert backdoor_success(right, tested) == share
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("learner", ["serial", "batched"])
 def test_a_backdoor_succeeds_with_a_mean_and_fails_with_a_median(learner, tmp_path):
     run = ["run.algorithm=federated", "run.nodes=20", "run.cycles=8", "data.dataset=mnist10k", "model.name=logistic",

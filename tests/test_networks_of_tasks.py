@@ -60,6 +60,7 @@ class WithLogits(Residual):
         return SimpleNamespace(loss=None, logits=super().forward(x))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("network", "task", "x", "y", "classes"),
     [

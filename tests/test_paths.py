@@ -166,6 +166,7 @@ def test_a_named_file_must_exist(here):
         find("model.factory", "absent.py:f")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["script", "-m healmpi", "-m mpi4py -m healmpi"])
 def test_custom_files_do_not_replace_standard_modules_for_other_code(way, tmp_path):
     for name in ("random", "statistics", "fractions"):

@@ -256,6 +256,7 @@ def claim_rows(text: str, words: str) -> list[list[str]]:
     ]
 
 
+@pytest.mark.slow
 def test_a_claim_is_evaluated_by_the_interval_over_pairs_with_equal_seeds(tmp_path):
     for seed, lift in ((1, 0.0), (2, 0.01), (3, 0.02)):
         for scenario in (

@@ -178,6 +178,7 @@ def own_signals():
         signal.signal(number, handler)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("own_signals")
 @pytest.mark.parametrize("variables", LEFT_BEHIND, ids=lambda one: " ".join(one))
 def test_commands_without_mpi_ignore_variables_of_launchers(
@@ -312,6 +313,7 @@ def test_each_rank_gets_its_own_gpu_without_variables_of_the_launcher(flavour, t
 # Provenance.
 
 
+@pytest.mark.slow
 def test_provenance_contains_processor_binding_transport_and_commit_but_no_secrets(tmp_path):
     environment = {
         "OMPI_MCA_btl": "self,sm",
@@ -339,6 +341,7 @@ def test_provenance_contains_processor_binding_transport_and_commit_but_no_secre
         assert ranks["cores"][0] == len(cores.GIVEN)
 
 
+@pytest.mark.slow
 def test_resuming_with_other_processor_instructions_is_reported(tmp_path):
     small = [
         "run",

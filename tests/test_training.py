@@ -372,6 +372,7 @@ def assert_same_bits_on_three_ranks(tmp_path, *options: str) -> None:
             assert np.array_equal(one["cycles"][name][:], other["cycles"][name][:]), name
 
 
+@pytest.mark.slow
 def test_a_task_derived_from_classification_has_its_accuracy(tmp_path, own):
     for task in ("Own", "Smooth"):
         run = run_of(f"task.factory=own:{task}", "model.initial=independent")
@@ -398,6 +399,7 @@ def test_runs_have_the_same_bits_on_any_number_of_ranks(tmp_path, own, options):
     assert_same_bits_on_three_ranks(tmp_path, *options)
 
 
+@pytest.mark.slow
 def test_a_run_whose_schedule_depends_on_its_length_is_not_continued(tmp_path):
     run = run_of("learner.schedule=cosine")
     assert healmpi(*run, "-o", "a.h5", "--keep-state", cwd=tmp_path).code == 0
