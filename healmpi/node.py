@@ -267,8 +267,9 @@ class Rule(Stateful):
     - centres: it passes its own model to averages, so it can use `centred` ones
     - common_model: its nodes continue from a common global model, so `rule.codec` can be 'topk'
     - keeps_record: it has a `record`; otherwise each average is audited when it is computed
-    - direct: one process may run its rounds without a transport (hosting/direct_rounds.py). It
-      only sends and trains, and if nothing takes time, all nodes end a round in the same tick.
+    - direct: if one process hosts all nodes, the rule's rounds may run without a transport
+      (hosting/direct_rounds.py). The rule must only send and train, and if nothing takes time, all
+      nodes must end a round in the same tick.
       Custom rules always exchange real messages
 
     Attributes:

@@ -60,7 +60,7 @@ wait "$launcher"
 launchers_code=$?
 
 if has_code; then exit "$code"; fi
-# With wrong arguments healmpi says what is wrong, and writes no file.
+# With wrong arguments healmpi says what is wrong, and may end without writing its code.
 if [ "$launchers_code" = 2 ] && [ -z "$received" ]; then exit 2; fi
 say "the job ended without a verdict (the launcher returned $launchers_code); if a run had begun," \
     "\`healmpi merge OUT.h5\` makes a file from its parts, and --resume continues it"

@@ -154,7 +154,7 @@ def test_a_rank_that_one_finds_silent_is_dropped_by_all_and_ends(ranks):
     first, second, silent = ranks(3)
     first._drop(2, SILENT)
     pump([second], lambda: second.dead == {2})
-    with pytest.raises(CutOff, match="continue alone"):
+    with pytest.raises(CutOff, match="continue without it"):
         pump([silent], lambda: False)
 
 
@@ -280,7 +280,7 @@ def test_in_a_suite_the_first_rank_runs_the_other_clocks_alone(tmp_path):
     ("more", "words"),
     [
         (["-o", "x.h5"], "expected 'realtime' with --hosts"),
-        ([], "name results in a folder that all hosts share"),
+        ([], "expected a path in a folder that all hosts share"),
         (["-o", "x.h5", "--world", "mpi"], "expected auto with --hosts"),
         (["-o", "x.h5", "--host-timeout", "nan"], "expected 2 to 86400 seconds"),
     ],

@@ -37,7 +37,8 @@ def aligned(messages: int, size: int) -> np.ndarray:
     """Return memory for messages of `size` bytes that starts at a page boundary: [messages, words].
 
     Some processors, such as AMD's Zen 3, copy ten times more slowly if the target lies a few bytes
-    further into its page than the source. Two arrays that malloc creates in a row often do.
+    further into its page than the source. This often happens with two arrays that malloc creates
+    one after the other.
     """
     room = np.ones(messages * size + PAGE_BYTES, np.uint8)  # touch all pages before the measurement
     start = -room.ctypes.data % PAGE_BYTES

@@ -4,7 +4,7 @@ The load of a machine changes from second to second. With rounds, this affects a
 Rank 0 announces the next case and its number of blocks; the ranks of the case execute the blocks
 and send the times to rank 0. The other ranks sleep until the next announcement.
 
-Between machines a single round could take hours. So the first round begins with the network, and
+Between machines a single round could take hours. So the first round measures the network first, and
 leaves out the cases that would take too long on it.
 """
 
@@ -50,16 +50,16 @@ It is checked again whenever the number of rounds has grown by 10 %.
 """
 
 SHORTEST_FIRST_S = 2.0
-"""Between machines the first round may take the time of the measurement, or this if it is longer.
+"""Between machines the first round may last `--time` seconds, but at least this many.
 
-The second round is no longer than the first, so every case in it is measured in twice that time.
+The second round is no longer than the first, so its cases have samples within twice that time.
 """
 
 PROBE_SHARE = 0.2
 """Share of the first round that one measurement of the network's rate may take."""
 
 MARGIN, TURN_TRIPS = 2, 8
-"""A turn is expected to take MARGIN times its bound, and TURN_TRIPS trips to start and end it."""
+"""A turn should take MARGIN times its bound, plus TURN_TRIPS latencies to start and end it."""
 
 END = -1
 """Announced instead of a case at the end."""
@@ -75,7 +75,8 @@ class CaseRecord:
     - wrong: why the case is invalid; empty if it is valid
     - is_precise: whether the median is precise enough
     - fastest_s: the shortest sample, including ignored ones
-    - left_out: whether the case would take too long on the network, and is not measured
+    - left_out: whether the case gets no more turns: it would take too long on the network, or it is
+      a small probe that a larger one replaces
     """
 
     case: Case
@@ -242,7 +243,7 @@ class Measurement:
         """Measure the network, then the other cases, the quickest first, for `most_s` seconds."""
         network, left_s = self._probe(PROBE_SHARE * most_s), most_s
         others = range(len(PROBE_BYTES), len(self.records))
-        # Cases whose steps are short beside the rest of a turn keep their order.
+        # Round down, so that cases keep their order if a step is shorter than starting a turn.
         turn_s = TURN_TRIPS * network.latency_s
         for index in sorted(others, key=lambda one: self._step_s(one, network) // turn_s):
             case = self.records[index].case
@@ -374,8 +375,8 @@ def _fitting_steps(steps: int, step_s: float) -> int:
 def _by_first(case: Case, hosts: Sequence[int]) -> bool:
     """Whether the time of the first rank counts, instead of that of the slowest one.
 
-    Between machines ranks begin a step up to a trip apart, so that one clock suffices only for a
-    round trip.
+    Between machines, ranks can begin a step as much as one latency apart. So the first rank's time
+    is valid only if the step is a round trip.
     """
     traffic = case.crossing(hosts)
     return case.by_first and (traffic is None or traffic.trips > 1)

@@ -19,7 +19,7 @@ PROBE_BYTES = (0, 2**15, 2**18, 2**21, 2**24)
 """Sizes of the probes. Those after the second are sent only if there is time for them."""
 
 LARGE_BYTES = 2**21
-"""Transfers count for the rate from this size on, or from that of the largest probe if it is less.
+"""Only transfers of at least this size, or of the largest probe's size, count for the rate.
 
 A traffic shaper lets short ones exceed the rate.
 """
@@ -90,11 +90,13 @@ class Network(NamedTuple):
     def measured(cls, found: Sequence[RoundTrip]) -> Network:
         """Return the network that these round trips have seen.
 
-        Not only probes count: TCP reaches its rate late, so that a longer transfer can beat them.
+        Other cases count too: TCP needs time to reach its full rate, so a longer transfer can have
+        a higher rate than the probes.
         """
         shortest_s = min((one.seconds for one in found), default=math.nan)
         large = min(LARGE_BYTES, max((one.bytes for one in found if one.is_probe), default=0))
-        # If the latency is nearly all of the time, the rest is noise.
+        # If the round trip is nearly all of the time, the difference is noise. So use at least a
+        # tenth of the time.
         rates = [
             one.bytes / max(one.seconds - shortest_s, one.seconds / 10)
             for one in found

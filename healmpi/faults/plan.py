@@ -107,8 +107,8 @@ class GeneralOptions(ShortFields):
     )
     real: bool = option(
         False,
-        "Real time with --hosts, or with Open MPI's `mpirun --with-ft ulfm`: a crash kills the "
-        "rank of the victim with SIGKILL, and with it all nodes of that rank.",
+        "A crash kills the rank of the victim with SIGKILL, and with it all nodes of that rank. "
+        "Needs real time, and either --hosts or Open MPI's `mpirun --with-ft ulfm`.",
     )
     plan: tuple[FaultEvent, ...] = option(
         (), "Further events: a list of tables, see faults.plan in docs/reference.md."

@@ -595,8 +595,9 @@ def _add_world(parser: argparse.ArgumentParser) -> None:
     text = "whether to use MPI; auto uses it if an MPI launcher started this process"
     parser.add_argument("--world", choices=("auto", "local", "mpi"), default="auto", help=text)
     text = (
-        "real time without MPI, so that the run survives the death of hosts: start the same "
-        "command once for each entry of this list, on the host of that entry"
+        "connect the ranks by TCP instead of MPI, so that the run survives the death of hosts; "
+        "needs clock.kind=realtime. Start the same command once for each entry of this list, on "
+        "the host of that entry"
     )
     parser.add_argument("--hosts", metavar="HOST[:PORT],...", help=text)
     text = (
@@ -624,14 +625,15 @@ def _key_file(options: argparse.Namespace, beside: Callable[[Path], Path]) -> Pa
     if options.hosts is None:
         return None
     if options.out is None or not options.out.absolute().name:
-        raise UsageError("-o", "", "with --hosts, name results in a folder that all hosts share")
+        raise UsageError("-o", "", "with --hosts, expected a path in a folder that all hosts share")
     return beside(options.out.absolute())
 
 
 def _add_exit_file(parser: argparse.ArgumentParser) -> None:
     text = (
-        "write the exit code to this file once the results or the state are saved. Scripts should "
-        "read it, because mpirun can report success for a job that has died"
+        "write the exit code to this file at the end, after any results or state have been "
+        "saved. Scripts should read it, because mpirun can report success for a job that has "
+        "died"
     )
     parser.add_argument("--exit-file", type=path_of, metavar="FILE", help=text)
 

@@ -87,7 +87,8 @@ def transport_of(
     - model_size: number of floats that are sent as a model
     - timeout_s: maximum wait for other ranks
     - wire_checks: see transport/wire_checks.py
-    - direct: whether a single process may compute overlay steps without messages, see Transport
+    - direct: whether a single process may compute overlay steps and rounds without messages, see
+      Transport
     """
     if isinstance(clock, RealTimeClock):
         carrier = Carrier(clock) if job is None else _carrier(clock, job, timeout_s, wire_checks)

@@ -36,7 +36,7 @@ class RealTimeRun:
     - journal: records the events of the nodes; None if they are not recorded
     - observed: what this rank observes of the others
     - resumed: whether the run continues from a checkpoint
-    - until_merged: is closed when the results are merged
+    - until_merged: holds the lock on the parts, if this rank takes it over, until they are merged
     """
 
     def __init__(

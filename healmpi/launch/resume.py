@@ -247,8 +247,8 @@ class StateSaver:
     - saved: the state from which the run continues, with its wall times; None for a new run
     - capability: see checkpoint.Index
 
-    of_dead: called on all ranks with their states and the ranks that have saved none. On the first
-        live rank it returns the states of those ranks.
+    - of_dead: each rank calls it with its own state and the list of dead ranks. On the first live
+      rank it returns a state for each dead rank.
     """
 
     def __init__(

@@ -26,7 +26,7 @@ AT_A_TIME = 256
 """Maximum number of messages that are received before nodes can process them."""
 
 SHORTEST_SILENCE = TICKS_IN_S
-"""A rank counts as silent if nothing arrives from it for at least this many ticks."""
+"""The shortest gap between the messages of a rank, in ticks, that can count as a silence."""
 
 Put = Callable[[int, Message], None]
 """Receives a message and the tick in which it is due."""

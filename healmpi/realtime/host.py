@@ -116,7 +116,7 @@ class RealTimeHost(SimulatedHost):
 
     def _carry_out(self, node: Node, tick: int, action: Action) -> None:
         super()._carry_out(node, tick, action)
-        # A hub counts as averaging without others only if it is meant to be the only one.
+        # A hub that averages alone counts as a recovery only if the run is meant to have one hub.
         enough = ("averaged", "solo") if self._config.hubs_wanted == 1 else ("averaged",)
         if isinstance(action, GroupReport) and action.outcome in enough:
             self._inner.note_average(tick, action)
@@ -168,7 +168,8 @@ class RealTimeHost(SimulatedHost):
     def _cannot_save(self) -> bool:
         """Whether newcomers cannot take the place of dead ranks.
 
-        The victims of the fault plan must stay dead, and a dead rank's share in an attack is lost.
+        The victims of the fault plan must stay dead, and the state of a dead rank's attackers is
+        lost.
         """
         config = self._config
         has_attack = any(event.kind == Byzantine.name for event in config.fault_events())

@@ -20,19 +20,30 @@ from healmpi.transport.clock import WallClock
 from healmpi.transport.membership import PING, Membership
 
 FORMAT = struct.Struct("<?qqq")
-"""Whether this is an answer; the time of the ping; the time of the answer; the sender's `slowest`."""
+"""The content of a ping.
+
+It says whether it is an answer, when it was sent, when it was answered, and the slowest round trip
+that its sender has measured.
+"""
 
 PINGS, LEAST_PINGS, PINGS_NS = 100, 3, 300_000_000
-"""A rank pings another one PINGS times in a row, or fewer if that takes longer than PINGS_NS."""
+"""Pings in a row: PINGS to compare clocks, and a tenth as many to measure a round trip.
+
+After PINGS_NS a rank stops early, once it has LEAST_PINGS answers.
+"""
 
 MOST_PEERS, LOADED_PEERS = 32, 3
-"""Number of ranks that a rank pings before the run: without, and with a load."""
+"""Number of ranks that a rank pings before the run: with small pings, and with padded ones."""
 
 SMALLEST_LOAD, LARGEST_LOAD = 1500, 2**20
-"""Sizes of pings in bytes. A smaller model fits into a packet; larger ones are extrapolated."""
+"""Limits of a ping's padding in bytes, which stands for a model.
+
+A smaller model fits into one packet and is not measured. For a larger model the time is
+extrapolated.
+"""
 
 ROUND_NS, SHORTEST_GAP_NS = 100_000_000, 10_000_000
-"""During a run a rank pings all others within ROUND_NS, unless the gaps would be shorter than this."""
+"""In a run a rank pings all others every ROUND_NS, but at most one every SHORTEST_GAP_NS."""
 
 RECENT = 5
 """The round trip to a rank is the median of this many measurements."""
@@ -82,7 +93,7 @@ class RoundTrips:
         self.reference, self.drift_ns = Trip(ranks.rank, 0, 0, 0), 0
         self._recent: defaultdict[int, deque[int]] = defaultdict(lambda: deque(maxlen=RECENT))
         self._reported: dict[int, int] = {}  # rank -> the slowest trip that it has measured
-        self._since: defaultdict[int, int] = defaultdict(int)  # rank -> earlier pings do not count
+        self._since: defaultdict[int, int] = defaultdict(int)  # rank -> time of `forget`
         self._own_slowest = self._next_at = self._turn = 0
 
     def _ping(self, rank: int, load: int = 0) -> None:

@@ -116,7 +116,7 @@ class RealTimeTransport(TransportBase):
         return pace
 
     def note_average(self, tick: int, report: GroupReport) -> None:
-        """Note that a hub of this rank has averaged, to find the recovery from a death."""
+        """Note that a hub of this rank has averaged, to compute the time of recovery later."""
         self.observed.averages.append((tick, frozenset(map(self._rank_of, report.members))))
 
     def advance(self, tick: int, wake: int, end: int = NEVER) -> TickEnd:
@@ -139,7 +139,7 @@ class RealTimeTransport(TransportBase):
             if worked:
                 break
             self._carrier.rest(min(LONGEST_REST_S, (min(following, end) - now) / TICKS_IN_S))
-            self._looked_at = self._watch.now()  # a message would have ended the rest
+            self._looked_at = self._watch.now()  # no gap: a message ends the wait
         self.seconds.wait += (
             time.perf_counter() - begun - worked_s - (self.seconds.messaging - moved_s)
         )

@@ -447,7 +447,7 @@ def _deaths(file: h5py.File) -> dict[str, float]:
     found = {}
     for name, last in (("noticed", np.max), ("healed", np.min)):
         ticks = _of_ranks(file, f"{name}_us")
-        # Before version 1.13 each survivor recorded these times instead of the dead rank.
+        # Before version 1.13 these times were in the rows of the survivors.
         ticks = ticks[rank : rank + 1] if ticks[rank] else ticks[~killed & (ticks > died[rank])]
         if ticks.size:
             found[f"{name}_ms"] = float(last(ticks) - died[rank]) / 1000

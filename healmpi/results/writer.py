@@ -700,9 +700,9 @@ def _column_blocks(
 class DeadPart:
     """The part of a rank that has died. Raises ResultsError if it cannot be read, and OSError.
 
-    last_cycle: later cycles are removed
+    Cycles after the argument `last_cycle` are removed. Attributes:
 
-    - last_cycle: the last cycle that it has then
+    - last_cycle: the last cycle that remains
     - live_nodes: its nodes that were alive at the end of that cycle
     - rows: its number of rows of each kind, see PartWriter.progress
     """

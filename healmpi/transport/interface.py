@@ -258,10 +258,10 @@ class Job(Protocol):
         """The values of all live ranks, in rank order. Raises StepTimeout."""
 
     def local_rank(self) -> int:
-        """This process's rank among those on its machine."""
+        """This process's rank among those on its host."""
 
     def ranks_and_cores(self) -> tuple[int, int]:
-        """Number of ranks on this machine, and of cores that they may use."""
+        """Number of ranks on this host, and of cores that they may use."""
 
     def channel(self) -> Channel:
         """Create a channel, for a run in real time."""

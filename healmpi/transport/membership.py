@@ -143,7 +143,7 @@ class Membership:
         found = self._exchange(
             value, FIRST + ROUNDS + self._settled % SETTLES, meanwhile, lambda: False
         )
-        self.receive_announcements()  # those that were sent before belong to the calls before
+        self.receive_announcements()  # earlier ones must not affect the calls after this meeting
         self._settled, self._round, self.pause = self._settled + 1, 0, None
         return found
 

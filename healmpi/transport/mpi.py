@@ -7,7 +7,7 @@ One separate communicator serves `allreduce` and the gathering of results, anoth
 hub groups. A waiting rank yields its core and soon sleeps. If there are more ranks than cores, it
 would otherwise take the core from ranks that train.
 
-The functions of this module are the job of MPI's ranks, see interface.py:Job.
+The functions of this module implement interface.py:Job for MPI.
 """
 
 from __future__ import annotations
@@ -281,8 +281,8 @@ def place() -> tuple[int, int]:
 def roll_call(timeout_s: float) -> str:
     """Exchange a first message between rank 0 and each other rank.
 
-    Returns '' if this succeeds, and otherwise says who cannot reach whom. Ranks that have failed
-    cannot agree on anything, so each must report for itself.
+    Returns '' if this succeeds, and otherwise says who cannot reach whom. Ranks that cannot reach
+    each other cannot agree on one message, so each reports for itself.
     """
     world, (rank, size) = MPI.COMM_WORLD, place()
     peers, patience = [0] if rank else range(1, size), Backoff(True, timeout_s, rank)

@@ -5,8 +5,9 @@ has one connection (tcp_start.py), which carries frames: a header, then the byte
 
 A rank is dead when its connection ends. If its process has ended, the kernel says so at once. If
 its host or the network has failed, the connection ends after a time of silence. A silent rank may
-still be running, and must not write results too. So a rank that has lost at least half of the
-others through silence ends itself, and a rank that loses a connection tells all to drop that rank.
+still be running, and must not write results too. So after a silence only the larger side continues,
+and the ranks of the other side end themselves. A rank that loses a connection tells all others to
+drop that rank.
 """
 
 from __future__ import annotations
@@ -184,7 +185,7 @@ class Connections:
             if channel >= 0:
                 self.arrived[channel, tag].append((peer.rank, message))
             elif tag == self.rank:
-                raise CutOff("the other ranks have lost contact with this one and continue alone")
+                raise CutOff("the other ranks have lost contact with this one and continue without it")
             else:
                 self._drop(tag, channel)
                 if tag == peer.rank:
@@ -199,7 +200,8 @@ class Connections:
         peer = self._peers.pop(rank)
         self._selector.unregister(peer.socket)
         if peer.outgoing:
-            # The rank has not been told. After an orderly end it would take this one for dead.
+            # The notice to that rank is still unsent. Reset the connection: after a normal close,
+            # that rank would conclude that this one has died.
             peer.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         peer.socket.close()
         self.dead.add(rank)
@@ -208,8 +210,8 @@ class Connections:
         here, there = {self.rank, *self._peers, *self._gone[LEFT]}, self._gone[SILENT]
         if there and (len(there), -min(there)) > (len(here), -min(here)):
             raise CutOff(
-                f"{len(there)} of the {self.size} ranks are silent, and only {len(here)} can be "
-                "reached. The silent ones may be continuing the run, so this rank ends"
+                f"{len(there)} of the {self.size} ranks are silent, and this side has only "
+                f"{len(here)}. The silent ones may be continuing the run, so this rank ends"
             )
 
     def close(self) -> None:
@@ -265,9 +267,10 @@ class TcpChannel:
 class TcpJob:
     """The ranks of `--hosts`, see interface.py:Job. All create it together.
 
-    - listener: stays open, so that a rank that is started again on this host takes another port
+    - listener: stays open, so that a process that is started again on this host takes the port and
+      rank of a dead process, not those of this one
     - places: the address of each rank
-    - sign: returns the file that a rank keeps while it waits for the others to connect
+    - marker: returns the file that a rank keeps while it waits for the others to connect
     """
 
     WORLD = "tcp"
@@ -277,9 +280,9 @@ class TcpJob:
         connections: Connections,
         listener: socket.socket,
         places: Sequence[Place],
-        sign: Callable[[int], Path],
+        marker: Callable[[int], Path],
     ):
-        self._listener, self._places, self._sign = listener, places, sign
+        self._listener, self._places, self._marker = listener, places, marker
         self._probes, self._probed_at = list[socket.socket](), 0.0
         self.connections, self._channels = connections, itertools.count()
         self._all = Membership(self.channel(), LONGEST_WAIT_S)
@@ -319,9 +322,9 @@ class TcpJob:
         return self._all.dead
 
     def are_back(self) -> bool:
-        """Whether all dead ranks have left their sign, and have answered on their ports.
+        """Whether every dead rank has created its marker file and answers on its port.
 
-        The signs are then removed, which tells those ranks to wait longer.
+        The files are then removed, which tells those ranks to wait longer.
         """
         dead = self._all.dead
         if not dead or time.monotonic() < self._probed_at + PROBE_S:
@@ -331,12 +334,12 @@ class TcpJob:
             with probe, contextlib.suppress(OSError):
                 answered += bool(probe.getpeername())
         self._probes, self._probed_at = [], time.monotonic()
-        signs = [self._sign(rank) for rank in dead]
+        markers = [self._marker(rank) for rank in dead]
         with contextlib.suppress(OSError):
-            if not {sign.name for sign in signs} <= set(os.listdir(signs[0].parent)):
+            if not {marker.name for marker in markers} <= set(os.listdir(markers[0].parent)):
                 return False
-            for sign in signs if answered == len(dead) else ():
-                sign.unlink()
+            for marker in markers if answered == len(dead) else ():
+                marker.unlink()
         for family, place in (self._places[rank] for rank in dead):
             self._probes.append(probe := socket.socket(family))
             probe.setblocking(False)

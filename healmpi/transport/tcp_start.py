@@ -99,7 +99,7 @@ def connect(text: str, key_file: Path, silent_s: float) -> TcpJob:
     for connection in start.connected.values():
         _set_options(connection, silent_s)
     return TcpJob(
-        Connections(start.rank, start.connected, silent_s), listener, start.places, start.sign
+        Connections(start.rank, start.connected, silent_s), listener, start.places, start.marker
     )
 
 
@@ -112,7 +112,7 @@ class _Start:
         self.places = self._resolved()
         self._digest = hashlib.sha256(repr(self.hosts).encode()).digest()[:8]
         self._deadline = time.monotonic() + wait_s
-        self.rank, self._key, self._has_sign = 0, b"", False
+        self.rank, self._key, self._has_marker = 0, b"", False
         self.connected: dict[int, socket.socket] = {}
 
     def _refusal(self, why: str) -> UsageError:
@@ -153,26 +153,26 @@ class _Start:
 
     # The deadline.
 
-    def sign(self, rank: int) -> Path:
+    def marker(self, rank: int) -> Path:
         """The file that shows running ranks that this dead rank was started again."""
         return self._key_file.with_name(f"{self._key_file.name}-{rank}")
 
     @contextlib.contextmanager
     def waiting(self) -> Iterator[None]:
-        """Context manager: keep the sign of this rank in the folder, if that exists."""
+        """Context manager: keep the marker of this rank in the folder, if that exists."""
         with contextlib.suppress(OSError):
-            self.sign(self.rank).touch()
-            self._has_sign = True
+            self.marker(self.rank).touch()
+            self._has_marker = True
         try:
             yield
         finally:
             with contextlib.suppress(OSError):
-                self.sign(self.rank).unlink()
+                self.marker(self.rank).unlink()
 
     def _left_s(self) -> float:
-        """Seconds until the deadline. It is extended if running ranks have removed the sign."""
-        if self._has_sign and not self.sign(self.rank).exists():
-            self._has_sign, self._deadline = False, self._deadline + REJOIN_S
+        """Seconds until the deadline. It is extended if running ranks have removed the marker."""
+        if self._has_marker and not self.marker(self.rank).exists():
+            self._has_marker, self._deadline = False, self._deadline + REJOIN_S
         return self._deadline - time.monotonic()
 
     # The key.

@@ -74,7 +74,7 @@ launch() {
             # srun of Slurm 22.05 and 23.02 ignores sbatch's --cpus-per-task. --wait ends the other
             # ranks after one was killed.
             start=(srun --mpi="$mpi_type" --cpus-per-task="$cpus" --wait=60)
-            # srun would spread fewer ranks than the job has over all machines.
+            # If there are fewer ranks than tasks, srun would spread them over all machines.
             if [ "$ranks" -lt "$(tasks "$ranks")" ]; then
                 machines=$(machines_of "$ranks")
                 start=(env -u SLURM_NTASKS_PER_NODE "${start[@]}" --distribution=arbitrary

@@ -35,7 +35,10 @@ MEASURED = ("ranks", "hosts", "duration_s", "clock_resolution_s", "clock_cost_s"
 """Root attributes that are numbers."""
 
 NETWORK = ("network_latency_s", "network_bytes_per_s")
-"""Root attributes that are numbers, in files that were measured between hosts since schema 1.1."""
+"""Further numeric root attributes.
+
+Files have them since schema 1.1, if there were several hosts.
+"""
 
 FIELDS = ("bytes", "ranks", "degree")
 """What distinguishes the cases of a benchmark, besides their variant."""
@@ -199,7 +202,7 @@ def panels(cases: pd.DataFrame, apart: Sequence[str] = ()) -> list[Panel]:
 
 
 def applies(name: str, case: dict[str, Any]) -> bool:
-    """Whether one of FIELDS applies to a case: it is not 0, or the size of an empty message."""
+    """Whether one of FIELDS applies to a case. 0 means no, except for `bytes` of `latency`."""
     return bool(case[name]) or (case["benchmark"], name) == ("latency", "bytes")
 
 

@@ -42,7 +42,7 @@ def cases(names: Sequence[str], setting: Setting) -> list[Case]:
 
 
 def too_small(names: Sequence[str], sizes: Sequence[int], found: Sequence[Case]) -> str:
-    """Say which of these sizes have no case in which of these benchmarks; '' if all have one.
+    """Return a warning about sizes that are too small for a benchmark; '' if there are none.
 
     found: the result of `cases`
     """
