@@ -137,6 +137,7 @@ class NewscastNode(Overlay):
         if offset:
             self.merge()
             return []
+        self.grow_older()
         partner = self.choose_partner()
         return (
             []
@@ -144,14 +145,14 @@ class NewscastNode(Overlay):
             else [Message(NEWS_REQUEST, self.node, partner, cycle, tick, self.news)]
         )
 
-    def choose_partner(self) -> int | None:
-        """Begin a cycle. Returns the peer to exchange views with, or None if the view is empty."""
-        entries = self.entries
-        if entries and entries[-1] < OLDEST:  # the usual case; the oldest entry is the last one
-            entries = [entry + YEAR for entry in entries]
-        else:
-            entries = [entry + YEAR if entry < OLDEST else entry for entry in entries]
+    def grow_older(self) -> None:
+        """Begin a cycle: increase the age of all entries, and prepare the news."""
+        entries = [entry + YEAR if entry < OLDEST else entry for entry in self.entries]
         self.entries, self.news, self._answered = entries, (self.node, *entries), not entries
+
+    def choose_partner(self) -> int | None:
+        """Return the peer to exchange views with in this cycle, or None if the view is empty."""
+        entries = self.entries
         bits = self.random_bits = self._rng.getrandbits(RANDOM_BITS)
         return entries[(bits >> 96) * len(entries) >> 32] & IDS if entries else None
 
@@ -249,19 +250,21 @@ class Newscast(Topology):
         chosen = [(node, one.choose_partner()) for node, one in overlays.items()]
         pairs = [(node, partner) for node, partner in chosen if partner is not None]
         met = [pair for pair in pairs if pair[1] in overlays]
-        _merge_all(overlays, met, self.view_size)
-
         source, target = np.array(pairs, np.int64).reshape(-1, 2).T
         sizes = np.full(self.nodes, -1)
-        sizes[list(overlays)] = [len(one.news) for one in overlays.values()]
+        sizes[list(overlays)] = [len(one.entries) + 1 for one in overlays.values()]
         count_requests(tally, KINDS, source, target, sizes[source], sizes[target])
+
+        _merge_all(overlays, met, self.view_size)
+        for node in overlays.keys() - chain.from_iterable(met):
+            overlays[node].grow_older()
         return 1 + bool(pairs)
 
 
 def _merge_all(
     overlays: Mapping[int, NewscastNode], met: Sequence[tuple[int, int]], size: int
 ) -> None:
-    """Let pairs of nodes exchange their news, and run `NewscastNode.merge` for all in one batch.
+    """For all nodes in these pairs, in one batch: `grow_older`, exchange news, and `merge`.
 
     With 100 nodes and a logistic regression, a cycle of gossip takes a fifth less time.
     """
@@ -270,8 +273,9 @@ def _merge_all(
     nodes = [overlays[node] for node in own.tolist()]
     if not nodes:
         return
-    padded = [one.news + (NOTHING,) * (size + 1 - len(one.news)) for one in nodes]
-    news = np.fromiter(chain.from_iterable(padded), np.int64).reshape(-1, size + 1)
+    padded = [one.entries + [NOTHING] * (size - len(one.entries)) for one in nodes]
+    views = np.fromiter(chain.from_iterable(padded), np.int64).reshape(-1, size)
+    news = np.column_stack([own, np.where(views < OLDEST, views + YEAR, views)])
     every, pairs = np.arange(len(own)), np.searchsorted(own, ends).T
     node = np.concatenate([every, *pairs]).repeat(size + 1)
     entry = news[np.concatenate([every, *pairs[::-1]])].ravel()
