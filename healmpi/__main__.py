@@ -1,8 +1,6 @@
 """`python -m healmpi`: the command line."""
 
-import atexit
 import contextlib
-import gc
 import os
 import sys
 
@@ -15,6 +13,4 @@ with contextlib.suppress(OSError):  # the folder no longer exists
 from healmpi.launch.cli import main
 
 if __name__ == "__main__":
-    # Otherwise Python searches all objects of torch for garbage when it ends: almost half a second.
-    atexit.register(gc.freeze)
     sys.exit(main())

@@ -21,7 +21,17 @@ for number in (signal.SIGINT, signal.SIGHUP):
         )
 
 LONGEST_FIRST = (
-    *("slurm", "transport", "checkpoint", "realtime", "suite", "part_integrity", "analysis_report"),
+    *(
+        "slurm",
+        "transport",
+        "hosts",
+        "tcp",
+        "checkpoint",
+        "realtime",
+        "suite",
+        "part_integrity",
+        "analysis_report",
+    ),
     *("extending", "results", "integrity", "simulated_time", "cli", "analysis_integrity"),
     *("paper_elevator", "byzantine_hubs", "model_attacks", "participation", "robust"),
 )

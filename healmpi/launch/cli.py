@@ -10,7 +10,9 @@ Commands import what they need when they run, so `--help` needs neither torch no
 from __future__ import annotations
 
 import argparse
+import atexit
 import contextlib
+import gc
 import os
 import time
 from collections.abc import Callable, Sequence
@@ -64,6 +66,8 @@ def main(given: Sequence[str] | None = None) -> int:
     """
     if given is None:
         process.guard_output()
+        # Otherwise Python searches torch's objects for garbage when it ends: almost half a second.
+        atexit.register(gc.freeze)
     search_here()
     exit_file = None
     try:

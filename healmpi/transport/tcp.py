@@ -185,7 +185,9 @@ class Connections:
             if channel >= 0:
                 self.arrived[channel, tag].append((peer.rank, message))
             elif tag == self.rank:
-                raise CutOff("the other ranks have lost contact with this one and continue without it")
+                raise CutOff(
+                    "the other ranks have lost contact with this one and continue without it"
+                )
             else:
                 self._drop(tag, channel)
                 if tag == peer.rank:
