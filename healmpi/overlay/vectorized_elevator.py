@@ -621,10 +621,10 @@ def _random_places(keys: np.ndarray, numbers: np.ndarray, totals: np.ndarray) ->
 def _in_one_step(
     keys: np.ndarray, totals: np.ndarray, at: At, excluded: np.ndarray, wanted: np.ndarray
 ) -> tuple[np.ndarray, np.ndarray]:
-    """Pick the first random places of all rows in one step.
+    """For all rows at once, pick the ids at the first random places of each row's list.
 
-    Also returns the rows where that fails, because an id occurs twice or is excluded. With many
-    nodes this is rare.
+    Returns these ids and the rows that failed. A row fails if a picked id is repeated or excluded,
+    or if its list is too short. With many nodes this is rare.
     """
     most, rows = int(wanted.max(initial=0)), np.arange(len(keys))
     found = np.full((len(keys), most), -1, np.int32)

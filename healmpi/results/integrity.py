@@ -394,8 +394,8 @@ def check_plain(one: h5py.Group | h5py.Dataset, longest: int, file_bytes: int) -
         texts += _check_attribute(name.decode(), h5a.open(one.id, name))
         if texts * longest > LONGEST_TEXTS_BYTES:
             raise ValueError(
-                f"its attributes are too large: {texts} strings of up to {longest} bytes each, "
-                f"counted up to attribute {name.decode()}"
+                f"its attributes are too large: they hold at least {texts} strings of up to "
+                f"{longest} bytes each; the check stopped at the attribute {name.decode()}"
             )
     if isinstance(one, h5py.Group):
         return

@@ -102,7 +102,8 @@ BLOCK_BYTES = 64 * 1024 * 1024
 
 
 def row_ranges(tables: Sequence[h5py.Dataset]) -> Iterator[tuple[int, int]]:
-    """Ranges of rows for tables of equal length, about BLOCK_BYTES for all tables together.
+    """Split tables of equal length into ranges of rows. Each range holds about BLOCK_BYTES, summed
+    over all tables.
 
     A range consists of whole chunks, so that each chunk is compressed only once.
     """

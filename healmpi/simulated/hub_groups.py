@@ -6,8 +6,8 @@
 
 When a member enters, its rank informs the other ranks of the group in the next exchange of
 messages. So all ranks of a group learn in the same exchange that it is complete. Then they average
-with MPI collectives (transport/mpi_hub_groups.py) and keep the outcome until its tick has come. No
-rank misses that tick, since the outcome never comes sooner than a message could.
+with MPI collectives (transport/mpi_hub_groups.py) and keep the outcome until its tick has come. The
+outcome is never due earlier than a message could arrive, so no rank has already passed that tick.
 
 A collective is started only when all members have entered, so every rank takes part in it. A node
 that crashes before its group is complete counts as not having entered.

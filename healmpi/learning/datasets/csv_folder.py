@@ -79,7 +79,11 @@ class JoinedTables:
                         f"{self._paths[0].name} and {path.name} has {', '.join(differ)}"
                     )
         if len({*names[0]}) < len(names[0]) and any(one != names[0] for one in names):
-            raise TableError("files with the same order of columns, since some names occur twice")
+            repeated = next(name for name in names[0] if names[0].count(name) > 1)
+            raise TableError(
+                f"the same order of columns in all files; the column name {repeated!r} occurs "
+                "more than once, so columns cannot be matched by name"
+            )
         return [
             [*range(len(one))] if one == names[0] else [one.index(name) for name in names[0]]
             for one in names
