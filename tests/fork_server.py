@@ -148,7 +148,7 @@ def _accept(listener: int) -> tuple[int, list[int]] | None:
                 for file in (held, *files):
                     os.close(file)
                 clients[forked] = connection
-                connection.sendall(forked.to_bytes(4, sys.byteorder))
+                _answer(connection, forked)
                 events.register(connection, selectors.EVENT_READ, forked)
                 events.register(ends, selectors.EVENT_READ, forked)
             elif key.data not in clients:
@@ -163,8 +163,16 @@ def _accept(listener: int) -> tuple[int, list[int]] | None:
                 connection = clients.pop(key.data)
                 if connection in events.get_map():
                     events.unregister(connection)
-                    connection.sendall(status.to_bytes(4, sys.byteorder))
+                    _answer(connection, status)
                 connection.close()
+
+
+def _answer(connection: _socket.socket, number: int) -> None:
+    """Send a number to a client, unless it has just been killed."""
+    import contextlib
+
+    with contextlib.suppress(ConnectionError):
+        connection.sendall(number.to_bytes(4, sys.byteorder))
 
 
 def _enter_host(place: str) -> None:

@@ -758,7 +758,8 @@ def test_after_any_flipped_bit_no_wrong_number_is_used(good, tmp_path):
     out, part = copied(good, tmp_path)
     content, expected, rng = part.read_bytes(), contents(part), random.Random(11)
     found: Counter[str] = Counter()
-    for _ in range(20):  # tests/damage.py tries more
+    # Continue until both kinds of damage have occurred. tests/damage.py tries many more bits.
+    while found.total() < (20 if found["cut"] and found["unreadable"] else 400):
         place = rng.randrange(len(content))
         part.write_bytes(
             content[:place] + bytes([content[place] ^ 1 << rng.randrange(8)]) + content[place + 1 :]

@@ -1174,9 +1174,9 @@ def test_every_dataset_of_a_results_file_is_declared(tmp_path):
     )
     simulated |= {
         f"summary/{name}"
-        for name in (*of_liars, *ROBUST, "noticed_ms", "healed_ms", "cycles_to_hubs")
+        for name in (*of_liars, *ROBUST, "noticed_ms", "healed_ms", "late_share", "cycles_to_hubs")
     }
-    assert set(seen) == set(declared) - {"ranks/damage"} - simulated, (
+    assert set(seen) == set(declared) - {"ranks/damage", "ranks/incident"} - simulated, (
         "a complete run has every declared dataset"
     )
     assert {declared[f"ranks/{name}"].unit for name in ("odd_s", "pid", "word")} == {
