@@ -6,6 +6,7 @@ import select
 import socket
 import time
 from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import Mock
 
 import h5py
 import pytest
@@ -156,6 +157,17 @@ def test_a_rank_that_one_finds_silent_is_dropped_by_all_and_ends(ranks):
     pump([second], lambda: second.dead == {2})
     with pytest.raises(CutOff, match="continue without it"):
         pump([silent], lambda: False)
+
+
+def test_a_timeout_that_a_write_has_met_is_not_mistaken_for_a_death(ranks, monkeypatch):
+    _, cut_off = ranks(2)
+    peer = cut_off._peers[0]
+    monkeypatch.setattr(peer, "write", Mock(side_effect=[TimeoutError, BrokenPipeError, None]))
+    peer.socket.shutdown(socket.SHUT_RD)  # reads now find the end, as they do after that error
+    for _ in range(2):
+        cut_off.send(0, 1, 1, b"lost")
+    with pytest.raises(CutOff, match="are silent"):
+        pump([cut_off], lambda: False)
 
 
 def test_a_rank_that_has_finished_still_counts_for_the_larger_side(ranks):

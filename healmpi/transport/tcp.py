@@ -67,12 +67,15 @@ class _Peer:
 
     - heard: when something was last read
     - doubt_until: see DOUBT_S
+    - error: why a write has failed. The kernel reports this only once, and a later read finds what
+      looks like a normal end.
     """
 
     def __init__(self, rank: int, connection: socket.socket):
         self.rank, self.socket = rank, connection
         self.outgoing: deque[memoryview] = deque()
         self.heard, self.doubt_until = time.monotonic(), 0.0
+        self.error: OSError | None = None
         self._header: tuple[int, int] | None = None  # of the frame that is being read
         self._expect(HEADER.size)
 
@@ -87,7 +90,7 @@ class _Peer:
         """
         count = self.socket.recv_into(self._missing)
         if not count:
-            raise EOFError
+            raise self.error or EOFError
         self._missing = self._missing[count:]
         if not self._missing and self._header is None:
             channel, tag, length = HEADER.unpack(self._buffer)
@@ -159,7 +162,8 @@ class Connections:
             peer.write()
         except BlockingIOError:
             pass
-        except OSError:
+        except OSError as error:
+            peer.error = peer.error or error
             peer.outgoing.clear()  # `_read` takes what has arrived, and then finds the end
         events = selectors.EVENT_READ | (selectors.EVENT_WRITE if peer.outgoing else 0)
         self._selector.modify(peer.socket, events, peer)
