@@ -100,7 +100,8 @@ def _problems(reading: Reading, used: Sequence[Record]) -> str:
         where = "are included below" if _any_used(bad, used) else "are left out"
         found.append(f"{len(bad)} of {len(reading.records)} runs are not VALID and {where}")
     if hit := sum(bool(record.incidents) for record in reading.records):
-        found.append(f"in {formatting.plural(hit, 'run')} a rank died or was silent")
+        grouped = "the figures group runs only by their planned faults"
+        found.append(f"in {formatting.plural(hit, 'run')} a rank died or was silent ({grouped})")
     if reading.refused:
         found.append(f"{formatting.plural(len(reading.refused), 'file')} cannot be read")
     link = '<a href="#verdicts">see the reasons</a>'
