@@ -186,19 +186,22 @@ class Hosts:
             f"link set {far} master net up",
         )
         socket, started = self._folder / host, self._delayed.setdefault(host, [])
-        for command, is_ready in (
-            (["vde_switch", "--hub", "--tap", near, "--sock", socket], (socket / "ctl").exists),
-            (
-                ["wirefilter", "-v", f"{socket}:tap://{far}", "-d", str(ms)],
-                lambda: self._is_up(far),
-            ),
-        ):
+
+        def start(*command: str | Path) -> None:
             # Both programs end when their standard input is closed.
             quiet = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
             started.append(
                 subprocess.Popen([*self.on(SWITCH), *command], stdin=subprocess.PIPE, **quiet)
             )
-            launch.wait_until(is_ready, 30, f"{command[0]} has started")
+
+        def is_ready() -> bool:
+            # wirefilter ends at once if the switch does not listen yet.
+            if len(started) == 1 or started[-1].poll() is not None:
+                start("wirefilter", "-v", f"{socket}:tap://{far}", "-d", str(ms))
+            return self._is_up(near) and self._is_up(far)
+
+        start("vde_switch", "--hub", "--tap", near, "--sock", socket)
+        launch.wait_until(is_ready, 30, "wirefilter has started")
         self.ip(SWITCH, f"link set {host} master {bridge}")
 
     def _is_up(self, link: str) -> bool:
