@@ -72,7 +72,7 @@ def test_nodes_wait_as_long_as_the_real_network_needs(hosts, tmp_path):
     assert (
         of_ranks(path, "round_trip_us")[0] >= 80_000 and of_ranks(path, "timeout_us")[0] >= 80_000
     )
-    assert figures(path)["accuracy_min"] > 0.9
+    assert figures(path)["accuracy_min"] > 0.9 and figures(path)["late_share"] <= 0.05
 
 
 def test_timeouts_follow_a_network_that_slows_down_as_far_as_the_period_allows(hosts, tmp_path):

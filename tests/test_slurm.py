@@ -625,7 +625,7 @@ def small_suite(folder: Path) -> list[str]:
 def assert_figures(done, system: str) -> None:
     assert done.code == 0, f"{done.out}\n{done.err}"
     assert "PASSED" in done.out and f"@{system}" in done.out
-    assert re.search(r"s1\.accuracy_mean .* 0\.[5-9]", done.out), done.out
+    assert re.search(r"s1\.accuracy_mean .* 0\.7", done.out), done.out
     assert re.search(r"s1\.wall_s +│ s ", done.out) and "s2.wall_s" not in done.out, done.out
 
 
