@@ -269,8 +269,7 @@ class Rule(Stateful):
     - keeps_record: it has a `record`; otherwise each average is audited when it is computed
     - direct: if one process hosts all nodes, the rule's rounds may run without a transport
       (hosting/direct_rounds.py). The rule must only send and train, and if nothing takes time, all
-      nodes must end a round in the same tick.
-      Custom rules always exchange real messages
+      nodes must end a round in the same tick. Custom rules always exchange real messages
 
     Attributes:
 

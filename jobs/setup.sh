@@ -69,13 +69,16 @@ install_reframe() {
     stamp > .venv/healmpi-reframe
 }
 
-# Some tests need Slurm, Chromium or programs for test hosts, which only the system's package manager can install.
+apt_install() {
+    { timeout 120 apt-get update && timeout 240 apt-get install -y "$@"; } > /dev/null 2>&1 || true
+}
+
+# Some tests need Slurm, Chromium or programs for test hosts, which only the system's package
+# manager can install.
 install_system_packages() {
     bash tests/slurm_cluster.sh install || true
-    command -v chromedriver > /dev/null ||
-        { timeout 120 apt-get update && timeout 240 apt-get install -y chromium chromium-driver; } > /dev/null 2>&1 || true
-    { command -v ip && command -v wirefilter; } > /dev/null ||
-        { timeout 120 apt-get update && timeout 240 apt-get install -y iproute2 vde-switch vde-wirefilter; } > /dev/null 2>&1 || true
+    command -v chromedriver > /dev/null || apt_install chromium chromium-driver
+    { command -v ip && command -v wirefilter; } > /dev/null || apt_install iproute2 vde-switch vde-wirefilter
 }
 
 # pip would compile all modules of all packages, which takes longer than everything else. Python

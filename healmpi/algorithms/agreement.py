@@ -237,7 +237,6 @@ class Agreement(HubAveraging):
     ):
         super().__init__(node, nodes, overlay, pace, most)
         self._attempts, self._checked = attempts, checked
-        self._more = pace.hop if checked else 0  # additional time of an attempt
         # For each epoch of this cycle: the members that the coordinator has reported.
         self._member_lists: dict[int, tuple[int, ...]] = {}
         # Coordinators that have sent different member lists.
@@ -257,9 +256,10 @@ class Agreement(HubAveraging):
         # Proposals that arrived before this hub had an average to contribute.
         self._offers: dict[int, Message] = {}
 
-    def set_pace(self, pace: Pace) -> None:
-        super().set_pace(pace)
-        self._more = pace.hop if self._checked else 0
+    @property
+    def _more(self) -> int:
+        """The additional time of an attempt if members confirm the member list."""
+        return self._pace.hop if self._checked else 0
 
     def state(self) -> dict[str, Any]:
         """Return the state between cycles. In lockstep this is only the last successful group."""

@@ -148,11 +148,11 @@ SURVIVES = (5, 0, 11)
 def _check_tolerates_deaths(ranks: Ranks) -> None:
     """Raise UsageError if a killed rank would end the others."""
     if ranks.job is None or not ranks.job.tolerates_deaths():
-        how = "a single process" if ranks.job is None else ranks.job.library()
+        how = "a single process" if ranks.job is None else ranks.job.mpi_version()
         ways = "--hosts, or Open MPI 5 with `mpirun --with-ft ulfm -n ...`"
         allowed = f"expected false, or ranks that survive the death of others: {ways}"
         raise UsageError("faults.real", True, f"{allowed}; this run uses {how}")
-    version = tuple(map(int, re.findall(r"\d+", ranks.job.library())[:3]))
+    version = tuple(map(int, re.findall(r"\d+", ranks.job.mpi_version())[:3]))
     if version and version < SURVIVES and ranks.rank == 0:
         note("Open MPI older than 5.0.11 can hang after a rank is killed")
 

@@ -1,9 +1,9 @@
 """This process, alone or as one rank of many: start, exit, errors across ranks, and output.
 
 MPI is initialized only if a launcher has started this process, or if the user requests it. With
-`--hosts` the ranks connect by TCP instead. The first
-exchange between the ranks checks that all were started with the same command and versions.
-Otherwise they would wait for each other forever, or overwrite each other's results.
+`--hosts` the ranks connect by TCP instead. The first exchange between the ranks checks that all
+were started with the same command and versions. Otherwise they would wait for each other forever,
+or overwrite each other's results.
 """
 
 from __future__ import annotations
@@ -307,8 +307,8 @@ def leave(code: int, exit_file: Path | None = None) -> int:
     - exit_file: receives the code; under a launcher only from the first live rank
     """
     global _job
-    has_launcher = _job is None or _job.WORLD == "mpi"
-    if exit_file is not None and (leads() or not has_launcher):
+    has_hosts = _job is not None and _job.WORLD == "tcp"
+    if exit_file is not None and (leads() or has_hosts):
         write_exit_code(exit_file, code)
     if _job is not None:
         # If another rank has ended with an error, the launcher sends signals to the rest. This rank
@@ -332,8 +332,8 @@ def write_exit_code(path: Path, code: int) -> None:
 def fail(error: BaseException) -> int:
     """Print an error and return the exit code.
 
-    If this process is a rank of MPI, the job is aborted, since the other ranks would wait forever. In a
-    single process, unexpected errors are raised again.
+    A rank of MPI aborts the job, since the other ranks would wait forever.
+    In a single process, unexpected errors are raised again.
     """
     if _job is None:
         if isinstance(error, UsageError):
@@ -407,7 +407,7 @@ def _check_launch(ranks: Ranks) -> None:
     if ranks.job is not None and ranks.job.WORLD == "mpi" and ranks.size == 1 and found is not None:
         allowed = f"the launcher started {found[1]} processes ({found[0]}), but this MPI library"
         how = "use the mpirun that belongs to the library"
-        raise UsageError("mpirun", ranks.job.library(), f"{allowed} sees only 1; {how}")
+        raise UsageError("mpirun", ranks.job.mpi_version(), f"{allowed} sees only 1; {how}")
 
 
 def _facts(options: argparse.Namespace) -> dict[str, str]:

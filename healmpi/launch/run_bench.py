@@ -28,7 +28,7 @@ from healmpi.launch import process
 from healmpi.launch.process import FAULT, INVALID, USAGE, VALID, Ranks, complain, join
 from healmpi.results import bench_file, preflight
 from healmpi.results.schema import ResultsError
-from healmpi.settings import UsageError, wrapped
+from healmpi.settings import UsageError, plural, wrapped
 
 if TYPE_CHECKING:
     from healmpi.bench.case import Case
@@ -133,7 +133,7 @@ class _Session:
         names = list(dict.fromkeys(place.host for place in self._places))
         self._hosts = tuple(names.index(place.host) for place in self._places)
         assert ranks.job is not None
-        self._library = " ".join(ranks.job.library().split())
+        self._library = " ".join(ranks.job.mpi_version().split())
         here, there = ranks.job.ranks_and_cores()
         crowded = f"{here} ranks share {there} cores, so they wait for each other"
         self._warnings = [crowded] * (here > there) + list(filter(None, [cores.lost(), warning]))
@@ -186,9 +186,9 @@ class _Session:
 
     def _opening(self) -> str:
         facts, cases = self._facts, sum(one.case.reported for one in self._measurement.records)
-        hosts = f"{facts['hosts']} machine{'s' if facts['hosts'] > 1 else ''}"
+        hosts = plural(facts["hosts"], "machine")
         where = f"{facts['ranks']} ranks on {hosts}, {facts['mpi']}, mpi4py {facts['mpi4py']}"
-        return f"{where}: {cases} case{'s' * (cases > 1)}, for about {self._options.time:g} s"
+        return f"{where}: {plural(cases, 'case')}, for about {self._options.time:g} s"
 
     def _conclude(self, reason: str) -> int:
         """On the first rank, write the file, print tables and verdict, and return the exit code.

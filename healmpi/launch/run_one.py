@@ -61,8 +61,8 @@ def execute(
     - watch: called on rank 0 after each cycle
     - started: called with the number of completed cycles once all checks have passed
 
-    Raises Refused, RunFailed, Stopped, Rejoining and StepTimeout. RunFailed and Stopped are raised on all
-    ranks, and another run can start afterwards.
+    Raises Refused, RunFailed, Stopped, Rejoining and StepTimeout. RunFailed and Stopped are raised
+    on all ranks, and another run can start afterwards.
     """
     options = options or Options()
     try:
@@ -280,7 +280,7 @@ def _facts(prepared: Prepared, ranks: Ranks) -> dict[str, str | int | float]:
         ranks=ranks.size,
         seed=config.run.seed,
         threads=config.chosen.learner.threads(),
-        mpi_library="none" if ranks.job is None else ranks.job.library(),
+        mpi_library="none" if ranks.job is None else ranks.job.mpi_version(),
     )
     if prepared.learner is not None:
         facts["learner"] = prepared.learner.kind

@@ -117,8 +117,10 @@ class RealTimeHost(SimulatedHost):
     def _carry_out(self, node: Node, tick: int, action: Action) -> None:
         super()._carry_out(node, tick, action)
         # A hub that averages alone counts as a recovery only if the run is meant to have one hub.
-        enough = ("averaged", "solo") if self._config.hubs_wanted == 1 else ("averaged",)
-        if isinstance(action, GroupReport) and action.outcome in enough:
+        if isinstance(action, GroupReport) and (
+            action.outcome == "averaged"
+            or (action.outcome == "solo" and self._config.hubs_wanted == 1)
+        ):
             self._inner.note_average(tick, action)
 
     def _choose_participants(self) -> None:
@@ -145,8 +147,8 @@ class RealTimeHost(SimulatedHost):
             return 0.0
         if cycle > ranks.pause:
             text = (
-                f"the rank is too busy or was cut off: it was already in cycle {cycle} when it was told to pause "
-                f"after cycle {ranks.pause}"
+                f"the rank is too busy or was cut off: it was already in cycle {cycle} when it "
+                f"was told to pause after cycle {ranks.pause}"
             )
             self._guard(lambda: _fail(text))
             return 0.0

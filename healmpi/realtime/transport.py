@@ -2,9 +2,8 @@
 
 A rank repeatedly receives messages and processes what is due. If nothing is due, it does one
 optimizer step of a training, and if there is nothing to train, it sleeps. So messages are answered
-between two steps. A `Carrier` exchanges messages with other ranks (carrier.py). If
-a network is emulated, the sender computes when a message is due, and the receiving rank keeps it
-until then.
+between two steps. A `Carrier` exchanges messages with other ranks (carrier.py). If a network is
+emulated, the sender computes when a message is due, and the receiving rank keeps it until then.
 """
 
 from __future__ import annotations

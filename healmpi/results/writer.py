@@ -102,10 +102,10 @@ BLOCK_BYTES = 64 * 1024 * 1024
 
 
 def row_ranges(tables: Sequence[h5py.Dataset]) -> Iterator[tuple[int, int]]:
-    """Split tables of equal length into ranges of rows. Each range holds about BLOCK_BYTES, summed
-    over all tables.
+    """Split tables of equal length into ranges of rows.
 
-    A range consists of whole chunks, so that each chunk is compressed only once.
+    A range holds about BLOCK_BYTES, summed over all tables. It consists of whole chunks, so that
+    each chunk is compressed only once.
     """
     row_bytes = sum(int(np.prod(table.shape[1:])) * table.dtype.itemsize for table in tables)
     # A small table is a single chunk, which stays in memory.

@@ -234,7 +234,7 @@ class Job(Protocol):
     def place(self) -> tuple[int, int]:
         """This process's rank and the number of ranks."""
 
-    def library(self) -> str:
+    def mpi_version(self) -> str:
         """Name and version of the MPI library in one line; 'none' without MPI."""
 
     def tolerates_deaths(self) -> bool:

@@ -37,14 +37,12 @@ class Channel(Protocol):
     """Carries bytes between ranks, in order. No method waits for another rank.
 
     - shared: whether ranks share cores, so that a waiting rank should sleep
-    - tolerates_deaths: whether ranks can die while the others continue
     - dead: the ranks that have died. All channels of a job share this set.
     """
 
     rank: int
     size: int
     shared: bool
-    tolerates_deaths: bool
     dead: set[int]
 
     def send(self, rank: int, tag: int, data: bytes) -> None:

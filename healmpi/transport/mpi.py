@@ -241,12 +241,9 @@ def cores_are_shared(comm: MPI.Intracomm) -> bool:
     return ranks > there
 
 
-def ranks_and_cores(comm: MPI.Intracomm | None = None) -> tuple[int, int]:
-    """Number of ranks on this host, and of cores that they may use.
-
-    comm: communicator of the ranks, which call this together; None for all ranks
-    """
-    return _ranks_and_cores((comm or MPI.COMM_WORLD).Split_type(MPI.COMM_TYPE_SHARED))
+def ranks_and_cores() -> tuple[int, int]:
+    """Number of ranks on this host, and of cores that they may use. All ranks call this together."""
+    return _ranks_and_cores(MPI.COMM_WORLD.Split_type(MPI.COMM_TYPE_SHARED))
 
 
 def _ranks_and_cores(local: MPI.Comm) -> tuple[int, int]:
@@ -255,7 +252,7 @@ def _ranks_and_cores(local: MPI.Comm) -> tuple[int, int]:
     return len(masks), len({core for mask in masks for core in mask})
 
 
-def library() -> str:
+def mpi_version() -> str:
     """Name and version of the MPI library in one line."""
     return MPI.Get_library_version().split(",")[0].split("\n")[0].strip()
 

@@ -237,7 +237,7 @@ class Connections:
 class TcpChannel:
     """A channel over TCP, see membership.py:Channel. number: the same on all ranks."""
 
-    shared, tolerates_deaths = True, True
+    shared = True
 
     def __init__(self, connections: Connections, number: int):
         self._connections, self._number = connections, number
@@ -299,7 +299,7 @@ class TcpJob:
     def place(self) -> tuple[int, int]:
         return self._all.rank, self._all.size
 
-    def library(self) -> str:
+    def mpi_version(self) -> str:
         return "none"
 
     def allgather(self, value: Any) -> list[Any]:
