@@ -221,10 +221,10 @@ def test_the_first_ids_of_a_view_are_the_hubs():
 @settings(max_examples=20, deadline=None)
 @given(st.integers(6, 40), st.data())
 def test_views_keep_their_size_and_hubs_emerge_and_stay(n, data):
-    c = data.draw(st.integers(3, min(n - 1, 12)), "c")
-    h = data.draw(st.integers(1, c), "h")
-    fleet = Fleet(n, c, h, data.draw(st.integers(0, 10**6), "seed"))
-    step = data.draw(st.sampled_from([fleet.lockstep, fleet.in_turns]), "order")
+    c = data.draw(st.integers(3, min(n - 1, 12)), label="c")
+    h = data.draw(st.integers(1, c), label="h")
+    fleet = Fleet(n, c, h, data.draw(st.integers(0, 10**6), label="seed"))
+    step = data.draw(st.sampled_from([fleet.lockstep, fleet.in_turns]), label="order")
     for _ in range(12):
         step()
         for overlay in fleet.nodes.values():

@@ -77,20 +77,20 @@ class Both:
 @settings(max_examples=30, deadline=None)
 @given(st.data())
 def test_arrays_give_the_same_views_and_traffic_as_nodes(data):
-    nodes = data.draw(st.integers(3, 70), "nodes")
-    size = data.draw(st.integers(1, min(20, nodes - 1)), "view_size")
+    nodes = data.draw(st.integers(3, 70), label="nodes")
+    size = data.draw(st.integers(1, min(20, nodes - 1)), label="view_size")
     options = ElevatorSettings(
         view_size=size,
-        hub_count=data.draw(st.integers(1, size), "hub_count"),
-        backward_limit=data.draw(st.sampled_from((1, 3, 10, 100)), "limit"),
-        backward_age=data.draw(st.sampled_from((1, 2, 5)), "age"),
-        backward_contacts=data.draw(st.sampled_from(("hubs", "view", "peers")), "contacts"),
-        lift_cycle=data.draw(st.sampled_from((0, 4)), "lift"),
-        lift_every=data.draw(st.sampled_from((0, 2)), "again"),
-        misses=data.draw(st.sampled_from((1, 2, 3)), "misses"),
-        counts_itself=data.draw(st.booleans(), "counts_itself"),
+        hub_count=data.draw(st.integers(1, size), label="hub_count"),
+        backward_limit=data.draw(st.sampled_from((1, 3, 10, 100)), label="limit"),
+        backward_age=data.draw(st.sampled_from((1, 2, 5)), label="age"),
+        backward_contacts=data.draw(st.sampled_from(("hubs", "view", "peers")), label="contacts"),
+        lift_cycle=data.draw(st.sampled_from((0, 4)), label="lift"),
+        lift_every=data.draw(st.sampled_from((0, 2)), label="again"),
+        misses=data.draw(st.sampled_from((1, 2, 3)), label="misses"),
+        counts_itself=data.draw(st.booleans(), label="counts_itself"),
     )
-    chance = random.Random(data.draw(st.integers(0, 10**6), "seed"))
+    chance = random.Random(data.draw(st.integers(0, 10**6), label="seed"))
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(vectorized_elevator, "LARGEST_TABLE", chance.choice((0, 2**25)))
         patch.setattr(vectorized_elevator, "NODES_PER_BLOCK", chance.choice((7, 2**12)))
