@@ -512,9 +512,7 @@ must contain it).
 @pytest.mark.parametrize("name", DRAWN)
 def test_intervals_contain_the_mean_as_often_as_documented(name, count):
     draw, truth, least = DRAWN[name]
-    found = [
-        statistics.of_mean(values) for values in draw(np.random.default_rng(1), label=(3000, count))
-    ]
+    found = [statistics.of_mean(values) for values in draw(np.random.default_rng(1), (3000, count))]
     share = np.mean([low <= truth <= high for low, high, _ in found])
     assert least <= share < 0.965, f"{share:.3f} of 3000 intervals contain the mean"
 
