@@ -46,7 +46,7 @@ from healmpi.learning.model import Model
 from healmpi.learning.partition import PARTITIONS as PARTITIONS
 from healmpi.learning.partition import Partition
 from healmpi.learning.task import Task
-from healmpi.messages import Kind
+from healmpi.messages import PROOF, Kind
 from healmpi.node import HUBS, Rule
 from healmpi.overlay.topology import Topology
 from healmpi.settings import NoSettings, Section, UsageError, as_text, from_table, full_name
@@ -178,6 +178,7 @@ class Chosen:
     - rule, rule_settings: the class and its resolved options
     - average, data, partition, model, learner, task: created, but no data are loaded yet
     - choices: what each option names, for the results file
+    - has_ledger: whether nodes keep a ledger
     """
 
     topology: Topology
@@ -190,13 +191,15 @@ class Chosen:
     learner: LearnerKind
     task: Task
     choices: dict[str, Choice]
+    has_ledger: bool = False
 
     @property
     def kinds(self) -> tuple[Kind, ...]:
         """Kinds of messages that this run sends, in the order in which results list them."""
         asks = self.participation < 1.0 or getattr(self.rule_settings, "newcomers_ask", False)
         requests = (MODEL_REQUEST,) if self.rule.needs == HUBS and asks else ()
-        return tuple(dict.fromkeys((*self.topology.kinds, *self.rule.kinds, *requests)))
+        proofs = (PROOF,) if self.has_ledger else ()
+        return tuple(dict.fromkeys((*self.topology.kinds, *self.rule.kinds, *requests, *proofs)))
 
     @property
     def participation(self) -> float:

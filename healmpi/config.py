@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 from healmpi import earlier
 from healmpi.algorithms.averaging import Average
+from healmpi.algorithms.central import Central
 from healmpi.algorithms.codecs import BF16, INT8, NONE, TOPK
 from healmpi.algorithms.participation import OPTION as PARTICIPATION
 from healmpi.algorithms.robust import ignores_sparse_changes
@@ -54,7 +55,16 @@ from healmpi.learning.user_files import user_files
 from healmpi.messages import GROUP_REDUCTION, Kind
 from healmpi.node import Rule
 from healmpi.overlay.topology import Topology
-from healmpi.sections import DEFAULT_DATASET, EFFECT, LOCKSTEP, REALTIME, SECTIONS, TIMED, UNSCALED
+from healmpi.sections import (
+    DEFAULT_DATASET,
+    EFFECT,
+    LOCKSTEP,
+    NO_LEDGER,
+    REALTIME,
+    SECTIONS,
+    TIMED,
+    UNSCALED,
+)
 from healmpi.settings import (
     NoSettings,
     Section,
@@ -314,7 +324,7 @@ class _Resolution:
         data.keeps_tokens = task.targets == TOKENS or reads_tokens
         model.start = self._start()
         parts = topology, rule, rule_settings, average, data, partition, model, learner, task
-        chosen = Chosen(*parts, self._choices)
+        chosen = Chosen(*parts, self._choices, self._sections["ledger"].kind != NO_LEDGER)
         self._check(nodes, chosen)
         return Config(self._sections, chosen)
 
@@ -746,6 +756,8 @@ class _Resolution:
     def _check(self, nodes: int, chosen: Chosen) -> None:
         run, evaluation = self._sections["run"], self._sections["evaluation"]
         self._check_clock()
+        if chosen.has_ledger:
+            self._check_ledger(chosen)
         regions = self._check_network()
         most, rule = (plan.ANY_NUMBER, None) if chosen.topology.spared else (nodes, chosen.rule)
         plan.check(self._sections["faults"], most, rule, run.cycles, regions)
@@ -789,6 +801,29 @@ class _Resolution:
             if kind in TIMED and not self._choices[title].chosen.asynchronous:
                 allowed = "expected a class with `asynchronous = True` (docs/extending.md) if clock.kind is"
                 raise self._choices[title].refusal(f"{allowed} {kind!r}")
+
+    def _check_ledger(self, chosen: Chosen) -> None:
+        """Raise UsageError if the run has no hubs to check, or nobody can recompute their work."""
+        ledger, rule = self._sections["ledger"], self._sections["rule"]
+        if chosen.rule is not Central:
+            names = ", ".join(name for name, one in PRESETS.items() if one.rule == Central.name)
+            why = f"the ledger is for hubs and servers that average in rounds, as in {names}"
+            label = self._choices["rule"].label
+            raise ledger.refusal(
+                "kind", f"expected {NO_LEDGER!r} with rule.name = {label!r}; {why}"
+            )
+        if rule.codec != NONE:
+            why = "a packed model is not the average that its hub has signed"
+            raise rule.refusal(
+                "codec", f"expected {NONE!r} with ledger.kind = {ledger.kind!r}; {why}"
+            )
+        if rule.outer != NONE:
+            why = "a hub's step depends on its momentum, so other nodes cannot recompute it"
+            _refuse_changed(ledger, "check_rate", f" with rule.outer = {rule.outer!r}; {why}")
+        for place in AVERAGED[:2]:
+            if place in self._choices and self._choices[place].own:
+                why = "proofs are verified without custom code"
+                _refuse_changed(ledger, "check_rate", f" with a custom rule.{place}; {why}")
 
     def _check_network(self) -> Sequence[str]:
         """Check the files of network and machines. Returns the regions of the network."""

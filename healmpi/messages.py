@@ -146,6 +146,12 @@ GROUP_REDUCTION = kind("group_reduction", carries_model=True)
 Results count the messages that the hubs would have sent without the collective.
 """
 
+PROOF = kind("proof")
+"""Announces a proof of the ledger (ledger/members.py).
+
+payload: the SHA-256 of the proof, as 8 ids. number: the node that it proves false.
+"""
+
 
 class Lost:
     """Replaces the payload of a message that the network has lost.

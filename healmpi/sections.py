@@ -267,6 +267,44 @@ class RuleSection(Section):
     codec_share: float = share_option()
 
 
+NO_LEDGER, LOG = "none", "log"
+
+
+@dataclass(frozen=True, slots=True)
+class LedgerSection(Section):
+    """Signed records with which nodes can check their hubs, see docs/ledger.md."""
+
+    title: ClassVar[str] = "ledger"
+    kind: str = option(
+        NO_LEDGER,
+        "Whether nodes keep a ledger.",
+        choices=(NO_LEDGER, LOG),
+        meanings={
+            NO_LEDGER: "no ledger",
+            LOG: "each node publishes its models with signed records, in the folder OUT.h5.ledger",
+        },
+    )
+    check_rate: float = option(
+        0.0,
+        "Probability that a client recomputes a global model that it receives, and one of the "
+        "hub averages in it. All nodes drop a hub that is proven false.",
+        low=0.0,
+        high=1.0,
+    )
+    unanswered_limit: int = option(
+        0,
+        "A client drops a hub that has averaged this many of its models in a row without an "
+        "answer. Lost answers count too, so a correct hub can be dropped. 0: no limit.",
+        low=0,
+        high=1_000_000,
+    )
+    keys: str = option(
+        "",
+        "Folder with the Ed25519 key of each node: node-0.pem, node-1.pem and so on. Empty: the "
+        "keys are derived from run.seed, and are not secret.",
+    )
+
+
 @dataclass(frozen=True, slots=True)
 class ClockSection(Section):
     """How time passes."""
@@ -414,6 +452,7 @@ EFFECT: dict[tuple[str, str], tuple[str, tuple[str, ...]]] = {
     ("network", "jitter_ms"): ("profile", (network.UNIFORM,)),
     ("network", "rate_mbit"): ("profile", (network.UNIFORM,)),
     ("clock", "slack_ms"): ("kind", (REALTIME,)),
+    **{("ledger", name): ("kind", (LOG,)) for name in ("check_rate", "unanswered_limit", "keys")},
     ("rule", "codec_share"): ("codec", (TOPK,)),
     ("compute", "sample_ms"): (
         "profile",
@@ -536,7 +575,7 @@ def _sections() -> dict[str, type[Section]]:
     for name, topology in TOPOLOGIES.items():
         if topology.Settings.title == name:
             found[name] = assemble(name, topology.Settings.__doc__ or "", None, [topology.Settings])
-    found["faults"] = plan.FaultsSection
+    found["faults"], found["ledger"] = plan.FaultsSection, LedgerSection
     plain = (ClockSection, NetworkSection, ComputeSection, EvaluationSection, ResultsSection)
     return found | {kind.title: kind for kind in (*plain, LimitsSection)}
 

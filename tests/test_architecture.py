@@ -25,6 +25,7 @@ LAYERS = [
     {"simulated"},
     {"hosting"},
     {"results"},
+    {"ledger"},
     {"config", "identity", "sections"},
     {"catalogue"},
     {"faults"},
@@ -73,6 +74,7 @@ ALLOWED_IMPORTERS = {
         "learning/serial.py",
         "bench/buffers.py",
     },
+    **dict.fromkeys(("cryptography", "libipld", "web3", "vyper"), frozenset(("ledger/",))),
     "h5py": {"results/"},
     "tqdm": {"launch/progress.py"},
 }

@@ -61,6 +61,9 @@ from healmpi.state import Stateful
 
 ATTEMPT_TICKS = 5
 
+Used = tuple[int, int, np.ndarray, int]
+"""An input of an average: the node, the cycle in which it sent the vector, the vector, its weight."""
+
 
 def attempt_time(pace: Pace) -> int:
     """Return the time of an attempt: three messages without a model and two with one.
@@ -185,6 +188,10 @@ class HubAveraging(Stateful):
         """The hubs whose averages are in the result; None if there is only this one."""
         raise NotImplementedError
 
+    def used(self) -> Sequence[Used] | None:
+        """Return the inputs of the result that was just computed; None if a collective had them."""
+        raise NotImplementedError
+
     def begin(
         self, tick: int, cycle: int, average: np.ndarray | None, weight: int, size: int
     ) -> list[Action]:
@@ -284,6 +291,9 @@ class Agreement(HubAveraging):
     @property
     def group(self) -> EnterGroup | None:
         return self._group
+
+    def used(self) -> Sequence[Used] | None:
+        return None if self._group else [(self._node, self._cycle, self._contribution(), 1)]
 
     def begin(
         self, tick: int, cycle: int, average: np.ndarray | None, weight: int, size: int

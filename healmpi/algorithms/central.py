@@ -38,12 +38,12 @@ import copy
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from enum import Enum, auto
-from typing import Any, ClassVar
+from typing import Any, ClassVar, NamedTuple
 
 import numpy as np
 
 from healmpi.algorithms import agreement
-from healmpi.algorithms.agreement import ATTEMPT_TICKS, Agreement, HubAveraging, attempt_time
+from healmpi.algorithms.agreement import ATTEMPT_TICKS, Agreement, HubAveraging, Used, attempt_time
 from healmpi.algorithms.exchange import EXCHANGE_TICKS, HUB_AVERAGE, HubExchange
 from healmpi.algorithms.outer import (
     NONE,
@@ -206,8 +206,25 @@ class Phase(Enum):
     AGREEING = auto()  # hub: until the hubs have averaged, or no attempt is left
 
 
+class Averaging(NamedTuple):
+    """An average that a hub has computed, for the ledger.
+
+    - among: CLIENTS or HUBS
+    - used: its inputs; None for a hub group, whose members do not see each other's vectors
+    - weight: the weight of the result among hubs
+    """
+
+    among: str
+    cycle: int
+    used: Sequence[Used] | None
+    weight: int = 1
+
+
 class Central(Rule):
     """Clients train; hubs or servers average."""
+
+    averagings: list[Averaging] | None = None
+    """If the ledger has set a list, a hub adds its averages."""
 
     _owed: tuple[int, frozenset[int]] = NOTHING
     """The cycle in which the client received no answer, and the hubs that it had asked."""
@@ -235,7 +252,8 @@ class Central(Rule):
     common_model: ClassVar[bool] = True
     fleeting: ClassVar[frozenset[str]] = frozenset(
         ("phase", "_asked", "_answers", "_models", "_late", "_start", "_begun", "_has_sent")
-    )
+    ) | {"averagings"}
+    borrowed: ClassVar[frozenset[str]] = frozenset(("averagings",))
 
     @classmethod
     def resolve(cls, settings: CentralSettings, topology: Any) -> CentralSettings:
@@ -320,6 +338,11 @@ class Central(Rule):
         """
         return pace.work + settings.delta_ticks * pace.gather
 
+    @staticmethod
+    def largest_weight(settings: CentralSettings, nodes: int) -> int:
+        """Return the largest weight of a hub's average. The samples of all clients are unknown."""
+        return {BY_HUBS: 1, BY_MODELS: nodes, BY_SAMPLES: HEAVIEST}[settings.weighting]
+
     def __init__(self, setup: Setup):
         super().__init__(setup)
         self.variates = (
@@ -333,10 +356,7 @@ class Central(Rule):
         self._rate = setup.rate
         self._vector_size = self.vector_size(setup.settings, len(setup.model))
         self._counts = setup.samples if setup.settings.weighting == BY_SAMPLES else 1
-        # Largest weight of a hub's average. The number of samples of all clients is unknown.
-        self._most = {BY_HUBS: 1, BY_MODELS: setup.nodes, BY_SAMPLES: HEAVIEST}[
-            setup.settings.weighting
-        ]
+        self._most = self.largest_weight(setup.settings, setup.nodes)
         self.phase = Phase.IDLE
         self.record = CentralRecord(most=self._most)
         self.trains_as_hub = setup.settings.hubs_train
@@ -632,6 +652,13 @@ class Central(Rule):
         # The weight is 0 without models; otherwise 1, or the number of models or samples
         # in the average.
         weight = min(sum(weights), self._most)
+        if self.averagings is not None:
+            models = [self._models[client] for client in contributors]
+            used = [
+                (one.source, one.cycle, one.payload, counts)
+                for one, counts in zip(models, weights, strict=True)
+            ]
+            self.averagings.append(Averaging(CLIENTS, self._cycle, used, weight))
         if self.outer and average is not None:
             self.record = self.record._replace(outer=copy.copy(self.outer))
             average = self.outer.step(average)
@@ -690,6 +717,8 @@ class Central(Rule):
             return [
                 Message(GLOBAL_MODEL, self.node, one.source, one.cycle, tick) for one in waiting
             ]
+        if self.averagings is not None:
+            self.averagings.append(Averaging(HUBS, self._cycle, self.agreement.used()))
         own = self._models.pop(self.node, None)
         models = {client: one for client, one in self._models.items() if one.payload is not None}
         grouped = len(self.record.members) > 1

@@ -14,7 +14,7 @@ from typing import ClassVar
 
 import numpy as np
 
-from healmpi.algorithms.agreement import HubAveraging
+from healmpi.algorithms.agreement import HubAveraging, Used
 from healmpi.algorithms.averaging import Average
 from healmpi.messages import HUBS, Commitment, Message, kind, to_each
 from healmpi.node import NEVER, Action, GroupReport, Overlay
@@ -43,12 +43,13 @@ class HubExchange(HubAveraging):
             "_own",
             "_pace",
             "_received",
+            "_used",
             "_weights",
             "result",
             "wake",
         )
     )
-    borrowed: ClassVar[frozenset[str]] = frozenset(("_average",))
+    borrowed: ClassVar[frozenset[str]] = frozenset(("_average", "_used"))
 
     def __init__(
         self,
@@ -67,6 +68,7 @@ class HubExchange(HubAveraging):
         self._received: dict[int, tuple[np.ndarray | None, int, int]] = {}
         self._members: tuple[int, ...] = ()
         self._weights: tuple[int, ...] = ()
+        self._used: list[Used] = []
 
     @property
     def ended(self) -> bool:
@@ -79,6 +81,9 @@ class HubExchange(HubAveraging):
             if len(self._members) > 1
             else None
         )
+
+    def used(self) -> Sequence[Used]:
+        return self._used
 
     @property
     def _epoch(self) -> int:
@@ -130,19 +135,17 @@ class HubExchange(HubAveraging):
         self._received, self.wake = {}, NEVER
         self._members = tuple(sorted(found))
         self._weights = tuple(found[hub][1] for hub in self._members)
-        counted = [
-            (vector, weight)
-            for vector, weight, _ in (found[hub] for hub in self._members)
+        alone = len(self._members) == 1
+        self._used = [
+            (hub, cycle, vector, 1 if alone else weight)
+            for hub, (vector, weight, cycle) in sorted(found.items())
             if vector is not None
         ]
-        alone = len(self._members) == 1
-        self.result = (
-            self._own[0]
-            if alone
-            else self._average.sift(*zip(*counted, strict=True))[0]
-            if counted
-            else None
-        )
+        self.result = self._own[0] if alone else None
+        if self._used and not alone:
+            _, _, vectors, weights = zip(*self._used, strict=True)
+            self.result, places = self._average.sift(vectors, weights)
+            self._used = [self._used[place] for place in places]
         outcome = "solo" if alone else "empty" if self.result is None else "averaged"
         return [
             GroupReport(0, self._epoch, self._node, outcome, False, self._own[1], self._members)

@@ -15,7 +15,7 @@ import math
 import random
 from array import array
 from collections.abc import Callable, Container, Iterable, Sequence, Set
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
@@ -36,6 +36,9 @@ from healmpi.node import NEVER, Action, EnterGroup, GroupAveraged
 from healmpi.overlay.topology import AlterIds
 from healmpi.settings import Misuse
 from healmpi.transport.interface import FAILED, Arrival, TickEnd, Transport
+
+if TYPE_CHECKING:
+    from healmpi.ledger.members import Members
 
 CRASH = "crash"
 """The kind of the faults that the boundary itself records."""
@@ -202,6 +205,7 @@ class FaultBoundary:
 
     - attackers: the Byzantine nodes of this rank
     - codec: packs models that leave; None if they are sent as they are
+    - ledger: signs models that leave, and knows which nodes are dropped; None without a ledger
     - byzantine_actions: in lockstep, what Byzantine nodes of this rank have sent in this cycle; None
       if it is not recorded
     - packed_actions: what its other nodes have sent, as the receivers unpack it, if `rule.codec` is
@@ -221,6 +225,7 @@ class FaultBoundary:
         self.byzantine_actions: dict[int, list[Action]] | None = None
         self.packed_actions: dict[int, list[Action]] = {}
         self.codec: Codec | None = None
+        self.ledger: Members | None = None
         self.kill_rank: Callable[[], None] | None = None
         # Whether this rank is killed as soon as pending messages have left.
         self._is_dying = False
@@ -380,6 +385,8 @@ class FaultBoundary:
             return []
         if self.attackers:
             actions = self.attackers.alter(node, actions)
+        if self.ledger is not None:
+            self.ledger.sign(node, tick, actions)
         if node in self._points:
             actions = self._reach_point(node, tick, actions)
         if actions:
@@ -418,7 +425,7 @@ class FaultBoundary:
     def accept(self, node: int, messages: list[Message]) -> list[Message]:
         """Return the messages that reach the node, and count them; the others are dropped."""
         isolated = node in self._isolated
-        if isolated or self._lossy or self._partitions or self._arriving < 1.0:
+        if isolated or self._lossy or self._partitions or self._arriving < 1.0 or self._drops:
             arrived = []
             for message in messages:
                 if isolated or self._is_lost(message):
@@ -430,9 +437,13 @@ class FaultBoundary:
         self._traffic.accepted(node, messages)
         return messages
 
+    @property
+    def _drops(self) -> bool:
+        return self.ledger is not None and self.ledger.has_dropped
+
     def _is_lost(self, message: Message) -> bool:
-        """Whether the network loses a message to a live node."""
-        if message.payload is LOST:
+        """Whether a message to a live node is lost, or comes from a node that it has dropped."""
+        if message.payload is LOST or (self.ledger is not None and self.ledger.ignores(message)):
             return True
         source, target = message.source, message.target
         for sides in self._partitions:
@@ -481,7 +492,7 @@ class FaultBoundary:
     @property
     def direct(self) -> bool:
         undisturbed = self._arriving == 1.0 and not self._points and not self._partitions
-        return undisturbed and self._transport.direct
+        return undisturbed and not self._drops and self._transport.direct
 
     @property
     def altered_answers(self) -> dict[int, AlterIds]:

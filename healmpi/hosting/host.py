@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
@@ -35,6 +35,9 @@ from healmpi.settings import Misuse
 from healmpi.state import in_motion
 from healmpi.transport.clock import TICKS_IN_S
 from healmpi.transport.interface import FAILED, TickEnd, Transport
+
+if TYPE_CHECKING:
+    from healmpi.ledger.members import Members
 
 
 class Host:
@@ -84,12 +87,19 @@ class Host:
         self._checks = (
             ActionChecks(chosen, nodes, learner.size if learner else 0) if self._is_custom else None
         )
+        self._ledger: Members | None = None
         self._jobs: list[TrainJob] = []  # trainings that nodes have asked for in this tick
         self._cycle = 0
         self._next_cycle = 1 - config.run.warmup_cycles
         self._since = 0.0  # when the last node finished handling its event
         self._tick = 0  # the first tick of the next cycle
         self._end = 0  # the first tick after the current cycle
+
+    def keep_ledger(self, ledger: Members) -> None:
+        """Let the nodes sign and check models. Called before the run begins or resumes."""
+        ledger.incarnations = lambda: self.population.incarnation
+        ledger.is_byzantine = self._transport.attackers.alters_models
+        self._ledger = self._transport.ledger = ledger
 
     # averaging.is_finite squares a model to find NaN and infinity. An overflow is expected there.
     @np.errstate(over="ignore")
@@ -101,6 +111,8 @@ class Host:
         for cycle in range(self._next_cycle, self._config.run.cycles + 1):
             started = time.perf_counter()
             self._cycle = self._recorder.cycle = cycle
+            if self._ledger is not None:
+                self._ledger.begin_cycle(cycle, self._tick)
             # 1. Crashes, churn and other faults of the plan.
             self._injector.begin_cycle(cycle, self._tick)
             # 2. and 3. The overlay step and the learning round of all nodes.
@@ -157,6 +169,7 @@ class Host:
             "tick": self._tick,
             "complaints": self.end_of_cycle.complaints,
             "audited": self.end_of_cycle.audited,
+            "ledger": None if self._ledger is None else self._ledger.state(),
         }
 
     def resume(self, cycle: int, state: dict[str, Any]) -> None:
@@ -176,6 +189,8 @@ class Host:
                     f"but only the {self._learner.kind} learner is available here"
                 )
             self._learner.restore(state["learner"]["nodes"])
+        if self._ledger is not None:
+            self._ledger.restore(state["ledger"])
 
     # A cycle.
 
@@ -254,9 +269,13 @@ class Host:
         """Pass an event to a node, and carry out its actions."""
         if self.population.codec is not None:
             event = self.population.unpacked(node.id, event)
+        if self._ledger is not None:
+            event = self._ledger.before(node, event)
         actions = node.handle(event)
         if self._checks is not None:
             self._checks(node, event, tick, self._last_tick, actions)
+        if self._ledger is not None:
+            actions = actions + self._ledger.after(node, tick, self._end_of_messages)
         if actions:
             for action in self._transport.act(node.id, tick, actions):
                 self._carry_out(node, tick, action)
@@ -268,6 +287,11 @@ class Host:
     @property
     def _last_tick(self) -> int:
         """The tick before which nodes must complete their cycle; NEVER if they may take longer."""
+        return self._end
+
+    @property
+    def _end_of_messages(self) -> int:
+        """The tick before which messages must arrive."""
         return self._end
 
     def _carry_out(self, node: Node, tick: int, action: Action) -> None:

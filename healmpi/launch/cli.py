@@ -1,4 +1,4 @@
-"""The command line: `healmpi run | suite | info | export-model | verify | merge | replay | bench`.
+"""The command line. `COMMANDS` lists the commands.
 
 Exit codes: 0 valid; 1 an error of healmpi or of the machine; 2 wrong usage; 3 the run is complete
 but not valid; 75 (EX_TEMPFAIL) stopped early with its state saved, so that the same command can
@@ -23,7 +23,7 @@ from healmpi.config import Config
 from healmpi.extension import path_of, search_here
 from healmpi.hosting import stop_conditions
 from healmpi.hosting.stop_conditions import Limits, Rejoining, Stopped, stop_path
-from healmpi.launch import process
+from healmpi.launch import ledger_command, process
 from healmpi.launch import suite as suites
 from healmpi.launch.process import FAULT, INVALID, STOPPED, USAGE, VALID, Ranks, Refused, complain
 from healmpi.sections import REALTIME
@@ -575,6 +575,7 @@ COMMANDS: dict[str, tuple[Callable[[argparse._SubParsersAction], None], Command]
     "verify": (_add_verify, _verify),
     "merge": (_add_merge, _merge),
     "replay": (_add_replay, _replay),
+    "ledger": (ledger_command.add_parser, ledger_command.execute),
     "bench": (_add_bench, _bench),
 }
 """For each command: a function that adds its parser, and one that executes it."""

@@ -15,7 +15,7 @@ import secrets
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from healmpi.config import hash_of
 from healmpi.faults import plan
@@ -25,7 +25,7 @@ from healmpi.hosting.guard import RunFailed
 from healmpi.hosting.host import Host
 from healmpi.hosting.recorder import Sink
 from healmpi.identity import text_of
-from healmpi.launch import trackers
+from healmpi.launch import ledger_command, trackers
 from healmpi.launch.clocks import host_of, transport_of
 from healmpi.launch.preparation import Prepared, prepare, say_data
 from healmpi.launch.process import Ranks, Refused, note
@@ -38,6 +38,9 @@ from healmpi.results.folder import PartsFolder
 from healmpi.results.writer import Partition, PartWriter
 from healmpi.transport.clock import Lockstep, RealTimeClock
 from healmpi.transport.interface import Transport
+
+if TYPE_CHECKING:
+    from healmpi.launch.ledger_run import LedgerRun
 
 __all__ = ["Options", "Prepared", "Ranks", "Refused", "RunFailed", "execute", "prepare"]
 
@@ -86,6 +89,7 @@ def _execute(
 ) -> Path | None:
     config = prepared.config
     left, saved = earlier_run(prepared, ranks, out, options)
+    ledger = _ledger(prepared, ranks, out, options) if config.chosen.has_ledger else None
     with contextlib.ExitStack() as stack:
         with ranks.refuse_together():
             if ranks.rank == 0:
@@ -96,14 +100,24 @@ def _execute(
         index = left.index
         capability = _capability(ranks, index)
         run_id = index.run_id if index else ranks.of_all(secrets.token_hex(8))[0]
+        if ledger is not None:
+            ledger.open(run_id, saved is not None)
         if ranks.rank == 0:
             say_data(prepared)
         started(index.step if index else 0)
         if ranks.rank == 0:
             watch = stack.enter_context(trackers.following(config, out, run_id, watch))
-        _run(prepared, ranks, out, run_id, watch, options, saved, capability, stack)
+        _run(prepared, ranks, out, run_id, watch, options, saved, capability, stack, ledger)
         # From here on all parts are complete.
         return _merge(ranks, out, left.replaces, options)
+
+
+def _ledger(prepared: Prepared, ranks: Ranks, out: Path, options: Options) -> LedgerRun:
+    with ranks.refuse_together():
+        ledger_command.require("ledger", "ledger.kind", prepared.config.ledger.kind)
+    from healmpi.launch.ledger_run import LedgerRun
+
+    return LedgerRun(prepared, ranks, out, options)
 
 
 def _capability(ranks: Ranks, index: checkpoint.Index | None) -> str:
@@ -132,6 +146,7 @@ def _run(
     saved: dict[str, Any] | None,
     capability: str,
     until_merged: contextlib.ExitStack,
+    ledger: LedgerRun | None,
 ) -> None:
     """Run all remaining cycles, and complete the part of this rank."""
     config = prepared.config
@@ -159,6 +174,9 @@ def _run(
         if real is not None:
             saver.of_dead = real.states_of_dead
         host = _host(prepared, ranks, transport, real or writer.append, watch, saver)
+        if ledger is not None:
+            assert isinstance(host, Host)
+            host.keep_ledger(ledger.members(transport.facts))
         if saved is not None:
             _restore(ranks, transport, host, saved, out)
         host.run()
@@ -171,6 +189,7 @@ def _run(
             with ranks.fail_together():
                 facts = real.end(end) | facts
         with ranks.fail_together():
+            facts |= {} if ledger is None else ledger.close()
             _finish_part(prepared, writer, host, facts, faults)
         if real is not None:
             with ranks.fail_together():

@@ -239,6 +239,8 @@ class RealTimeHost(SimulatedHost):
             for node in set(range(self._config.run.nodes)) - state["remaining"]:
                 self._transport.crash(node, node in self.population.hosted)
             self._inner.facts.counts.update(state["facts_of_death"])
+            if self._ledger is not None:
+                self._ledger.restore(None)
         else:
             super().resume(cycle, state)
         if self._journal is not None:

@@ -5,8 +5,8 @@
     checkpoint.json         lists the valid states
     lock                    locked with flock by the running process; contains its pid and host
 
-OUT.h5.journal contains the events that nodes received in a real-time run (realtime/journal.py). It
-is kept after the run.
+OUT.h5.journal contains the events that nodes received in a real-time run (realtime/journal.py),
+and OUT.h5.ledger the ledger (ledger/folder.py). Both are kept after the run.
 
 Other modules get these names from here. On file systems without locks, which are common on
 clusters, runs are not protected from each other.
@@ -63,6 +63,7 @@ class PartsFolder:
         self.index = self.path / "checkpoint.json"
         self.lock = self.path / "lock"
         self.journals = out.parent / f"{out.name}.journal"
+        self.ledger = out.parent / f"{out.name}.ledger"
 
     @staticmethod
     def owner(folder: Path) -> Path | None:

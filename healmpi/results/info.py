@@ -103,7 +103,7 @@ def _read(
 def _describe(file: h5py.File, figures: bool) -> str:
     conclusions = (_verdict_lines, _figure_lines) if figures else ()
     start, course = (_heading, _data, _differences, _origin), (_score_lines, _fault_lines)
-    parts = (*start, *conclusions, *course, _group_lines)
+    parts = (*start, *conclusions, *course, _group_lines, _ledger_lines)
     return "\n".join(_shown(line) for part in parts for line in part(file))
 
 
@@ -406,3 +406,8 @@ def _group_lines(file: h5py.File) -> list[str]:
     by_outcome = ", ".join(f"{name} {count}" for name, count in counts if count)
     reports = f"{plural(len(sizes), 'report')} of members ({by_outcome})"
     return [f"hub groups: {reports}, {sizes.min()} to {sizes.max()} members"]
+
+
+def _ledger_lines(file: h5py.File) -> list[str]:
+    roots = file["ranks"].get("ledger_root", np.zeros(0))[:].tolist()
+    return [f"ledger root: {printable(root)}" for root in roots if root]

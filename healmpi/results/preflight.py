@@ -46,8 +46,8 @@ def check_output(
         _check_leftovers(parts, force, force if leftovers is None else leftovers, other)
         free = shutil.disk_usage(out.parent).free
         if bytes_needed > free:
-            needed = f"about {_size(bytes_needed)} are needed in {out.parent}"
-            raise refusal(out, f"{needed}, but only {_size(free)} are free")
+            needed = f"about {size_text(bytes_needed)} are needed in {out.parent}"
+            raise refusal(out, f"{needed}, but only {size_text(free)} are free")
 
 
 def _check_place(out: Path, parts: PartsFolder) -> None:
@@ -136,7 +136,7 @@ def node_bytes(kinds: int) -> int:
     )
 
 
-def _size(count: int) -> str:
+def size_text(count: int) -> str:
     value, units = float(count), ["B", "kB", "MB", "GB", "TB"]
     while value >= 1000 and len(units) > 1:
         value, units = value / 1000, units[1:]

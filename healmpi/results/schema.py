@@ -18,7 +18,7 @@ from .scores import ACCURACY, ACCURACY_TARGETS, OWN, StoredScore
 
 SCHEMA = "healmpi-results"
 PART_SCHEMA = "healmpi-results-part"
-SCHEMA_VERSION = "1.13"
+SCHEMA_VERSION = "1.14"
 """A reader must reject files with another major version.
 
 A higher minor version only adds data, which older readers can ignore.
@@ -357,6 +357,15 @@ _OTHER_FIGURES = {
     "common_hubs": ("node",
         "number of ids common to the last recorded views of all live, non-Byzantine nodes; only if the run has Byzantine nodes"),
     "lying_hubs": ("node", "number of Byzantine nodes among the `common_hubs`"),
+    "ledger_share": ("1", "share of the ledger in the time of all phases except `evaluation`; it is part of `messaging_share`"),
+    "ledger_bytes_share": ("1", "bytes that nodes fetched from the ledger, divided by the bytes of all messages"),
+    "ledger_stored_bytes": ("B", "bytes that a node added to the ledger in a learning cycle, on average"),
+    "checks": ("model", "global models that clients have recomputed with the ledger"),
+    "proof_bytes": ("B", "mean size of the proofs that these checks have found; only if there were any"),
+    "cycles_to_proof": ("cycle", "cycles from the start of the first Byzantine attack until the first proof; 0: in the same cycle"),
+    "cycles_to_drop": ("cycle", "cycles from the start of that attack until the last time that a node dropped another"),
+    "drops": ("node", "how often a node has dropped another because of the ledger; only if any has"),
+    "models_unproven": ("model", "models rejected because their records or inputs were missing from the ledger; only if there were any"),
     "models_refused": ("model", "models rejected because they contain NaN or infinity; only if there were any"),
     "averages_short": ("average",
         "averages that had too few models to tolerate the expected number of Byzantine nodes; only if there were any"),

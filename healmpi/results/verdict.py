@@ -326,6 +326,7 @@ def _figures(file: h5py.File, survey: _Survey) -> list[FigureOfMerit]:
         | _late_share(file)
         | _work(file, survey)
         | _groups(file)
+        | _ledger(file, survey)
     )
     if _had_byzantine(file, np.inf):
         values |= _honest_learning(file) | _honest_hubs(file)
@@ -478,6 +479,34 @@ def _work(file: h5py.File, survey: _Survey) -> dict[str, float]:
     if learning and "carries_model" in file["cycles"]:
         models = int(survey.sent[file["cycles/carries_model"][:] != 0].sum())
         found["model_messages_per_cycle"] = models / learning
+    return found
+
+
+def _ledger(file: h5py.File, survey: _Survey) -> dict[str, float]:
+    """What the ledger has cost, and how soon it has found false hubs."""
+    learning = int((file["cycles/cycle"][:] >= 1).sum())
+    if "ledger_us" not in file["ranks"] or not learning:
+        return {}
+
+    def total(name: str) -> int:
+        return int(_of_ranks(file, name).sum())
+
+    seconds = survey.seconds.sum() - survey.seconds[PHASES.index("evaluation")]
+    found: dict[str, float] = {
+        "ledger_share": total("ledger_us") / 1e6 / seconds,
+        "ledger_bytes_share": total("ledger_fetched_bytes") / max(1, survey.bytes_sent),
+        "ledger_stored_bytes": total("ledger_stored_bytes") / learning / file.attrs["nodes"],
+        "checks": total("checks"),
+    }
+    found |= {name: total(name) for name in ("drops", "models_unproven") if total(name)}
+    attacks = file["faults/cycle"][:][file["faults/kind"][:] == _BYZANTINE]
+    proven, dropped = (_of_ranks(file, f"{name}_cycle") for name in ("first_proof", "last_drop"))
+    if proven.any():
+        found["proof_bytes"] = total("proof_bytes") / total("proofs_found")
+    if attacks.size and proven.any():
+        found["cycles_to_proof"] = proven[proven > 0].min() - attacks.min()
+    if attacks.size and dropped.any():
+        found["cycles_to_drop"] = dropped.max() - attacks.min()
     return found
 
 

@@ -127,6 +127,10 @@ class SimulatedHost(Host):
     def _last_tick(self) -> int:
         return NEVER
 
+    @property
+    def _end_of_messages(self) -> int:
+        return self._end if self._in_lockstep else NEVER
+
     def _next_wake(self, tick: int, end: int) -> int:
         # A node that was away for several of its deadlines handles them one after another.
         if self._in_lockstep:
@@ -195,6 +199,9 @@ class SimulatedHost(Host):
         Returns whether the schedule may have changed. This is a faster form of `_handle`: with it,
         HEAL on a network of ten regions takes 15 % less processor time.
         """
+        if self._ledger is not None:
+            self._handle(node, tick, Step(tick, messages))
+            return True
         if self.population.codec is not None:
             messages = self.population.codec.decode(node.id, messages)
         wake, actions = node.wake, node.receive(tick, messages)

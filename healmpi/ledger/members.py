@@ -1,0 +1,509 @@
+"""What nodes do for the ledger during a run: sign, check, spread proofs, and drop false hubs.
+
+This code stands between a node and the network, so the learning rule does not notice it:
+
+    leaving     `sign`: each model gets a record, after a Byzantine behaviour has altered it
+    arriving    `ignores`: messages of dropped nodes are lost, as if these had crashed
+                `before`: a model without a record is rejected; some answers are checked
+    afterwards  `after`: note the inputs of new averages, and pass on proofs
+
+Records and models are published in the folder, and the only messages are those that announce a
+proof. So a run in which no node is dropped has the same messages and bits as without a ledger.
+
+A node reads only records that were written before a message that it has received was sent, or
+before the current cycle. So its results do not depend on how far other ranks have got.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import struct
+import time
+import weakref
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any, cast
+
+import numpy as np
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
+from healmpi import streams
+from healmpi.algorithms.central import GLOBAL_MODEL, HEAVIEST, Averaging, Central
+from healmpi.algorithms.exchange import HUB_AVERAGE
+from healmpi.algorithms.records import same
+from healmpi.config import Config
+from healmpi.ledger import blocks, proofs
+from healmpi.ledger.blocks import Cid, Damaged
+from healmpi.ledger.folder import LedgerFolder, Log, read
+from healmpi.ledger.proofs import Proof
+from healmpi.ledger.records import ANSWERED, AVERAGED, TRAINED, Input, Record
+from healmpi.messages import CLIENTS, MODEL, PROOF, Message, to_each
+from healmpi.node import Action, EnterGroup, Event, GroupAveraged, Node, Step
+from healmpi.state import Stateful
+from healmpi.transport.interface import Facts
+
+STEP_OF: dict[int, str] = {MODEL: TRAINED, HUB_AVERAGE: AVERAGED, GLOBAL_MODEL: ANSWERED}
+"""The step whose output a message carries."""
+
+DIGEST = struct.Struct("<8i")
+"""The SHA-256 of a proof, as the ids of a message."""
+
+
+class Member(Stateful):
+    """What one node remembers for the ledger. Inputs are plain tuples, as checkpoints need.
+
+    - rng: its random stream for checks and for the receivers of proofs
+    - receipts: the answers that it has received since it last signed a trained model
+    - waits_for: hub -> record of the model that the hub has not answered yet
+    - unanswered: hub -> number of consecutive models that it has averaged without an answer
+    - dropped: node -> the incarnation that is dropped, and the proof; None: it did not answer
+    - fresh: proofs that it has not passed on yet
+    - told_in: the last cycle in which it has repeated its proofs
+    - collected: cycle, inputs and weight of its last average of clients
+    - group: epoch and members with a model of the hub group that it has entered last
+    """
+
+    def __init__(self, seed: int, node: int, incarnation: int):
+        self.incarnation = incarnation
+        self.rng = streams.picker(seed, "ledger", node, incarnation)
+        self.receipts: list[tuple[Any, ...]] = []
+        self.waits_for: dict[int, Cid] = {}
+        self.unanswered: dict[int, int] = {}
+        self.dropped: dict[int, tuple[int, Cid | None]] = {}
+        self.fresh: list[Cid] = []
+        self.told_in = 0
+        self.collected: tuple[int, list[tuple[Any, ...]], int] = (0, [], 0)
+        self.group: tuple[int, list[int]] = (-1, [])
+
+
+class Names:
+    """The CIDs of the models that this process holds, so that it hashes each array only once."""
+
+    def __init__(self) -> None:
+        self._of_array: dict[int, tuple[Cid, weakref.ref[np.ndarray]]] = {}
+        self.arrays: weakref.WeakValueDictionary[Cid, np.ndarray] = weakref.WeakValueDictionary()
+
+    def __call__(self, vector: np.ndarray) -> Cid:
+        key = id(vector)
+        if key not in self._of_array:
+            cid, table = blocks.name_of(vector), self._of_array
+            table[key] = cid, weakref.ref(vector, lambda _: table.pop(key, None))
+            self.arrays[cid] = vector
+        return self._of_array[key][0]
+
+
+class Members:
+    """The nodes of one rank as members of the ledger. Its methods raise OSError.
+
+    - keys: the private key of each node of this rank
+    - facts: receives the counters for the results
+
+    The host sets:
+
+    - incarnations: returns how often each node of the run was replaced
+    - is_byzantine: whether a node alters models. It then signs what it sends, and checks nothing.
+    """
+
+    def __init__(
+        self,
+        config: Config,
+        folder: LedgerFolder,
+        keys: Mapping[int, Ed25519PrivateKey],
+        facts: Facts,
+    ):
+        self._config, self._folder, self._run = config, folder, folder.run
+        self._keys, self._facts, self._name = keys, facts, Names()
+        self.incarnations: Callable[[], Sequence[int]] = lambda: [0] * config.run.nodes
+        self.is_byzantine: Callable[[int], bool] = lambda node: False
+        self._members: dict[int, Member] = {}
+        self._cycle = self._cycle_start = 0
+        self._seconds = 0.0
+        # The average among hubs that the current event has completed, and a group's inputs.
+        self._combined: Averaging | None = None
+        self._of_group: list[Input] = []
+        # Whether any node of this rank has dropped another.
+        self.has_dropped = False
+        facts.add("ledger_us", 0)
+
+    def begin_cycle(self, cycle: int, tick: int) -> None:
+        self._cycle, self._cycle_start = cycle, tick
+
+    def _member(self, node: int) -> Member:
+        """The state of a node. A newcomer remembers nothing, but continues the log."""
+        member, incarnation = self._members.get(node), self.incarnations()[node]
+        if member is None or member.incarnation != incarnation:
+            member = self._members[node] = Member(self._config.run.seed, node, incarnation)
+        return member
+
+    @contextlib.contextmanager
+    def _timed(self) -> Iterator[None]:
+        started = time.perf_counter()
+        yield
+        whole, self._seconds = divmod(self._seconds + time.perf_counter() - started, 1e-6)
+        self._facts.add("ledger_us", int(whole))
+
+    # Signing.
+
+    def sign(self, node: int, tick: int, actions: Sequence[Action]) -> None:
+        """Publish a record for each model that these actions send."""
+        sent = [
+            one
+            for one in actions
+            if type(one) is EnterGroup
+            or (type(one) is Message and one.kind in STEP_OF and one.payload is not None)
+        ]
+        if not sent:
+            return
+        with self._timed():
+            member, answers = self._member(node), set[int]()
+            for one in sent:
+                if type(one) is EnterGroup:
+                    self._sign_entry(node, tick, one)
+                    continue
+                assert type(one) is Message
+                if one.kind == MODEL:
+                    record = self._sign_trained(node, tick, one.cycle, one.payload, _weight(one))
+                    member.waits_for[one.target] = record.cid
+                elif one.kind == HUB_AVERAGE:
+                    self._sign_average(node, tick, one.payload, one.number)
+                elif id(one.payload) not in answers:
+                    answers.add(id(one.payload))
+                    self._sign_answer(node, tick, one.payload)
+
+    def _sign_trained(
+        self, node: int, tick: int, cycle: int, vector: np.ndarray, weight: int
+    ) -> Record:
+        member = self._member(node)
+        record = self._signed(node, TRAINED, cycle, vector, weight)
+        if record is None:
+            self._count_unanswered(node, member)
+            receipts, member.receipts = member.receipts, []
+            record = self._publish(node, tick, TRAINED, cycle, receipts, vector, weight)
+        return record
+
+    def _sign_average(
+        self, node: int, tick: int, vector: np.ndarray, weight: int, group: int | None = None
+    ) -> Record:
+        cycle, inputs, _ = self._member(node).collected
+        known = self._signed(node, AVERAGED, cycle, vector, weight) if group is None else None
+        return known or self._publish(node, tick, AVERAGED, cycle, inputs, vector, weight, group)
+
+    def _sign_entry(self, node: int, tick: int, entry: EnterGroup) -> None:
+        member, weights = self._member(node), dict(zip(entry.members, entry.weights, strict=True))
+        member.group = entry.epoch, [hub for hub, weight in weights.items() if weight]
+        # A correct hub does not sign a weight that the coordinator has changed.
+        weight = weights[node] if self.is_byzantine(node) else member.collected[2]
+        if weight:
+            self._sign_average(node, tick, entry.vector, weight, entry.epoch)
+
+    def _sign_answer(self, node: int, tick: int, vector: np.ndarray) -> None:
+        assert self._combined is not None
+        _, cycle, used, _ = self._combined
+        inputs = self._of_group
+        if used is not None:
+            inputs = []
+            for hub, its_cycle, average, weight in used:
+                if hub == node:
+                    source = self._sign_average(
+                        node, tick, average, self._member(node).collected[2]
+                    )
+                else:
+                    source = self._source(hub, AVERAGED, its_cycle, average)
+                inputs.append(source.as_input(weight))
+        self._publish(node, tick, ANSWERED, cycle, inputs, vector, 1)
+
+    def _signed(
+        self, node: int, step: str, cycle: int, vector: np.ndarray, weight: int
+    ) -> Record | None:
+        """The record of a node of this rank for this output, if it has signed one."""
+        wanted = step, cycle, self._name(vector), weight, self._member(node).incarnation
+        for one in reversed(self._folder.log(node).recent):
+            if (one.step, one.cycle, one.model, one.weight, one.incarnation) == wanted:
+                return one
+        return None
+
+    def _source(self, node: int, step: str, cycle: int, vector: np.ndarray) -> Record:
+        """The record with which a model of another node was accepted."""
+        wanted = step, cycle, self._name(vector)
+        found = self._search(node, lambda one: (one.step, one.cycle, one.model) == wanted)
+        if found is None:
+            raise OSError(f"a record of node {node} has disappeared from {self._folder.path}")
+        return found
+
+    def _publish(
+        self,
+        node: int,
+        tick: int,
+        step: str,
+        cycle: int,
+        inputs: Sequence[tuple[Any, ...]],
+        vector: np.ndarray,
+        weight: int,
+        group: int | None = None,
+    ) -> Record:
+        log = self._folder.log(node)
+        record = Record.sign(
+            self._keys[node],
+            run=self._run.cid,
+            node=node,
+            incarnation=self._member(node).incarnation,
+            index=log.last.index + 1 if log.last else 0,
+            previous=log.last.cid if log.last else None,
+            cycle=cycle,
+            tick=int(tick),
+            step=step,
+            inputs=tuple(Input(*one) for one in inputs),
+            model=self._name(vector),
+            weight=weight,
+            group=group,
+        )
+        self._facts.add("ledger_stored_bytes", log.append(record, vector))
+        return record
+
+    # Reading the folder. The traffic is counted for each node, even if its rank has the data.
+
+    def _search(self, node: int, wanted: Callable[[Record], bool]) -> Record | None:
+        try:
+            return self._folder.log(node).search(wanted)
+        except Damaged:
+            return None
+
+    def _fetch(self, node: int, wanted: Callable[[Record], bool]) -> Record:
+        """Fetch a signed record of a node. Raises Damaged if there is none."""
+        found = self._search(node, wanted)
+        if found is None:
+            raise Damaged(f"a record of node {node} is missing")
+        self._facts.add("ledger_fetched_bytes", len(found.data))
+        return found
+
+    def _fetch_inputs(self, record: Record) -> list[Record]:
+        return [
+            self._fetch(node, lambda one: one.cid == cid)  # noqa: B023 - called immediately
+            for node, cid, _, _ in record.inputs
+        ]
+
+    def _model(self, node: int, cid: Cid) -> np.ndarray:
+        """Fetch a model. Raises Damaged."""
+        vector = self._name.arrays.get(cid)
+        if vector is None:
+            vector = self._name.arrays[cid] = self._folder.log(node).model(cid)
+        self._facts.add("ledger_fetched_bytes", vector.nbytes)
+        return vector
+
+    def _current(self, node: int) -> Log:
+        """The log of a node, with all records that can be read."""
+        log = self._folder.log(node)
+        if node not in self._keys:
+            with contextlib.suppress(Damaged):
+                log.refresh()
+        return log
+
+    # Arriving.
+
+    def ignores(self, message: Message) -> bool:
+        """Whether the receiver of a message has dropped its sender."""
+        dropped = self._member(message.target).dropped.get(message.source)
+        return dropped is not None and dropped[0] == self.incarnations()[message.source]
+
+    def before(self, node: Node, event: Event) -> Event:
+        """Return the event as the node may see it."""
+        rule = cast(Central, node.rule)
+        rule.averagings, self._combined = [], None
+        if type(event) is GroupAveraged:
+            with self._timed():
+                return self._average_again(node.id, event)
+        if type(event) is not Step or not any(
+            one.kind in STEP_OF or one.kind == PROOF for one in event.messages
+        ):
+            return event
+        with self._timed():
+            return Step(event.tick, [one for one in event.messages if self._accepts(one)])
+
+    def _accepts(self, message: Message) -> bool:
+        if message.kind == PROOF:
+            self._learn(message)
+            return False
+        if message.kind not in STEP_OF or message.payload is None:
+            return True
+        step = STEP_OF[message.kind]
+        wanted = step, message.tick, self._name(message.payload), _weight(message)
+        try:
+            record = self._fetch(
+                message.source, lambda one: (one.step, one.tick, one.model, one.weight) == wanted
+            )
+            return step != ANSWERED or self._accepts_answer(message.target, record)
+        except Damaged:
+            self._facts.add("models_unproven")
+            return False
+
+    def _accepts_answer(self, node: int, record: Record) -> bool:
+        """Keep the receipt of a global model, and check some. Raises Damaged."""
+        member, rate = self._member(node), self._config.ledger.check_rate
+        member.waits_for.pop(record.node, None)
+        member.unanswered.pop(record.node, None)
+        if rate and member.rng.random() < rate and not self.is_byzantine(node):
+            self._facts.add("checks")
+            proof = self._check(record)
+            if proof is None:
+                (source,) = member.rng.sample(record.inputs, 1)
+                proof = self._check(self._fetch(source.node, lambda one: one.cid == source.record))
+            if proof is not None:
+                self._folder.store_proof(proof.cid, proof.data, node)
+                self._facts.add("proofs_found")
+                self._facts.add("proof_bytes", len(proof.data))
+                self._facts.counts.setdefault("first_proof_cycle", self._cycle)
+                self._drop(node, proof.record.node, proof.record.incarnation, proof.cid)
+                return False
+        member.receipts.append(tuple(record.as_input(1)))
+        return True
+
+    def _check(self, record: Record) -> Proof | None:
+        """Look for a contradiction in the hub's log, then recompute. Raises Damaged."""
+        other = self._current(record.node).find(
+            lambda one: one.index < record.index and proofs.contradict(one, record)
+        )
+        if other is not None:
+            return proofs.of_equivocation(self._run, other, record)
+        return proofs.check(self._run, record, self._fetch_inputs(record), self._model)
+
+    def _average_again(self, node: int, event: GroupAveraged) -> GroupAveraged:
+        """Compute the average of a hub group from what its members have signed.
+
+        A collective does not show a hub the other vectors. If the hub signed its result unseen, a
+        member could contribute one vector, sign another, and have correct hubs proven false.
+        """
+        member = self._member(node)
+        (epoch, hubs), cycle = member.group, member.collected[0]
+        if epoch != event.epoch:
+            return event
+        sources, vectors = [], []
+        for hub in hubs:
+            try:
+                # In lockstep, a group keeps its epoch from cycle to cycle.
+                source = self._fetch(
+                    hub,
+                    lambda one: (
+                        (one.step, one.group) == (AVERAGED, epoch)
+                        and (one.cycle == cycle or not self._run.lockstep)
+                    ),
+                )
+                vectors.append(self._model(hub, source.model))
+                sources.append(source)
+            except Damaged:
+                self._facts.add("models_unproven")
+        weights = [one.weight for one in sources]
+        result, places = self._config.chosen.average.among_hubs.sift(vectors, weights)
+        self._of_group = [sources[place].as_input(weights[place]) for place in places]
+        return event if same(result, event.vector) else event._replace(vector=result)
+
+    # After an event.
+
+    def after(self, node: Node, tick: int, last_tick: int) -> list[Action]:
+        """Note what the node has averaged. Returns the messages that pass on its proofs.
+
+        last_tick: messages must arrive before this tick
+        """
+        averagings = cast(Central, node.rule).averagings or ()
+        for one in averagings:
+            if one.among == CLIENTS:
+                with self._timed():
+                    self._note_collected(node.id, tick, one)
+            else:
+                self._combined = one
+        return self._spread(node, tick) if self.has_dropped and tick + 1 < last_tick else []
+
+    def _note_collected(self, node: int, tick: int, averaging: Averaging) -> None:
+        inputs = []
+        for client, cycle, vector, weight in averaging.used or ():
+            if client == node:
+                source = self._sign_trained(node, tick, cycle, vector, weight)
+            else:
+                source = self._source(client, TRAINED, cycle, vector)
+            inputs.append(tuple(source.as_input(weight)))
+        self._member(node).collected = averaging.cycle, inputs, averaging.weight
+
+    # Dropping nodes.
+
+    def _drop(self, node: int, other: int, incarnation: int, proof: Cid | None) -> None:
+        member = self._member(node)
+        known = member.dropped.get(other, (-1, None))
+        if other == node or incarnation != self.incarnations()[other]:
+            return
+        if known[0] != incarnation:
+            self._facts.add("drops")
+            self._facts.counts["last_drop_cycle"] = self._cycle
+        elif known[1] is not None or proof is None:
+            return
+        member.dropped[other], self.has_dropped = (incarnation, proof), True
+        member.fresh += [proof] if proof else []
+
+    def _spread(self, node: Node, tick: int) -> list[Action]:
+        """Announce new proofs to the whole view, and old ones to a random peer in each cycle.
+
+        The repetition reaches newcomers, and nodes whose messages were lost.
+        """
+        member, sent = self._member(node.id), list[Action]()
+        if not member.fresh and member.told_in == self._cycle:
+            return sent
+        fresh, member.fresh, member.told_in = member.fresh, [], self._cycle
+        peers = sorted(set(node.overlay.peers()) - member.dropped.keys())
+        for other, (incarnation, proof) in sorted(member.dropped.items()):
+            if proof is not None and peers and incarnation == self.incarnations()[other]:
+                targets = peers if proof in fresh else [member.rng.choice(peers)]
+                digest = DIGEST.unpack(proof[-DIGEST.size :])
+                sent += to_each(targets, PROOF, node.id, node.cycle, tick, digest, other)
+        return sent
+
+    def _learn(self, message: Message) -> None:
+        """Fetch and verify an announced proof, unless the node has one against the accused."""
+        node = message.target
+        incarnation, known = self._member(node).dropped.get(message.number, (-1, None))
+        if self.is_byzantine(node) or (
+            known and incarnation == self.incarnations()[message.number]
+        ):
+            return
+        with contextlib.suppress(Damaged):
+            data = read(self._folder.proof_path(blocks.CBOR + DIGEST.pack(*message.payload)))
+            self._facts.add("ledger_fetched_bytes", len(data))
+            proof = proofs.verified(self._run, data)
+            self._drop(node, proof.record.node, proof.record.incarnation, proof.cid)
+
+    def _count_unanswered(self, node: int, member: Member) -> None:
+        """Count the hubs that have averaged the node's last model, and have not answered.
+
+        A lost answer looks the same, so there is no proof, and each node decides for itself.
+        """
+        waits_for, member.waits_for = member.waits_for, {}
+        limit = self._config.ledger.unanswered_limit
+        for hub, cid in sorted(waits_for.items()) if limit else ():
+            averaged = self._current(hub).find(
+                lambda one: (
+                    one.tick < self._cycle_start and any(cid == used.record for used in one.inputs)
+                )  # noqa: B023
+            )
+            if averaged is not None:
+                self._facts.add("ledger_fetched_bytes", len(averaged.data))
+                member.unanswered[hub] = member.unanswered.get(hub, 0) + 1
+                if member.unanswered[hub] >= limit:
+                    del member.unanswered[hub]
+                    self._drop(node, hub, averaged.incarnation, None)
+
+    # Checkpoints.
+
+    def state(self) -> Any:
+        """The state for a checkpoint. It refers to the files, which are written to the disk."""
+        return {
+            node: (self._folder.log(node).sync(), self._member(node).state()) for node in self._keys
+        }
+
+    def restore(self, state: Any) -> None:
+        """Restore what `state` returned; None for a rank that has died. Raises Damaged."""
+        for node in self._keys:
+            self._folder.log(node).cut(state and state[node][0])
+            if state is not None:
+                self._member(node).restore(state[node][1])
+        self.has_dropped = any(member.dropped for member in self._members.values())
+
+
+def _weight(message: Message) -> int:
+    """The weight that a message claims for its model."""
+    return message.number if message.kind == HUB_AVERAGE else min(message.number, HEAVIEST) or 1
