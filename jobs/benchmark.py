@@ -24,11 +24,15 @@ Takes about 15 minutes on 2 cores. Leave them idle meanwhile.
   memory. Small sizes are also computed node by node.
 - codecs: time to pack a model of 1.2 million parameters for a message, and to unpack it (rule.codec),
   compared with a copy of the vector. The fastest of 50 turns of each round, in processor time.
+- ledger: time to compute the CID of a model, and to verify a proof against a mean of ten models,
+  compared with SHA-256 of the model or the proof. Measured like the codecs.
 """
 
 from __future__ import annotations
 
 import argparse
+import functools
+import hashlib
 import json
 import multiprocessing
 import os
@@ -39,6 +43,7 @@ import subprocess
 import sys
 import tempfile
 import time
+import timeit
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -138,6 +143,9 @@ def main() -> None:
         "messaging": lambda: _messaging(options.rounds),
         "crowds": lambda: {nodes: _crowd(nodes) for nodes in CROWDS},
         "codecs": lambda: {name: _codec(name, options.rounds) for name in ("bf16", "int8", "topk")},
+        "ledger": lambda: {
+            size: _ledger(size, options.rounds) for size in (44_426, 800_000, 25_000_000)
+        },
     }
     for part, measure in parts.items():
         report[part] = measure() if options.only in (None, part) else {}
@@ -153,7 +161,7 @@ def _options() -> argparse.Namespace:
     parser.add_argument("--rounds", type=int, default=3, help="measurements of each kind")
     parser.add_argument(
         "--only",
-        choices=("floor", "scaling", "presets", "clock", "messaging", "crowds", "codecs"),
+        choices=("floor", "scaling", "presets", "clock", "messaging", "crowds", "codecs", "ledger"),
         help="only this part",
     )
     parser.add_argument("--json", type=Path, help="also write the numbers to this file")
@@ -540,6 +548,51 @@ def _codec(name: str, rounds: int) -> dict[str, list[float]]:
     return found
 
 
+# The ledger.
+
+
+def _ledger(size: int, rounds: int) -> dict:
+    """Return the times for a model of this many floats, and their ratios to SHA-256."""
+    from healmpi.ledger import blocks, proofs, records
+
+    key = records.key_of_seed(1, 0)
+    mean = {"name": "mean", "options": {}}
+    described = {
+        "format": records.FORMAT, "title": "", "keys": [records.public_text(key)] * 11, "seed": 1, "nonce": "", "floats": size,
+        "lockstep": True, "hubs_train": False, "largest_weight": 1, records.AVERAGED: mean, records.ANSWERED: mean,
+    }  # fmt: skip
+    run, rng = records.Run(blocks.encode(described)), np.random.default_rng(1)
+    vectors = [rng.random(size, np.float32) for _ in range(11)]
+    usual = {"run": run.cid, "incarnation": 0, "index": 0, "previous": None, "cycle": 1, "tick": 0, "weight": 1, "group": None}  # fmt: skip
+
+    def signed(node: int, step: str, sources: Sequence = ()) -> records.Record:
+        inputs, name = tuple(one.as_input(1) for one in sources), blocks.name_of(vectors[node])
+        return records.Record.sign(key, node=node, step=step, inputs=inputs, model=name, **usual)
+
+    sources = [signed(node, records.TRAINED) for node in range(1, 11)]
+    false = signed(0, records.AVERAGED, sources)
+    proof = proofs.check(run, false, sources, lambda node, cid: vectors[node]).data
+
+    def verify() -> None:
+        records.is_signed.cache_clear()
+        proofs.verified(run, proof)
+
+    def fastest(work) -> float:
+        return min(timeit.repeat(work, timer=time.thread_time, number=1, repeat=20))
+
+    found: dict = {"proof_bytes": len(proof), "name_s": [], "name": [], "proof_s": [], "proof": []}
+    for _ in range(rounds):
+        for what, work, data in (
+            ("name", lambda: blocks.name_of(vectors[0]), vectors[0].data),
+            ("proof", verify, proof),
+        ):
+            found[f"{what}_s"].append(fastest(work))
+            found[what].append(
+                found[f"{what}_s"][-1] / fastest(functools.partial(hashlib.sha256, data))
+            )
+    return found
+
+
 # The report.
 
 
@@ -593,6 +646,17 @@ def _table(report: dict) -> str:
         lines += ["", "| codec | pack / copy | unpack / copy |", "|---|---|---|"]
     for name, ratios in report["codecs"].items():
         lines.append(f"| {name} | {' | '.join(_spread(one, 1) for one in ratios.values())} |")
+    if report["ledger"]:
+        head = "| floats | CID, ms | CID / SHA-256 | proof, kB | verify, ms | verify / SHA-256 |"
+        lines += ["", head, "|---:" * 6 + "|"]
+    for size, one in report["ledger"].items():
+        name_ms, proof_ms = (
+            1000 * statistics.median(one[f"{what}_s"]) for what in ("name", "proof")
+        )
+        lines.append(
+            f"| {size} | {name_ms:.2f} | {_spread(one['name'])} | {one['proof_bytes'] / 1000:.0f} "
+            f"| {proof_ms:.2f} | {_spread(one['proof'], 1)} |"
+        )
     return "\n".join(lines)
 
 

@@ -69,6 +69,13 @@ install_reframe() {
     stamp > .venv/healmpi-reframe
 }
 
+# A test opens exported ledgers with the JavaScript libraries of IPFS. Without them it is skipped.
+install_ipfs_libraries() {
+    timeout 120 npm install --prefix .venv/ipfs --silent --no-audit --no-fund --no-update-notifier \
+        --ignore-scripts @ipld/car@5.4.7 @ipld/dag-cbor@10.0.2 multiformats@14.0.8 || true
+    stamp > .venv/healmpi-ipfs
+}
+
 apt_install() {
     { timeout 120 apt-get update && timeout 240 apt-get install -y "$@"; } > /dev/null 2>&1 || true
 }
@@ -94,6 +101,7 @@ others=()  # processes that install something else at the same time
 if [ "$what" = test ] && [ -n "${HEALMPI_SYSTEM_PACKAGES:-}" ]; then install_system_packages & others+=($!); fi
 if [ "$what" != run ] && ! done_already "$place-mpich" "$what"; then install_mpich & others+=($!); fi
 if [ "$what" = test ] && ! done_already .venv reframe; then install_reframe & others+=($!); fi
+if [ "$what" = test ] && command -v npm > /dev/null && ! done_already .venv ipfs; then install_ipfs_libraries & others+=($!); fi
 if ! done_already "$place" "$what"; then
     install_torch
     "${install[@]}" --editable ".[$extras]"

@@ -6,7 +6,7 @@
 Every run must be VALID and give the same bits on any number of ranks, under Open MPI and MPICH.
 Each seed is a round: 24 configurations (presets, pairs of a topology and a rule, fault plans), a
 number of ranks and an MPI. Failures are printed with their seed, configuration and the tables that
-differ.
+differ. Ledgers must be whole, and `healmpi ledger verify` must notice random damage to them.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from pathlib import Path
 
 import drawn
 import h5py
+import ledgers
 from digests import digests
 from launch import ROOT, finish, mpirun, start
 from simulate import execute
@@ -96,12 +97,16 @@ def _round(seed: int) -> list[str]:
             _different(alone[number], folder / f"{place}.h5", jobs[number])
             for place, number in enumerate(many)
         ]
+        for path in (path for path in alone if Path(f"{path}.ledger").exists()):
+            complaints += ledgers.complaints(path) + ledgers.unnoticed_damage(path, rng, 20)
     return [f"{flavour} with {ranks} ranks: {complaint}" for complaint in complaints if complaint]
 
 
 def _job(rng: random.Random) -> list[str]:
     number = rng.randrange(10**9)
-    kind = rng.choice(("heal", "pair", "preset"))
+    kind = rng.choice(("heal", "pair", "preset", "ledger"))
+    if kind == "ledger":
+        return [*ledgers.job(number, attacked=rng.random() < 0.7), *ledgers.LEDGER]
     if kind == "heal":
         return drawn.overrides(number)
     return (

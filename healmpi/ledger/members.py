@@ -17,6 +17,7 @@ before the current cycle. So its results do not depend on how far other ranks ha
 from __future__ import annotations
 
 import contextlib
+import functools
 import struct
 import time
 import weakref
@@ -27,6 +28,7 @@ import numpy as np
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from healmpi import streams
+from healmpi.algorithms.agreement import Used
 from healmpi.algorithms.central import GLOBAL_MODEL, HEAVIEST, Averaging, Central
 from healmpi.algorithms.exchange import HUB_AVERAGE
 from healmpi.algorithms.records import same
@@ -207,7 +209,7 @@ class Members:
                         node, tick, average, self._member(node).collected[2]
                     )
                 else:
-                    source = self._source(hub, AVERAGED, its_cycle, average)
+                    source = self._source(AVERAGED, (hub, its_cycle, average, weight))
                 inputs.append(source.as_input(weight))
         self._publish(node, tick, ANSWERED, cycle, inputs, vector, 1)
 
@@ -221,10 +223,18 @@ class Members:
                 return one
         return None
 
-    def _source(self, node: int, step: str, cycle: int, vector: np.ndarray) -> Record:
-        """The record with which a model of another node was accepted."""
-        wanted = step, cycle, self._name(vector)
-        found = self._search(node, lambda one: (one.step, one.cycle, one.model) == wanted)
+    def _source(self, step: str, used: Used) -> Record:
+        """The record with which a model of another node was accepted.
+
+        That node may have signed the model with other weights, too. With one of those records as
+        its input, the hub would be proven false.
+        """
+        node, cycle, vector, weight = used
+        most = self._run.largest_weight if step == AVERAGED else HEAVIEST
+        wanted = step, cycle, self._name(vector), weight
+        found = self._search(
+            node, lambda one: (one.step, one.cycle, one.model, min(one.weight, most)) == wanted
+        )
         if found is None:
             raise OSError(f"a record of node {node} has disappeared from {self._folder.path}")
         return found
@@ -281,12 +291,12 @@ class Members:
             for node, cid, _, _ in record.inputs
         ]
 
-    def _model(self, node: int, cid: Cid) -> np.ndarray:
-        """Fetch a model. Raises Damaged."""
+    def _model(self, reader: int, node: int, cid: Cid) -> np.ndarray:
+        """Fetch a model of a node. Raises Damaged."""
         vector = self._name.arrays.get(cid)
         if vector is None:
             vector = self._name.arrays[cid] = self._folder.log(node).model(cid)
-        self._facts.add("ledger_fetched_bytes", vector.nbytes)
+        self._facts.add("ledger_fetched_bytes", 0 if reader == node else vector.nbytes)
         return vector
 
     def _current(self, node: int) -> Log:
@@ -326,9 +336,15 @@ class Members:
             return True
         step = STEP_OF[message.kind]
         wanted = step, message.tick, self._name(message.payload), _weight(message)
+        # Without common cycles an answer has the cycle of its client, not that of the hub.
+        any_cycle = step == ANSWERED and not self._run.lockstep
         try:
             record = self._fetch(
-                message.source, lambda one: (one.step, one.tick, one.model, one.weight) == wanted
+                message.source,
+                lambda one: (
+                    (one.step, one.tick, one.model, one.weight) == wanted
+                    and (any_cycle or one.cycle == message.cycle)
+                ),
             )
             return step != ANSWERED or self._accepts_answer(message.target, record)
         except Damaged:
@@ -342,10 +358,11 @@ class Members:
         member.unanswered.pop(record.node, None)
         if rate and member.rng.random() < rate and not self.is_byzantine(node):
             self._facts.add("checks")
-            proof = self._check(record)
+            proof = self._check(node, record)
             if proof is None:
                 (source,) = member.rng.sample(record.inputs, 1)
-                proof = self._check(self._fetch(source.node, lambda one: one.cid == source.record))
+                average = self._fetch(source.node, lambda one: one.cid == source.record)
+                proof = self._check(node, average)
             if proof is not None:
                 self._folder.store_proof(proof.cid, proof.data, node)
                 self._facts.add("proofs_found")
@@ -356,14 +373,15 @@ class Members:
         member.receipts.append(tuple(record.as_input(1)))
         return True
 
-    def _check(self, record: Record) -> Proof | None:
+    def _check(self, node: int, record: Record) -> Proof | None:
         """Look for a contradiction in the hub's log, then recompute. Raises Damaged."""
         other = self._current(record.node).find(
             lambda one: one.index < record.index and proofs.contradict(one, record)
         )
         if other is not None:
             return proofs.of_equivocation(self._run, other, record)
-        return proofs.check(self._run, record, self._fetch_inputs(record), self._model)
+        model = functools.partial(self._model, node)
+        return proofs.check(self._run, record, self._fetch_inputs(record), model)
 
     def _average_again(self, node: int, event: GroupAveraged) -> GroupAveraged:
         """Compute the average of a hub group from what its members have signed.
@@ -386,7 +404,7 @@ class Members:
                         and (one.cycle == cycle or not self._run.lockstep)
                     ),
                 )
-                vectors.append(self._model(hub, source.model))
+                vectors.append(self._model(node, hub, source.model))
                 sources.append(source)
             except Damaged:
                 self._facts.add("models_unproven")
@@ -417,17 +435,19 @@ class Members:
             if client == node:
                 source = self._sign_trained(node, tick, cycle, vector, weight)
             else:
-                source = self._source(client, TRAINED, cycle, vector)
+                source = self._source(TRAINED, (client, cycle, vector, weight))
             inputs.append(tuple(source.as_input(weight)))
         self._member(node).collected = averaging.cycle, inputs, averaging.weight
 
     # Dropping nodes.
 
     def _drop(self, node: int, other: int, incarnation: int, proof: Cid | None) -> None:
+        """Let a node drop another, unless a newcomer has replaced that one since its record."""
         member = self._member(node)
         known = member.dropped.get(other, (-1, None))
-        if other == node or incarnation != self.incarnations()[other]:
+        if other == node or incarnation < self.incarnations()[other]:
             return
+        incarnation = self.incarnations()[other]  # a false hub may have signed a later one
         if known[0] != incarnation:
             self._facts.add("drops")
             self._facts.counts["last_drop_cycle"] = self._cycle
@@ -475,17 +495,21 @@ class Members:
         waits_for, member.waits_for = member.waits_for, {}
         limit = self._config.ledger.unanswered_limit
         for hub, cid in sorted(waits_for.items()) if limit else ():
-            averaged = self._current(hub).find(
-                lambda one: (
-                    one.tick < self._cycle_start and any(cid == used.record for used in one.inputs)
-                )  # noqa: B023
-            )
+            averaged = self._average_with(hub, cid)
             if averaged is not None:
                 self._facts.add("ledger_fetched_bytes", len(averaged.data))
                 member.unanswered[hub] = member.unanswered.get(hub, 0) + 1
                 if member.unanswered[hub] >= limit:
                     del member.unanswered[hub]
                     self._drop(node, hub, averaged.incarnation, None)
+
+    def _average_with(self, hub: int, trained: Cid) -> Record | None:
+        """The record in which a hub has used this input before the current cycle."""
+        return self._current(hub).find(
+            lambda one: (
+                one.tick < self._cycle_start and any(used.record == trained for used in one.inputs)
+            )
+        )
 
     # Checkpoints.
 

@@ -118,7 +118,7 @@ class Run:
         return (
             record.run == self.cid
             and record.node < self.nodes
-            and _is_signed(self._keys[record.node], record.signature, record.signed)
+            and is_signed(self._keys[record.node], record.signature, record.signed)
         )
 
 
@@ -134,7 +134,7 @@ def _average(described: dict[str, Any]) -> Average:
 
 
 @functools.lru_cache(maxsize=4096)
-def _is_signed(key: str, signature: str, data: bytes) -> bool:
+def is_signed(key: str, signature: str, data: bytes) -> bool:
     """The nodes of a process share the result, since many of them check the same record."""
     try:
         Ed25519PublicKey.from_public_bytes(bytes.fromhex(key)).verify(
