@@ -29,6 +29,7 @@ LONGEST_FIRST = (
         "checkpoint",
         "realtime",
         "suite",
+        "ledger",
         "part_integrity",
         "analysis_report",
     ),

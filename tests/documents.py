@@ -56,6 +56,7 @@ ELSEWHERE = {
     r"python jobs/(benchmark|healing|peers)\.py": "takes minutes and needs idle cores",
     r"--with-ft ulfm": "tested by test_realtime.py",
     r"healmpi bench compare": "tested by test_bench.py",
+    r"healmpi ledger (verify|anchor)": "exit code 3, or needs a chain; tested by test_ledger.py",
     r"results\.trackers": "needs packages of others; tested by test_trackers.py",
 }
 """Pattern of a command -> why it does not run here, or where it is tested instead."""
@@ -69,7 +70,7 @@ SHORTER = (
     (r"healmpi bench (?!--list)", "healmpi bench --time 1 "),
     (
         r"suite (A|W|B|faults|skew|hubs|elevator|crowds|byzantine\S*|capture|dumbbell|language\S*|networks-W|participation|realtime"
-        r"|reproduction|uplinks)\b(?!.*--list)",
+        r"|reproduction|uplinks|ledger-cost|ledger)\b(?!.*--list)",
         r"suite \1 --list",
     ),
     (r"suite S (?!.*--list)", "suite S --only 'spambase-heal-*' "),

@@ -339,10 +339,13 @@ def test_a_withholding_hub_is_not_proven_false_but_clients_can_drop_it(tmp_path)
     out = execute(options, tmp_path / "a.h5")
     found, (hub,) = verified(out), byzantine(out)
     assert not found.false and [*+found.unanswered] == [hub] and "drops" not in figures(out)
-    out = execute([*options, "ledger.unanswered_limit=1"], tmp_path / "b.h5")
+    more = "ledger.unanswered_limit=1", "run.nodes=30", "data.samples=150"
+    out = execute([*options, *more], tmp_path / "b.h5")
+    found, (hub,) = verified(out), byzantine(out)
+    # A client notices the silence when it sends its next model, which can go to the same hub.
+    assert not found.false and 15 <= figures(out)["drops"] <= found.unanswered[hub] <= 2 * 27
     with h5py.File(out) as file:
-        assert not np.delete(file["cycles/staleness"][-3:], hub, axis=1).any()
-    assert not verified(out).false and figures(out)["drops"] >= 9
+        assert not file["cycles/is_hub"][-1, hub]
 
 
 def test_a_hub_that_signs_one_vector_and_contributes_another_harms_nobody(tmp_path, monkeypatch):
@@ -504,6 +507,8 @@ def test_the_root_in_the_results_is_that_of_the_ledger(honest, capsys):
     root = command(capsys, "info", honest)[1].partition("ledger root: ")[2]
     code, text = command(capsys, "ledger", "verify", honest, "--root", root)
     assert code == 0 and text.endswith("proven false: 0 nodes RIGHT") and "seed 1" in text
+    code, text = command(capsys, "ledger", "verify", honest, "--root", root[:-1])
+    assert code == 2 and "expected a CID" in text
 
 
 @pytest.mark.slow

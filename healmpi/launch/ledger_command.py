@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import importlib
 import itertools
+import re
 import time
 from collections import Counter
 from collections.abc import Iterable, Iterator
@@ -122,6 +123,8 @@ def _verify(options: argparse.Namespace) -> int:
     if (options.rpc is None) != (options.contract is None):
         missing = "--rpc" if options.rpc is None else "--contract"
         raise UsageError(missing, "", "--rpc and --contract are needed together")
+    if options.root is not None and not re.fullmatch("bafyrei[a-z2-7]{52}", options.root):
+        raise UsageError("--root", options.root, "expected a CID of 59 characters: bafyrei...")
     folder, anchor = _opened(options.folder), []
     root = folder.stored_root() if options.rpc else None
     anchored = _chain(options.rpc).anchored_at(options.contract, root[0]) if root else 0

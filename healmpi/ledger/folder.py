@@ -47,9 +47,15 @@ def read(path: Path, start: int = 0, count: int = -1) -> bytes:
 
 
 def _append(path: Path, *pieces: bytes | memoryview) -> None:
-    with open(path, "ab") as file:
+    """Append bytes to a file. This needs fewer system calls than `open`."""
+    file = os.open(path, os.O_WRONLY | os.O_APPEND)
+    try:
         for piece in pieces:
-            file.write(piece)
+            rest = memoryview(piece).cast("B")
+            while rest:
+                rest = rest[os.write(file, rest) :]
+    finally:
+        os.close(file)
 
 
 class Log:
