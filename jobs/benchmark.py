@@ -1,14 +1,18 @@
 """Measures what healmpi costs, compared with a bound or a baseline in the same run.
 
-Takes about 15 minutes on 2 cores. Leave them idle meanwhile.
+Takes about 20 minutes on 2 cores. Leave them idle meanwhile.
 
     bash jobs/setup.sh && . jobs/mpi-env.sh
     .venv/bin/python jobs/benchmark.py [--rounds 3] [--only floor] [--json FILE]
+    .venv/bin/python jobs/benchmark.py --only device --device cuda
 
 - floor: complete cycles of 100 nodes in one process, with messages and without evaluation, compared
   with a plain torch loop over the same shards, with a module and an optimizer per node. Both
   alternate, on one thread, in three times as many rounds. The result is trainings per second in the
   fastest cycle of each round, since other users of a machine can only slow it down.
+- device: the same comparison on the CPU or a GPU (--device), for a perceptron, LeNet5 and a small
+  GPT in federated learning, with the learners 'serial' and 'vmap'. Also the models that 'vmap'
+  uploads per training, and on a GPU its peak memory.
 - scaling: the same run alternately on one rank and on two, and the share of each phase.
 - presets: each algorithm with one node per core. The result is the duration of a cycle, divided by
   the training time of the slowest rank. For Spambase, whose training takes a millisecond, it is
@@ -32,6 +36,7 @@ from __future__ import annotations
 
 import argparse
 import functools
+import gc
 import hashlib
 import json
 import multiprocessing
@@ -91,6 +96,15 @@ FLOORS = {
         ["run.algorithm=gossip", "model.pooling=average"],
     ),
 }
+# name -> options. A measurement has three cycles.
+ON_DEVICE = {
+    "MLP 200-200": MODELS["mlp"][0],
+    "LeNet5": MODELS["lenet5"][0],
+    "GPT, 2 layers of width 64": [
+        *("data.dataset=shakespeare", "data.partition=iid", "model.layers=2", "model.width=64"),
+        *("learner.local_steps=2", "learner.batch_size=8"),
+    ],
+}
 COMMON = [
     "run.nodes=100",
     "evaluation.every=0",
@@ -128,9 +142,13 @@ WAYS = {
 
 def main() -> None:
     options = _options()
-    report: dict = {"machine": _machine()}
+    report: dict = {"machine": _machine(options.device)}
     parts = {
         "floor": lambda: {name: _floor(name, 3 * options.rounds) for name in FLOORS},
+        "device": lambda: {
+            name: _on_device(overrides, options.device, options.rounds)
+            for name, overrides in ON_DEVICE.items()
+        },
         "scaling": lambda: {name: _scaling(name, options.rounds) for name in MODELS},
         "presets": lambda: {
             name: {data: _overhead(name, data, options.rounds) for data in ("lenet5", "logistic")}
@@ -161,15 +179,40 @@ def _options() -> argparse.Namespace:
     parser.add_argument("--rounds", type=int, default=3, help="measurements of each kind")
     parser.add_argument(
         "--only",
-        choices=("floor", "scaling", "presets", "clock", "messaging", "crowds", "codecs", "ledger"),
+        choices=(
+            "floor",
+            "device",
+            "scaling",
+            "presets",
+            "clock",
+            "messaging",
+            "crowds",
+            "codecs",
+            "ledger",
+        ),
         help="only this part",
     )
+    parser.add_argument("--device", choices=("cpu", "cuda"), default="cpu", help="of part `device`")
     parser.add_argument("--json", type=Path, help="also write the numbers to this file")
-    return parser.parse_args()
+    options = parser.parse_args()
+    if options.rounds < 1:
+        parser.error(f"--rounds = {options.rounds} is not allowed: expected 1 or more")
+    if options.device == "cuda":
+        import torch
+
+        if not torch.cuda.is_available():
+            found = f"torch {torch.__version__} finds no GPU"
+            parser.error(f"--device = 'cuda' is not allowed: {found}; use 'cpu'")
+    return options
 
 
-def _machine() -> str:
-    return f"{platform.platform()}, {len(os.sched_getaffinity(0))} cores"
+def _machine(device: str) -> str:
+    machine = f"{platform.platform()}, {len(os.sched_getaffinity(0))} cores"
+    if device == "cpu":
+        return machine
+    import torch
+
+    return f"{machine}, {torch.cuda.get_device_name()}"
 
 
 # Floor: healmpi in one process, compared with a plain torch loop.
@@ -193,6 +236,41 @@ def _floor(name: str, rounds: int) -> dict:
         floor.append(bare.rate(max(1, cycles // 4)))
     ratios = [one / other for one, other in zip(ours, floor, strict=True)]
     return {"trainings_per_s": ours, "floor_trainings_per_s": floor, "ratios": ratios}
+
+
+def _on_device(overrides: Sequence[str], device: str, rounds: int) -> dict:
+    """Return the trainings per second of the torch loop and of each learner, in each round.
+
+    Also returns the uploads of the vmap learner per training, and its peak bytes on a GPU.
+    """
+    import torch
+
+    from healmpi.config import Config
+    from healmpi.launch import run_one
+
+    def prepare(kind: str) -> tuple:
+        own = ["run.algorithm=federated", "run.cycles=3", f"learner.device={device}"]
+        config = Config.load(None, [*COMMON, *own, *overrides, f"learner.kind={kind}"]).resolve()
+        return config, run_one.prepare(config, run_one.Ranks())
+
+    # The vmap learner runs first and alone, so that the peak is its own.
+    gc.collect()
+    if device == "cuda":
+        torch.cuda.reset_peak_memory_stats()
+    runs = {"vmap": prepare("vmap")}
+    _host_rate(*runs["vmap"], True)
+    counts = runs["vmap"][1].learner.staging
+    found: dict = {
+        "uploads": counts.uploads / counts.downloads,
+        "bytes": torch.cuda.max_memory_allocated() if device == "cuda" else None,
+    }
+    runs["serial"] = prepare("serial")
+    bare = _BareLoop(*runs["serial"])
+    for _ in range(rounds):
+        found.setdefault("loop", []).append(bare.rate(3))
+        for kind, run in runs.items():
+            found.setdefault(kind, []).append(_host_rate(*run, True))
+    return found
 
 
 def _host_rate(config, prepared, direct) -> float:
@@ -231,15 +309,17 @@ class _BareLoop:
         import torch
 
         data = config.chosen.data.load(config.run.seed)
-        self._batch = config.learner.batch_size
+        self._batch, self._device = config.learner.batch_size, config.learner.device
+        self._steps, self._loss = config.learner.local_steps or None, config.chosen.task.loss
         self._nodes = []
         for part in prepared.parts:
             module = _plain(config.chosen.model.build(data.input_shape, data.classes))
+            module.to(self._device)
             kind = torch.optim.SGD if config.learner.optimizer == "sgd" else torch.optim.Adam
             optimizer = kind(module.parameters(), lr=config.learner.learning_rate)
             x, y = (
-                torch.from_numpy(data.scaled(data.train_x[part])),
-                torch.from_numpy(data.train_y[part]),
+                torch.from_numpy(data.scaled(data.train_x[part])).to(self._device),
+                torch.from_numpy(data.train_y[part]).to(self._device),
             )
             self._nodes.append((module, optimizer, x, y))
 
@@ -249,14 +329,16 @@ class _BareLoop:
 
     def _cycle_s(self) -> float:
         import torch
-        from torch.nn.functional import cross_entropy
 
         started = time.perf_counter()
         for module, optimizer, x, y in self._nodes:
-            for rows in torch.randperm(len(y)).split(self._batch):
+            order = torch.randperm(len(y), device=self._device)
+            for rows in order.split(self._batch)[: self._steps]:
                 optimizer.zero_grad()
-                cross_entropy(module(x[rows]), y[rows]).backward()
+                self._loss(module(x[rows]), y[rows]).backward()
                 optimizer.step()
+        if self._device == "cuda":
+            torch.cuda.synchronize()
         return time.perf_counter() - started
 
 
@@ -266,6 +348,8 @@ def _plain(network):
 
     from healmpi.learning.convolutions import PooledConv2d
 
+    if not isinstance(network, nn.Sequential):
+        return network
     layers: list = []
     for layer in network:
         if isinstance(layer, PooledConv2d):
@@ -609,6 +693,8 @@ def _table(report: dict) -> str:
         lines.append(
             f"| {name} | {ours:.0f} | {bare:.0f} | {ours / bare:.2f} | {_spread(floor['ratios'])} |"
         )
+    if report["device"]:
+        lines += ["", *_device_table(report["device"])]
     if report["scaling"]:
         lines += ["", *_scaling_table(report["scaling"])]
     if report["presets"]:
@@ -658,6 +744,26 @@ def _table(report: dict) -> str:
             f"| {proof_ms:.2f} | {_spread(one['proof'], 1)} |"
         )
     return "\n".join(lines)
+
+
+def _device_table(found: dict) -> list[str]:
+    """Return a table that compares each learner with the torch loop."""
+    lines = [
+        "| 100 nodes | torch loop, trainings/s | serial / loop | vmap / loop "
+        "| vmap: uploads per training | vmap: GB on the GPU |",
+        "|---" * 6 + "|",
+    ]
+    for name, one in found.items():
+        serial, vmap = (
+            _spread([ours / bare for ours, bare in zip(one[kind], one["loop"], strict=True)])
+            for kind in ("serial", "vmap")
+        )
+        memory = "-" if one["bytes"] is None else f"{one['bytes'] / 1e9:.2f}"
+        lines.append(
+            f"| {name} | {statistics.median(one['loop']):.0f} | {serial} | {vmap} | "
+            f"{one['uploads']:.2f} | {memory} |"
+        )
+    return lines
 
 
 def _scaling_table(scaling: dict) -> list[str]:

@@ -6,6 +6,7 @@ import signal
 import sys
 from pathlib import Path
 
+import pytest
 from hypothesis import settings
 
 sys.path.insert(0, str(Path(__file__).parent))
@@ -54,7 +55,15 @@ def pytest_collection_finish():
 
 
 def pytest_runtest_setup(item):
-    """Decide whether the processes of a test are forked by a server (launch.py) or new."""
+    """Decide whether the processes of a test are forked by a server (launch.py) or new.
+
+    Skip a test that needs a GPU if there is none.
+    """
+    if item.get_closest_marker("gpu"):
+        import torch
+
+        if not torch.cuda.is_available():
+            pytest.skip(f"This test needs a GPU, and torch {torch.__version__} finds none.")
     new = item.get_closest_marker("new_processes") or os.environ.get("HEALMPI_NEW_PROCESSES")
     launch.forked = not new
 

@@ -72,6 +72,7 @@ ALLOWED_IMPORTERS = {
         "learning/task_checks.py",
         "learning/perceptrons.py",
         "learning/serial.py",
+        "learning/vmapped.py",
         "bench/buffers.py",
     },
     **dict.fromkeys(("cryptography", "libipld", "web3", "vyper"), frozenset(("ledger/",))),

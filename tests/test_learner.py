@@ -390,7 +390,7 @@ def test_convolutions_on_a_gpu_use_float32_unless_the_user_allows_tf32(
     assert torch.backends.cudnn.allow_tf32 is allowed
 
 
-@pytest.mark.skipif(not torch.cuda.is_available(), reason="there is no GPU")
+@pytest.mark.gpu
 def test_on_a_gpu_training_is_reproducible_and_as_accurate_as_on_the_cpu():
     task = Task(learner={"device": "cuda"})
     assert cycles(make_learner(task), range(4), 3) == cycles(make_learner(task), range(4), 3)

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import copy
+from dataclasses import fields
 from pathlib import Path
 from typing import Any
 
 from healmpi.config import Config
 from healmpi.identity import Identity
 from healmpi.launch.preparation import without_clock
+from healmpi.learning.learner_kinds import LearnerSettings
 from healmpi.learning.models import files
 from healmpi.results import final_models
 from healmpi.settings import UsageError
@@ -56,5 +58,7 @@ def _config(results: Path, model: final_models.FinalModel) -> Config:
             "OUT.h5", str(results), f"the run's input files must be unchanged, but {changed}"
         )
     # Use the serial learner, which holds a torch module, and the CPU, which every machine has.
-    table["learner"] = {**table["learner"], "kind": "serial", "device": "cpu"}
+    common = {one.name for one in fields(LearnerSettings)}
+    options = {name: one for name, one in table["learner"].items() if name in common}
+    table["learner"] = {**options, "kind": "serial", "device": "cpu"}
     return Config.from_table(table, model.folder).resolve()

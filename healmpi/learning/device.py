@@ -1,13 +1,15 @@
 """Selects the CPU or GPU of a rank, and copies models to it.
 
-Models are sent from host memory, even if the MPI library could send from GPU memory: they are
-small, and the protocol code needs them on the host. GPUs and CPUs differ in the last bits, so
-results are identical only among runs on the same kind of device.
+Models are sent from host memory, even if the MPI library could send from GPU memory: the protocol
+code checks, packs and averages them on the host. GPUs and CPUs differ in the last bits, so results
+are identical only among runs on the same kind of device.
 """
 
 from __future__ import annotations
 
 import os
+import weakref
+from collections.abc import Sequence
 
 import numpy as np
 import torch
@@ -79,3 +81,56 @@ class Staging:
         copy = self._array.copy()
         copy.flags.writeable = False
         return copy
+
+
+class Resident(Staging):
+    """Keeps a copy of each model on the device, for as long as its array exists on the host.
+
+    A model is recognized by the identity of its array, which must be read-only and own its memory.
+    Other arrays could change, so they are copied each time.
+
+    - most_bytes: limit for the copies; further models are not kept
+    - uploads, downloads: number of models that were copied to the device, and from it
+    """
+
+    def __init__(self, vector: torch.Tensor, most_bytes: int):
+        super().__init__(vector, vector.device.type != "cpu")
+        self.uploads = self.downloads = 0
+        self._most = most_bytes // (4 * len(vector))
+        self._copies: dict[int, tuple[weakref.ref[np.ndarray], torch.Tensor]] = {}
+
+    def __len__(self) -> int:
+        """Number of models that are kept."""
+        return len(self._copies)
+
+    def put(self, model: np.ndarray) -> None:
+        self._vector.copy_(self.tensors([model])[0])
+
+    def tensors(self, models: Sequence[np.ndarray]) -> list[torch.Tensor]:
+        """The models on the device, float32 [size] each. The caller must not change them."""
+        found = {}
+        for key, model in {id(model): model for model in models}.items():
+            if key in self._copies:
+                found[key] = self._copies[key][1]
+                continue
+            found[key] = torch.tensor(model, device=self._vector.device)
+            self.uploads += 1
+            if model.flags.owndata and not model.flags.writeable and len(self) < self._most:
+                self._keep(model, found[key])
+        return [found[id(model)] for model in models]
+
+    def arrays(self, table: torch.Tensor) -> list[np.ndarray]:
+        """Read-only copies of models on the host. table: float32 [models, size], on the device."""
+        # Copy each row: a view would keep the whole table in memory.
+        models = [row.copy() for row in table.cpu().numpy()]
+        self.downloads += len(models)
+        for model, row in zip(models, table, strict=True):
+            model.flags.writeable = False
+            if len(self) < self._most:
+                self._keep(model, row.clone())
+        return models
+
+    def _keep(self, model: np.ndarray, copy: torch.Tensor) -> None:
+        # The entry ends with the array, before another array can get its id.
+        key, copies = id(model), self._copies
+        copies[key] = weakref.ref(model, lambda _: copies.pop(key)), copy

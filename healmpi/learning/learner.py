@@ -128,7 +128,7 @@ class Learner:
       count hits by class
     - model_hashes: hashes that must be the same on every rank, keyed by their name in error
       messages
-    - kind: 'serial' or 'batched'
+    - kind: 'serial', 'batched' or 'vmap'
     - remark: a sentence for the user that explains `kind`; '' if there is nothing to explain
     - own_tests: for each hosted node, indices of the test samples of its owners; None: unknown
 

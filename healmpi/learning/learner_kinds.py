@@ -111,7 +111,9 @@ class LearnerSettings(Section):
             ),
         },
     )
-    device: str = option("cpu", "'cpu', or 'cuda' for one GPU per rank.", choices=("cpu", "cuda"))
+    device: str = option(
+        "cpu", "'cpu', or 'cuda': each rank uses one GPU.", choices=("cpu", "cuda")
+    )
     threads: int = option(
         1,
         "torch threads per rank. 0: one per core that the rank may use. More than one "
@@ -180,21 +182,25 @@ class LearnerKind:
         learner is returned, with a remark. Raises UsageError if the model does not fit the data, or
         if the machine lacks a resource such as a GPU.
         """
-        from healmpi.learning.serial import SerialLearner
-
         hosted = {node: len(part) for node, part in shards.items()}
         counts = hosted if sizes is None else dict(enumerate(sizes))
         task = task or Classification(None)
-        settings, apart = self.settings.of_task(task), self._apart(task, dataset)
-        given = Assignment(settings, seed, initial, model, dataset, shards, counts, task, cycles)
-        remark = ""
+        settings = self.settings.of_task(task)
+        return self._learner(
+            Assignment(settings, seed, initial, model, dataset, shards, counts, task, cycles)
+        )
+
+    def _learner(self, given: Assignment) -> Learner:
+        from healmpi.learning.serial import SerialLearner
+
+        remark, apart = "", self._apart(given.task, given.dataset)
         if apart and self.name == Batched.name:
             raise UsageError(
                 "learner.kind",
                 self.name,
                 f"batched training requires that {apart}; use 'serial' or 'auto'",
             )
-        if not apart and self.batches_nodes(model, dataset, [*counts.values()]):
+        if not apart and self.batches_nodes(given.model, given.dataset, [*given.sizes.values()]):
             from healmpi.learning.batched import BatchedLearner
 
             batched = BatchedLearner(given)
@@ -293,7 +299,44 @@ class Auto(LearnerKind):
         return is_faster(widths, rows, self.settings.device == "cpu")
 
 
-LEARNERS: dict[str, type[LearnerKind]] = {kind.name: kind for kind in (Auto, Batched, Serial)}
+class Vmap(LearnerKind):
+    """Chunks of nodes together, with torch.func.vmap; for most models, and meant for GPUs."""
+
+    @dataclass(frozen=True, slots=True)
+    class Settings(LearnerSettings):
+        """Options of 'vmap'."""
+
+        chunk_size: int = option(
+            32,
+            "'vmap': largest number of nodes that train together. Memory grows with it. It should "
+            "not exceed the number of nodes on a rank.",
+            low=1,
+            high=100_000,
+        )
+        resident_mb: float = option(
+            2000.0,
+            "'vmap': megabytes per rank for copies of models that stay on the device.",
+            low=0.0,
+            high=1e7,
+            decides=NOTHING,
+        )
+
+    name: ClassVar[str] = "vmap"
+
+    def _learner(self, given: Assignment) -> Learner:
+        for what, is_used in (
+            ("a task with optimizer(parameters)", given.task.has_optimizer),
+            ("a data set with augment(x, targets)", given.dataset.augment is not None),
+        ):
+            if is_used:
+                allowed = f"it does not support {what}; use 'serial' or 'auto'"
+                raise UsageError("learner.kind", self.name, allowed)
+        from healmpi.learning.vmapped import VmapLearner
+
+        return VmapLearner(given)
+
+
+LEARNERS: dict[str, type[LearnerKind]] = {kind.name: kind for kind in (Auto, Batched, Serial, Vmap)}
 """The values of `learner.kind`."""
 
 

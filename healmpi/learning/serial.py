@@ -52,7 +52,7 @@ GATHERED_BATCHES = 8
 """Number of training batches whose samples are copied in one call."""
 
 
-class _Samples(NamedTuple):
+class Samples(NamedTuple):
     """Samples as tensors.
 
     - x: float32 [samples, *input_shape], scaled; int64 for tokens
@@ -261,12 +261,16 @@ class SerialLearner(Learner):
         loss.backward()
         return loss.detach()
 
-    def _outputs_to_train(self, x: torch.Tensor) -> Any:
-        """The outputs of a batch in training, in float32 whatever the precision is."""
+    def _outputs_to_train(self, x: torch.Tensor, network: Callable[..., Any] | None = None) -> Any:
+        """The outputs of a batch in training, in float32 whatever the precision is.
+
+        - network: what to call instead of the module
+        """
+        network = network or self.flat.module
         if self._settings.precision == "float32":
-            return self.flat.module(x)
+            return network(x)
         with torch.autocast(self._device.type, torch.bfloat16):
-            outputs = self.flat.module(x)
+            outputs = network(x)
         return outputs.float() if isinstance(outputs, torch.Tensor) else outputs
 
     def _adjustment(self, job: TrainJob) -> Callable[[], None] | None:
@@ -298,14 +302,14 @@ class SerialLearner(Learner):
 
         return adjust if terms else None
 
-    def _training_samples(self, node: int, poison: str = "") -> _Samples:
+    def _training_samples(self, node: int, poison: str = "") -> Samples:
         assert len(self._shards[node]) > 0, "a node needs at least one sample"
         return self._tensors(*poisoned(self.dataset, self._shards[node], poison))
 
-    def _tensors(self, x: np.ndarray, y: np.ndarray) -> _Samples:
+    def _tensors(self, x: np.ndarray, y: np.ndarray) -> Samples:
         """Scale stored samples and copy them to the device."""
         scaled = torch.from_numpy(self.dataset.scaled(x))
-        return _Samples(scaled.to(self._device), torch.from_numpy(y.copy()).to(self._device))
+        return Samples(scaled.to(self._device), torch.from_numpy(y.copy()).to(self._device))
 
     # Another rank can do a job: it has the same data and computes the same bits.
 
@@ -375,7 +379,7 @@ class SerialLearner(Learner):
 
     def _outputs_of(
         self, models: Sequence[np.ndarray], x: np.ndarray, y: np.ndarray
-    ) -> Iterator[tuple[int, torch.Tensor, _Samples]]:
+    ) -> Iterator[tuple[int, torch.Tensor, Samples]]:
         """For each batch and each model: index of the model, its outputs, and the batch."""
         self.flat.module.eval()
         with torch.no_grad(), randomness.isolated():
@@ -383,8 +387,7 @@ class SerialLearner(Learner):
             # exists as floats.
             size = evaluation_batch(self.task, self.dataset)
             for first in range(0, len(y), size):
-                part = slice(first, first + size)
-                batch = self._tensors(x[part], y[part])
+                batch = self._test_batch(x, y, slice(first, first + size))
                 # All models get the same random numbers, whatever else is evaluated on this rank.
                 seed = streams.whole(self._seed, "evaluation", first)
                 for row, model in enumerate(models):
@@ -392,6 +395,10 @@ class SerialLearner(Learner):
                     self.flat.reset_others()
                     randomness.seed_all(seed, self._device.type == "cuda", self._custom)
                     yield row, self._outputs(batch.x), batch
+
+    def _test_batch(self, x: np.ndarray, y: np.ndarray, part: slice) -> Samples:
+        """A part of stored test samples, on the device."""
+        return self._tensors(x[part], y[part])
 
     def _outputs(self, x: torch.Tensor) -> torch.Tensor:
         if self._custom:
@@ -401,7 +408,7 @@ class SerialLearner(Learner):
 
 
 def _batches(
-    shard: _Samples, key: np.ndarray, settings: LearnerSettings
+    shard: Samples, key: np.ndarray, settings: LearnerSettings
 ) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
     """Return x and y of each step.
 
