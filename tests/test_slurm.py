@@ -509,6 +509,23 @@ def test_more_ranks_than_gpus_are_rejected(tmp_path):
     assert "local rank 2 has no GPU" in done.err and "shows 2 (0,1)" in done.err
 
 
+@pytest.mark.parametrize(
+    ("share", "rank", "code", "text"),
+    [
+        ("2", "1", 0, "GPU 5"),
+        ("2", "2", 0, "GPU 7"),
+        ("2", "4", 2, "local rank 4 has no GPU"),
+        ("0", "0", 2, "RANKS_PER_GPU = '0' is not allowed: expected a whole number"),
+        ("two", "0", 2, "RANKS_PER_GPU = 'two' is not allowed: expected a whole number"),
+    ],
+)
+def test_consecutive_ranks_share_a_gpu_if_the_user_asks_for_it(tmp_path, share, rank, code, text):
+    show = "sh", "-c", "echo GPU $CUDA_VISIBLE_DEVICES"
+    given = {"RANKS_PER_GPU": share, "MPI_LOCALRANKID": rank, "CUDA_VISIBLE_DEVICES": "5,7"}
+    done = finish(start(["bash", ROOT / "jobs/slurm/one-gpu.sh", *show], tmp_path, **given), 20)
+    assert done.code == code and text in done.out + done.err, done
+
+
 @on_slurm
 @pytest.mark.parametrize("site", ["openmpi", "mpich"])
 def test_each_rank_is_bound_to_its_allocated_cores(slurm, tmp_path, site):

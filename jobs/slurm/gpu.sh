@@ -3,6 +3,7 @@
 # Takes a few minutes. Adapt jobs/site.sh, then from the top folder of the checkout:
 #   sbatch jobs/slurm/gpu.sh [--set section.field=value ...]
 #   sbatch --nodes=1 --gpus-per-node=8 --ntasks-per-node=8 jobs/slurm/gpu.sh
+#   RANKS_PER_GPU=2 sbatch --ntasks-per-node=8 jobs/slurm/gpu.sh     two ranks share each GPU
 # Results: out/healmpi-gpu-JOBID.h5, or OUT=FILE.h5. The verdict is at the end of the log.
 # Needs a Python whose torch supports CUDA; HEALMPI_PYTHON selects it. With DEVICE=cpu the script
 # runs without GPUs.
