@@ -71,6 +71,30 @@ def test_all_benchmarks_are_valid(flavour, ranks, tmp_path):
     assert "FOM latency_host_0B_2r " in done.out and "FOM communicator_create_2r " in done.out
 
 
+IN_GPU_MEMORY = ["bench", "latency", "bandwidth", "bidirectional", "--memory", "cuda", *SMALL]
+
+
+@pytest.mark.mpi
+@pytest.mark.parametrize(
+    ("support", "variant", "buffer"),
+    [("1", "cuda", "Tensor"), ("0", "cuda, through the host", "ndarray")],
+)
+def test_mpi_gets_gpu_memory_only_if_it_reports_support(support, variant, buffer, tmp_path):
+    program = [*mpirun("openmpi", 2), "-m", "mpi4py", ROOT / "tests" / "bench_without_gpu.py"]
+    done = run_command([*program, support, *IN_GPU_MEMORY, "-o", "a.h5"], tmp_path)
+    assert done.code == 0 and "\nVALID\n" in done.out, done.out + done.err
+    assert set(read(tmp_path / "a.h5").cases["variant"].tolist()) == {variant}
+    assert done.out.count(f"MPI got ['{buffer}']") == 2, done.out
+
+
+@pytest.mark.mpi
+@pytest.mark.gpu
+def test_messages_in_gpu_memory_arrive_intact(tmp_path):
+    done = healmpi_mpi("openmpi", 2, *IN_GPU_MEMORY, "-o", "a.h5", cwd=tmp_path)
+    assert done.code == 0 and "\nVALID\n" in done.out, done.out + done.err
+    assert all(one.startswith("cuda") for one in read(tmp_path / "a.h5").cases["variant"])
+
+
 def with_fault(fault, *arguments, cwd):
     """Run `healmpi bench` on two ranks over an MPI with this fault (bench_fault.py)."""
     command = [
