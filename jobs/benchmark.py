@@ -206,7 +206,7 @@ def _options() -> argparse.Namespace:
     return options
 
 
-def _machine(device: str) -> str:
+def _machine(device: str = "cpu") -> str:
     machine = f"{platform.platform()}, {len(os.sched_getaffinity(0))} cores"
     if device == "cpu":
         return machine

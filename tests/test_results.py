@@ -27,6 +27,7 @@ from healmpi.results.folder import PartsFolder, write_whole
 from healmpi.results.integrity import check_heaps
 from healmpi.results.schema import (
     CYCLE_COLUMNS,
+    FIGURES,
     GROUP_COLUMNS,
     GROUP_OUTCOMES,
     PART_TABLES,
@@ -1176,6 +1177,16 @@ def test_every_dataset_of_a_results_file_is_declared(tmp_path):
         f"summary/{name}"
         for name in (*of_liars, *ROBUST, "noticed_ms", "healed_ms", "late_share", "cycles_to_hubs")
     }
+    of_ledger = (
+        "ledger_",
+        "checks",
+        "proof_",
+        "cycles_to_proof",
+        "cycles_to_drop",
+        "drops",
+        "models_unproven",
+    )
+    simulated |= {f"summary/{name}" for name in FIGURES if name.startswith(of_ledger)}
     assert set(seen) == set(declared) - {"ranks/damage", "ranks/incident"} - simulated, (
         "a complete run has every declared dataset"
     )
