@@ -1,19 +1,22 @@
 #!/usr/bin/env bash
 # The main job: HEAL learns handwritten digits on 8 MPI ranks, and both hubs crash in between.
 # It runs HEAL as published (heal), then healmpi's variant (heal+), and compares their accuracy.
-# The first call installs healmpi; both runs take about a minute on 2 cores.
+# In a checkout the first call installs healmpi. Both runs take about a minute on 2 cores.
 # Results: out/main-<time>.h5 and out/main-<time>-plus.h5
 #   bash jobs/main.sh [--set section.field=value ...]
 # If you set run.algorithm, there is only one run.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-bash jobs/setup.sh
+python=.venv/bin/python mpirun=.venv/bin/mpirun
+# A folder from `healmpi jobs` has no setup.sh. Its site.sh names the installation.
+# shellcheck source=jobs/site.sh
+if [ -e jobs/setup.sh ]; then bash jobs/setup.sh; else . jobs/site.sh; fi
 . jobs/mpi-env.sh
 mkdir -p out
 results="out/main-$(date +%Y%m%d-%H%M%S)"
 
 job() {
-    bash jobs/launch.sh .venv/bin/mpirun -n 8 .venv/bin/python -m mpi4py -m healmpi run jobs/main.toml "$@"
+    bash jobs/launch.sh "$mpirun" -n 8 "$python" -m mpi4py -m healmpi run jobs/main.toml "$@"
 }
 
 job -o "$results.h5" "$@" | tee "$results.txt"

@@ -6,7 +6,10 @@
 #   bash jobs/pitch.sh [--set section.field=value ... --force]
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-bash jobs/setup.sh
+python=.venv/bin/python mpirun=.venv/bin/mpirun
+# A folder from `healmpi jobs` has no setup.sh. Its site.sh names the installation.
+# shellcheck source=jobs/site.sh
+if [ -e jobs/setup.sh ]; then bash jobs/setup.sh; else . jobs/site.sh; fi
 . jobs/mpi-env.sh
-bash jobs/launch.sh .venv/bin/mpirun -n 2 .venv/bin/python -m mpi4py -m healmpi suite jobs/pitch.toml -o out/pitch "$@"
+bash jobs/launch.sh "$mpirun" -n 2 "$python" -m mpi4py -m healmpi suite jobs/pitch.toml -o out/pitch "$@"
 echo "heal: HEAL as published; heal+: healmpi's variant"

@@ -9,7 +9,7 @@
 # Modules, if healmpi uses the site's MPI (docs/clusters.md explains when).
 # module purge && module load gcc openmpi python
 
-# The Python in which healmpi is installed. `bash jobs/setup.sh` creates this one, with an MPI.
+# The Python in which healmpi is installed. In a checkout, `bash jobs/setup.sh` creates it.
 python="${HEALMPI_PYTHON:-.venv/bin/python}"
 
 # The launcher of the ranks: mpirun (of the MPI that mpi4py uses) or srun.

@@ -662,6 +662,14 @@ def test_reframe_fails_a_suite_that_could_not_run(tmp_path):
     assert "FAILED" in done.out
 
 
+def test_reframe_fails_a_valid_suite_unless_it_agrees_with_its_reference(tmp_path):
+    one = ("only=spambase-heal-hubs-s1", "ranks=1")
+    done = reframe(tmp_path, "laptop", *one, test="HealmpiReference")
+    assert done.code == 0 and "runs_with_same_bits" in done.out, f"{done.out}\n{done.err}"
+    done = reframe(tmp_path, "laptop", *small_suite(tmp_path), "ranks=1", test="HealmpiReference")
+    assert done.code == 1 and "no reference" in " ".join(done.out.split()), done.out
+
+
 def test_reframe_compares_bench_with_the_figures_of_an_earlier_job(tmp_path):
     quick = (
         "names=latency",

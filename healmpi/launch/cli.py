@@ -1,4 +1,4 @@
-"""The command line. `COMMANDS` lists the commands.
+"""The command line: `healmpi run`, `suite`, `info` and the other entries of COMMANDS.
 
 Exit codes: 0 valid; 1 an error of healmpi or of the machine; 2 wrong usage; 3 the run is complete
 but not valid; 75 (EX_TEMPFAIL) stopped early with its state saved, so that the same command can
@@ -23,7 +23,7 @@ from healmpi.config import Config
 from healmpi.extension import path_of, search_here
 from healmpi.hosting import stop_conditions
 from healmpi.hosting.stop_conditions import Limits, Rejoining, Stopped, stop_path
-from healmpi.launch import ledger_command, process
+from healmpi.launch import job_scripts, ledger_command, process, references
 from healmpi.launch import suite as suites
 from healmpi.launch.process import FAULT, INVALID, STOPPED, USAGE, VALID, Ranks, Refused, complain
 from healmpi.sections import REALTIME
@@ -151,7 +151,9 @@ def _add_run(commands: argparse._SubParsersAction) -> None:
         "run", help="run one experiment", epilog=EXAMPLES, formatter_class=AS_WRITTEN
     )
     text = "configuration; default: all options at their defaults"
-    run.add_argument("file", nargs="?", metavar="FILE.toml", help=text)
+    either = run.add_mutually_exclusive_group()
+    either.add_argument("file", nargs="?", metavar="FILE.toml", help=text)
+    job_scripts.add_preset(either)
     _add_overrides(run, "set an option (repeatable)")
     text = "results file; required except with --dry-run"
     run.add_argument("-o", "--out", type=path_of, metavar="OUT.h5", help=text)
@@ -179,6 +181,7 @@ def _add_run(commands: argparse._SubParsersAction) -> None:
 
 
 def _run(options: argparse.Namespace) -> int:
+    options.file = options.preset or options.file
     if options.dry_run and options.world == "auto" and not process.launched():
         from healmpi.launch.preparation import data_summary
 
@@ -577,6 +580,8 @@ COMMANDS: dict[str, tuple[Callable[[argparse._SubParsersAction], None], Command]
     "replay": (_add_replay, _replay),
     "ledger": (ledger_command.add_parser, ledger_command.execute),
     "bench": (_add_bench, _bench),
+    "check-reference": (references.add_parser, _by_first_rank(references.execute)),
+    "jobs": (job_scripts.add_parser, _by_first_rank(job_scripts.execute)),
 }
 """For each command: a function that adds its parser, and one that executes it."""
 

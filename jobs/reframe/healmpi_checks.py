@@ -5,11 +5,13 @@ r"""ReFrame tests that run a suite or `healmpi bench`, and report all figures of
         --system=laptop --run --performance-report
     reframe ... -n HealmpiSuite --system=cluster -S HealmpiSuite.suite=A \
         -S HealmpiSuite.ranks=64 -S HealmpiSuite.time_limit=1h --run
+    reframe ... -n HealmpiReference --system=cluster --run
     reframe ... -n HealmpiBench --system=cluster -S HealmpiBench.ranks=64 \
         -S HealmpiBench.baseline=$PWD/figures.txt --run
 
-A test passes if all results are VALID. Suite S takes a few minutes, the benchmarks one.
-HEALMPI_PYTHON selects a Python in which healmpi is installed; default: .venv of this checkout.
+A test passes if all results are VALID. HealmpiReference also compares them with the reference
+results. Suite S takes a few minutes, the benchmarks one.
+HEALMPI_PYTHON selects a Python in which healmpi is installed; default: PYTHON below.
 """
 
 import os
@@ -21,7 +23,8 @@ import reframe as rfm
 import reframe.utility.sanity as sn
 from reframe.core.builtins import run_before, sanity_function, variable
 
-CHECKOUT = Path(__file__).resolve().parents[2]
+TOP = Path(__file__).resolve().parents[2]
+PYTHON = TOP / ".venv" / "bin" / "python"
 
 
 class Healmpi(rfm.RunOnlyRegressionTest):
@@ -41,11 +44,9 @@ class Healmpi(rfm.RunOnlyRegressionTest):
         self.use_multithreading = False
         # This script returns healmpi's own exit code instead of the launcher's.
         self.job.launcher.modifier = "bash"
-        self.job.launcher.modifier_options = [shlex.quote(str(CHECKOUT / "jobs" / "launch.sh"))]
+        self.job.launcher.modifier_options = [shlex.quote(str(TOP / "jobs" / "launch.sh"))]
         self.env_vars = {"OMP_NUM_THREADS": self.cpus}
-        self.executable = os.environ.get(
-            "HEALMPI_PYTHON", str(CHECKOUT / ".venv" / "bin" / "python")
-        )
+        self.executable = os.environ.get("HEALMPI_PYTHON", shlex.quote(str(PYTHON)))
         self.executable_opts = ["-m", "mpi4py", "-m", "healmpi", *words]
         # This command comes first, since others would overwrite the exit code.
         self.postrun_cmds = ["echo healmpi exit code $?"]
@@ -79,6 +80,9 @@ class HealmpiSuite(Healmpi):
         ]
 
     @sanity_function
+    def passes(self):
+        return self.all_runs_are_valid()
+
     def all_runs_are_valid(self):
         runs = sn.count(sn.extractall(r"^RUN (\S+)", self.stdout, 1))
         valid = sn.count(sn.findall(r"^verdict: VALID", self.stdout))
@@ -100,6 +104,40 @@ class HealmpiSuite(Healmpi):
             for run, figures in read_figures(self.printed()).items()
             for name, (value, unit) in figures.items()
         }
+
+
+@rfm.simple_test
+class HealmpiReference(HealmpiSuite):
+    """Runs a suite, and compares its results with the references: `healmpi check-reference`."""
+
+    # Absolute path of a file from `healmpi check-reference --write`; default: the included one.
+    references = variable(str, value="")
+
+    descr = "healmpi: a suite agrees with its reference results"
+
+    @run_before("run", always_last=True)
+    def _compare(self):
+        own = f" --reference {shlex.quote(self.references)}" if self.references else ""
+        self.postrun_cmds += [
+            f"{self.executable} -m healmpi check-reference results{own} > reference.txt 2>&1",
+            "echo reference exit code $?",
+            "cat reference.txt",
+        ]
+
+    @sanity_function
+    def passes(self):
+        found = (Path(self.stagedir) / "reference.txt").read_text()
+        # ReFrame treats the message as a format string.
+        why = found.partition("\nFOM ")[0].replace("{", "{{").replace("}", "}}")
+        agrees = sn.assert_found(r"^reference exit code 0$", self.stdout, msg=why)
+        return sn.all([self.all_runs_are_valid(), agrees])
+
+    @run_before("performance", always_last=True)
+    def _counts(self):
+        """Report how many runs had the same bits, and how many were only within the intervals."""
+        found = figures_of_merit((Path(self.stagedir) / "reference.txt").read_text())
+        for name, (value, unit) in found.items():
+            self.perf_variables[name] = sn.make_performance_function(sn.defer(value), unit)
 
 
 @rfm.simple_test
