@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs `healmpi run`, `suite` or `bench` under a launcher, and returns healmpi's own exit code:
+# Runs `healmpi run`, `suite`, `bench` or `pattern` under a launcher, and returns healmpi's exit code:
 #   bash jobs/launch.sh mpirun -n 8 python -m mpi4py -m healmpi run -o out.h5
 # The launcher's code is not reliable: Open MPI's mpirun returns 0 if a host dies, and can crash or
 # hang after a job has ended. So this script appends --exit-file to the command and reads that file.

@@ -23,7 +23,7 @@ from healmpi.config import Config
 from healmpi.extension import path_of, search_here
 from healmpi.hosting import stop_conditions
 from healmpi.hosting.stop_conditions import Limits, Rejoining, Stopped, stop_path
-from healmpi.launch import job_scripts, ledger_command, process, references
+from healmpi.launch import job_scripts, ledger_command, process, references, run_pattern
 from healmpi.launch import suite as suites
 from healmpi.launch.process import FAULT, INVALID, STOPPED, USAGE, VALID, Ranks, Refused, complain
 from healmpi.sections import REALTIME
@@ -580,6 +580,7 @@ COMMANDS: dict[str, tuple[Callable[[argparse._SubParsersAction], None], Command]
     "replay": (_add_replay, _replay),
     "ledger": (ledger_command.add_parser, ledger_command.execute),
     "bench": (_add_bench, _bench),
+    "pattern": (lambda made: _add_exit_file(run_pattern.add_parser(made)), run_pattern.execute),
     "check-reference": (references.add_parser, _by_first_rank(references.execute)),
     "jobs": (job_scripts.add_parser, _by_first_rank(job_scripts.execute)),
 }

@@ -65,7 +65,7 @@ def read(path: Path, node: int | None) -> FinalModel:
                 )
                 raise UsageError("OUT.h5", str(path), allowed)
             vector, origin = _average(models, np.flatnonzero(chosen))
-        return FinalModel(vector, origin, identity_of(file), _folder(file["provenance"].attrs))
+        return FinalModel(vector, origin, identity_of(file), folder_of(file["provenance"].attrs))
 
 
 def _average(models: Any, nodes: np.ndarray) -> tuple[np.ndarray, str]:
@@ -79,7 +79,7 @@ def _average(models: Any, nodes: np.ndarray) -> tuple[np.ndarray, str]:
     return (total / len(nodes)).astype(np.float32), f"{what} of {who}"
 
 
-def _folder(facts: Any) -> Path | None:
+def folder_of(facts: Any) -> Path | None:
     for name in ("model_file", "samples_file"):
         if facts.get(name):
             return Path(str(facts[name]).partition(", ")[0]).parent

@@ -84,7 +84,7 @@ launch() {
         *) echo "jobs/site.sh: launcher = '$launcher' is not allowed: expected mpirun or srun" >&2; return 2 ;;
     esac
     # Return healmpi's own exit code instead of the launcher's.
-    if [[ "$* " =~ healmpi\ (run|suite|bench)\  ]]; then start=(bash "$launch_script" "${start[@]}"); fi
+    if [[ "$* " =~ healmpi\ (run|suite|bench|pattern)\  ]]; then start=(bash "$launch_script" "${start[@]}"); fi
     "${start[@]}" "${wrap[@]}" "$@"
 }
 
