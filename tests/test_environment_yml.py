@@ -1,4 +1,4 @@
-"""environment.yml and analysis/pyproject.toml have the packages and versions of pyproject.toml."""
+"""environment.yml, the recipes and analysis/pyproject.toml agree with pyproject.toml."""
 
 import re
 import tomllib
@@ -70,3 +70,29 @@ def test_the_analysis_package_has_the_version_and_packages_of_healmpi_without_to
     }
     assert alone["project"]["requires-python"] == project["requires-python"]
     assert healmpi_analysis.__version__ == healmpi.__version__
+
+
+def lowest(*extras: str) -> dict[str, str]:
+    """Return name -> lowest version of what builds and runs healmpi with these extras."""
+    whole = tomllib.loads((ROOT / "pyproject.toml").read_text())
+    project = whole["project"]
+    needs = [f"python{project['requires-python']}", *whole["build-system"]["requires"]]
+    needs += project["dependencies"]
+    needs += [one for extra in extras for one in project["optional-dependencies"][extra]]
+    return {name: versions.removeprefix(">=") for name, versions in map(split, needs)}
+
+
+def test_the_conda_recipe_has_the_version_packages_and_commands_of_pyproject():
+    text = (ROOT / "jobs/conda/recipe.yaml").read_text().replace("- pytorch ", "- torch ")
+    assert dict(re.findall(r"- (\S+) >=(\S+)", text)) == lowest("mpi")
+    assert f'version: "{healmpi.__version__}"' in text
+    scripts = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["scripts"]
+    assert dict(re.findall(r"- (\S+) = (\S+)", text)) == scripts
+
+
+def test_the_spack_package_has_the_packages_of_pyproject_and_finds_the_checkout():
+    (path,) = (ROOT / "jobs/spack").rglob("package.py")
+    text = path.read_text()
+    found = re.findall(r'depends_on\("(?:py-)?(\S+)@(\S+):"', text)
+    assert dict(found) == lowest("mpi", "analysis")
+    assert path.parents[int(re.search(r"parents\[(\d+)\]", text)[1])] == ROOT

@@ -1,0 +1,44 @@
+# A conda package of this checkout. From its top folder:
+#   rattler-build build --recipe jobs/conda --channel conda-forge --output-dir out/conda
+#   conda create -n healmpi -c ./out/conda -c conda-forge healmpi pytorch-cpu openmpi
+# healmpi-report also needs the packages that environment.yml lists for the analysis.
+package:
+  name: healmpi
+  version: "0.1.0"
+
+source:
+  path: ../..
+
+build:
+  noarch: python
+  script: python -m pip install --no-deps --no-build-isolation .
+  python:
+    entry_points:
+      - healmpi = healmpi.launch.cli:main
+      - healmpi-report = healmpi_analysis.cli:main
+
+requirements:
+  host:
+    - python >=3.11
+    - setuptools >=77.0.3
+    - pip
+  run:
+    - python >=3.11
+    - numpy >=1.26
+    - pytorch >=2.7
+    - h5py >=3.16
+    - tqdm >=4.66
+    - networkx >=3.2
+    - mpi4py >=4.1
+
+tests:
+  - script:
+      - healmpi suite S --only spambase-heal-hubs-s1 -o S
+      - healmpi check-reference S
+      - healmpi run --preset main --dry-run
+      - healmpi jobs site
+
+about:
+  summary: MPI benchmark suite for decentralized learning under node failures
+  license: Apache-2.0
+  license_file: LICENSE

@@ -1,0 +1,44 @@
+"""healmpi for Spack 1.0 or newer. From the top folder of the checkout:
+
+spack repo add jobs/spack/spack_repo/healmpi
+spack install py-healmpi
+"""
+
+from pathlib import Path
+
+from spack.package import depends_on, license, variant, version
+from spack_repo.builtin.build_systems.python import PythonPackage
+
+
+class PyHealmpi(PythonPackage):
+    """MPI benchmark suite for decentralized learning under node failures."""
+
+    # The checkout that holds this file. In another repository, name your clone instead.
+    git = Path(__file__).resolve().parents[6].as_uri()
+
+    license("Apache-2.0")
+
+    version("main", branch="main")
+
+    variant("mpi", default=True, description="Run on several MPI ranks")
+    variant("analysis", default=False, description="Make reports with healmpi-report")
+
+    depends_on("python@3.11:", type=("build", "run"))
+    depends_on("py-setuptools@77.0.3:", type="build")
+    depends_on("py-numpy@1.26:", type=("build", "run"))
+    depends_on("py-torch@2.7:", type=("build", "run"))
+    depends_on("py-h5py@3.16:", type=("build", "run"))
+    depends_on("py-tqdm@4.66:", type=("build", "run"))
+    depends_on("py-networkx@3.2:", type=("build", "run"))
+
+    depends_on("py-mpi4py@4.1:", type=("build", "run"), when="+mpi")
+    depends_on("mpi", type="run", when="+mpi")
+
+    depends_on("py-matplotlib@3.8:", type=("build", "run"), when="+analysis")
+    depends_on("py-pandas@2.1:", type=("build", "run"), when="+analysis")
+    depends_on("py-xarray@2024.1:", type=("build", "run"), when="+analysis")
+    depends_on("py-h5netcdf@1.3:", type=("build", "run"), when="+analysis")
+    depends_on("py-scipy@1.11.2:", type=("build", "run"), when="+analysis")
+
+    # By default Spack's test imports all packages, also those that need a variant.
+    import_modules = ["healmpi", "healmpi.launch.cli"]  # noqa: RUF012

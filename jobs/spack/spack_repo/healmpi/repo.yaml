@@ -1,0 +1,3 @@
+repo:
+  namespace: healmpi
+  api: v2.0
