@@ -75,6 +75,7 @@ SHORTER = (
     ),
     (r"suite S (?!.*--list)", "suite S --only 'spambase-heal-*' "),
     (r"run( jobs/main\.toml.*)? -o (first|eight|seed2)\.h5", r"run\1 --set run.cycles=10 -o \2.h5"),
+    (r"run --preset main", "run --preset main --set run.cycles=10"),
     (r"suite mine\.toml", "suite mine.toml --set run.cycles=10 --only '*-s1'"),
     (r"healmpi-report out/mine", "healmpi-report out/mine --no-figures"),
     (r"suite networks (?!.*--list)", "suite networks --only 'gossip-lan-*' "),
