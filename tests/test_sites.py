@@ -80,6 +80,15 @@ def test_other_ranks_and_other_recording_give_the_same_bits(check, tmp_path):
     )
 
 
+def test_a_data_file_counts_by_its_content_and_not_by_its_path(tmp_path):
+    def configuration(name: str, last: int) -> str:
+        (tmp_path / name).write_text("".join(f"{n},{n % 2}\n" for n in (*range(99), last)))
+        config = Config.load(None, [f"data.file={tmp_path / name}"]).resolve()
+        return references.configuration_of(config.identity())
+
+    assert configuration("a.csv", 1) == configuration("b.csv", 1) != configuration("c.csv", 2)
+
+
 def test_a_file_of_references_fails_if_any_bit_is_changed(folder, check, tmp_path):
     content, path = (folder / "mine.jsonl").read_bytes(), tmp_path / "changed.jsonl"
     for bit in range(8 * len(content)):

@@ -19,6 +19,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 import healmpi
+from healmpi.catalogue import DIGEST
 from healmpi.config import hash_of
 from healmpi.extension import path_of
 from healmpi.identity import Identity, changed, decides
@@ -32,8 +33,11 @@ FORMAT = "healmpi-references 1"
 
 MARGIN = 0.02
 
-FREE = ("learner.kind", "learner.device")
-"""Options that may differ from the reference although they affect bits. They count as platform."""
+FREE = ("learner.kind", "learner.device", "data.file", "data.folder")
+"""Options that may differ from the reference although they affect bits.
+
+The first two count as platform. Data files are compared by their content instead of their path.
+"""
 
 BITS = {
     "protocol": (
@@ -182,7 +186,7 @@ def configuration_of(identity: Identity) -> str:
         for name, value in values.items()
         if title != "results" and decides(title, name) != NOTHING and f"{title}.{name}" not in FREE
     }
-    files = {name: digest for name, digest in identity.sources.items() if digest}
+    files = {name: one for name, one in identity.sources.items() if name.endswith(DIGEST) and one}
     return hash_of(json.dumps([fixed, files], sort_keys=True))
 
 
