@@ -34,6 +34,7 @@ from healmpi.ledger.blocks import LEAF_FLOATS, Damaged
 from healmpi.ledger.folder import LedgerFolder
 from healmpi.ledger.members import Members
 from healmpi.ledger.records import ANSWERED, AVERAGED, TRAINED, Record, Run
+from healmpi.ledger.verify import verify
 from healmpi.messages import MODEL
 from healmpi.node import EnterGroup
 
@@ -217,14 +218,13 @@ def test_two_records_prove_equivocation_only_if_they_exclude_each_other():
     made = Round()
     one, other = made.average, made.average + 1
     first = made.averaged(one)
-    for second in (made.averaged(other, index=1), made.averaged(one, cycle=2)):
+    for second in (made.averaged(other, index=1, incarnation=1), made.averaged(one, cycle=2)):
         proof = proofs.of_equivocation(made.run, first, second)
         assert proofs.verified(made.run, proof.data).record == second
     allowed = [
         first,
         made.averaged(one, index=1, group=7),
         made.averaged(other, index=1, cycle=2),
-        made.averaged(other, index=1, incarnation=1),
         made.sign(0, ANSWERED, other, index=1),
         made.sign(1, AVERAGED, other),
     ]
@@ -363,18 +363,67 @@ def test_a_hub_that_signs_one_vector_and_contributes_another_harms_nobody(tmp_pa
     assert same_models(out, fair) and not verified(out).false
 
 
+def signing(monkeypatch, cheat) -> None:
+    """Let nodes sign other fields. cheat: returns the changes, given the fields of a record."""
+    sign = Record.sign
+    monkeypatch.setattr(Record, "sign", lambda key, **fields: sign(key, **fields | cheat(fields)))
+
+
+@pytest.mark.parametrize("weight", [7, 2**31])
 def test_a_client_that_signs_its_model_twice_cannot_have_its_hub_proven_false(
-    tmp_path, monkeypatch
+    weight, tmp_path, monkeypatch
 ):
     sign = Members.sign
 
     def twice(self, node, tick, actions):
         sign(self, node, tick, actions)
-        sign(self, node, tick, [one._replace(number=7) for one in actions if one[0] is MODEL])
+        for one in actions:
+            if one[0] is MODEL:
+                self._sign_trained(node, tick, one.cycle, one.payload, weight)
 
     monkeypatch.setattr(Members, "sign", twice)
-    found = verified(execute([*HEAL, *LEDGER, "run.cycles=2"], tmp_path / "a.h5"))
-    assert found.records == 2 * (2 * 9 + 2 * 3) and not found.false
+    heavy = attack("heavy", "fraction=0.5"), "rule.weighting=samples"
+    found = verified(execute([*HEAL, *LEDGER, "run.cycles=2", *heavy], tmp_path / "a.h5"))
+    assert found.records == 2 * (2 * 9 + 2 * 3) and found.false.keys() <= byzantine(
+        tmp_path / "a.h5"
+    )
+
+
+def test_a_member_of_a_group_counts_only_with_the_agreed_weight(tmp_path, monkeypatch):
+    signing(
+        monkeypatch,
+        lambda one: {"weight": 10**9} if (one["node"], one["step"]) == (1, AVERAGED) else {},
+    )
+    out = execute(
+        [*HEAL, "ledger.kind=log", "results.audit=off", "run.cycles=2"], tmp_path / "a.h5"
+    )
+    answers = [
+        one for one, _ in LedgerFolder(ledger_of(out)).log(0).records() if one.step == ANSWERED
+    ]
+    assert [[used.node for used in one.inputs] for one in answers] == [[0, 2], [0, 2]]
+
+
+def test_a_newcomer_cannot_sign_as_the_node_that_it_has_replaced(tmp_path, monkeypatch):
+    signing(monkeypatch, lambda one: {"incarnation": 0})
+    churn = 'faults.plan=[{kind="churn", cycle=2, nodes=[3]}]'
+    out = execute(
+        [*TINY, *LEDGER, "run.algorithm=federated", "run.cycles=5", churn], tmp_path / "a.h5"
+    )
+    assert figures(out)["models_unproven"] == 3
+
+
+def test_a_hub_whose_log_is_no_chain_is_proven_false(tmp_path, monkeypatch):
+    signing(monkeypatch, lambda one: {"index": 0} if one["node"] == 0 else {})
+    out = execute([*HEAL, *LEDGER, "ledger.check_rate=1.0", "run.cycles=3"], tmp_path / "a.h5")
+    found = verified(out)
+    assert [*found.damaged] == [*found.false] == [0] and figures(out)["drops"] == 11
+
+
+@pytest.mark.parametrize("algorithm", ["federated", "gaia"])
+def test_a_proof_against_a_fixed_server_reaches_all_nodes(algorithm, tmp_path):
+    options = f"run.algorithm={algorithm}", "run.nodes=20", "ledger.check_rate=0.1", "run.cycles=12"
+    out = execute([*TINY, *LEDGER, *options, attack("poison_clients")], tmp_path / "a.h5")
+    assert figures(out)["drops"] == 19 and complaints(out) == []
 
 
 def test_a_model_without_a_record_is_rejected(tmp_path, monkeypatch):
@@ -483,10 +532,34 @@ def test_a_run_that_has_not_ended_has_no_root_and_may_end_in_half_a_record(
     with (copy / "node-00003.car").open("ab") as file:
         file.write(blocks.section(blocks.cid_of(b"x" * 300), b"x" * 300)[:99])
     code, text = command(capsys, "ledger", "verify", copy)
-    assert code == 0 and "root: none, so missing last records" in text
+    assert code == 3 and "root: none, so missing last records" in text
+    assert "12 of 12 are whole" in text and text.endswith("UNFINISHED")
     root = blocks.text_of(verified(honest).root)
     code, text = command(capsys, "ledger", "verify", copy, "--root", root)
     assert code == 3 and f"the root is not {root}" in text
+    (copy / "node-00004.car").write_bytes(LedgerFolder(copy).log(4).header)
+    assert [*verify(LedgerFolder(copy)).damaged] == [4], "its models have no records"
+
+
+def test_what_the_root_does_not_cover_is_damage(honest, poisoned, tmp_path):
+    folder = LedgerFolder(shutil.copytree(ledger_of(honest), tmp_path / "x"))
+    shutil.copy(LedgerFolder(ledger_of(poisoned)).proof_paths()[0], folder.path)
+    shutil.copy(folder.log(1).path, folder.path / "node-00099.car")
+    with folder.log(1).models_path.open("ab") as file:
+        file.write(folder.log(2).models_path.read_bytes()[: folder.log(2).model_bytes])
+    found = verify(folder)
+    assert [*found.damaged] == [1] and len(found.problems) == 2 and not found.false
+
+
+def test_a_run_does_not_resume_with_a_shortened_ledger(tmp_path, capsys):
+    out = tmp_path / "a.h5"
+    run = "run", *sets(*HEAL, *LEDGER, "run.cycles=2"), "-o", out, "--keep-state"
+    assert command(capsys, *run)[0] == 0
+    with changed(ledger_of(out) / "node-00003.models", b""):
+        code, text = command(capsys, *run, "--resume", *sets("run.cycles=4"))
+    assert code == 2 and "node-00003.models is shorter" in text and complaints(out) == []
+    assert command(capsys, *run, "--resume", *sets("run.cycles=4"))[0] == 0
+    assert complaints(out) == []
 
 
 # Commands.

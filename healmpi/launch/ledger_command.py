@@ -47,7 +47,7 @@ def add_parser(commands: argparse._SubParsersAction) -> None:
 
     text = (
         "Checks whose logs are whole, which averages are right, and who is proven false. Exit codes: "
-        "0 all is right, 2 wrong usage, 3 something is damaged or false."
+        "0 all is right, 2 wrong usage, 3 something is damaged or false, or the run has not ended."
     )
     verify = actions.add_parser("verify", help="check all records and averages", description=text)
     verify.add_argument("folder", type=path_of, metavar="FOLDER", help=folder)
@@ -84,7 +84,7 @@ def execute(options: argparse.Namespace) -> int:
     try:
         return {"verify": _verify, "export": _export, "anchor": _anchor}[options.action](options)
     except Damaged as error:
-        print(wrapped(f"DAMAGED: {error}"))
+        print(f"{wrapped(str(error))}\nDAMAGED")
         return INVALID
     except OSError as error:
         process.say(str(error))
@@ -135,9 +135,10 @@ def _verify(options: argparse.Namespace) -> int:
         anchor = [f"anchor: {_date(anchored)}"]
     elif options.rpc:
         found.problems.append(f"the root is not anchored in {options.contract}")
-    lines = [*_heading(folder, found), *anchor, *_findings(folder, found), _verdict(found)]
+    verdict = _verdict(found)
+    lines = [*_heading(folder, found), *anchor, *_findings(folder, found), verdict]
     print("\n".join(map(wrapped, lines)))
-    return VALID if found.is_whole and not found.false else INVALID
+    return VALID if verdict == "RIGHT" else INVALID
 
 
 def _heading(folder: LedgerFolder, found: Verified) -> Iterator[str]:
@@ -155,11 +156,13 @@ def _heading(folder: LedgerFolder, found: Verified) -> Iterator[str]:
 
 
 def _findings(folder: LedgerFolder, found: Verified) -> Iterator[str]:
+    from healmpi.ledger.records import TRAINED
+
     nodes, records = folder.run.nodes, plural(found.records, "record")
     yield f"logs: {nodes - len(found.damaged)} of {nodes} are whole, {records}"
     yield from _some(f"node {node}: {text}" for node, text in found.damaged.items())
     yield from _some(found.problems)
-    false = {record.cid for pairs in found.false.values() for _, record in pairs}
+    false = {one.cid for pairs in found.false.values() for _, one in pairs if one.step != TRAINED}
     counts = {
         "false": len(false),
         "with missing inputs": found.incomplete,
@@ -194,7 +197,7 @@ def _some(lines: Iterable[str]) -> Iterator[str]:
 
 def _verdict(found: Verified) -> str:
     wrong = ["DAMAGED"] * (not found.is_whole) + ["FALSE"] * bool(found.false)
-    return " and ".join(wrong) or "RIGHT"
+    return " and ".join(wrong) or ("RIGHT" if found.root else "UNFINISHED")
 
 
 # healmpi ledger export, healmpi ledger anchor

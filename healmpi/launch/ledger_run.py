@@ -60,12 +60,20 @@ class LedgerRun:
             why = f"its models need about {size_text(needed)}, but only {size_text(free)} are free"
             raise UsageError("ledger.kind", config.ledger.kind, f"{why} in {path.parent}")
 
-    def open(self, run_id: str, resumes: bool) -> None:
-        """Create the files, or find those of the run that resumes. The parts must be locked."""
+    def open(self, run_id: str, saved: dict[str, Any] | None) -> None:
+        """Create the files, or find those of a run that resumes. The parts must be locked.
+
+        saved: the state of this rank, if the run resumes
+        """
         public = self._ranks.of_all([records.public_text(key) for key in self._keys.values()])
         run = records.Run(self._description([key for some in public for key in some], run_id))
         self._folder = LedgerFolder(self._path, run)
-        self._ranks.of_first(self._reopen if resumes else self._create)
+        if saved is None:
+            self._ranks.of_first(self._create)
+            return
+        with self._ranks.refuse_together():
+            self._check_files(saved["host"].get("ledger", {}))
+        self._ranks.of_first(lambda: self._folder.root_path.unlink(missing_ok=True))
 
     def _description(self, keys: list[str], run_id: str) -> bytes:
         config = self._prepared.config
@@ -100,17 +108,18 @@ class LedgerRun:
             for node in range(self._folder.run.nodes):
                 self._folder.log(node).create()
 
-    def _reopen(self) -> None:
+    def _check_files(self, state: dict[int, Any]) -> None:
+        """Raise UsageError unless the files are those of the checkpoint. state: see Members."""
         try:
             if read(LedgerFolder.run_path(self._path)) != self._folder.run.data:
                 raise Damaged("it belongs to another run, or to other keys")
+            for node, (lengths, _) in state.items():
+                self._folder.log(node).check_lengths(lengths)
         except Damaged as error:
             again = "--force without --resume starts the run again"
             raise refusal(
                 self._out, f"{self._path} cannot be continued: {error}; {again}"
             ) from None
-        with refusing(self._out):
-            self._folder.root_path.unlink(missing_ok=True)
 
     def members(self, facts: Facts) -> Members:
         return Members(self._prepared.config, self._folder, self._keys, facts)

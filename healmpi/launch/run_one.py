@@ -101,7 +101,9 @@ def _execute(
         capability = _capability(ranks, index)
         run_id = index.run_id if index else ranks.of_all(secrets.token_hex(8))[0]
         if ledger is not None:
-            ledger.open(run_id, saved is not None)
+            ledger.open(run_id, saved)
+        elif ranks.rank == 0 and (left_over := PartsFolder(out).ledger).exists():
+            note(f"{left_over} belongs to an earlier run; this run keeps no ledger")
         if ranks.rank == 0:
             say_data(prepared)
         started(index.step if index else 0)

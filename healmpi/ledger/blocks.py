@@ -209,4 +209,6 @@ def _length_at(data: bytes, place: int) -> tuple[int, int]:
         number |= (byte & 0x7F) << 7 * count
         if byte < 0x80:
             return number, place + count + 1
+        if count == 8:
+            raise Damaged("the length of a block is invalid")
     return 0, len(data) + 1

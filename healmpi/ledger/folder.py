@@ -161,19 +161,28 @@ class Log:
                 os.fsync(file.fileno())
         return self.length, self._count * self.model_bytes
 
+    def check_lengths(self, lengths: tuple[int, int]) -> None:
+        """Raise Damaged if a file is shorter than `sync` has returned."""
+        for path, length in zip((self.path, self.models_path), lengths, strict=True):
+            if length and not read(path, length - 1, 1):
+                raise Damaged(f"{path.name} is shorter than the run has written it")
+
     def cut(self, lengths: tuple[int, int] | None = None) -> None:
         """Continue from the lengths that `sync` returned, and remove the rest. Raises Damaged.
 
-        None: remove only an incomplete last record or model, which a dead rank can leave.
+        None: remove only an incomplete record, and a model without a record. A dead rank can
+        leave these.
         """
-        for path, length in zip((self.path, self.models_path), lengths or (), strict=False):
-            if length and not read(path, length - 1, 1):
-                raise Damaged(f"{path} is shorter than at the checkpoint")
+        if lengths is None:
+            self.refresh()
+            models = {record.model for record, _ in self.records()}
+            lengths = self.length, len(models) * self.model_bytes
+        self.check_lengths(lengths)
+        for path, length in zip((self.path, self.models_path), lengths, strict=True):
             os.truncate(path, length)
+        self._places, self._count = {}, 0
         self.refresh()
         self._index_models()
-        os.truncate(self.path, self.length)
-        os.truncate(self.models_path, self._count * self.model_bytes)
 
 
 class LedgerFolder:

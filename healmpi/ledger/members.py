@@ -46,6 +46,9 @@ from healmpi.transport.interface import Facts
 STEP_OF: dict[int, str] = {MODEL: TRAINED, HUB_AVERAGE: AVERAGED, GLOBAL_MODEL: ANSWERED}
 """The step whose output a message carries."""
 
+STRANGERS = 10
+"""Number of random nodes to which a node without peers announces a proof."""
+
 DIGEST = struct.Struct("<8i")
 """The SHA-256 of a proof, as the ids of a message."""
 
@@ -61,7 +64,7 @@ class Member(Stateful):
     - fresh: proofs that it has not passed on yet
     - told_in: the last cycle in which it has repeated its proofs
     - collected: cycle, inputs and weight of its last average of clients
-    - group: epoch and members with a model of the hub group that it has entered last
+    - group: epoch of the hub group that it has entered last, the tick, and the members' weights
     """
 
     def __init__(self, seed: int, node: int, incarnation: int):
@@ -74,7 +77,7 @@ class Member(Stateful):
         self.fresh: list[Cid] = []
         self.told_in = 0
         self.collected: tuple[int, list[tuple[Any, ...]], int] = (0, [], 0)
-        self.group: tuple[int, list[int]] = (-1, [])
+        self.group: tuple[int, int, dict[int, int]] = (-1, 0, {})
 
 
 class Names:
@@ -118,6 +121,8 @@ class Members:
         self.is_byzantine: Callable[[int], bool] = lambda node: False
         self._members: dict[int, Member] = {}
         self._cycle = self._cycle_start = 0
+        # node -> its incarnation, and a tick by which all earlier ones had stopped sending
+        self._replaced: dict[int, tuple[int, int]] = {}
         self._seconds = 0.0
         # The average among hubs that the current event has completed, and a group's inputs.
         self._combined: Averaging | None = None
@@ -127,7 +132,19 @@ class Members:
         facts.add("ledger_us", 0)
 
     def begin_cycle(self, cycle: int, tick: int) -> None:
+        """Called before the faults of a cycle."""
         self._cycle, self._cycle_start = cycle, tick
+        for node, incarnation in enumerate(self.incarnations()):
+            if incarnation > self._replaced.get(node, (0, 0))[0]:
+                self._replaced[node] = incarnation, tick
+
+    def _is_current(self, record: Record, sent: int) -> bool:
+        """Whether the incarnation of a record could still send in this tick.
+
+        Otherwise a false hub could sign as the node that it has replaced, and never be dropped.
+        """
+        incarnation, since = self._replaced.get(record.node, (0, 0))
+        return record.incarnation >= incarnation or sent < since
 
     def _member(self, node: int) -> Member:
         """The state of a node. A newcomer remembers nothing, but continues the log."""
@@ -191,7 +208,7 @@ class Members:
 
     def _sign_entry(self, node: int, tick: int, entry: EnterGroup) -> None:
         member, weights = self._member(node), dict(zip(entry.members, entry.weights, strict=True))
-        member.group = entry.epoch, [hub for hub, weight in weights.items() if weight]
+        member.group = entry.epoch, tick, {hub: one for hub, one in weights.items() if one}
         # A correct hub does not sign a weight that the coordinator has changed.
         weight = weights[node] if self.is_byzantine(node) else member.collected[2]
         if weight:
@@ -230,11 +247,14 @@ class Members:
         its input, the hub would be proven false.
         """
         node, cycle, vector, weight = used
-        most = self._run.largest_weight if step == AVERAGED else HEAVIEST
-        wanted = step, cycle, self._name(vector), weight
-        found = self._search(
-            node, lambda one: (one.step, one.cycle, one.model, min(one.weight, most)) == wanted
-        )
+        wanted = step, cycle, self._name(vector)
+
+        def fits(one: Record) -> bool:
+            # Hubs limit the weights of other hubs, but not those of clients.
+            used = min(one.weight, self._run.largest_weight) if step == AVERAGED else one.weight
+            return (one.step, one.cycle, one.model) == wanted and used == weight
+
+        found = self._search(node, fits)
         if found is None:
             raise OSError(f"a record of node {node} has disappeared from {self._folder.path}")
         return found
@@ -344,6 +364,7 @@ class Members:
                 lambda one: (
                     (one.step, one.tick, one.model, one.weight) == wanted
                     and (any_cycle or one.cycle == message.cycle)
+                    and self._is_current(one, message.tick)
                 ),
             )
             return step != ANSWERED or self._accepts_answer(message.target, record)
@@ -354,6 +375,7 @@ class Members:
     def _accepts_answer(self, node: int, record: Record) -> bool:
         """Keep the receipt of a global model, and check some. Raises Damaged."""
         member, rate = self._member(node), self._config.ledger.check_rate
+        member.receipts.append(tuple(record.as_input(1)))
         member.waits_for.pop(record.node, None)
         member.unanswered.pop(record.node, None)
         if rate and member.rng.random() < rate and not self.is_byzantine(node):
@@ -370,13 +392,12 @@ class Members:
                 self._facts.counts.setdefault("first_proof_cycle", self._cycle)
                 self._drop(node, proof.record.node, proof.record.incarnation, proof.cid)
                 return False
-        member.receipts.append(tuple(record.as_input(1)))
         return True
 
     def _check(self, node: int, record: Record) -> Proof | None:
         """Look for a contradiction in the hub's log, then recompute. Raises Damaged."""
         other = self._current(record.node).find(
-            lambda one: one.index < record.index and proofs.contradict(one, record)
+            lambda one: one.index <= record.index and proofs.contradict(one, record)
         )
         if other is not None:
             return proofs.of_equivocation(self._run, other, record)
@@ -390,20 +411,22 @@ class Members:
         member could contribute one vector, sign another, and have correct hubs proven false.
         """
         member = self._member(node)
-        (epoch, hubs), cycle = member.group, member.collected[0]
+        (epoch, entered, agreed), cycle = member.group, member.collected[0]
         if epoch != event.epoch:
             return event
+
+        def is_entry(one: Record) -> bool:
+            # In lockstep, a group keeps its epoch from cycle to cycle.
+            return (
+                (one.step, one.group, one.weight) == (AVERAGED, epoch, agreed.get(one.node))
+                and (one.cycle == cycle or not self._run.lockstep)
+                and self._is_current(one, entered)
+            )
+
         sources, vectors = [], []
-        for hub in hubs:
+        for hub in agreed:
             try:
-                # In lockstep, a group keeps its epoch from cycle to cycle.
-                source = self._fetch(
-                    hub,
-                    lambda one: (
-                        (one.step, one.group) == (AVERAGED, epoch)
-                        and (one.cycle == cycle or not self._run.lockstep)
-                    ),
-                )
+                source = self._fetch(hub, is_entry)
                 vectors.append(self._model(node, hub, source.model))
                 sources.append(source)
             except Damaged:
@@ -459,13 +482,17 @@ class Members:
     def _spread(self, node: Node, tick: int) -> list[Action]:
         """Announce new proofs to the whole view, and old ones to a random peer in each cycle.
 
-        The repetition reaches newcomers, and nodes whose messages were lost.
+        The repetition reaches newcomers, and nodes whose messages were lost. A client that has
+        dropped its only server turns to random nodes of the run.
         """
         member, sent = self._member(node.id), list[Action]()
         if not member.fresh and member.told_in == self._cycle:
             return sent
         fresh, member.fresh, member.told_in = member.fresh, [], self._cycle
         peers = sorted(set(node.overlay.peers()) - member.dropped.keys())
+        if member.dropped and not peers:
+            others = sorted(set(range(self._run.nodes)) - member.dropped.keys() - {node.id})
+            peers = sorted(member.rng.sample(others, min(STRANGERS, len(others))))
         for other, (incarnation, proof) in sorted(member.dropped.items()):
             if proof is not None and peers and incarnation == self.incarnations()[other]:
                 targets = peers if proof in fresh else [member.rng.choice(peers)]

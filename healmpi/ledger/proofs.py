@@ -55,7 +55,7 @@ def contradict(one: Record, other: Record) -> bool:
     """
     if one.node != other.node or one.signed == other.signed:
         return False
-    rounds = {(record.incarnation, record.cycle, record.step) for record in (one, other)}
+    rounds = {(record.cycle, record.step) for record in (one, other)}
     in_one_round = len(rounds) == 1 and one.step != TRAINED
     return one.index == other.index or (in_one_round and one.model != other.model)
 

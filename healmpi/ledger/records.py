@@ -79,7 +79,7 @@ _AVERAGE = {"name": lambda name: type(name) is str, "options": lambda table: typ
 _RUN: dict[str, Callable[[Any], bool]] = {
     "format": lambda value: value == FORMAT,
     "title": lambda value: type(value) is str and value.isprintable(),
-    "keys": list_of(_is_hex(32)),
+    "keys": lambda value: list_of(_is_hex(32))(value) and len(value) > 0,
     "seed": or_none(is_count),
     "nonce": lambda value: type(value) is str,
     "floats": lambda value: is_count(value) and value > 0,

@@ -12,7 +12,7 @@ from healmpi.ledger import blocks, proofs
 from healmpi.ledger.blocks import Cid, Damaged
 from healmpi.ledger.folder import LedgerFolder, Log, read
 from healmpi.ledger.proofs import Proof
-from healmpi.ledger.records import AVERAGED, TRAINED, Record
+from healmpi.ledger.records import ANSWERED, AVERAGED, TRAINED, Record
 
 
 @dataclass(slots=True)
@@ -20,7 +20,7 @@ class Verified:
     """What a ledger shows.
 
     - root: its CID; None if the run has not ended, so that missing last records go unnoticed
-    - records: number of records in whole chains
+    - records: number of signed records
     - damaged: node -> the first thing that is wrong with its files
     - problems: what is wrong with other files
     - right, unchecked: numbers of averages that are right, or have no rule to recompute them
@@ -61,59 +61,60 @@ def verify(folder: LedgerFolder, averages: bool = True) -> Verified:
     chains: list[list[Record]] = [[] for _ in range(run.nodes)]
     for node, chain in enumerate(chains):
         try:
-            _read_chain(folder, folder.log(node), chain, last)
+            _read_log(folder, folder.log(node), chain, last)
             _check_models(folder.log(node), chain, last is not None)
         except Damaged as error:
             found.damaged[node] = str(error)
     found.records = sum(map(len, chains))
     _check_proofs(folder, listed, found)
+    _check_rest(folder, chains, found)
     if averages:
         _check_averages(folder, chains, found)
         _count_answers(chains, found)
     return found
 
 
-def _read_chain(
-    folder: LedgerFolder, log: Log, chain: list[Record], last: list[Cid | None] | None
+def _read_log(
+    folder: LedgerFolder, log: Log, signed: list[Record], last: list[Cid | None] | None
 ) -> None:
-    """Add the records of a node to `chain`, as far as they form one. Raises Damaged.
+    """Add a node's signed records to `signed`. Raises Damaged unless the log is one whole chain.
 
+    Records after a gap are added too, since a false hub must not hide behind its own damage.
     last: the last record of each node according to the root
     """
-    end = len(log.header)
+    end, wrong, place = len(log.header), [], 0
     if read(log.path, 0, end) != log.header:
-        raise Damaged(f"{log.path.name} does not belong to this run")
-    records = log.records()
-    while True:
-        place = len(chain)
-        try:
-            record, end = next(records)
-        except StopIteration:
-            break
-        except Damaged as error:
-            raise Damaged(f"record {place} is damaged: {error}") from None
-        if record.node != log.node or not folder.run.has_signed(record):
-            raise Damaged(f"record {place} was not signed by this node in this run")
-        if record.index != place:
-            what = "is repeated" if record.index < place else "comes too early"
-            raise Damaged(f"record {record.index} {what}: record {place} should be in its place")
-        if record.previous != (chain[-1].cid if chain else None):
-            raise Damaged(f"record {place} does not follow the record before it")
-        chain.append(record)
-    if last is not None and last[log.node] != (chain[-1].cid if chain else None):
-        raise Damaged(f"the log has {len(chain)} records, and does not end where the root says")
+        wrong.append(f"{log.path.name} does not belong to this run")
+    try:
+        for record, end in log.records():  # noqa: B007 - the last end is used below
+            if record.node != log.node or not folder.run.has_signed(record):
+                wrong.append(f"record {place} was not signed by this node in this run")
+            else:
+                if record.index != place:
+                    wrong.append(f"the record at position {place} has the index {record.index}")
+                elif record.previous != (signed[-1].cid if signed else None):
+                    wrong.append(f"record {place} does not follow the record before it")
+                signed.append(record)
+            place += 1
+    except Damaged as error:
+        wrong.append(f"record {place} is damaged: {error}")
+    if last is not None and last[log.node] != (signed[-1].cid if signed else None):
+        wrong.append(f"the log has {place} records, and does not end where the root says")
     # A run that was killed can leave an incomplete last record.
     if last is not None and read(log.path, end, 1):
-        raise Damaged(f"{log.path.name} has further bytes after its last record")
+        wrong.append(f"{log.path.name} has further bytes after its last record")
+    if wrong:
+        raise Damaged(wrong[0])
 
 
 def _check_models(log: Log, chain: list[Record], has_ended: bool) -> None:
-    """Raise Damaged unless the models of the records are stored, and all stored ones are intact."""
-    stored = log.model_names()
-    for cid in dict.fromkeys([*stored, *(record.model for record in chain)]):
+    """Raise Damaged unless exactly the models of the records are stored, and are intact."""
+    named = dict.fromkeys(record.model for record in chain)
+    for cid in named:
         log.model(cid)
-    if has_ended and read(log.models_path, len(stored) * log.model_bytes, 1):
-        raise Damaged(f"{log.models_path.name} has a repeated or incomplete model")
+    # A model is written before its record, so a run that was killed can leave one more.
+    if read(log.models_path, (len(named) + (not has_ended)) * log.model_bytes, 1):
+        raise Damaged(f"{log.models_path.name} has more than the models of its records")
 
 
 def _check_proofs(folder: LedgerFolder, listed: list[Cid] | None, found: Verified) -> None:
@@ -123,23 +124,41 @@ def _check_proofs(folder: LedgerFolder, listed: list[Cid] | None, found: Verifie
             proof = proofs.verified(folder.run, read(path))
             if path != folder.proof_path(proof.cid):
                 raise Damaged("it has the name of another proof")
+            if listed is not None and proof.cid not in listed:
+                raise Damaged("the root does not list it")
             found.stored.append(proof)
         except Damaged as error:
-            found.problems.append(f"{path.name} is no proof: {error}")
+            found.problems.append(f"{path.name} is no proof of this run: {error}")
+
+
+def _check_rest(folder: LedgerFolder, chains: list[list[Record]], found: Verified) -> None:
+    """Look for files of nodes that do not exist, and for receipts that name no answer."""
+    logs = map(folder.log, range(folder.run.nodes))
+    expected = {path for log in logs for path in (log.path, log.models_path)}
+    for path in sorted(set(folder.path.glob("node-*")) - expected):
+        found.problems.append(f"{path.name} belongs to no node of this run")
+    if found.damaged:
+        return  # the answers may be among the lost records
+    answers = {one.as_input(1) for chain in chains for one in chain if one.step == ANSWERED}
+    for node, chain in enumerate(chains):
+        if any(one.step == TRAINED and not answers.issuperset(one.inputs) for one in chain):
+            found.damaged[node] = "it has a receipt for an answer that no hub has signed"
 
 
 def _check_averages(folder: LedgerFolder, chains: list[list[Record]], found: Verified) -> None:
     run, known = folder.run, {record.cid: record for chain in chains for record in chain}
     # The hubs of a cycle have the same inputs, so they are checked one after another.
     model = functools.lru_cache(maxsize=16)(lambda node, cid: folder.log(node).model(cid))
-    first: dict[tuple[int, int, int, str], Record] = {}
-    of_hubs = (record for record in known.values() if record.step != TRAINED)
-    for record in sorted(of_hubs, key=lambda one: (one.cycle, one.step, one.node, one.index)):
-        other = first.setdefault(
-            (record.node, record.incarnation, record.cycle, record.step), record
-        )
-        if proofs.contradict(other, record):
+    first: dict[tuple[object, ...], Record] = {}
+    for record in sorted(
+        known.values(), key=lambda one: (one.cycle, one.step, one.node, one.index)
+    ):
+        keys = (record.node, record.index), (record.node, record.cycle, record.step)
+        earlier = [first.setdefault(key, record) for key in keys]
+        if any(proofs.contradict(other, record) for other in earlier):
             found.false[record.node].append((proofs.EQUIVOCATION, record))
+        if record.step == TRAINED:
+            continue
         try:
             if any(one.record not in known for one in record.inputs):
                 raise Damaged("an input is missing")
