@@ -53,7 +53,7 @@ ELSEWHERE = {
     r"--hosts? alpha": "needs several machines; tested by test_hosts.py",
     r"tests/on_hosts\.py": "takes minutes and needs root",
     r"python jobs/differences\.py": "by test_jobs.py",
-    r"python jobs/(benchmark|healing|peers)\.py": "takes minutes and needs idle cores",
+    r"python jobs/(benchmark|federated_rate|healing|peers)\.py": "takes minutes and needs idle cores",
     r"--with-ft ulfm": "tested by test_realtime.py",
     r"healmpi bench compare": "tested by test_bench.py",
     r"healmpi ledger (verify|anchor)": "exit code 3, or needs a chain; tested by test_ledger.py",
