@@ -162,7 +162,7 @@ def main() -> None:
         "crowds": lambda: {nodes: _crowd(nodes) for nodes in CROWDS},
         "codecs": lambda: {name: _codec(name, options.rounds) for name in ("bf16", "int8", "topk")},
         "ledger": lambda: {
-            size: _ledger(size, options.rounds) for size in (44_426, 800_000, 25_000_000)
+            size: _ledger(size, options.rounds) for size in (61_706, 800_000, 25_000_000)
         },
     }
     for part, measure in parts.items():
