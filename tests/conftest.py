@@ -43,6 +43,17 @@ cores.
 """
 
 
+@pytest.fixture(autouse=True)
+def _same_signal_handlers():
+    """Undo what `healmpi run` sets in this process. Its handlers would end pytest on a signal."""
+    numbers = signal.SIGINT, signal.SIGTERM, signal.SIGHUP
+    before = {number: signal.getsignal(number) for number in numbers}
+    yield
+    for number, handler in before.items():
+        if handler is not None and signal.getsignal(number) is not handler:
+            signal.signal(number, handler)
+
+
 def pytest_collection_modifyitems(items):
     """Run the longest test files first and keep the order of the others."""
     places = {f"test_{name}.py": place for place, name in enumerate(LONGEST_FIRST)}
