@@ -23,7 +23,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 from drawn import TINY
 from hypothesis import given
 from hypothesis import strategies as st
-from launch import ROOT, finish, healmpi, run_many, sets, start, without
+from launch import ROOT, finish, healmpi, run_many, sets, start, wait_until, without
 from ledgers import LEDGER, byzantine, complaints, figures, verified
 from simulate import execute, in_pieces
 
@@ -460,6 +460,27 @@ def test_the_ledger_stays_whole_if_a_rank_is_killed(tmp_path):
     ended = [finish(one, 180) for one in started]
     assert sorted(one.code for one in ended) in ([-9, 0, 0], [-9, 3, 3]), ended
     assert complaints(tmp_path / "a.h5") == []
+
+
+@pytest.mark.slow
+def test_a_dead_rank_that_is_started_again_continues_its_logs(tmp_path):
+    run = ["run", *sets(*REAL_TIME, "run.warmup_cycles=0", "run.cycles=24"), "-o", "a.h5"]
+    started = realtime.on_loopback(run, 3, tmp_path)
+    log = ledger_of(tmp_path / "a.h5") / "node-00005.models"
+    wait_until(lambda: log.exists() and log.stat().st_size, 120, "node 5 has published a model")
+    victim = next(one for one in started if "rank 1 of 3" in one.stderr.readline())
+    victim.kill()
+    finish(victim, 120)
+    (tmp_path / "a.h5.stop").touch()
+    assert [finish(one, 120).code for one in started if one is not victim] == [75, 75]
+    (tmp_path / "a.h5.stop").unlink()
+    ended = [finish(one, 120) for one in realtime.on_loopback([*run, "--resume"], 3, tmp_path)]
+    assert {one.code for one in ended} in ({0}, {3}), ended
+    records = LedgerFolder(ledger_of(tmp_path / "a.h5")).log(5).records()
+    assert {one.incarnation for one, _ in records} <= {0, 1} and not verified(
+        tmp_path / "a.h5"
+    ).false
+    assert verified(tmp_path / "a.h5").is_whole
 
 
 # Damage.

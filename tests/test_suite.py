@@ -214,6 +214,8 @@ def test_for_an_unknown_suite_the_shipped_ones_are_listed():
         "language",
         "language-W",
         "language-lora",
+        "ledger",
+        "ledger-cost",
         "networks",
         "networks-W",
         "participation",
