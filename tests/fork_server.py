@@ -73,6 +73,8 @@ def server(listener: int) -> None:
     # The forked processes import these modules themselves.
     sys.modules["mpi4py.MPI"] = None
     for module in pkgutil.walk_packages(healmpi.__path__, "healmpi."):
+        if module.name == "healmpi.ledger.anchor":
+            continue  # its packages change the recursion limit
         if not module.name.startswith(("healmpi.__main__", "healmpi.bench")):
             with contextlib.suppress(ImportError):
                 importlib.import_module(module.name)

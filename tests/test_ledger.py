@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
-import http.server
 import json
 import random
 import shutil
 import sys
-import threading
 from pathlib import Path
 
 import h5py
@@ -715,53 +713,41 @@ def test_only_force_replaces_the_ledger_of_another_run(honest, tmp_path, capsys)
 
 
 @pytest.fixture
-def chain():
-    """The URL of an Ethereum chain in this process, and the key of an account with money."""
-    from web3 import EthereumTesterProvider, Web3
-
-    web3 = Web3(EthereumTesterProvider())
-    web3.middleware_onion.clear()
-
-    class Node(http.server.BaseHTTPRequestHandler):
-        def do_POST(self):
-            asked = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-            try:
-                answer = {"result": web3.manager.request_blocking(asked["method"], asked["params"])}
-            except Exception as error:
-                answer = {"error": {"code": -32000, "message": str(error)}}
-            self.send_response(200)
-            self.end_headers()
-            self.wfile.write(Web3.to_json(answer | {"jsonrpc": "2.0", "id": asked["id"]}).encode())
-
-        def log_message(self, *arguments):
-            pass
-
-    with http.server.HTTPServer(("127.0.0.1", 0), Node) as server:
-        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
-        key = web3.provider.ethereum_tester.backend.account_keys[0]
-        yield f"http://127.0.0.1:{server.server_port}", key.to_hex()
-        server.shutdown()
+def chain(tmp_path):
+    """The URL of an Ethereum chain, and the key of an account with money."""
+    server = start([sys.executable, ROOT / "tests" / "chain.py"], tmp_path)
+    yield server.stdout.readline().split()
+    server.kill()
+    finish(server, 60)
 
 
 @pytest.mark.slow
-def test_an_anchored_root_is_found_with_its_first_time(chain, honest, poisoned, tmp_path, capsys, monkeypatch):  # fmt: skip
-    monkeypatch.setenv("no_proxy", "127.0.0.1")
+def test_an_anchored_root_is_found_with_its_first_time(chain, honest, tmp_path):
     url, key = chain
+
+    def ledger(*words: object) -> tuple[int, str]:
+        done = healmpi("ledger", *words, "--rpc", url, cwd=tmp_path, no_proxy="127.0.0.1")
+        return done.code, " ".join((done.out + done.err).split())
+
     (tmp_path / "key").write_text(f"{key}\r\n")
     (tmp_path / "poor").write_text("11" * 32)
-    anchor = "ledger", "anchor", honest, "--rpc", url, "--key"
-    code, first = command(capsys, *anchor, tmp_path / "key")
+    code, first = ledger("anchor", honest, "--key", "key")
     assert code == 0, first
     contract, when = first.partition("contract: ")[2].split(" ", 1)
-    assert command(capsys, *anchor, tmp_path / "key", "--contract", contract) == (0, first)
-    code, text = command(capsys, "ledger", "verify", honest, "--rpc", url, "--contract", contract)
+    assert ledger("anchor", honest, "--key", "key", "--contract", contract) == (0, first)
+    code, text = ledger("verify", honest, "--contract", contract)
     assert code == 0 and when in text
-    code, text = command(capsys, "ledger", "verify", poisoned, "--rpc", url, "--contract", contract)
-    assert code == 3 and "the root is not anchored" in text
+    other = execute([*TINY, *LEDGER, "run.cycles=2"], tmp_path / "other.h5")
+    # This would overflow the stack under the recursion limit that the Ethereum packages set.
+    nested = b"\x81" * 90_000 + b"\x00"
+    with LedgerFolder(ledger_of(other)).log(0).path.open("ab") as file:
+        file.write(blocks.section(blocks.cid_of(nested), nested))
+    code, text = ledger("verify", other, "--contract", contract)
+    assert code == 3 and "the root is not anchored" in text and "is not a record" in text
     for more, expected, words in (
-        ([tmp_path / "none"], 2, "a private key of 64 hexadecimal digits"),
-        ([tmp_path / "key", "--contract", "0x" + "12" * 20], 2, "no contract at that address"),
-        ([tmp_path / "poor"], 1, "the request to the chain has failed"),
+        (["none"], 2, "a private key of 64 hexadecimal digits"),
+        (["key", "--contract", "0x" + "12" * 20], 2, "no contract at that address"),
+        (["poor"], 1, "the request to the chain has failed"),
     ):
-        code, text = command(capsys, *anchor, *more)
+        code, text = ledger("anchor", honest, "--key", *more)
         assert code == expected and words in text

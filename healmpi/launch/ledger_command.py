@@ -6,6 +6,7 @@ import argparse
 import importlib
 import itertools
 import re
+import sys
 import time
 from collections import Counter
 from collections.abc import Iterable, Iterator
@@ -103,9 +104,12 @@ def _opened(path: Path) -> LedgerFolder:
 
 
 def _chain(url: str) -> Any:
+    # The Ethereum packages raise this limit so far that deeply nested blocks overflow the stack.
+    limit = sys.getrecursionlimit()
     require("anchor", "--rpc", url)
     from healmpi.ledger.anchor import Chain
 
+    sys.setrecursionlimit(limit)
     return Chain(url)
 
 
