@@ -578,7 +578,7 @@ COMMANDS: dict[str, tuple[Callable[[argparse._SubParsersAction], None], Command]
     "verify": (_add_verify, _verify),
     "merge": (_add_merge, _merge),
     "replay": (_add_replay, _replay),
-    "ledger": (ledger_command.add_parser, ledger_command.execute),
+    "ledger": (ledger_command.add_parser, _by_first_rank(ledger_command.execute)),
     "bench": (_add_bench, _bench),
     "pattern": (lambda made: _add_exit_file(run_pattern.add_parser(made)), run_pattern.execute),
     "check-reference": (references.add_parser, _by_first_rank(references.execute)),

@@ -77,8 +77,6 @@ def add_parser(commands: argparse._SubParsersAction) -> None:
 
 def execute(options: argparse.Namespace) -> int:
     """Execute one of the commands. Raises UsageError."""
-    if process.launched_rank() != 0:
-        return VALID
     require("ledger", "COMMAND", "ledger")
     from healmpi.ledger.blocks import Damaged
 
