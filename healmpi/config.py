@@ -129,7 +129,7 @@ class Config:
 
     def __getattr__(self, title: str) -> Any:
         try:
-            return self.__dict__["sections"][title]
+            return self.__dict__["sections"][earlier.SECTIONS.get(title, title)]
         except KeyError:
             raise AttributeError(title) from None
 
@@ -148,7 +148,7 @@ class Config:
         Raises UsageError.
         """
         sections = {title: kind() for title, kind in SECTIONS.items()}
-        for key, value in _with_preset(table).items():
+        for key, value in _with_preset(earlier.renamed(table)).items():
             if key not in SECTIONS:
                 raise UsageError(
                     key, value, f"unknown section; known sections are {', '.join(SECTIONS)}"
@@ -166,9 +166,8 @@ class Config:
         Raises UsageError.
         """
         table = read_toml("FILE", path_of(path)) if path is not None else {}
-        for text in overrides:
-            override(table, text, SECTIONS)
-        return Config.from_table(table, None if path is None else path_of(path).parent)
+        folder = None if path is None else path_of(path).parent
+        return Config.from_table(overridden(table, overrides), folder)
 
     def resolve(self, ranks: int = 1) -> Config:
         """A copy in which every 0 that means "choose for me" is replaced.
@@ -278,6 +277,20 @@ class Config:
             if choice.own and section == title and dataclasses.fields(choice.settings):
                 found[name] = choice.settings
         return found
+
+
+def overridden(table: Mapping[str, Any], overrides: Sequence[str]) -> dict[str, Any]:
+    """The tables of a configuration with `section.field=value` applied, and with today's names.
+
+    An override takes precedence under either name of its option. Raises UsageError.
+    """
+    found, alone = earlier.renamed(table), dict[str, Any]()
+    for text in overrides:
+        override(alone, text, SECTIONS)
+        name, equals, value = text.partition("=")
+        override(found, earlier.option_name(name.strip()) + equals + value, SECTIONS)
+    earlier.renamed(alone)  # refuses overrides that contradict each other
+    return found
 
 
 def _kind_of(file: str) -> str:

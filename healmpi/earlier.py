@@ -11,7 +11,7 @@ from importlib.machinery import ModuleSpec
 
 TYPE_CHECKING = False  # as in `typing`, whose import takes longer than that of healmpi
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Mapping
     from types import ModuleType
     from typing import Any
 
@@ -54,6 +54,10 @@ ATTRIBUTES = {
 }
 """Attributes of modules. The modules get them from `attributes_of`."""
 
+SECTIONS = {"heal": "rule"}
+OPTIONS = {"elevator.view_size": "topology.view_size"}
+"""Earlier names in a configuration, and today's."""
+
 EXPERIMENTS = {
     "S": (r"(spambase-\w+-\w+)-s1", r"\1"),
     "elevator": (r"(\w+-\w+)-lockstep-(n\d+-s[123])", r"\1-\2"),
@@ -86,6 +90,41 @@ def attributes_of(module: str) -> Callable[[str], Any]:
         return found()
 
     return get
+
+
+def option_name(name: str) -> str:
+    """Today's name of the option 'section.field'."""
+    title, dot, rest = name.partition(".")
+    return OPTIONS.get(name, SECTIONS.get(title, title) + dot + rest)
+
+
+def renamed(table: Mapping[str, Any]) -> dict[str, Any]:
+    """A configuration's tables with today's names. `table` is not changed.
+
+    Raises UsageError if an option has different values under its two names.
+    """
+    refusal = import_module("healmpi.settings").UsageError
+    found = {title: dict(one) if isinstance(one, dict) else one for title, one in table.items()}
+    for title, values in table.items():
+        if not isinstance(values, dict):
+            if title in SECTIONS:
+                raise refusal(title, values, f"expected a table, as for {SECTIONS[title]!r}")
+            continue
+        for name, value in values.items():
+            old = f"{title}.{name}"
+            if (new := option_name(old)) == old:
+                continue
+            section, _, field = new.partition(".")
+            there = found.setdefault(section, {})
+            if not isinstance(there, dict):
+                raise refusal(section, there, "expected a table")
+            if there.setdefault(field, value) != value:
+                allowed = f"it is an earlier name of {new}, which is {there[field]!r}; set only one"
+                raise refusal(old, value, allowed)
+            del found[title][name]
+        if title in SECTIONS:
+            del found[title]
+    return found
 
 
 def experiment_name(suite: str, name: str) -> str:

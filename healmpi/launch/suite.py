@@ -37,10 +37,9 @@ from typing import Any, NamedTuple
 
 from healmpi import earlier
 from healmpi.catalogue import PRESETS
-from healmpi.config import Config
+from healmpi.config import Config, overridden
 from healmpi.learning.data import path_of
-from healmpi.sections import SECTIONS
-from healmpi.settings import UsageError, override, read_toml
+from healmpi.settings import UsageError, read_toml
 
 SHIPPED = resources.files("healmpi") / "suites"
 
@@ -260,15 +259,14 @@ def _experiment(
     ranks: int,
     folder: Path | None,
 ) -> Experiment:
-    table: dict[str, Any] = copy.deepcopy(base)
+    table = earlier.renamed(copy.deepcopy(base))
     for value in values:
-        for section, fields in value.sections.items():
+        for section, fields in earlier.renamed(value.sections).items():
             inner = table.setdefault(section, {})
             if not isinstance(inner, dict):
                 raise UsageError(f"base.{section}", inner, "expected a table")
             inner.update(fields)
-    for text in overrides:
-        override(table, text, SECTIONS)
+    table = overridden(table, overrides)
     try:
         config = Config.from_table(table, folder)
         if fixed := config.fixed_nodes:
