@@ -64,14 +64,24 @@ EXPERIMENTS = {
 }
 """For each shipped suite: a pattern for names of experiments, and their earlier names."""
 
-WITHOUT_SUCCESSOR = {
-    "S": (
-        r"mnist10k-.*",
-        "the experiments 'mnist10k-*' of earlier versions (IID digits, LeNet5, 5 cycles) have no "
-        "equivalent; 'skewed-*' uses the digits with two of the ten classes per node",
-    ),
+REMOVED_EXPERIMENTS = {
+    "S": """
+        [base]
+        run = { nodes = 20, cycles = 5 }
+        data.dataset = "mnist10k"
+        faults.crash_cycle = 3
+        evaluation.nodes = 5
+        results.views_every = 5
+        [axes]
+        task.mnist10k = {}
+        algorithm = ["federated", "gossip", "epidemic", "fedlay", "heal"]
+        scenario = { none = {}, hubs = { faults.crash_hubs = "all" } }
+        [[exclude]]
+        algorithm = ["gossip", "epidemic", "fedlay"]
+        scenario = "hubs"
+    """,
 }
-"""For each shipped suite: a pattern for removed experiments, and a sentence about alternatives."""
+"""For each shipped suite: a suite file of the experiments that now run only if they are named."""
 
 
 def _chosen(title: str, section: Any) -> Any:
@@ -134,17 +144,6 @@ def experiment_name(suite: str, name: str) -> str:
     pattern, older = EXPERIMENTS.get(suite, ("", ""))
     found = re.fullmatch(pattern, name)
     return found.expand(older) if found else name
-
-
-def successor_of(suite: str, name: str) -> str:
-    """A sentence about alternatives to a removed experiment, or to a pattern of experiments.
-
-    Returns an empty string if the suite never had an experiment with this name.
-    """
-    import re
-
-    pattern, instead = WITHOUT_SUCCESSOR.get(suite, ("", ""))
-    return instead if pattern and re.fullmatch(pattern, name) else ""
 
 
 class _Modules:

@@ -345,7 +345,7 @@ def said_of(part: Path) -> str:
 
 
 def as_schema_1_1(part: Path) -> None:
-    """Turn a part into one of healmpi 0.1.0: without digests and names of message kinds, and with
+    """Turn a part into one of schema 1.1: without digests and names of message kinds, and with
     fewer tables.
     """
     younger = (
@@ -383,11 +383,20 @@ def as_schema_1_1(part: Path) -> None:
         )
 
 
-def test_parts_of_an_earlier_version_are_merged(good, tmp_path):
+def as_schema_1_0(part: Path) -> None:
+    """Turn a part into one of the first release, which did not identify its runs."""
+    as_schema_1_1(part)
+    with h5py.File(part, "a") as file:
+        file.attrs["schema_version"] = "1.0"
+        del file.attrs["run_id"]
+
+
+@pytest.mark.parametrize("convert", [as_schema_1_0, as_schema_1_1])
+def test_parts_of_an_earlier_version_are_merged(good, tmp_path, convert):
     out, part = copied(good, tmp_path)
     parts = PartsFolder(out).parts()
     for one in parts:
-        as_schema_1_1(one)
+        convert(one)
     before = [one.read_bytes() for one in parts]
     assert merged(out) == []
     assert [one.read_bytes() for one in parts] == before and sorted(tmp_path.iterdir()) == [

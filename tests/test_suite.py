@@ -136,11 +136,22 @@ def test_experiments_can_be_selected_by_names_of_earlier_versions():
         for name in ("c15-none-n1000-s2", "c15-none-lockstep-n1000-s2")
     )
     assert older.config == now.config and now.name == "c15-none-lockstep-n1000-s2"
-    with pytest.raises(
-        UsageError,
-        match=r"--only = 'mnist10k-heal-none' .*; the experiments 'mnist10k-\*' .* have no equivalent; 'skewed-\*'",
-    ):
-        named("S", "mnist10k-heal-none")
+
+
+def test_removed_experiments_run_only_if_they_are_named():
+    found = {one.name: one.config for one in suites.load("S", only=["mnist10k-*"]).experiments}
+    assert list(found) == [
+        f"mnist10k-{name}"
+        for name in (
+            *("federated-none", "federated-hubs", "gossip-none", "epidemic-none", "fedlay-none"),
+            *("heal-none", "heal-hubs"),
+        )
+    ]
+    config = found["mnist10k-heal-hubs"]
+    assert (config.run.nodes, config.run.cycles, config.model.name) == (20, 5, "lenet5")
+    assert (config.faults.crash_hubs, config.faults.crash_cycle) == ("all", 3)
+    current = [one.name for one in suites.load("S", only=["*-heal-hubs*"]).experiments]
+    assert current and not any(name.startswith("mnist10k") for name in current)
 
 
 def test_overrides_need_not_be_valid_for_omitted_experiments(tmp_path):

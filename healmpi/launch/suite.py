@@ -29,6 +29,7 @@ import copy
 import fnmatch
 import itertools
 import re
+import tomllib
 from collections.abc import Sequence
 from dataclasses import dataclass
 from importlib import resources
@@ -91,6 +92,20 @@ def load(
     Raises UsageError.
     """
     table = _read(name)
+    places, removed = _places(table), {}
+    if only and name in earlier.REMOVED_EXPERIMENTS:
+        removed = _places(tomllib.loads(earlier.REMOVED_EXPERIMENTS[name]))
+    folder = None if name in shipped() else path_of(name).parent
+    known = places | removed
+    experiments = [
+        _experiment(called, *known[place], overrides, ranks, folder)
+        for place, called in _matching(name, list(places), list(removed), only)
+    ]
+    return Suite(str(table.get("title", name)), tuple(experiments))
+
+
+def _places(table: dict[str, Any]) -> dict[str, _Place]:
+    """Return the combinations of a suite file by name, in the order in which they run."""
     for key in table:
         if key not in KEYS:
             allowed = f"unknown key in a suite; the known keys are {', '.join(KEYS)}"
@@ -103,7 +118,7 @@ def load(
         allowed = "expected at least one axis, since experiments are named after their values"
         raise UsageError("axes", {}, allowed)
     base, exclusions = _table(table, "base"), _exclusions(table, axes)
-    places: dict[str, tuple[dict[str, str], list[_Value]]] = {}
+    places: dict[str, _Place] = {}
     for choice in itertools.product(*(axis.values for axis in slow_first)):
         chosen = {axis.name: value for axis, value in zip(slow_first, choice, strict=True)}
         labels = {axis: value.label for axis, value in chosen.items()}
@@ -115,27 +130,23 @@ def load(
                     called,
                     "two experiments would both have this name; rename an axis value",
                 )
-            places[called] = labels, [chosen[axis.name] for axis in axes]
+            places[called] = _Place(base, labels, [chosen[axis.name] for axis in axes])
     if not places:
         raise UsageError(
             "exclude", table.get("exclude"), "expected fewer exclusions: no experiment is left"
         )
-    folder = None if name in shipped() else path_of(name).parent
-    matching = _matching(name, list(places), only)
-    experiments = [
-        _experiment(called, base, *places[place], overrides, ranks, folder)
-        for place, called in matching
-    ]
-    return Suite(str(table.get("title", name)), tuple(experiments))
+    return places
 
 
-def _matching(suite: str, names: Sequence[str], patterns: Sequence[str]) -> list[tuple[str, str]]:
+def _matching(
+    suite: str, names: Sequence[str], removed: Sequence[str], patterns: Sequence[str]
+) -> list[tuple[str, str]]:
     """Return (name, file name) of the experiments that match a pattern; no patterns: all.
 
-    If a pattern matches only names that experiments had in earlier versions, the files get those
-    names. Raises UsageError if a pattern matches nothing.
+    A pattern that matches none of `names` is tried on the names of earlier versions, which the
+    files then get, and on the `removed` experiments. Raises UsageError if it matches nothing.
     """
-    older = {name: earlier.experiment_name(suite, name) for name in names}
+    older = {name: earlier.experiment_name(suite, name) for name in (*names, *removed)}
     kept = {} if patterns else {name: name for name in names}
     for pattern in patterns:
         found = {name: name for name in names if fnmatch.fnmatchcase(name, pattern)}
@@ -143,11 +154,10 @@ def _matching(suite: str, names: Sequence[str], patterns: Sequence[str]) -> list
             name: old for name, old in older.items() if fnmatch.fnmatchcase(old, pattern)
         }
         if not found:
-            instead = earlier.successor_of(suite, pattern)
             allowed = f"expected a name or pattern of this suite's experiments: {', '.join(names[:5])}, ..."
-            raise UsageError("--only", pattern, f"{allowed}; {instead}" if instead else allowed)
+            raise UsageError("--only", pattern, allowed)
         kept = found | kept
-    return [(name, kept[name]) for name in names if name in kept]
+    return [(name, kept[name]) for name in older if name in kept]
 
 
 # Reading.
@@ -158,6 +168,14 @@ class _Value(NamedTuple):
 
     label: str
     sections: dict[str, dict[str, Any]]
+
+
+class _Place(NamedTuple):
+    """A combination: the common sections, and the name and value on each axis."""
+
+    base: dict[str, Any]
+    labels: dict[str, str]
+    values: list[_Value]
 
 
 class _Axis(NamedTuple):

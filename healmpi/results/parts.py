@@ -392,6 +392,8 @@ EARLIER_KINDS = {
 
 def _add_earlier_attributes(found: Found, attrs: dict[str, Any], minor: int) -> None:
     """Add attributes that parts of earlier versions do not have, or have in other places."""
+    if minor == 0:
+        attrs.setdefault("run_id", "")
     if minor < SINCE["cycles/scores"]:
         attrs |= dict.fromkeys(SCORE_ATTRIBUTES, ())
     if "scenario" in found["faults"].attrs:
