@@ -12,6 +12,7 @@ can arise. Ticks after the start of the round:
     both           after training from x to y:        x_i <- x_i + (y - x)
 
 Averaging thus preserves the sum of the two models, whatever the nodes learn in the meantime.
+Buffers get no differences added: a node averages them with its neighbour's, or takes those of y.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from typing import Any, ClassVar
 
 import numpy as np
 
+from healmpi.algorithms.averaging import mean_of_buffers, with_buffers
 from healmpi.messages import Kind, Message, kind
 from healmpi.node import NEVER, PEERS, Action, Rule, Setup, Train, Trained
 
@@ -44,6 +46,8 @@ class AdPsgd(Rule):
     ticks: ClassVar[int] = 2
     asynchronous: ClassVar[bool] = True
     keeps_record: ClassVar[bool] = False
+    fleeting: ClassVar[frozenset[str]] = frozenset(("_tail",))
+    borrowed: ClassVar[frozenset[str]] = fleeting
 
     @classmethod
     def most_averaged(cls, settings: Any, topology: Any, senders: int) -> dict[str, int]:
@@ -52,6 +56,7 @@ class AdPsgd(Rule):
     def __init__(self, setup: Setup):
         super().__init__(setup)
         self.start = setup.model
+        self._tail = slice(len(setup.model) - setup.buffers, None)  # the buffers of a model
         self.asked: np.ndarray | None = None
 
     def begin(self, tick: int, cycle: int) -> list[Action]:
@@ -82,7 +87,9 @@ class AdPsgd(Rule):
         """Move the model by half the difference between the two models that were exchanged."""
         theirs: Any = message.payload
         if self.average.takes(theirs):
-            self.model = self.average.combine((self.model, theirs, mine), (1.0, 0.5, -0.5))
+            moved = self.average.combine((self.model, theirs, mine), (1.0, 0.5, -0.5))
+            buffers = mean_of_buffers((self.model[self._tail], theirs[self._tail]), (1.0, 1.0))
+            self.model = with_buffers(moved, buffers)
             self.record_update(tick, self._cycle, [message])
 
     def alarm(self, tick: int) -> list[Action]:
@@ -91,10 +98,9 @@ class AdPsgd(Rule):
         return []
 
     def trained(self, event: Trained) -> list[Action]:
-        unmoved = self.model is self.start
-        self.model = (
-            event.model
-            if unmoved
-            else self.average.combine((self.model, event.model, self.start), (1.0, 1.0, -1.0))
-        )
+        if self.model is self.start:
+            self.model = event.model
+        else:
+            moved = self.average.combine((self.model, event.model, self.start), (1.0, 1.0, -1.0))
+            self.model = with_buffers(moved, event.model[self._tail])
         return []

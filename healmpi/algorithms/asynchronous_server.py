@@ -20,6 +20,7 @@ from typing import Any, ClassVar
 
 import numpy as np
 
+from healmpi.algorithms.averaging import mean_of_buffers, with_buffers
 from healmpi.algorithms.central import GLOBAL_MODEL
 from healmpi.algorithms.participation import MODEL_REQUEST, participation_option
 from healmpi.messages import MODEL, Kind, Message
@@ -179,18 +180,49 @@ class FedBuff(AsynchronousServer):
 
         client    D = y - x, the model after its training minus the one before
         server    x <- x + rate / K * sum over K of D / sqrt(1 + staleness)
+
+    For buffers a client sends y instead of D, and the server takes their mean with these weights.
     """
 
     name: ClassVar[str] = "fedbuff"
     Settings: ClassVar[type[Section]] = FedBuffSettings
     sends_updates: ClassVar[bool] = True
+    fleeting: ClassVar[frozenset[str]] = frozenset(("_tail",))
+    borrowed: ClassVar[frozenset[str]] = fleeting
+
+    _whole_from: int | None = None
+    """First cycle whose updates hold buffers as values; set only if the model has buffers."""
 
     def __init__(self, setup: Setup):
         super().__init__(setup)
         self._buffer: list[tuple[np.ndarray, float]] = []  # updates and their weights
+        self._tail = slice(len(setup.model) - setup.buffers, None)  # the buffers of a model
+        if setup.buffers:
+            self._whole_from = 0
+
+    def restore(self, state: dict[str, Any]) -> None:
+        super().restore(state)
+        if self._whole_from is None and len(self.model[self._tail]):
+            # In checkpoints of version 0.1, updates hold differences of buffers.
+            self._whole_from = self._cycle + 1
+            self._buffer = [(self._with_own_buffers(one), share) for one, share in self._buffer]
+
+    def _with_own_buffers(self, update: np.ndarray) -> np.ndarray:
+        return with_buffers(update, self.model[self._tail])
+
+    def receive(self, tick: int, messages: Sequence[Message]) -> list[Action]:
+        if first := self._whole_from:
+            messages = [
+                one._replace(payload=self._with_own_buffers(one.payload))
+                if one.kind == MODEL and one.cycle < first
+                else one
+                for one in messages
+            ]
+        return super().receive(tick, messages)
 
     def offered(self, model: np.ndarray) -> np.ndarray:
-        return self.average.combine((model, self.start), (1.0, -1.0))
+        update = self.average.combine((model, self.start), (1.0, -1.0))
+        return with_buffers(update, model[self._tail])
 
     def take(self, vector: Any, staleness: int) -> None:
         self._buffer.append((vector, 1.0 / math.sqrt(1.0 + max(0, staleness))))
@@ -198,7 +230,9 @@ class FedBuff(AsynchronousServer):
             return
         step = self.settings.server_rate / len(self._buffer)
         vectors, shares = zip(*self._buffer, strict=True)
-        self.model = self.average.combine(
+        moved = self.average.combine(
             (self.model, *vectors), (1.0, *(step * share for share in shares))
         )
+        buffers = mean_of_buffers([one[self._tail] for one in vectors], shares)
+        self.model = with_buffers(moved, buffers)
         self._buffer, self.version = [], self.version + 1

@@ -27,6 +27,27 @@ def is_finite(vector: np.ndarray) -> bool:
     return math.isfinite(vector.dot(vector)) or bool(np.isfinite(vector).all())
 
 
+def with_buffers(model: np.ndarray, buffers: np.ndarray) -> np.ndarray:
+    """Return a read-only model whose last values are these buffers: float32 [size].
+
+    A step that adds differences of models could make a variance negative. So rules take buffers
+    from a trained model, or from a mean of such models.
+    """
+    if not len(buffers):
+        return model
+    found = np.concatenate((model[: -len(buffers)], buffers))
+    found.flags.writeable = False
+    return found
+
+
+def mean_of_buffers(buffers: Sequence[np.ndarray], shares: Sequence[float]) -> np.ndarray:
+    """Return the weighted mean of float32 vectors. It is exact where they are equal."""
+    total = np.zeros(len(buffers[0]))
+    for one, share in zip(buffers, shares, strict=True):
+        total += share * one.astype(np.float64)
+    return (total / sum(shares)).astype(np.float32)
+
+
 BLOCK = 1024
 """Number of floats that are added up as one block, however the vector is sliced."""
 

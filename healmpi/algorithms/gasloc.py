@@ -20,6 +20,7 @@ from typing import Any, ClassVar
 
 import numpy as np
 
+from healmpi.algorithms.averaging import with_buffers
 from healmpi.algorithms.outer import NESTEROV, RATES, momentum_option, rate_option
 from healmpi.algorithms.peer_round import PeerRound
 from healmpi.node import Setup
@@ -56,6 +57,8 @@ class GASLoC(PeerRound):
         rate = self.settings.outer_rate
         self._before = self._ahead
         self._ahead = self.average.combine((start, self.model), (1.0 - rate, rate))
+        if rate > 1.0 and self._buffers:
+            self._ahead = with_buffers(self._ahead, self.model[-self._buffers :])
         return self._ahead
 
     def merged(self, average: np.ndarray | None) -> np.ndarray:

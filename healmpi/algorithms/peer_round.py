@@ -20,7 +20,7 @@ from typing import Any, ClassVar
 
 import numpy as np
 
-from healmpi.algorithms.averaging import is_finite
+from healmpi.algorithms.averaging import is_finite, with_buffers
 from healmpi.algorithms.records import PeerRecord
 from healmpi.messages import MODEL, Message, to_each
 from healmpi.node import NEVER, Action, Rule, Setup, Train, Trained
@@ -80,12 +80,7 @@ class PeerRound(Rule):
         """
         if not is_finite(model):
             return mean
-        if not self._buffers:
-            return model
-        trained = len(model) - self._buffers
-        found = np.concatenate((model[:trained], mean[trained:]))
-        found.flags.writeable = False
-        return found
+        return with_buffers(model, mean[len(model) - self._buffers :])
 
     # The round.
 
