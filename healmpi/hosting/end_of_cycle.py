@@ -192,7 +192,7 @@ class EndOfCycle:
                 found = found._replace(scores=(*found.scores, measured))
             elif measured is not None:
                 own = measured
-            evaluations.add(index(node), found, own, model)
+            evaluations.add(index(node), found, own, self._learner.completed(model))
         if self._tests_backdoor:
             for node, found in zip(
                 models, self._learner.evaluate([*models.values()], with_trigger=True), strict=True

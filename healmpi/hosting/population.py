@@ -207,4 +207,5 @@ class Population:
     def _models(self) -> list[np.ndarray]:
         """The models of these nodes; empty without learning."""
         models = [self.nodes[node].model for node in self.hosted]
-        return [model for model in models if model is not None]
+        learner = self._learner
+        return [learner.completed(model) for model in models if learner and model is not None]

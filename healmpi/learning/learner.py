@@ -189,6 +189,10 @@ class Learner:
         """A random model for this incarnation of the node: float32 [size], read-only."""
         raise NotImplementedError
 
+    def completed(self, model: np.ndarray) -> np.ndarray:
+        """The model of a node as the network uses it, with exact constant buffers: float32 [size]."""
+        return model
+
     # Training.
 
     def _state_of(self, job: TrainJob) -> Any:

@@ -14,6 +14,7 @@ import numpy as np
 from healmpi.extension import importable_here
 from healmpi.learning.models.files import Start
 from healmpi.learning.models.flat import OtherBuffers
+from healmpi.learning.models.modes import keep_evaluation_mode
 from healmpi.settings import NoSettings, Section, UsageError, error_text
 
 if TYPE_CHECKING:
@@ -33,6 +34,7 @@ class Model:
     - cost: computation per sample, in arbitrary units
     - start: file with the initial weights of all networks of the run, including those of newcomers;
       None: random weights
+    - remark: a sentence for the user about the network that `build` has created; '' if there is none
     """
 
     name: ClassVar[str] = ""
@@ -43,6 +45,7 @@ class Model:
 
     settings: Any
     start: Start | None = None
+    remark: str = ""
 
     def __init__(self, settings: Any):
         self.settings = settings
@@ -128,6 +131,7 @@ class CustomModel(Model):
         with importable_here():
             module = self._call(input_shape, classes)
             self._check_tensors(module)
+            self.remark = keep_evaluation_mode(module)
             module.register_forward_hook(logits_of)
             self._check_forward(module, input_shape, classes)
         return module

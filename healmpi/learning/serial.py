@@ -103,6 +103,8 @@ class SerialLearner(Learner):
         self.flat = FlatModel(module.to(self._device), self._unused)
         if self._custom:
             self.flat.count_gradients()
+        with randomness.isolated():
+            self.flat.separate_constants(lambda: self._trial_step(given.sizes))
         self.size = self.flat.size
         self.buffers = self.size - len(self.flat.gradient)
         self.staging = device.Staging(self.flat.vector, self._device.type != "cpu")
@@ -129,7 +131,11 @@ class SerialLearner(Learner):
 
     def newcomer(self, node: int, incarnation: int) -> np.ndarray:
         flat = FlatModel(self._build(self._seed_of(node, incarnation)), self._unused)
+        self.flat.constants.fill(flat.vector)
         return device.Staging(flat.vector, False).take()
+
+    def completed(self, model: np.ndarray) -> np.ndarray:
+        return self.flat.constants.completed(model)
 
     def _seed_of(self, node: int, incarnation: int) -> int:
         return streams.whole(self._seed, "init", node, incarnation)
@@ -147,6 +153,13 @@ class SerialLearner(Learner):
             # Shipped networks return all numbers of a sample in one row.
             module.register_forward_hook(lambda module, x, out: out.view(len(out), *shape))
         return module
+
+    def _trial_step(self, sizes: Mapping[int, int]) -> None:
+        """Compute the gradient of a batch that is the same on every rank."""
+        data, count = self.dataset, min(self._settings.batch_size, max(sizes.values()))
+        self.flat.module.train()
+        randomness.seed_all(1, self._device.type == "cuda")
+        self._by_autograd(*self._tensors(data.train_x[:count].copy(), data.train_y[:count]))
 
     def _check_task(self) -> None:
         """Try a custom task before the run. Raises UsageError."""

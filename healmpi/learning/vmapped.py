@@ -236,6 +236,7 @@ class VmapLearner(SerialLearner):
         in_slots = [places.index(place) if place in places else 0 for place in range(slot.width)]
         starts = self.staging.tensors([job.model for job in jobs])
         torch.stack([starts[number] for number in in_slots], out=self._models[: slot.width])
+        self.flat.constants.fill(self._models)
         table, index, shares = self._batches(jobs, in_slots)
         parameters = [self._parameters(place) for place in places]
         optimizer, adjust = self._optimizer_of(jobs, parameters), self._adjustments(jobs, places)
@@ -257,6 +258,7 @@ class VmapLearner(SerialLearner):
             optimizer.bare_step()
             yield
 
+        self.flat.check_constants()
         if settings.optimizer_state == "keep":
             for job, own in zip(jobs, parameters, strict=True):
                 self._states[job.node] = job.incarnation, [optimizer.state[one] for one in own]

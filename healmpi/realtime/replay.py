@@ -117,8 +117,8 @@ class Replay:
             self.population.nodes[node].set_pace(Pace._make(more))
         elif code is Code.EVALUATED:
             model = self.population.nodes[node].model
-            assert model is not None
-            self.findings.models[more[0], node] = zlib.crc32(model.data)
+            assert model is not None and self._learner is not None
+            self.findings.models[more[0], node] = zlib.crc32(self._learner.completed(model).data)
         else:
             return self._pass_event(
                 node,

@@ -7,16 +7,18 @@ Frozen parameters (requires_grad = False) are not part of the vector. All nodes 
 of the module, so they are neither sent nor stored for each node.
 
 Floating-point buffers, such as BatchNorm's running statistics, are part of the vector, so they are
-sent and averaged like parameters. Other buffers (integers, booleans, complex numbers) are not. They
-are reset to their initial values before each training and before each batch of an evaluation.
+sent and averaged. Those that training never changes keep their values, see constants.py. Other
+buffers (integers, booleans, complex numbers) are not part of the vector. They are reset to their
+initial values before each training and before each batch of an evaluation.
 """
 
 from __future__ import annotations
 
 import functools
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING
 
+from healmpi.learning.models.constants import Constants, constant_names
 from healmpi.settings import UsageError
 
 if TYPE_CHECKING:
@@ -36,6 +38,7 @@ class FlatModel:
     - parameters_view: the trainable part of `vector` as one parameter for torch.optim, with
       `gradient` as its .grad
     - size: length of `vector`
+    - constants: the buffers that `separate_constants` has found; they are no views into `vector`
     """
 
     def __init__(self, module: nn.Module, unused: Collection[str] = ()):
@@ -73,9 +76,8 @@ class FlatModel:
         self.parameters_view.grad = self.gradient
 
         self._others = OtherBuffers(module)
-        self._names = [
-            (name, b.data_ptr()) for name, b in module.named_buffers() if b.is_floating_point()
-        ]
+        self.constants = Constants({})
+        self._names = _addresses(module)
         self._parameters = [(name, p.data_ptr()) for name, p in named.items()]
         self._unused = [(name, named[name]) for name in unused]
         self._frozen = [
@@ -90,14 +92,35 @@ class FlatModel:
         """The module's parameters that are trained, in the order of `vector`."""
         return list(self._trainable.values())
 
+    def separate_constants(self, step: Callable[[], object]) -> None:
+        """Find the buffers that training never changes, and make them independent of `vector`.
+
+        - step: computes the gradient of a batch
+        """
+        before, buffers = self.vector.clone(), dict(self.module.named_buffers())
+        names = constant_names(self.module, step)
+        self.vector.copy_(before)
+        self.gradient.zero_()
+        self._counts = dict.fromkeys(self._counts, 0)
+        found = {}
+        for name in names:
+            buffer, start = buffers[name], int(buffers[name].storage_offset())
+            buffer.data = buffer.detach().clone()
+            found[name] = buffer, slice(start, start + buffer.numel())
+            self._names[name] = buffer.data_ptr()
+        self.constants = Constants(found)
+        self.reset_others()
+
     def reset_others(self) -> None:
-        """Reset buffers that are not in the vector, so that nodes do not influence each other."""
+        """Reset buffers that do not follow the vector, so that nodes do not influence each other."""
         self._others.restore()
+        self.constants.restore()
+        self.constants.fill(self.vector)
 
     def check_views(self) -> None:
         """Raise UsageError if the module has replaced a buffer, which then is not in the vector."""
         if self._names:
-            self._check_places("buffer", self._names, dict(self.module.named_buffers()))
+            self._check_places("buffer", self._names.items(), dict(self.module.named_buffers()))
 
     def check_parameters(self) -> None:
         """Raise UsageError if a parameter was replaced, or if an unused one got a gradient."""
@@ -132,6 +155,7 @@ class FlatModel:
         self.check_views()
         self.check_unused()
         self.check_frozen()
+        self.check_constants()
         # Torch does not update a parameter without a gradient. Here it would have a gradient of
         # zero, and Adam or weight decay would change it.
         for name, count in self._counts.items():
@@ -159,6 +183,14 @@ class FlatModel:
                     f"frozen parameter {name} changed partway through the run; it must change in every step or never"
                 )
 
+    def check_constants(self) -> None:
+        """Raise UsageError if training has changed a buffer that was taken for a constant."""
+        if name := self.constants.changed():
+            raise self._refusal(
+                f"buffer {name} seemed constant, but changed partway through the run; change it "
+                f"by name in a method of the module, as in self.{name.rpartition('.')[2]}.copy_(...)"
+            )
+
     def _refusal(self, allowed: str) -> UsageError:
         return UsageError("model.factory", type(self.module).__name__, allowed)
 
@@ -184,6 +216,11 @@ class OtherBuffers:
         for buffers, name, buffer, first in self._first:
             buffers[name] = buffer
             buffer.copy_(first)
+
+
+def _addresses(module: nn.Module) -> dict[str, int]:
+    """The memory address of each floating-point buffer."""
+    return {name: one.data_ptr() for name, one in module.named_buffers() if one.is_floating_point()}
 
 
 def _changes(tensor: torch.Tensor) -> int:
