@@ -10,6 +10,7 @@ from typing import Any
 from healmpi.config import Config
 from healmpi.identity import Identity
 from healmpi.launch.preparation import without_clock
+from healmpi.launch.process import note
 from healmpi.learning.learner_kinds import LearnerSettings
 from healmpi.learning.models import files
 from healmpi.results import final_models
@@ -31,6 +32,8 @@ def export(results: Path, out: Path, node: int | None, force: bool) -> str:
         raise UsageError("-o", str(out), "the file exists already; --force replaces it")
     model = final_models.read(results, node)
     config = _config(results, model)
+    if notice := config.chosen.model.notice():
+        note(notice)
     learner: Any = without_clock(config).learner
     if len(model.vector) != learner.size:
         numbers = f"{len(model.vector)} values, but this version builds one with {learner.size}"

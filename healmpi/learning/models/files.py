@@ -9,6 +9,7 @@ from __future__ import annotations
 import functools
 import itertools
 import json
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -17,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from healmpi.learning.data import Dataset
+from healmpi.learning.models import adapters
 from healmpi.settings import UsageError, error_text, installing
 
 if TYPE_CHECKING:
@@ -28,6 +30,17 @@ SAFETENSORS, TORCH = ".safetensors", (".pt", ".pth")
 
 STATE, FACTS = "state_dict", "metadata"
 """Keys of the dictionary in a torch file."""
+
+
+WRAPPERS = re.compile(
+    r"^((_orig_mod|module|base_model\.model)\.)+|\b(_orig_mod|_(fsdp|checkpoint)_wrapped_module)\."
+)
+"""What torch.compile, data parallelism and peft add to the names of tensors."""
+
+
+def unwrapped(name: str) -> str:
+    """The name of a tensor in the network itself."""
+    return WRAPPERS.sub("", name)
 
 
 def facts_of(data: Dataset) -> dict[str, Any]:
@@ -77,14 +90,8 @@ def _write_folder(path: Path, module: Any, facts: Mapping[str, Any]) -> None:
         raise UsageError(
             "-o", str(path), f"{allowed}; only Hugging Face networks can be written as folders"
         )
-    # Merge LoRA's updates into the weights, so that the folder can be read without peft.
-    if hasattr(module, "merge_and_unload"):
-        module = module.merge_and_unload()
-    for name, layer in list(module.named_modules()):
-        if hasattr(layer, "merge") and hasattr(layer, "get_base_layer"):
-            layer.merge()
-            module.set_submodule(name, layer.get_base_layer())
-    names = facts.get("classes", ())
+    module = adapters.merged(module)
+    names = facts.get("classes") or facts.get("targets", ())
     if names and len(names) == getattr(module.config, "num_labels", 0):
         module.config.id2label = dict(enumerate(names))
         module.config.label2id = {name: number for number, name in enumerate(names)}
@@ -112,7 +119,8 @@ def read(option: str, path: Path) -> tuple[dict[str, torch.Tensor], dict[str, An
     """
     import torch
 
-    check_format(option, path)
+    if path.suffix != ".bin":  # Hugging Face's name for torch's format
+        check_format(option, path)
     found: Any
     try:
         if path.suffix == SAFETENSORS:
@@ -210,7 +218,8 @@ class Start:
         """
         import torch
 
-        known, wanted = self._content[0], module.state_dict()
+        wanted = module.state_dict(keep_vars=True)
+        known = self._tensors_for(wanted)
         for name in [*wanted, *known]:
             if name not in known or name not in wanted:
                 one, other = ("network", "file") if name in wanted else ("file", "network")
@@ -232,6 +241,24 @@ class Start:
                 f"{' and '.join(others)} start with random values, since the network has {outputs} "
                 f"outputs but the one in {self._path} has {count}"
             )
+
+    def _tensors_for(self, wanted: Mapping[str, torch.Tensor]) -> dict[str, torch.Tensor]:
+        """The tensors of the file, with the names that they have in a network.
+
+        Safetensors stores a tied weight under only one of its names.
+        """
+        known = dict(self._content[0])
+        names = {unwrapped(name): name for name in wanted}
+        renamed = {names.get(unwrapped(name), name): one for name, one in known.items()}
+        if len(renamed) == len(known) and not known.keys() <= wanted.keys():
+            known = renamed
+        first = {id(wanted[name]): name for name in reversed(known) if name in wanted}
+        for name, one in wanted.items():
+            other = first.get(id(one), name)
+            if other != name and not known.setdefault(name, known[other]).equal(known[other]):
+                tied = f"{name} and {other} are tied in the network"
+                raise self._refusal(f"{tied}, but differ in the file")
+        return known
 
     def _refusal(self, difference: str) -> UsageError:
         allowed = f"expected a file with the tensors of this run's network; {difference}"

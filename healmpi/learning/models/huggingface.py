@@ -1,25 +1,23 @@
 """Pretrained Hugging Face language models, fine-tuned in full or in part.
 
-LoRA (Hu et al. 2021) adds the product of two small matrices to the weights of some layers and
-trains only these matrices. All other weights are frozen, so they are neither sent nor kept for each
-node.
+Weights that are not trained are frozen, so they are neither sent nor kept for each node.
 """
 
 from __future__ import annotations
 
 import contextlib
 import fnmatch
-import json
 import warnings
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar
 
 import numpy as np
 
-from healmpi.extension import path_of
 from healmpi.learning.model import Model, logits_of
+from healmpi.learning.models import adapters, limits, pretrained
+from healmpi.learning.models.folders import ADAPTER_CONFIG, Folder
 from healmpi.settings import Section, UsageError, error_text, installing, option
 
 if TYPE_CHECKING:
@@ -30,12 +28,6 @@ if TYPE_CHECKING:
     from healmpi.learning.task import Task
 
 ALL, HEAD, LORA = "all", "head", "lora"
-
-WEIGHTS = ("model.safetensors", "pytorch_model.bin")
-"""Names of the files with the weights. Large models have an index of several files instead."""
-
-QUERIES_AND_VALUES = {"distilbert": ["q_lin", "v_lin"]}
-"""Layers that get LoRA's matrices, for models that the package peft does not know."""
 
 
 class HuggingFace(Model):
@@ -48,20 +40,21 @@ class HuggingFace(Model):
         title: ClassVar[str] = "model"
         pretrained: str = option(
             "",
-            "'huggingface': folder of a model, as written by save_pretrained, or the name of a model on "
-            "huggingface.co, which is downloaded once.",
+            "'huggingface': folder of a model or of a peft adapter, as written by save_pretrained, or "
+            "its name on huggingface.co, from where it is downloaded once.",
             path=True,
         )
         lora_rank: int = option(
             0,
-            "'huggingface': rank of LoRA's matrices. 0: without LoRA.",
+            "'huggingface': rank of LoRA's matrices. 0: none are added. An adapter in `pretrained` "
+            "keeps its own rank.",
             low=0,
             high=100_000,
         )
         trainable: tuple[str, ...] = option(
             (),
             "'huggingface': which parameters are trained: 'all', 'head' (the last layer), 'lora' (LoRA's matrices "
-            "and a new last layer), or patterns of parameter names, such as '*.h.5.*'. Empty: 'lora' "
+            "or the adapter, and a classifier's last layer), or patterns of parameter names, such as '*.h.5.*'. Empty: 'lora' "
             "if `lora_rank` is set, else 'all'.",
         )
 
@@ -75,18 +68,39 @@ class HuggingFace(Model):
         self._predicts_tokens, self._tokens = False, 1
         """Whether the task is to predict the next token, and the number of tokens in the data."""
         self._has_characters = False
+        self._folder = Folder.named(settings.pretrained)
+        self._base = self._folder.base()
+        self._data: Dataset | None = None
+        self._is_tried = False
+
+    @property
+    def trains_pretrained(self) -> bool:
+        # What the cache holds must not decide about a default.
+        has_adapter = self._folder.is_local and self._base is not None
+        return has_adapter or not {*self._trainable} <= {LORA, HEAD}
+
+    @property
+    def _trainable(self) -> tuple[str, ...]:
+        return self.settings.trainable or (LORA if self.settings.lora_rank else ALL,)
 
     def files(self) -> tuple[Path, ...]:
-        name = self.settings.pretrained
-        found = sorted(path_of(name).glob("*")) if name else []
-        endings = {Path(one).suffix for one in WEIGHTS}
-        return tuple(one for one in found if one.name == "config.json" or one.suffix in endings)
+        return self._folder.files()
+
+    def base_files(self) -> tuple[Path, ...]:
+        if self._base is None or not self._folder.is_local:
+            return ()
+        others = () if self._base == self._folder else self._base.files()
+        return (Path(self._folder.place, ADAPTER_CONFIG), *others)
 
     def notice(self) -> str:
-        name = self.settings.pretrained
-        if not name or path_of(name).exists() or self._is_cached():
-            return ""
-        return f"model.pretrained = {name!r} will be downloaded from Hugging Face"
+        named = f"model.pretrained = {self.settings.pretrained!r}"
+        if self._folder.is_missing():
+            return f"{named} will be downloaded from Hugging Face, with its base if it has one"
+        if self._base is not None and self._base.is_missing():
+            return (
+                f"{self._base.place!r}, the base of {named}, will be downloaded from Hugging Face"
+            )
+        return ""
 
     def expect(self, data: Dataset, task: Task) -> None:
         super().expect(data, task)
@@ -94,7 +108,7 @@ class HuggingFace(Model):
         self._tokens = 1 + max(int(data.train_x.max()), int(data.test_x.max()))
         if self._predicts_tokens:
             self._tokens = max(self._tokens, data.classes)
-        self._has_characters = data.has_characters
+        self._has_characters, self._data = data.has_characters, data
 
     def build(self, input_shape: tuple[int, ...], classes: int) -> nn.Module:
         """Load the network. It maps int64 [batch, positions] to logits.
@@ -103,69 +117,78 @@ class HuggingFace(Model):
         [batch, classes].
         """
         with _quiet():
-            network = self._load(classes)
-            self._check_size(network.config, input_shape[0])
-            if self.settings.lora_rank:
+            loaded = self._load(classes)
+            network = loaded.network
+            self._check_tokens(network.config.get_text_config())
+            if self._data is not None and (why := limits.too_long(network, self._data)):
+                raise self.settings.refusal("pretrained", why)
+            if self.settings.lora_rank and not loaded.adapter:
                 self._add_lora(network)
-        self._freeze(network)
-        network.register_forward_hook(logits_of)
-        if not self._predicts_tokens:
-            _leave_out_padding(network)
+            self._freeze(network, loaded.adapter)
+            self.remarks = self._remarks(loaded, classes)
+            network.register_forward_hook(logits_of)
+            if not self._predicts_tokens:
+                _leave_out_padding(network)
+            self._try(network)
         return network
 
-    def _load(self, classes: int) -> Any:
+    def _load(self, classes: int) -> pretrained.Loaded:
         try:
-            import torch
-            import transformers
+            import transformers  # noqa: F401
         except ImportError as error:
             allowed = f"this model needs the package transformers; {installing('language')}"
             raise UsageError("model.name", self.name, allowed) from error
-        name = self.settings.pretrained
-        if not name:
+        if not self.settings.pretrained:
             raise self.settings.refusal("pretrained", "expected the folder or the name of a model")
-        kind: Any = transformers.AutoModelForCausalLM
-        options: dict[str, Any] = {"dtype": torch.float32}
-        if not self._predicts_tokens:
-            kind = transformers.AutoModelForSequenceClassification
-            options |= {"num_labels": classes, "ignore_mismatched_sizes": True}
-        path = path_of(name)
-        here = path.exists()
-        place, is_here = str(path) if here else name, here or self._is_cached()
+        outputs = None if self._predicts_tokens else classes
+        names = self._data.labels if self._data is not None else ()
         try:
-            return kind.from_pretrained(place, local_files_only=is_here, **options)
-        except Exception as error:  # the library raises many kinds
-            allowed = "expected the folder of a model"
-            allowed = allowed if here else "expected a folder, or a model that can be downloaded"
+            # model.start replaces all weights.
+            loaded = pretrained.load(self._folder, self._base, outputs, names, self.start is None)
+        except pretrained.Unusable as error:
+            raise self.settings.refusal("pretrained", str(error)) from error
+        except Exception as error:  # the libraries raise many kinds
+            allowed = "expected a folder, or a model that can be downloaded"
+            if self._folder.is_local:
+                allowed = "expected the folder of a model"
+            if self._base is not None:
+                allowed = f"expected an adapter that can be loaded into {self._base.place!r}"
             raise self.settings.refusal("pretrained", f"{allowed} ({error_text(error)})") from error
+        rank = self._folder.table(ADAPTER_CONFIG).get("r", 0)
+        if loaded.adapter and self.settings.lora_rank not in (0, rank):
+            allowed = f"expected {rank}, as in the adapter of model.pretrained"
+            raise self.settings.refusal("lora_rank", allowed)
+        return loaded
 
-    def _is_cached(self) -> bool:
-        """Whether an earlier run or another program has downloaded the model."""
-        try:
-            from huggingface_hub import try_to_load_from_cache
-            from huggingface_hub.errors import HFValidationError
-        except ImportError:
-            return True  # `build` reports what is missing
+    def _remarks(self, loaded: pretrained.Loaded, classes: int) -> tuple[str, ...]:
+        found = [*loaded.remarks]
+        if loaded.new and self.start is None:
+            why = "model.pretrained has none for them"
+            if loaded.labels:
+                why = f"the head of model.pretrained has {loaded.labels} outputs, not {classes}"
+            named = loaded.network.named_parameters()
+            trained = {adapters.plain_name(name) for name, one in named if one.requires_grad}
+            fixed = loaded.new - trained
+            never = (
+                f"; model.trainable does not include {pretrained.listed(fixed)}" if fixed else ""
+            )
+            found.append(f"{pretrained.listed(loaded.new)} start with random values: {why}{never}")
+        if loaded.adapter and not (self.settings.trainable or self.settings.lora_rank):
+            found.append(
+                "all weights are trained; model.trainable = ['lora'] trains only the adapter"
+            )
+        return tuple(found)
 
-        def place(file: str) -> str:
-            found = try_to_load_from_cache(self.settings.pretrained, file)
-            return found if isinstance(found, str) else ""
+    def _try(self, network: Any) -> None:
+        """Let the first network read some samples."""
+        if self._data is not None and not self._is_tried:
+            if why := limits.failure(network, self._data):
+                raise self.settings.refusal("pretrained", why)
+            self._is_tried = True
 
-        try:
-            for name in WEIGHTS:
-                if place(name):
-                    return True
-                if index := place(f"{name}.index.json"):
-                    parts = json.loads(Path(index).read_bytes())["weight_map"].values()
-                    return all(map(place, {*parts}))
-        except HFValidationError:
-            return True  # not a valid model name, so do not try to download it
-        return False
-
-    def _check_size(self, config: Any, positions: int) -> None:
-        longest = getattr(config, "max_position_embeddings", None) or positions
-        if positions > longest:
-            allowed = f"the samples have {positions} tokens, but this model reads at most {longest}"
-            raise self.settings.refusal("pretrained", allowed)
+    def _check_tokens(self, config: Any) -> None:
+        if not hasattr(config, "vocab_size"):
+            return  # it reads Unicode characters
         if self._tokens > config.vocab_size:
             allowed = (
                 f"expected a model with at least {self._tokens} different tokens, as in the data"
@@ -181,30 +204,31 @@ class HuggingFace(Model):
             raise UsageError("data.tokenizer", "", allowed)
 
     def _add_lora(self, network: Any) -> None:
+        head = _head(network, dict(network.named_parameters()))
         try:
-            from peft import LoraConfig, inject_adapter_in_model
-            from peft.utils import TRANSFORMERS_MODELS_TO_LORA_TARGET_MODULES_MAPPING as USUAL
+            adapters.add_lora(network, self.settings.lora_rank, head)
         except ImportError as error:
             allowed = f"a value above 0 needs the package peft; {installing('language')}"
             raise self.settings.refusal("lora_rank", allowed) from error
-        rank, head = self.settings.lora_rank, _head(network, dict(network.named_parameters()))
-        usual: Mapping[str, Any] = USUAL | QUERIES_AND_VALUES
-        config = LoraConfig(
-            r=rank,
-            lora_alpha=2 * rank,
-            target_modules=usual.get(network.config.model_type, "all-linear"),
-            exclude_modules=[name.rpartition(".")[0] for name in head],
-        )
-        inject_adapter_in_model(config, network)
+        except ValueError as error:
+            allowed = (
+                "expected 0, or an adapter with your choice of layers in model.pretrained; peft "
+                f"cannot choose them for this model ({error_text(error)})"
+            )
+            raise self.settings.refusal("lora_rank", allowed) from error
 
-    def _freeze(self, network: Any) -> None:
-        """Freeze everything but `trainable`."""
-        wanted = self.settings.trainable or (LORA if self.settings.lora_rank else ALL,)
-        if LORA in wanted and not self.settings.lora_rank:
-            raise self.settings.refusal("trainable", "'lora' needs a model.lora_rank above 0")
+    def _freeze(self, network: Any, adapter: set[str]) -> None:
+        """Freeze everything but `trainable`.
+
+        - adapter: names of the parameters of the folder's adapter
+        """
+        wanted = self._trainable
+        if LORA in wanted and not (self.settings.lora_rank or adapter):
+            allowed = "'lora' needs a model.lora_rank above 0, or an adapter in model.pretrained"
+            raise self.settings.refusal("trainable", allowed)
         parameters = dict(network.named_parameters())
-        lora = {name for name in parameters if ".lora_" in name}
-        head = _head(network, parameters)
+        lora = adapter or {name for name in parameters if ".lora_" in name}
+        head = {name for name in _head(network, parameters) if adapters.REPLACED not in name}
         groups = {ALL: {*parameters}, HEAD: head}
         groups[LORA] = lora if self._predicts_tokens else lora | head
         trained: set[str] = set()
@@ -235,7 +259,7 @@ def _head(network: Any, parameters: dict[str, torch.nn.Parameter]) -> set[str]:
 
 def _leave_out_padding(network: Any) -> None:
     """Make a classifier ignore positions with the padding token."""
-    config = network.config
+    config = network.config.get_text_config()
     if config.pad_token_id is None:
         # Models that read from left to right use the last position before the padding.
         end = config.eos_token_id
