@@ -142,6 +142,17 @@ def test_runs_of_versions_with_different_fields_are_one_group(tmp_path):
     )
 
 
+def test_runs_with_the_section_names_of_schema_1_0_are_grouped_with_later_ones(tmp_path):
+    common = {name: one for name, one in config().items() if name not in ("topology", "rule")}
+    later = {"topology": {"name": "elevator", "view_size": 3}, "elevator": {"hub_count": 1}}
+    write(tmp_path / "a.h5", common | later | {"rule": {"name": "central", "fanout": 1}})
+    for name, fanout in (("b.h5", 1), ("c.h5", 2)):
+        first = {"heal": {"fanout": fanout}, "elevator": {"hub_count": 1, "view_size": 3}}
+        write(tmp_path / name, common | first, version="1.0")
+    labels = analysis.runs([tmp_path / f"{name}.h5" for name in "abc"])["label"].tolist()
+    assert labels == ["heal fanout=1", "heal fanout=1", "heal fanout=2"]
+
+
 def test_the_kinds_that_carry_a_model_are_read_from_the_file(tmp_path):
     mine = ("cache_request", "push", "weights", "global_model", "news_request")
     record = read_record(write(tmp_path / "a.h5", scenario="all hubs crash at 3", kinds=mine))

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import functools
 import json
+import re
 import zlib
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
@@ -496,6 +497,8 @@ def harmonized(records: Sequence[Record]) -> list[Record]:
     wording. Both are taken from runs of later versions in the list. Without such runs, nothing
     changes.
     """
+    later = {one.config.get("run.algorithm"): one for one in records if "rule.name" in one.config}
+    records = [_renamed(one, later.get(one.config.get("run.algorithm"))) for one in records]
     defaults, of_events = dict[str, object](), dict[str, object]()
     used: dict[tuple, set[str]] = {}
     for record in records:
@@ -517,6 +520,19 @@ def harmonized(records: Sequence[Record]) -> list[Record]:
         replace(record, facts=replace(record.facts, scenario=scenario))
         for record, scenario in zip(found, scenarios, strict=True)
     ]
+
+
+def _renamed(record: Record, later: Record | None) -> Record:
+    """Translate the options of schema 1.0, which had the section `heal` and named no topology.
+
+    - later: a run of the same algorithm with a later schema
+    """
+    if later is None or "heal.fanout" not in record.config:
+        return record
+    config = {re.sub(r"^heal\.", "rule.", name): value for name, value in record.config.items()}
+    config["topology.view_size"] = config.pop("elevator.view_size", None)
+    config["topology.name"], config["rule.name"] = _pair(later)
+    return replace(record, config=config)
 
 
 def _pair(record: Record) -> tuple:
