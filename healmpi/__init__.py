@@ -4,7 +4,7 @@ import os
 
 from healmpi import earlier as earlier
 
-__version__ = "0.1.0"
+__version__ = "0.2.0"
 
 # By default, numpy's BLAS starts one thread per core when it is loaded. With one rank per core
 # these threads add up to thousands on a large machine and compete with training. healmpi hardly

@@ -72,6 +72,13 @@ def test_the_analysis_package_has_the_version_and_packages_of_healmpi_without_to
     assert healmpi_analysis.__version__ == healmpi.__version__
 
 
+def test_the_citation_and_the_changelog_have_the_version_of_healmpi():
+    citation = (ROOT / "CITATION.cff").read_text()
+    cited = re.search(r"^version: (\S+)\ndate-released: (\S+)$", citation, re.M)
+    newest = re.search(r"^## \[([\d.]+)\] - (\S+)$", (ROOT / "CHANGELOG.md").read_text(), re.M)
+    assert cited.groups() == newest.groups() and cited[1] == healmpi.__version__
+
+
 def lowest(*extras: str) -> dict[str, str]:
     """Return name -> lowest version of what builds and runs healmpi with these extras."""
     whole = tomllib.loads((ROOT / "pyproject.toml").read_text())

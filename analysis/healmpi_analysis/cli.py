@@ -27,6 +27,7 @@ from pathlib import Path
 from typing import Any
 
 from healmpi_analysis import __version__, terminal
+from healmpi_analysis.results.commit import with_commit
 
 OK, USAGE, REGRESSED, NOT_EVALUATED, INTERRUPTED = 0, 2, 3, 4, 130
 
@@ -118,7 +119,8 @@ def _execute(
 ) -> int:
     parser = _Parser(prog=program)
     parser.add_argument("-q", "--quiet", action="store_true", help="no progress on stderr")
-    parser.add_argument("--version", action="version", version=f"healmpi-report {__version__}")
+    version = f"healmpi-report {with_commit(__version__)}"
+    parser.add_argument("--version", action="version", version=version)
     add_options(parser)
     options = parser.parse_args(given)
     from healmpi_analysis.source import verification

@@ -17,6 +17,7 @@ from pathlib import Path
 
 import healmpi
 from healmpi import cores
+from healmpi.results.commit import commit
 
 PACKAGES = ("mpi4py", "torch", "numpy", "h5py", "tqdm")
 JOB_VARIABLES = (
@@ -65,7 +66,9 @@ def collect(
     }
     set_here = sorted(name for name in os.environ if name.startswith(TRANSPORT_PREFIXES))
     facts[TRANSPORT] = " ".join(f"{name}={os.environ[name]}" for name in set_here)
-    return facts | _commit()
+    if found := commit():
+        facts["git_commit"] = found
+    return facts
 
 
 _OF_LAUNCH = ("clocks.py", "preparation.py")
@@ -137,41 +140,3 @@ def _cpu_model() -> str:
         if line.startswith(name)
     ]
     return found[0] if found else platform.processor() or platform.machine()
-
-
-def _commit() -> dict[str, str | int | float]:
-    """The git commit of healmpi's source code, if it is a checkout.
-
-    It is read from git's files, because a process under MPI should not fork.
-    """
-    place = Path(healmpi.__file__).parent.parent / ".git"
-    try:
-        if place.is_file():  # a worktree has a file with the path of its git folder
-            place = Path(place.read_text(encoding="utf-8").removeprefix("gitdir:").strip())
-        head = (place / "HEAD").read_text(encoding="utf-8").strip()
-        if not head.startswith("ref:"):
-            return {"git_commit": head}
-        name = head.removeprefix("ref:").strip()
-        shared = place / "commondir"
-        folders = [place] + (
-            [place / shared.read_text(encoding="utf-8").strip()] if shared.exists() else []
-        )
-        found = [
-            (folder / name).read_text(encoding="utf-8").strip()
-            for folder in folders
-            if (folder / name).exists()
-        ]
-        packed = [
-            line
-            for folder in folders
-            if (folder / "packed-refs").exists()
-            for line in _lines(folder / "packed-refs")
-        ]
-        found += [line.partition(" ")[0] for line in packed if line.endswith(f" {name}")]
-        return {"git_commit": found[0]} if found else {}
-    except (OSError, ValueError):
-        return {}
-
-
-def _lines(path: Path) -> list[str]:
-    return path.read_text(encoding="utf-8").splitlines()

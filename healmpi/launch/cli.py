@@ -26,6 +26,7 @@ from healmpi.hosting.stop_conditions import Limits, Rejoining, Stopped, stop_pat
 from healmpi.launch import job_scripts, ledger_command, process, references, run_pattern
 from healmpi.launch import suite as suites
 from healmpi.launch.process import FAULT, INVALID, STOPPED, USAGE, VALID, Ranks, Refused, complain
+from healmpi.results.commit import with_commit
 from healmpi.sections import REALTIME
 from healmpi.settings import UsageError
 
@@ -136,7 +137,8 @@ def parser() -> argparse.ArgumentParser:
         epilog=EXAMPLES,
         formatter_class=AS_WRITTEN,
     )
-    made.add_argument("--version", action="version", version=f"healmpi {healmpi.__version__}")
+    version = f"healmpi {with_commit(healmpi.__version__)}"
+    made.add_argument("--version", action="version", version=version)
     commands = made.add_subparsers(required=True, metavar="COMMAND", dest="command")
     for add, _ in COMMANDS.values():
         add(commands)
