@@ -61,7 +61,9 @@ ALLOWED_IMPORTERS = {
     "torch": {
         "learning/models/",
         "learning/batched.py",
+        "learning/counted.py",
         "learning/cross_entropy.py",
+        "learning/inputs.py",
         "learning/optimizers.py",
         "learning/convolutions.py",
         "learning/device.py",

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import math
 import os.path
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass, fields, replace
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar
 
@@ -17,11 +17,14 @@ import numpy as np
 
 from healmpi import streams
 from healmpi.extension import path_of as path_of
-from healmpi.learning.task import CLASSES
+from healmpi.learning.task import CLASSES, IGNORED
 from healmpi.settings import NoSettings, Section, SectionType, option, plural
 
 if TYPE_CHECKING:
     import torch
+
+EXTRAS = MASK, TYPES, POSITIONS = "attention_mask", "token_type_ids", "position_ids"
+"""Arrays that can come with tokens. A network gets them as arguments with these names."""
 
 MOST_CLASSES = 10_000
 
@@ -125,7 +128,8 @@ class Dataset:
       rows, columns]; tokens, int64 [samples, positions], which are never scaled; else float32
       [samples, features]
     - train_y, test_y: targets, as the task needs them (task.py): classes, int64 [samples] with
-      0 <= y < classes; tokens, int64 [samples, positions]; or numbers, float32 [samples, ...]
+      0 <= y < classes; tokens, int64 [samples, positions], with IGNORED where none counts; or
+      numbers, float32 [samples, ...]
     - classes: number of classes, or of different tokens; 0: the targets are numbers
     - input_shape: shape of a scaled sample, for example (57,) or (1, 28, 28)
     - mean, std: float32, scalars for images, else [features]; computed from the training samples;
@@ -139,6 +143,9 @@ class Dataset:
     - augment: `Data.augment` if the data set defines it
     - features: name of each feature; empty: unknown
     - origin: float64, offsets that were subtracted from the features in the file, see `origins`
+    - train_extras, test_extras: for tokens, any of EXTRAS by name: whole numbers or booleans in the
+      shape of train_x and test_x. Learners stack them behind the tokens (inputs.py)
+    - is_running_text: whether the tokens are cut from running texts, so that none is padding
     """
 
     name: str
@@ -158,6 +165,9 @@ class Dataset:
     augment: Callable[[torch.Tensor, torch.Tensor], Any] | None = None
     features: tuple[str, ...] = ()
     origin: np.ndarray | float = 0.0
+    train_extras: Mapping[str, np.ndarray] = field(default_factory=dict)
+    test_extras: Mapping[str, np.ndarray] = field(default_factory=dict)
+    is_running_text: bool = False
 
     def __post_init__(self) -> None:
         """Check the arrays. Raises ValueError."""
@@ -179,6 +189,8 @@ class Dataset:
                 if not np.isfinite(y).all():
                     raise ValueError(f"all values of {part}_y must be finite numbers")
                 continue
+            if y.ndim == 2 and y.min() == IGNORED and not len(y := y[y != IGNORED]):
+                raise ValueError(f"{part}_y must have a target that is not {IGNORED}")
             if y.min() < 0 or y.max() >= self.classes:
                 allowed = (
                     f"labels must be whole numbers below {self.classes}, the number of classes"
@@ -191,6 +203,35 @@ class Dataset:
             raise ValueError(f"labels must contain a name for each of the {what}; {has}")
         if not (np.isfinite(self.mean).all() and np.isfinite(self.std).all()):
             raise ValueError("all values of train_x must be finite numbers")
+        self._check_extras()
+
+    def _check_extras(self) -> None:
+        parts = ("train", self.train_x, self.train_extras), ("test", self.test_x, self.test_extras)
+        for name in (*self.train_extras, *self.test_extras):
+            if name not in EXTRAS or not self.has_tokens:
+                raise ValueError(f"only tokens have extras, and only {EXTRAS}; there is {name!r}")
+            for part, x, extras in parts:
+                one = np.asarray(extras.get(name, ()))
+                if one.shape != x.shape or one.dtype.kind not in "biu" or one.min() < 0:
+                    allowed = f"whole numbers from 0 in the shape of {part}_x, {x.shape}"
+                    raise ValueError(f"{part}_extras must have {name!r}: {allowed}")
+
+    @property
+    def has_tokens(self) -> bool:
+        """Whether each sample is a row of tokens."""
+        return self.train_x.dtype == np.int64 and len(self.input_shape) == 1
+
+    @property
+    def has_position_targets(self) -> bool:
+        """Whether each token of a sample has a token or a class as its target."""
+        is_like = self.train_y.shape[1:] == self.input_shape
+        return self.has_tokens and self.train_y.dtype == np.int64 and is_like
+
+    @property
+    def has_ignored(self) -> bool:
+        """Whether some targets do not count."""
+        parts = self.train_y, self.test_y
+        return self.train_y.dtype == np.int64 and any(y.min() == IGNORED for y in parts)
 
     @property
     def has_classes(self) -> bool:
@@ -239,12 +280,14 @@ class Dataset:
         samples = self.train_x, self.train_y, self.classes
         seed = streams.whole(seed, "validation")
         owners = self.owners, self.owner_names
-        found = split(self.name, *samples, fraction, seed, self.labels, "", *owners)
+        found = split(
+            self.name, *samples, fraction, seed, self.labels, "", *owners, extras=self.train_extras
+        )
         what = (
             f"scores are computed on {len(found.test_y)} validation samples; the test part with "
             f"{len(self.test_y)} samples is not used"
         )
-        kept = "input_shape", "mean", "std", "augment", "features", "origin"
+        kept = "input_shape", "mean", "std", "augment", "features", "origin", "is_running_text"
         same = {name: getattr(self, name) for name in kept}
         return replace(found, **same, source=f"{self.source}; {what}" if self.source else what)
 
@@ -255,7 +298,7 @@ class Dataset:
     def scaled(self, x: np.ndarray) -> np.ndarray:
         """(x - mean) / std, as a new float32 array [len(x), *input_shape]. Tokens are unchanged."""
         if x.dtype == np.int64:
-            return x.reshape(len(x), *self.input_shape)
+            return x if self.has_tokens else x.reshape(len(x), *self.input_shape)
         values = x.astype(np.float32)
         values -= self.mean
         values /= self.std
@@ -333,6 +376,7 @@ def split(
     owners: np.ndarray | None = None,
     owner_names: Sequence[str] = (),
     is_test: np.ndarray | None = None,
+    extras: Mapping[str, np.ndarray] | None = None,
 ) -> Dataset:
     """Create a data set with a random test part. Neither part is ever empty.
 
@@ -341,6 +385,7 @@ def split(
     - seed: seed of the run
     - owners: int64 [samples], the owner of each sample, counted from 0; None: unknown
     - is_test: bool [samples], whether each sample is in the test part; None: choose at random
+    - extras: the arrays that come with tokens, see Dataset
     """
     order = streams.generator(seed, "split").permutation(len(y))
     if is_test is not None:
@@ -360,6 +405,9 @@ def split(
         first = rank < np.repeat(counts, sizes)
         test, train = order[first], order[~first]
     found = dataset(name, x[train], y[train], x[test], y[test], classes, labels, source)
+    if extras:
+        parts = [{name: one[rows] for name, one in extras.items()} for rows in (train, test)]
+        found = replace(found, train_extras=parts[0], test_extras=parts[1])
     return found if owners is None else found.owned_by(owner_names, owners[train], owners[test])
 
 

@@ -129,7 +129,7 @@ class Learner:
     - model_hashes: hashes that must be the same on every rank, keyed by their name in error
       messages
     - kind: 'serial', 'batched' or 'vmap'
-    - remark: a sentence for the user that explains `kind`; '' if there is nothing to explain
+    - remark: a sentence for the user about `kind` or the model's input; '' if there is nothing to explain
     - own_tests: for each hosted node, indices of the test samples of its owners; None: unknown
 
     The bits of a result may depend on the node, its incarnation and the cycle, but never on the

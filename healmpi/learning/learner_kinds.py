@@ -212,7 +212,7 @@ class LearnerKind:
                 "which other nodes are batched with it"
             )
         serial = SerialLearner(given)
-        serial.remark = remark
+        serial.remark = remark or serial.remark
         return serial
 
     def _apart(self, task: Task, dataset: Dataset) -> str:

@@ -5,6 +5,7 @@ This module does not import torch, which takes seconds, so options can be read q
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar
@@ -12,6 +13,8 @@ from typing import TYPE_CHECKING, Any, ClassVar
 import numpy as np
 
 from healmpi.extension import importable_here
+from healmpi.learning.data import EXTRAS, MASK, Dataset
+from healmpi.learning.models import pad_tokens
 from healmpi.learning.models.files import Start
 from healmpi.learning.models.flat import OtherBuffers
 from healmpi.learning.models.modes import keep_evaluation_mode
@@ -20,7 +23,6 @@ from healmpi.settings import NoSettings, Section, UsageError, error_text
 if TYPE_CHECKING:
     from torch import nn
 
-    from healmpi.learning.data import Dataset
     from healmpi.learning.task import Task
 
 
@@ -114,6 +116,7 @@ class CustomModel(Model):
         super().__init__(settings)
         self._factory, self._function = factory, function
         self._hint = ""
+        self._extras: tuple[str, ...] = ()
         self._sample: tuple[Any, tuple[int, ...] | None] | None = None
         """The dtype of the inputs, and the output shape for one sample (None: any shape).
 
@@ -123,7 +126,7 @@ class CustomModel(Model):
     def expect(self, data: Dataset, task: Task) -> None:
         kind = np.int64 if data.train_x.dtype == np.int64 else np.float32
         self._sample = kind, task.output_shape(data)
-        self._hint = _tokens_hint(data)
+        self._hint, self._extras = _tokens_hint(data), tuple(data.train_extras)
 
     def build(self, input_shape: tuple[int, ...], classes: int) -> nn.Module:
         """Create the network. Raises UsageError if the function or its module is not usable."""
@@ -180,9 +183,17 @@ class CustomModel(Model):
         kind, shape = self._sample or (np.float32, (classes,))
         training, others = module.training, OtherBuffers(module)
         module.eval()
+        # Without a pad token, some classifiers of transformers read only one text at a time.
+        count = 1 if pad_tokens.is_network(module) else 2
+        x = torch.from_numpy(np.zeros((count, *input_shape), kind))
+        extras = {
+            name: torch.full_like(x, name == MASK)
+            for name, is_required in arguments_of(module).items()
+            if name in self._extras or (name == MASK and is_required and kind == np.int64)
+        }
         try:
             with torch.no_grad():
-                out = module(torch.from_numpy(np.zeros((2, *input_shape), kind)))
+                out = module(x, **extras)
         except (Exception, SystemExit) as error:
             raise self.refusal(
                 f"its module must accept samples of shape {input_shape} ({error_text(error)}){self._hint}"
@@ -190,8 +201,9 @@ class CustomModel(Model):
         module.train(training)
         others.restore()
         if shape is not None:
-            found, wanted = shape_of(out), (2, *shape)
-            allowed = f"its module must return the shape {wanted} for two samples, not {found}"
+            found, wanted = shape_of(out), (count, *shape)
+            samples = "one sample" if count == 1 else "two samples"
+            allowed = f"its module must return the shape {wanted} for {samples}, not {found}"
             self.require(found == wanted, allowed)
 
     def refusal(self, allowed: str) -> UsageError:
@@ -205,6 +217,23 @@ class CustomModel(Model):
         """Raise `refusal(allowed)` unless the condition holds."""
         if not holds:
             raise self.refusal(allowed)
+
+
+def arguments_of(module: nn.Module) -> dict[str, bool]:
+    """Those of `data.EXTRAS` that a network takes, and whether it requires them.
+
+    `**kwargs` count if they can reach a network of transformers that takes them.
+    """
+    try:
+        found = inspect.signature(module.forward).parameters
+    except ValueError:  # a traced module has no signature
+        return {}
+    named = {name: found[name].default is found[name].empty for name in EXTRAS if name in found}
+    inner = pad_tokens.network_in(module)
+    is_open = any(one.kind is one.VAR_KEYWORD for one in found.values())
+    if is_open and inner not in (None, module):
+        return dict.fromkeys(arguments_of(inner), False) | named
+    return named
 
 
 def logits_of(module: nn.Module, inputs: object, output: object) -> object:

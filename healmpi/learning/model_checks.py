@@ -38,11 +38,12 @@ from torch import nn
 from torch.utils.hooks import RemovableHandle
 
 from healmpi import randomness
+from healmpi.learning import counted
 from healmpi.learning.data import Dataset
 from healmpi.learning.learner import evaluation_batch
 from healmpi.learning.model import CustomModel, shape_of
 from healmpi.learning.models.flat import FlatModel
-from healmpi.learning.task import Task
+from healmpi.learning.task import IGNORED, Task
 from healmpi.settings import UsageError, error_text, plural
 
 SEEDS = (1, 2, 3, 4)
@@ -296,7 +297,9 @@ class _Trial:
             self._model.require(out.dtype == torch.float32, allowed)
             allowed = "in training mode the output of its module must depend on its parameters"
             self._model.require(out.requires_grad, f"{allowed}; it is detached from them")
-        loss = self._task.loss(self._task.predictions(out), y)
+        out = self._task.predictions(out)
+        has_ignored = y.dtype == torch.int64 and (y == IGNORED).any()
+        loss = counted.loss(self._task, out, y) if has_ignored else self._task.loss(out, y)
         try:
             loss.backward()
         except (Exception, SystemExit) as error:

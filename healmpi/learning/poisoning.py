@@ -33,12 +33,12 @@ def with_trigger(dataset: Dataset, x: np.ndarray) -> np.ndarray:
     set.
     """
     found = x.copy()
-    if x.ndim > 2:
+    if len(dataset.input_shape) > 1:
         rows, columns = (max(1, size // IMAGE_SHARE) for size in x.shape[-2:])
         found[..., -rows:, -columns:] = dataset.train_x.max()
     else:
-        last = max(1, x.shape[1] // FEATURE_SHARE)
-        found[:, -last:] = dataset.train_x[:, -last:].max(axis=0)
+        last = max(1, x.shape[-1] // FEATURE_SHARE)
+        found[..., -last:] = dataset.train_x[..., -last:].max(axis=0)
     return found
 
 

@@ -23,8 +23,9 @@ import numpy as np
 import torch
 
 from healmpi import randomness, streams
-from healmpi.learning import cross_entropy, device, model_checks, optimizers, task_checks
+from healmpi.learning import counted, cross_entropy, device, model_checks, optimizers, task_checks
 from healmpi.learning.convolutions import WithoutAutograd
+from healmpi.learning.inputs import Inputs
 from healmpi.learning.learner import (
     Assignment,
     Evaluation,
@@ -39,7 +40,7 @@ from healmpi.learning.learner_kinds import LearnerKind, LearnerSettings
 from healmpi.learning.model import CustomModel
 from healmpi.learning.models.flat import FlatModel
 from healmpi.learning.poisoning import poisoned
-from healmpi.learning.task import means_of
+from healmpi.learning.task import IGNORED, means_of
 from healmpi.settings import UsageError, error_text
 
 FORWARD_BATCH = 100
@@ -55,7 +56,8 @@ GATHERED_BATCHES = 8
 class Samples(NamedTuple):
     """Samples as tensors.
 
-    - x: float32 [samples, *input_shape], scaled; int64 for tokens
+    - x: float32 [samples, *input_shape], scaled; int64 for tokens, which may be stacked with their
+      extras (inputs.py)
     - y: the targets, with the type and shape of Dataset.train_y
     """
 
@@ -86,8 +88,16 @@ class SerialLearner(Learner):
             self.task.adopt(model.start.facts)
         model.expect(dataset, self.task)
         self._initial, self._model = given.initial, model
-        self._samples = {node: self._training_samples(node) for node in self._shards}
         self._custom = isinstance(model, CustomModel)
+        self._inputs: Inputs | None = None
+        first = None
+        if dataset.has_tokens:
+            first = self._build(streams.whole(self._seed, "init common"))
+            self._inputs = Inputs(dataset, model, first)
+            self._inputs.connect(first)
+            self.dataset, self.remark = self._inputs.data, "; ".join(self._inputs.remarks)
+        self._has_ignored = self.dataset.has_ignored
+        self._samples = {node: self._training_samples(node) for node in self._shards}
         # Shipped networks use only torch's generator.
         self._any_generator = self._custom or dataset.augment is not None
         if dataset.augment is not None:
@@ -97,7 +107,7 @@ class SerialLearner(Learner):
         self._unused: frozenset[str] = frozenset()
         if isinstance(model, CustomModel):
             self._unused = self._check_model(model, given.sizes)
-        module = self._build(streams.whole(self._seed, "init common"))
+        module = self._build(streams.whole(self._seed, "init common")) if first is None else first
         hashes = model_checks.hashes if self._custom else model_checks.frozen_hashes
         self.model_hashes = hashes(module)
         self.flat = FlatModel(module.to(self._device), self._unused)
@@ -109,7 +119,7 @@ class SerialLearner(Learner):
         self.buffers = self.size - len(self.flat.gradient)
         self.staging = device.Staging(self.flat.vector, self._device.type != "cpu")
         self._common = self.staging.take()
-        if task_checks.sees_its_targets(module, dataset, self._device):
+        if task_checks.sees_its_targets(module, self.dataset, self._device):
             raise model.refusal(
                 "this network reads later positions, so it sees the tokens that it must predict; "
                 "use one that reads from left to right, as GPT does"
@@ -148,6 +158,8 @@ class SerialLearner(Learner):
             module = self._model.build(self.dataset.input_shape, outputs)
         if self._model.start is not None:
             self._model.start.fill(module, outputs)
+        if self._inputs is not None:
+            self._inputs.connect(module)
         shape = self.task.output_shape(self.dataset)
         if not (self._custom or self.dataset.classes or shape is None or len(shape) == 1):
             # Shipped networks return all numbers of a sample in one row.
@@ -194,7 +206,9 @@ class SerialLearner(Learner):
 
         data, count, found = self.dataset, self._settings.batch_size, []
         for _ in range(2):
-            x, y = self._tensors(data.train_x[:count], data.train_y[:count])
+            x, y = self._tensors(data.train_x[:count].copy(), data.train_y[:count])
+            if data.has_tokens and x.ndim == 3:
+                x = x[:, 0]
             with randomness.isolated():
                 randomness.seed_all(1, self._device.type == "cuda")
                 try:
@@ -246,7 +260,8 @@ class SerialLearner(Learner):
         randomness.seed_all(int(key[0]) >> 1, self._device.type == "cuda", self._any_generator)
         gradient_of, adjust = self._gradient_of, self._adjustment(job)
         step, augment = self._optimizer.step, self.dataset.augment
-        total, steps, samples = torch.zeros((), device=self._device), 0, 0
+        total, targets = torch.zeros((2,), device=self._device)
+        steps, samples, has_ignored = 0, 0, self._has_ignored
         poison = job.poison
         shard = self._training_samples(job.node, poison) if poison else self._samples[job.node]
         for x, y in _batches(shard, key, self._settings):
@@ -256,11 +271,14 @@ class SerialLearner(Learner):
             if adjust is not None:
                 adjust()
             step()
+            if has_ignored:
+                count = (y != IGNORED).sum()
+                loss, targets = loss * count, targets + count
             total += loss
             steps += 1
             samples += len(y)
             yield
-        mean = float(total) / steps
+        mean = float(total) / (max(1, float(targets)) if has_ignored else steps)
         if self._settings.optimizer_state == "keep":
             self._states[job.node] = job.incarnation, self._optimizer.state()
         self.flat.check_training(steps)
@@ -270,7 +288,10 @@ class SerialLearner(Learner):
     def _by_autograd(self, x: torch.Tensor, y: torch.Tensor) -> torch.Tensor:
         """Compute the gradient of a batch. Returns its loss."""
         self.flat.gradient.zero_()
-        loss = self.task.loss(self.task.predictions(self._outputs_to_train(x)), y)
+        outputs = self.task.predictions(self._outputs_to_train(x))
+        loss = (
+            counted.loss(self.task, outputs, y) if self._has_ignored else self.task.loss(outputs, y)
+        )
         loss.backward()
         return loss.detach()
 
@@ -362,12 +383,15 @@ class SerialLearner(Learner):
             return super()._evaluations(models, x, y)
         sums: list[dict[str, Any]] = [{} for _ in models]
         for row, outputs, batch in self._outputs_of(models, x, y):
-            means = means_of(self.task, self.task.predictions(outputs), batch.y)
-            for name, mean in means.items():
-                # Sums are in float64, so that they do not depend on the size of the test set.
-                sums[row][name] = sums[row].get(name, 0.0) + mean * len(batch.y)
+            whole = self.task.predictions(outputs), batch.y
+            for piece in counted.pieces(self.task, *whole) if self._has_ignored else [whole]:
+                weight = piece[1].numel() if self._has_ignored else len(batch.y)
+                for name, mean in means_of(self.task, *piece).items():
+                    # Sums are in float64, so that they do not depend on the size of the test set.
+                    sums[row][name] = sums[row].get(name, 0.0) + mean * weight
+        count = int((y != IGNORED).sum()) if self._has_ignored else len(y)
         return [
-            self._evaluation({name: np.asarray(total / len(y)) for name, total in one.items()})
+            self._evaluation({name: np.asarray(total / count) for name, total in one.items()})
             for one in sums
         ]
 

@@ -30,6 +30,12 @@ KINDS = CLASSES, NUMBERS, FLAGS, TOKENS = "classes", "numbers", "flags", "tokens
 - TOKENS: a token for each position, int64 [samples, positions]
 """
 
+IGNORED = -100
+"""The target of a position that counts in neither loss nor score, as in torch and transformers.
+
+`Task.loss` and `Task.measure` do not get these positions (counted.py).
+"""
+
 
 class Score(NamedTuple):
     """A score of a model on the test set.

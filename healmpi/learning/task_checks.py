@@ -10,9 +10,10 @@ import torch
 from torch import nn
 
 from healmpi import randomness
+from healmpi.learning import counted, padding
 from healmpi.learning.data import Dataset
 from healmpi.learning.model import shape_of
-from healmpi.learning.task import Task, means_of
+from healmpi.learning.task import IGNORED, Task, means_of
 from healmpi.settings import UsageError, error_text
 
 ROUNDING = 1e-5
@@ -42,9 +43,14 @@ def try_task(task: Task, module: nn.Module, x: torch.Tensor, y: torch.Tensor) ->
         return
     if torch.is_tensor(outputs) and not (outputs.requires_grad and outputs.isfinite().all()):
         return
-    outputs = called("predictions(outputs)", task.predictions, outputs)
 
-    loss = called("loss(outputs, targets)", task.loss, outputs, y)
+    def predicted(outputs: Any) -> tuple[Any, torch.Tensor]:
+        outputs = called("predictions(outputs)", task.predictions, outputs)
+        if y.dtype != torch.int64 or not (y == IGNORED).any():
+            return outputs, y
+        return next(counted.pieces(task, outputs, y), (outputs, torch.zeros_like(y)))
+
+    loss = called("loss(outputs, targets)", task.loss, *predicted(outputs))
     must = "its loss(outputs, targets) must"
     if shape_of(loss) != ():
         found = f"the shape {shape_of(loss)}" if torch.is_tensor(loss) else f"a {shape_of(loss)}"
@@ -55,8 +61,8 @@ def try_task(task: Task, module: nn.Module, x: torch.Tensor, y: torch.Tensor) ->
         raise refusal(f"{must} have a gradient; it is detached from the outputs")
 
     with torch.no_grad(), np.errstate(all="ignore"):
-        outputs = called("predictions(outputs)", lambda: task.predictions(module.eval()(x)))
-        means = called("measure(outputs, targets)", means_of, task, outputs, y)
+        outputs = called("predictions(outputs)", module.eval(), x)
+        means = called("measure(outputs, targets)", means_of, task, *predicted(outputs))
         scores = means
         if type(task).evaluate is not Task.evaluate:
             scores = called("evaluate(means)", task.evaluate, means)
@@ -72,17 +78,26 @@ def sees_its_targets(module: nn.Module, data: Dataset, device: torch.device) -> 
     Such a network learns to copy them, and has a low perplexity even on random text.
     """
     x, y = data.train_x[:100], data.train_y[:100]
-    has_tokens = x.dtype == y.dtype == np.int64 and x.ndim == y.ndim == 2 and x.shape[1] > 1
-    if not (has_tokens and np.array_equal(x[:, 1:], y[:, :-1])):
+    if not (data.has_position_targets and padding.are_next_tokens(_tokens(x), y)):
         return False
-    # The outputs for the first half of a text must not depend on its second half.
-    half, changed, found = x.shape[1] // 2, x[:2].copy(), []
-    changed[:, half:] = (changed[:, half:] + 1) % data.classes
+    # The outputs for the first half of a text's targets must not depend on its second half.
+    row = (y != IGNORED).sum(axis=1).argmax()
+    places = np.flatnonzero(y[row] != IGNORED)
+    if not len(places):
+        return False
+    first, half = places[0], places[max(0, len(places) // 2 - 1)] + 1
+    texts, changed, found = x[[row, row]], x[[row, row]], []
+    _tokens(changed)[:, half:] = (_tokens(changed)[:, half:] + 1) % data.classes
     with randomness.isolated(), torch.no_grad():
-        for tokens in (x[:2], changed):
+        for one in (texts, changed):
             randomness.seed_all(1, device.type == "cuda")
-            outputs = module.eval()(torch.tensor(tokens, device=device))
-            if not torch.is_tensor(outputs) or outputs.shape[:2] != tokens.shape:
+            outputs = module.eval()(torch.tensor(one, device=device))
+            if not torch.is_tensor(outputs) or outputs.shape[:2] != (2, y.shape[1]):
                 return False  # a custom task with outputs of another form
-            found.append(outputs[:, :half])
+            found.append(outputs[:, first:half])
     return bool((found[0] - found[1]).abs().max() > ROUNDING * found[0].abs().max())
+
+
+def _tokens(x: np.ndarray) -> np.ndarray:
+    """A view of the tokens of samples, which may be stacked with their extras."""
+    return x[:, 0] if x.ndim == 3 else x

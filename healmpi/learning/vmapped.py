@@ -27,10 +27,11 @@ from torch.func import functional_call, vmap
 from torch.nn.attention import SDPBackend, sdpa_kernel
 
 from healmpi import randomness, streams
-from healmpi.learning import device, optimizers
+from healmpi.learning import counted, device, optimizers
 from healmpi.learning.learner import Assignment, TrainingSteps, TrainJob, TrainResult, run_to_end
 from healmpi.learning.learner_kinds import LearnerKind, LearnerSettings, Vmap
 from healmpi.learning.serial import Samples, SerialLearner
+from healmpi.learning.task import IGNORED
 from healmpi.settings import UsageError, error_text
 
 TOLERANCE = {"float32": 0.02, "bfloat16": 0.2}
@@ -245,12 +246,16 @@ class VmapLearner(SerialLearner):
         self.flat.module.train()
         self.flat.reset_others()
 
-        total = torch.zeros(slot.width, device=self._device)
+        total, targets = torch.zeros((2, slot.width), device=self._device)
         for step, count in enumerate(slot.rows):
             rows = index[step, :, :count]
             with randomness.isolated():
                 randomness.seed_all(streams.word(key, step) >> 1, table.x.is_cuda, self._custom)
-                total += self._differentiate(table.x[rows], table.y[rows], shares[step, :, :count])
+                y, share = table.y[rows], shares[step, :, :count]
+                loss = self._differentiate(table.x[rows], y, share)
+            weight = ((y != IGNORED).sum(2) * (share > 0)).sum(1) if self._has_ignored else 1
+            total += loss * weight
+            targets += weight
             adjust()
             rate = settings.learning_rate * next(factors)
             for group in optimizer.param_groups:
@@ -262,7 +267,10 @@ class VmapLearner(SerialLearner):
         if settings.optimizer_state == "keep":
             for job, own in zip(jobs, parameters, strict=True):
                 self._states[job.node] = job.incarnation, [optimizer.state[one] for one in own]
-        models, losses = self.staging.arrays(self._models[places]), (total / steps).tolist()
+        models, losses = (
+            self.staging.arrays(self._models[places]),
+            (total / (targets.clamp(min=1) if self._has_ignored else steps)).tolist(),
+        )
         seconds, kind = (time.perf_counter() - started) / len(jobs), LearnerKind(settings)
         samples = [kind.samples_of_job(self.samples_of(job.node)) for job in jobs]
         return [
@@ -333,6 +341,8 @@ class VmapLearner(SerialLearner):
             x, lambda x: functional_call(self.flat.module, model, (x,))
         )
         outputs = self.task.predictions(outputs)
+        if self._has_ignored:
+            return counted.weighted_loss(self.task, outputs, y, shares > 0)
         if not self._pads:
             return self.task.loss(outputs, y)
         # The loss of a shipped task is the mean of the losses of its samples.

@@ -6,7 +6,8 @@
                                        train_labels ...
     arr_0, arr_1                       samples and labels, as numpy.savez(FILE, x, y) names them
 
-An array of token ids is called tokens or input_ids. The array of samples has the shape
+An array of token ids is called tokens or input_ids; attention_mask, token_type_ids and position_ids
+can come with it (npz_texts.py). The array of samples has the shape
 [samples, features], [samples, rows, columns] or [samples, channels, rows, columns]; the channels
 may also come last. Images of type uint8 keep their type, tokens become int64, and everything else
 becomes float32. Labels are whole numbers, texts or booleans, one per sample, or one-hot. Pickled
@@ -27,6 +28,8 @@ import numpy as np
 
 from healmpi import tables
 from healmpi.learning.data import (
+    EXTRAS,
+    MASK,
     PREDICTS,
     Dataset,
     dataset,
@@ -36,7 +39,9 @@ from healmpi.learning.data import (
     split,
     test_fraction_option,
 )
-from healmpi.learning.task import FLAGS, NUMBERS, TOKENS
+from healmpi.learning.datasets import npz_texts
+from healmpi.learning.datasets.npz_texts import Part
+from healmpi.learning.task import FLAGS, IGNORED, NUMBERS, TOKENS
 from healmpi.learning.user_files import (
     UserData,
     UserFiles,
@@ -46,7 +51,7 @@ from healmpi.learning.user_files import (
     in_order,
     owner_option,
 )
-from healmpi.settings import Section, UsageError, option
+from healmpi.settings import Section, UsageError, option, plural
 
 SAMPLES = (
     *("x", "data", "image", "images", "feature", "features"),
@@ -62,7 +67,7 @@ PARTS |= dict.fromkeys(("val", "valid", "validation", "dev"), "val")
 
 _PART = "|".join(filter(None, PARTS))
 _NAME = re.compile(
-    rf"(?P<before>{_PART})?_?(?P<what>{'|'.join((*SAMPLES, *TOKEN_IDS, *LABELS))})_?(?P<behind>{_PART})?"
+    rf"(?P<before>{_PART})?_?(?P<what>{'|'.join((*SAMPLES, *TOKEN_IDS, *LABELS, *EXTRAS))})_?(?P<behind>{_PART})?"
 )
 
 FIRST, LAST = "first", "last"
@@ -72,11 +77,19 @@ _UNREADABLE = (OSError, EOFError, ValueError, RuntimeError, zipfile.BadZipFile, 
 
 
 class _Pair(NamedTuple):
-    """Names of the arrays with samples, their labels, and their owners; '': unknown."""
+    """Names of the arrays with samples, their labels, their owners, and EXTRAS; '': unknown."""
 
     x: str
     y: str
     owner: str = ""
+    attention_mask: str = ""
+    token_type_ids: str = ""
+    position_ids: str = ""
+
+    @property
+    def extras(self) -> dict[str, str]:
+        """The name in the file of each extra that it has."""
+        return {kind: name for kind in EXTRAS if (name := getattr(self, kind))}
 
 
 class Npz(UserData):
@@ -97,6 +110,13 @@ class Npz(UserData):
             " rows, columns], or 'last'. Empty: the axis with length 1, 3 or 4.",
             choices=("", FIRST, LAST),
         )
+        pad_token: int = option(
+            -1,
+            "'npz': the token with which texts are padded, if the file has no attention_mask. -1: "
+            "that of the model's tokenizer or configuration, if any.",
+            low=-1,
+            high=2**31 - 1,
+        )
         test_fraction: float = test_fraction_option()
 
     name: ClassVar[str] = "npz"
@@ -116,24 +136,33 @@ class Npz(UserData):
             x = [np.ascontiguousarray(np.moveaxis(part, -1, 1)) for part in x]
         sizes = " and ".join(f"{p.x} has {one.shape[1:]}" for p, one in zip(pairs, x, strict=True))
         self.require(x[0].shape[1:] == x[-1].shape[1:], f"expected samples of equal shape; {sizes}")
-        y, labels = self._targets(pairs, arrays)
-        classes = len(labels)
+        are_texts = self._are_tokens(pairs, x)
+        extras = self._extras(pairs, arrays, are_texts)
+        parts = [*map(Part, x, self._targets(pairs, arrays), extras, owners)]
+        parts, unlabelled = self._with_targets(pairs, parts, are_texts)
+        y = [part.y for part in parts]
+        labels: tuple[str, ...] = ()
+        if self.wanted not in (NUMBERS, FLAGS, TOKENS):
+            y, labels = self._classes(pairs, y)
+        x, classes = [part.x for part in parts], len(labels)
         if self.wanted == TOKENS:
-            x, y, classes = self._next_tokens(pairs, x, y)
+            classes = 1 + max(int(one.max()) for one in (*x, *y))
 
         said = f"samples: {' and '.join(pair.x for pair in pairs)}"
+        said += f", with {', '.join(pairs[0].extras)}" if are_texts and pairs[0].extras else ""
         said += f"; labels: {' and '.join(pair.y for pair in pairs)}"
         said += "; channels last" if channels_last else ""
+        left += [] if are_texts else [name for pair in pairs for name in pair.extras.values()]
+        left += [f"{plural(unlabelled, 'sample')} without a target"] if unlabelled else []
         said += f"; left out: {', '.join(left)}" if left else ""
-        x, origin = self._stored(pairs, x)
+        (x, origin), first, last = self._stored(pairs, x), parts[0], parts[-1]
         if len(pairs) == 2:
             data = dataset(self.name, x[0], y[0], x[1], y[1], classes, labels, said)
-            data = data if owners[0] is None else data.owned_by(names, owners[0], owners[1])
+            data = replace(data, train_extras=first.extras, test_extras=last.extras)
+            data = data if first.owners is None else data.owned_by(names, first.owners, last.owners)
         else:
-            share = self.settings.test_fraction
-            data = split(
-                self.name, x[0], y[0], classes, share, seed, labels, said, owners[0], names
-            )
+            how = self.settings.test_fraction, seed, labels, said, first.owners, names
+            data = split(self.name, x[0], y[0], classes, *how, extras=first.extras)
         return replace(data, origin=origin)
 
     def samples(self) -> int:
@@ -159,7 +188,7 @@ class Npz(UserData):
         if found.owners and self.settings.owner != "":
             allowed = "the folder already has one file per owner; leave this option empty"
             raise self.settings.refusal("owner", allowed)
-        parts: dict[int, list[tuple[np.ndarray, ...]]] = {}
+        parts: dict[int, list[dict[str, np.ndarray]]] = {}
         left = dict.fromkeys(found.left)
         for one in found.files:
             pairs, arrays, others = self._read_file(one.path, labels_only)
@@ -169,20 +198,22 @@ class Npz(UserData):
             for place, pair in enumerate(pairs):
                 x, y = (arrays[name] for name in ((pair.y,) * 2 if labels_only else pair[:2]))
                 owner = found.owners.index(one.owner) if found.owners else -1
+                own = {"x": x, "y": y, "owner": arrays.get(pair.owner, np.full(len(y), owner))}
+                own |= {kind: arrays[name] for kind, name in pair.extras.items() if name in arrays}
                 part = parts.setdefault(place if one.is_test is None else int(one.is_test), [])
-                part.append((x, y, arrays.get(pair.owner, np.full(len(y), owner))))
+                part.append(own)
+                types = [{name: _type(a) for name, a in each.items()} for each in (part[0], own)]
                 self.require(
-                    [*map(_type, part[0])] == [*map(_type, part[-1])],
+                    types[0] == types[1],
                     "expected arrays of the same type and shape in all files; those in "
                     f"{one.path.name} differ from those in {found.files[0].path.name}",
                 )
-        named = [_Pair("x", "y", "owner"), _Pair("x (test)", "y (test)", "owner (test)")]
-        joined = {
-            name: np.concatenate(arrays_of)
-            for place in sorted(parts)
-            for name, arrays_of in zip(named[place], zip(*parts[place], strict=True), strict=True)
-        }
-        return [named[place] for place in sorted(parts)], joined, [*left]
+        named, joined = [], {}
+        for place, part in sorted(parts.items()):
+            names = {name: f"{name} (test)" if place else name for name in part[0]}
+            named.append(_Pair(**names))
+            joined |= {names[name]: np.concatenate([own[name] for own in part]) for name in names}
+        return named, joined, [*left]
 
     def _read_file(
         self, path: Path, labels_only: bool
@@ -200,7 +231,7 @@ class Npz(UserData):
             with np.load(path, allow_pickle=False) as stored:
                 names = [name for name in stored.files if name not in map(str, self.settings.drop)]
                 pairs = self._positional(stored, names) or self._pairs(names)
-                pairs = self._with_owners(pairs, names)
+                pairs = self._with_extras(self._with_owners(pairs, names), names)
                 used = [name for pair in pairs for name in (pair[1:2] if labels_only else pair)]
                 arrays = {name: self._array(stored, name) for name in used if name}
                 return pairs, arrays, [name for name in stored.files if name not in used]
@@ -267,6 +298,19 @@ class Npz(UserData):
             )
         return [pair._replace(owner=name) for pair, name in zip(pairs, there, strict=False)]
 
+    def _with_extras(self, pairs: Sequence[_Pair], found: Sequence[str]) -> list[_Pair]:
+        """Add the names of the arrays that come with tokens to each pair."""
+        pairs = [*pairs]
+        for kind in EXTRAS:
+            named = _by_part(found, (kind,))
+            for place, pair in enumerate(pairs):
+                part = next(iter(_by_part([pair.x], (*SAMPLES, *TOKEN_IDS))), "")
+                # The training part can do without its name.
+                others = () if place else ("", "train")
+                names = next((named[one] for one in (part, *others) if one in named), [""])
+                pairs[place] = pair._replace(**{kind: names[0]})
+        return pairs
+
     def _owners(
         self, pairs: Sequence[_Pair], arrays: Mapping[str, np.ndarray], names: Sequence[str]
     ) -> tuple[list[np.ndarray | None], tuple[str, ...]]:
@@ -327,14 +371,48 @@ class Npz(UserData):
             first not in _CHANNELS or (first == middle and middle != last)
         )
 
+    def _are_tokens(self, pairs: Sequence[_Pair], x: Sequence[np.ndarray]) -> bool:
+        tokens = self.keeps_tokens or bool(_by_part([pairs[0].x], TOKEN_IDS))
+        return tokens and x[0].ndim == 2 and all(part.dtype.kind in "iu" for part in x)
+
+    def _extras(
+        self, pairs: Sequence[_Pair], arrays: Mapping[str, np.ndarray], are_texts: bool
+    ) -> list[dict[str, np.ndarray]]:
+        """The arrays that come with the tokens of each part."""
+        token = self.settings.pad_token
+        if token >= 0 and (not are_texts or pairs[0].attention_mask):
+            why = f"the file has an {MASK}" if are_texts else "the samples are not tokens"
+            raise self.settings.refusal("pad_token", f"expected -1, since {why}")
+        if not are_texts:
+            return [{} for _ in pairs]
+        for kind in EXTRAS:
+            without = [pair.x for pair in pairs if kind not in pair.extras]
+            self.require(
+                len(without) in (0, len(pairs)),
+                f"expected {kind} for both parts or for neither; {', '.join(without)} has none",
+            )
+        try:
+            found = [
+                {
+                    kind: npz_texts.extra(kind, name, arrays[name], arrays[pair.x])
+                    for kind, name in pair.extras.items()
+                }
+                for pair in pairs
+            ]
+        except ValueError as error:
+            raise self.refused(str(error)) from error
+        if token < 0:
+            return found
+        masks = npz_texts.masks_for(token, [arrays[pair.x] for pair in pairs])
+        return [{MASK: mask} | others for mask, others in zip(masks, found, strict=True)]
+
     def _stored(
         self, pairs: Sequence[_Pair], x: Sequence[np.ndarray]
     ) -> tuple[list[np.ndarray], np.ndarray | float]:
         """The samples of all parts in the types of a Dataset, and its `origin`."""
         if x[0].ndim > 2 and all(part.dtype == np.uint8 for part in x):
             return [np.ascontiguousarray(part) for part in x], 0.0
-        tokens = self.keeps_tokens or bool(_by_part([pairs[0].x], TOKEN_IDS))
-        if tokens and x[0].ndim == 2 and all(part.dtype.kind in "iu" for part in x):
+        if self._are_tokens(pairs, x):
             return [np.ascontiguousarray(part, np.int64) for part in x], 0.0
         found = [self._floats(pair.x, part) for pair, part in zip(pairs, x, strict=True)]
         is_precise = x[0].dtype != np.float32 and x[0].dtype.itemsize >= 4
@@ -358,13 +436,32 @@ class Npz(UserData):
 
     def _targets(
         self, pairs: Sequence[_Pair], arrays: Mapping[str, np.ndarray]
-    ) -> tuple[list[np.ndarray], tuple[str, ...]]:
-        """The targets of each part, as the task needs them, and the names of the classes."""
+    ) -> list[np.ndarray]:
+        """The labels of each part, in the shape that the task needs."""
         if self.wanted in (NUMBERS, FLAGS):
-            return [self._numbers(pair, arrays) for pair in pairs], ()
+            return [self._numbers(pair, arrays) for pair in pairs]
         if self.wanted == TOKENS:
-            return [arrays[pair.y] for pair in pairs], ()
-        return self._classes(pairs, [self._labels(pair, arrays) for pair in pairs])
+            return [arrays[pair.y] for pair in pairs]
+        return [self._labels(pair, arrays) for pair in pairs]
+
+    def _with_targets(
+        self, pairs: Sequence[_Pair], parts: list[Part], are_texts: bool
+    ) -> tuple[list[Part], int]:
+        """The samples of each part that have a target, and the number of the others."""
+        if self.wanted in (NUMBERS, FLAGS):
+            return parts, 0
+        if self.wanted == TOKENS:
+            parts = self._next_tokens(pairs, parts)
+            kept = [np.any(part.y != IGNORED, axis=1) for part in parts]
+        else:
+            kept = npz_texts.has_class([part.y for part in parts], are_texts)
+        for pair, rows in zip(pairs, kept, strict=True):
+            self.require(
+                rows.all() or rows.sum() > (len(pairs) == 1),
+                f"expected training and test samples with a target that is neither {IGNORED} nor "
+                f"padding; {pair.y} has {rows.sum()}",
+            )
+        return [*map(Part.rows, parts, kept)], sum(int((~rows).sum()) for rows in kept)
 
     def _numbers(self, pair: _Pair, arrays: Mapping[str, np.ndarray]) -> np.ndarray:
         """The numbers or flags of each sample: float32 [samples, targets]."""
@@ -383,40 +480,20 @@ class Npz(UserData):
         self.require(not reason, reason)
         return values
 
-    def _next_tokens(
-        self, pairs: Sequence[_Pair], x: Sequence[np.ndarray], y: Sequence[np.ndarray]
-    ) -> tuple[list[np.ndarray], list[np.ndarray], int]:
-        """The input tokens and next-token targets of each part, and the size of the vocabulary.
-
-        If samples and labels are equal, the labels are shifted here by one position.
-        """
-        inputs, targets = [], []
-        for pair, tokens, following in zip(pairs, x, y, strict=True):
-            for name, array in zip(pair[:2], (tokens, following), strict=True):
-                what = f"{array.dtype} with the shape {array.shape}"
-                if array.dtype.kind in "iu" and array.ndim == 2:
-                    if array.min() >= 0:
-                        continue
-                    what = f"negative in places (down to {array.min()})"
-                raise self.refused(
-                    "task.name = 'next-token' needs non-negative integer tokens with the shape "
-                    f"[samples, positions]; {name} is {what}"
-                )
-            self.require(
-                tokens.shape == following.shape,
-                f"expected a next token for each position; {pair.x} has the shape {tokens.shape} but "
-                f"{pair.y} has {following.shape}",
-            )
-            shift = np.array_equal(tokens, following)
-            allowed = f"expected at least two tokens per sample; {pair.x} has one"
-            self.require(not shift or tokens.shape[1] > 1, allowed)
-            inputs.append(tokens[:, :-1] if shift else tokens)
-            targets.append((following[:, 1:] if shift else following).astype(np.int64))
+    def _next_tokens(self, pairs: Sequence[_Pair], parts: Sequence[Part]) -> list[Part]:
+        """The parts with a target for each position."""
+        try:
+            found = [
+                npz_texts.next_tokens(part, pair.x, pair.y)
+                for pair, part in zip(pairs, parts, strict=True)
+            ]
+        except ValueError as error:
+            raise self.refused(str(error)) from error
         allowed = (
             f"expected samples of equal length; {' and '.join(pair.y for pair in pairs)} differ"
         )
-        self.require(inputs[0].shape[1] == inputs[-1].shape[1], allowed)
-        return inputs, targets, 1 + max(int(part.max()) for part in (*inputs, *targets))
+        self.require(found[0].x.shape[1] == found[-1].x.shape[1], allowed)
+        return found
 
     def _labels(self, pair: _Pair, arrays: Mapping[str, np.ndarray]) -> np.ndarray:
         """One label per sample, as numbers or texts."""

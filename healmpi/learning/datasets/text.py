@@ -13,7 +13,7 @@ import itertools
 import re
 import zlib
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, ClassVar
 
@@ -206,6 +206,7 @@ def _samples(name: str, settings: Any, found: UserFiles, texts: Iterable[str]) -
         described += f"; left out: {', '.join(left)}"
     x, y = ([_shifted(part, start, context) for part in parts] for start in (0, 1))
     data = dataset(name, x[0], y[0], x[1], y[1], classes, letters, described)
+    data = replace(data, is_running_text=True)
     return data.owned_by(names, *map(np.array, owners)) if names else data
 
 

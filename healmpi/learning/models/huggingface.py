@@ -127,8 +127,6 @@ class HuggingFace(Model):
             self._freeze(network, loaded.adapter)
             self.remarks = self._remarks(loaded, classes)
             network.register_forward_hook(logits_of)
-            if not self._predicts_tokens:
-                _leave_out_padding(network)
             self._try(network)
         return network
 
@@ -255,21 +253,6 @@ def _head(network: Any, parameters: dict[str, torch.nn.Parameter]) -> set[str]:
         own = {id(one) for one in output.parameters()}
         return {name for name, one in parameters.items() if id(one) in own}
     return {name for name in parameters if not name.startswith(f"{network.base_model_prefix}.")}
-
-
-def _leave_out_padding(network: Any) -> None:
-    """Make a classifier ignore positions with the padding token."""
-    config = network.config.get_text_config()
-    if config.pad_token_id is None:
-        # Models that read from left to right use the last position before the padding.
-        end = config.eos_token_id
-        config.pad_token_id = end if isinstance(end, int) else -1
-    padding = config.pad_token_id
-
-    def add_mask(module: nn.Module, inputs: tuple[Any, ...], named: dict[str, Any]) -> Any:
-        return inputs, {"attention_mask": (inputs[0] != padding).long()} | named
-
-    network.register_forward_pre_hook(add_mask, with_kwargs=True)
 
 
 @contextlib.contextmanager

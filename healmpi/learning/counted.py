@@ -1,0 +1,63 @@
+"""Loss and means of a batch in which some positions have no target (`task.IGNORED`).
+
+A task never sees these positions, so any task leaves them out. Means are over the other positions.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import torch
+from torch.func import vmap
+
+from healmpi.learning.task import IGNORED, Task
+
+
+def pieces(task: Task, outputs: Any, targets: torch.Tensor) -> Iterator[tuple[Any, torch.Tensor]]:
+    """Outputs and targets of the positions that count, as batches of one text that is not empty.
+
+    A custom task gets each text alone, since it may score texts as a whole.
+    """
+    counts = targets != IGNORED
+    if not task.factory:
+        outputs, targets, counts = (one.flatten(0, 1)[None] for one in (outputs, targets, counts))
+    for row, kept in enumerate(counts):
+        if kept.any():
+            yield _of_text(outputs, row, kept), targets[row][kept][None]
+
+
+def _of_text(outputs: Any, row: int, kept: torch.Tensor) -> Any:
+    """The part of a batch's outputs that belongs to some positions of a text."""
+    if isinstance(outputs, dict):
+        return {name: _of_text(one, row, kept) for name, one in outputs.items()}
+    if isinstance(outputs, tuple | list):
+        return [_of_text(one, row, kept) for one in outputs]
+    if not torch.is_tensor(outputs) or not outputs.ndim:
+        return outputs
+    # Positions are the second axis, or the last one, as torch's cross_entropy expects them.
+    one = outputs[row]
+    if one.shape[:1] == kept.shape:
+        return one[kept][None]
+    return (one[..., kept] if one.shape[-1:] == kept.shape else one)[None]
+
+
+def loss(task: Task, outputs: Any, targets: torch.Tensor) -> torch.Tensor:
+    """The mean loss of the targets that count; 0 if there are none."""
+    found = [(task.loss(*piece), piece[1].numel()) for piece in pieces(task, outputs, targets)]
+    if not found:
+        return 0 * task.loss(outputs, torch.zeros_like(targets))
+    total = sum(count for _, count in found)
+    return torch.stack([one * (count / total) for one, count in found]).sum()
+
+
+def weighted_loss(
+    task: Task, outputs: torch.Tensor, targets: torch.Tensor, is_used: torch.Tensor
+) -> torch.Tensor:
+    """Like `loss`, with shapes that do not depend on the targets, as vmap needs it.
+
+    - is_used: bool [samples], whether a sample counts
+    """
+    counts = ((targets != IGNORED) & is_used[:, None]).flatten()
+    each = (one.flatten(0, 1)[:, None, None] for one in (outputs, targets.clamp(min=0)))
+    return torch.where(counts, vmap(task.loss)(*each), 0).sum() / counts.sum().clamp(min=1)
