@@ -14,6 +14,7 @@ import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 from healmpi import earlier
@@ -77,6 +78,7 @@ from healmpi.settings import (
     put_back,
     read_toml,
     table_of,
+    title_of,
     toml_lines,
 )
 from healmpi.simulated import network
@@ -392,9 +394,26 @@ class _Resolution:
     def _custom(self, title: str, base: type | None) -> Choice:
         """The class that the `factory` of a section names."""
         section = self._sections[title]
-        choice = own(f"{title}.factory", section.factory, base, section.options, f"{title}.options")
+        named = functools.partial(own, f"{title}.factory", section.factory, base)
+        choice = named(section.options, f"{title}.options")
+        if inherited := self._take_from_preset(type(choice.settings)):
+            choice = named(inherited | section.options, f"{title}.options")
         self._check_place(title, choice)
         return choice
+
+    def _take_from_preset(self, kind: type[Section]) -> dict[str, Any]:
+        """Remove the options that a custom class has inherited and the preset has set.
+
+        Returns their values.
+        """
+        preset, found = PRESETS.get(self._sections["run"].algorithm), {}
+        for item in dataclasses.fields(kind):
+            title = title_of(kind, item)
+            value = preset.options.get(title, {}).get(item.name) if preset else None
+            if value is not None and getattr(self._sections[title], item.name) == value:
+                found[item.name] = value
+                self._set(title, **{item.name: getattr(SECTIONS[title](), item.name)})
+        return found
 
     def _shipped(self, title: str, catalogue: Mapping[str, Any], name: str, option: str) -> Choice:
         """The shipped class that `option` names, for a section without a `factory`."""
@@ -774,7 +793,7 @@ class _Resolution:
         regions = self._check_network()
         most, rule = (plan.ANY_NUMBER, None) if chosen.topology.spared else (nodes, chosen.rule)
         plan.check(self._sections["faults"], most, rule, run.cycles, regions)
-        plan.check_needs(self._sections["faults"], self._sections)
+        plan.check_needs(self._sections["faults"], self._in_effect())
         ticks = chosen.overlay_ticks + 1 + chosen.round_ticks
         if (run.cycles + run.warmup_cycles) * ticks >= 2**31:
             allowed = (
@@ -785,6 +804,16 @@ class _Resolution:
             raise evaluation.refusal(
                 "nodes", f"expected at most run.nodes ({nodes}), or 0 for all nodes"
             )
+
+    def _in_effect(self) -> dict[str, Any]:
+        """The sections, with the values of the options that custom classes have inherited."""
+        found = {title: SimpleNamespace(**table_of(one)) for title, one in self._sections.items()}
+        for settings in (self._choices[what].settings for what in ("topology", "rule")):
+            for item in dataclasses.fields(settings):
+                section = found.get(title_of(type(settings), item))
+                if hasattr(section, item.name):
+                    setattr(section, item.name, getattr(settings, item.name))
+        return found
 
     def _check_clock(self) -> None:
         """Raise UsageError for options without effect, or classes that need another clock."""
