@@ -17,6 +17,7 @@ from healmpi.messages import Message, numbered
 from healmpi.node import (
     NEVER,
     Action,
+    CycleStarted,
     EnterGroup,
     Event,
     GroupAbandoned,
@@ -43,6 +44,7 @@ class ActionChecks:
         self._nodes, self._model_size = nodes, model_size
         self._vector_size = chosen.vector_size(model_size)
         self._kinds, self._of_overlay = frozenset(chosen.kinds), frozenset(chosen.topology.kinds)
+        self._has_trained: set[int] = set()  # nodes that have returned Train in their cycle
 
     def __call__(
         self, node: Node, event: Event, tick: int, end: int, actions: Sequence[Action]
@@ -58,10 +60,13 @@ class ActionChecks:
                 f"node {node.id} returns {actions!r} for the event {type(event).__name__}; "
                 "expected a list of actions"
             )
+        if type(event) is CycleStarted:
+            self._has_trained.discard(node.id)
         for action in actions:
             if type(action) is Message:
                 self._check_message(node.id, tick, end, action)
             elif type(action) is Train:
+                self._check_once(node)
                 what = f"node {node.id} trains a model that is"
                 self._check_vector(what, action.model, self._model_size)
                 if action.correction is not None:
@@ -85,6 +90,20 @@ class ActionChecks:
                 f"node {node.id} sets `wake` to a tick after the end of the cycle: "
                 "increase `ticks` of its rule"
             )
+
+    def _check_once(self, node: Node) -> None:
+        """A second training would repeat the batches of the first, or take its place."""
+        if node.id in self._has_trained:
+            raise Misuse(
+                f"node {node.id} returns Train for the second time in cycle {node.cycle}; a node "
+                "trains at most once in a cycle. For more steps, raise learner.local_steps"
+            )
+        if node.training:
+            raise Misuse(
+                f"node {node.id} returns Train in cycle {node.cycle} while it is still training; "
+                "wait until `trained` is called"
+            )
+        self._has_trained.add(node.id)
 
     def _check_message(self, node: int, tick: int, end: int, message: Message) -> None:
         kind = numbered(message.kind)
