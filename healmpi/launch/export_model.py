@@ -39,6 +39,7 @@ def export(results: Path, out: Path, node: int | None, force: bool) -> str:
         numbers = f"{len(model.vector)} values, but this version builds one with {learner.size}"
         allowed = f"expected results from this version of healmpi; the saved model has {numbers}"
         raise UsageError("OUT.h5", str(results), allowed)
+    learner.flat.constants.adopt(model.vector)
     learner.staging.put(model.vector)
     learner.flat.reset_others()
     (found,) = learner.evaluate([model.vector])
