@@ -39,6 +39,7 @@ from typing import Any, NamedTuple
 from healmpi import earlier
 from healmpi.catalogue import PRESETS
 from healmpi.config import Config, overridden
+from healmpi.launch import unused_options
 from healmpi.learning.data import path_of
 from healmpi.settings import UsageError, read_toml
 
@@ -294,7 +295,9 @@ def _experiment(
         if not config.run.nodes:
             allowed = "a suite must set the number of nodes, so that it does not depend on the number of ranks"
             raise UsageError("run.nodes", 0, allowed)
-        return Experiment(name, labels, config.resolve(ranks))
+        config = config.resolve(ranks)
+        unused_options.check_general(config)
+        return Experiment(name, labels, config)
     except UsageError as error:
         field, value, allowed = error.args
         raise UsageError(f"{name}: {field}", value, allowed) from None
