@@ -1,6 +1,7 @@
 """Ranks of --hosts find each other, admit no strangers, deliver all bytes, and agree on who is dead."""
 
 import contextlib
+import os
 import random
 import select
 import socket
@@ -103,8 +104,48 @@ def test_a_stranger_is_ignored_and_the_key_is_private_and_removed(tmp_path):
 def test_a_rank_without_the_key_is_not_admitted(tmp_path, monkeypatch):
     monkeypatch.setattr(tcp_start, "FOLDER_S", 0.1)
     (tmp_path / "old").write_bytes(bytes(32))
+    (tmp_path / "old").chmod(0o600)
     for error in connect([listed(2)] * 2, [tmp_path / "key", tmp_path / "old"]):
         assert "rank 1 on 127.0.0.1 does not see the files of rank 0" in str(error)
+
+
+def link_to_copy(link):
+    def spoil(key):
+        link(key.rename(key.with_name("copy")), key)
+
+    return spoil
+
+
+def pipe_in_place(key):
+    key.unlink()
+    os.mkfifo(key, 0o600)
+
+
+@pytest.mark.parametrize(
+    ("spoil", "words"),
+    [
+        (lambda key: key.chmod(0o640), "has the mode 640 instead of 600"),
+        (lambda key: key.chmod(0o602), "has the mode 602 instead of 600"),
+        (link_to_copy(os.symlink), "is a link"),
+        (link_to_copy(os.link), "is a link"),
+        (pipe_in_place, "is not a regular file"),
+        pytest.param(
+            lambda key: os.chown(key, 4321, -1),
+            "belongs to user 4321, and this rank runs as user 0",
+            marks=pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file away"),
+        ),
+    ],
+)
+def test_a_key_that_others_could_know_is_refused_although_it_is_right(spoil, words, tmp_path):
+    key = tmp_path / "key"
+
+    def meanwhile():
+        wait_until(key.with_name("key-0").exists, 20, "rank 0 waits")
+        spoil(key)
+
+    first, second = connect([listed(2)] * 2, [key] * 2, meanwhile=meanwhile)
+    assert isinstance(second, UsageError) and f"{key} {words}; remove it" in str(second)
+    assert isinstance(first, UsageError) and "rank 1 on 127.0.0.1" in str(first)
 
 
 def test_ranks_name_the_one_that_is_missing(tmp_path):

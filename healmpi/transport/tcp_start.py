@@ -5,7 +5,8 @@ the position in the list is its rank. It connects to the lower ranks, then waits
 
 Ranks send each other pickles, which can run code, so only ranks of this job may connect. Rank 0
 writes a random key into the results folder, readable only by its owner, and removes it when all
-have connected. Both ends of each connection prove that they know the key:
+have connected. A key that another user could have written or read is refused. Both ends of each
+connection prove that they know the key:
 
     caller      GREETING: MAGIC, its rank, a digest of the list, random bytes
     listener    random bytes, and its proof
@@ -24,6 +25,7 @@ import os
 import re
 import secrets
 import socket
+import stat
 import struct
 import time
 from collections import Counter
@@ -190,9 +192,12 @@ class _Start:
             with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
                 file.write(self._key)
         except OSError as error:
+            with contextlib.suppress(OSError):
+                _check_private(path, path.lstat())
             allowed = f"expected a folder that can be written ({error.strerror})"
             raise UsageError("-o", str(path.parent), allowed) from None
         try:
+            _read_key(path)  # some file systems ignore the mode, or change the owner
             yield
         finally:
             path.unlink(missing_ok=True)
@@ -209,7 +214,7 @@ class _Start:
             time.sleep(RETRY_S if self._key else RETRY_S / 10)
             with contextlib.suppress(OSError):
                 os.listdir(self._key_file.parent)  # renews NFS's cache of the folder
-                self._key = self._key_file.read_bytes()
+                self._key = _read_key(self._key_file)
         return True
 
     def _not_shared(self, rank: int) -> UsageError:
@@ -250,9 +255,13 @@ class _Start:
         exchanged = GREETING.pack(MAGIC, self.rank, self._digest, random)
         connection.sendall(exchanged)
         exchanged += _read(connection, RANDOM_BYTES)
-        if not self._knows_key(exchanged, _read(connection, PROOF_BYTES)):
-            connection.sendall(bytes(PROOF_BYTES))  # so that the listener can name this host
-            raise self._not_shared(self.rank)
+        try:
+            if not self._knows_key(exchanged, _read(connection, PROOF_BYTES)):
+                raise self._not_shared(self.rank)
+        except UsageError:
+            with contextlib.suppress(OSError):
+                connection.sendall(bytes(PROOF_BYTES))  # so that the listener can name this host
+            raise
         connection.sendall(self._proof(b"caller", exchanged))
 
     def accept(self, listener: socket.socket) -> socket.socket | None:
@@ -290,6 +299,43 @@ class _Start:
             self.connected[rank] = connection
             return connection
         return None
+
+
+def _read_key(path: Path) -> bytes:
+    """Read the key. Raises OSError, and UsageError if the file is not private."""
+    try:
+        # A pipe in its place must not block.
+        file = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
+    except OSError:
+        _check_private(path, path.lstat())
+        raise
+    try:
+        # The open file is checked, since its name can be given to another one at any time.
+        _check_private(path, os.fstat(file))
+        return os.read(file, PROOF_BYTES)
+    finally:
+        os.close(file)
+
+
+def _check_private(path: Path, found: os.stat_result) -> None:
+    """Raise UsageError unless the key is a plain file that only this user can read and write."""
+    if stat.S_ISLNK(found.st_mode) or (stat.S_ISREG(found.st_mode) and found.st_nlink > 1):
+        why = "is a link"
+    elif not stat.S_ISREG(found.st_mode):
+        why = "is not a regular file"
+    elif found.st_uid != os.geteuid():
+        why = f"belongs to user {found.st_uid}, and this rank runs as user {os.geteuid()}"
+    elif found.st_mode & 0o077:
+        why = f"has the mode {stat.S_IMODE(found.st_mode):03o} instead of 600"
+    else:
+        return
+    raise UsageError(
+        "-o",
+        str(path.parent),
+        f"expected a folder in which the key of --hosts is private, but {path} {why}; remove it, "
+        "start all ranks as the same user, and choose a folder that only you can write, on a file "
+        "system that keeps owners and modes",
+    )
 
 
 def _read(connection: socket.socket, count: int) -> bytes:
