@@ -21,6 +21,8 @@ import json
 import math
 import operator
 import re
+import shlex
+import sys
 import textwrap
 import tomllib
 import types
@@ -76,8 +78,31 @@ def _quotes_missing(value: Any, allowed: str) -> str:
 
 
 def installing(extra: str) -> str:
-    """How to install an extra of pyproject.toml, for the end of a message."""
-    return f"to install it, run `pip install -e '.[{extra}]'` in healmpi's source folder"
+    """How to install an extra of pyproject.toml, for the end of a message.
+
+    The command names the extra's packages, so it works however healmpi itself was installed.
+    """
+    if packages := _packages_of(extra):
+        return f"to install it, run `{shlex.join([sys.executable, '-m', 'pip', 'install', *packages])}`"
+    return f"install the packages of the extra {extra!r} in healmpi's pyproject.toml"
+
+
+def _packages_of(extra: str) -> list[str]:
+    """The requirements of an extra and of those that it includes; none if healmpi is not installed."""
+    from importlib import metadata
+
+    try:
+        lines = metadata.requires("healmpi") or []
+    except metadata.PackageNotFoundError:
+        return []
+    found: list[str] = []
+    for package, _, marker in (line.partition(";") for line in lines):
+        if re.search(rf"extra == ['\"]{extra}['\"]", marker):
+            if own := re.match(r"healmpi\[(.*)\]", package):
+                found += [one for name in own[1].split(",") for one in _packages_of(name)]
+            else:
+                found.append(package.strip())
+    return list(dict.fromkeys(found))
 
 
 class Misuse(ValueError):

@@ -8,6 +8,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 
 import h5py
@@ -21,7 +22,7 @@ from healmpi_analysis.cli import main
 from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.records import read_all
 from healmpi_analysis.source import find
-from launch import finish, start, wait_until
+from launch import ROOT, finish, start, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -41,9 +42,13 @@ def test_a_missing_library_is_named_with_the_command_that_installs_it(tmp_path):
     )
     done = command("REPORT a.h5", tmp_path, PYTHONPATH=str(tmp_path))
     assert (done.code, done.out) == (2, "")
-    assert done.err == (
-        "healmpi-report: pandas is not installed; to install it, run `pip install -e '.[analysis]'` "
-        "in healmpi's source folder\n"
+    said, _, packages = done.err.partition(" -m pip install ")
+    assert said.startswith("healmpi-report: pandas is not installed; to install it, run `/")
+    needed = tomllib.loads((ROOT / "analysis/pyproject.toml").read_text())["project"][
+        "dependencies"
+    ]
+    assert sorted(packages.removesuffix("`\n").split()) == sorted(
+        one.split(">")[0] for one in needed
     )
 
 

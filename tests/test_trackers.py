@@ -113,7 +113,7 @@ def test_a_tracker_that_hangs_does_not_hold_up_the_run(tmp_path, wandb, capfd, m
 def test_a_missing_package_is_reported_before_the_run(monkeypatch):
     monkeypatch.setattr(importlib.util, "find_spec", lambda name: None)
     config = Config.load(None, ["results.trackers=mlflow"]).resolve()
-    with pytest.raises(UsageError, match=r"pip install -e '\.\[mlflow\]'"):
+    with pytest.raises(UsageError, match=r"-m pip install 'mlflow>=[0-9.]+'`"):
         trackers.check(config)
 
 

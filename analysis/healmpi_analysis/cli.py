@@ -21,6 +21,7 @@ import contextlib
 import errno
 import json
 import math
+import shlex
 import sys
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
@@ -70,7 +71,8 @@ def _run(given: list[str]) -> int:
     except ModuleNotFoundError as error:
         if (error.name or "").partition(".")[0] not in _LIBRARIES:
             raise
-        cure = "to install it, run `pip install -e '.[analysis]'` in healmpi's source folder"
+        # The analysis can be installed without healmpi, and needs all of them.
+        cure = f"to install it, run `{shlex.join([sys.executable, '-m', 'pip', 'install', *_LIBRARIES])}`"
         print(f"healmpi-report: {error.name} is not installed; {cure}", file=sys.stderr)
         return USAGE
     except OSError as error:

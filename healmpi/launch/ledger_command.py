@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 from healmpi.extension import path_of
 from healmpi.launch import process
 from healmpi.launch.process import FAULT, INVALID, VALID
-from healmpi.settings import UsageError, plural, wrapped
+from healmpi.settings import UsageError, installing, plural, wrapped
 
 if TYPE_CHECKING:
     from healmpi.ledger.folder import LedgerFolder
@@ -35,8 +35,8 @@ def require(extra: str, name: str, value: Any) -> None:
         try:
             importlib.import_module(package)
         except ImportError:
-            how = f"install it with `pip install '.[{extra}]'` in healmpi's folder"
-            raise UsageError(name, value, f"this needs the package {package}; {how}") from None
+            allowed = f"this needs the package {package}; {installing(extra)}"
+            raise UsageError(name, value, allowed) from None
 
 
 def add_parser(commands: argparse._SubParsersAction) -> None:
