@@ -25,7 +25,9 @@ from launch import ROOT, finish, healmpi, run_many, sets, start, wait_until, wit
 from ledgers import LEDGER, byzantine, complaints, figures, verified
 from simulate import execute, in_pieces
 
+from healmpi.config import Config
 from healmpi.launch.cli import main
+from healmpi.launch.ledger_run import estimate_bytes
 from healmpi.launch.replay import replay
 from healmpi.ledger import blocks, proofs, records
 from healmpi.ledger.blocks import LEAF_FLOATS, Damaged
@@ -696,6 +698,45 @@ def test_without_the_extra_only_the_ledger_is_refused(tmp_path):
     done = healmpi(*run, *sets(*LEDGER), cwd=tmp_path, **absent)
     assert done.code == 2 and "-m pip install 'cryptography>=42' 'libipld>=3.3.2'`" in done.err
     assert healmpi(*run, cwd=tmp_path, **absent).code == 0
+
+
+SIZED = [
+    *TINY,
+    *LEDGER,
+    "model.name=logistic",
+    "run.nodes=20",
+    "run.warmup_cycles=8",
+    "run.cycles=8",
+]
+
+
+@pytest.mark.parametrize(
+    "more",
+    [
+        ["elevator.hub_count=4", "rule.fanout=3"],
+        ["run.algorithm=heal+"],
+        ["run.algorithm=federated", "rule.participation=0.5"],
+    ],
+)
+def test_the_size_of_models_and_of_records_is_known_before_the_run(more, tmp_path):
+    path = ledger_of(execute([*SIZED, *more], tmp_path / "a.h5"))
+    config = Config.load(None, [*SIZED, *more]).resolve()
+    estimates = estimate_bytes(config, LedgerFolder(path).run.floats)
+    for estimate, pattern in zip(estimates, ("*.models", "*.car"), strict=True):
+        size = sum(file.stat().st_size for file in path.glob(pattern))
+        assert 0.95 * size <= estimate <= 1.25 * size
+
+
+def test_a_disk_with_room_for_the_models_but_not_their_records_is_refused(
+    tmp_path, capsys, monkeypatch
+):
+    # 116 parameters: the models take 1.0 GB, and 2 million records more than that.
+    options = "data.dataset=spambase", "run.nodes=100", "run.cycles=20000", "ledger.kind=log"
+    usage = shutil.disk_usage(tmp_path)._replace(free=1_900_000_000)
+    monkeypatch.setattr(shutil, "disk_usage", lambda path: usage)
+    run = "run", *sets(*options), "--time-limit", "6", "-o", tmp_path / "a.h5"
+    code, text = command(capsys, *run)
+    assert code == 2 and "and its records 1.3 GB, but only 1.9 GB are free" in text
 
 
 def test_only_force_replaces_the_ledger_of_another_run(honest, tmp_path, capsys):

@@ -8,6 +8,7 @@ from typing import Any
 
 from healmpi.algorithms.central import Central
 from healmpi.algorithms.outer import NONE
+from healmpi.config import Config
 from healmpi.launch.preparation import Prepared
 from healmpi.launch.process import Ranks
 from healmpi.launch.resume import Options
@@ -21,6 +22,24 @@ from healmpi.sections import LOCKSTEP
 from healmpi.settings import UsageError, table_of
 from healmpi.transport.interface import Facts
 from healmpi.transport.interface import blocks as nodes_of_ranks
+
+RECORD_BYTES, INPUT_BYTES = 370, 115
+"""Size of a record without inputs in its file, and of an input. Small numbers take a little less."""
+
+
+def estimate_bytes(config: Config, floats: int) -> tuple[int, int]:
+    """Estimate the bytes of all models of a ledger, and of all records. floats: size of a model."""
+    settings, hubs = config.chosen.rule_settings, config.hubs_wanted
+    clients, asked = config.run.nodes - hubs, min(settings.fanout, hubs)
+    trained, of_hubs = clients * config.chosen.participation, hubs * settings.hubs_train
+    # Each hub signs the average of its clients, and that of all hubs.
+    signed = trained + of_hubs + 2 * hubs
+    # Clients that sit out a round get the answers too, and name them in their next record.
+    inputs = (trained + clients) * asked + of_hubs + hubs * hubs
+    return (
+        round(config.run.cycles * signed * (blocks.CID_BYTES + 4 * floats)),
+        round(config.run.cycles * (signed * RECORD_BYTES + inputs * INPUT_BYTES)),
+    )
 
 
 class LedgerRun:
@@ -52,13 +71,11 @@ class LedgerRun:
                 )
             free = shutil.disk_usage(path if files else path.parent).free
             free += sum(file.lstat().st_size for file in files)
-        models = (
-            config.run.nodes * config.chosen.participation + config.hubs_wanted
-        ) * config.run.cycles
-        needed = round(4 * self._prepared.vector_size * models)
-        if needed > free:
-            why = f"its models need about {size_text(needed)}, but only {size_text(free)} are free"
-            raise UsageError("ledger.kind", config.ledger.kind, f"{why} in {path.parent}")
+        models, signed = estimate_bytes(config, self._prepared.vector_size)
+        if models + signed > free:
+            needs = f"its models need about {size_text(models)} and its records {size_text(signed)}"
+            why = f"{needs}, but only {size_text(free)} are free in {path.parent}"
+            raise UsageError("ledger.kind", config.ledger.kind, why)
 
     def open(self, run_id: str, saved: dict[str, Any] | None) -> None:
         """Create the files, or find those of a run that resumes. The parts must be locked.
