@@ -1,15 +1,22 @@
 """An Ethereum chain in one process (eth-tester), which answers on loopback until it is killed.
 
-Prints its URL and the key of an account with money. Tests do not import these packages, which
-change the recursion limit of their process.
+    python tests/chain.py [RULES]
+
+RULES is a version of the EVM, such as London; the default is the newest. Prints its URL and the key
+of an account with money. Tests do not import these packages, which change the recursion limit of
+their process.
 """
 
 import http.server
 import json
+import sys
 
+from eth.vm import forks
+from eth_tester import EthereumTester, PyEVMBackend
 from web3 import EthereumTesterProvider, Web3
 
-web3 = Web3(EthereumTesterProvider())
+rules = ((0, getattr(forks, f"{sys.argv[1]}VM")),) if sys.argv[1:] else None
+web3 = Web3(EthereumTesterProvider(EthereumTester(PyEVMBackend(vm_configuration=rules))))
 web3.middleware_onion.clear()
 
 

@@ -36,7 +36,7 @@ LAYERS = [
     {"state"},
     {"messages", "streams", "cores"},
     {"extension"},
-    {"settings", "randomness", "tables"},
+    {"settings", "randomness", "tables", "urls"},
     {"__init__", "earlier"},
 ]
 # Modules of healmpi/results that the analysis package uses.
@@ -77,7 +77,7 @@ ALLOWED_IMPORTERS = {
         "learning/vmapped.py",
         "bench/buffers.py",
     },
-    **dict.fromkeys(("cryptography", "libipld", "web3", "vyper"), frozenset(("ledger/",))),
+    **dict.fromkeys(("cryptography", "libipld", "web3"), frozenset(("ledger/",))),
     "h5py": {"results/"},
     "tqdm": {"launch/progress.py"},
 }

@@ -755,8 +755,8 @@ def test_only_force_replaces_the_ledger_of_another_run(honest, tmp_path, capsys)
 
 @pytest.fixture
 def chain(tmp_path):
-    """The URL of an Ethereum chain, and the key of an account with money."""
-    server = start([sys.executable, ROOT / "tests" / "chain.py"], tmp_path)
+    """The URL of the oldest chain that the manual names, and the key of an account with money."""
+    server = start([sys.executable, ROOT / "tests" / "chain.py", "London"], tmp_path)
     yield server.stdout.readline().split()
     server.kill()
     finish(server, 60)

@@ -27,7 +27,7 @@ seen = open(os.environ["SEEN"], "w")
 class Run:
     def log(self, values, step):
         if step == {fails_in}:
-            raise ValueError("the server is full")
+            raise ValueError("http://me:secret@127.0.0.1/api is full")
         print(json.dumps([step, values]), file=seen, flush=True)
     def finish(self):
         if {hangs}:
@@ -97,7 +97,7 @@ def test_a_tracker_that_fails_is_reported_once(tmp_path, wandb, capfd):
     assert follow(tmp_path, 5) == [0, 1, 2, 3, 4, 5]
     assert len(read()) == 2
     errors = capfd.readouterr().err
-    reason = "wandb failed and gets no more values (ValueError: the server is full)"
+    reason = "wandb failed and gets no more values (ValueError: http://...@127.0.0.1/... is full)"
     assert errors.count(reason) == errors.count("note") == 1
 
 

@@ -29,6 +29,7 @@ from healmpi.launch.process import FAULT, INVALID, STOPPED, USAGE, VALID, Ranks,
 from healmpi.results.commit import with_commit
 from healmpi.sections import REALTIME
 from healmpi.settings import UsageError
+from healmpi.urls import without_secrets
 
 EXAMPLES = """examples:
   healmpi run -o out.h5                8 nodes in one process, no MPI needed
@@ -123,7 +124,7 @@ class _Parser(argparse.ArgumentParser):
     """Raises BadArguments instead of printing, so that only one process prints the error."""
 
     def error(self, message: str):
-        raise BadArguments(f"{message}; see `{self.prog} --help`")
+        raise BadArguments(f"{without_secrets(message)}; see `{self.prog} --help`")
 
 
 def parser() -> argparse.ArgumentParser:

@@ -13,6 +13,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from healmpi import urls
 from healmpi.extension import path_of
 from healmpi.launch import process
 from healmpi.launch.process import FAULT, INVALID, VALID
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
 SHOWN = 10
 """Largest number of lines about one subject."""
 
-PACKAGES = {"ledger": ("cryptography", "libipld"), "anchor": ("web3", "vyper")}
+PACKAGES = {"ledger": ("cryptography", "libipld"), "anchor": ("web3",)}
 """The packages of each extra."""
 
 
@@ -85,6 +86,10 @@ def execute(options: argparse.Namespace) -> int:
     except Damaged as error:
         print(f"{wrapped(str(error))}\nDAMAGED")
         return INVALID
+    except UsageError as error:
+        # The URL can have been given in the place of another argument.
+        name, value, allowed = error.args
+        raise UsageError(name, urls.without_secrets(value), allowed) from None
     except OSError as error:
         process.say(str(error))
         return FAULT
@@ -104,7 +109,7 @@ def _opened(path: Path) -> LedgerFolder:
 def _chain(url: str) -> Any:
     # The Ethereum packages raise this limit so far that deeply nested blocks overflow the stack.
     limit = sys.getrecursionlimit()
-    require("anchor", "--rpc", url)
+    require("anchor", "--rpc", urls.shown(url))
     from healmpi.ledger.anchor import Chain
 
     sys.setrecursionlimit(limit)
@@ -136,7 +141,9 @@ def _verify(options: argparse.Namespace) -> int:
     if anchored:
         anchor = [f"anchor: {_date(anchored)}"]
     elif options.rpc:
-        found.problems.append(f"the root is not anchored in {options.contract}")
+        found.problems.append(
+            f"the root is not anchored in {urls.without_secrets(options.contract)}"
+        )
     verdict = _verdict(found)
     lines = [*_heading(folder, found), *anchor, *_findings(folder, found), verdict]
     print("\n".join(map(wrapped, lines)))

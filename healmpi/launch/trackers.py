@@ -13,6 +13,7 @@ import contextlib
 import importlib.util
 import json
 import os
+import runpy
 import signal
 import subprocess
 import sys
@@ -181,6 +182,8 @@ def main() -> None:
     output, nowhere = os.fdopen(os.dup(2), "w"), os.open(os.devnull, os.O_WRONLY)
     for number in (1, 2):
         os.dup2(nowhere, number)
+    # The URL of a server can hold a password. This program need not be able to import healmpi.
+    without_secrets = runpy.run_path(str(Path(__file__).parents[1] / "urls.py"))["without_secrets"]
 
     def attempt(name: str, step: Callable[..., Any], *arguments: Any) -> Any:
         try:
@@ -189,7 +192,7 @@ def main() -> None:
             logs.pop(name, None)
             reason = f"{type(error).__name__}: {str(error).strip().partition(chr(10))[0]}"
             text = f"healmpi: note: {name} failed and gets no more values ({reason})"
-            print(text, file=output, flush=True)
+            print(without_secrets(text), file=output, flush=True)
 
     run = json.loads(sys.stdin.readline())
     logs: dict[str, Log] = {}

@@ -7,28 +7,18 @@ remove a record without changing the root.
 from __future__ import annotations
 
 import contextlib
-import functools
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-import vyper
 from eth_account import Account
 from web3 import HTTPProvider, Web3
 from web3.middleware import SignAndSendRawMiddlewareBuilder
 
+from healmpi import urls
+from healmpi.ledger import contract
 from healmpi.ledger.blocks import Cid
 from healmpi.settings import UsageError, as_text, error_text
-
-CONTRACT = """
-anchored_at: public(HashMap[bytes32, uint256])
-
-@external
-def anchor(root: bytes32):
-    if self.anchored_at[root] == 0:
-        self.anchored_at[root] = block.timestamp
-"""
-"""The contract in Vyper. A root is the SHA-256 in its CID."""
 
 TIMEOUT_S, MINED_S = 30, 300
 """Longest wait for an answer of the chain's node, and for a transaction to be in a block."""
@@ -38,9 +28,12 @@ class ChainError(OSError):
     """The node of the chain cannot be reached, or has rejected a request."""
 
 
-@functools.cache
-def _compiled() -> dict[str, Any]:
-    return vyper.compile_code(CONTRACT, output_formats=["abi", "bytecode"])
+def _first_cause(error: BaseException) -> BaseException:
+    """The error of the operating system behind an error, if there is one. It names no URL."""
+    cause: BaseException | None = error
+    while cause is not None and not (isinstance(cause, OSError) and cause.strerror):
+        cause = cause.__cause__ or cause.__context__
+    return cause or error
 
 
 class Chain:
@@ -51,13 +44,12 @@ class Chain:
 
     def __init__(self, url: str):
         if not url.startswith(("http://", "https://")):
-            raise UsageError(
-                "--rpc", url, "expected the http:// or https:// URL of an Ethereum node"
-            )
+            allowed = "expected the http:// or https:// URL of an Ethereum node"
+            raise UsageError("--rpc", urls.shown(url), allowed)
         provider = HTTPProvider(url, {"timeout": TIMEOUT_S, "allow_redirects": False}, None, None)
         # Otherwise a contract could make web3 fetch a URL of its choice.
         provider.global_ccip_read_enabled = False
-        self._web3 = Web3(provider)
+        self._web3, self._url = Web3(provider), url
 
     @contextlib.contextmanager
     def _asking(self) -> Iterator[None]:
@@ -66,15 +58,21 @@ class Chain:
         except UsageError:
             raise
         except Exception as error:  # web3 and requests have no common base class for their errors
-            raise ChainError(f"the request to the chain has failed ({error_text(error)})") from None
+            why = urls.without_secrets(error_text(_first_cause(error)), self._url)
+            raise ChainError(f"the request to the chain has failed ({why})") from None
 
     def _contract(self, address: str) -> Any:
         if not Web3.is_address(address):
             raise UsageError("--contract", address, "expected 0x and 40 hexadecimal digits")
         checked = Web3.to_checksum_address(address)
-        if not self._web3.eth.get_code(checked):
+        code = bytes(self._web3.eth.get_code(checked))
+        if not code:
             raise UsageError("--contract", address, "this chain has no contract at that address")
-        return self._web3.eth.contract(checked, abi=_compiled()["abi"])
+        if code not in (contract.CODE, contract.EARLIER_CODE):
+            allowed = "expected a contract that `healmpi ledger anchor` has created"
+            why = "this one has other code, so its answers prove nothing"
+            raise UsageError("--contract", address, f"{allowed}; {why}")
+        return self._web3.eth.contract(checked, abi=contract.ABI)
 
     def anchored_at(self, address: str, root: Cid) -> int:
         """When the root was anchored, in seconds since 1970; 0: never."""
@@ -95,9 +93,7 @@ class Chain:
         self._web3.middleware_onion.inject(SignAndSendRawMiddlewareBuilder.build(account), layer=0)
         with self._asking():
             if address is None:
-                new = self._web3.eth.contract(
-                    abi=_compiled()["abi"], bytecode=_compiled()["bytecode"]
-                )
+                new = self._web3.eth.contract(abi=contract.ABI, bytecode=contract.CREATION)
                 address = str(self._send(new.constructor(), account.address)["contractAddress"])
             self._send(self._contract(address).functions.anchor(root[-32:]), account.address)
         return address
