@@ -27,6 +27,7 @@ from healmpi.bench import statistics
 from healmpi.bench.case import MOST_STEPS, Case, Traffic
 from healmpi.bench.network import LARGE_BYTES, PROBE_BYTES, Network, Probe, RoundTrip
 from healmpi.transport.backoff import Backoff
+from healmpi.transport.interface import is_of_mpi
 
 TURN_S, MOST_SAMPLES = 0.005, 64
 """Approximate duration of a turn (one case in one round), and its maximum number of samples.
@@ -357,7 +358,8 @@ class Measurement:
         except Exception as error:
             # Damaged data can cause any exception. The other ranks are in the middle of the step
             # and cannot be informed.
-            traceback.print_exc()
+            if not is_of_mpi(error):
+                traceback.print_exc()
             reason = f"rank {self._rank} failed ({type(error).__name__}: {error})"
             self._stuck(f"{name}: {reason}", error)
         most = np.zeros_like(found)

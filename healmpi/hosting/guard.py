@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from healmpi.settings import Misuse, UsageError
-from healmpi.transport.interface import Transport
+from healmpi.transport.interface import Transport, is_of_mpi
 
 Value = TypeVar("Value")
 
@@ -50,6 +50,8 @@ class Guard:
         except RunFailed as error:
             self._failure = str(error)
         except Exception as error:
+            if is_of_mpi(error):
+                raise
             # The messages of these errors are complete without a traceback.
             if not isinstance(error, OSError | MemoryError | Misuse | UsageError):
                 traceback.print_exc()

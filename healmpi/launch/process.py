@@ -31,7 +31,7 @@ import healmpi
 from healmpi.hosting.guard import RunFailed
 from healmpi.results.schema import ResultsError
 from healmpi.settings import Misuse, UsageError, installing
-from healmpi.transport.interface import FOLDER_S, Job, StepTimeout, WireFault
+from healmpi.transport.interface import FOLDER_S, Job, StepTimeout, WireFault, is_of_mpi
 
 Value = TypeVar("Value")
 
@@ -242,6 +242,8 @@ class Ranks:
         except plain as error:
             sentence = str(error)
         except faults as error:
+            if is_of_mpi(error):
+                raise
             if not isinstance(error, FAULTS):  # FAULTS need no traceback
                 traceback.print_exc()
             sentence = f"rank {self.rank}: {type(error).__name__}: {error}"
@@ -342,13 +344,30 @@ def fail(error: BaseException) -> int:
             say(f"{type(error).__name__}: {error}")
             return FAULT
         raise error
-    if isinstance(error, (UsageError, OSError, MemoryError, StepTimeout, WireFault)):
+    if sentence := _death_behind(error, _job):
+        say(sentence)
+    elif isinstance(error, (UsageError, OSError, MemoryError, StepTimeout, WireFault)):
         say(f"rank {launched_rank()}: {type(error).__name__}: {error}")
     else:
         traceback.print_exception(error)
     sys.stderr.flush()
     _job.abort(FAULT)
     return FAULT
+
+
+def _death_behind(error: BaseException, job: Job) -> str:
+    """Say which rank has died, if that has caused the error; otherwise return ''."""
+    if job.WORLD != "mpi" or not (is_of_mpi(error) or isinstance(error, StepTimeout)):
+        return ""
+    from healmpi.transport import mpi
+
+    if not (dead := mpi.unexpected_deaths()):
+        return ""
+    return (
+        f"rank {dead[0]} has died, so rank {launched_rank()} ends the "
+        "job: only a run in real time continues without a rank. --resume continues a run from its "
+        "last checkpoint, and `healmpi merge` saves what it has recorded"
+    )
 
 
 def _connect(options: argparse.Namespace, key_file: Path, timeout_s: float) -> Job:

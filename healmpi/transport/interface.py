@@ -42,6 +42,11 @@ class WireFault(RuntimeError):
     """MPI delivered a damaged message without which the run cannot continue."""
 
 
+def is_of_mpi(error: BaseException) -> bool:
+    """Whether MPI has raised this error. The ranks cannot be expected to communicate after it."""
+    return type(error).__module__ == "mpi4py.MPI"
+
+
 FAILED = -1
 """A rank that has failed proposes this as the next tick.
 

@@ -359,6 +359,14 @@ def dead() -> set[int]:
     return DEAD
 
 
+def unexpected_deaths() -> list[int]:
+    """The ranks that MPI knows to be dead, and without which the job has not learned to continue."""
+    if not tolerates_deaths():
+        return []
+    failed, everybody = MPI.COMM_WORLD.Get_failed(), MPI.COMM_WORLD.Get_group()
+    return sorted({*failed.Translate_ranks(range(failed.Get_size()), everybody)} - DEAD)
+
+
 def are_back() -> bool:
     """A dead rank cannot return to a job of MPI."""
     return False

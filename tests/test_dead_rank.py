@@ -1,0 +1,48 @@
+"""A rank that dies under ULFM ends a run that is not in real time with a sentence."""
+
+import pytest
+from drawn import TINY
+from launch import ROOT, mpirun, run_command, sets
+
+DYING = """
+import os, signal, torch
+
+class Dying(torch.nn.Linear):
+    def forward(self, x):
+        if os.environ["OMPI_COMM_WORLD_RANK"] == "1" and os.path.exists("a.h5.parts/checkpoint.json"):
+            os.kill(os.getpid(), signal.SIGKILL)
+        return super().forward(x)
+
+def make(shape, classes):
+    return Dying(shape[0], classes)
+"""
+
+
+@pytest.mark.mpi
+@pytest.mark.parametrize("clock", ["lockstep", "virtual"])
+def test_the_others_name_the_dead_rank_and_print_no_traceback(clock, tmp_path):
+    (tmp_path / "dying.py").write_text(DYING)
+    launcher, *rest = mpirun("openmpi", 3)
+    options = sets(
+        *TINY,
+        f"clock.kind={clock}",
+        "run.cycles=50",
+        "model.name=custom",
+        "model.factory=dying.py:make",
+    )
+    run = [
+        "-m",
+        "mpi4py",
+        "-m",
+        "healmpi",
+        "run",
+        *options,
+        "--checkpoint-every",
+        "2",
+        "-o",
+        "a.h5",
+    ]
+    script = ["bash", ROOT / "jobs" / "launch.sh", launcher, "--with-ft", "ulfm"]
+    done = run_command([*script, *rest, *run], tmp_path)
+    assert "healmpi: rank 1 has died, so rank " in done.err, done.err
+    assert done.code == 1 and "Traceback" not in done.err and "VALID" not in done.out, done.err
