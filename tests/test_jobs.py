@@ -228,6 +228,19 @@ def test_the_slurm_scripts_do_not_trust_a_launcher_that_returns_0(tmp_path, writ
     assert ("submit again" in done.stdout, NO_VERDICT in done.stderr) == (code == 75, code == 1)
 
 
+@pytest.mark.parametrize(
+    ("gpus", "words", "has_gpu"),
+    [({}, "", False), ({"SLURM_JOB_GPUS": "0"}, "", True), ({}, "--set learner.device=cuda", True)],
+)
+def test_a_container_gets_the_gpus_of_its_job(tmp_path, gpus, words, has_gpu):
+    printing = tmp_path / "printing"
+    printing.write_text('#!/bin/sh\necho "$@"\n')
+    printing.chmod(0o755)
+    own = {"HEALMPI_MPIRUN": str(printing), "OUT": str(tmp_path / "a.h5")}
+    line = shell(f"bash jobs/slurm/apptainer.sh {words}", **own, **gpus).stdout
+    assert f" apptainer exec {'--nv ' * has_gpu}--bind " in line
+
+
 @pytest.mark.mpi
 @pytest.mark.parametrize(
     ("word", "code", "text"),

@@ -416,6 +416,7 @@ set -euo pipefail
 echo "$*" >> "$0.log"
 [ "$1" = exec ]; shift
 while [ "${{1#--}}" != "$1" ]; do
+    if [ "$1" = --nv ]; then shift; continue; fi
     if [ "$1" = --env ]; then IFS=, read -ra pairs <<< "$2"; export "${{pairs[@]}}"; fi
     shift 2
 done

@@ -3,6 +3,7 @@
 # hubs crash in cycle 10. Takes about two minutes.
 # Build the image once (jobs/apptainer.def), adapt jobs/site.sh, then from the top folder:
 #   sbatch jobs/slurm/apptainer.sh [--set section.field=value ...]
+#   sbatch --gpus-per-node=1 jobs/slurm/apptainer.sh --set learner.device=cuda
 # Results: out/healmpi-apptainer-JOBID.h5, or OUT=FILE.h5. The verdict is at the end of the log.
 # The host's mpirun or srun starts one container per rank, in which mpi4py loads the host's library.
 #SBATCH --job-name=healmpi-apptainer
@@ -20,7 +21,12 @@ cd "${SLURM_SUBMIT_DIR:-.}"
 . jobs/slurm/functions.sh
 ranks=$(tasks 4)
 
-wrap=(apptainer exec --bind "$host_mpi,$PWD" --pwd "$PWD"
+# A container sees GPUs and their driver only with --nv. It is given if the job has GPUs or the
+# arguments ask for one.
+gpus=()
+[ -z "${SLURM_JOB_GPUS:-}${SLURM_GPUS_ON_NODE:-}${CUDA_VISIBLE_DEVICES:-}" ] || gpus=(--nv)
+[[ "$*" != *learner.device=*cuda* ]] || gpus=(--nv)
+wrap=(apptainer exec "${gpus[@]}" --bind "$host_mpi,$PWD" --pwd "$PWD"
     --env "MPI4PY_LIBMPI=$host_libmpi,LD_LIBRARY_PATH=$host_mpi/lib:${LD_LIBRARY_PATH:-}" "$image")
 python=/opt/healmpi/bin/python
 experiment "${OUT:-out/$job.h5}" "$ranks" "${CONFIG:-jobs/main.toml}" "$@"

@@ -1,16 +1,20 @@
-"""healmpi for Spack 1.0 or newer. From the top folder of the checkout:
+"""healmpi for Spack 1.2 or newer. From the top folder of the checkout:
 
 spack repo add jobs/spack/spack_repo/healmpi
-spack install py-healmpi
+spack install py-healmpi                        # for CPUs
+spack install py-healmpi +cuda cuda_arch=80     # for GPUs of this compute capability
+
+Spack 1.2 comes with the packages of 2026.06, the first that have py-h5py 3.16.
 """
 
 from pathlib import Path
 
-from spack.package import depends_on, license, variant, version
+from spack.package import conflicts, depends_on, license, variant, version
+from spack_repo.builtin.build_systems.cuda import CudaPackage
 from spack_repo.builtin.build_systems.python import PythonPackage
 
 
-class PyHealmpi(PythonPackage):
+class PyHealmpi(PythonPackage, CudaPackage):
     """MPI benchmark suite for decentralized learning under node failures."""
 
     # The checkout that holds this file. In another repository, name your clone instead.
@@ -30,6 +34,18 @@ class PyHealmpi(PythonPackage):
     depends_on("py-h5py@3.16:", type=("build", "run"))
     depends_on("py-tqdm@4.66:", type=("build", "run"))
     depends_on("py-networkx@3.2:", type=("build", "run"))
+
+    # On Linux py-torch defaults to +cuda, which cannot be built without a cuda_arch.
+    depends_on("py-torch~cuda", type=("build", "run"), when="~cuda")
+    for _arch in CudaPackage.cuda_arch_values:
+        depends_on(
+            f"py-torch+cuda cuda_arch={_arch}",
+            type=("build", "run"),
+            when=f"+cuda cuda_arch={_arch}",
+        )
+    conflicts(
+        "cuda_arch=none", when="+cuda", msg="name your GPU's compute capability: cuda_arch=80"
+    )
 
     depends_on("py-mpi4py@4.1:", type=("build", "run"), when="+mpi")
     depends_on("mpi", type="run", when="+mpi")
