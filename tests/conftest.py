@@ -1,5 +1,6 @@
 """Set-up for all tests: imports from this folder, signals, order of test files, hypothesis."""
 
+import contextlib
 import gc
 import os
 import signal
@@ -54,6 +55,21 @@ def _same_signal_handlers():
             signal.signal(number, handler)
 
 
+@pytest.fixture(autouse=True)
+def _gpu(request):
+    """Without a GPU, give a test that needs one a stand-in, also in the ranks that it starts."""
+    with contextlib.ExitStack() as undo:
+        if request.node.get_closest_marker("gpu"):
+            import gpu_stand_in
+            import torch
+
+            if not torch.cuda.is_available():
+                patch = undo.enter_context(pytest.MonkeyPatch.context())
+                patch.setattr(launch, "program", [gpu_stand_in.__file__])
+                undo.enter_context(gpu_stand_in.active())
+        yield
+
+
 def pytest_collection_modifyitems(items):
     """Run the longest test files first and keep the order of the others."""
     places = {f"test_{name}.py": place for place, name in enumerate(LONGEST_FIRST)}
@@ -66,15 +82,7 @@ def pytest_collection_finish():
 
 
 def pytest_runtest_setup(item):
-    """Decide whether the processes of a test are forked by a server (launch.py) or new.
-
-    Skip a test that needs a GPU if there is none.
-    """
-    if item.get_closest_marker("gpu"):
-        import torch
-
-        if not torch.cuda.is_available():
-            pytest.skip(f"This test needs a GPU, and torch {torch.__version__} finds none.")
+    """Decide whether the processes of a test are forked by a server (launch.py) or new."""
     new = item.get_closest_marker("new_processes") or os.environ.get("HEALMPI_NEW_PROCESSES")
     launch.forked = not new
 

@@ -99,6 +99,9 @@ def python(flavour: str = "openmpi") -> Path:
 forked = True
 """Whether `start_forked` uses the servers. conftest.py sets it for each test."""
 
+program = ["-m", "healmpi"]
+"""What `healmpi` and `healmpi_mpi` start. conftest.py replaces it for the stand-in for a GPU."""
+
 SERVER = str(ROOT / "tests" / "fork_server.py")
 
 READ_WHEN_LOADED = ("PYTHON", "LD_", "OMP_", "ATEN_", "MKL_", "OPENBLAS_", "HF_")
@@ -168,7 +171,7 @@ def mpirun(flavour: str, ranks: int) -> list[str | Path]:
 
 def healmpi(*arguments: str | Path, cwd: Path, timeout_s: float = 280, **environment: str) -> Done:
     """Run healmpi in one process."""
-    return run_command([python(), "-m", "healmpi", *arguments], cwd, timeout_s, **environment)
+    return run_command([python(), *program, *arguments], cwd, timeout_s, **environment)
 
 
 def healmpi_mpi(
@@ -180,7 +183,7 @@ def healmpi_mpi(
     **environment: str,
 ) -> Done:
     """Run healmpi under mpirun."""
-    command = [*mpirun(flavour, ranks), "-m", "mpi4py", "-m", "healmpi", *arguments]
+    command = [*mpirun(flavour, ranks), "-m", "mpi4py", *program, *arguments]
     return run_command(command, cwd, timeout_s, **environment)
 
 
@@ -189,8 +192,8 @@ def run_many(
 ) -> None:
     """Run all configurations in one mpirun. For the files and for `more` see tests/many.py."""
     (folder / "jobs.json").write_text(json.dumps(runs))
-    program = [ROOT / "tests" / "many.py", folder / "jobs.json", folder, *more]
-    done = run_command([*mpirun(flavour, ranks), "-m", "mpi4py", *program], cwd)
+    many = [ROOT / "tests" / "many.py", folder / "jobs.json", folder, *more]
+    done = run_command([*mpirun(flavour, ranks), "-m", "mpi4py", *many], cwd)
     assert done.code == 0, f"exit code {done.code}\n{done.out}\n{done.err}"
     assert done.out.count(f"has finished {len(runs)} runs") == ranks
 

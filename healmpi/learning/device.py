@@ -7,12 +7,14 @@ are identical only among runs on the same kind of device.
 
 from __future__ import annotations
 
+import contextlib
 import os
 import weakref
 from collections.abc import Sequence
 
 import numpy as np
 import torch
+from torch.nn.attention import SDPBackend, sdpa_kernel
 
 from healmpi.learning.learner_kinds import LearnerSettings
 
@@ -45,12 +47,21 @@ def find(settings: LearnerSettings) -> torch.device:
             f"(CUDA_VISIBLE_DEVICES={os.environ.get('CUDA_VISIBLE_DEVICES', '')!r}); use 'cpu'"
         )
         raise settings.refusal("device", allowed)
-    # Make runs on the same GPU bit-identical: cuDNN must not select algorithms by their speed.
+    # For the same bits in each run, cuDNN must not select algorithms by their speed.
     torch.backends.cudnn.deterministic, torch.backends.cudnn.benchmark = True, False
     # By default, torch allows TF32 for cuDNN's convolutions but not for matrix products. Here both
     # are allowed only if the variable is set.
     torch.backends.cudnn.allow_tf32 = os.environ.get(TF32) == "1"
     return torch.device("cuda", torch.cuda.current_device())
+
+
+def repeatable(device: torch.device) -> contextlib.AbstractContextManager[object]:
+    """Context manager for a forward and backward pass that give the same bits each time.
+
+    The fused attention kernels of GPUs sum gradients in arbitrary order. The setting that turns them
+    off would change the bits of a CPU as well, so it does not outlast the pass.
+    """
+    return sdpa_kernel(SDPBackend.MATH) if device.type == "cuda" else contextlib.nullcontext()
 
 
 class Staging:

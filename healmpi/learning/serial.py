@@ -288,11 +288,14 @@ class SerialLearner(Learner):
     def _by_autograd(self, x: torch.Tensor, y: torch.Tensor) -> torch.Tensor:
         """Compute the gradient of a batch. Returns its loss."""
         self.flat.gradient.zero_()
-        outputs = self.task.predictions(self._outputs_to_train(x))
-        loss = (
-            counted.loss(self.task, outputs, y) if self._has_ignored else self.task.loss(outputs, y)
-        )
-        loss.backward()
+        with device.repeatable(self._device):
+            outputs = self.task.predictions(self._outputs_to_train(x))
+            loss = (
+                counted.loss(self.task, outputs, y)
+                if self._has_ignored
+                else self.task.loss(outputs, y)
+            )
+            loss.backward()
         return loss.detach()
 
     def _outputs_to_train(self, x: torch.Tensor, network: Callable[..., Any] | None = None) -> Any:
