@@ -257,6 +257,7 @@ class Chosen:
         for what, paths in (
             ("samples", self.data_files() or ()),
             ("pretrained", self.model.files()),
+            ("base", self.model.base_files()),
         ):
             files = [file_source(path) for path in paths]
             if files and all(one.sha256 for one in files):

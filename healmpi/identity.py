@@ -34,6 +34,7 @@ MAY_CHANGE = (NOTHING, RECORD, LENGTH)
 _FILES = {
     "samples": "the data file",
     "pretrained": "the file of model.pretrained",
+    "base": "the file that the adapter in model.pretrained relies on",
     "network": "the file of network.profile",
     "absences": "the file of compute.availability",
     "start": "the file of model.start",

@@ -13,8 +13,13 @@ from healmpi.launch.preparation import without_clock
 from healmpi.launch.process import note
 from healmpi.learning.learner_kinds import LearnerSettings
 from healmpi.learning.models import files
+from healmpi.learning.models.folders import Folder
+from healmpi.learning.models.huggingface import HuggingFace
 from healmpi.results import final_models
 from healmpi.settings import UsageError
+
+PROBLEMS = {"regression": "regression", "multi-label": "multi_label_classification"}
+"""Tasks for which transformers needs a `problem_type` to choose its loss and activation."""
 
 
 def export(results: Path, out: Path, node: int | None, force: bool) -> str:
@@ -46,7 +51,13 @@ def export(results: Path, out: Path, node: int | None, force: bool) -> str:
     main = learner.task.scores[0]
     score = found.scores[0] if found.scores else found.accuracy
     facts = files.facts_of(learner.dataset) | learner.task.facts() | {main.name: score}
+    is_pretrained = isinstance(config.chosen.model, HuggingFace) and not out.suffix
+    if is_pretrained:
+        learner.flat.module.config.problem_type = PROBLEMS.get(config.task.name)
     files.write(out, learner.flat.module, facts)
+    if is_pretrained:
+        for path in Folder.named(config.chosen.model.settings.pretrained).tokenizer_files():
+            (out / path.name).write_bytes(path.read_bytes())
     part = "validation" if config.data.validation_fraction else "test"
     return f"wrote {out}: {model.origin}, {main.name} {score:.4g} on the {part} samples"
 

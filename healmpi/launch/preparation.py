@@ -28,6 +28,7 @@ from healmpi.launch.clocks import Needs, clock_of, measured, with_network
 from healmpi.launch.process import Ranks, note, say
 from healmpi.learning.data import Data, Dataset
 from healmpi.learning.learner import Learner
+from healmpi.learning.models.pretrained import trains_embeddings
 from healmpi.learning.partition import checked, label_counts
 from healmpi.messages import Kind
 from healmpi.node import Overlay
@@ -123,6 +124,8 @@ def prepare(config: Config, ranks: Ranks) -> Prepared:
     start = config.chosen.model.start
     for remark in (
         learner.remark,
+        *config.chosen.model.remarks,
+        _erased_embeddings(config, learner),
         start.remark if start else "",
         unused_step(config.chosen.average),
         unused_options(config.rule, config.chosen.rule_settings),
@@ -130,6 +133,18 @@ def prepare(config: Config, ranks: Ranks) -> Prepared:
         if remark and ranks.rank == 0:
             note(remark)
     return _in_time(prepared, ranks)
+
+
+def _erased_embeddings(config: Config, learner: Learner) -> str:
+    """A sentence for the user if weight decay erases pretrained embeddings; else ''."""
+    settings, network = config.learner, getattr(getattr(learner, "flat", None), "module", None)
+    decays = settings.optimizer == "adam" and settings.weight_decay > 0
+    if not decays or config.chosen.task.has_optimizer or not trains_embeddings(network):
+        return ""
+    return (
+        f"with 'adam', learner.weight_decay = {settings.weight_decay} soon erases the pretrained "
+        "embeddings of tokens that a node does not see; 0 or learner.optimizer = 'adamw' keeps them"
+    )
 
 
 def say_data(prepared: Prepared) -> None:

@@ -36,6 +36,7 @@ class Model:
     - cost: computation per sample, in arbitrary units
     - start: file with the initial weights of all networks of the run, including those of newcomers;
       None: random weights
+    - remarks: sentences for the user about the network that `build` has created
     - remark: a sentence for the user about the network that `build` has created; '' if there is none
     """
 
@@ -47,6 +48,7 @@ class Model:
 
     settings: Any
     start: Start | None = None
+    remarks: tuple[str, ...] = ()
     remark: str = ""
 
     def __init__(self, settings: Any):
@@ -71,6 +73,15 @@ class Model:
     def files(self) -> tuple[Path, ...]:
         """The user's files that `build` reads, in a fixed order. Their SHA-256 is recorded."""
         return ()
+
+    def base_files(self) -> tuple[Path, ...]:
+        """Like `files`, if these are an adapter: its configuration, and the files of its base."""
+        return ()
+
+    @property
+    def trains_pretrained(self) -> bool:
+        """Whether training may change pretrained weights other than those of the last layer."""
+        return False
 
     def notice(self) -> str:
         """A message to show the user before anything is loaded; '' if there is none."""

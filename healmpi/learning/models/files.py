@@ -19,6 +19,7 @@ import numpy as np
 
 from healmpi.learning.data import Dataset
 from healmpi.learning.models import adapters
+from healmpi.learning.models.folders import ADAPTER_CONFIG
 from healmpi.settings import UsageError, error_text, installing
 
 if TYPE_CHECKING:
@@ -90,7 +91,15 @@ def _write_folder(path: Path, module: Any, facts: Mapping[str, Any]) -> None:
         raise UsageError(
             "-o", str(path), f"{allowed}; only Hugging Face networks can be written as folders"
         )
-    module = adapters.merged(module)
+    if (path / ADAPTER_CONFIG).exists():
+        allowed = "expected a folder without an adapter, which would be added to the network"
+        raise UsageError("-o", str(path), allowed)
+    try:
+        module = adapters.merged(module)
+    except (NotImplementedError, ValueError) as error:
+        allowed = f"expected a file that ends in {SAFETENSORS} or .pt"
+        why = f"peft cannot merge this adapter into the weights ({error_text(error)})"
+        raise UsageError("-o", str(path), f"{allowed}; {why}") from error
     names = facts.get("classes") or facts.get("targets", ())
     if names and len(names) == getattr(module.config, "num_labels", 0):
         module.config.id2label = dict(enumerate(names))

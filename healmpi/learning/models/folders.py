@@ -19,6 +19,10 @@ WEIGHTS = ("model.safetensors", "pytorch_model.bin")
 
 ADAPTER_WEIGHTS = ("adapter_model.safetensors", "adapter_model.bin")
 
+TOKENIZER: tuple[str, ...] = ("tokenizer.json", "tokenizer_config.json", "special_tokens_map.json")
+TOKENIZER += ("added_tokens.json", "vocab.txt", "vocab.json", "merges.txt", "chat_template.jinja")
+TOKENIZER += ("tokenizer.model", "spiece.model", "spm.model", "sentencepiece.bpe.model")
+
 
 @dataclass(frozen=True, slots=True)
 class Folder:
@@ -113,6 +117,13 @@ class Folder:
         found = sorted(Path(self.place).glob("*")) if self.is_local else []
         endings = {Path(one).suffix for one in WEIGHTS}
         return tuple(one for one in found if one.name == CONFIG or one.suffix in endings)
+
+    def tokenizer_files(self) -> list[Path]:
+        """The files of the tokenizer that are on this machine, else those of an adapter's base."""
+        for folder in (self, self.base() or self):
+            if found := [path for name in TOKENIZER if (path := folder.find(name))]:
+                return found
+        return []
 
     def _can_be_downloaded(self) -> bool:
         try:
