@@ -18,6 +18,7 @@ import numpy as np
 from healmpi import streams
 from healmpi.extension import path_of as path_of
 from healmpi.learning.task import CLASSES, IGNORED
+from healmpi.learning.windows import split_windows
 from healmpi.settings import NoSettings, Section, SectionType, option, plural
 
 if TYPE_CHECKING:
@@ -146,6 +147,9 @@ class Dataset:
     - train_extras, test_extras: for tokens, any of EXTRAS by name: whole numbers or booleans in the
       shape of train_x and test_x. Learners stack them behind the tokens (inputs.py)
     - is_running_text: whether the tokens are cut from running texts, so that none is padding
+    - notes: sentences about the data that the user must see; each is printed on its own line
+    - is_drawn: whether `split` chose the test part; if not, it is compared with the training part
+    - has_exact_labels: whether the user says that labels spelled almost alike are different classes
     """
 
     name: str
@@ -168,6 +172,9 @@ class Dataset:
     train_extras: Mapping[str, np.ndarray] = field(default_factory=dict)
     test_extras: Mapping[str, np.ndarray] = field(default_factory=dict)
     is_running_text: bool = False
+    notes: tuple[str, ...] = ()
+    is_drawn: bool = False
+    has_exact_labels: bool = False
 
     def __post_init__(self) -> None:
         """Check the arrays. Raises ValueError."""
@@ -289,7 +296,22 @@ class Dataset:
         )
         kept = "input_shape", "mean", "std", "augment", "features", "origin", "is_running_text"
         same = {name: getattr(self, name) for name in kept}
-        return replace(found, **same, source=f"{self.source}; {what}" if self.source else what)
+        source = f"{self.source}; {what}" if self.source else what
+        return replace(found, **same, source=source, notes=self.notes).noting(*found.notes)
+
+    def tested_on(self, rows: np.ndarray) -> Dataset:
+        """A copy with only these test samples."""
+        return replace(
+            self,
+            test_x=self.test_x[rows],
+            test_y=self.test_y[rows],
+            test_owners=None if self.test_owners is None else self.test_owners[rows],
+            test_extras={name: one[rows] for name, one in self.test_extras.items()},
+        )
+
+    def noting(self, *notes: str) -> Dataset:
+        """A copy with more notes. Empty and repeated ones are skipped."""
+        return replace(self, notes=tuple(dict.fromkeys(filter(None, (*self.notes, *notes)))))
 
     def without_scaling(self) -> Dataset:
         """A copy for which `scaled` leaves the values unchanged."""
@@ -380,6 +402,8 @@ def split(
 ) -> Dataset:
     """Create a data set with a random test part. Neither part is ever empty.
 
+    Overlapping windows of a text never lie in both parts (windows.py).
+
     - x, y, labels, source: as in Dataset; at least two samples
     - test_fraction: share of the samples in the test part; with owners, it applies to each owner
     - seed: seed of the run
@@ -387,28 +411,46 @@ def split(
     - is_test: bool [samples], whether each sample is in the test part; None: choose at random
     - extras: the arrays that come with tokens, see Dataset
     """
-    order = streams.generator(seed, "split").permutation(len(y))
+    note = ""
     if is_test is not None:
         test, train = np.flatnonzero(is_test), np.flatnonzero(~is_test)
-    elif owners is None:
-        count = tested(len(y), test_fraction)
-        test, train = order[:count], order[count:]
     else:
-        sizes = np.bincount(owners, minlength=len(owner_names))
-        counts = np.array([tested(size, test_fraction) for size in sizes])
-        if not counts.any():
-            # No owner has a sample to spare, so some owners give up their only one.
-            there = np.flatnonzero(sizes)
-            counts[there[: tested(len(there), test_fraction)]] = 1
-        order = order[np.argsort(owners[order], kind="stable")]
-        rank = np.arange(len(order)) - np.repeat(np.cumsum(sizes) - sizes, sizes)
-        first = rank < np.repeat(counts, sizes)
-        test, train = order[first], order[~first]
+        order = streams.generator(seed, "split").permutation(len(y))
+        parts = split_windows(name, x, owners, lambda size: tested(size, test_fraction), order)
+        note = parts.note
+        if parts.train is None or parts.test is None:
+            train, test = _at_random(order, test_fraction, owners)
+        else:
+            train, test = parts.train, parts.test
     found = dataset(name, x[train], y[train], x[test], y[test], classes, labels, source)
-    if extras:
-        parts = [{name: one[rows] for name, one in extras.items()} for rows in (train, test)]
-        found = replace(found, train_extras=parts[0], test_extras=parts[1])
+    more = [{name: one[rows] for name, one in (extras or {}).items()} for rows in (train, test)]
+    found = replace(
+        found,
+        train_extras=more[0],
+        test_extras=more[1],
+        notes=(note,) if note else (),
+        is_drawn=is_test is None,
+    )
     return found if owners is None else found.owned_by(owner_names, owners[train], owners[test])
+
+
+def _at_random(
+    order: np.ndarray, test_fraction: float, owners: np.ndarray | None
+) -> tuple[np.ndarray, np.ndarray]:
+    """Training and test samples. The test samples are the first of each owner in `order`."""
+    if owners is None:
+        count = tested(len(order), test_fraction)
+        return order[count:], order[:count]
+    sizes = np.bincount(owners)
+    counts = np.array([tested(size, test_fraction) for size in sizes])
+    if not counts.any():
+        # No owner has a sample to spare, so some owners give up their only one.
+        there = np.flatnonzero(sizes)
+        counts[there[: tested(len(there), test_fraction)]] = 1
+    order = order[np.argsort(owners[order], kind="stable")]
+    rank = np.arange(len(order)) - np.repeat(np.cumsum(sizes) - sizes, sizes)
+    first = rank < np.repeat(counts, sizes)
+    return order[~first], order[first]
 
 
 def tested(samples: int, test_fraction: float) -> int:

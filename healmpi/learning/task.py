@@ -84,6 +84,25 @@ class Task:
     def prepare(self, data: Dataset) -> None:
         """Look at the data before the run. Raises UsageError if they do not fit the task."""
 
+    def for_own_tests(self, data: Dataset, rows: np.ndarray) -> Task | None:
+        """The task that scores a model on a node's own test samples; None: they have no score.
+
+        What `prepare` has taken from the whole test set, such as a variance, must not count there.
+        So a custom task is prepared again, with only these test samples.
+
+        - rows: indices of the node's test samples; at least one
+        """
+        if not self.factory or type(self).prepare is Task.prepare:
+            return self
+        own = type(self)(self.settings)
+        own.factory = self.factory
+        try:
+            own.prepare(data.tested_on(rows))
+        except UsageError:  # for example, the samples lack a class
+            return None
+        own.adopt(self.facts())
+        return own
+
     def outputs(self, data: Dataset) -> int:
         """Number of outputs of a model for each sample, or for each position of a text.
 

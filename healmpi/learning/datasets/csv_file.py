@@ -17,7 +17,7 @@ from __future__ import annotations
 import re
 import unicodedata
 import zlib
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import ClassVar
 
@@ -33,7 +33,7 @@ from healmpi.learning.data import (
     origins,
     split,
 )
-from healmpi.learning.datasets import csv_roles
+from healmpi.learning.datasets import csv_losses, csv_roles
 from healmpi.learning.datasets.csv_cells import CellReader, Texts
 from healmpi.learning.datasets.csv_columns import (
     FEWEST_COUNTED,
@@ -57,6 +57,12 @@ _RARE = 10
 _ANSWERS = frozenset({"ny", "jn", "ft", "fm", "mw"})
 """Pairs of letters that stand for words: no and yes, false and true, female and male."""
 
+
+_MOST_DIFFERENT = 0.75
+"""Ratio of different texts to samples from which a column would only tell the samples apart."""
+
+_ALL_DIFFERENT = "with a different text in nearly every sample"
+_TOKENIZE = "to learn from sentences, save their tokens in an npz file (see docs/recipes.md)"
 
 _JOINTS = "|;, "
 """Possible separators between labels in a cell. The first of them that occurs is used."""
@@ -130,6 +136,9 @@ class _Samples:
 
         - rows: number of lines of each file
         """
+        if header := csv_losses.further_header(self.columns, self.values, self.texts, rows):
+            way = self.settings.extended("keep", [self.columns.label])
+            raise self.settings.unusable(f"{header}; remove the line, or set {way} to use it")
         parts = self._parts()
         owners, names = self._owners()
         if self.settings.folder:
@@ -161,10 +170,12 @@ class _Samples:
         unlabelled = np.isnan(self.values[:, len(columns.features) :]).any(axis=1)
         left += _counted(unlabelled, "without a label")
         left += _counted(~whole & ~unlabelled, "with empty cells")
+        notes = self._notes(useless, whole, None if owners is None else owners[used], names)
         self.values, used[used] = self.values[whole], whole
         owners, parts = (None if one is None else one[used] for one in (owners, parts))
         said, there = f"left out: {', '.join(left)}", plural(len(self.values), "sample")
-        self.settings.require(taken, f"no feature column remains; {said}")
+        way = f"; {_TOKENIZE}" if _ALL_DIFFERENT in useless.values() else ""
+        self.settings.require(taken, f"no feature column remains; {said}{way}")
         self.settings.require(len(self.values) > 1, f"{there} left; at least 2 are needed; {said}")
 
         hot = []
@@ -190,7 +201,35 @@ class _Samples:
         share, is_test = self.settings.test_fraction, None if parts is None else parts > 0
         said = "; ".join(source)
         data = split(Csv.name, x, y, classes, share, seed, labels, said, owners, names, is_test)
-        return replace(data, features=self._feature_names(taken), origin=origin)
+        if columns.guess and not hot:
+            notes.insert(0, f"the labels are {columns.title(columns.label)}: {columns.guess}")
+        features, is_exact = self._feature_names(taken), columns.label in columns.kept
+        data = replace(data, features=features, origin=origin, has_exact_labels=is_exact)
+        return data.noting(*notes)
+
+    def _notes(
+        self,
+        useless: Mapping[int, str],
+        whole: np.ndarray,
+        owners: np.ndarray | None,
+        names: Sequence[str],
+    ) -> list[str]:
+        """Notes on columns, classes and owners that are left out.
+
+        - useless, whole: what `_useless` and `_whole` return
+        - owners, names: the owner of each sample, and the owners' names
+        """
+        columns = self.columns
+        notes = [
+            f"{self._title(at)} {why} is left out; set "
+            f"{self.settings.extended('keep', [columns.features[at]])} to make each text a feature"
+            for at, why in useless.items()
+            if why == _ALL_DIFFERENT
+        ]
+        if self.wanted not in (NUMBERS, FLAGS):
+            labels = self.texts[columns.label].names
+            notes.append(csv_losses.lost("class", labels, self.values[:, -1], whole))
+        return notes if owners is None else [*notes, csv_losses.lost("owner", names, owners, whole)]
 
     def _title(self, at: int) -> str:
         """The name of a feature for messages, by its index in `values`."""
@@ -287,6 +326,8 @@ class _Samples:
                     others[at] = "with a constant value"
                 elif not is_kept and _is_own_id(column, columns.name(place)):
                     others[at] = "with sample names"
+                elif not is_kept and _are_all_different(column, self.texts[place]):
+                    others[at] = _ALL_DIFFERENT
             elif np.isnan(column).all():
                 numbers[at] = "with only empty cells"
             elif not is_kept and _counts(column, place, columns):
@@ -567,6 +608,12 @@ def _is_own_id(column: np.ndarray, name: str) -> bool:
     """
     there = column[~np.isnan(column)]
     return csv_roles.like_id(name) and len(there) > 1 and _share_of_different(there) == 1
+
+
+def _are_all_different(column: np.ndarray, texts: Texts) -> bool:
+    """Whether the texts of a column are names or sentences, not categories."""
+    filled = np.count_nonzero(~np.isnan(column))
+    return len(texts.names) >= max(FEWEST_COUNTED, _MOST_DIFFERENT * filled)
 
 
 def _share_of_different(column: np.ndarray) -> float:

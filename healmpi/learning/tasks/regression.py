@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, ClassVar
@@ -49,6 +50,16 @@ class Regression(Task):
             self._scale_by(train.mean(axis=0), train.std(axis=0))
         else:
             self._scale_by(np.zeros(train.shape[1:]), np.ones(train.shape[1:]))
+
+    def for_own_tests(self, data: Dataset, rows: np.ndarray) -> Task | None:
+        """R2 compares with the variance of the node's own targets. A single one has none."""
+        if len(rows) < 2 and self.scores[0].name == "r2":
+            return None
+        if type(self).prepare is not Regression.prepare:
+            return super().for_own_tests(data, rows)
+        own = copy.copy(self)
+        own._variance = data.test_y[rows].astype(np.float64).var(axis=0)
+        return own
 
     def adopt(self, facts: Mapping[str, Any]) -> None:
         mean, deviation = (np.array(facts.get(name, ())) for name in ("target_mean", "target_std"))

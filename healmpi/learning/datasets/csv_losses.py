@@ -1,0 +1,87 @@
+"""Finds lines of a csv file that are no samples, and what is lost with samples that are left out."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+import numpy as np
+
+from healmpi.learning.datasets.csv_cells import Texts
+from healmpi.learning.datasets.csv_columns import FEWEST_COUNTED, Columns
+
+_HEADER_LINES = 2
+"""Number of lines below the names that may belong to the header, as in exports of surveys."""
+
+_REPEATED = 3
+"""A column has categories if its texts occur this many times on average."""
+
+_SHOWN = 5
+
+
+def further_header(
+    columns: Columns, values: np.ndarray, texts: Mapping[int, Texts], rows: Sequence[int]
+) -> str:
+    """A sentence about a line that belongs to a header but was read as a sample; '' if none does.
+
+    Such a line repeats the name of the label column. Or it follows the names, has no number, and
+    has in each column of categories a text that no sample has.
+
+    - values, texts: as `CellReader.read` returns them
+    - rows: number of lines of each file
+    """
+    if columns.label not in texts or columns.label in columns.kept or not columns.names:
+        return ""
+    places, labels = [*columns.features, *columns.labels], texts[columns.label]
+    is_name = np.full(len(values), False)
+    if (name := columns.name(columns.label)) in labels.names:
+        is_name = values[:, -1] == labels.names.index(name)
+    is_suspect = is_name.copy()
+    starts = np.cumsum([0, *rows[:-1]])[:, None] + np.arange(_HEADER_LINES)
+    is_suspect[starts[starts < len(values)]] = True
+    suspects = np.flatnonzero(is_suspect & ~np.isnan(values[:, -1]))
+    others, categories = np.count_nonzero(~is_suspect), 0
+    for at, place in enumerate(places):
+        if not len(suspects):
+            return ""
+        cells = values[suspects, at]
+        if place not in texts:
+            suspects = suspects[np.isnan(cells)]
+        elif others >= max(FEWEST_COUNTED, _REPEATED * len(texts[place].names)):
+            suspects = suspects[~np.isin(cells, values[~is_suspect, at])]
+            categories += 1
+    if categories < 2:
+        suspects = suspects[is_name[suspects]]
+    if not len(suspects):
+        return ""
+    code = int(values[suspects[0], -1])
+    return (
+        f"line {labels.lines[code]} looks like a further header, not like a sample with the label "
+        f"{labels.names[code]!r}"
+    )
+
+
+def lost(what: str, names: Sequence[str], codes: np.ndarray, used: np.ndarray) -> str:
+    """A note on classes or owners that lose most of their samples; '' if none does.
+
+    - what: 'class' or 'owner'
+    - codes: for each sample of the file its index in `names`; NaN or -1: none
+    - used: bool, the samples that are not left out
+    """
+    known = codes >= 0
+    before, after = (
+        np.bincount(codes[rows].astype(np.int64), minlength=len(names))
+        for rows in (known, known & used)
+    )
+    found = [
+        f"{before[at] - after[at]} of the {before[at]} samples of the {what} {names[at]!r}"
+        if after[at]
+        else f"the whole {what} {names[at]!r} ({before[at]} of {len(codes)} samples)"
+        for at in np.flatnonzero(2 * after < before)
+    ]
+    if not found:
+        return ""
+    more = f" and {len(found) - _SHOWN} more" if found[_SHOWN:] else ""
+    return (
+        f"empty cells remove {', '.join(found[:_SHOWN])}{more}; fill the cells, or add their "
+        "column to data.drop"
+    )
