@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, TypeVar
 
 import numpy as np
 
+from healmpi import randomness
 from healmpi.learning.data import Dataset
 from healmpi.learning.poisoning import backdoor_test_set
 from healmpi.learning.task import LONGEST_SCORE_NAME, Score, Task
@@ -149,6 +150,8 @@ class Learner:
         self._seed, self._cycles, self._device = given.seed, given.cycles, device
         self._shards = dict(given.shards)
         self.tested = self._class_sizes(self.dataset.test_y)
+        # The data as the task has seen them; `dataset` may get the form that a network needs.
+        self._given_data, self._own_tasks = given.dataset, dict[int, Task | None]()
         # For each node, the incarnation and its optimizer state.
         self._states: dict[int, tuple[int, Any]] = {}
 
@@ -258,7 +261,7 @@ class Learner:
         data = self.dataset
         x, y = backdoor_test_set(data) if with_trigger else (data.test_x, data.test_y)
         unique, places = distinct(models)
-        found = self._evaluations(unique, x, y)
+        found = self._evaluations(unique, x, y, self.task)
         return [found[row] for row in places]
 
     def evaluate_own(self, node: int, model: np.ndarray) -> float | None:
@@ -269,15 +272,19 @@ class Learner:
         if self.own_tests is None:
             return None
         rows, data = self.own_tests[node], self.dataset
-        if not len(rows):
+        if node not in self._own_tasks and len(rows):
+            with randomness.isolated():
+                randomness.seed_all(1, False)
+                self._own_tasks[node] = self.task.for_own_tests(self._given_data, rows)
+        if (task := self._own_tasks.get(node)) is None:
             return float("nan")
-        (found,) = self._evaluations([model], data.test_x[rows], data.test_y[rows])
+        (found,) = self._evaluations([model], data.test_x[rows], data.test_y[rows], task)
         return found.scores[0] if found.scores else found.accuracy
 
     def _evaluations(
-        self, models: Sequence[np.ndarray], x: np.ndarray, y: np.ndarray
+        self, models: Sequence[np.ndarray], x: np.ndarray, y: np.ndarray, task: Task
     ) -> list[Evaluation]:
-        """The results of these models on samples in their stored form."""
+        """The results of these models on samples in their stored form. task: what scores them."""
         return [
             Evaluation(float(hits.sum() / len(y)), float(loss / len(y)), hits)
             for hits, loss in zip(*self._scores(models, x, y), strict=True)

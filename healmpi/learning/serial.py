@@ -40,7 +40,7 @@ from healmpi.learning.learner_kinds import LearnerKind, LearnerSettings
 from healmpi.learning.model import CustomModel
 from healmpi.learning.models.flat import FlatModel
 from healmpi.learning.poisoning import poisoned
-from healmpi.learning.task import IGNORED, means_of
+from healmpi.learning.task import IGNORED, Task, means_of
 from healmpi.settings import UsageError, error_text
 
 FORWARD_BATCH = 100
@@ -380,31 +380,23 @@ class SerialLearner(Learner):
     # Evaluation.
 
     def _evaluations(
-        self, models: Sequence[np.ndarray], x: np.ndarray, y: np.ndarray
+        self, models: Sequence[np.ndarray], x: np.ndarray, y: np.ndarray, task: Task
     ) -> list[Evaluation]:
         if self.task.is_classification:
-            return super()._evaluations(models, x, y)
+            return super()._evaluations(models, x, y, task)
         sums: list[dict[str, Any]] = [{} for _ in models]
         for row, outputs, batch in self._outputs_of(models, x, y):
             whole = self.task.predictions(outputs), batch.y
-            for piece in counted.pieces(self.task, *whole) if self._has_ignored else [whole]:
+            for piece in counted.pieces(task, *whole) if self._has_ignored else [whole]:
                 weight = piece[1].numel() if self._has_ignored else len(batch.y)
-                for name, mean in means_of(self.task, *piece).items():
+                for name, mean in means_of(task, *piece).items():
                     # Sums are in float64, so that they do not depend on the size of the test set.
                     sums[row][name] = sums[row].get(name, 0.0) + mean * weight
         count = int((y != IGNORED).sum()) if self._has_ignored else len(y)
         return [
-            self._evaluation({name: np.asarray(total / count) for name, total in one.items()})
+            _evaluation(task, {name: np.asarray(total / count) for name, total in one.items()})
             for one in sums
         ]
-
-    def _evaluation(self, means: Mapping[str, np.ndarray]) -> Evaluation:
-        with np.errstate(all="ignore"):
-            values = self.task.evaluate(means)
-        found = [(float(values[score.name]), score.worst) for score in self.task.scores]
-        # NaN would mean "not evaluated", so a model with NaN outputs gets the worst value.
-        scores = tuple(worst if np.isnan(value) else value for value, worst in found)
-        return Evaluation(float("nan"), float(means["loss"]), np.zeros(0, np.int64), scores)
 
     def _scores(
         self, models: Sequence[np.ndarray], x: np.ndarray, y: np.ndarray
@@ -445,6 +437,15 @@ class SerialLearner(Learner):
             # The module may change its input, which the next model needs, too.
             return self.flat.module(x.clone())
         return torch.cat([self.flat.module(part) for part in x.split(FORWARD_BATCH)])
+
+
+def _evaluation(task: Task, means: Mapping[str, np.ndarray]) -> Evaluation:
+    with np.errstate(all="ignore"):
+        values = task.evaluate(means)
+    found = [(float(values[score.name]), score.worst) for score in task.scores]
+    # NaN would mean "not evaluated", so a model with NaN outputs gets the worst value.
+    scores = tuple(worst if np.isnan(value) else value for value, worst in found)
+    return Evaluation(float("nan"), float(means["loss"]), np.zeros(0, np.int64), scores)
 
 
 def _batches(
