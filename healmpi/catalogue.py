@@ -192,6 +192,8 @@ class Chosen:
     task: Task
     choices: dict[str, Choice]
     has_ledger: bool = False
+    spares_embeddings: bool = False
+    """Whether the weight decay is 0 by default, in place of the task's."""
 
     @property
     def kinds(self) -> tuple[Kind, ...]:

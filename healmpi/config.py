@@ -232,6 +232,20 @@ class Config:
             self.sections, dataclasses.replace(self.chosen, average=average), self._folder
         )
 
+    def with_decay_of_task(self) -> Config | None:
+        """A resolved copy with the task's weight decay; None unless the model's default replaced it."""
+        chosen, decay = self.chosen, self.chosen.task.weight_decay
+        if not chosen.spares_embeddings:
+            return None
+        learner = type(chosen.learner)(
+            dataclasses.replace(chosen.learner.settings, weight_decay=decay)
+        )
+        sections = self.sections | {
+            "learner": dataclasses.replace(self.learner, weight_decay=decay)
+        }
+        chosen = dataclasses.replace(chosen, learner=learner, spares_embeddings=False)
+        return Config(sections, chosen, self._folder)
+
     def fault_events(self) -> tuple[Any, ...]:
         """The entries of the fault plan."""
         return plan.events_of(self.faults)
@@ -332,14 +346,16 @@ class _Resolution:
             self._set("run", algorithm=CUSTOM)
         data = self._data()
         task = self._task(data)
-        model, partition, learner = self._model(data), self._partition(), self._learner(task)
+        model, partition = self._model(data), self._partition()
+        learner, spares_embeddings = self._learner(task, model)
         with self._choices["rule"].called("check_learner"):
             rule.check_learner(rule_settings, learner.plain_rate(task))
         reads_tokens = model.reads_tokens or (data.unscaled and isinstance(model, CustomModel))
         data.keeps_tokens = task.targets == TOKENS or reads_tokens
         model.start = self._start()
         parts = topology, rule, rule_settings, average, data, partition, model, learner, task
-        chosen = Chosen(*parts, self._choices, self._sections["ledger"].kind != NO_LEDGER)
+        has_ledger = self._sections["ledger"].kind != NO_LEDGER
+        chosen = Chosen(*parts, self._choices, has_ledger, spares_embeddings)
         self._check(nodes, chosen)
         return Config(self._sections, chosen)
 
@@ -775,13 +791,14 @@ class _Resolution:
                 _OWNERS[mark] = len(data.load(seed).owner_names)
         return _OWNERS[mark]
 
-    def _learner(self, task: Task) -> Any:
+    def _learner(self, task: Task, model: Model) -> tuple[Any, bool]:
+        """The kind of learner, and `Chosen.spares_embeddings`."""
         kind = LEARNERS[self._sections["learner"].kind]
         settings: Any = pick(kind.Settings, self._sections)
         kind.check(settings)
-        settings = settings.of_task(task)
-        put_back(settings, self._sections)
-        return kind(settings)
+        filled = settings.of_task(task, model)
+        put_back(filled, self._sections)
+        return kind(filled), settings.spares_embeddings(task, model)
 
     # Check the combination.
 

@@ -192,7 +192,7 @@ def _run(options: argparse.Namespace) -> int:
         return _show(config, data_summary(config))
     key_file = _key_file(options, lambda out: out.with_name(f".{out.name}.key"))
     ranks = process.join(options, lambda: _left(options.out), key_file=key_file)
-    from healmpi.launch import preparation, run_one
+    from healmpi.launch import earlier_defaults, preparation, run_one
     from healmpi.launch.progress import RunBar
     from healmpi.launch.run_output import conclude
 
@@ -207,6 +207,8 @@ def _run(options: argparse.Namespace) -> int:
         return _show(config, data) if ranks.rank == 0 else VALID
     ranks.of_first(lambda: _check_out(options))
     ranks.check_shared(options.out.parent)
+    if options.resume:
+        config = earlier_defaults.continued(config, options.out, ranks)
     if (
         options.resume
         and not options.rejoins

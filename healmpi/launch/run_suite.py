@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import gc
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from healmpi.hosting.end_of_cycle import Progress, Watch
 from healmpi.hosting.stop_conditions import STOP_FILE, Limits, Stopped, stop_path, why_stop
-from healmpi.launch import run_one
+from healmpi.launch import earlier_defaults, run_one
 from healmpi.launch.process import Ranks
 from healmpi.launch.progress import SuiteBar
 from healmpi.launch.suite import Experiment, Suite
@@ -42,7 +42,7 @@ def state(experiment: Experiment, folder: Path, verify: bool = True) -> tuple[st
     except ResultsError as error:
         return OTHER, str(error)
     why = experiment.config.identity().difference(found)
-    if why:
+    if why and not earlier_defaults.is_stored_as(experiment.config, found):
         return OTHER, f"{path.name} belongs to another run: {why}"
     # A file that was merged from an unfinished run does not count as done.
     return (DONE if complete else OPEN), ""
@@ -82,6 +82,11 @@ def run(
     Raises Refused if an existing file is in the way or the folder cannot be created. Also raises
     Stopped and StepTimeout.
     """
+    experiments = (
+        replace(one, config=earlier_defaults.continued(one.config, result_path(one, folder), ranks))
+        for one in suite.experiments
+    )
+    suite = replace(suite, experiments=tuple(experiments))
     states = ranks.of_first(lambda: _states(suite, folder, force, verify))
     ranks.check_shared(folder)
     outcomes = [Outcome(one) for one in suite.experiments]

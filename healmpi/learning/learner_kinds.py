@@ -55,7 +55,8 @@ class LearnerSettings(Section):
     weight_decay: float = option(
         -1.0,
         "L2 penalty, added to the gradient; 'adamw' applies it to the weights instead. -1: 0.01 for "
-        "classification, 0 for other tasks.",
+        "classification, 0 for other tasks, and 0 if 'adam' trains pretrained weights, since it would "
+        "erase the embeddings of rare tokens.",
         low=-1.0,
         high=1e3,
         usual=0.01,
@@ -123,9 +124,21 @@ class LearnerSettings(Section):
         decides=NOTHING,
     )
 
-    def of_task(self, task: Task) -> LearnerSettings:
-        """These options, with the task's default weight decay if the user has chosen none."""
+    def of_task(self, task: Task, model: Model | None = None) -> LearnerSettings:
+        """These options, with the default weight decay if the user has chosen none."""
+        if model is not None and self.spares_embeddings(task, model):
+            return replace(self, weight_decay=0.0)
         return self if self.weight_decay >= 0 else replace(self, weight_decay=task.weight_decay)
+
+    def spares_embeddings(self, task: Task, model: Model) -> bool:
+        """Whether the weight decay is 0 instead of the default for classification.
+
+        Adam normalizes the gradient. Where the penalty is all of it, as for a token that a node
+        never sees, each step takes the whole learning rate off the weight.
+        """
+        origin = next(kind for kind in type(task).__mro__ if "weight_decay" in vars(kind))
+        is_open = self.weight_decay < 0 and origin is Classification and not task.has_optimizer
+        return is_open and self.optimizer == "adam" and model.trains_pretrained
 
     @property
     def is_scheduled(self) -> bool:
@@ -185,7 +198,7 @@ class LearnerKind:
         hosted = {node: len(part) for node, part in shards.items()}
         counts = hosted if sizes is None else dict(enumerate(sizes))
         task = task or Classification(None)
-        settings = self.settings.of_task(task)
+        settings = self.settings.of_task(task, model)
         return self._learner(
             Assignment(settings, seed, initial, model, dataset, shards, counts, task, cycles)
         )
