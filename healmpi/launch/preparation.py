@@ -26,10 +26,12 @@ from healmpi.identity import Identity
 from healmpi.launch import trackers
 from healmpi.launch.clocks import Needs, clock_of, measured, with_network
 from healmpi.launch.process import Ranks, note, say
+from healmpi.learning import soundness
 from healmpi.learning.data import Data, Dataset
 from healmpi.learning.learner import Learner
 from healmpi.learning.models.pretrained import trains_embeddings
 from healmpi.learning.partition import checked, label_counts
+from healmpi.learning.user_files import UserData
 from healmpi.messages import Kind
 from healmpi.node import Overlay
 from healmpi.overlay.static import Graph
@@ -153,6 +155,8 @@ def say_data(prepared: Prepared) -> None:
     data = prepared.data.get("data_read", _printed)
     if data != _printed:
         say(f"data: {data}")
+        for text in prepared.learner.dataset.notes if prepared.learner else ():
+            note(text)
     _printed = data
 
 
@@ -381,6 +385,12 @@ def load(chosen: Chosen, seed: int) -> Dataset:
         found = type(data).__name__
         allowed = "its load(seed) must return a healmpi.learning.data.Dataset"
         raise choice.refusal(f"{allowed}, not {found}")
+    if choice.own or isinstance(chosen.data, UserData):
+        try:
+            data = soundness.checked(data, chosen.task)
+        except ValueError as error:
+            refusal = chosen.data.refused if isinstance(chosen.data, UserData) else choice.refusal
+            raise refusal(str(error)) from error
     if type(chosen.data).augment is not Data.augment:
         data = replace(data, augment=chosen.data.augment)
     if chosen.model.start is not None:
@@ -422,7 +432,7 @@ def _parts(chosen: Chosen, data: Dataset, nodes: int, seed: int) -> tuple[np.nda
 
 
 def data_summary(config: Config) -> str:
-    """Describe the data set in one line, for `--dry-run`.
+    """Describe the data set in one line, for `--dry-run`, and print its notes.
 
     If its files are missing, or a custom data set fails to load, the line reports that instead.
     Raises UsageError if the run cannot use the data.
@@ -439,7 +449,10 @@ def data_summary(config: Config) -> str:
         if own or missing:
             return f"not read: {error}"
         raise
-    return _distributed(config, data)[0].summary()
+    data = _distributed(config, data)[0]
+    for text in data.notes:
+        note(text)
+    return data.summary()
 
 
 def class_names(data: Dataset) -> str:
