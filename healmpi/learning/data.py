@@ -150,6 +150,8 @@ class Dataset:
     - notes: sentences about the data that the user must see; each is printed on its own line
     - is_drawn: whether `split` chose the test part; if not, it is compared with the training part
     - has_exact_labels: whether the user says that labels spelled almost alike are different classes
+    - letters: if all features are one-hot columns, float32 [features]: a number for the text that
+      each stands for, the same in all columns
     """
 
     name: str
@@ -175,6 +177,7 @@ class Dataset:
     notes: tuple[str, ...] = ()
     is_drawn: bool = False
     has_exact_labels: bool = False
+    letters: np.ndarray | None = None
 
     def __post_init__(self) -> None:
         """Check the arrays. Raises ValueError."""
@@ -287,9 +290,8 @@ class Dataset:
         samples = self.train_x, self.train_y, self.classes
         seed = streams.whole(seed, "validation")
         owners = self.owners, self.owner_names
-        found = split(
-            self.name, *samples, fraction, seed, self.labels, "", *owners, extras=self.train_extras
-        )
+        more = None, self.train_extras, self.letters
+        found = split(self.name, *samples, fraction, seed, self.labels, "", *owners, *more)
         what = (
             f"scores are computed on {len(found.test_y)} validation samples; the test part with "
             f"{len(self.test_y)} samples is not used"
@@ -399,6 +401,7 @@ def split(
     owner_names: Sequence[str] = (),
     is_test: np.ndarray | None = None,
     extras: Mapping[str, np.ndarray] | None = None,
+    letters: np.ndarray | None = None,
 ) -> Dataset:
     """Create a data set with a random test part. Neither part is ever empty.
 
@@ -410,13 +413,15 @@ def split(
     - owners: int64 [samples], the owner of each sample, counted from 0; None: unknown
     - is_test: bool [samples], whether each sample is in the test part; None: choose at random
     - extras: the arrays that come with tokens, see Dataset
+    - letters: as in Dataset
     """
     note = ""
     if is_test is not None:
         test, train = np.flatnonzero(is_test), np.flatnonzero(~is_test)
     else:
         order = streams.generator(seed, "split").permutation(len(y))
-        parts = split_windows(name, x, owners, lambda size: tested(size, test_fraction), order)
+        rows = as_written(x, letters)
+        parts = split_windows(name, rows, owners, lambda size: tested(size, test_fraction), order)
         note = parts.note
         if parts.train is None or parts.test is None:
             train, test = _at_random(order, test_fraction, owners)
@@ -430,8 +435,14 @@ def split(
         test_extras=more[1],
         notes=(note,) if note else (),
         is_drawn=is_test is None,
+        letters=letters,
     )
     return found if owners is None else found.owned_by(owner_names, owners[train], owners[test])
+
+
+def as_written(x: np.ndarray, letters: np.ndarray | None) -> np.ndarray:
+    """Samples with one number for each one-hot column. letters: as in Dataset."""
+    return x if letters is None else np.broadcast_to(letters, x.shape)[x > 0].reshape(len(x), -1)
 
 
 def _at_random(

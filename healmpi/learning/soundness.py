@@ -7,7 +7,7 @@ from dataclasses import replace
 import numpy as np
 
 from healmpi.learning import labels, windows
-from healmpi.learning.data import Dataset
+from healmpi.learning.data import Dataset, as_written
 from healmpi.learning.task import FLAGS, Task
 
 
@@ -17,7 +17,8 @@ def checked(data: Dataset, task: Task) -> Dataset:
     Raises ValueError if the parts overlap too much, or if their labels do not meet.
     """
     if not data.is_drawn:
-        parts = windows.check_parts(data.train_x, data.test_x)
+        rows = (as_written(x, data.letters) for x in (data.train_x, data.test_x))
+        parts = windows.check_parts(*rows)
         data = data if parts.train is None else _trained_on(data, parts.train)
         data = data.noting(parts.note)
     has_flags = task.targets == FLAGS and data.train_y.dtype == np.float32

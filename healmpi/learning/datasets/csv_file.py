@@ -200,7 +200,8 @@ class _Samples:
         classes = 0 if y.dtype == np.float32 else len(labels) or len(hot) + 1
         share, is_test = self.settings.test_fraction, None if parts is None else parts > 0
         said = "; ".join(source)
-        data = split(Csv.name, x, y, classes, share, seed, labels, said, owners, names, is_test)
+        how = share, seed, labels, said, owners, names, is_test
+        data = split(Csv.name, x, y, classes, *how, letters=self._letters(taken))
         if columns.guess and not hot:
             notes.insert(0, f"the labels are {columns.title(columns.label)}: {columns.guess}")
         features, is_exact = self._feature_names(taken), columns.label in columns.kept
@@ -542,6 +543,14 @@ class _Samples:
                 origin[start] = 0.0 if self.unscaled else origins(column[:, None])[0]
                 x[:, start] = column - origin[start]
         return x, origin
+
+    def _letters(self, taken: Sequence[int]) -> np.ndarray | None:
+        """`Dataset.letters`. A letter or word in each column can be a window of a text."""
+        places = [self.columns.features[at] for at in taken]
+        if not {*places} <= self.texts.keys():
+            return None
+        texts = [text for place in places for text in sorted(self.texts[place].names)]
+        return np.unique(texts, return_inverse=True)[1].astype(np.float32)
 
     def _description(self, taken: Sequence[int], hot: int) -> list[str]:
         """Phrases that describe what the columns contain and how numbers were read.
