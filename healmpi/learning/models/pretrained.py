@@ -176,16 +176,32 @@ def _parts(config: Any) -> Iterator[Any]:
 
 
 def _load_adapter(folder: Folder, loaded: Loaded, classes: int | None) -> None:
-    network = loaded.network
-    saved = {unwrapped(name): one.shape for name, one in folder.tensors(ADAPTER_WEIGHTS).items()}
-    place = folder.weights(ADAPTER_WEIGHTS)[0].parent
-    info = network.load_adapter(str(place), is_trainable=True, ignore_mismatched_sizes=True)
-    info = info.to_dict()
+    from peft import PeftConfig
+
+    network, tensors = loaded.network, folder.tensors(ADAPTER_WEIGHTS)
+    config: Any = PeftConfig.from_pretrained(str(folder.weights(ADAPTER_WEIGHTS)[0].parent))
+    # Peft saves the magnitudes of DoRA under a shorter name than transformers expects.
+    tensors = {
+        re.sub(r"(magnitude_vector)$", r"\1.weight", name): tensors[name] for name in tensors
+    }
+    # save_pretrained undoes these renamings, so they must stay those of the base model.
+    renamings = network._weight_conversions
+    info = network.load_adapter(
+        peft_config=config,
+        adapter_state_dict=tensors,
+        is_trainable=True,
+        ignore_mismatched_sizes=True,
+    ).to_dict()
+    network._weight_conversions = renamings
     # The adapter may bring the head that its base model lacks.
-    loaded.new -= saved.keys() - info["unexpected_keys"]
+    loaded.new -= {*map(unwrapped, tensors)} - {*info["unexpected_keys"]}
     loaded.labels = loaded.labels if loaded.new else 0
     _account(loaded, info, classes, ADAPTER_CONFIG, whole=True)
-    loaded.adapter = {name for name, one in network.named_parameters() if one.requires_grad}
+    has_biases = getattr(config, "bias", "none") != "none"
+    for name, one in network.named_parameters():
+        is_own = "default" in name.split(".") or (has_biases and name.endswith(".bias"))
+        if is_own and one.requires_grad:
+            loaded.adapter.add(name)
 
 
 def _account(
