@@ -2,9 +2,10 @@
 
     python tests/digests.py make tests/digests.json               store hashes of ten runs
     python tests/digests.py renew tests/digests.json newscast     update runs on a topology, or `all`
+    python tests/digests.py add tests/digests.json                add this platform
 
-The hashes of learnt models and accuracies depend on the machine. They are compared only where
-`probe` shows that torch gives the same bits as on the machine that made the file.
+The hashes of learnt models and accuracies depend on torch and the processor. They are stored for
+each platform, which `probe` identifies. `renew` keeps only the platform on which it runs.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ import itertools
 import json
 import sys
 import tempfile
+from collections.abc import Sequence
 from pathlib import Path
 
 import h5py
@@ -85,6 +87,12 @@ def digests(path: Path) -> dict[str, str]:
     return found
 
 
+def split(tables: dict[str, str]) -> tuple[dict[str, str], dict[str, str]]:
+    """Return the hashes that are the same on all platforms, and the others."""
+    learnt = {name: one for name, one in tables.items() if name in LEARNT}
+    return {name: one for name, one in tables.items() if name not in learnt}, learnt
+
+
 def unseal(file: h5py.File, version: str = "1.4") -> None:
     """Turn a file into one of an earlier version, without digests."""
     for _, one in integrity.objects(file):
@@ -148,7 +156,7 @@ def run_all(jobs: list[list[str]], folder: Path) -> list[dict[str, str]]:
     ]
 
 
-def _make(path: Path) -> None:
+def _make() -> dict:
     from drawn import overrides, pair, preset
 
     # Most topologies, each rule and each kind of fault.
@@ -158,34 +166,45 @@ def _make(path: Path) -> None:
         ["run.algorithm=elevator", "run.nodes=40", "run.cycles=10", "faults.crash_fraction=0.5", "faults.crash_cycle=5"],
         ["data.dataset=synthetic", "data.partition=shards", "run.nodes=12", "run.cycles=6", "learner.local_steps=3", "evaluation.nodes=4"],
     ]  # fmt: skip
+    stored = {"runs": [{"set": job} for job in jobs], "learnt": {probe(): [{} for _ in jobs]}}
+    _update(stored, range(len(jobs)))
+    return stored
+
+
+def _update(stored: dict, numbers: Sequence[int]) -> None:
+    """Repeat these runs, and replace their hashes."""
+    jobs = [[*SERIAL, *stored["runs"][number]["set"]] for number in numbers]
     with tempfile.TemporaryDirectory() as folder:
         found = run_all(jobs, Path(folder))
-    rows = [{"set": job, "tables": tables} for job, tables in zip(jobs, found, strict=True)]
-    path.write_text(json.dumps({"probe": probe(), "runs": rows}, indent=0) + "\n")
+    learnt = stored["learnt"][probe()]
+    for number, tables in zip(numbers, found, strict=True):
+        stored["runs"][number]["tables"], learnt[number] = split(tables)
 
 
-def _renew(path: Path, topology: str) -> None:
+def _add(stored: dict) -> dict:
+    before = [row["tables"] for row in stored["runs"]]
+    stored["learnt"][probe()] = [{} for _ in before]
+    _update(stored, range(len(before)))
+    assert before == [row["tables"] for row in stored["runs"]], "other tables have changed"
+    return stored
+
+
+def _renew(stored: dict, topology: str) -> dict:
     from healmpi.config import Config
 
-    stored = json.loads(path.read_text())
-    assert stored["probe"] == probe(), (
-        "torch's results differ from those on the machine that made the file"
-    )
-    meant = [
-        row
-        for row in stored["runs"]
-        if Config.load(None, row["set"]).resolve().topology.name == topology or topology == "all"
-    ]
-    with tempfile.TemporaryDirectory() as folder:
-        for row, tables in zip(
-            meant, run_all([[*SERIAL, *row["set"]] for row in meant], Path(folder)), strict=True
-        ):
-            row["tables"] = tables
+    assert probe() in stored["learnt"], "add this platform first, with the unchanged source"
+    stored["learnt"] = {probe(): stored["learnt"][probe()]}
+    names = [Config.load(None, row["set"]).resolve().topology.name for row in stored["runs"]]
+    _update(stored, [number for number, name in enumerate(names) if topology in (name, "all")])
+    return stored
+
+
+def main(command: str, file: str, *more: str) -> None:
+    path = Path(file)
+    change = {"add": _add, "renew": _renew}
+    stored = _make() if command == "make" else change[command](json.loads(path.read_text()), *more)
     path.write_text(json.dumps(stored, indent=0) + "\n")
 
 
 if __name__ == "__main__":
-    if sys.argv[1] == "renew":
-        _renew(Path(sys.argv[2]), sys.argv[3])
-    else:
-        _make(Path(sys.argv[2]))
+    main(*sys.argv[1:])

@@ -23,6 +23,8 @@ from pathlib import Path
 from subprocess import Popen
 
 import drawn
+import h5py
+import numpy as np
 from launch import finish, mpirun, python, run_command, run_many, sets, start_forked, wait_until
 from simulate import execute
 
@@ -31,8 +33,11 @@ from healmpi.launch.replay import replay
 from healmpi.results.folder import PartsFolder
 from healmpi.results.info import conclusion
 
-OVERLOAD = ("too busy to measure", "came too late")
-"""Reasons for INVALID that an overloaded machine can cause."""
+PATIENT = ("clock.kind=realtime", "clock.period_s=0.05", "clock.slack_ms=600000")
+"""Options with which no machine is too busy: a deadline may be missed by a minute.
+
+The topology must be static, since an overlay step would not fit into the period.
+"""
 
 AT_ONCE = 10
 """Runs in one mpirun."""
@@ -101,10 +106,25 @@ def killed(number: int, ranks: int) -> list[str]:
     ]
 
 
+def overload(path: Path) -> list[str]:
+    """Return words of the reasons for INVALID that the run's counters call for (docs/clocks.md)."""
+    with h5py.File(path) as file:
+        late, timeout, crossed, too_late = (
+            file["ranks"].get(name, np.zeros(1))[:]
+            for name in ("late_p99_us", "timeout_us", "messages_crossed", "messages_late")
+        )
+    exceeded = {
+        "too busy to measure": 10 * late.max() > timeout.max(),
+        "came too late": 20 * too_late.sum() > crossed.sum(),
+    }
+    return [words for words, is_so in exceeded.items() if is_so]
+
+
 def complaints(path: Path) -> list[str]:
-    """Return what is wrong with a run. An overloaded machine is not an error."""
-    reasons, _ = conclusion(path)
-    found = [reason for reason in reasons if not any(one in reason for one in OVERLOAD)]
+    """Return what is wrong with a run. It must be INVALID exactly if the machine was overloaded."""
+    reasons, expected = conclusion(path)[0], overload(path)
+    found = [reason for reason in reasons if not any(words in reason for words in expected)]
+    found += [f"no reason says {words!r}" for words in expected if words not in " ".join(reasons)]
     report = replay(path)
     return found if report.good else [*found, report.text]
 

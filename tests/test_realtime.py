@@ -5,6 +5,7 @@ import signal
 import time
 from types import SimpleNamespace
 
+import h5py
 import numpy as np
 import pytest
 import realtime
@@ -81,6 +82,21 @@ def test_large_models_are_sent_as_separate_messages(tmp_path):
     ]
     run_many("openmpi", 2, [[*SHORT, *more], [*SHORT, *more, "results.wire_checks=true"]], tmp_path)
     assert [realtime.complaints(tmp_path / f"{place}.h5") for place in range(2)] == [[], []]
+
+
+@pytest.mark.parametrize(
+    ("slack", "code", "verdict"),
+    [([], 0, "VALID"), (["clock.slack_ms=0.001"], 3, "INVALID: rank 0 was too busy to measure")],
+    ids=["a minute may be missed", "a microsecond may not"],
+)
+def test_a_run_is_valid_unless_it_misses_its_deadlines(slack, code, verdict, tmp_path):
+    ring = [*realtime.drawn.TINY, "run.algorithm=ring", "run.nodes=4", "run.cycles=4"]
+    done = healmpi("run", *sets(*ring, *realtime.PATIENT, *slack), "-o", "x.h5", cwd=tmp_path)
+    assert done.code == code and f"\n{verdict}" in done.out, done
+    assert realtime.complaints(tmp_path / "x.h5") == []
+    with h5py.File(tmp_path / "x.h5") as file:
+        late = [file[f"ranks/late_{name}_us"][0] for name in ("p50", "p99", "most")]
+        assert 0 < late[0] <= late[1] <= late[2] < 1e6 * file["ranks/wall_s"][0]
 
 
 # Killed ranks.

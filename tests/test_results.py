@@ -600,6 +600,44 @@ def reasons_of(out: Path, rows, groups=(), **changes) -> list[str]:
     return reasons
 
 
+def reasons_with_facts(out: Path, **facts: tuple[int, int]) -> list[str]:
+    """Return why a run on two ranks with these entries in /ranks is INVALID."""
+    for rank, rows in enumerate(random_run(out, counts=(1, 1))):
+        writer = open_writer(out, rank, 2, range(rank, rank + 1), 2, config(len(rows), 2))
+        for one in rows:
+            writer.append(one, [], [])
+        finish(writer, 1, rank_facts={name: pair[rank] for name, pair in facts.items()})
+    return info.conclusion(merge.merge(out, remove_parts=True))[0]
+
+
+@pytest.mark.parametrize(
+    ("late_us", "who", "least_ms"),
+    [
+        ((0, 2000), None, None),
+        ((5, 2001), "rank 1 was", "2.0"),
+        ((9000, 3500), "ranks 0, 1 were", "3.5"),
+    ],
+)
+def test_a_rank_is_too_busy_if_it_is_late_by_over_a_tenth_of_the_timeout(
+    late_us, who, least_ms, tmp_path
+):
+    """Only the 99th percentile counts, not the latest deadline."""
+    facts = {"late_p99_us": late_us, "late_most_us": (10**6, 10**6), "timeout_us": (20_000, 20_000)}
+    found = reasons_with_facts(tmp_path / "a.h5", **facts)
+    expected = (
+        f"{who} too busy to measure: 1 % of the deadlines were missed by {least_ms} ms or more; "
+        "the limit is 2.0 ms"
+    )
+    assert [reason[: len(expected)] for reason in found] == ([expected] if who else [])
+
+
+@pytest.mark.parametrize(("late", "said"), [((20, 0), []), ((20, 4), ["6 %"])])
+def test_at_most_a_twentieth_of_all_messages_between_ranks_may_be_late(late, said, tmp_path):
+    found = reasons_with_facts(tmp_path / "a.h5", messages_crossed=(100, 300), messages_late=late)
+    ending = " of the messages between ranks came too late"
+    assert [reason.partition(ending)[0] for reason in found] == said
+
+
 def test_a_run_without_wrong_numbers_is_valid(tmp_path):
     rows = random_run(tmp_path)
     spoil(rows, "trained", (0,), True)
@@ -1337,8 +1375,9 @@ def test_the_documented_examples_run(tmp_path, monkeypatch):
     pytest.importorskip("h5netcdf")
     merge.merge(write_run(tmp_path / "out.h5", random_run(tmp_path)), remove_parts=True)
     monkeypatch.chdir(tmp_path)
+    defined: dict = {}
     for example in re.findall(r"```python\n(.*?)```", FORMAT, re.DOTALL):
         known: dict = {}
         exec(example, known)
-        if "hubs" in known:
-            assert known["hubs"].shape == (3, 3, 2)
+        defined |= known
+    assert defined["hubs"].shape == (3, 3, 2)
