@@ -386,7 +386,7 @@ def test_strings_that_are_not_utf8_are_shown_with_escapes(tmp_path, capsys):
         raw_text("/", "title", b"he\xe9al")(file)
         raw_text("provenance", "command", b"\x1b[31m\xff")(file)
         file["ranks/host"][:] = np.array([b"\xff\xfe", b"b"])
-    assert r"\xe9" in read_record(path).algorithm or r"\udce9" in read_record(path).algorithm
+    assert read_record(path).algorithm == r"he\xe9al"
     assert main([str(path), "-o", str(tmp_path / "out"), "-q", "--no-figures"]) == 0, (
         capsys.readouterr().err
     )
@@ -426,7 +426,7 @@ def test_formulas_and_escape_sequences_in_strings_are_harmless(tmp_path, capsys)
         and "\u202e" not in page
         and r"$\frac{$ \$x$ a^b_c\n\x1b[2Jhealmpi-report" in page
     )
-    assert main(["compare", str(path), str(path), "-q", "--include-invalid"]) in (0, 3)
+    assert main(["compare", str(path), str(path), "-q", "--include-invalid"]) == 0
     printed = capsys.readouterr()
     assert not {"\x1b", "\u202e", "\u2028"} & set(printed.out + printed.err)
     assert not any(
@@ -525,7 +525,7 @@ def test_a_string_that_is_declared_as_a_list_is_not_read(tmp_path):
     """A single flipped bit turns a string of any length into a list, and HDF5 crashes when it reads
     one as the other.
     """
-    folder = write_parts(tmp_path / "a.h5")
+    folder = write_parts(tmp_path / "a.h5", scenario="no faults")
     path = folder / "rank-00000.h5"
     data = path.read_bytes()
     for name in (b"schema\0", b"schema_version\0", b"title\0"):
@@ -536,7 +536,7 @@ def test_a_string_that_is_declared_as_a_list_is_not_read(tmp_path):
         for place in places:
             path.write_bytes(data[: place + 1] + b"\0" + data[place + 2 :])
             assert read_record(folder).rank_table["state"].tolist() == ["unreadable", "unfinished"]
-        assert places or name == b"title\0"
+        assert places, name
 
 
 def test_faults_of_cycles_that_some_parts_lack_are_ignored(tmp_path):

@@ -172,6 +172,7 @@ def test_the_page_lists_the_runs_and_their_provenance(report, folder):
 
 
 def test_the_numbers_agree_with_the_figures_of_merit_of_healmpi(folder):
+    learning = 0
     for path in find_sources([folder]):
         record = read_record(path)
         with h5py.File(path) as file:
@@ -183,7 +184,8 @@ def test_the_numbers_agree_with_the_figures_of_merit_of_healmpi(folder):
             series["live"].iloc[-1] == said["live_nodes"]
             and series["hubs"].iloc[-1] == said["hubs"]
         )
-        if "accuracy_mean" in said:
+        if record.config["rule.name"] != "none":
+            learning += 1
             assert record.accuracy.iloc[-1] == pytest.approx(said["accuracy_mean"])
             assert series["accuracy_std"].dropna().iloc[-1] == pytest.approx(
                 said["accuracy_std"], abs=1e-7
@@ -191,6 +193,7 @@ def test_the_numbers_agree_with_the_figures_of_merit_of_healmpi(folder):
             assert series["model_messages"].mean() == pytest.approx(
                 said["model_messages_per_cycle"]
             )
+    assert learning
 
 
 def test_a_run_that_was_killed_is_reported(tmp_path):
@@ -691,11 +694,7 @@ def test_runs_with_equal_names_in_two_folders_are_exported_to_two_files(tmp_path
         == sorted(path.name for path in (tmp_path / "out").glob("*.csv"))
         and refused == []
     )
-    assert {path.name.removesuffix(".csv")[-3:] for path in written} == {
-        "x-a",
-        "y-a",
-        "7-b",
-    } or len({path.name for path in written}) == 3
+    assert {path.name for path in written} == {"x-a.csv", "y-a.csv", f"{tmp_path.name}-b.csv"}
 
 
 def test_without_tensorboard_its_format_is_rejected(tmp_path, monkeypatch, capsys):

@@ -265,9 +265,11 @@ def test_any_flipped_bit_and_any_wrong_message_is_detected(first, sender, messag
     )
     bit = data.draw(st.integers(0, 64 * messages * words - 1))
     sent.reshape(-1)[bit // 64] ^= np.uint64(1) << np.uint64(bit % 64)
-    assert f"1 of {8 * words}" in buffers.first_error(
-        sent, sender, first
-    ) or "reordered" in buffers.first_error(sent, sender, first)
+    row, byte = divmod(bit // 8, 8 * words)
+    assert buffers.first_error(sent, sender, first) == (
+        f"message {first + row} from rank {sender} has wrong bytes: 1 of {8 * words}, "
+        f"the first at {byte}"
+    )
 
 
 @pytest.mark.parametrize("size", [1, 2, 4])

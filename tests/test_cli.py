@@ -240,7 +240,7 @@ def assert_rescued(folder: Path) -> None:
     as incomplete.
     """
     merged = healmpi("merge", "out.h5", cwd=folder)
-    assert merged.code in (0, 3) and "INVALID" in merged.out and "Traceback" not in merged.err, (
+    assert merged.code == 0 and "INVALID" in merged.out and "Traceback" not in merged.err, (
         merged.out,
         merged.err,
     )

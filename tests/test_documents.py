@@ -91,14 +91,16 @@ def test_links_lead_to_files_and_headings_that_exist(document):
 
 
 def test_suites_that_take_hours_are_only_listed():
-    for where, command in COMMANDS:
-        if reason_to_skip(command) is None and re.search(r"healmpi suite [AWB]\b", command):
-            assert "--list" in shorter(command), where
+    long = [one for _, one in COMMANDS if re.search(r"healmpi suite [AWB]\b", one)]
+    followed = [one for one in long if reason_to_skip(one) is None]
+    assert followed and [one for one in followed if "--list" not in shorter(one)] == []
 
 
 @pytest.mark.smoke
 @pytest.mark.slow
 @pytest.mark.parametrize("document", ["docs/results.md"])
 def test_the_commands_of_a_document_succeed(document, tmp_path):
-    for step in follow(document, tmp_path):
+    steps = list(follow(document, tmp_path))
+    assert any(step.seconds for step in steps if not step.skipped), "no command was executed"
+    for step in steps:
         assert step.done.code == 0, f"{step.where}: {step.what}\n{step.done.out}{step.done.err}"

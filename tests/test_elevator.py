@@ -220,7 +220,7 @@ def test_the_first_ids_of_a_view_are_the_hubs():
 
 @settings(max_examples=20, deadline=None)
 @given(st.integers(6, 40), st.data())
-def test_views_keep_their_size_and_hubs_emerge_and_stay(n, data):
+def test_views_have_at_most_c_distinct_nodes(n, data):
     c = data.draw(st.integers(3, min(n - 1, 12)), label="c")
     h = data.draw(st.integers(1, c), label="h")
     fleet = Fleet(n, c, h, data.draw(st.integers(0, 10**6), label="seed"))
@@ -230,12 +230,21 @@ def test_views_keep_their_size_and_hubs_emerge_and_stay(n, data):
         for overlay in fleet.nodes.values():
             assert len(set(overlay.view)) == len(overlay.view) <= c
             assert overlay.node not in overlay.view[h:]
+
+
+@pytest.mark.parametrize("order", ["lockstep", "in_turns"])
+@pytest.mark.parametrize(("n", "c", "h"), [(24, 6, 3), (32, 8, 4), (40, 7, 3), (40, 10, 5)])
+def test_hubs_emerge_and_stay(n, c, h, order):
+    # One or two hubs are forgotten in 2 % of such small runs; dense views settle later.
+    fleet = Fleet(n, c, h, 1)
+    step = getattr(fleet, order)
+    for _ in range(12):
+        step()
     settled = fleet.hubs()
+    assert len(settled) == h
     for _ in range(3):
         step()
-        # One or two hubs are forgotten in 2 % of such small runs; dense views settle later.
-        if h > 2 and 2 * h <= c and 4 * c <= n:
-            assert set(settled) <= set(fleet.hubs()), "hubs do not change"
+        assert set(settled) <= set(fleet.hubs()), "hubs do not change"
 
 
 def test_graph_metrics_equal_values_computed_by_hand():

@@ -130,36 +130,61 @@ def test_a_flipped_bit_is_noticed_unless_it_is_in_unused_space(made, tmp_path):
     )
 
 
-def blocks_of_damage(data: bytes, draw: random.Random) -> dict[str, bytes]:
-    size, block = len(data), draw.choice([16, 512, 4096])
-    first, second = sorted(draw.sample(range(0, size - block, 8), 2))
-    one, other = data[first : first + block], data[second : second + block]
-    rest = data[first + block :]
+def blocks_of_damage(data: bytes, first: int, second: int, other: bytes) -> dict[str, bytes]:
+    """Return `data` with each kind of damage at `first`.
+
+    - second: where the block begins that is copied or swapped; the blocks must not overlap
+    - other: random bytes, as many as a block has
+    """
+    size = len(other)
+    before, one, rest = data[:first], data[first : first + size], data[first + size :]
+    copied = before + data[second : second + size] + rest
     return {
-        "cut off": data[:first],
-        "zeroed": data[:first] + bytes(block) + rest,
-        "random": data[:first] + draw.randbytes(block) + rest,
-        "inserted": data[:first] + draw.randbytes(block) + data[first:],
-        "lost": data[:first] + rest,
-        "copied": data[:first] + other + rest,
-        "swapped": data[:first]
-        + other
-        + data[first + block : second]
-        + one
-        + data[second + block :]
-        if second >= first + block
-        else b"",
+        "cut off": before,
+        "zeroed": before + bytes(size) + rest,
+        "random": before + other + rest,
+        "inserted": before + other + one + rest,
+        "lost": before + rest,
+        "copied": copied,
+        "swapped": copied[:second] + one + copied[second + size :],
+    }
+
+
+def stored_tables(path: Path) -> dict[str, int]:
+    """Return where the first chunk of each table begins, unless it begins with zeros."""
+    with h5py.File(path) as file:
+        tables = [(name, one) for name, one in integrity.objects(file) if hasattr(one, "chunks")]
+        chunks = {name: one.id.get_chunk_info(0) for name, one in tables if one.chunks and one.size}
+    data = path.read_bytes()
+    return {
+        name: one.byte_offset
+        for name, one in chunks.items()
+        if any(data[one.byte_offset :][: min(one.size, 16)])
     }
 
 
 @pytest.mark.slow
-def test_removed_zeroed_random_swapped_and_inserted_blocks_are_noticed(made, tmp_path):
+def test_a_damaged_block_at_any_place_never_gives_other_values(made, tmp_path):
+    """The block may lie in unused space. `noticed` then compares the values."""
     data, original, draw = made.read_bytes(), read(made), random.Random(SEED)
-    for _ in range(5):
-        for how, changed in blocks_of_damage(data, draw).items():
-            if changed != data:
-                seen = noticed(tmp_path / "changed.h5", changed, original)
-                assert seen or how not in ("cut off", "lost"), how
+    for size in (16, 16, 512, 512, 4096):
+        places = draw.sample(range(0, len(data) - size, size), 2)
+        damaged = blocks_of_damage(data, *places, draw.randbytes(size))
+        seen = {how for how in damaged if noticed(tmp_path / "changed.h5", damaged[how], original)}
+        assert {"cut off", "lost"} <= seen, places
+
+
+@pytest.mark.slow
+def test_removed_zeroed_random_swapped_and_inserted_blocks_are_noticed(made, tmp_path):
+    """A block begins in a table of each group."""
+    data, original, draw = made.read_bytes(), read(made), random.Random(SEED)
+    tables = stored_tables(made)
+    for group in ("cycles", "overlay", "groups", "faults", "partition", "models"):
+        name = draw.choice([one for one in tables if one.startswith(f"/{group}/")])
+        size = min(draw.choice([16, 512, 4096]), tables[name], len(data) - tables[name])
+        # The block to copy or swap is the beginning of the file, which no table begins with.
+        for how, changed in blocks_of_damage(data, tables[name], 0, draw.randbytes(size)).items():
+            assert noticed(tmp_path / "changed.h5", changed, original), (name, how, size)
     for cut in (0, 1, 7, 8, 47, 48, len(data) // 2, len(data) - 1):
         assert noticed(tmp_path / "changed.h5", data[:cut], original), cut
 
@@ -678,6 +703,7 @@ def test_tables_with_missing_nodes_are_written_completely(tmp_path, monkeypatch)
     monkeypatch.setattr(merged_file, "LARGE_BYTES", 100)
     out = execute(SMALL, tmp_path / "out.h5")
     with h5py.File(out) as file:
+        assert file["models/parameters"].chunks[0] == 1, "the dead node has a chunk of its own"
         for name, one in integrity.objects(file):
             if isinstance(one, h5py.Dataset) and one.chunks and one.size:
                 expected = math.prod(

@@ -80,4 +80,5 @@ def test_checks_do_not_change_results_and_a_corrupt_link_is_reported(flavour, tm
         ]
         done = run_command(bad, tmp_path)
         assert done.code in (1, 3) and words in done.out + done.err, done
-        assert "INVALID" in done.out or "the run cannot continue" in done.err, done
+        said = {1: "the run cannot continue" in done.err, 3: "INVALID" in done.out}
+        assert said[done.code], done
