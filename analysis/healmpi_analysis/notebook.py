@@ -63,8 +63,10 @@ def pictures(
             f"there are no figures for the question {question!r}; expected one of "
             f"{', '.join(ANSWERS)}"
         )
-    for one in _tasks(places, task, algorithms):
-        for name, make in makers(one.groups).items():
+    tasks = _tasks(places, task, algorithms)
+    drawn = {run.algorithm for one in tasks for run in one.records}
+    for one in tasks:
+        for name, make in makers(one.groups, algorithms=drawn).items():
             if name in ANSWERS[question]:
                 yield from styled(make)
 

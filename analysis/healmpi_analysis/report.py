@@ -180,8 +180,9 @@ def _pictures(results: Sequence[Result], wanted: Wanted) -> Iterator[tuple[str, 
         for maker in names
         if question in wanted.questions
     }
+    algorithms = {run.algorithm for result in results for run in result.task.records}
     for result in results:
-        for name, make in makers(result.task.groups, wanted.detailed).items():
+        for name, make in makers(result.task.groups, wanted.detailed, algorithms).items():
             question = homes.get(name, "all")
             if question in wanted.questions:
                 yield from ((question, result, one) for one in styled(make))

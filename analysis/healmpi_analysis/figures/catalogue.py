@@ -8,7 +8,7 @@ preferring groups whose hubs were hit.
 from __future__ import annotations
 
 import itertools
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 
 from healmpi_analysis.figures import by_fault, learning, network, time, time_until, traffic
 from healmpi_analysis.figures.picture import Picture
@@ -45,11 +45,14 @@ def styled(make: Callable[[], Iterator[Picture]]) -> list[Picture]:
 
 
 def makers(
-    groups: Sequence[Group], detailed: int = DETAILED
+    groups: Sequence[Group], detailed: int = DETAILED, algorithms: Collection[str] = ()
 ) -> dict[str, Callable[[], Iterator[Picture]]]:
-    """Return the functions that draw the figures, by name, in the order of a report."""
+    """Return the functions that draw the figures, by name, in the order of a report.
+
+    algorithms: those of the whole report, which all get different colours
+    """
     timed = by_ranks(groups)
-    looks, timed_looks = looks_of(groups), looks_of(timed)
+    looks, timed_looks = looks_of(groups, algorithms), looks_of(timed, algorithms)
     # The central baseline sends nothing, so it is left out of figures about communication.
     networks = [group for group in groups if not is_central(group)] or list(groups)
     detailed_groups = _hit_first(networks, detailed)
@@ -77,7 +80,7 @@ def makers(
         "traffic_kinds": lambda: traffic.by_kind(networks),
         "load": lambda: traffic.load(groups),
         "time_ranks": lambda: time.per_rank(timed, detailed),
-        "scaling": lambda: time.scaling(timed),
+        "scaling": lambda: time.scaling(timed, algorithms),
         "distinct_models": lambda: learning.distinct_models(networks, looks),
     }
 

@@ -5,18 +5,20 @@ both. Figures with more content are taller, not wider. Names of groups are above
 below the axes.
 
 An algorithm has the same colour, dash and marker in all figures and reports. They come from
-algorithms.toml or, for other algorithms, from a hash of the name. Variants of an algorithm have the
-same colour in other shades and with other dashes. If all groups use one algorithm, its variants get
-different colours.
+algorithms.toml or, for other algorithms, from a hash of the name; such a colour is replaced in a
+report that has a similar one. Variants of an algorithm have the same colour in
+other shades and with other dashes. If all groups use one algorithm, its variants get different
+colours.
 """
 
 from __future__ import annotations
 
 import contextlib
+import functools
 import textwrap
 import warnings
 import zlib
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from typing import Any, NamedTuple
 
 import matplotlib
@@ -25,10 +27,10 @@ from matplotlib.artist import Artist
 from matplotlib.axes import Axes
 from matplotlib.axis import Axis
 from matplotlib.backends.backend_agg import FigureCanvasAgg
-from matplotlib.colors import to_hex, to_rgb
 from matplotlib.figure import Figure
 from matplotlib.ticker import LogFormatter, LogLocator, MaxNLocator, NullLocator
 
+from healmpi_analysis.figures.colours import farthest, first_visible, is_visible, mixed
 from healmpi_analysis.formatting import NEVER
 from healmpi_analysis.groups import Group, is_central, known_algorithms
 
@@ -107,59 +109,112 @@ class Palette:
     """
 
     def __init__(self, names: Iterable[str], looks: Mapping[str, Look] | None = None):
-        # Colour and dash change together, for greyscale printing. When the colours repeat, the
-        # dashes differ.
-        self._looks = {name: _look_at(index) for index, name in enumerate(dict.fromkeys(names))}
+        unique = dict.fromkeys(names)
+        self._looks = dict(zip(unique, _distinct_looks(len(unique)), strict=True))
         self._looks |= dict(looks or {})
 
     def __getitem__(self, name: str) -> Look:
-        return self._looks.get(name) or _look_at(0)
+        return self._looks.get(name) or Look(COLOURS[0], DASHES[0], MARKERS[0])
 
 
-def _look_at(index: int) -> Look:
-    """Return a look. Consecutive indices differ in colour, dash and marker."""
-    place = index + index // len(COLOURS)
-    return Look(
-        COLOURS[index % len(COLOURS)], DASHES[place % len(DASHES)], MARKERS[place % len(MARKERS)]
-    )
+def _distinct_looks(count: int, taken: Sequence[str] = ()) -> list[Look]:
+    """Return looks whose colours differ from each other and from those that are taken.
+
+    Dash and marker change with the colour, for greyscale printing.
+    """
+    colours = [one for one in COLOURS if is_visible(one, taken)][:count]
+    while len(colours) < count:
+        colours.append(farthest([*taken, *colours]))
+    return [
+        Look(colour, DASHES[place % len(DASHES)], MARKERS[place % len(MARKERS)])
+        for place, colour in enumerate(colours)
+    ]
 
 
-def looks_of(groups: Sequence[Group]) -> Palette:
-    """Return the look of each group, by variant."""
+def looks_of(groups: Sequence[Group], algorithms: Iterable[str] = ()) -> Palette:
+    """Return the look of each group, by variant.
+
+    algorithms: those of the whole report, if it has others
+    """
     variants: dict[str, list[str]] = {}
     for group in groups:
         mine = variants.setdefault(group.runs[0].algorithm, [])
         if group.variant not in mine:
             mine.append(group.variant)
     distributed = {group.runs[0].algorithm for group in groups if not is_central(group)}
+    return palette_of(variants, algorithms, distributed.pop() if len(distributed) == 1 else "")
+
+
+def palette_of(
+    variants: Mapping[str, Sequence[str]], algorithms: Iterable[str], alone: str = ""
+) -> Palette:
+    """Return looks in which no two algorithms share a colour.
+
+    - variants: the names of the lines of each algorithm
+    - algorithms: those of the whole report
+    - alone: an algorithm whose variants get different colours instead of shades
+    """
+    own = _of_algorithms({*variants, *algorithms})
+    colours = {algorithm: [look.colour] for algorithm, look in own.items()}
     looks: dict[str, Look] = {}
-    for algorithm, mine in variants.items():
-        if len(distributed) > 1 or algorithm not in distributed or len(mine) == 1:
-            looks |= {
-                variant: _varied(look_of(algorithm), index)
-                for index, variant in enumerate(sorted(mine, key=len))
-            }
-    return Palette([name for names in variants.values() for name in names], looks)
+    for algorithm, names in variants.items():
+        taken = [one for other, some in colours.items() if other != algorithm for one in some]
+        if algorithm == alone and len(names) > 1:
+            found = dict(zip(names, _distinct_looks(len(names), taken), strict=True))
+        else:
+            ordered = enumerate(sorted(names, key=len))
+            found = {name: _varied(own[algorithm], index, taken) for index, name in ordered}
+        colours[algorithm] += [look.colour for look in found.values()]
+        looks |= found
+    return Palette((), looks)
+
+
+def _of_algorithms(algorithms: Set[str]) -> dict[str, Look]:
+    """Return the looks of the algorithms of a report. One with a colour too like another's changes it."""
+    looks = {name: look_of(name) for name in known_algorithms() if name in algorithms}
+    for name in sorted(algorithms - looks.keys()):
+        look, taken = look_of(name), [FAULT, *(other.colour for other in looks.values())]
+        looks[name] = (
+            look if is_visible(look.colour, taken) else look._replace(colour=farthest(taken))
+        )
+    return looks
 
 
 def look_of(algorithm: str) -> Look:
-    """Return the look of an algorithm, which is the same in every report."""
+    """Return the usual look of an algorithm."""
     if known := known_algorithms().get(algorithm):
         dash = (0, tuple(known["dash"])) if known["dash"] else "-"
         return Look(known["colour"], dash, known["marker"])
-    number = zlib.crc32(algorithm.encode())
-    # These dashes do not occur in algorithms.toml, so two algorithms with the same colour still
-    # differ.
+    number, spare = zlib.crc32(algorithm.encode()), _spare_colours()
+    # These dashes do not occur in algorithms.toml.
     dash = (0, (3 + number % 5, 1.2, 1, 1.2, 1, 1.2, 1, 1.2))
-    return Look(COLOURS[number // 7 % len(COLOURS)], dash, MARKERS[number // 64 % len(MARKERS)])
+    return Look(spare[number // 7 % len(spare)], dash, MARKERS[number // 64 % len(MARKERS)])
 
 
-_SHADES = (0.0, 0.45, -0.45)
-"""How far the variants of an algorithm are mixed with white (positive) or black (negative)."""
+_SPARE = 7
 
 
-def _varied(look: Look, index: int) -> Look:
-    """Return the look of a variant. index: 0 for the algorithm's own look.
+@functools.cache
+def _spare_colours() -> list[str]:
+    """Return the colours for algorithms that algorithms.toml does not list."""
+    found = [FAULT, *(known["colour"] for known in known_algorithms().values())]
+    for _ in range(_SPARE):
+        found.append(farthest(found))
+    return found[-_SPARE:]
+
+
+_SHADES = ((0.0,), (0.45, 0.6, 0.3), (-0.45, -0.6, -0.3, 0.7))
+"""How far the variants of an algorithm are mixed with white (positive) or black (negative).
+
+Each takes the first share that gives a colour of its own.
+"""
+
+
+def _varied(look: Look, index: int, taken: Sequence[str]) -> Look:
+    """Return the look of a variant.
+
+    - index: 0 for the algorithm's own look
+    - taken: the colours of other algorithms
 
     Each of the first 21 variants has a unique pair of shade and dash, and of shade and marker.
     """
@@ -167,13 +222,9 @@ def _varied(look: Look, index: int) -> Look:
         return look
     dashes = [look.dash, *(dash for dash in DASHES if dash != look.dash)]
     markers = [look.marker, *(marker for marker in MARKERS if marker != look.marker)]
-    shade = _SHADES[index % len(_SHADES)]
-    if shade < 0 and max(to_rgb(look.colour)) < 0.3:
-        shade = 0.7  # black cannot become darker
-    target, share = float(shade > 0), abs(shade)
-    red, green, blue = ((1 - share) * part + share * target for part in to_rgb(look.colour))
+    shades = [mixed(look.colour, share) for share in _SHADES[index % len(_SHADES)]]
     return Look(
-        to_hex((red, green, blue)),
+        first_visible(shades, [*taken, look.colour]) if len(shades) > 1 else look.colour,
         dashes[index % len(dashes)],
         markers[(index + index // len(markers)) % len(markers)],
     )

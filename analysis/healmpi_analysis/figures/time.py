@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from typing import Any
 
 import numpy as np
@@ -65,23 +65,32 @@ def _draw_ranks(axes: Axes, group: Group, ranks: np.ndarray) -> None:
 # Scaling.
 
 
-def scaling(timed: Sequence[Group]) -> Iterator[Picture]:
+def scaling(timed: Sequence[Group], algorithms: Collection[str] = ()) -> Iterator[Picture]:
     """Strong, then weak scaling; nothing if only one number of ranks was run.
 
     The ideal line starts at the measured time of the fewest ranks, which need not be one.
+
+    algorithms: those of the whole report
     """
-    yield from _scaling("strong", "The same nodes on more ranks", timed)
-    yield from _scaling("weak", "The same number of nodes per rank", timed)
+    yield from _scaling("strong", "The same nodes on more ranks", timed, algorithms)
+    yield from _scaling("weak", "The same number of nodes per rank", timed, algorithms)
 
 
-def _scaling(kind: str, what: str, timed: Sequence[Group]) -> Iterator[Picture]:
+def _scaling(
+    kind: str, what: str, timed: Sequence[Group], algorithms: Collection[str]
+) -> Iterator[Picture]:
     series = by(points_of(timed, kind), lambda point: point.series)
+    # The name of a series begins with its algorithm.
+    here = {group.runs[0].algorithm for group in timed}
+    variants = by(series, lambda name: max(filter(name.startswith, here), key=len))
+    alone = next(iter(variants)) if len(variants) == 1 else ""
+    looks = style.palette_of(variants, {*here, *algorithms}, alone)
 
     def drawn(names: Sequence[str]) -> Picture:
         mine = {name: series[name] for name in names}
         counts = [point.n for some in mine.values() for point in some]
         return Picture(
-            _scaling_figure(mine, style.Palette(series), strong=kind == "strong"),
+            _scaling_figure(mine, looks, strong=kind == "strong"),
             f"{what}. Median seconds per cycle over runs, without evaluation and recording; "
             f"{bars(counts)}. Efficiency: relative to the fewest ranks.",
         )
