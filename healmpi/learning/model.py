@@ -37,7 +37,6 @@ class Model:
     - start: file with the initial weights of all networks of the run, including those of newcomers;
       None: random weights
     - remarks: sentences for the user about the network that `build` has created
-    - remark: a sentence for the user about the network that `build` has created; '' if there is none
     """
 
     name: ClassVar[str] = ""
@@ -49,7 +48,6 @@ class Model:
     settings: Any
     start: Start | None = None
     remarks: tuple[str, ...] = ()
-    remark: str = ""
 
     def __init__(self, settings: Any):
         self.settings = settings
@@ -145,7 +143,7 @@ class CustomModel(Model):
         with importable_here():
             module = self._call(input_shape, classes)
             self._check_tensors(module)
-            self.remark = keep_evaluation_mode(module)
+            self.remarks = keep_evaluation_mode(module)
             module.register_forward_hook(logits_of)
             self._check_forward(module, input_shape, classes)
         return module

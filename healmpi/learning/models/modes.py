@@ -15,10 +15,10 @@ if TYPE_CHECKING:
     from torch import nn
 
 
-def keep_evaluation_mode(network: nn.Module) -> str:
+def keep_evaluation_mode(network: nn.Module) -> tuple[str, ...]:
     """Let the frozen parts that are now in evaluation mode stay there, even after `train()`.
 
-    Returns a sentence for the user if a frozen part does not stay there; else ''.
+    Returns a sentence for the user if a frozen part does not stay there.
     """
     parts = list(_evaluating(network)) if network.training else [(network, False)]
     kept = {one for part, stays in parts if stays for one in part.modules() if not one.training}
@@ -33,9 +33,9 @@ def keep_evaluation_mode(network: nn.Module) -> str:
                 f"{names[lost]} is frozen, but does not stay in evaluation mode: it belongs to "
                 f"{names[part] or 'a network'}, which has trainable parameters and is in that mode "
                 "as a whole, as after from_pretrained. To keep it there, let model.factory call "
-                "train() on the network, then eval() on the frozen part"
+                "train() on the network, then eval() on the frozen part",
             )
-    return ""
+    return ()
 
 
 def _evaluating(parent: nn.Module) -> Iterator[tuple[nn.Module, bool]]:
