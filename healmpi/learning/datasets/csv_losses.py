@@ -15,6 +15,9 @@ _HEADER_LINES = 2
 _REPEATED = 3
 """A column has categories if its texts occur this many times on average."""
 
+_RARE = 0.05
+"""Largest share of the lines that are headers."""
+
 _SHOWN = 5
 
 
@@ -29,13 +32,15 @@ def further_header(
     - values, texts: as `CellReader.read` returns them
     - rows: number of lines of each file
     """
-    if columns.label not in texts or columns.label in columns.kept or not columns.names:
+    if columns.label not in texts or columns.label in columns.kept:
         return ""
     places, labels = [*columns.features, *columns.labels], texts[columns.label]
     is_name = np.full(len(values), False)
     if (name := columns.name(columns.label)) in labels.names:
         is_name = values[:, -1] == labels.names.index(name)
-    is_suspect = is_name.copy()
+    # Names that occur again further down were taken for a sample.
+    is_first = values[:, -1] == values[0, -1]
+    is_suspect = is_name | (is_first & (not columns.names and is_first.mean() < _RARE))
     starts = np.cumsum([0, *rows[:-1]])[:, None] + np.arange(_HEADER_LINES)
     is_suspect[starts[starts < len(values)]] = True
     suspects = np.flatnonzero(is_suspect & ~np.isnan(values[:, -1]))
