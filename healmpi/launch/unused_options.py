@@ -150,10 +150,9 @@ def _names_in(code: CodeType, space: dict[str, Any]) -> Iterator[str]:
         owner = space.get(before.argval) if before.opname == "LOAD_GLOBAL" else None
         if step.opname == "IMPORT_NAME" and _is_custom(step.argval):
             yield UNKNOWN
-        elif isinstance(owner, ModuleType) and owner.__name__ == "numpy":
-            continue
         elif step.opname in LOADS and isinstance(step.argval, str):
-            if after.argval not in ("combine", "takes"):
+            of_numpy = isinstance(owner, ModuleType) and owner.__name__ == "numpy"
+            if not of_numpy and after.argval not in ("combine", "takes"):
                 yield step.argval
     for inner in code.co_consts:
         if isinstance(inner, CodeType):
