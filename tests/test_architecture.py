@@ -40,7 +40,10 @@ LAYERS = [
     {"__init__", "earlier"},
 ]
 # Modules of healmpi/results that the analysis package uses.
-SHARED = {f"healmpi.results.{name}" for name in ("schema", "integrity", "reader", "part_integrity", "parts", "scores")}  # fmt: skip
+SHARED = {
+    f"healmpi.results.{name}"
+    for name in ("schema", "integrity", "reader", "part_integrity", "parts", "scores", "commit")
+}
 
 # library -> folders and files that may import it
 ALLOWED_IMPORTERS = {

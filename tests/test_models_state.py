@@ -113,6 +113,13 @@ class Logs(Base):
     def forward(self, x):
         LOG.debug("%d samples", len(x))
         return self.layer(x)
+class OnlyCounts(Base):
+    def prepare(self, classes): self.samples_so_far = 0
+    def forward(self, x):
+        self.samples_so_far += len(x)
+        return self.layer(x)
+class HasABufferOfThatName(Base):
+    def prepare(self, classes): self.register_buffer("samples_so_far", torch.zeros(()))
 class InPlaceOnItsInput(Base):
     def forward(self, x): return self.layer(x.add_(1))
 NOISE = float(np.random.random()) + float(torch.rand(())) + random.random()
@@ -124,12 +131,17 @@ class Attribute(Base):
     def prepare(self, classes): self.plain = 0
     def forward(self, x):
         self.plain += 1
-        return self.layer(x)
+        return self.layer(x) * (1 + (self.plain > 1000))
 class Private(Base):
     def prepare(self, classes): self._calls = 0
     def forward(self, x):
         self._calls += 1
-        return self.layer(x)
+        return self.layer(x) * (1 + (getattr(self, "_calls") > 1000))
+class AnnealsItsDropout(Base):
+    def prepare(self, classes): self.drop = nn.AlphaDropout(0.5)
+    def forward(self, x):
+        self.drop.p -= 1e-15
+        return self.layer(self.drop(x))
 class InList(Base):
     def prepare(self, classes): self.seen = []
     def forward(self, x):
@@ -161,7 +173,7 @@ class OnlyInEvaluation(Base):
     def prepare(self, classes): self.judged = 0
     def forward(self, x):
         if not self.training: self.judged += 1
-        return self.layer(x)
+        return self.layer(x) * (1 + (self.judged > 1000))
 class OfClass(Base):
     total = 0
     def forward(self, x):
@@ -432,7 +444,7 @@ def test_a_network_with_random_numbers_gives_the_same_bits_on_two_ranks_and_afte
     [
         ("Attribute", "plain"), ("InList", "seen"), ("InArray", "array"), ("InTensor", "hidden"), ("InGenerator", "source"),
         ("InNumpyGenerator", "rng"), ("InPythonGenerator", "draw"), ("InIterator", "count"), ("OnlyInEvaluation", "judged"),
-        ("OfClass", "(forward|total)"), ("OfFile", "forward"), ("OfOtherFile", "forward"),
+        ("AnnealsItsDropout", r"drop\.p"), ("OfClass", "(forward|total)"), ("OfFile", "forward"), ("OfOtherFile", "forward"),
         ("OfFileOfFunction", "forward"), ("Nested", r"inner\.plain"), ("Hooked", r"layer\._forward_hooks"),
     ],
 )  # fmt: skip
@@ -659,6 +671,15 @@ def test_private_attributes_of_libraries_are_left_out_but_not_custom_ones():
     vars(net).update(noted)
     names = {name for name, _ in _attributes(net, frozenset({"_custom_note"}))}
     assert "_custom_note" in names and "_note_of_a_library" not in names
+
+
+def test_a_counter_that_nothing_reads_is_accepted_and_changes_no_bit():
+    trained = [
+        one.train([TrainJob(node, 0, 1, one.initial(node)) for node in (0, 1)])
+        for one in (learner("OnlyCounts"), learner("Base"))
+    ]
+    counting, plain = ([result.model.tobytes() for result in results] for results in trained)
+    assert counting == plain
 
 
 def test_private_state_of_a_custom_network_is_rejected():

@@ -346,7 +346,12 @@ class _Trial:
         # Attributes may refer to buffers, which may change. So restore these first.
         self._flat.vector.copy_(self._first)
         self._flat.reset_others()
-        changed = _changed(self._before, _attribute_hashes(self._module))
+        after = _attribute_hashes(self._module)
+        if after != self._before:
+            after |= {
+                one: self._before[one] for one in _counters(self._module) & self._before.keys()
+            }
+        changed = _changed(self._before, after)
         self._model.require(
             not changed,
             "its module must store nothing but parameters and buffers, since all nodes "
@@ -455,25 +460,74 @@ def _attributes(part: nn.Module, custom: frozenset[str]) -> Iterator[tuple[str, 
             yield from _declared(kind).items()
 
 
+def _custom_files() -> set[str]:
+    """The files of all loaded modules that are not installed; '' for a module without a file."""
+    return {_file_of(name) for name in [*sys.modules] if not _installed(name)}
+
+
+def _file_of(module: str) -> str:
+    return getattr(sys.modules.get(module), "__file__", None) or ""
+
+
 def _custom_names() -> frozenset[str]:
     """The names of all attributes that the loaded custom files use."""
-    files = {
-        getattr(module, "__file__", None) or ""
-        for name, module in [*sys.modules.items()]
-        if not _installed(name)
+    return frozenset[str]().union(*(_names_in(file).used for file in _custom_files()))
+
+
+def _counters(module: nn.Module) -> set[str]:
+    """The dotted names of numbers that are counted, as in `self.calls += 1`, but never read.
+
+    They cannot affect results. There are none if some source is unknown, as in a notebook.
+    """
+    code = [
+        one
+        for part in module.modules()
+        for one in (
+            *type(part).__mro__[:-1],
+            *part._forward_pre_hooks.values(),
+            *part._forward_hooks.values(),
+            *filter(callable, vars(part).values()),
+        )
+    ]
+    files, custom = {_file_of(getattr(one, "__module__", "")) for one in code}, _custom_files()
+    if not all(file.endswith(".py") for file in files):
+        return set()
+    unread = set[str]().union(*(_names_in(file).counted for file in custom))
+    for file in files | custom:
+        unread -= _names_in(file).read if file in custom else _names_in(file).used
+    return {
+        f"{path}.{name}" if path else name
+        for path, part in module.named_modules()
+        for name in unread
+        if type(vars(part).get(name)) in (int, float)
     }
-    return frozenset[str]().union(*map(_attribute_names, files))
+
+
+class _Names(NamedTuple):
+    """Names of attributes in a file. Strings count as read, since `getattr` may take them."""
+
+    used: frozenset[str] = frozenset()
+    read: frozenset[str] = frozenset()
+    counted: frozenset[str] = frozenset()
 
 
 @functools.cache
-def _attribute_names(file: str) -> frozenset[str]:
-    """The attribute names in a Python file, and its strings, which `setattr` may use as names."""
+def _names_in(file: str) -> _Names:
     path = Path(file)
     if path.suffix != ".py" or not path.is_file():
-        return frozenset()
-    parts = ast.walk(ast.parse(path.read_bytes()))
-    found = (getattr(one, "attr", getattr(one, "value", None)) for one in parts)
-    return frozenset(one for one in found if isinstance(one, str))
+        return _Names()
+    used, read, counted = set[str](), set[str](), set[str]()
+    defining: set[ast.AST] = set()
+    for one in ast.walk(ast.parse(path.read_bytes())):  # parents come first
+        if isinstance(one, ast.Call) and getattr(one.func, "attr", "") == "register_buffer":
+            defining.update(one.args[:1])
+        elif isinstance(one, ast.Attribute):
+            (read if isinstance(one.ctx, ast.Load) else used).add(one.attr)
+        elif isinstance(one, ast.Constant) and isinstance(one.value, str):
+            (used if one in defining else read).add(one.value)
+        elif isinstance(one, ast.AugAssign) and isinstance(one.target, ast.Attribute):
+            counted.add(one.target.attr)
+    return _Names(frozenset(used | read), frozenset(read), frozenset(counted))
 
 
 def _computed(part: nn.Module) -> set[str]:
