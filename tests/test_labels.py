@@ -137,6 +137,19 @@ def test_a_first_sample_with_a_rare_label_is_a_sample(tmp_path):
     assert read(table(tmp_path, "smokes,runs,label", "yes,daily,unsure", *SURVEY)).classes == 3
 
 
+@pytest.mark.parametrize("task", ["classification", "regression"])
+def test_a_line_of_totals_is_not_a_sample(tmp_path, task):
+    lines = ["shop,sales,label", *(f"{'ab'[at % 2]},{at * at},{at % 3}" for at in range(30))]
+    with pytest.raises(UsageError, match=r"the last line of a\.csv has the sums"):
+        read(table(tmp_path, *lines, "Total,8555,30"), f"task.name={task}")
+    assert len(read(table(tmp_path, *lines, "a,8000,2"), f"task.name={task}").train_y) == 28
+
+
+def test_two_spellings_of_a_category_get_a_note(tmp_path):
+    (note,) = read(table(tmp_path, "smokes,runs,label", *SURVEY, "yes,Often,ill")).notes
+    assert note.startswith("line 32, column 2 (runs): 'Often' and 'often' are different features")
+
+
 def test_a_column_of_names_is_left_out_unless_it_is_kept(tmp_path):
     names = [f"Sweet {chr(65 + at % 26)}{'xy'[at // 26]}" for at in range(28)] + ["Sweet Ax"] * 2
     lines = [f"{name},{line}" for name, line in zip(names, SURVEY, strict=True)]

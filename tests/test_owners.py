@@ -280,7 +280,7 @@ def test_models_are_evaluated_on_the_test_samples_of_the_own_owners(tmp_path):
             else:
                 truth = found.test_y - found.train_y.mean()
                 errors = (predicted * found.train_y.std() - truth)[mine] ** 2
-                expected = 1 - errors.mean() / found.test_y.var()
+                expected = 1 - errors.mean() / found.test_y[mine].var()
             assert learner.evaluate_own(node, model) == pytest.approx(expected, abs=1e-4)
         assert [one.name for one in learner.scores] == ["r2", "rmse", "own_r2"] * (
             not found.classes

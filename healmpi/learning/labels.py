@@ -58,7 +58,7 @@ def _counts(data: Dataset, y: np.ndarray, groups: np.ndarray, count: int) -> np.
     return found.reshape(-1, width)[1:]
 
 
-def _plain(name: str) -> str:
+def plain(name: str) -> str:
     """A label without case, spaces, quotes and a full stop. Signs stay: A+ is not A-."""
     text = unicodedata.normalize("NFKC", name).casefold().strip().strip("'\"").rstrip(".,;:! ")
     if number := re.fullmatch(r"\+?(-?)0*(\d+)(?:[.,]0+)?", text):
@@ -76,7 +76,7 @@ def _check_spelling(names: Sequence[str], has: np.ndarray, titles: Sequence[str]
         return
     spellings: dict[str, list[int]] = {}
     for label in np.flatnonzero(has.any(axis=0)).tolist():
-        spellings.setdefault(_plain(names[label]), []).append(label)
+        spellings.setdefault(plain(names[label]), []).append(label)
     pairs = [
         pair
         for labels in spellings.values()
@@ -132,7 +132,7 @@ def _apart(data: Dataset, names: Sequence[str], has: np.ndarray, titles: Sequenc
         )
 
     for pair in itertools.combinations(several[: _SHOWN**2], 2):
-        words = ([_plain(names[at]) for at in np.flatnonzero(one)] for one in pair)
+        words = ([plain(names[at]) for at in np.flatnonzero(one)] for one in pair)
         if not data.has_exact_labels and _mean_the_same(*words):
             raise ValueError(f"{both(pair)}; use the same labels for all owners")
     if len(several) < 2:

@@ -139,6 +139,11 @@ class _Samples:
         if header := csv_losses.further_header(self.columns, self.values, self.texts, rows):
             way = self.settings.extended("keep", [self.columns.label])
             raise self.settings.unusable(f"{header}; remove the line, or set {way} to use it")
+        if (file := csv_losses.totals(self.columns, self.values, self.texts, rows)) is not None:
+            name = found.files[file].path.name
+            raise self.settings.unusable(
+                f"the last line of {name} has the sums of the other lines; remove it"
+            )
         parts = self._parts()
         owners, names = self._owners()
         if self.settings.folder:
@@ -215,7 +220,7 @@ class _Samples:
         owners: np.ndarray | None,
         names: Sequence[str],
     ) -> list[str]:
-        """Notes on columns, classes and owners that are left out.
+        """Notes on doubtful texts, and on columns, classes and owners that are left out.
 
         - useless, whole: what `_useless` and `_whole` return
         - owners, names: the owner of each sample, and the owners' names
@@ -227,6 +232,12 @@ class _Samples:
             for at, why in useless.items()
             if why == _ALL_DIFFERENT
         ]
+        doubts = (
+            csv_losses.misspelled(columns.title(place), self.texts[place])
+            for at, place in enumerate(columns.features)
+            if place in self.texts and place not in columns.kept and at not in useless
+        )
+        notes += [*filter(None, doubts)][:_SHOWN_TEXTS]
         if self.wanted not in (NUMBERS, FLAGS):
             labels = self.texts[columns.label].names
             notes.append(csv_losses.lost("class", labels, self.values[:, -1], whole))

@@ -1,4 +1,4 @@
-"""Finds lines of a csv file that are no samples, and what is lost with samples that are left out."""
+"""Finds lines of a csv file that are no samples, doubtful texts, and lost classes and owners."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import numpy as np
 
 from healmpi.learning.datasets.csv_cells import Texts
 from healmpi.learning.datasets.csv_columns import FEWEST_COUNTED, Columns
+from healmpi.learning.labels import plain
 
 _HEADER_LINES = 2
 """Number of lines below the names that may belong to the header, as in exports of surveys."""
@@ -63,6 +64,39 @@ def further_header(
         f"line {labels.lines[code]} looks like a further header, not like a sample with the label "
         f"{labels.names[code]!r}"
     )
+
+
+def totals(
+    columns: Columns, values: np.ndarray, texts: Mapping[int, Texts], rows: Sequence[int]
+) -> int | None:
+    """The index of a file whose last line has the sums of the others; None if there is none.
+
+    The arguments are those of `further_header`.
+    """
+    places = [*columns.features, *columns.labels]
+    numbers = [at for at, place in enumerate(places) if place not in texts]
+    for file, own in enumerate(np.split(values, np.cumsum(rows[:-1], dtype=np.int64))):
+        filled = [at for at in numbers if len(own) > FEWEST_COUNTED and own[-1, at] > 0]
+        are_sums = (
+            np.isclose(own[-1, at], np.nansum(own[:-1, at]), rtol=1e-3)
+            and (np.abs(own[:-1, at]) * 2 < own[-1, at])[~np.isnan(own[:-1, at])].all()
+            for at in filled
+        )
+        if filled and all(are_sums):
+            return file
+    return None
+
+
+def misspelled(title: str, texts: Texts) -> str:
+    """A note if two texts of a feature column are probably the same word; else ''."""
+    known: dict[str, str] = {}
+    for name, line in zip(texts.names, texts.lines, strict=True):
+        if (other := known.setdefault(plain(name), name)) != name and len(name) > 1:
+            return (
+                f"line {line}, {title}: {name!r} and {other!r} are different features; if they "
+                "mean the same, spell them the same way"
+            )
+    return ""
 
 
 def lost(what: str, names: Sequence[str], codes: np.ndarray, used: np.ndarray) -> str:
