@@ -22,24 +22,25 @@ def pieces(task: Task, outputs: Any, targets: torch.Tensor) -> Iterator[tuple[An
     counts = targets != IGNORED
     if not task.factory:
         outputs, targets, counts = (one.flatten(0, 1)[None] for one in (outputs, targets, counts))
-    for row, kept in enumerate(counts):
+    for text, y, kept in zip(_by_text(outputs, counts), targets, counts, strict=True):
         if kept.any():
-            yield _of_text(outputs, row, kept), targets[row][kept][None]
+            yield text, y[kept][None]
 
 
-def _of_text(outputs: Any, row: int, kept: torch.Tensor) -> Any:
-    """The part of a batch's outputs that belongs to some positions of a text."""
+def _by_text(outputs: Any, counts: torch.Tensor) -> list[Any]:
+    """For each text of a batch, its outputs at the positions that count."""
     if isinstance(outputs, dict):
-        return {name: _of_text(one, row, kept) for name, one in outputs.items()}
+        texts = _by_text([*outputs.values()], counts)
+        return [dict(zip(outputs, text, strict=True)) for text in texts]
     if isinstance(outputs, tuple | list):
-        return [_of_text(one, row, kept) for one in outputs]
-    if not torch.is_tensor(outputs) or not outputs.ndim:
-        return outputs
+        return [*zip(*(_by_text(one, counts) for one in outputs), strict=True)]
+    if not torch.is_tensor(outputs) or outputs.shape[:1] != counts.shape[:1]:
+        return [outputs] * len(counts)
     # Positions are the second axis, or the last one, as torch's cross_entropy expects them.
-    one = outputs[row]
-    if one.shape[:1] == kept.shape:
-        return one[kept][None]
-    return (one[..., kept] if one.shape[-1:] == kept.shape else one)[None]
+    pairs, positions = zip(outputs.split(1), counts, strict=True), counts.shape[1:]
+    if outputs.shape[1:2] == positions:
+        return [text[:, kept] for text, kept in pairs]
+    return [text[..., kept] if text.shape[-1:] == positions else text for text, kept in pairs]
 
 
 def loss(task: Task, outputs: Any, targets: torch.Tensor) -> torch.Tensor:

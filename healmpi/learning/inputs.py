@@ -43,8 +43,9 @@ class Inputs:
     - remarks: sentences for the user
     """
 
-    def __init__(self, data: Dataset, model: Model, module: nn.Module):
+    def __init__(self, data: Dataset, model: Model, module: nn.Module, uses_vmap: bool):
         """Fit a data set of texts to a new network. Raises UsageError."""
+        self._uses_vmap = uses_vmap
         self.remarks: list[str] = []
         self._model, self._by_position = model, data.has_position_targets
         self._is_network = pad_tokens.is_network(module)
@@ -61,6 +62,9 @@ class Inputs:
         self._names = tuple(extras)
         x = np.stack([texts.tokens, *extras.values()], axis=1) if extras else texts.tokens
         count, augment = len(data.train_y), data.augment
+        parts = np.split(texts.targets, [count]) if self._by_position else []
+        if any((part == IGNORED).all() for part in parts):
+            raise model.refusal("expected training and test samples with a target besides padding")
         self.data = replace(
             data,
             train_x=x[:count],
@@ -77,6 +81,9 @@ class Inputs:
         # A network that predicts tokens needs no pad token.
         if self._is_network and not (self._by_position and self._pad == pad_tokens.NO_TOKEN):
             pad_tokens.configure(pad_tokens.network_in(module), self._pad)
+        if self._is_network and self._uses_vmap and MASK in self._names:
+            # The other kinds of attention branch on the values of the mask, which vmap cannot do.
+            pad_tokens.network_in(module).set_attn_implementation("eager")
         if self._names:
             hook = functools.partial(_by_name, self._names, self._pad)
             module.register_forward_pre_hook(hook, with_kwargs=True, prepend=True)
@@ -108,7 +115,7 @@ class Inputs:
 
     def _by_pad_token(self, tokens: np.ndarray, targets: np.ndarray, network: Any) -> np.ndarray:
         """Where texts without a mask have no padding. Raises UsageError if that is in doubt."""
-        pads, limits, ends = [], [], []
+        pads, limits, ends = list[int](), list[int](), list[int]()
         if network is not None:
             folder = getattr(self._model.settings, "pretrained", "") if self._model.name else ""
             places = [str(path_of(folder)) if folder else "", network.name_or_path]
@@ -118,14 +125,15 @@ class Inputs:
             ends = pad_tokens.configured(network, "eos")
         real, suspect = np.ones(tokens.shape, bool), padding.suspect(tokens)
         # What follows the end of a text is padding, even if no pad token is named.
-        for token in [suspect] if suspect in (*pads, *ends) else pads:
+        named = pads + [one for one in ends if one == suspect or padding.only_fills(tokens, one)]
+        for token in [suspect] if suspect in named else named:
             if token not in limits and not self._by_position and (tokens == token).any():
                 real = tokens != token
             elif side := padding.side_of(tokens, token, is_text_too=token in limits):
                 real = ~padding.run_of(tokens == token, side)
             if not real.all():
                 break
-        if suspect is not None and suspect not in (*pads, *ends):
+        if suspect is not None and suspect not in named:
             self._doubt(suspect, tokens, targets, pads)
         return real
 
@@ -159,8 +167,8 @@ class Inputs:
             return known[0]
         if texts.real.all():
             return pad_tokens.NO_TOKEN
-        size = network.config.get_text_config().vocab_size
-        last = [] if self._by_position else padding.last_tokens(texts.tokens, texts.real)
+        size = getattr(network.config.get_text_config(), "vocab_size", texts.tokens.max() + 2)
+        last = np.zeros(0) if self._by_position else padding.last_tokens(texts.tokens, texts.real)
         free = np.setdiff1d(np.arange(size), last)
         if self._pad in free:
             return self._pad
@@ -208,9 +216,11 @@ class Inputs:
         harmless = padding.run_of(~texts.real, padding.RIGHT) if is_causal else False
         needs_mask = not (texts.real | harmless).all()
         if self._is_network:
-            gets_mask = needs_mask or (data.augment is not None and not is_causal)
+            gets_mask = not texts.real.all() or (data.augment is not None and not self._by_position)
         else:
-            gets_mask = MASK in data.train_extras or not texts.real.all() or arguments.get(MASK)
+            gets_mask = (
+                MASK in data.train_extras or not texts.real.all() or arguments.get(MASK, False)
+            )
         offered = ({MASK: texts.real} if gets_mask else {}) | texts.extras
         matters = {MASK: needs_mask} | {name: one.any() for name, one in texts.extras.items()}
         if POSITIONS in matters:

@@ -16,7 +16,7 @@ import numpy as np
 from healmpi import randomness
 from healmpi.learning.data import Dataset
 from healmpi.learning.poisoning import backdoor_test_set
-from healmpi.learning.task import LONGEST_SCORE_NAME, Score, Task
+from healmpi.learning.task import IGNORED, LONGEST_SCORE_NAME, Score, Task
 
 if TYPE_CHECKING:
     from healmpi.learning.learner_kinds import LearnerSettings
@@ -76,7 +76,8 @@ class TrainResult(NamedTuple):
     """The result of a TrainJob.
 
     - model: float32 [size], new and read-only
-    - loss: mean of the batch losses, each before its step; can be NaN or infinity
+    - loss: mean of the batch losses, each before its step, and weighted by its number of targets if
+      some positions have none; can be NaN or infinity
     - samples: number of samples in all steps, with repetitions
     - seconds: wall-clock time
     - steps: number of steps
@@ -130,7 +131,7 @@ class Learner:
     - model_hashes: hashes that must be the same on every rank, keyed by their name in error
       messages
     - kind: 'serial', 'batched' or 'vmap'
-    - remark: a sentence for the user about `kind` or the model's input; '' if there is nothing to explain
+    - remark: a sentence for the user about `kind` or the model's input; '' if there is none
     - own_tests: for each hosted node, indices of the test samples of its owners; None: unknown
 
     The bits of a result may depend on the node, its incarnation and the cycle, but never on the
@@ -272,6 +273,8 @@ class Learner:
         if self.own_tests is None:
             return None
         rows, data = self.own_tests[node], self.dataset
+        if data.test_y.dtype == np.int64 and data.test_y.ndim == 2:
+            rows = rows[np.any(data.test_y[rows] != IGNORED, axis=1)]
         if node not in self._own_tasks and len(rows):
             with randomness.isolated():
                 randomness.seed_all(1, False)

@@ -11,11 +11,11 @@ from healmpi.learning.task import IGNORED
 
 LEFT, RIGHT = "left", "right"
 
-_PADDED_SHARE = 0.25
-"""Share of the texts that must end with one token twice, or begin so, to look padded."""
+_FEWEST_TEXTS, _SMALLEST_SHARE = 3, 0.05
+"""How many texts must end with one token twice, or begin so, to look padded."""
 
-_RARE = 0.1
-"""Largest share that such a token has of the other positions."""
+_EXCESS = 4
+"""How many times their share must exceed that of the token elsewhere. In running text it is lower."""
 
 
 def run_of(is_token: np.ndarray, side: str) -> np.ndarray:
@@ -39,15 +39,25 @@ def side_of(tokens: np.ndarray, token: int, is_text_too: bool) -> str:
 
 def suspect(tokens: np.ndarray) -> int | None:
     """A token that fills the edge of many texts to different lengths, and is rare elsewhere."""
-    for side, edge in ((RIGHT, tokens[:, -1]), (LEFT, tokens[:, 0])):
-        values, counts = np.unique(edge, return_counts=True)
+    for side, edge in ((RIGHT, tokens[:, -2:]), (LEFT, tokens[:, :2])):
+        values, counts = np.unique(edge[edge[:, 0] == edge[:, -1], 0], return_counts=True)
+        if counts.max(initial=0) < max(_FEWEST_TEXTS, _SMALLEST_SHARE * len(tokens)):
+            continue
         token = int(values[counts.argmax()])
         run = run_of(tokens == token, side)
-        lengths = run.sum(axis=1)
-        is_common = (lengths > 1).mean() >= _PADDED_SHARE and lengths.min() < lengths.max()
-        if is_common and (tokens[~run] == token).mean() < _RARE:
+        lengths, share = run.sum(axis=1), counts.max() / len(tokens)
+        if (
+            lengths.max() > max(2, lengths.min())
+            and share > _EXCESS * (tokens[~run] == token).mean()
+        ):
             return token
     return None
+
+
+def only_fills(tokens: np.ndarray, token: int) -> bool:
+    """Whether a token is repeated at one edge of the texts, and occurs nowhere else."""
+    is_token, side = tokens == token, side_of(tokens, token, is_text_too=True)
+    return bool(side) and np.array_equal(run_of(is_token, side), is_token)
 
 
 def filler(tokens: np.ndarray, real: np.ndarray) -> int | None:

@@ -93,7 +93,7 @@ class SerialLearner(Learner):
         first = None
         if dataset.has_tokens:
             first = self._build(streams.whole(self._seed, "init common"))
-            self._inputs = Inputs(dataset, model, first)
+            self._inputs = Inputs(dataset, model, first, uses_vmap=self.kind == "vmap")
             self._inputs.connect(first)
             self.dataset, self.remark = self._inputs.data, "; ".join(self._inputs.remarks)
         self._has_ignored = self.dataset.has_ignored

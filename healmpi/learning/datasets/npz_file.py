@@ -163,7 +163,8 @@ class Npz(UserData):
         else:
             how = self.settings.test_fraction, seed, labels, said, first.owners, names
             data = split(self.name, x[0], y[0], classes, *how, extras=first.extras)
-        return replace(data, origin=origin)
+        unused = [name for name in left if name not in self.settings.drop] if are_texts else []
+        return replace(data, origin=origin).noting(npz_texts.unused_note(unused))
 
     def samples(self) -> int:
         """The number of labels; 0 if the file cannot be used. `load` then reports the reason."""
@@ -208,7 +209,7 @@ class Npz(UserData):
                     "expected arrays of the same type and shape in all files; those in "
                     f"{one.path.name} differ from those in {found.files[0].path.name}",
                 )
-        named, joined = [], {}
+        named, joined = [], dict[str, np.ndarray]()
         for place, part in sorted(parts.items()):
             names = {name: f"{name} (test)" if place else name for name in part[0]}
             named.append(_Pair(**names))

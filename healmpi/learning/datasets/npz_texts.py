@@ -1,17 +1,18 @@
 """Texts in npz files: checks what a tokenizer adds to the tokens, and derives next tokens.
 
-Each function raises ValueError with a message that says what was expected.
+Checks raise ValueError with a message that says what was expected.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import re
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 import numpy as np
 
 from healmpi.learning import padding
-from healmpi.learning.data import MASK
+from healmpi.learning.data import EXTRAS, MASK
 from healmpi.learning.task import IGNORED
 
 
@@ -49,6 +50,17 @@ def extra(kind: str, name: str, array: np.ndarray, tokens: np.ndarray) -> np.nda
     if len(wrong := values[~((values >= 0) & (values <= most) & (values == np.floor(values)))]):
         raise ValueError(f"expected {allowed} in {name}; it contains {wrong[0]}")
     return array.astype(bool if kind == MASK else np.int32)
+
+
+def unused_note(names: Sequence[str]) -> str:
+    """A sentence about unused arrays whose names suggest that a model needs them; else ''."""
+    pattern = r"(?!special_tokens|.*(val|dev))(.*mask|.*(segment|type|position|input)_?ids|bbox)"
+    if not (found := [name for name in names if re.match(pattern, name.lower())]):
+        return ""
+    return (
+        f"{' and '.join(found)} {'is' if len(found) == 1 else 'are'} not used: a model gets only "
+        f"the tokens and {', '.join(EXTRAS)}, and labels of {IGNORED} mark what is not scored"
+    )
 
 
 def masks_for(token: int, parts: list[np.ndarray]) -> list[np.ndarray]:

@@ -28,7 +28,7 @@ def is_network(module: Any) -> bool:
 
 def configured(network: Any, *roles: str) -> list[int]:
     """The tokens that the configuration names for these roles, such as 'pad' and 'eos'."""
-    config, found = network.config.get_text_config(), []
+    config, found = network.config.get_text_config(), list[Any]()
     for role in roles:
         value = getattr(config, f"{role}_token_id", None)
         found += value if isinstance(value, list | tuple) else [value]
