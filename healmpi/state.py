@@ -53,6 +53,9 @@ BIT_GENERATORS = {
     name: getattr(np.random, name) for name in ("PCG64", "PCG64DXSM", "MT19937", "Philox", "SFC64")
 }
 
+KEEPS_OTHERS = "keeps_others"
+"""A key in states of earlier versions: attributes that they lack keep their initial values."""
+
 
 class Configured:
     """Base class of objects that the configuration creates.
@@ -109,8 +112,9 @@ class Stateful:
             if not is_stateful(getattr(self, part, None)):
                 what = f"a newly created {name} has no such attribute; create it in __init__"
                 raise Misuse(f"{name}.{part} has a saved state, but {what}")
-        for attribute in _attributes(self).keys() - own.keys() - parts.keys():
-            delattr(self, attribute)
+        if KEEPS_OTHERS not in state:
+            for attribute in _attributes(self).keys() - own.keys() - parts.keys():
+                delattr(self, attribute)
         for attribute, value in own.items():
             before = getattr(self, attribute, None)
             setattr(self, attribute, type(before)(value) if isinstance(before, Enum) else value)

@@ -1,9 +1,10 @@
 """Runs many configurations in one mpirun.
 
-    mpirun -n 4 python -m mpi4py tests/many.py JOBS.json FOLDER [bits]
+    mpirun -n 4 python -m mpi4py tests/many.py JOBS.json FOLDER [bits | until CYCLE]
 
 JOBS.json is a list of lists of `section.field=value`. Job k writes its results to FOLDER/k.h5, or
-with `bits` what simulate.bits returns to FOLDER/k.pickle, which takes a quarter of the time.
+with `bits` what simulate.bits returns to FOLDER/k.pickle, which takes a quarter of the time. With
+`until` it begins or resumes FOLDER/k.h5, and stops after that cycle.
 Starting the ranks and importing torch takes longer than a small run, so tests combine all runs with
 the same number of ranks.
 """
@@ -28,6 +29,9 @@ def main() -> None:
             found = simulate.bits(overrides, ranks)
             if ranks.rank == 0:
                 (folder / f"{number}.pickle").write_bytes(pickle.dumps(found))
+            continue
+        if sys.argv[3:4] == ["until"]:
+            simulate.until(overrides, folder / f"{number}.h5", int(sys.argv[4]), ranks)
             continue
         prepared = run_one.prepare(Config.load(None, overrides).resolve(ranks.size), ranks)
         run_one.execute(prepared, ranks, folder / f"{number}.h5", lambda progress: None)

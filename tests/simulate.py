@@ -217,22 +217,34 @@ def execute(overrides: Sequence[str], path: Path) -> Path:
     return run_one.execute(prepared, ranks, path, lambda progress: None)
 
 
+def until(
+    overrides: Sequence[str], out: Path, last: int | None, ranks: Ranks | None = None
+) -> Path:
+    """Begin or resume a run, on all ranks together, and stop it after this cycle; None: at its end.
+
+    In real time it stops a few cycles later.
+    """
+    ranks, stop = ranks or Ranks(), stop_conditions.stop_path(out)
+    prepared = prepare(Config.load(None, overrides).resolve(ranks.size), ranks)
+    options = run_one.Options(resume=True, limits=stop_conditions.Limits(files=(stop,)))
+    try:
+        run_one.execute(
+            prepared, ranks, out, lambda now: now.cycle == last and stop.touch(), options
+        )
+    except stop_conditions.Stopped as stopped:
+        is_real = prepared.config.clock.kind == "realtime"
+        assert is_real or str(stopped).startswith(f"after cycle {last}:")
+        if ranks.rank == 0:
+            stop.unlink()
+    else:
+        assert last is None, "the run was not stopped"
+    return out
+
+
 def in_pieces(
     overrides: Sequence[str], folder: Path, stops: Sequence[int], name: str = "pieces.h5"
 ) -> Path:
     """Run a configuration that is stopped after each of these cycles and then resumed."""
-    ranks, config, out = Ranks(), Config.load(None, overrides).resolve(), folder / name
-    stop = folder / "stop"
     for last in [*stops, None]:
-        stop.unlink(missing_ok=True)
-
-        def watch(progress: Any, last: int | None = last) -> None:
-            if progress.cycle == last:
-                stop.touch()
-
-        options = run_one.Options(resume=True, limits=stop_conditions.Limits(files=(stop,)))
-        try:
-            return run_one.execute(prepare(config, ranks), ranks, out, watch, options)
-        except stop_conditions.Stopped as stopped:
-            assert str(stopped).startswith(f"after cycle {last}:")
-    raise AssertionError("the run has not finished")
+        until(overrides, folder / name, last)
+    return folder / name

@@ -1,5 +1,6 @@
 """An interrupted and resumed run gives the same bits, and unsuitable checkpoints are rejected."""
 
+import json
 import os
 import shutil
 import time
@@ -101,9 +102,6 @@ def test_stopped_by_a_file_and_resumed_under_mpirun(flavour, whole, tmp_path):
         )
         mine.rename(other_rank)
         aside.rename(mine)
-    else:
-        other = healmpi_mpi(flavour, 3, *arguments, cwd=tmp_path)
-        assert other.code == 2 and "it was written by 2 ranks" in other.err
     ended = healmpi_mpi(flavour, 2, *arguments, cwd=tmp_path)
     assert ended.code == 0 and "VALID" in ended.out.splitlines(), ended.err
     assert "continuing after 1 of 16 cycles" in ended.out
@@ -411,30 +409,21 @@ def test_a_run_can_be_extended_on_several_ranks(tmp_path):
     )
 
 
-def test_a_checkpoint_of_other_code_is_rejected_and_a_suite_repeats_the_run(tmp_path, capfd):
-    config, out = Config.load(None, [*drawn.TINY, "run.cycles=4"]).resolve(), tmp_path / "x.h5"
-    stopped(config, out)
-    checkpoint.commit(out, replace(checkpoint.find(out), code="of an earlier commit"))
-    assert "the source code of healmpi" in rejection_of(config, out)
-    seen: list = []
-    run_one.execute(
-        run_one.prepare(config, run_one.Ranks()),
-        run_one.Ranks(),
-        out,
-        seen.append,
-        run_one.Options(resume=True, renew=True),
-    )
-    assert (
-        [one.cycle for one in seen]
-        == [
-            1,
-            2,
-            3,
-            4,
-        ]
-        and "has changed since the checkpoint was written; the run starts again"
-        in capfd.readouterr().err
-    )
+@pytest.mark.parametrize(("version", "which"), [(2, "an earlier"), (99, "a later")])
+def test_a_suite_repeats_a_run_only_if_its_checkpoint_is_too_old(version, which, tmp_path, capfd):
+    """A later version can still resume its own checkpoint, so that one must stay."""
+    overrides, out = [*drawn.TINY, "run.cycles=4"], tmp_path / "x.h5"
+    config = Config.load(None, overrides).resolve()
+    index = stopped(config, out).index
+    index.write_text(json.dumps(json.loads(index.read_text()) | {"version": version}))
+    assert f"a checkpoint of {which} version of healmpi" in rejection_of(config, out)
+    if which == "a later":
+        with pytest.raises(run_one.Refused, match="its format is 99"):
+            whole_run(out, *overrides, resume=True, renew=True)
+        assert index.exists()
+    else:
+        assert whole_run(out, *overrides, resume=True, renew=True) == [1, 2, 3, 4]
+        assert "reads 3 to 5; the run starts again" in capfd.readouterr().err
 
 
 def test_a_run_does_not_resume_with_other_data(tmp_path):

@@ -302,7 +302,7 @@ def saved(out: Path, step: int, ranks: int = 2) -> Index:
         CONFIG,
         "f" * 16,
         "0.1",
-        "c" * 64,
+        1,
         sources={"rule_sha256": "é"},
         states=tuple(states),
     )
@@ -347,8 +347,8 @@ def test_a_change_of_any_byte_of_an_index_is_noticed(tmp_path):
     "change",
     [
         {"step": 0}, {"cycle": 9}, {"ranks": 0}, {"ranks": 3}, {"step": 4.0}, {"step": True}, {"run_id": None}, {"sources": []},
-        {"sources": {"a": 1}}, {"states": ["x", "y"]}, {"states": "xy"}, {"more": 1}, {"step": "4"}, {"version": 5},
-        {"config": "[]"}, {"config": "{"}, {"code": 1},
+        {"sources": {"a": 1}}, {"states": ["x", "y"]}, {"states": "xy"}, {"more": 1}, {"step": "4"}, {"version": 6},
+        {"config": "[]"}, {"config": "{"}, {"computation": "1"},
     ],
     ids=str,
 )  # fmt: skip
@@ -360,9 +360,6 @@ def test_an_impossible_index_with_a_valid_digest_is_rejected(change, tmp_path):
     path.write_text(json.dumps(table | {"sha256": digest}, indent=1))
     with pytest.raises(Unusable):
         checkpoint.find(tmp_path / "x.h5")
-
-
-SAME = {"ranks": 2, "healmpi": "0.1", "code": "c" * 64}
 
 
 @pytest.mark.parametrize(
@@ -386,12 +383,6 @@ SAME = {"ranks": 2, "healmpi": "0.1", "code": "c" * 64}
             "the file of your rule, /a/rule.py, has changed since the run started",
         ),
         ({"sources": {"samples_sha256": "not known there"}}, None),
-        ({"ranks": 3}, "it was written by 2 ranks, and this run has 3"),
-        ({"healmpi": "0.2"}, "it was written by healmpi 0.1, and this is 0.2"),
-        (
-            {"code": "d" * 64},
-            "the source code of healmpi 0.1 has changed since the checkpoint was written",
-        ),
     ],
     ids=str,
 )
@@ -399,12 +390,11 @@ def test_the_difference_between_a_run_and_its_checkpoint_is_named(here, why, tmp
     out = tmp_path / "x.h5"
     index = saved(out, 4)
     mine = Identity(here.get("config", json.loads(CONFIG)), here.get("sources", {}))
-    facts = SAME | {name: value for name, value in here.items() if name in SAME}
     if why is None:
-        checkpoint.check(index, out, mine, **facts)
+        checkpoint.check(index, out, mine)
         return
     with pytest.raises(Unusable) as refusal:
-        checkpoint.check(index, out, mine, **facts)
+        checkpoint.check(index, out, mine)
     assert (
         str(refusal.value)
         == f"cannot resume from {PartsFolder(out).path}: {why}; --force starts again"

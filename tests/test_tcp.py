@@ -263,7 +263,7 @@ def test_a_run_with_large_models_stops_and_resumes(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("how", ["rejoins", "resumes"])
+@pytest.mark.parametrize("how", ["rejoins", "resumes", "resumes on two ranks"])
 def test_newcomers_replace_the_nodes_of_a_dead_rank_that_is_started_again(how, tmp_path):
     """It joins the running ranks, or all resume after a stop.
 
@@ -286,7 +286,9 @@ def test_newcomers_replace_the_nodes_of_a_dead_rank_that_is_started_again(how, t
         (tmp_path / "x.h5.stop").touch()
         assert [finish(one, 120).code for one in others] == [75, 75]
         (tmp_path / "x.h5.stop").unlink()
-        others = realtime.on_loopback([*command, "--resume"], 3, tmp_path)
+        others = realtime.on_loopback(
+            [*command, "--resume"], 3 if how == "resumes" else 2, tmp_path
+        )
     ended = [finish(one, 120) for one in others]
     assert {one.code for one in ended} in ({0}, {3}), ended
     assert realtime.complaints(path) == []
@@ -295,7 +297,8 @@ def test_newcomers_replace_the_nodes_of_a_dead_rank_that_is_started_again(how, t
         back = file["faults/cycle"][file["faults/node"][:] == 3][-1]
         assert alive[-1].tolist() == [1, 1, 1, 1, 1, 0, 1, 1, 1] and lives[3] == 1
         assert not alive[back - 2, 3:6].any() and alive[back - 1 :, 3:5].all()
-        assert file["ranks/incident"][1].decode().endswith(f"; back in cycle {back}")
+        heir = 1 if file.attrs["ranks"] == 3 else 0  # the rank that has node 3
+        assert file["ranks/incident"][heir].decode().endswith(f"; back in cycle {back}")
         assert file["cycles/staleness"][-1, 3] >= 0, "a newcomer has received a global model"
 
 

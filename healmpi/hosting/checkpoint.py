@@ -9,6 +9,8 @@ checkpoints is therefore rejected.
 A state consists of the nodes, the fault boundary, the optimizers and the number of result rows that
 were written up to then. In simulated and real time it includes messages and hub groups that are
 under way.
+
+VERSION is that of the format. Earlier formats, from OLDEST on, are read here and in migrations.py.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ import math
 import os
 import re
 import stat
-from dataclasses import asdict, dataclass, field, fields
+from dataclasses import asdict, dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any
 
@@ -28,11 +30,16 @@ from healmpi.hosting.state_file import Damaged
 from healmpi.identity import MAY_CHANGE, Identity
 from healmpi.results.folder import PartsFolder, write_whole
 from healmpi.results.integrity import table_of
-from healmpi.results.schema import COMMITTED
+from healmpi.results.merge import state_of_parts
+from healmpi.results.parts import Part, examine
+from healmpi.results.schema import COMMITTED, ResultsError
 from healmpi.settings import Misuse, UsageError
 from healmpi.state import NotPlain
 
-VERSION = 4
+VERSION = 5
+
+OLDEST = 3
+"""The oldest format that can be read. Before it states were pickles, which can run code."""
 
 LARGEST_INDEX_BYTES = 2**28
 """Larger index files are rejected. The digests of a million ranks take 67 MB."""
@@ -51,7 +58,8 @@ class Index:
     - cycle: number of the last completed cycle
     - config: the configuration as canonical JSON
     - healmpi: version of healmpi
-    - code: digest of its source code, see provenance.code
+    - computation: version of what it computes, see launch/computation.py
+    - version: version of the format
     - sources: digests of the user's files, see Identity
     - capability: vector instructions that torch used, see provenance.capability
     - states: SHA-256 of each rank's state
@@ -63,7 +71,7 @@ class Index:
     config: str
     run_id: str
     healmpi: str
-    code: str
+    computation: int
     version: int = VERSION
     sources: dict[str, str] = field(default_factory=dict)
     capability: str = ""
@@ -71,10 +79,10 @@ class Index:
 
     def __post_init__(self) -> None:
         """Raise Damaged if no checkpoint can have these values."""
-        for name in ("step", "cycle", "ranks", "version"):
+        for name in ("step", "cycle", "ranks", "computation", "version"):
             if type(getattr(self, name)) is not int:
                 raise Damaged(f"{name} is not an integer")
-        for name in ("config", "run_id", "healmpi", "code", "capability"):
+        for name in ("config", "run_id", "healmpi", "capability"):
             if type(getattr(self, name)) is not str:
                 raise Damaged(f"{name} is not a string")
         if self.step < 1 or self.cycle > self.step or self.ranks < 1:
@@ -113,11 +121,8 @@ class Unusable(UsageError):
         return f"cannot resume from {path}: {why}{FORCE}"
 
 
-class OtherCode(Unusable):
-    """The checkpoint was written by another version of healmpi or by other source code.
-
-    Resuming it would give numbers that neither version gives.
-    """
+class TooOld(Unusable):
+    """A checkpoint in a format before OLDEST."""
 
 
 def write_state(out: Path, step: int, rank: int, state: dict[str, Any]) -> str:
@@ -142,18 +147,17 @@ def commit(out: Path, index: Index) -> None:
     Called on the first rank when all states have been written. Raises OSError.
     """
     folder = PartsFolder(out)
-    write_whole(folder.index, _text(index))
+    write_whole(folder.index, _text(asdict(index)))
     for state in folder.states():
         if state.step < index.step:
             state.path.unlink(missing_ok=True)
 
 
-def _text(index: Index) -> bytes:
+def _text(table: dict[str, Any]) -> bytes:
     """The content of the index file.
 
     There is only one way to write an index, so any changed byte is detected.
     """
-    table = asdict(index)
     digest = hashlib.sha256(json.dumps(table).encode()).hexdigest()
     return json.dumps(table | {"sha256": digest}, indent=1).encode()
 
@@ -172,51 +176,47 @@ def find(out: Path) -> Index | None:
             raise Damaged("it is not a regular file")
         if found.st_size > LARGEST_INDEX_BYTES:
             raise Damaged("it is too large to be a checkpoint index")
-        return _index(path.read_bytes())
+        return _index(out, path.read_bytes())
     except OSError as error:
         raise Unusable(path, f"it cannot be read ({error.strerror or error})") from None
     except Damaged as error:
         raise Unusable(path, f"it is damaged ({error})") from None
-    except _OtherFormat as error:
-        raise OtherCode(
-            path,
-            "it is a checkpoint of another version of healmpi: "
-            f"its format is {error}, not {VERSION}",
-        ) from None
 
 
-class _OtherFormat(ValueError):
-    """The index was written by another version of healmpi."""
-
-
-def _index(content: bytes) -> Index:
-    """Parse an index file. Raises Damaged or _OtherFormat."""
+def _index(out: Path, content: bytes) -> Index:
+    """Parse an index file. Raises Damaged, Unusable and OSError."""
     try:
         table = json.loads(content)
         version = table["version"]
     except (ValueError, TypeError, KeyError, RecursionError):
         raise Damaged("it is not a JSON object with a version") from None
-    if type(version) is int and version != VERSION:
-        raise _OtherFormat(version)
-    if (
-        set(table) != {item.name for item in fields(Index)} | {"sha256"}
-        or type(table["states"]) is not list
-    ):
-        raise Damaged("it has missing or unknown fields")
-    del table["sha256"]
-    index = Index(**table | {"states": tuple(table["states"])})
-    if _text(index) != content:
+    if type(version) is int and not OLDEST <= version <= VERSION:
+        which, kind = ("an earlier", TooOld) if version < OLDEST else ("a later", Unusable)
+        known = f"its format is {version}, and this version reads {OLDEST} to {VERSION}"
+        raise kind(
+            PartsFolder(out).index, f"it is a checkpoint of {which} version of healmpi: {known}"
+        )
+    table.pop("sha256", None)
+    if _text(table) != content:
         raise Damaged("its SHA-256 does not match its content")
-    return index
+    if version == 3:
+        # It has only a hash of the configuration, and no digests of data files. The parts have both.
+        known_run = state_of_parts(out)
+        if known_run is None:
+            raise Unusable(PartsFolder(out).part(0), "it cannot be read")
+        table.pop("config_hash", None)
+        identity = known_run.identity
+        table |= {"config": json.dumps(identity.config), "sources": dict(identity.sources)}
+    if version in (3, 4):
+        table.pop("code", None)
+        table["computation"] = 1
+    if set(table) != {item.name for item in fields(Index)} or type(table["states"]) is not list:
+        raise Damaged("it has missing or unknown fields")
+    return Index(**table | {"states": tuple(table["states"])})
 
 
-def check(
-    index: Index, out: Path, identity: Identity, *, ranks: int, healmpi: str, code: str
-) -> None:
-    """Raise Unusable unless this run can resume from the checkpoint.
-
-    identity, healmpi, code: the values of this run, which are compared with those of the index
-    """
+def check(index: Index, out: Path, identity: Identity) -> None:
+    """Raise Unusable unless the run with this identity can resume from the checkpoint."""
     path = PartsFolder(out).path
     why = identity.difference(index.identity, MAY_CHANGE)
     if why:
@@ -225,25 +225,34 @@ def check(
         raise Unusable(
             path, f"run.cycles is {identity.cycles}, but {index.cycle} cycles are already complete"
         )
-    if index.ranks != ranks:
-        raise Unusable(path, f"it was written by {index.ranks} ranks, and this run has {ranks}")
-    if index.healmpi != healmpi:
-        raise OtherCode(path, f"it was written by healmpi {index.healmpi}, and this is {healmpi}")
-    if index.code != code:
-        raise OtherCode(
-            path,
-            f"the source code of healmpi {healmpi} has changed since the checkpoint was written",
-        )
 
 
-def read_state(out: Path, index: Index, rank: int) -> dict[str, Any]:
-    """Read the state of a rank.
+def part_of(out: Path, index: Index, rank: int, rows: dict[str, int]) -> Part:
+    """The part of a rank, up to the checkpoint. rows: the numbers of rows in the rank's state.
+
+    Raises Unusable if it does not have them.
+    """
+    path = PartsFolder(out).part(rank)
+    try:
+        part = examine(path)
+    except ResultsError as error:
+        raise Unusable(path, str(error).replace(str(path), "it", 1)) from None
+    if (part.attrs["run_id"], part.attrs["ranks"], part.rank) != (index.run_id, index.ranks, rank):
+        raise Unusable(path, "it and the checkpoint belong to different runs")
+    if any(part.committed.get(name, 0) < count for name, count in rows.items()):
+        damaged = f": it {str(part.damage).removeprefix(f'{path} ')}" if part.damage else ""
+        raise Unusable(path, f"it has fewer rows than when the checkpoint was written{damaged}")
+    return replace(part, committed=rows)
+
+
+def read_state(out: Path, index: Index, rank: int, mapped: bool = False) -> dict[str, Any]:
+    """Read the state of a rank. mapped: see state_file.read.
 
     Raises Unusable if the file is missing, damaged, or not the one that belongs to the index.
     """
     path = PartsFolder(out).state(index.step, rank)
     try:
-        state = state_file.read(path, index.states[rank])
+        state = state_file.read(path, index.states[rank], mapped)
         _check_state(state, index)
         return state
     except OSError as error:

@@ -21,6 +21,7 @@ from healmpi.node import HUBS, NEVER, Event, Node, Setup, Step
 from healmpi.overlay.static import Graph
 from healmpi.overlay.topology import Start
 from healmpi.sections import COMMON
+from healmpi.settings import Misuse
 
 
 class Population:
@@ -186,13 +187,18 @@ class Population:
     def resume(self, state: dict[str, Any]) -> None:
         """Restore what `state` returned.
 
-        Newcomers are created again, with their own random streams.
+        Newcomers are created again, with their own random streams. The state lacks the nodes of
+        ranks that had died. Raises Misuse if it does not fit.
         """
         self.incarnation = state["incarnation"]
-        for node in self.hosted:
+        for node, saved in state["nodes"].items():
             if self.incarnation[node]:
                 self.nodes[node] = self._first(node)
-            self.nodes[node].restore(state["nodes"][node])
+            self.nodes[node].restore(saved)
+            model = self.nodes[node].model
+            if self._learner and model is not None and len(model) != self._learner.size:
+                size = self._learner.size
+                raise Misuse(f"its models have {len(model)} values, but they now have {size}")
         if self.codec is not None:
             self.codec.restore(state["codec"])
 

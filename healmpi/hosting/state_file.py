@@ -16,6 +16,7 @@ from __future__ import annotations
 import hashlib
 import json
 import math
+import mmap
 import os
 import stat
 import struct
@@ -63,10 +64,11 @@ def write(path: Path, value: Any) -> str:
     return digest.hexdigest()
 
 
-def read(path: Path, digest: str | None = None) -> Any:
+def read(path: Path, digest: str | None = None, mapped: bool = False) -> Any:
     """Read a file.
 
-    digest: the expected digest, as `write` returned it; None accepts any
+    - digest: the expected digest, as `write` returned it; None accepts any
+    - mapped: arrays are read only when they are used; they may be unaligned
 
     Raises OSError or Damaged.
     """
@@ -81,7 +83,7 @@ def read(path: Path, digest: str | None = None) -> Any:
             raise Damaged("it does not match its digest in checkpoint.json")
         file.seek(HEAD.size)
         try:
-            return _value(file, text_bytes, array_bytes)
+            return _value(file, text_bytes, array_bytes, mapped)
         except (ValueError, TypeError, LookupError, RecursionError, OverflowError) as error:
             raise Damaged(f"its content is not a valid state ({error})") from None
 
@@ -110,19 +112,22 @@ def _checked_digest(file: IO[bytes], size: int) -> str:
     return digest.hexdigest()
 
 
-def _value(file: IO[bytes], text_bytes: int, array_bytes: int) -> Any:
+def _value(file: IO[bytes], text_bytes: int, array_bytes: int, mapped: bool) -> Any:
     """Read the value after the header.
 
     The digest has been checked, so an error here means that another program wrote the file.
     """
     tree, left = json.loads(file.read(text_bytes)), array_bytes
+    memory = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_COPY) if mapped else None
 
     def take(kind: np.dtype, shape: tuple[int, ...], order: str) -> np.ndarray:
         nonlocal left
         needed = math.prod(shape) * kind.itemsize
         if needed > left:
             raise ValueError(f"an array needs {needed} bytes, but only {left} are left")
-        left -= needed
+        start, left = HEAD.size + text_bytes + array_bytes - left, left - needed
+        if memory is not None:
+            return np.ndarray(shape, kind, memory, start, order=order)  # type: ignore[arg-type]
         array = np.empty(shape, kind, order=order)  # type: ignore[call-overload]  # 'C' or 'F'
         # Buffered files have `readinto`.
         if needed and file.readinto(_bytes_of(array)) != needed:  # type: ignore[attr-defined]

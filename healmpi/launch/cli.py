@@ -196,8 +196,9 @@ def _run(options: argparse.Namespace) -> int:
     from healmpi.launch.progress import RunBar
     from healmpi.launch.run_output import conclude
 
+    usual_nodes = ranks.of_first(lambda: _usual_nodes(options, ranks.size))
     with ranks.refuse_together():
-        config, limits = _resolved_run(options, ranks)
+        config, limits = _resolved_run(options, usual_nodes)
     table = config.to_table()
     ranks.check_same(
         {f"{title}.{name}": table[title][name] for title in table for name in table[title]}
@@ -233,10 +234,19 @@ def _run(options: argparse.Namespace) -> int:
     return ranks.exit_code(None if done is None else conclude(done, new=True))
 
 
-def _resolved_run(options: argparse.Namespace, ranks: Ranks) -> tuple[Config, Limits]:
+def _usual_nodes(options: argparse.Namespace, ranks: int) -> int:
+    """The number of ranks from which run.nodes = 0 takes its value. Raises UsageError."""
+    from healmpi.launch.resume import nodes_to_resume
+
+    if not options.resume or options.out is None:
+        return ranks
+    return nodes_to_resume(Config.load(options.file, options.overrides), ranks, options.out)
+
+
+def _resolved_run(options: argparse.Namespace, ranks: int) -> tuple[Config, Limits]:
     """Check the options. Raises UsageError."""
     limits = _limits(options)
-    config = Config.load(options.file, options.overrides).resolve(ranks.size)
+    config = Config.load(options.file, options.overrides).resolve(ranks)
     if options.keep_state and config.clock.kind == REALTIME:
         why = "because its ranks never pause together to save their state"
         allowed = f"not possible with clock.kind = {REALTIME!r}, {why}"

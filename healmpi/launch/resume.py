@@ -13,16 +13,17 @@ from pathlib import Path
 from typing import IO, Any
 
 import healmpi
+from healmpi.config import Config
 from healmpi.hosting import checkpoint
 from healmpi.hosting.guard import RunFailed
 from healmpi.hosting.stop_conditions import Limits, Stopper
 from healmpi.identity import MAY_CHANGE, Identity
+from healmpi.launch import computation, conversion
 from healmpi.launch.preparation import Prepared
 from healmpi.launch.process import Ranks, Refused, note
 from healmpi.results import info, merge, preflight
-from healmpi.results.folder import PartsFolder
-from healmpi.results.parts import read_parts
-from healmpi.results.schema import ResultsError
+from healmpi.results.folder import PartsFolder, refusing
+from healmpi.results.schema import SCHEMA_VERSION, ResultsError
 from healmpi.results.writer import PartWriter
 from healmpi.sections import REALTIME
 from healmpi.settings import UsageError
@@ -37,7 +38,7 @@ class Options:
 
     - force: replace existing files
     - resume: continue from a checkpoint, if there is one
-    - renew: start again if the checkpoint belongs to another version of the code
+    - renew: start again if the checkpoint is too old to be read
     - limits: when to stop and when to save
     """
 
@@ -56,6 +57,7 @@ class Earlier:
     - discard: existing parts may be removed if the run does not continue from them
     - other: how the run that wrote these parts differs from this one; empty if it does not
     - replaces: the existing results file may be replaced
+    - converts: the checkpoint is of another number of ranks or another version (conversion.py)
     """
 
     index: checkpoint.Index | None = None
@@ -63,11 +65,12 @@ class Earlier:
     discard: bool = False
     other: str = ""
     replaces: bool = False
+    converts: bool = False
 
 
 def earlier_run(
     prepared: Prepared, ranks: Ranks, out: Path, options: Options
-) -> tuple[Earlier, dict[str, Any] | None]:
+) -> tuple[Earlier, State | conversion.Conversion | None]:
     """Find what the run can continue from, and read this rank's state. Raises Refused.
 
     Either all ranks continue, or none.
@@ -80,32 +83,40 @@ def earlier_run(
         return left, None
     try:
         with ranks.refuse_together():
-            return left, _saved(out, index, ranks.rank)
+            if left.converts:
+                return left, conversion.read(prepared, out, index)
+            saved = checkpoint.read_state(out, index, ranks.rank)
+            checkpoint.part_of(out, index, ranks.rank, saved["rows"])
+            return left, saved
     except Refused:
         if options.force:
             return replace(left, index=None), None
         raise
 
 
-def _saved(out: Path, index: checkpoint.Index, rank: int) -> dict[str, Any]:
-    """Read a rank's state, and check that its part matches the checkpoint. Raises UsageError."""
-    saved, path = checkpoint.read_state(out, index, rank), PartsFolder(out).part(rank)
-    parts, errors = read_parts([path])
-    for error in errors.values():
-        raise checkpoint.Unusable(path, str(error).replace(str(path), "it", 1))
-    for part in parts:
-        if part.attrs["run_id"] != index.run_id:
-            raise checkpoint.Unusable(path, "it and the checkpoint belong to different runs")
-        if any(part.committed.get(name, 0) < rows for name, rows in saved["rows"].items()):
-            damaged = f": it {str(part.damage).removeprefix(f'{path} ')}" if part.damage else ""
-            why = f"it has fewer rows than when the checkpoint was written{damaged}"
-            raise checkpoint.Unusable(path, why)
-    return saved
+def nodes_to_resume(config: Config, ranks: int, out: Path) -> int:
+    """The number of nodes that a checkpoint of this run has, if run.nodes = 0; else `ranks`.
+
+    Such a run took the number from the ranks of its first job, and keeps it on any others.
+
+    - config: not resolved
+    """
+    # What is wrong with the checkpoint or the configuration is reported later.
+    with contextlib.suppress(UsageError):
+        if not config.run.nodes and (index := checkpoint.find(out)) is not None:
+            there = index.identity
+            nodes = max(ranks, int(there.config["run"]["nodes"]))
+            if not config.resolve(nodes).identity().difference(there, MAY_CHANGE):
+                return nodes
+    return ranks
 
 
 def _look(prepared: Prepared, ranks: Ranks, out: Path, options: Options) -> Earlier:
     """Find out on rank 0 what an earlier run has left. Raises UsageError."""
-    PartsFolder(out).refuse_running()
+    folder = PartsFolder(out)
+    folder.refuse_running()
+    with folder.alone(), refusing(out):
+        folder.adopt_converted()
     mine, known = prepared.identity, merge.state_of_parts(out)
     results = None if options.force else _results(mine, out)
     other = "" if known is None else mine.difference(known.identity, MAY_CHANGE)
@@ -114,12 +125,14 @@ def _look(prepared: Prepared, ranks: Ranks, out: Path, options: Options) -> Earl
     replaces = options.force or results is not None
     if known is not None and known.finished and not mine.difference(known.identity):
         return Earlier(ended=True, discard=True, replaces=replaces)
-    index = _checkpoint(prepared, ranks, out, options)
+    index = _checkpoint(prepared, out, options)
     if results is not None and results[0] and index is None:
         _repeats(prepared, out, results[1])
     # Without a checkpoint, the same run starts again and writes the same rows, so the old parts can
     # be removed. They can also be removed if they are unreadable.
-    return Earlier(index, False, options.force or not other, other, replaces)
+    schema = SCHEMA_VERSION if known is None else known.schema
+    converts = index is not None and conversion.is_needed(index, schema, ranks.size)
+    return Earlier(index, False, options.force or not other, other, replaces, converts)
 
 
 def _results(mine: Identity, out: Path) -> tuple[bool, int] | None:
@@ -216,9 +229,7 @@ def _needed_bytes(prepared: Prepared, ranks: Ranks) -> int:
     )
 
 
-def _checkpoint(
-    prepared: Prepared, ranks: Ranks, out: Path, options: Options
-) -> checkpoint.Index | None:
+def _checkpoint(prepared: Prepared, out: Path, options: Options) -> checkpoint.Index | None:
     """Return the checkpoint to continue from, or None.
 
     Raises UsageError if it belongs to another run and must not be replaced.
@@ -226,10 +237,9 @@ def _checkpoint(
     try:
         index = checkpoint.find(out)
         if index is not None:
-            mine, code, version = prepared.identity, prepared.code, healmpi.__version__
-            checkpoint.check(index, out, mine, ranks=ranks.size, healmpi=version, code=code)
+            checkpoint.check(index, out, prepared.identity)
         return index
-    except checkpoint.OtherCode as error:
+    except checkpoint.TooOld as error:
         if options.renew and not options.force:
             note(f"{str(error).removesuffix(checkpoint.FORCE)}; the run starts again")
         if options.renew or options.force:
@@ -328,7 +338,7 @@ class StateSaver:
             prepared.config.to_json(),
             self._run_id,
             healmpi.__version__,
-            prepared.code,
+            computation.VERSION,
             sources=dict(prepared.sources),
             capability=self._capability,
             states=tuple(states),

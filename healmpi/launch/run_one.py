@@ -17,25 +17,23 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from healmpi.config import hash_of
-from healmpi.faults import plan
 from healmpi.hosting import checkpoint, overlay_only, provenance
+from healmpi.hosting.checkpoint import Index
 from healmpi.hosting.end_of_cycle import Watch
 from healmpi.hosting.guard import RunFailed
 from healmpi.hosting.host import Host
 from healmpi.hosting.recorder import Sink
-from healmpi.identity import text_of
-from healmpi.launch import ledger_command, trackers
+from healmpi.launch import conversion, ledger_command, rank_part, trackers
 from healmpi.launch.clocks import host_of, transport_of
 from healmpi.launch.preparation import Prepared, prepare, say_data
 from healmpi.launch.process import Ranks, Refused, note
 from healmpi.launch.real_time_run import RealTimeRun
-from healmpi.launch.resume import Options, StateSaver, earlier_run, lock_parts
+from healmpi.launch.resume import Options, State, StateSaver, earlier_run, lock_parts
 from healmpi.realtime.host import RealTimeHost, clock_of_state
 from healmpi.realtime.transport import RealTimeTransport
 from healmpi.results import merge
 from healmpi.results.folder import PartsFolder
-from healmpi.results.writer import Partition, PartWriter
+from healmpi.results.writer import PartWriter
 from healmpi.transport.clock import Lockstep, RealTimeClock
 from healmpi.transport.interface import Transport
 
@@ -98,6 +96,9 @@ def _execute(
             started(config.run.cycles + config.run.warmup_cycles)
             return _merge(ranks, out, left.replaces, options)
         index = left.index
+        if isinstance(saved, conversion.Conversion):
+            assert index is not None
+            index, saved = _converted(prepared, ranks, out, index, saved)
         capability = _capability(ranks, index)
         run_id = index.run_id if index else ranks.of_all(secrets.token_hex(8))[0]
         if ledger is not None:
@@ -114,6 +115,21 @@ def _execute(
         return _merge(ranks, out, left.replaces, options)
 
 
+def _converted(
+    prepared: Prepared, ranks: Ranks, out: Path, index: Index, taken: conversion.Conversion
+) -> tuple[Index, State]:
+    """Convert a checkpoint. Returns its new index and the state of this rank. Raises RunFailed."""
+    # Until the nodes have accepted their state, the files stay as their version can resume them.
+    trial = replace(prepared, clock=clock_of_state(prepared.clock, taken.saved["host"]))
+    transport = _transport(trial, ranks)
+    host = _host(trial, ranks, transport, lambda *rows: None, lambda now: None, None, taken.saved)
+    _restore(ranks, transport, host, taken.saved, out)
+    host.finish()
+    index = conversion.write(prepared, ranks, out, index, taken)
+    with ranks.refuse_together():
+        return index, checkpoint.read_state(out, index, ranks.rank)
+
+
 def _ledger(prepared: Prepared, ranks: Ranks, out: Path, options: Options) -> LedgerRun:
     with ranks.refuse_together():
         ledger_command.require("ledger", "ledger.kind", prepared.config.ledger.kind)
@@ -122,7 +138,7 @@ def _ledger(prepared: Prepared, ranks: Ranks, out: Path, options: Options) -> Le
     return LedgerRun(prepared, ranks, out, options)
 
 
-def _capability(ranks: Ranks, index: checkpoint.Index | None) -> str:
+def _capability(ranks: Ranks, index: Index | None) -> str:
     """Return the CPU capability that torch uses. Prints a note if the run began with another."""
     here = provenance.capability()
     if ranks.rank == 0 and index is not None and index.capability and index.capability != here:
@@ -155,17 +171,9 @@ def _run(
     if saved is not None:
         prepared = replace(prepared, clock=clock_of_state(prepared.clock, saved["host"]))
     with ranks.fail_together():
-        writer = _part_writer(prepared, ranks, out, run_id, saved)
+        writer = rank_part.opened(prepared, ranks, out, run_id, saved)
     with _closing(writer):
-        transport = transport_of(
-            prepared.clock,
-            ranks.job,
-            config.run.nodes,
-            prepared.vector_size,
-            config.chosen.average.among_hubs,
-            config.limits.step_timeout_s,
-            config.results.wire_checks,
-        )
+        transport = _transport(prepared, ranks)
         real: RealTimeRun | None = None
         if isinstance(prepared.clock, RealTimeClock):
             assert isinstance(transport, RealTimeTransport)
@@ -175,12 +183,13 @@ def _run(
         saver = StateSaver(ranks, out, writer, options.limits, prepared, run_id, saved, capability)
         if real is not None:
             saver.of_dead = real.states_of_dead
-        host = _host(prepared, ranks, transport, real or writer.append, watch, saver)
+        host = _host(prepared, ranks, transport, real or writer.append, watch, saver, saved)
         if ledger is not None:
             assert isinstance(host, Host)
             host.keep_ledger(ledger.members(transport.facts))
         if saved is not None:
             _restore(ranks, transport, host, saved, out)
+            transport.facts.add("resumed")
         host.run()
         host.finish()
         facts: dict[str, Any] = transport.facts.counts | saver.seconds()
@@ -192,11 +201,25 @@ def _run(
                 facts = real.end(end) | facts
         with ranks.fail_together():
             facts |= {} if ledger is None else ledger.close()
-            _finish_part(prepared, writer, host, facts, faults)
+            ending = host.result(config.results.save_models)
+            rank_part.finish(prepared, writer, ending, facts, faults)
         if real is not None:
             with ranks.fail_together():
                 if ranks.leads:
                     real.complete_dead(end, faults)
+
+
+def _transport(prepared: Prepared, ranks: Ranks) -> Transport:
+    config = prepared.config
+    return transport_of(
+        prepared.clock,
+        ranks.job,
+        config.run.nodes,
+        prepared.vector_size,
+        config.chosen.average.among_hubs,
+        config.limits.step_timeout_s,
+        config.results.wire_checks,
+    )
 
 
 def _restore(
@@ -212,7 +235,6 @@ def _restore(
     except RunFailed as error:
         transport.finish()
         raise NotResumed(f"{PartsFolder(out).path} cannot be resumed: {error}") from None
-    transport.facts.add("resumed")
 
 
 def _host(
@@ -221,14 +243,18 @@ def _host(
     transport: Transport,
     sink: Sink | RealTimeRun,
     watch: Watch,
-    saver: StateSaver,
+    saver: StateSaver | None,
+    saved: State | None,
 ) -> AnyHost:
     """Create the host and its nodes. Any exception, as from a custom class, becomes RunFailed."""
     config, nodes, learner = prepared.config, prepared.nodes, prepared.learner
     real_time = (sink.journal, sink.evaluate, sink.write) if isinstance(sink, RealTimeRun) else ()
+    in_arrays = isinstance(prepared.clock, Lockstep) and overlay_only.fits(config, ranks.size)
+    if saved is not None:  # the choice depends on the number of ranks, which may have changed
+        in_arrays = "overlay" in saved["host"]
     try:
         with ranks.fail_together((Exception,)):
-            if isinstance(prepared.clock, Lockstep) and overlay_only.fits(config, ranks.size):
+            if in_arrays:
                 return overlay_only.OverlayOnlyHost(config, transport, nodes, sink, watch, saver)
             host = host_of(transport.clock)
             return host(config, transport, nodes, learner, sink, watch, saver, *real_time)
@@ -249,91 +275,3 @@ def _closing(writer: PartWriter) -> Iterator[None]:
     finally:
         with contextlib.suppress(OSError):
             writer.close()
-
-
-# The part of this rank.
-
-
-def _part_writer(
-    prepared: Prepared, ranks: Ranks, out: Path, run_id: str, saved: dict[str, Any] | None
-) -> PartWriter:
-    config, path = prepared.config, PartsFolder(out).part(ranks.rank)
-    texts = {
-        "json": config.to_json(),
-        "toml": config.to_toml(),
-        "changed": text_of(config.to_table()),
-    }
-    # A rank that dies cannot flush, and the survivors need its rows.
-    mortal = ranks.job is not None and ranks.job.tolerates_deaths()
-    in_real_time = isinstance(prepared.clock, RealTimeClock)
-    flush_every = 1 if mortal and in_real_time else config.results.flush_every
-    if saved is not None:
-        return PartWriter.reopen(
-            path, prepared.nodes, flush_every, saved["rows"], saved["cycle"], texts
-        )
-    return PartWriter(
-        path,
-        rank=ranks.rank,
-        ranks=ranks.size,
-        nodes=list(prepared.nodes),
-        total_nodes=config.run.nodes,
-        config_json=texts["json"],
-        config_toml=texts["toml"],
-        config_changed=texts["changed"],
-        config_hash=hash_of(texts["json"]),
-        title=config.title,
-        scenario=plan.scenario(config.fault_events()),
-        kinds=config.chosen.kinds,
-        view_size=config.chosen.topology.view_size,
-        hub_count=config.hubs_wanted,
-        flush_every=flush_every,
-        provenance=_facts(prepared, ranks),
-        run_id=run_id,
-        partition=_partition(prepared),
-        scores=prepared.learner.scores if prepared.learner else (),
-    )
-
-
-def _facts(prepared: Prepared, ranks: Ranks) -> dict[str, str | int | float]:
-    config = prepared.config
-    facts = provenance.collect(
-        world="local" if ranks.job is None else ranks.job.WORLD,
-        ranks=ranks.size,
-        seed=config.run.seed,
-        threads=config.chosen.learner.threads(),
-        mpi_library="none" if ranks.job is None else ranks.job.mpi_version(),
-    )
-    if prepared.learner is not None:
-        facts["learner"] = prepared.learner.kind
-    if prepared.clock.links is not None:
-        facts["regions"] = prepared.clock.links.placement()
-    return {**facts, **prepared.data, **prepared.sources, "code": prepared.code}
-
-
-def _partition(prepared: Prepared) -> Partition | None:
-    """Return which samples the nodes of this rank have."""
-    nodes = prepared.nodes
-    if prepared.label_counts is None or prepared.learner is None:
-        return None
-    counts = prepared.label_counts[nodes.start : nodes.stop]
-    return [prepared.parts[node] for node in nodes], counts, prepared.learner.tested
-
-
-def _finish_part(
-    prepared: Prepared,
-    writer: PartWriter,
-    host: AnyHost,
-    facts: dict[str, Any],
-    faults: list[str],
-) -> None:
-    ending = host.result(prepared.config.results.save_models)
-    own = provenance.of_rank(prepared.config.chosen.learner.threads())
-    writer.finish(
-        model_digests=ending.digests,
-        models=ending.models,
-        rank_facts=own | facts | {"tail_s": ending.tail_s},
-        audit=ending.complaints + faults,
-        audited=ending.audited,
-        survivors_finished=ending.all_finished,
-    )
-    writer.close()

@@ -547,10 +547,10 @@ class Members:
         }
 
     def restore(self, state: Any) -> None:
-        """Restore what `state` returned; None for a rank that has died. Raises Damaged."""
+        """Restore what `state` returned. It lacks the nodes of dead ranks. Raises Damaged."""
         for node in self._keys:
-            self._folder.log(node).cut(state and state[node][0])
-            if state is not None:
+            self._folder.log(node).cut(state[node][0] if node in state else None)
+            if node in state:
                 self._member(node).restore(state[node][1])
         self.has_dropped = any(member.dropped for member in self._members.values())
 

@@ -9,7 +9,7 @@ all messages that are under way, complete the trainings that have begun, and eva
 the run's time continues where it stopped, in this process or in one that resumes the run.
 
 If the run stops after ranks have died, a survivor saves a state in their place (`state_of_dead`).
-When it resumes, with all ranks, newcomers replace the nodes of those ranks, as in churn.
+When it resumes, newcomers replace the nodes of those ranks, as in churn.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ from healmpi.faults.kinds import Byzantine, Churn
 from healmpi.hosting.end_of_cycle import Watch
 from healmpi.hosting.guard import RunFailed
 from healmpi.hosting.recorder import Sink
+from healmpi.hosting.redistribution import has_died
 from healmpi.hosting.stop_conditions import GO_ON, REJOIN, SAVE, Saver
 from healmpi.learning.learner import Learner, TrainJob, TrainResult
 from healmpi.node import Action, Event, GroupReport, Node
@@ -231,22 +232,23 @@ class RealTimeHost(SimulatedHost):
 
     def resume(self, cycle: int, state: dict[str, Any]) -> None:
         """Resume as Host.resume does, and restore the journal, which can raise OSError."""
-        mine = self.population.hosted if "facts_of_death" in state else ()
+        mine = self.population.hosted if has_died(state) else state.get("returning", ())
         self._returning = [node for nodes in self._inner.allgather(mine) for node in nodes]
-        if "facts_of_death" in state:
+        if has_died(state):
             self._next_cycle, self._tick = cycle + 1, state["tick"]
             self.population.incarnation = state["incarnation"]
             for node in set(range(self._config.run.nodes)) - state["remaining"]:
                 self._transport.crash(node, node in self.population.hosted)
             self._inner.facts.counts.update(state["facts_of_death"])
             if self._ledger is not None:
-                self._ledger.restore(None)
+                self._ledger.restore({})
         else:
             super().resume(cycle, state)
         if self._journal is not None:
             self._journal.restore(state["real_time"][1])
             for node in mine:
-                self._journal.put(Code.RETURNED, node, self._tick, [state["incarnation"][node]])
+                life = self.population.incarnation[node]
+                self._journal.put(Code.RETURNED, node, self._tick, [life])
 
 
 def state_of_dead(

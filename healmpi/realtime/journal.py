@@ -18,14 +18,14 @@ import hashlib
 import json
 import mmap
 import os
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from enum import IntEnum
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import numpy as np
 
-from healmpi.messages import KIND_OF, Message
+from healmpi.messages import KIND_OF, Message, named
 from healmpi.node import CycleStarted, Event, GroupAbandoned, GroupAveraged, Step
 from healmpi.pace import Pace
 
@@ -128,6 +128,13 @@ class Journal:
         else:
             self.put(Code.TRAINED, node, event.tick)
 
+    def copy(self, others: Iterable[Entry], kinds: Mapping[int, str]) -> None:
+        """Record entries of another journal. kinds: the names of its message kinds, by number."""
+        for code, node, tick, more in others:
+            if code is Code.RECEIVED:
+                more[3::OF_MESSAGE] = [number_of(named(kinds[one])) for one in more[3::OF_MESSAGE]]
+            self.put(code, node, tick, more)
+
     def put(self, code: Code, node: int, tick: int, more: Iterable[int] = ()) -> None:
         """Record an entry.
 
@@ -173,16 +180,21 @@ class Journal:
         self._file.close()
 
 
-def entries(path: Path) -> Iterator[Entry]:
-    """All entries of a rank's journal, in order. Raises OSError."""
-    numbers = np.fromfile(path, np.int64)
+def entries(path: Path, length: tuple[int, int] | None = None) -> Iterator[Entry]:
+    """The entries of a rank's journal, in order. Raises OSError.
+
+    length: where they end, as `Journal.state` returned it; None: all entries
+    """
+    numbers = np.fromfile(
+        path, np.int64, -1 if length is None else (length[0] - 1) * CHUNK + length[1]
+    )
     for start in range(0, len(numbers), CHUNK):
         chunk = numbers[start : start + CHUNK].tolist()
         place = 0
-        while place < len(chunk) and (length := chunk[place]) >= HEAD:
+        while place < len(chunk) and (size := chunk[place]) >= HEAD:
             code, node, tick = chunk[place + 1 : place + HEAD]
-            yield Entry(Code(code), node, tick, chunk[place + HEAD : place + length])
-            place += length
+            yield Entry(Code(code), node, tick, chunk[place + HEAD : place + size])
+            place += size
 
 
 def length_of(path: Path) -> tuple[int, int]:
@@ -210,6 +222,15 @@ def write_head(folder: Path, config_json: str, run_id: str, pace: Pace) -> None:
         "kinds": kinds,
     }
     (folder / "head.json").write_text(json.dumps(head), encoding="utf-8")
+
+
+def kinds_in(folder: Path) -> dict[int, str]:
+    """The names of the message kinds in these journals, by number. Raises OSError."""
+    try:
+        kinds = json.loads((folder / "head.json").read_text(encoding="utf-8"))["kinds"]
+        return {int(number): name for number, name in kinds.items()}
+    except (ValueError, LookupError, TypeError, AttributeError):
+        raise OSError(f"{folder / 'head.json'} is damaged") from None
 
 
 def fits(message: Message, source: int, cycle: int, tick: int, kind: int, number: int) -> bool:

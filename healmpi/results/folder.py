@@ -3,6 +3,7 @@
     rank-00000.h5           the part of a rank (writer.py)
     state-12-rank-00000     its state after 12 cycles (hosting/checkpoint.py)
     checkpoint.json         lists the valid states
+    converted/              these files for another number of ranks, until they replace the others
     lock                    locked with flock by the running process; contains its pid and host
 
 OUT.h5.journal contains the events that nodes received in a real-time run (realtime/journal.py),
@@ -37,6 +38,7 @@ BUFFER_BYTES = 2**18
 """Size of the write buffer."""
 
 _SUFFIX = ".parts"
+_CONVERTED = "converted"
 _STATE = re.compile(r"state-(\d+)-rank-(\d+)")
 
 
@@ -84,6 +86,11 @@ class PartsFolder:
         It is next to OUT, so it is on the same file system.
         """
         return self.out.with_name(f"{self.out.name}.merging-{os.getpid()}")
+
+    @property
+    def converted(self) -> PartsFolder:
+        """The place of the files that are to replace these, see launch/conversion.py."""
+        return PartsFolder(self.path / _CONVERTED / "run")
 
     def part(self, rank: int) -> Path:
         """The part file of a rank."""
@@ -145,6 +152,7 @@ class PartsFolder:
             return
         # Delete the list of states first, so that no run can resume from a partly deleted folder.
         ours = (
+            _CONVERTED,
             "checkpoint.json*",
             "state-*-rank-*",
             PART_FILES,
@@ -156,6 +164,31 @@ class PartsFolder:
         # Keep other files that someone has put into the folder.
         with contextlib.suppress(OSError):
             self.path.rmdir()
+
+    def drop_converted(self) -> None:
+        """Delete the converted files, if there are any. Raises OSError."""
+        _delete(self.path / _CONVERTED)
+
+    def adopt_converted(self) -> None:
+        """Replace parts, states and journals by the converted ones, if these are complete.
+
+        If this is interrupted, the next call continues it: as long as the old index exists, no new
+        file has been moved. Raises OSError.
+        """
+        new = self.converted
+        if not new.index.is_file() or new.out.parent.is_symlink() or new.path.is_symlink():
+            return
+        if os.path.lexists(self.index):
+            for path in (*self._of_ranks(), *self.journals_there(), self.index):
+                _delete(path)
+        for path in new.journals_there():
+            os.replace(path, self.journals / path.name)
+        for path in (*new._of_ranks(), new.index):
+            os.replace(path, self.path / path.name)
+        self.drop_converted()
+
+    def _of_ranks(self) -> list[Path]:
+        return [*self.parts(), *(state.path for state in self.states())]
 
     # Locks.
 

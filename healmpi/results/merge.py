@@ -12,11 +12,10 @@ import contextlib
 import json
 import os
 import shutil
-from collections import defaultdict
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import h5py
 import numpy as np
@@ -38,15 +37,8 @@ from healmpi.results.parts import (
     read_parts,
 )
 from healmpi.results.preflight import MERGED_SHARE, node_bytes
-from healmpi.results.rows import CycleRows, FaultRow, GroupRow
-from healmpi.results.schema import (
-    CYCLE_COLUMNS,
-    FAULT_COLUMNS,
-    GROUP_COLUMNS,
-    PART_FILES,
-    SIMULATED,
-    ResultsError,
-)
+from healmpi.results.rewriting import BLOCK_ROWS, Layout, copy_rows, partition_of
+from healmpi.results.schema import PART_FILES, ResultsError
 from healmpi.results.writer import PartWriter
 
 
@@ -69,6 +61,8 @@ def merge(
     """
     folder = PartsFolder(out)
     try:
+        if not folder.is_running():
+            folder.adopt_converted()
         found = folder.parts()
     except OSError as error:
         raise ResultsError(f"{folder.path} cannot be read ({error.strerror})") from None
@@ -150,11 +144,13 @@ class PartsState:
     - identity: identifies the run
     - finished: whether all ranks have finished and their parts are undamaged
     - ended: whether all parts that still exist are complete; some may have been removed
+    - schema: their schema version
     """
 
     identity: Identity
     finished: bool
     ended: bool
+    schema: str
 
 
 def state_of_parts(out: Path) -> PartsState | None:
@@ -165,13 +161,10 @@ def state_of_parts(out: Path) -> PartsState | None:
     ended = not errors and all(part.state == FINISHED for part in parts)
     whole = ended and len(parts) == int(parts[0].attrs["ranks"])
     with open_part(parts[0].path) as file:
-        return PartsState(identity_of(file), whole, ended)
+        return PartsState(identity_of(file), whole, ended, parts[0].attrs["schema_version"])
 
 
 # Convert the parts of a killed run that an earlier version of healmpi wrote.
-
-BLOCK_ROWS = 64
-"""Number of cycles that are in memory at a time."""
 
 
 class _Kind(NamedTuple):
@@ -212,14 +205,14 @@ def _write_again(path: Path, known: Part, target: Path) -> None:
     with open_part(path) as file:
         attrs, config = known.attrs, plain_attributes(file["config"])
         kinds = [_Kind(name, name in attrs["kinds_carrying_models"]) for name in attrs["kinds"]]
-        first = attrs["first_node"]
+        nodes, partition = range(known.first, known.first + known.count), partition_of(file)
         units, higher = attrs["score_units"], attrs["scores_to_maximize"]
         scores = [(n, unit, n in higher) for n, unit in zip(attrs["scores"], units, strict=True)]
         writer = PartWriter(
             target,
             rank=attrs["rank"],
             ranks=attrs["ranks"],
-            nodes=range(first, first + attrs["node_count"]),
+            nodes=nodes,
             total_nodes=int(attrs["total_nodes"]),
             config_json=config["json"],
             config_toml=config["toml"],
@@ -233,13 +226,12 @@ def _write_again(path: Path, known: Part, target: Path) -> None:
             flush_every=BLOCK_ROWS,
             provenance=plain_attributes(file["provenance"]),
             run_id=attrs["run_id"],
-            partition=_partition(file),
+            partition=partition,
             scores=scores,
         )
         try:
-            groups, faults = _groups(file, known.committed), _faults(file, known.committed)
-            for row in _cycles(file, known.committed):
-                writer.append(row, groups[row.cycle], faults[row.cycle])
+            tested = np.zeros(0, np.int64) if partition is None else partition[2]
+            copy_rows([known], writer, Layout(nodes, attrs["kinds"], tested))
             if known.finished:
                 models = file.get("models")
                 # Up to schema 1.1 both are in the root.
@@ -258,71 +250,3 @@ def _write_again(path: Path, known: Part, target: Path) -> None:
                 )
         finally:
             writer.close()
-
-
-def _partition(file: h5py.File) -> Any:
-    """The partition as PartWriter needs it."""
-    if "partition" not in file:
-        return None
-    group = file["partition"]
-    ends = np.cumsum(group["node_sizes"][:]) if "node_sizes" in group else group["node_offsets"][1:]
-    counts = group["label_counts"][:]
-    # Without the number of test samples of each class there is no accuracy by class.
-    tested = (
-        group["test_counts"][:] if "test_counts" in group else np.zeros(counts.shape[1], np.int64)
-    )
-    return np.split(group["sample_indices"][:], ends[:-1]), counts, tested
-
-
-def _cycles(file: h5py.File, committed: dict[str, int]) -> Iterator[CycleRows]:
-    group, count = file["cycles"], committed["cycles"]
-    recorded = {
-        int(cycle): place for place, cycle in enumerate(file["overlay/cycle"][: committed["views"]])
-    }
-    classes = file["partition/label_counts"].shape[1] if "partition" in file else 0
-    nodes = group["alive"].shape[1]
-    missing = {
-        one.name: np.full((nodes, *[0] * (len(one.dims) - 2)), one.missing, one.dtype)
-        for one in CYCLE_COLUMNS
-    }
-    for start in range(0, count, BLOCK_ROWS):
-        stop = min(count, start + BLOCK_ROWS)
-        there = {name: table[start:stop] for name, table in group.items()}
-        for row in range(stop - start):
-            values = {name: block[row] for name, block in there.items()}
-            columns: dict[str, Any] = missing | {
-                name: value for name, value in values.items() if name in missing
-            }
-            simulated = {name: columns.pop(name) for name in SIMULATED}
-            cycle = int(values["cycle"])
-            yield CycleRows(
-                cycle=cycle,
-                ticks=int(values["ticks"]),
-                time_s=float(values.get("time_s", np.nan)),
-                common_hubs=int(values.get("common_hubs", -1)),
-                class_hits=values.get("class_hits", np.zeros(classes, np.int64)),
-                views=file["overlay/views"][recorded[cycle]] if cycle in recorded else None,
-                simulated=simulated,
-                **columns,
-            )
-
-
-def _groups(file: h5py.File, committed: dict[str, int]) -> dict[int, list[GroupRow]]:
-    """Reports of hub groups by cycle."""
-    found, count = defaultdict(list), committed["groups"]
-    columns = {one.name: file[f"groups/{one.name}"][:count].tolist() for one in GROUP_COLUMNS}
-    ends = np.cumsum(columns.pop("size"), dtype=int)
-    members = np.split(file["groups/members"][: committed["members"]], ends[:-1])
-    for *values, those in zip(*columns.values(), members[:count], strict=True):
-        row = GroupRow(**dict(zip(columns, values, strict=True)), members=tuple(those.tolist()))
-        found[row.cycle].append(row)
-    return found
-
-
-def _faults(file: h5py.File, committed: dict[str, int]) -> dict[int, list[FaultRow]]:
-    """Faults by cycle."""
-    found, count = defaultdict(list), committed["faults"]
-    columns = [file[f"faults/{one.name}"][:count].tolist() for one in FAULT_COLUMNS]
-    for cycle, tick, node, kind, detail in zip(*columns, strict=True):
-        found[cycle].append(FaultRow(cycle, tick, node, kind.decode(), detail.decode()))
-    return found

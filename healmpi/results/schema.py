@@ -66,6 +66,14 @@ KIND_BYTES equals `messages.LONGEST_NAME`.
 PART_FILES = "rank-*.h5"
 """Pattern of the names of part files."""
 
+EARLIER, COMPUTED_DIFFERENTLY = "earlier_jobs", "computed_differently"
+DIFFERENT_FROM = "computed_differently_from"
+"""Attributes of `provenance` if a run was resumed with another version or number of ranks.
+
+They say who computed which cycles, what was corrected on the way, and the first cycle after the
+last correction.
+"""
+
 REASON_CHARACTERS, MOST_REASONS = 500, 100
 
 

@@ -16,6 +16,8 @@ import numpy as np
 from healmpi.faults.kinds import ATTACK_ENDED, Byzantine
 from healmpi.results.integrity import Opened
 from healmpi.results.schema import (
+    COMPUTED_DIFFERENTLY,
+    EARLIER,
     GROUP_OUTCOMES,
     PHASES,
     RANK_STATES,
@@ -64,7 +66,18 @@ def conclude(file: h5py.File) -> Conclusion:
     file = Opened(file)
     survey = _survey(file)
     diverged, notes = _diverged(file, survey)
+    notes += _history(file)
     return Conclusion(_reasons(file, survey, diverged), notes, _figures(file, survey))
+
+
+def _history(file: h5py.File) -> list[str]:
+    """Notes on a run that was resumed with another version or number of ranks."""
+    known = file["provenance"].attrs
+    texts = {
+        COMPUTED_DIFFERENTLY: "a later version of healmpi has computed this run differently {}",
+        EARLIER: "the run was resumed, and its times include those of its earlier jobs ({})",
+    }
+    return [text.format(known[name]) for name, text in texts.items() if name in known]
 
 
 # Read all cycles once.

@@ -1,0 +1,167 @@
+"""Copies the rows of parts into a new part, of this schema version and for any block of nodes.
+
+Merging needs this for parts of earlier versions. Resuming needs it for them too, and for another
+number of ranks. Rows that belong to no node (hub groups, faults, hits by class) go to the part that
+has the first node of the old one.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, NamedTuple
+
+import h5py
+import numpy as np
+
+from healmpi.results.parts import Part, open_part
+from healmpi.results.rows import CycleRows, FaultRow, GroupRow
+from healmpi.results.schema import CYCLE_COLUMNS, FAULT_COLUMNS, GROUP_COLUMNS, SIMULATED
+from healmpi.results.writer import Partition, PartWriter
+
+BLOCK_ROWS = 64
+"""Number of cycles that are in memory at a time."""
+
+
+class Layout(NamedTuple):
+    """What the rows of the new part are about.
+
+    - nodes: its nodes
+    - kinds: names of the message kinds; kinds that the old parts lack count 0
+    - tested: number of test samples of each class, int [classes]
+    """
+
+    nodes: range
+    kinds: Sequence[str]
+    tested: np.ndarray
+
+
+def copy_rows(parts: Sequence[Part], writer: PartWriter, layout: Layout) -> None:
+    """Append the committed rows of parts to a new part.
+
+    - parts: by ascending rank, all that have one of the nodes; they have the same cycles
+
+    Raises ResultsError, OSError, and the errors of integrity.FAULTS.
+    """
+    groups: dict[int, list[GroupRow]] = defaultdict(list)
+    faults: dict[int, list[FaultRow]] = defaultdict(list)
+    for part in parts:
+        if part.first in layout.nodes:
+            with open_part(part.path) as file:
+                for group in _groups(file, part.committed):
+                    groups[group.cycle].append(group)
+                for fault in _faults(file, part.committed):
+                    faults[fault.cycle].append(fault)
+    count = parts[0].committed["cycles"]
+    for start in range(0, count, BLOCK_ROWS):
+        rows = slice(start, min(count, start + BLOCK_ROWS))
+        # One file is open at a time, since a part can replace thousands.
+        for row in _cycles([_block(part, rows, layout) for part in parts]):
+            writer.append(row, groups[row.cycle], faults[row.cycle])
+
+
+def partition_of(file: h5py.File) -> Partition | None:
+    """The partition of a part, as PartWriter needs it."""
+    if "partition" not in file:
+        return None
+    group = file["partition"]
+    ends = np.cumsum(group["node_sizes"][:]) if "node_sizes" in group else group["node_offsets"][1:]
+    counts = group["label_counts"][:]
+    # Without the number of test samples of each class there is no accuracy by class.
+    tested = (
+        group["test_counts"][:] if "test_counts" in group else np.zeros(counts.shape[1], np.int64)
+    )
+    return np.split(group["sample_indices"][:], ends[:-1]), counts, tested
+
+
+class _Block(NamedTuple):
+    """Some cycles of a part.
+
+    - of_nodes: the columns of schema.CYCLE_COLUMNS, [cycles, nodes, ...]
+    - of_all: columns with one value for each cycle
+    - hits: int64 [cycles, classes]
+    - views: cycle -> int32 [nodes, size of a view]
+    """
+
+    of_nodes: dict[str, np.ndarray]
+    of_all: dict[str, np.ndarray]
+    hits: np.ndarray
+    views: dict[int, np.ndarray]
+
+
+def _block(part: Part, rows: slice, layout: Layout) -> _Block:
+    first, count = part.first, rows.stop - rows.start
+    mine = slice(max(layout.nodes.start - first, 0), min(layout.nodes.stop - first, part.count))
+    with open_part(part.path) as file:
+        group, of_nodes = file["cycles"], {}
+        for one in CYCLE_COLUMNS:
+            shape = count, mine.stop - mine.start, *[0] * (len(one.dims) - 2)
+            is_there = one.name in group
+            values = (
+                group[one.name][rows, mine] if is_there else np.full(shape, one.missing, one.dtype)
+            )
+            if "kind" in one.dims:
+                values = _by_kind(values, part.attrs["kinds"], layout.kinds)
+            of_nodes[one.name] = values
+        of_all = {
+            name: group[name][rows] if name in group else np.full(count, missing)
+            for name, missing in {
+                "cycle": 0,
+                "ticks": 0,
+                "time_s": np.nan,
+                "common_hubs": -1,
+            }.items()
+        }
+        hits = np.zeros((count, len(layout.tested)), np.int64)
+        if "class_hits" in group and first in layout.nodes:
+            # A correction can change the test set. The accuracies by class stay as they were.
+            before = file["partition/test_counts"][:]
+            hits = group["class_hits"][rows] * layout.tested // np.maximum(before, 1)
+        recorded = file["overlay/cycle"][: part.committed["views"]]
+        places = np.flatnonzero(np.isin(recorded, of_all["cycle"])).tolist()
+        views = {int(recorded[at]): file["overlay/views"][at, mine] for at in places}
+    return _Block(of_nodes, of_all, hits, views)
+
+
+def _by_kind(values: np.ndarray, before: Sequence[str], kinds: Sequence[str]) -> np.ndarray:
+    """Traffic [cycles, nodes, kinds] with other kinds. Raises ValueError if messages would be lost."""
+    found = np.zeros((*values.shape[:2], len(kinds)), values.dtype)
+    for place, name in enumerate(before):
+        if name in kinds or values[:, :, place].any():
+            found[:, :, kinds.index(name)] = values[:, :, place]
+    return found
+
+
+def _cycles(blocks: Sequence[_Block]) -> Iterator[CycleRows]:
+    """The rows of the same cycles of several parts, joined."""
+    first, hits = blocks[0], sum(block.hits for block in blocks)
+    joined = {
+        name: np.concatenate([block.of_nodes[name] for block in blocks], axis=1)
+        for name in first.of_nodes
+    }
+    for row, cycle in enumerate(first.of_all["cycle"].tolist()):
+        columns: dict[str, Any] = {name: values[row] for name, values in joined.items()}
+        simulated = {name: columns.pop(name) for name in SIMULATED}
+        views = [block.views[cycle] for block in blocks if cycle in first.views]
+        yield CycleRows(
+            **{name: values[row].item() for name, values in first.of_all.items()},
+            class_hits=np.asarray(hits)[row],
+            views=np.concatenate(views) if views else None,
+            simulated=simulated,
+            **columns,
+        )
+
+
+def _groups(file: h5py.File, committed: Mapping[str, int]) -> Iterator[GroupRow]:
+    count = committed["groups"]
+    columns = {one.name: file[f"groups/{one.name}"][:count].tolist() for one in GROUP_COLUMNS}
+    ends = np.cumsum(columns.pop("size"), dtype=int)
+    members = np.split(file["groups/members"][: committed["members"]], ends[:-1])
+    for *values, those in zip(*columns.values(), members[:count], strict=True):
+        yield GroupRow(**dict(zip(columns, values, strict=True)), members=tuple(those.tolist()))
+
+
+def _faults(file: h5py.File, committed: Mapping[str, int]) -> Iterator[FaultRow]:
+    columns = [file[f"faults/{one.name}"][: committed["faults"]].tolist() for one in FAULT_COLUMNS]
+    for cycle, tick, node, kind, detail in zip(*columns, strict=True):
+        yield FaultRow(cycle, tick, node, kind.decode(), detail.decode())
