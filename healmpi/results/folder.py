@@ -4,6 +4,7 @@
     state-12-rank-00000     its state after 12 cycles (hosting/checkpoint.py)
     checkpoint.json         lists the valid states
     converted/              these files for another number of ranks, until they replace the others
+    tracked-RUN_ID          the values that were sent to trackers (launch/trackers.py)
     lock                    locked with flock by the running process; contains its pid and host
 
 OUT.h5.journal contains the events that nodes received in a real-time run (realtime/journal.py),
@@ -96,6 +97,10 @@ class PartsFolder:
         """The part file of a rank."""
         return self.path / f"rank-{rank:05d}.h5"
 
+    def tracked(self, run_id: str) -> Path:
+        """The file with the values that a run has sent to its trackers."""
+        return self.path / f"tracked-{run_id}"
+
     def journal(self, rank: int) -> Path:
         """The journal of a rank."""
         return self.journals / f"rank-{rank:05d}"
@@ -155,6 +160,7 @@ class PartsFolder:
             _CONVERTED,
             "checkpoint.json*",
             "state-*-rank-*",
+            "tracked-*",
             PART_FILES,
             f"{PART_FILES}.new",
             self.lock.name,
