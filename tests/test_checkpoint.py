@@ -1,5 +1,6 @@
 """An interrupted and resumed run gives the same bits, and unsuitable checkpoints are rejected."""
 
+import itertools
 import json
 import os
 import shutil
@@ -451,8 +452,11 @@ DAMAGES = {
 }
 
 
-@pytest.mark.parametrize("damage", DAMAGES)
-@pytest.mark.parametrize("what", ["state", "index", "part"])
+@pytest.mark.parametrize(
+    ("what", "damage"),
+    # test_part_integrity.py tests single flipped bits in parts.
+    sorted({*itertools.product(("state", "index", "part"), DAMAGES)} - {("part", "flipped")}),
+)
 def test_damaged_checkpoints_are_rejected_and_force_starts_again(what, damage, tmp_path):
     config, out = Config.load(None, [*drawn.TINY, "run.cycles=5"]).resolve(), tmp_path / "x.h5"
     folder = stopped(config, out)
@@ -463,8 +467,6 @@ def test_damaged_checkpoints_are_rejected_and_force_starts_again(what, damage, t
     if what == "index" and not path.exists():
         # There is no checkpoint, so that the run starts again without --force.
         forced = run_one.Options(resume=True)
-    elif what == "part" and path.exists() and path.stat().st_size:
-        return  # test_part_integrity.py tests single flipped bits in parts
     else:
         assert rejection_of(config, out).startswith(f"cannot resume from {path}: ")
     run_one.execute(

@@ -209,7 +209,7 @@ def _index(out: Path, content: bytes) -> Index:
         table |= {"config": json.dumps(identity.config), "sources": dict(identity.sources)}
     if version in (3, 4):
         table.pop("code", None)
-        table["computation"] = 1
+        table["computation"] = {3: 1, 4: 2}[version]
     if set(table) != {item.name for item in fields(Index)} or type(table["states"]) is not list:
         raise Damaged("it has missing or unknown fields")
     return Index(**table | {"states": tuple(table["states"])})

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from healmpi.launch.preparation import Prepared
 
-VERSION = 2
+VERSION = 3
 
 
 class Correction(NamedTuple):
@@ -31,7 +31,13 @@ class Correction(NamedTuple):
     concerns: Callable[[Prepared], bool]
 
 
-CORRECTIONS: tuple[Correction, ...] = ()
+CORRECTIONS = (
+    Correction(
+        2,
+        "control variates add to network.model_mb",
+        lambda run: run.config.network.model_mb > 0 and run.vector_size != run.model_size,
+    ),
+)
 
 
 def differences(prepared: Prepared, before: int) -> list[str]:

@@ -101,7 +101,7 @@ def _read(
 
 
 def _describe(file: h5py.File, figures: bool) -> str:
-    conclusions = (_verdict_lines, _figure_lines) if figures else ()
+    conclusions = (_verdict_lines, _note_lines, _figure_lines) if figures else (_note_lines,)
     start, course = (_heading, _data, _differences, _origin), (_score_lines, _fault_lines)
     parts = (*start, *conclusions, *course, _group_lines, _ledger_lines)
     return "\n".join(_shown(line) for part in parts for line in part(file))
@@ -301,7 +301,11 @@ def _verdict_lines(file: h5py.File) -> list[str]:
     lines += [f"  - {reason}" for reason in reasons[:SHOWN_REASONS]]
     if len(reasons) > SHOWN_REASONS:
         lines.append(f"  - and {len(reasons) - SHOWN_REASONS} more")
-    return lines + [f"  note: {note}" for note in file["summary"].attrs.get("notes", ())]
+    return lines
+
+
+def _note_lines(file: h5py.File) -> list[str]:
+    return [f"  note: {note}" for note in file["summary"].attrs.get("notes", ())]
 
 
 def _figure_lines(file: h5py.File) -> list[str]:
