@@ -23,7 +23,14 @@ from healmpi.config import Config
 from healmpi.extension import path_of, search_here
 from healmpi.hosting import stop_conditions
 from healmpi.hosting.stop_conditions import Limits, Rejoining, Stopped, stop_path
-from healmpi.launch import job_scripts, ledger_command, process, references, run_pattern
+from healmpi.launch import (
+    job_scripts,
+    ledger_command,
+    process,
+    references,
+    run_pattern,
+    unused_options,
+)
 from healmpi.launch import suite as suites
 from healmpi.launch.process import FAULT, INVALID, STOPPED, USAGE, VALID, Ranks, Refused, complain
 from healmpi.results.commit import with_commit
@@ -189,6 +196,7 @@ def _run(options: argparse.Namespace) -> int:
         from healmpi.launch.preparation import data_summary
 
         config = Config.load(options.file, options.overrides).resolve()
+        unused_options.check_all(config)
         return _show(config, data_summary(config))
     key_file = _key_file(options, lambda out: out.with_name(f".{out.name}.key"))
     ranks = process.join(options, lambda: _left(options.out), key_file=key_file)
@@ -247,6 +255,9 @@ def _resolved_run(options: argparse.Namespace, ranks: int) -> tuple[Config, Limi
     """Check the options. Raises UsageError."""
     limits = _limits(options)
     config = Config.load(options.file, options.overrides).resolve(ranks)
+    # A run that has begun with such options can be completed.
+    if not (options.resume and options.out and _has_begun(options.out)):
+        unused_options.check_all(config)
     if options.keep_state and config.clock.kind == REALTIME:
         why = "because its ranks never pause together to save their state"
         allowed = f"not possible with clock.kind = {REALTIME!r}, {why}"
@@ -255,6 +266,12 @@ def _resolved_run(options: argparse.Namespace, ranks: int) -> tuple[Config, Limi
         allowed = f"expected {REALTIME!r} with --hosts; the other clocks need MPI or one process"
         raise config.clock.refusal("kind", allowed)
     return config, limits
+
+
+def _has_begun(out: Path) -> bool:
+    from healmpi.results.folder import PartsFolder
+
+    return out.exists() or PartsFolder(out).path.exists()
 
 
 def _check_out(options: argparse.Namespace) -> None:
