@@ -150,16 +150,16 @@ def blocks_of_damage(data: bytes, first: int, second: int, other: bytes) -> dict
     }
 
 
-def stored_tables(path: Path) -> dict[str, int]:
-    """Return where the first chunk of each table begins, unless it begins with zeros."""
+def stored_tables(path: Path) -> dict[str, range]:
+    """Return where the first chunk of each table of numbers lies, unless it is all zeros."""
     with h5py.File(path) as file:
-        tables = [(name, one) for name, one in integrity.objects(file) if hasattr(one, "chunks")]
-        chunks = {name: one.id.get_chunk_info(0) for name, one in tables if one.chunks and one.size}
-    data = path.read_bytes()
+        chunks = {
+            name: one.id.get_chunk_info(0)
+            for name, one in integrity.objects(file)
+            if isinstance(one, h5py.Dataset) and one.fletcher32 and one.size and one[...].any()
+        }
     return {
-        name: one.byte_offset
-        for name, one in chunks.items()
-        if any(data[one.byte_offset :][: min(one.size, 16)])
+        name: range(one.byte_offset, one.byte_offset + one.size) for name, one in chunks.items()
     }
 
 
@@ -176,15 +176,14 @@ def test_a_damaged_block_at_any_place_never_gives_other_values(made, tmp_path):
 
 @pytest.mark.slow
 def test_removed_zeroed_random_swapped_and_inserted_blocks_are_noticed(made, tmp_path):
-    """A block begins in a table of each group."""
+    """The block is the largest table of each group, so HDF5's own structures stay intact."""
     data, original, draw = made.read_bytes(), read(made), random.Random(SEED)
     tables = stored_tables(made)
     for group in ("cycles", "overlay", "groups", "faults", "partition", "models"):
-        name = draw.choice([one for one in tables if one.startswith(f"/{group}/")])
-        size = min(draw.choice([16, 512, 4096]), tables[name], len(data) - tables[name])
-        # The block to copy or swap is the beginning of the file, which no table begins with.
-        for how, changed in blocks_of_damage(data, tables[name], 0, draw.randbytes(size)).items():
-            assert noticed(tmp_path / "changed.h5", changed, original), (name, how, size)
+        block = max((one for name, one in tables.items() if name.startswith(f"/{group}/")), key=len)
+        damaged = blocks_of_damage(data, block.start, 0, draw.randbytes(len(block)))
+        for how, changed in damaged.items():
+            assert noticed(tmp_path / "changed.h5", changed, original), (group, how)
     for cut in (0, 1, 7, 8, 47, 48, len(data) // 2, len(data) - 1):
         assert noticed(tmp_path / "changed.h5", data[:cut], original), cut
 
