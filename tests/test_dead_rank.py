@@ -2,7 +2,7 @@
 
 import pytest
 from drawn import TINY
-from launch import ROOT, mpirun, run_command, sets
+from launch import mpirun, run_command, sets
 
 DYING = """
 import os, signal, torch
@@ -19,10 +19,10 @@ def make(shape, classes):
 
 
 @pytest.mark.mpi
-@pytest.mark.parametrize("clock", ["lockstep", "virtual"])
-def test_the_others_name_the_dead_rank_and_print_no_traceback(clock, tmp_path):
+@pytest.mark.parametrize(("clock", "ranks"), [("lockstep", 2), ("virtual", 3)])
+def test_the_others_name_the_dead_rank_and_print_no_traceback(clock, ranks, tmp_path):
     (tmp_path / "dying.py").write_text(DYING)
-    launcher, *rest = mpirun("openmpi", 3)
+    launcher, *rest = mpirun("openmpi", ranks)
     options = sets(
         *TINY,
         f"clock.kind={clock}",
@@ -42,7 +42,6 @@ def test_the_others_name_the_dead_rank_and_print_no_traceback(clock, tmp_path):
         "-o",
         "a.h5",
     ]
-    script = ["bash", ROOT / "jobs" / "launch.sh", launcher, "--with-ft", "ulfm"]
-    done = run_command([*script, *rest, *run], tmp_path)
+    done = run_command([launcher, "--with-ft", "ulfm", *rest, *run], tmp_path)
     assert "healmpi: rank 1 has died, so rank " in done.err, done.err
     assert done.code == 1 and "Traceback" not in done.err and "VALID" not in done.out, done.err

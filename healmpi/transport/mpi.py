@@ -259,6 +259,10 @@ def mpi_version() -> str:
 
 def abort(code: int) -> None:
     """End the whole job immediately."""
+    # All ranks notice a death and end by themselves. If they called Abort, mpirun could hang, or
+    # return 0.
+    if unexpected_deaths():
+        os._exit(code)
     MPI.COMM_WORLD.Abort(code)
 
 
