@@ -19,7 +19,6 @@ import pytest
 import torch
 from torch._C import _functorch
 from torch.overrides import TorchFunctionMode
-from torch.utils._pytree import tree_leaves
 
 CUDA = torch.device("cuda", 0)
 
@@ -50,7 +49,11 @@ def _is_there(tensor: torch.Tensor) -> bool:
 
 
 def _tensors(value: object) -> list[torch.Tensor]:
-    return [leaf for leaf in tree_leaves(value) if isinstance(leaf, torch.Tensor)]
+    if isinstance(value, torch.Tensor):
+        return [value]
+    parts = value.values() if isinstance(value, dict) else value
+    is_nested = isinstance(value, dict | list | tuple)
+    return [one for part in parts for one in _tensors(part)] if is_nested else []
 
 
 def _put_there(value):
