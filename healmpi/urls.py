@@ -24,8 +24,8 @@ def shown(url: str) -> str:
     if parts := _PARTS.fullmatch(url):
         scheme, user, host, rest = parts.groups("")
         return f"{scheme}{user and HIDDEN + '@'}{host}{rest.strip('/') and '/' + HIDDEN}"
-    scheme = re.match(_SCHEME, url, re.I)
-    return f"{scheme[0] if scheme else ''}{HIDDEN}"
+    start = re.match(_SCHEME, url, re.I)
+    return f"{start[0] if start else ''}{HIDDEN}"
 
 
 def without_secrets(text: str, url: str = "") -> str:
