@@ -22,7 +22,7 @@ def _in_an_empty_folder(tmp_path, monkeypatch):
     ("family", "kind"),
     [
         *((one, CAUSAL) for one in ("bloom", "gemma3", "gpt2", "gpt_neox", "llama", "mamba")),
-        *((one, CAUSAL) for one in ("mixtral", "mpt", "opt", "qwen3")),
+        *((one, CAUSAL) for one in ("mixtral", "mpt", "opt", "qwen2_moe", "rwkv")),
         *((one, CLASSIFIER) for one in ("albert", "bart", "bert", "distilbert", "gemma3")),
         *((one, CLASSIFIER) for one in ("gpt2", "llama", "roberta", "t5", "xlnet")),
     ],

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shutil
+from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
@@ -13,7 +14,7 @@ import torch
 from tiny_models import CAUSAL, CLASSIFIER, peft
 
 from healmpi.config import Config
-from healmpi.launch import export_model
+from healmpi.launch import export_model, run_one
 from healmpi.launch.process import Refused
 from healmpi.settings import UsageError
 
@@ -108,6 +109,19 @@ def test_weights_that_cannot_be_loaded_are_refused(change, config, text):
     change_json(MODEL / "config.json", **config)
     with pytest.raises(Refused, match=text):
         prepare(MODEL, CLASSIFIER)
+
+
+def test_weights_in_8_bit_floats_are_converted():
+    network, saved = tiny.make("llama", CAUSAL, MODEL), {}
+    for name, one in network.state_dict().items():
+        if "_proj." in name:
+            saved[name] = (2 * one).to(torch.float8_e4m3fn)
+            saved[f"{name}_scale_inv"] = torch.full([size // 8 for size in one.shape], 0.5)
+            one.copy_(saved[name].float() / 2)
+    change_tensors(MODEL / "model.safetensors", lambda tensors: tensors | saved)
+    blocks = {"quant_method": "fp8", "weight_block_size": [8, 8]}
+    change_json(MODEL / "config.json", quantization_config=blocks)
+    assert starts_as(network, prepare(MODEL, CAUSAL), CAUSAL)
 
 
 def test_constants_that_old_folders_contain_are_no_fault():
@@ -222,6 +236,7 @@ HEAD = {"task_type": "SEQ_CLS"}
         ("qwen3", CAUSAL, lora(modules_to_save=["lm_head"])),
         ("qwen3", CAUSAL, lora(target_modules=["embed_tokens", "up_proj"])),
         ("qwen3", CAUSAL, lora(trainable_token_indices=[6, 7])),
+        ("mixtral", CAUSAL, lora(target_parameters=["mlp.experts.down_proj"])),
         ("llama", CAUSAL, peft.IA3Config()),
         ("bert", CLASSIFIER, lora(target_modules=["key"], bias="lora_only", **HEAD)),
         ("distilbert", CLASSIFIER, lora(target_modules=["k_lin"], **HEAD)),
@@ -333,3 +348,21 @@ def test_an_exported_folder_has_the_tokenizer_and_knows_its_task():
     found = network(torch.tensor(tokens), labels=torch.tensor(flags).float()).loss.item()
     assert reported == pytest.approx(found, rel=1e-5)
     assert Path("exported/vocab.txt").read_text() == (MODEL / "vocab.txt").read_text()
+
+
+def test_a_stored_run_with_a_folder_that_is_now_refused_can_be_exported():
+    tiny.make("bert", CLASSIFIER, MODEL)
+    change_json(MODEL / "config.json", num_hidden_layers=3)
+    config = Config.load(
+        None, [*tiny.options_for(MODEL, CLASSIFIER), "model.lora_rank=2"]
+    ).resolve()
+    config.chosen.model.is_strict = False
+    assert exports_its_loss(run_one.prepare(config, run_one.Ranks()), CLASSIFIER)
+
+
+def test_a_stored_run_that_did_not_use_its_adapter_is_not_exported_with_it():
+    adapter("llama", CAUSAL, lora())
+    prepared = prepare(ADAPTER, CAUSAL, "model.lora_rank=3")
+    earlier = {name: one for name, one in prepared.sources.items() if not name.startswith("base")}
+    with pytest.raises(UsageError, match="replaced the adapter"):
+        tiny.run_and_export(replace(prepared, sources=earlier))

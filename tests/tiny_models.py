@@ -42,8 +42,11 @@ FAMILIES = {
     "mixtral": LLAMA | {"num_local_experts": 3},
     "mpt": SIZES | {"max_seq_len": 16},
     "opt": SIZES | {"ffn_dim": 24, "word_embed_proj_dim": 16, "init_std": 0.3},
+    "qwen2_moe": LLAMA
+    | {"num_experts": 4, "moe_intermediate_size": 8, "shared_expert_intermediate_size": 8},
     "qwen3": LLAMA | {"tie_word_embeddings": True},
     "roberta": BERT,
+    "rwkv": {"hidden_size": 16, "num_hidden_layers": 2},
     "t5": {"d_model": 16, "d_kv": 8, "d_ff": 24, "num_layers": 1, "num_heads": 2}
     | {"decoder_start_token_id": PAD},
     "xlnet": {"d_model": 16, "n_layer": 1, "n_head": 2, "d_inner": 24, "initializer_range": 0.3},

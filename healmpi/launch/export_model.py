@@ -37,6 +37,9 @@ def export(results: Path, out: Path, node: int | None, force: bool) -> str:
         raise UsageError("-o", str(out), "the file exists already; --force replaces it")
     model = final_models.read(results, node)
     config = _config(results, model)
+    if isinstance(config.chosen.model, HuggingFace):
+        # Version 0.1 ran with folders that lack weights. The seed gives them the same values again.
+        config.chosen.model.is_strict = False
     if notice := config.chosen.model.notice():
         note(notice)
     learner: Any = without_clock(config).learner
@@ -72,6 +75,12 @@ def _config(results: Path, model: final_models.FinalModel) -> Config:
         raise UsageError(
             "OUT.h5", str(results), f"the run's input files must be unchanged, but {changed}"
         )
+    if "base_sha256" in {*sources} - {*model.identity.sources} and config.model.lora_rank:
+        allowed = (
+            "version 0.1 replaced the adapter in model.pretrained by a new one; export this run "
+            "with that version, or repeat it"
+        )
+        raise UsageError("OUT.h5", str(results), allowed)
     # Use the serial learner, which holds a torch module, and the CPU, which every machine has.
     common = {one.name for one in fields(LearnerSettings)}
     options = {name: one for name, one in table["learner"].items() if name in common}

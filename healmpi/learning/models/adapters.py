@@ -44,6 +44,15 @@ def plain_name(name: str) -> str:
     return re.sub(r"\.(modules_to_save|original_module|base_layer|default)\b", "", name)
 
 
+def lent(network: Any) -> set[int]:
+    """The ids of parameters that peft swaps out during each call, as for a mixture of experts.
+
+    Torch counts this as a change, although their values stay.
+    """
+    layers = (one for one in network.modules() if type(one).__name__ == "ParamWrapper")
+    return {id(one.get_param()) for one in layers}
+
+
 def merged(network: Any) -> Any:
     """The network with its adapter in its weights, so that it needs no peft.
 

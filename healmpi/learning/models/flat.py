@@ -18,6 +18,7 @@ import functools
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING
 
+from healmpi.learning.models import adapters
 from healmpi.learning.models.constants import Constants, constant_names
 from healmpi.settings import UsageError
 
@@ -80,10 +81,11 @@ class FlatModel:
         self._names = _addresses(module)
         self._parameters = [(name, p.data_ptr()) for name, p in named.items()]
         self._unused = [(name, named[name]) for name in unused]
+        lent = adapters.lent(module)
         self._frozen = [
             (name, p, _changes(p))
             for name, p in named.items()
-            if not p.requires_grad and name not in unused
+            if not p.requires_grad and name not in unused and id(p) not in lent
         ]
         self._counts: dict[str, int] = {}
 

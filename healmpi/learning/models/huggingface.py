@@ -71,7 +71,8 @@ class HuggingFace(Model):
         self._folder = Folder.named(settings.pretrained)
         self._base = self._folder.base()
         self._data: Dataset | None = None
-        self._is_tried = False
+        self.is_strict = True
+        """Whether a folder is refused if its weights do not fit its configuration."""
 
     @property
     def trains_pretrained(self) -> bool:
@@ -127,7 +128,8 @@ class HuggingFace(Model):
             self._freeze(network, loaded.adapter)
             self.remarks = self._remarks(loaded, classes)
             network.register_forward_hook(logits_of)
-            self._try(network)
+            if self._data is not None and (why := limits.failure(network, self._data)):
+                raise self.settings.refusal("pretrained", why)
         return network
 
     def _load(self, classes: int) -> pretrained.Loaded:
@@ -140,9 +142,9 @@ class HuggingFace(Model):
             raise self.settings.refusal("pretrained", "expected the folder or the name of a model")
         outputs = None if self._predicts_tokens else classes
         names = self._data.labels if self._data is not None else ()
+        whole = self.is_strict and self.start is None  # model.start replaces all weights
         try:
-            # model.start replaces all weights.
-            loaded = pretrained.load(self._folder, self._base, outputs, names, self.start is None)
+            loaded = pretrained.load(self._folder, self._base, outputs, names, whole)
         except pretrained.Unusable as error:
             raise self.settings.refusal("pretrained", str(error)) from error
         except Exception as error:  # the libraries raise many kinds
@@ -176,13 +178,6 @@ class HuggingFace(Model):
                 "all weights are trained; model.trainable = ['lora'] trains only the adapter"
             )
         return tuple(found)
-
-    def _try(self, network: Any) -> None:
-        """Let the first network read some samples."""
-        if self._data is not None and not self._is_tried:
-            if why := limits.failure(network, self._data):
-                raise self.settings.refusal("pretrained", why)
-            self._is_tried = True
 
     def _check_tokens(self, config: Any) -> None:
         if not hasattr(config, "vocab_size"):
@@ -226,9 +221,10 @@ class HuggingFace(Model):
             raise self.settings.refusal("trainable", allowed)
         parameters = dict(network.named_parameters())
         lora = adapter or {name for name in parameters if ".lora_" in name}
-        head = {name for name in _head(network, parameters) if adapters.REPLACED not in name}
+        head = _head(network, parameters)
         groups = {ALL: {*parameters}, HEAD: head}
-        groups[LORA] = lora if self._predicts_tokens else lora | head
+        used = {name for name in head if adapters.REPLACED not in name}
+        groups[LORA] = lora if self._predicts_tokens else lora | used
         trained: set[str] = set()
         for one in wanted:
             found = groups[one] if one in groups else {*fnmatch.filter(parameters, one)}

@@ -153,6 +153,9 @@ def _config(folder: Folder, classes: int | None) -> Any:
     config = transformers.AutoConfig.from_pretrained(folder.place, **options)
     for part in _parts(config):
         part.return_dict = True
+        if hasattr(part, "rescale_every"):
+            # For half precision, RWKV would scale its weights in place before an evaluation.
+            part.rescale_every = 0
         for name, allowed in BUILT_IN.items():
             if getattr(part, name) not in (None, *allowed):
                 setattr(part, name, None)
