@@ -52,6 +52,7 @@ class Loaded:
     - labels: number of outputs of the folder's head if it was replaced; else 0
     - adapter: names of the parameters that the folder's adapter trains
     - remarks: sentences for the user
+    - is_rearranged: whether weights were renamed, or outputs put into another order
     """
 
     network: Any
@@ -59,6 +60,7 @@ class Loaded:
     labels: int = 0
     adapter: set[str] = field(default_factory=set)
     remarks: list[str] = field(default_factory=list)
+    is_rearranged: bool = False
 
 
 def load(
@@ -113,12 +115,12 @@ def _load_base(folder: Folder, classes: int | None, whole: bool) -> Loaded:
         network, info = kind.from_pretrained(
             place, config=config, adapter_kwargs=cached, **cached, **options
         )
-    if any(unwrapped(name) != name for name in info["unexpected_keys"]):
+    if is_wrapped := any(unwrapped(name) != name for name in info["unexpected_keys"]):
         tensors = {unwrapped(name): one for name, one in folder.tensors().items()}
         kind, config, network = type(network), network.config, None
         network, info = kind.from_pretrained(None, config=config, state_dict=tensors, **options)
     network.name_or_path = network.config.name_or_path = folder.place
-    loaded = Loaded(network, set())
+    loaded = Loaded(network, set(), is_rearranged=is_wrapped)
     _account(loaded, info, classes, CONFIG, whole)
     if getattr(config, "auto_map", None):
         loaded.remarks.append(
@@ -277,7 +279,7 @@ def _order_outputs(
                 f"output {listed([*pairs])}"
             )
         return
-    order = [there.index(one) for one in here]
+    order, loaded.is_rearranged = [there.index(one) for one in here], True
     with torch.no_grad():
         for name, one in loaded.network.get_submodule(last).named_parameters():
             if one.shape[:1] == (len(order),) and "lora_A" not in name:
