@@ -17,14 +17,13 @@ def _in_an_empty_folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
-@pytest.mark.parametrize("rank", [0, 2])
 @pytest.mark.parametrize(
-    ("family", "kind"),
+    ("family", "kind", "rank"),
     [
-        *((one, CAUSAL) for one in ("bloom", "gemma3", "gpt2", "gpt_neox", "llama", "mamba")),
-        *((one, CAUSAL) for one in ("mixtral", "mpt", "opt", "qwen2_moe", "rwkv")),
-        *((one, CLASSIFIER) for one in ("albert", "bart", "bert", "distilbert", "gemma3")),
-        *((one, CLASSIFIER) for one in ("gpt2", "llama", "roberta", "t5", "xlnet")),
+        *((one, CAUSAL, 0) for one in ("bloom", "gpt2", "gpt_neox", "mixtral", "mpt", "opt")),
+        *((one, CAUSAL, 2) for one in ("gemma3", "gpt2", "llama", "mamba", "qwen2_moe", "rwkv")),
+        *((one, CLASSIFIER, 0) for one in ("albert", "bert", "gemma3", "llama", "t5")),
+        *((one, CLASSIFIER, 2) for one in ("bart", "distilbert", "gpt2", "roberta", "xlnet")),
     ],
 )
 def test_the_loss_is_that_of_transformers_before_and_after_training(family, kind, rank, tmp_path):

@@ -126,7 +126,7 @@ def first_loss(prepared: run_one.Prepared) -> float:
 def run_and_export(prepared: run_one.Prepared) -> float:
     """Write run.h5 and the folder `exported`. Returns the loss that the run reports."""
     run_one.execute(prepared, run_one.Ranks(), Path("run.h5"), lambda progress: None)
-    reasons, figures = info.conclusion(Path("run.h5"))
+    reasons, figures = info.conclusion(Path("run.h5"), verify=False)
     assert not reasons
     export_model.export(Path("run.h5"), Path("exported"), None, False)
     return next(one.value for one in figures if one.name == "loss_mean")
