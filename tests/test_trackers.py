@@ -8,12 +8,12 @@ import json
 import select
 import socket
 import sqlite3
-from pathlib import Path
 
 import h5py
 import numpy as np
 import pytest
 from launch import healmpi, healmpi_mpi, sets
+from offline_wandb import wandb_history
 
 from healmpi.config import Config
 from healmpi.hosting.end_of_cycle import Progress
@@ -147,24 +147,6 @@ def test_tensorboard_reads_the_scores(tmp_path):
     found = reader.Scalars("accuracy/accuracy")
     assert [one.step for one in found] == [1, 2, 3]
     assert [one.value for one in found] == pytest.approx(means.tolist())
-
-
-def wandb_history(file: Path) -> list[dict[str, float]]:
-    """Return the logged rows of an offline run of W&B.
-
-    The file has a header of 7 bytes, then blocks of 32 KiB as in LevelDB's logs. A record has a
-    checksum (4 bytes), a length (2) and a kind (1), then a protobuf message.
-    """
-    from wandb.proto.wandb_internal_pb2 import Record
-
-    data, at, rows = file.read_bytes(), 7, []
-    assert data.startswith(b":W&B") and len(data) < 32768
-    while at < len(data):
-        end = at + 7 + int.from_bytes(data[at + 4 : at + 6], "little")
-        items, at = Record.FromString(data[at + 7 : end]).history.item, end
-        if items:
-            rows.append({one.key or one.nested_key[0]: json.loads(one.value_json) for one in items})
-    return rows
 
 
 @pytest.mark.slow

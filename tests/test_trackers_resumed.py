@@ -9,6 +9,7 @@ import sqlite3
 
 import pytest
 from launch import healmpi, sets
+from offline_wandb import wandb_history
 
 from healmpi.config import Config
 from healmpi.hosting.end_of_cycle import Progress
@@ -54,8 +55,6 @@ def query(folder, text: str) -> list[tuple]:
 
 
 def test_repeated_cycles_are_skipped_and_lost_ones_are_made_up_for(tmp_path, monkeypatch):
-    from test_trackers import wandb_history
-
     names = ["tensorboard", "wandb", "mlflow"]
     follow(tmp_path, names, range(1, 4), "run.cycles=9")
     with monkeypatch.context() as killed:

@@ -202,7 +202,7 @@ def _steps_of_wandb(file: Path) -> Iterator[int]:
     The format is that of LevelDB's logs: blocks with pieces of records. A piece has a checksum of 4
     bytes, a length of 2, and a kind: 1 for a whole record, and 2, 3, 4 for its start, middle, end.
     """
-    from wandb.proto.wandb_internal_pb2 import Record
+    from wandb.proto.wandb_internal_pb2 import Record  # type: ignore[attr-defined]
 
     data, at, record = file.read_bytes(), _WANDB_HEAD, b""
     while at + _WANDB_HEAD <= len(data):
@@ -249,8 +249,8 @@ def _mlflow(run: dict[str, Any]) -> Opened:
         if all(tags.get(name, value) == value for name, value in old.data.params.items())
     )
     again = next(true, None)
-    mlflow.start_run(again, run_name=run["name"], tags=tags | {"healmpi_run": run["run_id"]})
-    if not mlflow.active_run().data.params:
+    made = mlflow.start_run(again, run_name=run["name"], tags=tags | {"healmpi_run": run["run_id"]})
+    if not made.data.params:
         mlflow.log_params(run["fixed"])
     yield (lambda cycle, values: mlflow.log_metrics(values, step=cycle)), last
     mlflow.end_run()

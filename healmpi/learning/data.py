@@ -289,9 +289,8 @@ class Dataset:
         """
         samples = self.train_x, self.train_y, self.classes
         seed = streams.whole(seed, "validation")
-        owners = self.owners, self.owner_names
-        more = None, self.train_extras, self.letters
-        found = split(self.name, *samples, fraction, seed, self.labels, "", *owners, *more)
+        more = self.owners, self.owner_names, None, self.train_extras, self.letters
+        found = split(self.name, *samples, fraction, seed, self.labels, "", *more)
         what = (
             f"scores are computed on {len(found.test_y)} validation samples; the test part with "
             f"{len(self.test_y)} samples is not used"

@@ -85,7 +85,7 @@ def _check_spelling(names: Sequence[str], has: np.ndarray, titles: Sequence[str]
     ]
     if pairs:
         shown = [
-            " and ".join(f"{names[one]!r} in {titles[has[:, one].argmax()]}" for one in pair)
+            " and ".join(f"{names[one]!r} in {titles[int(has[:, one].argmax())]}" for one in pair)
             for pair in pairs[:_SHOWN]
         ]
         raise ValueError(
@@ -128,11 +128,12 @@ def _apart(data: Dataset, names: Sequence[str], has: np.ndarray, titles: Sequenc
 
     def both(pair: Iterable[np.ndarray]) -> str:
         return ", but ".join(
-            f"{titles[has[:, one].any(axis=1).argmax()]} have {_listed(names, one)}" for one in pair
+            f"{titles[int(has[:, one].any(axis=1).argmax())]} have {_listed(names, one)}"
+            for one in pair
         )
 
     for pair in itertools.combinations(several[: _SHOWN**2], 2):
-        words = ([plain(names[at]) for at in np.flatnonzero(one)] for one in pair)
+        words = ([plain(names[at]) for at in np.flatnonzero(one).tolist()] for one in pair)
         if not data.has_exact_labels and _mean_the_same(*words):
             raise ValueError(f"{both(pair)}; use the same labels for all owners")
     if len(several) < 2:
@@ -158,7 +159,7 @@ def _mean_the_same(ones: Sequence[str], others: Sequence[str]) -> bool:
 
 
 def _listed(names: Sequence[str], chosen: np.ndarray) -> str:
-    found = [repr(names[at]) for at in np.flatnonzero(chosen)]
+    found = [repr(names[at]) for at in np.flatnonzero(chosen).tolist()]
     return ", ".join(found[:_SHOWN]) + (
         f" and {len(found) - _SHOWN} more" if found[_SHOWN:] else ""
     )

@@ -195,7 +195,7 @@ class _Texts:
 
     def has_gaps(self, count: int, missing: int) -> bool:
         """Whether the first `count` windows are in about as many pieces as windows are missing."""
-        return 2 * np.count_nonzero(self._is_last[:count]) > missing
+        return 2 * int(self._is_last[:count].sum()) > missing
 
     def ends(
         self, owners: np.ndarray, tested: Callable[[int], int], order: np.ndarray

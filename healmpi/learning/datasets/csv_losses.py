@@ -115,7 +115,7 @@ def lost(what: str, names: Sequence[str], codes: np.ndarray, used: np.ndarray) -
         f"{before[at] - after[at]} of the {before[at]} samples of the {what} {names[at]!r}"
         if after[at]
         else f"the whole {what} {names[at]!r} ({before[at]} of {len(codes)} samples)"
-        for at in np.flatnonzero(2 * after < before)
+        for at in np.flatnonzero(2 * after < before).tolist()
     ]
     if not found:
         return ""
