@@ -409,7 +409,7 @@ def test_a_checkpoint_of_an_earlier_version_is_rejected_as_such(tmp_path):
     )
     with pytest.raises(
         Unusable,
-        match=r"of another version of healmpi: its format is 2, not 4; --force starts again",
+        match=r"of an earlier version of healmpi: its format is 2, and this version reads 3 to 5; --force starts again",
     ):
         checkpoint.find(tmp_path / "x.h5")
 

@@ -135,7 +135,9 @@ def _learner_from_3(learner: State) -> State:
     if learner.get("kind") != "serial":
         return learner
     # There was one flat parameter, and one group whose options never changed.
-    nodes = {node: (life, ({0: one}, [{}])) for node, (life, one) in learner["nodes"].items()}
+    nodes: State = {
+        node: (life, ({0: one}, [{}])) for node, (life, one) in learner["nodes"].items()
+    }
     return learner | {"nodes": nodes}
 
 

@@ -134,7 +134,9 @@ def write(prepared: Prepared, ranks: Ranks, out: Path, index: Index, taken: Conv
             new.path.mkdir(parents=True)
     with ranks.fail_together():
         _look_again(folder.path)
-        saved = taken.saved | {"rows": _write_part(prepared, ranks, new, index, taken, history)}
+        saved: State = taken.saved | {
+            "rows": _write_part(prepared, ranks, new, index, taken, history)
+        }
         if "real_time" in saved["host"]:
             length = _write_journal(prepared, folder, new.journal(ranks.rank), taken)
             saved["host"]["real_time"] = saved["host"]["real_time"][0], length
@@ -178,7 +180,7 @@ def _history(
     who = f"healmpi {index.healmpi} on {plural(index.ranks, 'rank')}"
     found[EARLIER] = extended(EARLIER, f"up to cycle {index.cycle}: {who}")
     if differences:
-        text = f"from cycle {index.cycle + 1} on: {', '.join(differences)}"
+        text = f"from cycle {index.cycle + 1} on: {'; '.join(differences)}"
         found[COMPUTED_DIFFERENTLY] = extended(COMPUTED_DIFFERENTLY, text)
         found[DIFFERENT_FROM] = index.cycle + 1
     if DIFFERENT_FROM in found:
@@ -193,9 +195,9 @@ def _announce(index: Index, ranks: Ranks, differences: list[str]) -> None:
         note(f"{before}; the run continues on {ranks.size}")
     if differences:
         note(
-            f"healmpi {index.healmpi} began this run, and from cycle {index.cycle + 1} on it is "
-            f"computed differently: {', '.join(differences)}. Its results record this; --force "
-            "without --resume repeats it from the start"
+            f"healmpi {index.healmpi} wrote the checkpoint, and from cycle {index.cycle + 1} on the "
+            f"run is computed differently: {'; '.join(differences)}. Its numbers can differ from "
+            "those of an uninterrupted run, and its results record this"
         )
 
 

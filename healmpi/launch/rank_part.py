@@ -118,4 +118,4 @@ def _facts(prepared: Prepared, ranks: Ranks) -> Facts:
     if prepared.clock.links is not None:
         facts["regions"] = prepared.clock.links.placement()
     versions = {"code": prepared.code, "computation": computation.VERSION}
-    return {**facts, **prepared.data, **prepared.sources, **versions}  # type: ignore[dict-item]
+    return {**facts, **prepared.data, **prepared.sources, **versions}

@@ -37,6 +37,9 @@ class Constants:
         self._buffers = buffers
         self._remember()
 
+    def __len__(self) -> int:
+        return len(self._buffers)
+
     def _remember(self) -> None:
         self._values = {name: one.detach().clone() for name, (one, _) in self._buffers.items()}
 

@@ -71,6 +71,8 @@ class HuggingFace(Model):
         self._folder = Folder.named(settings.pretrained)
         self._base = self._folder.base()
         self._data: Dataset | None = None
+        self.is_assembled = False
+        """Whether the network has an adapter of its folder, or weights that were rearranged."""
         self.is_strict = True
         """Whether a folder is refused if its weights do not fit its configuration."""
 
@@ -126,6 +128,7 @@ class HuggingFace(Model):
             if self.settings.lora_rank and not loaded.adapter:
                 self._add_lora(network)
             self._freeze(network, loaded.adapter)
+            self.is_assembled = bool(loaded.adapter) or loaded.is_rearranged
             self.remarks = self._remarks(loaded, classes)
             network.register_forward_hook(logits_of)
             if self._data is not None and (why := limits.failure(network, self._data)):

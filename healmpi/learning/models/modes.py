@@ -38,6 +38,12 @@ def keep_evaluation_mode(network: nn.Module) -> tuple[str, ...]:
     return ()
 
 
+def keeps_parts(network: nn.Module) -> bool:
+    """Whether `keep_evaluation_mode` has found parts of this network to keep."""
+    hooks = network._forward_pre_hooks.values()
+    return any(getattr(hook, "func", None) is _evaluate for hook in hooks)
+
+
 def _evaluating(parent: nn.Module) -> Iterator[tuple[nn.Module, bool]]:
     """The largest parts in evaluation mode below one in training mode, and whether each stays."""
     parts = [part for part in parent.children() if not part.training]
