@@ -289,8 +289,8 @@ class Dataset:
         """
         samples = self.train_x, self.train_y, self.classes
         seed = streams.whole(seed, "validation")
-        more = self.owners, self.owner_names, None, self.train_extras, self.letters
-        found = split(self.name, *samples, fraction, seed, self.labels, "", *more)
+        owners, more = (self.owners, self.owner_names), (self.train_extras, self.letters)
+        found = split(self.name, *samples, fraction, seed, self.labels, "", *owners, None, *more)
         what = (
             f"scores are computed on {len(found.test_y)} validation samples; the test part with "
             f"{len(self.test_y)} samples is not used"
