@@ -166,6 +166,35 @@ def test_a_text_that_only_repeats_itself_gets_a_note():
 # Formats.
 
 
+@pytest.mark.parametrize("shuffled", [False, True])
+def test_images_of_figures_at_different_places_are_not_windows(tmp_path, shuffled):
+    rng, x = np.random.default_rng(0), np.zeros((8, 12, 12, 16, 16), np.uint8)
+    figures = rng.integers(0, 2, (8, 5, 5))
+    for figure, left, top in np.ndindex(8, 12, 12):
+        x[figure, left, top, top : top + 5, left : left + 5] = figures[figure]
+    x = x.reshape(-1, 16, 16)
+    x = rng.permutation(x) if shuffled else x
+    found, order = parts(x), streams.generator(1, "split").permutation(len(x))
+    assert not found.notes and np.array_equal(found.train_x, x[order[115:]])
+    train, test, y = x[order[200:]], x[order[:200]], np.arange(len(x)) % 2
+    np.savez(tmp_path / "a.npz", x_train=train, y_train=y[200:], x_test=test, y_test=y[:200])
+    assert np.array_equal(read(f"data.file={tmp_path / 'a.npz'}").train_x, train)
+
+
+@pytest.mark.parametrize("shuffled", [False, True])
+def test_windows_of_a_series_that_is_mostly_zero_are_kept_apart(shuffled):
+    rng = np.random.default_rng(0)
+    rain = (rng.random(3000) * (rng.random(3000) < 0.15)).astype(np.float32)
+    found = parts(windows(rain, shuffled=shuffled))
+    assert {*found.train_x.ravel()} & {*found.test_x.ravel()} == {0}
+
+
+def test_a_wave_with_random_phases_keeps_its_training_samples():
+    phases = np.random.default_rng(0).integers(0, 50, (800, 1))
+    found = parts(np.sin((phases + np.arange(40)) * np.pi / 25).round(4).astype(np.float32))
+    assert len(found.train_x) == 720 and "repeats itself" in found.notes[0]
+
+
 def write_leaf(path, texts: dict[str, np.ndarray]) -> None:
     rows = {name: ["".join(map(chr, row)) for row in windows(text)] for name, text in texts.items()}
     users = {

@@ -32,6 +32,9 @@ _NEIGHBOURS = 512
 _SHORTEST = 3
 """Shortest overlap of rows that are not tokens. In a table one value can be carried forward."""
 
+_FEWEST_NEW = 0.02
+"""Share of the overlapping neighbours that must be more than one figure at two places."""
+
 _VALUES_AT_ONCE, _COLUMNS_AT_ONCE = 2**16, 8
 
 
@@ -102,11 +105,14 @@ def _in_order(rows: np.ndarray, following: np.ndarray, shortest: int) -> int:
     Chance is measured by the overlap in the other direction, and with distant rows.
     """
     count, found, most = len(rows), 0, 0
-    ends, starts = (Edges(np.concatenate([rows, following]), at_end) for at_end in (True, False))
+    both = np.concatenate([rows, following])
+    ends, starts = (Edges(both, at_end) for at_end in (True, False))
+    is_new = np.not_equal(*np.split(_figures(both), 2))
     while ends.length > shortest:
         end, start = ends.shorten(), starts.shorten()
-        hits = np.count_nonzero(end[:count] == start[count:])
-        if hits > most and 3 * hits >= count:
+        is_hit = end[:count] == start[count:]
+        hits = np.count_nonzero(is_hit)
+        if hits > most and 3 * hits >= count and is_new[is_hit].mean() > _FEWEST_NEW:
             backward = np.count_nonzero(end[count:] == start[:count])
             distant = np.count_nonzero(end[:count] == np.roll(start[count:], count // 2))
             if hits >= 2 * max(backward, distant) + _EVIDENCE:
@@ -125,7 +131,7 @@ def _certain(rows: np.ndarray, count: int, shortest: int) -> int:
     name a pair of rows, unless most rows have a successor.
     """
     share, naming = len(rows) / count, math.log2(len(rows)) + 2
-    rows = rows[np.unique(hashes(rows), return_index=True)[1]]
+    rows = rows[np.unique(_figures(rows), return_index=True)[1]]
     bits, successors = _information(rows), share * len(rows)
     ends, starts = Edges(rows, at_end=True), Edges(rows, at_end=False)
     end_bits, start_bits = bits.sum(axis=1, dtype=float), bits.sum(axis=1, dtype=float)
@@ -155,6 +161,19 @@ def _certain(rows: np.ndarray, count: int, shortest: int) -> int:
         return 0
     clear = np.flatnonzero(joined[0] > 8 * chance[0])
     return int(clear[0] if len(clear) else excess[1].argmax())
+
+
+def _figures(rows: np.ndarray) -> np.ndarray:
+    """A hash of each row that stays the same if its figure moves on a plain background.
+
+    Such rows overlap, but no text goes on in them. The background is the usual first value.
+    """
+    values, counts = np.unique(rows[:, 0], return_counts=True)
+    margins = (rows != values[counts.argmax()]).argmax(axis=1)
+    moved = rows.copy()
+    for at in np.flatnonzero(margins).tolist():
+        moved[at] = np.roll(rows[at], -margins[at])
+    return hashes(moved)
 
 
 def _repeats(ends: np.ndarray, starts: np.ndarray) -> tuple[int, int, int]:

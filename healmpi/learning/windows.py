@@ -21,6 +21,9 @@ _LONG = 4
 _NEGLIGIBLE = 0.01
 """Share of the test samples that may overlap training samples because texts repeat a passage."""
 
+_SCRAP = 0.1
+"""Share of the training samples that is too little to keep of a text that repeats itself."""
+
 _COPIED = 0.25
 """Share of the test texts that must be copies of training texts to be worth a note."""
 
@@ -71,9 +74,9 @@ def split_windows(
             # Then some owners give up their text: the same ones with any seed.
             is_test = texts.ends(nobody, tested, np.arange(len(x)))
             is_left = texts.touching(is_test)
+    if texts.has_copies and (~is_left).sum() <= _SCRAP * (~is_test).sum():
+        return Parts(note=_REPEATS)
     if is_left.all():
-        if texts.has_copies:
-            return Parts(note=_REPEATS)
         raise UsageError(
             "data.dataset",
             name,
