@@ -79,6 +79,8 @@ def test_owners_with_other_names_for_the_classes_are_rejected(tmp_path, ending, 
         (["A+", "B"], ["A-", "B"], False),
         (["a", "b", "c"], ["A", "B", "c"], False),
         ([0, 1], [2, 3], True),
+        (["A", "B"], ["A+", "B+"], True),
+        (["A", "B"], ["AA", "BB"], True),
         (["cat", "dog"], ["cow", "hen"], True),
     ],
 )
@@ -86,6 +88,16 @@ def test_owners_may_have_different_classes(tmp_path, bonn, ulm, has_note):
     found = read(folder_of(tmp_path, "npz", Bonn=bonn, Ulm=ulm))
     assert found.labels == tuple(map(str, sorted({*bonn, *ulm})))
     assert ["no label in common" in one for one in found.notes] == [True] * has_note
+
+
+def test_letters_of_an_alphabet_are_not_yes_and_no(tmp_path):
+    files = folder_of(tmp_path, "npz", Bonn=["f", "t"], Ulm=["n", "y"], Kiel=["a", "b"])
+    assert read(files).labels == tuple("abfnty")
+
+
+def test_several_rare_test_classes_and_a_missing_one_are_no_shift(tmp_path):
+    found = read(folder_of(tmp_path, "npz", train=[0, 1, 2], test=[1, 2] * 27 + [*range(3, 9)]))
+    assert found.classes == 9 and "6 of the 60 test samples" in found.notes[0]
 
 
 def test_lists_of_labels_are_compared_too(tmp_path):
@@ -143,6 +155,12 @@ def test_a_line_of_totals_is_not_a_sample(tmp_path, task):
     with pytest.raises(UsageError, match=r"the last line of a\.csv has the sums"):
         read(table(tmp_path, *lines, "Total,8555,30"), f"task.name={task}")
     assert len(read(table(tmp_path, *lines, "a,8000,2"), f"task.name={task}").train_y) == 28
+
+
+def test_a_last_count_that_is_the_sum_of_a_few_others_is_a_sample(tmp_path):
+    lines = [f"{int(at < 3)},{line}" for at, line in enumerate(SURVEY)]
+    found = read(table(tmp_path, "falls,smokes,runs,label", *lines, "3,no,never,ill"))
+    assert len(found.train_y) + len(found.test_y) == 31
 
 
 def test_two_spellings_of_a_category_get_a_note(tmp_path):

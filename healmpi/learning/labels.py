@@ -107,7 +107,7 @@ def _unseen(data: Dataset, names: Sequence[str], train: np.ndarray, test: np.nda
     )
     # Labels that are counted from 0 in one part and from 1 in the other differ at both ends.
     is_missed = (test == 0) & (train * total >= _FEW * train.sum())
-    is_shifted = count >= _FEW and is_missed.any()
+    is_shifted = test[train == 0].max() >= _FEW and is_missed.any()
     if not data.is_drawn and (2 * count > total or is_shifted):
         raise ValueError(
             f"{what}; the training part has {_listed(names, train > 0)}; use the same labels in both"
@@ -132,9 +132,13 @@ def _apart(data: Dataset, names: Sequence[str], has: np.ndarray, titles: Sequenc
             for one in pair
         )
 
+    # In an alphabet, f and t are not false and true.
+    is_exact = data.has_exact_labels or (
+        len(names) > 4 and all(len(one) == 1 and one.isalpha() for one in names)
+    )
     for pair in itertools.combinations(several[: _SHOWN**2], 2):
         words = ([plain(names[at]) for at in np.flatnonzero(one).tolist()] for one in pair)
-        if not data.has_exact_labels and _mean_the_same(*words):
+        if not is_exact and _mean_the_same(*words):
             raise ValueError(f"{both(pair)}; use the same labels for all owners")
     if len(several) < 2:
         return ""
@@ -155,7 +159,14 @@ def _mean_the_same(ones: Sequence[str], others: Sequence[str]) -> bool:
         return True
     short, long = sorted((ones, others), key=lambda words: len("".join(words)))
     pairs = zip(sorted(short), sorted(long), strict=True)
-    return all(one.isalpha() and other.startswith(one) for one, other in pairs)
+    return all(_abbreviates(one, other) for one, other in pairs)
+
+
+def _abbreviates(short: str, long: str) -> bool:
+    """Whether letters are the beginning of a word. A+, A1 and AA are grades, not words."""
+    rest = long.removeprefix(short)
+    goes_on = not rest or (rest[0].isalpha() and {*long} != {short})
+    return short.isalpha() and long.startswith(short) and goes_on
 
 
 def _listed(names: Sequence[str], chosen: np.ndarray) -> str:

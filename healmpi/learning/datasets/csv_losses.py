@@ -19,6 +19,9 @@ _REPEATED = 3
 _RARE = 0.05
 """Largest share of the lines that are headers."""
 
+_FEWEST_SUMMED = 10
+"""Number of values above 0 that a line of sums must add up."""
+
 _SHOWN = 5
 
 
@@ -82,7 +85,8 @@ def totals(
             and (np.abs(own[:-1, at]) * 2 < own[-1, at])[~np.isnan(own[:-1, at])].all()
             for at in filled
         )
-        if filled and all(are_sums):
+        # In sparse counts, one value can be the sum of a few others by chance.
+        if filled and all(are_sums) and (own[:-1, filled] > 0).sum() >= _FEWEST_SUMMED:
             return file
     return None
 
