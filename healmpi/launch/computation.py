@@ -25,6 +25,9 @@ from healmpi.learning.tasks.regression import Regression
 
 VERSION = 3
 
+UNRECORDED = 2
+"""The version to assume for results that record none: those of healmpi 0.1."""
+
 
 class Correction(NamedTuple):
     """A change of what runs compute.

@@ -11,6 +11,7 @@ from healmpi.config import Config
 from healmpi.identity import Identity
 from healmpi.launch.preparation import without_clock
 from healmpi.launch.process import note
+from healmpi.learning import uncorrected
 from healmpi.learning.learner_kinds import LearnerSettings
 from healmpi.learning.models import files
 from healmpi.learning.models.folders import Folder
@@ -36,13 +37,16 @@ def export(results: Path, out: Path, node: int | None, force: bool) -> str:
     if out.exists() and not force:
         raise UsageError("-o", str(out), "the file exists already; --force replaces it")
     model = final_models.read(results, node)
-    config = _config(results, model)
-    if isinstance(config.chosen.model, HuggingFace):
-        # Version 0.1 ran with folders that lack weights. The seed gives them the same values again.
-        config.chosen.model.is_strict = False
-    if notice := config.chosen.model.notice():
-        note(notice)
-    learner: Any = without_clock(config).learner
+    with uncorrected.reading(model.computation is None) as doubts:
+        config = _config(results, model)
+        if isinstance(config.chosen.model, HuggingFace):
+            # Version 0.1 ran with folders that lack weights. The seed gives them the same values.
+            config.chosen.model.is_strict = False
+        if notice := config.chosen.model.notice():
+            note(notice)
+        learner: Any = without_clock(config).learner
+    for doubt in doubts:
+        note(f"the score can mislead, since the data are read as in version 0.1: {doubt}")
     if len(model.vector) != learner.size:
         numbers = f"{len(model.vector)} values, but this version builds one with {learner.size}"
         allowed = f"expected results from this version of healmpi; the saved model has {numbers}"

@@ -8,13 +8,16 @@ from typing import Any, NamedTuple
 
 from healmpi.config import Config
 from healmpi.faults.kinds import Byzantine
-from healmpi.launch.preparation import without_clock
+from healmpi.launch import computation
+from healmpi.launch.preparation import Prepared, without_clock
+from healmpi.learning import uncorrected
 from healmpi.messages import KIND_OF, named
 from healmpi.pace import Pace
 from healmpi.realtime.journal import entries
 from healmpi.realtime.replay import Findings, Replay, differences
 from healmpi.results.folder import PartsFolder
 from healmpi.results.info import open_run
+from healmpi.results.schema import COMPUTED_DIFFERENTLY
 from healmpi.settings import UsageError
 
 
@@ -41,18 +44,33 @@ def replay(out: Path) -> Report:
             allowed = f"the journals in {folder.journals} belong to a different run"
             raise UsageError("OUT.h5", str(out), allowed)
         crc, cycles = file["cycles/model_crc32"][:], file["cycles/cycle"][:].tolist()
-    config = Config.from_table(head["config"]).resolve()
-    if any(event.kind == Byzantine.name for event in config.fault_events()):
-        allowed = "a run with Byzantine nodes cannot be replayed, because their changes to models are not recorded"
-        raise UsageError("OUT.h5", str(out), allowed)
-    prepared = without_clock(config)
+        facts = dict(file["provenance"].attrs)
+    with uncorrected.reading("computation" not in facts):
+        prepared = _prepared(out, head)
+    config = prepared.config
     names = {kind.name for kind in KIND_OF.values()}
     kinds = {
         int(number): int(named(name)) for number, name in head["kinds"].items() if name in names
     }
     played = Replay(config, prepared.learner, Pace(*head["pace"]), kinds)
     findings = played.play(entries(path) for path in folder.journals_there())
-    return _report(findings, differences(findings, crc, cycles))
+    wrong = differences(findings, crc, cycles)
+    corrected = computation.differences(prepared, facts.get("computation", computation.UNRECORDED))
+    if wrong and (why := "; ".join(corrected) or facts.get(COMPUTED_DIFFERENTLY)):
+        allowed = (
+            "it cannot be replayed, since another version of healmpi computed the run or a part of "
+            f"it, and this version computes it differently ({why})"
+        )
+        raise UsageError("OUT.h5", str(out), allowed)
+    return _report(findings, wrong)
+
+
+def _prepared(out: Path, head: dict[str, Any]) -> Prepared:
+    config = Config.from_table(head["config"]).resolve()
+    if any(event.kind == Byzantine.name for event in config.fault_events()):
+        allowed = "a run with Byzantine nodes cannot be replayed, because their changes to models are not recorded"
+        raise UsageError("OUT.h5", str(out), allowed)
+    return without_clock(config)
 
 
 def _head(folder: PartsFolder) -> dict[str, Any]:

@@ -17,9 +17,10 @@ import numpy as np
 
 from healmpi import streams
 from healmpi.extension import path_of as path_of
+from healmpi.learning import uncorrected
 from healmpi.learning.task import CLASSES, IGNORED
-from healmpi.learning.windows import split_windows
-from healmpi.settings import NoSettings, Section, SectionType, option, plural
+from healmpi.learning.windows import Parts, split_windows
+from healmpi.settings import NoSettings, Section, SectionType, UsageError, option, plural
 
 if TYPE_CHECKING:
     import torch
@@ -420,9 +421,14 @@ def split(
     else:
         order = streams.generator(seed, "split").permutation(len(y))
         rows = as_written(x, letters)
-        parts = split_windows(name, rows, owners, lambda size: tested(size, test_fraction), order)
+        try:
+            parts = split_windows(name, rows, owners, lambda n: tested(n, test_fraction), order)
+        except UsageError:
+            if not uncorrected.tolerates(uncorrected.OVERLAPS):
+                raise
+            parts = Parts()
         note = parts.note
-        if parts.train is None or parts.test is None:
+        if parts.train is None or parts.test is None or uncorrected.tolerates(uncorrected.OVERLAPS):
             train, test = _at_random(order, test_fraction, owners)
         else:
             train, test = parts.train, parts.test

@@ -16,7 +16,7 @@ import torch
 from torch import nn
 
 from healmpi.extension import path_of
-from healmpi.learning import padding
+from healmpi.learning import padding, uncorrected
 from healmpi.learning.data import MASK, POSITIONS, TYPES, Dataset
 from healmpi.learning.model import Model, arguments_of
 from healmpi.learning.models import pad_tokens
@@ -146,6 +146,8 @@ class Inputs:
             and (targets[tokens[:, -1] == token, -1] == IGNORED).all()
         ):
             return  # the labels leave the padding out
+        if uncorrected.tolerates(f"the token {token} looks like padding but counts as text"):
+            return
         known = f"the model's pad token is {pads[0]}" if pads else "nothing names a pad token"
         text = (
             f"the texts look padded with the token {token}, but {known}; save their {MASK} with "

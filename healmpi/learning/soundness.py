@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import numpy as np
 
-from healmpi.learning import labels, windows
+from healmpi.learning import labels, uncorrected, windows
 from healmpi.learning.data import Dataset, as_written
 from healmpi.learning.task import FLAGS, Task
 
@@ -16,10 +16,20 @@ def checked(data: Dataset, task: Task) -> Dataset:
 
     Raises ValueError if the parts overlap too much, or if their labels do not meet.
     """
+    try:
+        return _checked(data, task)
+    except ValueError as error:
+        if uncorrected.tolerates(str(error)):
+            return data
+        raise
+
+
+def _checked(data: Dataset, task: Task) -> Dataset:
     if not data.is_drawn:
         rows = (as_written(x, data.letters) for x in (data.train_x, data.test_x))
         parts = windows.check_parts(*rows)
-        data = data if parts.train is None else _trained_on(data, parts.train)
+        if parts.train is not None and not uncorrected.tolerates(uncorrected.OVERLAPS):
+            data = _trained_on(data, parts.train)
         data = data.noting(parts.note)
     has_flags = task.targets == FLAGS and data.train_y.dtype == np.float32
     # Other tasks with classes may test on new ones by design, as face recognition does.

@@ -20,12 +20,14 @@ class FinalModel(NamedTuple):
     - origin: whose model it is, in words
     - identity: identity of the run
     - folder: the folder that held the run's custom files; None: it had none
+    - computation: version of the computation that made it; None: not recorded
     """
 
     vector: np.ndarray
     origin: str
     identity: Identity
     folder: Path | None
+    computation: int | None
 
 
 def read(path: Path, node: int | None) -> FinalModel:
@@ -65,7 +67,10 @@ def read(path: Path, node: int | None) -> FinalModel:
                 )
                 raise UsageError("OUT.h5", str(path), allowed)
             vector, origin = _average(models, np.flatnonzero(chosen))
-        return FinalModel(vector, origin, identity_of(file), folder_of(file["provenance"].attrs))
+        facts = file["provenance"].attrs
+        return FinalModel(
+            vector, origin, identity_of(file), folder_of(facts), facts.get("computation")
+        )
 
 
 def _average(models: Any, nodes: np.ndarray) -> tuple[np.ndarray, str]:

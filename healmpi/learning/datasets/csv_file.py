@@ -24,6 +24,7 @@ from typing import ClassVar
 import numpy as np
 
 from healmpi import tables
+from healmpi.learning import uncorrected
 from healmpi.learning.data import (
     MOST_CLASSES,
     PREDICTS,
@@ -136,14 +137,16 @@ class _Samples:
 
         - rows: number of lines of each file
         """
-        if header := csv_losses.further_header(self.columns, self.values, self.texts, rows):
+        header = csv_losses.further_header(self.columns, self.values, self.texts, rows)
+        if header and not uncorrected.tolerates(header):
             way = self.settings.extended("keep", [self.columns.label])
             raise self.settings.unusable(f"{header}; remove the line, or set {way} to use it")
         if (file := csv_losses.totals(self.columns, self.values, self.texts, rows)) is not None:
-            name = found.files[file].path.name
-            raise self.settings.unusable(
-                f"the last line of {name} has the sums of the other lines; remove it"
+            total = (
+                f"the last line of {found.files[file].path.name} has the sums of the other lines"
             )
+            if not uncorrected.tolerates(total):
+                raise self.settings.unusable(f"{total}; remove it")
         parts = self._parts()
         owners, names = self._owners()
         if self.settings.folder:
@@ -338,7 +341,11 @@ class _Samples:
                     others[at] = "with a constant value"
                 elif not is_kept and _is_own_id(column, columns.name(place)):
                     others[at] = "with sample names"
-                elif not is_kept and _are_all_different(column, self.texts[place]):
+                elif (
+                    not is_kept
+                    and _are_all_different(column, self.texts[place])
+                    and not uncorrected.tolerates(f"{self._title(at)} {_ALL_DIFFERENT} is used")
+                ):
                     others[at] = _ALL_DIFFERENT
             elif np.isnan(column).all():
                 numbers[at] = "with only empty cells"
