@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import gc
 import time
 from dataclasses import dataclass, replace
@@ -9,16 +10,16 @@ from pathlib import Path
 
 from healmpi.hosting.end_of_cycle import Progress, Watch
 from healmpi.hosting.stop_conditions import STOP_FILE, Limits, Stopped, stop_path, why_stop
-from healmpi.launch import earlier_defaults, run_one
-from healmpi.launch.process import Ranks
+from healmpi.launch import computation, earlier_defaults, run_one
+from healmpi.launch.process import Ranks, note
 from healmpi.launch.progress import SuiteBar
 from healmpi.launch.suite import Experiment, Suite
 from healmpi.results.folder import PartsFolder
-from healmpi.results.info import identity
+from healmpi.results.info import identity, open_run
 from healmpi.results.merge import state_of_parts
 from healmpi.results.schema import ResultsError
 from healmpi.sections import REALTIME
-from healmpi.settings import UsageError
+from healmpi.settings import UsageError, plural
 
 SIGN_OF_LIFE_S = 10.0
 """Interval between heartbeats from the first rank to waiting ranks, far below their timeout."""
@@ -116,7 +117,26 @@ def _states(suite: Suite, folder: Path, force: bool, verify: bool) -> list[str]:
     if others and not force:
         more = f"; and {len(others) - 3} more" if len(others) > 3 else ""
         raise UsageError("-o", str(folder), f"{'; '.join(others[:3])}{more}; --force replaces it")
-    return [known for known, _ in found]
+    states = [known for known, _ in found]
+    done = [one for one, known in zip(suite.experiments, states, strict=True) if known == DONE]
+    if len(done) < len(states):
+        _note_earlier([result_path(one, folder) for one in done])
+    return states
+
+
+def _note_earlier(done: list[Path]) -> None:
+    """Say if results from before a correction are about to be averaged with new ones."""
+    earlier = []
+    for path in done:
+        with contextlib.suppress(ResultsError), open_run(path, False) as file:
+            version = file["provenance"].attrs.get("computation", computation.UNRECORDED)
+            earlier += [path] if version < computation.VERSION else []
+    if earlier:
+        note(
+            f"an earlier version of healmpi computed {plural(len(earlier), 'experiment')}, such as "
+            f"{earlier[0]}; if a corrected result in CHANGELOG.md concerns them, they are not "
+            "comparable with the new ones; remove their files to repeat them"
+        )
 
 
 def _remove_merged_parts(experiment: Experiment, folder: Path) -> None:
