@@ -1,5 +1,7 @@
-"""Finished runs of version 0.1 are exported and replayed with the data that they were trained on."""
+"""Runs of version 0.1 whose data are now read differently: export, replay and resume."""
 
+import shutil
+from dataclasses import replace
 from pathlib import Path
 
 import h5py
@@ -8,10 +10,15 @@ import pytest
 import torch
 from simulate import until
 
-from healmpi.launch import computation
+from healmpi.hosting import checkpoint
+from healmpi.hosting.stop_conditions import Limits
+from healmpi.launch import computation, run_one, run_suite, suite
 from healmpi.launch.export_model import export
 from healmpi.launch.replay import replay
 from healmpi.learning import uncorrected
+from healmpi.realtime import journal
+from healmpi.results import info
+from healmpi.results.folder import PartsFolder
 from healmpi.results.integrity import seal
 from healmpi.settings import UsageError
 
@@ -88,7 +95,7 @@ def test_an_exported_network_has_the_score_of_its_run_and_a_note(data, doubt, tm
     facts = torch.load(tmp_path / "x.pt")["metadata"]
     with h5py.File(out) as file:
         if data is padded:
-            assert facts["perplexity"] == pytest.approx(scores_of(file)[-1, 1])
+            assert facts["perplexity"] == pytest.approx(file["cycles/scores"][-1, 1, 0])
         else:
             assert facts["accuracy"] == pytest.approx(file["cycles/accuracy"][-1, 1])
         trained = np.sort(file["partition/sample_indices"][:])
@@ -112,3 +119,48 @@ def test_a_replay_names_the_correction_that_gives_other_models(tmp_path):
         seal(file)
     with pytest.raises(UsageError, match=r"computes it differently .*padding is not scored"):
         replay(out)
+
+
+def test_a_suite_says_that_it_adds_to_results_of_an_earlier_version(tmp_path, capfd):
+    def notes(seeds: list[int]) -> str:
+        base = '[base.run]\nnodes = 4\ncycles = 1\nalgorithm = "federated"'
+        (tmp_path / "s.toml").write_text(f'title = "t"\n{base}\n[axes]\nseed = {seeds}')
+        experiments = suite.load(str(tmp_path / "s.toml"), [])
+        run_suite.run(experiments, run_one.Ranks(), tmp_path, False, Limits())
+        return " ".join(capfd.readouterr().err.split())
+
+    assert "earlier version" not in notes([1]) + notes([1, 2])
+    with h5py.File(tmp_path / "s1.h5", "r+") as file:
+        del file["provenance"].attrs["computation"]
+        seal(file)
+    assert "an earlier version of healmpi computed 1 experiment," in notes([1, 2, 3])
+
+
+def stopped_by_first_version(overrides: list[str], out: Path) -> Path:
+    with uncorrected.reading(True):
+        until(overrides, out, 1)
+    checkpoint.commit(out, replace(checkpoint.find(out), healmpi="0.1.0"))
+    return out
+
+
+def test_a_stopped_run_that_loses_a_column_is_refused(tmp_path):
+    overrides = [*RUN, *names(tmp_path)]
+    out = stopped_by_first_version(overrides, tmp_path / "x.h5")
+    with pytest.raises(run_one.Refused, match="the number of features was 81 but is now 1"):
+        until(overrides, out, None)
+
+
+def test_a_damaged_journal_is_named_and_the_run_continues_without_it(tmp_path):
+    real = "clock.kind=realtime", "clock.period_s=0.1", "run.cycles=12"
+    overrides = [*RUN, *windows(tmp_path), *real]
+    out = stopped_by_first_version(overrides, tmp_path / "x.h5")
+    folder = PartsFolder(out)
+    with folder.journal(0).open("r+b") as file:
+        file.write(np.array([journal.HEAD, 99], np.int64).tobytes())
+    with pytest.raises(run_one.RunFailed, match="rank-00000 is damaged; remove it to continue"):
+        until(overrides, out, None)
+    shutil.rmtree(folder.journals)
+    assert info.identity(until(overrides, out, None))[0], "the run is complete"
+    with h5py.File(out) as file:
+        assert "healmpi 0.1.0" in file["provenance"].attrs["earlier_jobs"], "it did not start again"
+    assert "INCOMPLETE" in replay(out).text

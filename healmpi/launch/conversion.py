@@ -13,6 +13,8 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
+import sys
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -104,8 +106,12 @@ def _data_differ(prepared: Prepared, parts: list[Part]) -> bool:
     for part in parts:
         with open_part(part.path) as file:
             indices, _, tested = rewriting.partition_of(file) or ((), None, np.zeros(0))
+            summary = str(file["provenance"].attrs.get("data_read", ""))
         scores = tuple(name for name, _, _ in prepared.learner.scores)
+        features = prepared.learner.dataset.input_shape[0]
+        named = re.search(r"samples of ([\d,]+) features", summary)
         for what, there, here in (
+            ("number of features", int(named[1].replace(",", "")) if named else features, features),
             ("number of classes", len(tested), len(now[2])),
             ("list of scores", part.attrs["scores"], scores),
         ):
@@ -235,10 +241,18 @@ def _write_journal(
     """Write the journal of this rank up to the checkpoint. Returns its length, if there is one."""
     if not taken.journals:
         return None
-    new = journal.Journal(path, round(1e6 * prepared.config.results.journal_mb))
-    kinds = journal.kinds_in(folder.journals)
-    for old, length in taken.journals.items():
-        new.copy((one for one in journal.entries(old, length) if one.node in prepared.nodes), kinds)
-    length = new.state()
-    new.close()
-    return length
+    if not all(map(Path.exists, taken.journals)):
+        # Only a replay needs it. Behind a first length of 0, later events do not count either.
+        return 1, 1
+    # No limit: what several ranks have recorded can exceed results.journal_mb.
+    with contextlib.closing(journal.Journal(path, sys.maxsize)) as new:
+        for old, length in taken.journals.items():
+            try:
+                mine = (one for one in journal.entries(old, length) if one.node in prepared.nodes)
+                new.copy(mine, journal.kinds_in(folder.journals))
+            except (ValueError, LookupError):
+                how = "remove it to continue the run, which then cannot be replayed"
+                raise OSError(f"{old} is damaged; {how}") from None
+        if new.full:
+            raise OSError(f"there is no room for {path}")
+        return new.state()

@@ -67,6 +67,7 @@ class RealTimeRun:
                 write_head(self._folder.journals, config.to_json(), run_id, prepared.clock.pace)
             size = round(1e6 * config.results.journal_mb)
             self.journal = Journal(self._folder.journal(ranks.rank), size, resumed)
+            until_merged.callback(self.journal.close)  # also if the run is stopped
 
     def __call__(self, rows: CycleRows, groups: list[GroupRow], faults: list[FaultRow]) -> None:
         """Take the rows of a cycle. They are written once the rank is idle.

@@ -215,7 +215,8 @@ class Start:
                     f"expected a network for the same {what}s in the same order; {what} {number} is "
                     f"{old} in this file and {new} in the data"
                 )
-                raise UsageError(self.OPTION, str(self._path), allowed)
+                how = "; data.keep and data.drop choose the columns" if what == "feature" else ""
+                raise UsageError(self.OPTION, str(self._path), allowed + how)
 
     def fill(self, module: nn.Module, outputs: int) -> None:
         """Copy the tensors of the file into a network.
