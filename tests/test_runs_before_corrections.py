@@ -103,6 +103,19 @@ def test_an_exported_network_has_the_score_of_its_run_and_a_note(data, doubt, tm
         assert len(trained) == 256, "nine tenths of 284 windows"
 
 
+def test_an_exported_classifier_keeps_the_pad_token_that_it_was_trained_with(tmp_path):
+    transformers = pytest.importorskip("transformers")
+    sizes = {"n_embd": 8, "n_layer": 1, "n_head": 1, "bos_token_id": 19, "eos_token_id": 19}
+    network = transformers.GPT2LMHeadModel(transformers.GPT2Config(vocab_size=20, **sizes))
+    network.save_pretrained(tmp_path / "base")
+    tokens = np.random.default_rng(0).integers(0, 19, (40, 6))
+    tokens[:, -1] = 19
+    data = arrays(tmp_path, input_ids=tokens, labels=tokens[:, 0] % 2)
+    model = "model.name=huggingface", f"model.pretrained={tmp_path / 'base'}"
+    export(of_first_version([*data, *model], tmp_path / "x.h5"), tmp_path / "new", None, False)
+    assert transformers.AutoConfig.from_pretrained(tmp_path / "new").pad_token_id == 19
+
+
 def test_a_replay_reads_the_data_as_the_run_did(tmp_path):
     out = of_first_version([*windows(tmp_path), "clock.kind=realtime"], tmp_path / "x.h5")
     assert (report := replay(out)).good, report.text

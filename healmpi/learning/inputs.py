@@ -51,6 +51,8 @@ class Inputs:
         self._is_network = pad_tokens.is_network(module)
         network = pad_tokens.network_in(module)
         texts, self._pad = self._with_padding(data, network)
+        if self._is_network and model.name and not self._by_position:
+            texts = _with_end_as_padding(network, texts)
         if self._is_network:
             self._pad = self._pad_of(network, texts)
             texts = texts._replace(tokens=np.where(texts.real, texts.tokens, self._pad))
@@ -242,6 +244,15 @@ class Inputs:
         if MASK in extras:
             extras[MASK] = torch.where(tokens == x[:, 0], extras[MASK], tokens != self._pad)
         return torch.stack([tokens, *extras.values()], dim=1), y
+
+
+def _with_end_as_padding(network: Any, texts: _Texts) -> _Texts:
+    """Only in a run of version 0.1: a classifier without a pad token takes its end token as one."""
+    ends = [] if pad_tokens.configured(network, "pad") else pad_tokens.configured(network, "eos")
+    if len(ends) != 1 or not uncorrected.tolerates(f"the end token {ends[0]} counts as padding"):
+        return texts
+    pad_tokens.configure(network, ends[0])
+    return texts._replace(real=texts.tokens != ends[0])
 
 
 def _by_name(
