@@ -126,12 +126,18 @@ def own_data(folder: Path) -> None:
 
 def small_distilbert(folder: Path) -> None:
     """Create a small network and its tokenizer in a folder, which has precedence over a download."""
-    folder.mkdir(parents=True)
+    import torch
+    from transformers import DistilBertConfig, DistilBertModel
+
     sizes = {"vocab_size": 1000, "dim": 16, "hidden_dim": 32, "n_layers": 1, "n_heads": 2}
+    with torch.random.fork_rng():
+        torch.manual_seed(1)
+        DistilBertModel(DistilBertConfig(max_position_embeddings=64, **sizes)).save_pretrained(
+            folder
+        )
     words = {"type": "WordLevel", "vocab": {"[PAD]": 0, "cheap": 1, "see": 2}, "unk_token": "[PAD]"}
     split = {"tokenizer_class": "PreTrainedTokenizerFast", "pad_token": "[PAD]"}
     files = {
-        "config.json": {"model_type": "distilbert", "max_position_embeddings": 64, **sizes},
         "tokenizer.json": {
             "added_tokens": [],
             "pre_tokenizer": {"type": "Whitespace"},
@@ -141,9 +147,6 @@ def small_distilbert(folder: Path) -> None:
     }
     for name, content in files.items():
         (folder / name).write_text(json.dumps(content))
-    # A file without tensors: all weights are random.
-    header = b'{"__metadata__":{"format":"pt"}}'
-    (folder / "model.safetensors").write_bytes(len(header).to_bytes(8, "little") + header)
 
 
 ENDINGS = {"python": r"\.py", "toml": r"\.toml"}

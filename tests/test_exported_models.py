@@ -250,7 +250,7 @@ def test_a_file_that_does_not_fit_is_refused_with_the_first_difference(
 
 def test_without_the_package_safetensors_the_error_says_what_to_do(tmp_path, monkeypatch):
     monkeypatch.setitem(sys.modules, "safetensors.torch", None)
-    with pytest.raises(UsageError, match=r"\.pt format does not.*'\.\[safetensors\]'"):
+    with pytest.raises(UsageError, match=r"\.pt format does not.*pip install 'safetensors>="):
         files.check_format("-o", tmp_path / "a.safetensors")
 
 
