@@ -105,8 +105,8 @@ if [ "$what" = test ] && command -v npm > /dev/null && ! done_already .venv ipfs
 if ! done_already "$place" "$what"; then
     install_torch
     "${install[@]}" --editable ".[$extras]"
-    # A test compares robust averages with ByzFL's. These need none of ByzFL's dependencies.
-    if [ "$what" != run ]; then "${install[@]}" --no-deps byzfl==0.0.11 || true; fi
+    # Tests compare averages with those of ByzFL and Flower, which need none of their dependencies.
+    if [ "$what" != run ]; then "${install[@]}" --no-deps byzfl==0.0.11 flwr==1.42.0 || true; fi
     # A short run compiles the modules that every run imports.
     "$place/bin/python" -m healmpi run --set data.dataset=synthetic --set run.cycles=1 --force -o "$place/first.h5" > /dev/null 2>&1 || true
     rm -f "$place/first.h5"

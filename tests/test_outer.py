@@ -1,7 +1,6 @@
 """Outer optimizers follow their publications, and momentum survives the nodes that keep it."""
 
 import copy
-from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -9,7 +8,8 @@ import torch
 from compare import assert_same
 from simulate import bits, simulate
 
-from healmpi.algorithms.outer import ADAM, MOMENTUM, NESTEROV, RATES, outer_of, unused_options
+from healmpi.algorithms.central import CentralSettings
+from healmpi.algorithms.outer import ADAM, MOMENTUM, NESTEROV, RATES, YOGI, outer_of, unused_options
 from healmpi.config import Config
 from healmpi.learning.learner import TrainJob
 from healmpi.settings import UsageError
@@ -25,8 +25,8 @@ SMALL = (
 )
 
 
-def outer(kind: str, rate: float = 0.0, momentum: float = 0.9):
-    return outer_of(SimpleNamespace(outer=kind, outer_rate=rate, outer_momentum=momentum))
+def outer(kind: str, rate: float = 0.0, momentum: float = 0.9, **more):
+    return outer_of(CentralSettings(outer=kind, outer_rate=rate, outer_momentum=momentum, **more))
 
 
 def models(count: int) -> list[np.ndarray]:
@@ -56,13 +56,14 @@ def serial(kind: str, rate: float, mu: float, start: np.ndarray, means) -> list[
             m = mu * m + change
             phi = phi - rate * (change + mu * m)
         else:
-            m, v = mu * m + (1 - mu) * change, 0.99 * v + 0.01 * change**2
+            m = mu * m + (1 - mu) * change
+            v = v - 0.01 * (v - change**2 if kind == ADAM else change**2 * np.sign(v - change**2))
             phi = phi - rate * m / (np.sqrt(v) + 1e-3)
         found.append(phi)
     return found
 
 
-@pytest.mark.parametrize("kind", [MOMENTUM, NESTEROV, ADAM])
+@pytest.mark.parametrize("kind", [MOMENTUM, NESTEROV, ADAM, YOGI])
 def test_steps_equal_the_published_formulas(kind):
     start, *means = models(30)
     one = outer(kind)
@@ -84,6 +85,28 @@ def test_nesterov_is_that_of_torch():
         weights.grad = weights.detach() - torch.tensor(mean)
         optimizer.step()
         assert np.allclose(weights.detach(), model, atol=1e-4)
+
+
+def test_adam_with_its_bias_correction_is_that_of_torch():
+    """tau is tiny, since torch adds it after the correction."""
+    start, *means = models(30)
+    given = {"outer_initial": "zero", "outer_correction": "adam", "outer_tau": 1e-12}
+    found = steps_from(outer(ADAM, 0.05, 0.8, outer_decay=0.95, **given), start, means)
+    weights = torch.nn.Parameter(torch.tensor(start))
+    optimizer = torch.optim.Adam([weights], lr=0.05, betas=(0.8, 0.95), eps=1e-12)
+    for mean, model in zip(means, found, strict=True):
+        weights.grad = weights.detach() - torch.tensor(mean)
+        optimizer.step()
+        assert np.allclose(weights.detach(), model, rtol=0, atol=1e-5)
+
+
+def test_adam_stores_a_count_of_steps_only_for_a_bias_correction():
+    start, *means = models(3)
+    plain, corrected = outer(ADAM), outer(ADAM, outer_correction="adam")
+    for one in (plain, corrected):
+        steps_from(one, start, means)
+    assert plain.state()["own"].keys() == {"model", "_buffers", "_moments"}
+    assert corrected.state()["own"]["_steps"] == 2
 
 
 @pytest.mark.parametrize("kind", [MOMENTUM, NESTEROV])
@@ -116,10 +139,13 @@ def steps_from(one, start: np.ndarray, means: list[np.ndarray]) -> list[np.ndarr
     return steps(one, means)
 
 
-@pytest.mark.parametrize("kind", [MOMENTUM, NESTEROV, ADAM])
-def test_a_node_that_forgets_its_momentum_continues_like_a_new_one(kind):
+@pytest.mark.parametrize(
+    ("kind", "correction"),
+    [(MOMENTUM, "none"), (NESTEROV, "none"), (ADAM, "none"), (ADAM, "flower"), (YOGI, "adam")],
+)
+def test_a_node_that_forgets_its_momentum_continues_like_a_new_one(kind, correction):
     start, *means = models(8)
-    old, new = outer(kind), outer(kind)
+    old, new = (outer(kind, outer_correction=correction) for _ in range(2))
     new.take(steps_from(old, start, means[:4])[-1])
     assert not np.allclose(copy.copy(old).step(means[4]), copy.copy(new).step(means[4]), atol=1e-3)
     old.forget()
@@ -134,8 +160,9 @@ def test_a_step_that_overflows_is_replaced_by_the_mean(kind):
     assert one.step(-huge)[0] == -huge[0]
 
 
-def test_adam_continues_to_learn_after_a_change_whose_square_overflows():
-    one, start = outer(ADAM), np.zeros(SIZE, np.float32)
+@pytest.mark.parametrize("kind", [ADAM, YOGI])
+def test_learning_continues_after_a_change_whose_square_overflows(kind):
+    one, start = outer(kind), np.zeros(SIZE, np.float32)
     one.take(start)
     one.step(np.full(SIZE, 1e30, np.float32))
     one.take(start)
@@ -188,6 +215,8 @@ HARD = [*SMALL, "run.algorithm=heal-diloco", "run.nodes=14", "run.cycles=8", FAU
     [
         ("rule.average=median", "rule.fanout=2", "rule.outer_memory=hubs"),
         ("rule.outer=adam", "rule.participation=0.5", "rule.hub_exchange=p2p"),
+        ("rule.outer=yogi", "rule.outer_correction=flower", "rule.outer_initial=zero"),
+        ("rule.outer=adam", "rule.outer_correction=adam", "clock.kind=virtual"),
         ("clock.kind=virtual", "network.profile=aws", "compute.profile=phones"),
     ],
     ids=str,
@@ -257,6 +286,7 @@ def test_scaffold_and_an_outer_optimizer_are_refused():
         ("federated", "outer_rate=0.3", "rule.outer = 'none': rule.outer_rate"),
         ("gasloc", "outer=adam", "rule.name = 'gasloc': rule.outer"),
         ("noloco", "outer_momentum=0.1", "rule.name = 'noloco': rule.outer_momentum"),
+        ("diloco", "outer_tau=0.1", "rule.outer = 'nesterov': rule.outer_tau"),
         ("diloco", "outer_rate=0.3", ""),
         ("heal-diloco", "outer=none", ""),
     ],

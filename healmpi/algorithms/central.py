@@ -48,10 +48,14 @@ from healmpi.algorithms.exchange import EXCHANGE_TICKS, HUB_AVERAGE, HubExchange
 from healmpi.algorithms.outer import (
     NONE,
     RATES,
+    correction_option,
+    decay_option,
+    initial_option,
     momentum_option,
     outer_of,
     outer_option,
     rate_option,
+    tau_option,
 )
 from healmpi.algorithms.participation import (
     MODEL_REQUEST,
@@ -191,9 +195,13 @@ class CentralSettings(Section):
         BY_NODES,
         "Which nodes keep the momentum of 'momentum' and 'nesterov'. 'nodes': all nodes, so that "
         "new hubs continue with it. 'hubs': only hubs, so it is lost when a hub is lost. 'adam' "
-        "always behaves like 'hubs'.",
+        "and 'yogi' always behave like 'hubs'.",
         choices=(BY_NODES, BY_HUBS),
     )
+    outer_decay: float = decay_option()
+    outer_tau: float = tau_option()
+    outer_initial: str = initial_option()
+    outer_correction: str = correction_option()
 
 
 class Phase(Enum):

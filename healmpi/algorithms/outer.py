@@ -7,10 +7,11 @@ with the learning rate eta and the momentum mu:
     momentum   m <- mu m - eta D                phi <- phi + m
     nesterov   b <- mu b + D                    phi <- phi - eta (D + mu b)
     adam       m <- mu m + (1 - mu) D           phi <- phi - eta m / (sqrt(v) + tau)
-               v <- 0.99 v + 0.01 D^2
+               v <- beta v + (1 - beta) D^2
+    yogi       as adam, but                     v <- v - (1 - beta) D^2 sign(v - D^2)
 
 Sources: FedAvgM (Hsu et al. 2019, arXiv 1909.06335), DiLoCo (Douillard et al. 2023, arXiv
-2311.08105) and FedAdam (Reddi et al. 2020, arXiv 2003.00295).
+2311.08105), FedAdam and FedYogi (Reddi et al. 2020, arXiv 2003.00295).
 
 Momentum and Nesterov keep no state of their own: every node derives it from the global models that
 it has adopted, so a client can continue the work of a hub that has crashed.
@@ -24,11 +25,13 @@ it has adopted, so a client can continue the work of a hub that has crashed.
 A difference of two float32 models has the rounding error of the models: momentum below the last bit
 of a weight is lost.
 
-Adam's m and v cannot be derived in this way. Only the node that takes the steps has them.
+The m and v of Adam and Yogi cannot be derived in this way. Only the node that takes the steps has
+them.
 """
 
 from __future__ import annotations
 
+import math
 from dataclasses import fields
 from typing import Any
 
@@ -38,13 +41,19 @@ from healmpi.algorithms.averaging import is_finite
 from healmpi.settings import option
 from healmpi.state import Stateful
 
-NONE, MOMENTUM, NESTEROV, ADAM = "none", "momentum", "nesterov", "adam"
+NONE, MOMENTUM, NESTEROV, ADAM, YOGI = "none", "momentum", "nesterov", "adam", "yogi"
 
-RATES = {NONE: 0.0, MOMENTUM: 1.0, NESTEROV: 0.7, ADAM: 0.01}
-"""Default learning rates: those of FedAvgM and DiLoCo, and a usual one of FedAdam."""
+RATES = {NONE: 0.0, MOMENTUM: 1.0, NESTEROV: 0.7, ADAM: 0.01, YOGI: 0.01}
+"""Default learning rates: those of FedAvgM and DiLoCo, and a usual one of FedAdam and FedYogi."""
 
-DECAY, TAU = 0.99, 1e-3
-"""Decay rate of Adam's second moment, and the smallest size of a gradient that it distinguishes."""
+TAU_SQUARED, ZERO = "tau_squared", "zero"
+"""Initial values of the second moment."""
+
+FLOWER = "flower"
+"""Adam's bias correction with a count of steps that is one ahead, as in Flower's FedAdam."""
+
+ADAPTIVE_OPTIONS = ("outer_decay", "outer_tau", "outer_initial", "outer_correction")
+"""Options that only Adam and Yogi use."""
 
 
 def outer_option(default: str = NONE) -> Any:
@@ -53,8 +62,8 @@ def outer_option(default: str = NONE) -> Any:
         default,
         "Outer optimizer: how the average of trained models becomes the new global model. 'none': "
         "it is the new model. 'momentum': as in FedAvgM. 'nesterov': as in DiLoCo. 'adam': as in "
-        "FedAdam.",
-        choices=(NONE, MOMENTUM, NESTEROV, ADAM),
+        "FedAdam. 'yogi': as in FedYogi.",
+        choices=(NONE, MOMENTUM, NESTEROV, ADAM, YOGI),
     )
 
 
@@ -63,7 +72,7 @@ def rate_option() -> Any:
     return option(
         0.0,
         "eta: learning rate of the outer optimizer. 0 selects the default: 1 for 'momentum', 0.7 "
-        "for 'nesterov' and for GASLoC, 0.01 for 'adam'.",
+        "for 'nesterov' and for GASLoC, 0.01 for 'adam' and 'yogi'.",
         low=0.0,
         high=1e3,
     )
@@ -74,6 +83,48 @@ def momentum_option() -> Any:
     return option(0.9, "mu: momentum of the outer optimizer.", low=0.0, high=0.999)
 
 
+def decay_option() -> Any:
+    """Return the option `rule.outer_decay`."""
+    return option(
+        0.99,
+        "beta: decay rate of the second moment of the outer 'adam' and 'yogi'.",
+        low=0.0,
+        high=0.999999,
+    )
+
+
+def tau_option() -> Any:
+    """Return the option `rule.outer_tau`."""
+    return option(
+        1e-3,
+        "tau: what the outer 'adam' and 'yogi' add to the root of the second moment before they "
+        "divide by it.",
+        low=1e-15,  # Its square is a positive float32.
+        high=1e3,
+    )
+
+
+def initial_option() -> Any:
+    """Return the option `rule.outer_initial`."""
+    return option(
+        TAU_SQUARED,
+        "Initial second moment of the outer 'adam' and 'yogi'. 'tau_squared': as published. "
+        "'zero': as in Flower.",
+        choices=(TAU_SQUARED, ZERO),
+    )
+
+
+def correction_option() -> Any:
+    """Return the option `rule.outer_correction`."""
+    return option(
+        NONE,
+        "Bias correction of the outer 'adam' and 'yogi'. 'none': as in FedAdam and FedYogi. "
+        "'adam': step t multiplies eta by sqrt(1 - beta^t) / (1 - mu^t). 'flower': the same with "
+        "t + 1, as in Flower's FedAdam.",
+        choices=(NONE, ADAM, FLOWER),
+    )
+
+
 def unused_options(section: Any, settings: Any) -> str:
     """Return a remark if options of outer optimizers are set but have no effect; otherwise ''.
 
@@ -82,21 +133,23 @@ def unused_options(section: Any, settings: Any) -> str:
     - section: `rule` of the configuration
     - settings: the settings of the chosen rule
     """
-    is_off = getattr(settings, "outer", "") == NONE
+    outer = getattr(settings, "outer", "")
+    ignored = ADAPTIVE_OPTIONS if outer in (MOMENTUM, NESTEROV) else ()
     unused = [
         f"rule.{one.name}"
         for one in fields(section)
         if one.name.startswith("outer") and getattr(section, one.name) != one.default
-        if is_off or not hasattr(settings, one.name)
+        if outer == NONE or one.name in ignored or not hasattr(settings, one.name)
     ]
-    cause = f"rule.outer = {NONE!r}" if is_off else f"rule.name = {section.name!r}"
+    cause = f"rule.outer = {outer!r}" if outer else f"rule.name = {section.name!r}"
     return f"options that have no effect with {cause}: {', '.join(unused)}" if unused else ""
 
 
 class Outer(Stateful):
     """The outer optimizer of one node. `outer_of` creates it.
 
-    - settings: has `outer_rate` (0: the optimizer's default) and `outer_momentum`
+    - settings: has `outer_rate` (0: the optimizer's default) and `outer_momentum`; for Adam and Yogi
+      also `ADAPTIVE_OPTIONS`
     - buffers: number of values at the end of a model that are only averaged, such as BatchNorm's
       statistics
     - model: phi, the last global model that the node has adopted, float32 [size]; None: none yet
@@ -183,9 +236,10 @@ class Nesterov(Outer):
 
 
 class Adam(Outer):
-    """Adam without bias correction, as published for federated learning."""
+    """Adam, by default without bias correction, as published for federated learning."""
 
     _moments: tuple[np.ndarray, np.ndarray] | None = None  # m, v
+    _steps: int = 0  # steps in `_moments`; only a bias correction counts them
 
     def forget(self) -> None:
         self._moments = None
@@ -193,15 +247,40 @@ class Adam(Outer):
     def _step(
         self, model: np.ndarray, change: np.ndarray, rate: np.float32, momentum: np.float32
     ) -> np.ndarray:
-        first, second = self._moments or (np.zeros_like(model), np.full_like(model, TAU**2))
+        settings = self._settings
+        if settings.outer_correction != NONE:
+            self._steps = self._steps + 1 if self._moments else 1
+            rate = np.float32(float(rate) * self._correction())
+        initial = settings.outer_tau**2 if settings.outer_initial == TAU_SQUARED else 0.0
+        first, second = self._moments or (np.zeros_like(model), np.full_like(model, initial))
         first = momentum * first + (1 - momentum) * change
-        second = np.float32(DECAY) * second + np.float32(1 - DECAY) * change * change
+        second = self._second(second, change, settings.outer_decay)
         # An infinite second moment would freeze its weight for the rest of the run.
         self._moments = (first, second) if is_finite(second) else None
-        return model - rate * first / (np.sqrt(second) + np.float32(TAU))
+        return model - rate * first / (np.sqrt(second) + np.float32(settings.outer_tau))
+
+    def _correction(self) -> float:
+        """Return the factor of eta that makes up for moments that have begun at zero."""
+        settings = self._settings
+        steps = self._steps + (settings.outer_correction == FLOWER)
+        return math.sqrt(1 - settings.outer_decay**steps) / (1 - settings.outer_momentum**steps)
+
+    @staticmethod
+    def _second(second: np.ndarray, change: np.ndarray, decay: float) -> np.ndarray:
+        """Return the next v."""
+        return np.float32(decay) * second + np.float32(1 - decay) * change * change
 
 
-KINDS = {MOMENTUM: Momentum, NESTEROV: Nesterov, ADAM: Adam}
+class Yogi(Adam):
+    """Adam whose v moves towards D^2 by a step that does not grow with v, so v falls slowly."""
+
+    @staticmethod
+    def _second(second: np.ndarray, change: np.ndarray, decay: float) -> np.ndarray:
+        square = change * change
+        return second - np.float32(1 - decay) * square * np.sign(second - square)
+
+
+KINDS = {MOMENTUM: Momentum, NESTEROV: Nesterov, ADAM: Adam, YOGI: Yogi}
 
 
 def outer_of(settings: Any, buffers: int = 0) -> Outer | None:
