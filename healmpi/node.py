@@ -14,7 +14,7 @@ the deadline counts.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, ClassVar, NamedTuple, cast
 
 import numpy as np
@@ -210,6 +210,13 @@ class Overlay(Stateful):
     def peers(self) -> tuple[int, ...]:
         """Return the ids that the node can exchange models with, without itself."""
         return self.view
+
+    def weights(self) -> Mapping[int, int] | None:
+        """Return the weights in this cycle's average, by id, the node's own included.
+
+        None: the links have no weights.
+        """
+        return None
 
 
 class Setup(NamedTuple):

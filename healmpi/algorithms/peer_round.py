@@ -1,4 +1,4 @@
-"""A round in which peers wait for each other: what `gasloc`, `noloco` and `sparta` have in common.
+"""A round in which peers wait for each other: the base of `dsgd`, `gasloc`, `noloco` and `sparta`.
 
 Ticks after the start of the round:
 
@@ -64,6 +64,10 @@ class PeerRound(Rule):
     def offered(self, start: np.ndarray) -> np.ndarray:
         """Return the vector for the peers, after a training that began with the model `start`."""
         return self.model
+
+    def weights(self, sources: Sequence[int]) -> tuple[int, ...]:
+        """Return the weights of the vectors of these nodes, one of which is this node."""
+        return (1,) * len(sources)
 
     def merged(self, average: np.ndarray | None) -> np.ndarray:
         """Return the new model: float32 [size], read-only.
@@ -131,12 +135,12 @@ class PeerRound(Rule):
         sources = tuple(sorted(vectors))
         for source in received:
             del self._received[self._cycle, source]  # they can be large
-        average = None
+        average, weights = None, self.weights(sources)
         if received:
-            average = self.average([vectors[source] for source in sources], own=self._sent)
+            average = self.average([vectors[source] for source in sources], weights, own=self._sent)
             self.record_update(tick, self._cycle, received.values())
         self.record = PeerRecord(
-            self._sent, sources, (1,) * len(sources), self._sent if average is None else average
+            self._sent, sources, weights, self._sent if average is None else average
         )
         self.model = self.merged(average)
         return []

@@ -16,7 +16,7 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
-from typing import ClassVar
+from typing import Any, ClassVar
 
 from healmpi import streams
 from healmpi.node import HUBS, Overlay
@@ -187,17 +187,24 @@ class FedLay(Graph):
 DEFAULT_DEGREE = 10
 
 
+def degree_option() -> Any:
+    """Return the option `topology.degree`."""
+    return option(
+        0,
+        "'random-regular': links per node; 0 selects 10, or fewer if there are too few nodes. "
+        "'base-k': k, the largest number of peers in a cycle; 0 selects 1.",
+        low=0,
+        high=100_000,
+        section="topology",
+    )
+
+
 @dataclass(frozen=True, slots=True)
 class RandomRegularSettings(Section):
     """Options of the topology."""
 
     title: ClassVar[str] = "topology"
-    degree: int = option(
-        0,
-        "'random-regular': links per node. 0 selects 10, or fewer if there are too few nodes.",
-        low=0,
-        high=100_000,
-    )
+    degree: int = degree_option()
 
 
 class RandomRegular(Graph):
