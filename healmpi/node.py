@@ -14,7 +14,7 @@ the deadline counts.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, ClassVar, NamedTuple, cast
 
 import numpy as np
@@ -201,6 +201,10 @@ class Overlay(Stateful):
 
     def is_hub(self) -> bool:
         """Whether the node considers itself a hub or server."""
+        return False
+
+    def has_replaced(self, servers: Collection[int]) -> bool:
+        """Whether another server has taken the place of these, so that no answer will come."""
         return False
 
     def followers(self) -> int:
@@ -395,6 +399,10 @@ class Rule(Stateful):
     def alarm(self, tick: int) -> list[Action]:
         """Handle the deadline `wake`."""
         return []
+
+    def waits_in_vain(self) -> bool:
+        """Whether to handle the deadline `wake` now, so that the next round is not skipped."""
+        return False
 
     def trained(self, event: Trained) -> list[Action]:
         """Handle the end of a training that was started with `Train`."""
@@ -613,6 +621,8 @@ class Node(Stateful):
         if tick < self._round:
             return actions
         self._round = NEVER
+        if rule.waits_in_vain():
+            actions = actions + rule.alarm(tick)
         rule.busy = self.training
         if (
             (self.training and not (rule.trains_as_hub and self.is_hub))

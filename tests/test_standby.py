@@ -8,6 +8,7 @@ import pytest
 import torch
 from simulate import Simulated, bits, simulate
 
+from healmpi.messages import MODEL
 from healmpi.overlay.standby import KINDS
 
 SMALL = [*drawn.TINY, "data.samples=300", "run.algorithm=federated-standby"]
@@ -149,7 +150,9 @@ def test_successors_continue_the_outer_steps_of_torch():
     events = crash(3, hubs="all"), crash(5, hubs="all")
     options = [*SMALL, "run.algorithm=diloco-standby", "run.nodes=6", "learner.learning_rate=0.05"]
     runs = [
-        simulate(*options, f"run.cycles={last}", plan(*(one for one in events if one["cycle"] <= last)))
+        simulate(
+            *options, f"run.cycles={last}", plan(*(one for one in events if one["cycle"] <= last))
+        )
         for last in range(1, 7)
     ]
     model = torch.tensor(runs[0].learner.initial(0))
@@ -172,7 +175,15 @@ def test_in_simulated_time_only_a_crash_causes_a_failover(network, phases):
     assert found[:14] == [[0]] * 14 and is_united(run)
     assert found[17:] == [found[-1]] * 13
     assert phases == "random" or found[14:] == [[3]] * 16
-    assert all(node.updated_in > 17 for node in live(run))
+
+
+def test_clients_do_not_wait_for_a_server_that_was_replaced():
+    """A round takes many cycles here, and the server crashes while all clients wait for it."""
+    options = [*SMALL, "run.nodes=16", "run.cycles=30", *simulated("phones")]
+    run = simulate(*options, plan(crash(3, hubs="all")))
+    sent = run.of_kinds("messages_out", MODEL).sum(axis=(1, 2))
+    assert sent[:2].sum() == 15 and sent[2:4].sum() == 14
+    assert all(node.updated_in is not None for node in live(run))
 
 
 def test_a_server_that_was_away_follows_its_successor():

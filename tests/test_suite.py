@@ -339,6 +339,8 @@ def test_suite_s_has_every_published_algorithm_and_fits_the_job_array():
         "diloco",
         "gasloc",
         "heal-diloco",
+        "federated-standby",
+        "diloco-standby",
         "noloco",
         "sparta",
     }

@@ -16,6 +16,7 @@ SCENES = scenes()
 STANDS_FOR = {
     "ring": {"ring", "chord", "fedlay"},
     "federated": {"federated", "diloco"},
+    "federated-standby": {"federated-standby", "diloco-standby"},
     "heal+": {"heal+", "heal-diloco"},
 }
 """Algorithm -> those that its transcript represents: only links or the new models differ."""

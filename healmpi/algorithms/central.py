@@ -637,6 +637,9 @@ class Central(Rule):
 
     # Deadlines.
 
+    def waits_in_vain(self) -> bool:
+        return self.phase is Phase.AWAITING and self.overlay.has_replaced(self._asked)
+
     def alarm(self, tick: int) -> list[Action]:
         """Handle a deadline."""
         if self.phase is Phase.AWAITING:

@@ -19,7 +19,7 @@ No quorum is needed: each part of a partitioned network continues with a server 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import ClassVar
 
 from healmpi.messages import Kind, Message, kind, to_each
@@ -87,6 +87,9 @@ class StandbyNode(Overlay):
 
     def is_hub(self) -> bool:
         return self.server == self.node
+
+    def has_replaced(self, servers: Collection[int]) -> bool:
+        return self.server is not None and self.server not in servers
 
     def followers(self) -> int:
         return self._nodes - 1 if self.is_hub() else 0
