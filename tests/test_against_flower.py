@@ -18,7 +18,7 @@ from simulate import simulate
 
 NODES, ROUNDS = 6, 8
 RUN = (
-    "run.algorithm=federated", "rule.weighting=samples", "rule.hubs_train=true", f"run.nodes={NODES}", "data.dataset=synthetic", "data.samples=600",
+    "run.algorithm=fedavg", f"run.nodes={NODES}", "data.dataset=synthetic", "data.samples=600",
     "data.features=20", "data.partition=dirichlet", "model.name=logistic", "learner.optimizer=sgd",
     "learner.learning_rate=0.1", "results.audit=on",
 )  # fmt: skip

@@ -77,6 +77,7 @@ TABLE = [
     ("gaia", "rule.average=geometric_median rule.before=nnm rule.tolerated=0"),
     ("federated", "rule.weighting=samples"),
     *(("federated", f"rule.outer={name} rule.outer_rate=2") for name in ("momentum", "adam")),
+    ("fedavg", "rule.outer=yogi rule.outer_rate=2"),
     *(("federated", f"{SCAFFOLD} rule.codec={codec}") for codec in ("none", "bf16", "int8")),
     ("fedbuff", "rule.server_rate=3"),
     ("gasloc", "rule.outer_rate=1.5"),

@@ -334,6 +334,7 @@ def test_suite_s_has_every_published_algorithm_and_fits_the_job_array():
     # the suite `networks` has these
     published = set(drawn.PRESET_NAMES) - {
         "fedasync",
+        "fedavg",
         "fedbuff",
         "adpsgd",
         "diloco",
