@@ -551,6 +551,7 @@ class _Resolution:
             )
         self._check_participation(choice)
         _check_kinds(choice)
+        _check_vectors(choice)
         with choice.called("resolve"):
             settings = rule.resolve(choice.settings, topology)
         self._settle("rule", choice, settings)
@@ -908,6 +909,16 @@ def _refuse_changed(section: Any, name: str, why: str) -> None:
     default = next(item.default for item in dataclasses.fields(section) if item.name == name)
     if getattr(section, name) != default:
         raise section.refusal(name, f"expected {default!r}{why}")
+
+
+def _check_vectors(choice: Choice) -> None:
+    names = choice.chosen.message_vectors
+    are_names = isinstance(names, tuple) and all(isinstance(name, str) for name in names)
+    if not (are_names and names[:1] == ("model",) and len(set(names)) == len(names)):
+        raise choice.refusal(
+            "its `message_vectors` must be a tuple of different names that begins with 'model', "
+            f"not {names!r}"
+        )
 
 
 def _check_kinds(choice: Choice) -> None:

@@ -14,14 +14,14 @@ the deadline counts.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, ClassVar, NamedTuple, cast
 
 import numpy as np
 
 from healmpi.messages import MODEL, Kind, Message
 from healmpi.pace import LOCKSTEP, Pace
-from healmpi.settings import NoSettings, Section
+from healmpi.settings import Misuse, NoSettings, Section
 from healmpi.state import Stateful
 
 NEVER = 2**62
@@ -242,6 +242,10 @@ class Setup(NamedTuple):
     - buffers: number of values at the end of a model that are not trained, see
       learning.learner.Learner
     - seed: seed of the run, for random numbers that all nodes share (streams.py)
+    - learning_rate: returns the mean learning rate of the node's steps in a cycle; None if the task
+      has its own optimizer
+    - parameters: for each name of a parameter or buffer, in the order of the model: start, stop and
+      shape. All nodes share this table
     """
 
     node: int
@@ -259,6 +263,8 @@ class Setup(NamedTuple):
     joins: bool = False
     buffers: int = 0
     seed: int = 0
+    learning_rate: Callable[[int], float] | None = None
+    parameters: Mapping[str, tuple[int, int, tuple[int, ...]]] = {}
 
 
 class Rule(Stateful):
@@ -271,6 +277,7 @@ class Rule(Stateful):
     - needs: what it needs from a topology
     - learns: False if nothing is learnt
     - kinds: kinds of all messages that it sends
+    - message_vectors: names of the vectors in a message, each as long as the model, which is first
     - ticks: length of a round, unless it depends on options (`round_ticks`)
     - asynchronous: it also works if messages take any time and nodes begin cycles at any time
     - sends_updates: it sends updates instead of whole models
@@ -296,6 +303,7 @@ class Rule(Stateful):
     needs: ClassVar[str] = PEERS
     learns: ClassVar[bool] = True
     kinds: ClassVar[tuple[Kind, ...]] = (MODEL,)
+    message_vectors: ClassVar[tuple[str, ...]] = ("model",)
     ticks: ClassVar[int] = 1
     asynchronous: ClassVar[bool] = False
     sends_updates: ClassVar[bool] = False
@@ -344,7 +352,7 @@ class Rule(Stateful):
     @classmethod
     def vector_size(cls, settings: Any, model_size: int) -> int:
         """Return the number of floats in the vectors that nodes send and hubs average."""
-        return model_size
+        return len(cls.message_vectors) * model_size
 
     @classmethod
     def check_samples(cls, settings: Any, samples: int) -> None:
@@ -415,6 +423,23 @@ class Rule(Stateful):
     def abandoned(self, event: GroupAbandoned) -> list[Action]:
         """Handle the end of an abandoned hub group."""
         return []
+
+    def joined(self, **vectors: np.ndarray) -> np.ndarray:
+        """Return the read-only payload for all `message_vectors`, each float32 [size]."""
+        shapes = {name: np.shape(vector) for name, vector in vectors.items()}
+        if shapes != dict.fromkeys(self.message_vectors, self.model.shape):
+            raise Misuse(
+                f"node {self.node} joins vectors of the shapes {shapes}; expected those in "
+                f"`message_vectors`, {self.message_vectors}, each of length {len(self.model)}"
+            )
+        payload = np.concatenate([vectors[name] for name in self.message_vectors])
+        payload.flags.writeable = False
+        return payload
+
+    def vectors_of(self, payload: np.ndarray) -> dict[str, np.ndarray]:
+        """Return the vectors in a payload of `joined`, or in an average of such, by name."""
+        names = self.message_vectors
+        return dict(zip(names, payload.reshape(len(names), len(self.model)), strict=True))
 
     def takes_part(self, cycle: int) -> bool:
         """Whether the node trains and sends its model in this cycle (`rule.participation`).

@@ -10,6 +10,7 @@ the last global model (algorithms/largest_changes.py).
 
 With 'int8' and 'topk', buffers such as BatchNorm's statistics travel as float32. A large variance
 would round the weights beside it to zero, and a rounded change could make a variance negative.
+For the same reason 'int8' packs the named vectors of a message one by one.
 """
 
 from __future__ import annotations
@@ -164,13 +165,27 @@ class Rounding(Codec):
         return [self.decode(node, [one])[0] if type(one) is Message else one for one in actions]
 
 
-def rounding(name: str, model_size: int, buffers: int = 0) -> Rounding:
-    """Create the codec 'bf16' or 'int8' for models whose last `buffers` floats are buffers."""
+def rounding(name: str, model_size: int, buffers: int = 0, vectors: int = 1) -> Rounding:
+    """Create the codec 'bf16' or 'int8' for models whose last `buffers` floats are buffers.
+
+    vectors: number of named vectors in a message, see `Rule.message_vectors`
+    """
     if name == BF16:
         return Rounding(pack_bfloat16, unpack_bfloat16)
-    return Rounding(
-        lambda one: pack_int8(one, exact_floats(len(one), model_size, buffers)), unpack_int8
-    )
+    rounded = model_size - buffers
+
+    def pack(payload: np.ndarray) -> np.ndarray:
+        if vectors > 1 and len(payload) == vectors * model_size:
+            return np.concatenate([pack_int8(one, buffers) for one in np.split(payload, vectors)])
+        return pack_int8(payload, exact_floats(len(payload), model_size, buffers))
+
+    def unpack(packed: np.ndarray) -> np.ndarray:
+        # The first word is the number of rounded floats in the first vector.
+        if packed.view(np.uint32)[0] == rounded and len(packed) > words_of_int8(rounded) + buffers:
+            return np.concatenate([unpack_int8(one) for one in np.split(packed, vectors)])
+        return unpack_int8(packed)
+
+    return Rounding(pack, unpack)
 
 
 class Unpacked:

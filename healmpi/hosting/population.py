@@ -17,6 +17,7 @@ from healmpi.config import Config
 from healmpi.faults.boundary import FaultBoundary
 from healmpi.faults.kinds import RANDOM
 from healmpi.learning.learner import Learner
+from healmpi.learning.rates import LearningRate
 from healmpi.node import HUBS, NEVER, Event, Node, Setup, Step
 from healmpi.overlay.static import Graph
 from healmpi.overlay.topology import Start
@@ -55,7 +56,8 @@ class Population:
             return None
         size, buffers = self._learner.size, self._learner.buffers
         if settings.codec != TOPK:
-            return rounding(settings.codec, size, buffers)
+            vectors = len(self._config.chosen.rule.message_vectors)
+            return rounding(settings.codec, size, buffers, vectors)
         return LargestChanges(
             size, settings.codec_share, lambda node: self.nodes[node].model, buffers
         )
@@ -116,6 +118,8 @@ class Population:
             self.codec.join(node, model)
         rng = streams.picker(seed, "learning", node, incarnation)
         samples = self._learner.samples_of(node)
+        steps = chosen.learner.steps_of_job(samples)
+        rate = LearningRate(chosen.learner.settings, self._config.run.cycles, steps)
         setup = Setup(
             node,
             self._config.run.nodes,
@@ -132,6 +136,8 @@ class Population:
             joins=incarnation > 0,
             buffers=self._learner.buffers,
             seed=seed,
+            learning_rate=None if chosen.task.has_optimizer else rate,
+            parameters=self._learner.places,
         )
         return Node(node, overlay, chosen.rule(setup), pace)
 

@@ -196,8 +196,10 @@ def clock_of(
     simulated = 1e6 * config.network.model_mb
     float_bytes = simulated / model_size if simulated and model_size else 4
     links = None if found is None else Links(found, nodes, seed, float_bytes)
-    exact = exact_floats(vector_size, model_size, buffers)
-    usual_size, largest_size = floats_sent(config.rule, vector_size, exact)
+    vectors = len(chosen.rule.message_vectors)
+    each = vector_size // vectors
+    sent = floats_sent(config.rule, each, exact_floats(each, model_size, buffers))
+    usual_size, largest_size = (vectors * floats for floats in sent)
     stragglers = compute.straggler_share, compute.straggler_factor
     machines = Machines(compute.profile, compute.sample_ms, *stragglers, nodes, seed)
     samples = chosen.learner.samples_of_job(round(sum(sizes) / len(sizes))) if sizes else 0

@@ -82,7 +82,7 @@ class BatchedLearner(Learner):
         dataset, shards, sizes = given.dataset, given.shards, [*given.sizes.values()]
         # The serial learner creates the initial models.
         start = SerialLearner(given._replace(shards={}))
-        self.size, self.model_hashes = start.size, start.model_hashes
+        self.size, self.places, self.model_hashes = start.size, start.places, start.model_hashes
         self.initial, self.newcomer = start.initial, start.newcomer  # type: ignore[method-assign]
 
         # The samples of all nodes are in one table, node by node.

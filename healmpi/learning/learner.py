@@ -126,6 +126,7 @@ class Learner:
     - size: length of a model vector
     - buffers: number of values at the end of the vector that are buffers, such as BatchNorm's
       running statistics, or parameters that are never trained
+    - places: for each name of a parameter or buffer in the vector: start, stop and shape
     - tested: int64 [classes], number of test samples of each class; empty if the task does not
       count hits by class
     - model_hashes: hashes that must be the same on every rank, keyed by their name in error
@@ -141,6 +142,7 @@ class Learner:
     kind: ClassVar[str]
     size: int
     buffers: int = 0
+    places: dict[str, tuple[int, int, tuple[int, ...]]]
     model_hashes: Mapping[str, str]
     remark: str = ""
     own_tests: Mapping[int, np.ndarray] | None = None

@@ -115,7 +115,7 @@ class SerialLearner(Learner):
             self.flat.count_gradients()
         with randomness.isolated():
             self.flat.separate_constants(lambda: self._trial_step(given.sizes))
-        self.size = self.flat.size
+        self.size, self.places = self.flat.size, self.flat.places
         self.buffers = self.size - len(self.flat.gradient)
         self.staging = device.Staging(self.flat.vector, self._device.type != "cpu")
         self._common = self.staging.take()

@@ -65,6 +65,9 @@ class Trace(Stateful):
             assert type(action) is Message
             vector, origin = action.payload, self.origin(action.payload)
             same = self.sent is not None and self.sent[0] is vector
+            if self.sent is not None and origin is not None and len(vector) > len(origin):
+                # The vectors behind the model can differ from target to target.
+                same = same or np.array_equal(self.sent[0][: len(origin)], vector[: len(origin)])
             self.sent = (
                 vector,
                 origin,

@@ -39,6 +39,7 @@ class FlatModel:
     - parameters_view: the trainable part of `vector` as one parameter for torch.optim, with
       `gradient` as its .grad
     - size: length of `vector`
+    - places: for each name of a tensor in `vector`, in that order: start, stop and shape
     - constants: the buffers that `separate_constants` has found; they are no views into `vector`
     """
 
@@ -69,6 +70,11 @@ class FlatModel:
         for tensor, view in _views(trainable + others + floats, self.vector):
             view.copy_(tensor.detach())
             tensor.data = view
+        names = {id(one): name for name, one in (*module.named_buffers(), *named.items())}
+        self.places: dict[str, tuple[int, int, tuple[int, ...]]] = {}
+        for tensor in trainable + others + floats:
+            start = int(tensor.storage_offset())
+            self.places[names[id(tensor)]] = start, start + tensor.numel(), tuple(tensor.shape)
         for tensor, view in _views(trainable, self.gradient):
             tensor.grad = view
         # The backward pass never uses this parameter. Without requires_grad, an optimizer can
