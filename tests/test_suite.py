@@ -344,6 +344,8 @@ def test_suite_s_has_every_published_algorithm_and_fits_the_job_array():
         "diloco-standby",
         "noloco",
         "sparta",
+        "one-peer",
+        "base-k",
     }
     assert found == {*itertools.product(published, (True, False)), ("central", False)}
     assert len(suite.experiments) <= 100, "jobs/slurm/array.sh"
