@@ -143,8 +143,8 @@ Action = Message | Train | EnterGroup | GroupReport
 
 # The parts of a node. Custom overlays and rules derive from these classes (docs/extending.md).
 
-PEERS, HUBS, ALONE = "peers", "hubs", "alone"
-"""What a rule needs from a topology: peers, hubs or servers, or only its overlay."""
+PEERS, HUBS, TREES, ALONE = "peers", "hubs", "trees", "alone"
+"""What a rule needs from a topology: peers, hubs or servers, two trees, or only its overlay."""
 
 
 class Overlay(Stateful):
@@ -222,6 +222,10 @@ class Overlay(Stateful):
         """
         return None
 
+    def trees(self) -> Sequence[Sequence[int]]:
+        """Return the node's neighbours in two fixed spanning trees, if the topology has TREES."""
+        return ()
+
 
 class Setup(NamedTuple):
     """What a rule is created with.
@@ -281,7 +285,7 @@ class Rule(Stateful):
     - ticks: length of a round, unless it depends on options (`round_ticks`)
     - asynchronous: it also works if messages take any time and nodes begin cycles at any time
     - sends_updates: it sends updates instead of whole models
-    - sends_entries: it sends only some entries of its model, different ones in each cycle
+    - sends_entries: a message has only some entries of a model
     - centres: it passes its own model to averages, so it can use `centred` ones
     - common_model: its nodes continue from a common global model, so `rule.codec` can be 'topk'
     - keeps_record: it has a `record`; otherwise each average is audited when it is computed
