@@ -363,7 +363,9 @@ def test_no_message_crosses_a_partition_until_it_ends(name):
         "faults.partition_first_cycle=4", "faults.partition_last_cycle=6",
     )  # fmt: skip
     dropped = run.column("messages_dropped").sum(axis=(1, 2))
-    assert not dropped[:3].any() and dropped[3] > 0 and not dropped[7:].any() and not run.complaints
+    first = 4 if name == "base-k" else 3  # its links of cycle 4 stay within the halves
+    assert not dropped[:first].any() and dropped[first] > 0
+    assert not dropped[7:].any() and not run.complaints
 
 
 def test_two_halves_learn_separately_unless_a_bridge_connects_them():

@@ -62,7 +62,8 @@ def test_every_rule_gives_the_same_with_and_without_messages(rule, clock):
     graph makes no step.
     """
     usable = [topology for topology, name in drawn.PAIRS if name == rule]
-    topologies = [one for one in ("newscast", "elevator", "uniform", "star") if one in usable]
+    tried = "newscast", "elevator", "uniform", "star"
+    topologies = [one for one in tried if one in usable] or usable
     assert topologies
     for topology in topologies:
         options = [f"topology.name={topology}", f"rule.name={rule}", f"clock.kind={clock}"]

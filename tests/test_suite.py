@@ -346,6 +346,7 @@ def test_suite_s_has_every_published_algorithm_and_fits_the_job_array():
         "sparta",
         "one-peer",
         "base-k",
+        "relaysum",
     }
     assert found == {*itertools.product(published, (True, False)), ("central", False)}
     assert len(suite.experiments) <= 100, "jobs/slurm/array.sh"

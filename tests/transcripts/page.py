@@ -12,6 +12,7 @@ from transcripts.watching import Names, Notes
 from transcripts.wording import OWN, Wording, ids
 
 from healmpi.algorithms.asynchronous_server import AsynchronousServer
+from healmpi.algorithms.relaysum import RelaySum
 from healmpi.config import Config
 from healmpi.messages import Message, numbered
 from healmpi.results.rows import FaultRow
@@ -95,6 +96,8 @@ class Page:
             if hasattr(chosen.rule_settings, "weighting")
             else "of version"
             if issubclass(chosen.rule, AsynchronousServer)
+            else "counting"
+            if issubclass(chosen.rule, RelaySum)
             else "of age"
         )
         wordings = {

@@ -29,18 +29,25 @@ class Names:
         self._named: dict[int, tuple[np.ndarray, str]] = {}
 
     def give(self, vector: np.ndarray, name: str) -> None:
-        self._named.setdefault(id(vector), (vector, name))
+        self._named.setdefault(id(vector), (vector, self._as_half(vector) or name))
+
+    def _as_half(self, vector: np.ndarray) -> str:
+        """Return the name of a view of the first or second half of a named vector, otherwise ''."""
+        for whole, name in self._named.values():
+            if len(vector) == (len(whole) + 1) // 2 < len(whole):
+                for number, half in ((1, whole[: len(vector)]), (2, whole[-len(vector) :])):
+                    if half.ctypes.data == vector.ctypes.data:
+                        return f"{name}[{number}]"
+        return ""
 
     def knows(self, name: str) -> bool:
         """Return whether a vector has this name."""
         return any(name == given for _, given in self._named.values())
 
     def of(self, vector: np.ndarray | None) -> str:
-        return (
-            self._named[id(vector)][1]
-            if vector is not None and id(vector) in self._named
-            else "nothing"
-        )
+        if id(vector) in self._named:
+            return self._named[id(vector)][1]
+        return (vector is not None and self._as_half(vector)) or "nothing"
 
 
 class Named(Average):
