@@ -6,6 +6,7 @@ import drawn
 import numpy as np
 import pytest
 import torch
+from compare import assert_same, bits_on_ranks
 from simulate import Simulated, bits, simulate
 
 from healmpi.messages import MODEL
@@ -202,3 +203,12 @@ def test_a_run_that_is_resumed_during_a_failover_has_the_same_bits(clock):
     whole, pieces = (bits([*options, plan(*events)], stops=at) for at in ((), (2, 4, 5)))
     for name, values in whole.items():
         np.testing.assert_array_equal(pieces[name], values, name)
+
+
+@pytest.mark.mpi
+def test_failovers_give_the_same_bits_on_three_ranks(tmp_path):
+    events = crash(2, hubs="all"), partition(3, 4), {"kind": "churn", "cycle": 5, "fraction": 0.4}
+    options = [*SMALL, "run.nodes=9", "run.cycles=7", plan(*events)]
+    runs = [options, [*options, "run.algorithm=diloco-standby", *simulated("aws")]]
+    for run, found in zip(runs, bits_on_ranks("openmpi", 3, runs, tmp_path), strict=True):
+        assert_same(bits(run), found, str(run))
