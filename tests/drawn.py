@@ -56,6 +56,7 @@ def preset(number: int, name: str) -> list[str]:
         f"run.algorithm={name}",
         *participation(rng, PRESETS[name].rule),
         *codec(rng, PRESETS[name].rule),
+        *(adaptive(rng) if name == "fedavg" else []),
     ]
 
 
@@ -85,6 +86,15 @@ def codec(rng: random.Random, rule: str) -> list[str]:
         return []
     found = rng.choice(["none", "bf16", "int8", "topk" if RULES[rule].common_model else "none"])
     return [f"rule.codec={found}"]
+
+
+def adaptive(rng: random.Random) -> list[str]:
+    """In two thirds of the runs the server takes steps of Adam or Yogi."""
+    return [
+        f"rule.outer={rng.choice(['none', 'adam', 'yogi'])}",
+        f"rule.outer_initial={rng.choice(['tau_squared', 'zero'])}",
+        f"rule.outer_correction={rng.choice(['none', 'adam', 'flower'])}",
+    ]
 
 
 def simulated(rng: random.Random) -> list[str]:

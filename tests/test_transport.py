@@ -46,6 +46,7 @@ HARD = [
 ]
 IDENTITY += [[*HARD, f"run.algorithm={name}"] for name in drawn.PRESET_NAMES]
 IDENTITY += [
+    [*HARD, "run.algorithm=heal+", "rule.outer=yogi", "rule.outer_correction=flower"],
     [
         *HARD,
         "run.algorithm=custom",
