@@ -24,11 +24,14 @@ LEARNING = {name: rule for name, rule in RULES.items() if rule.learns}
 SIZABLE = {name: one for name, one in TOPOLOGIES.items() if not one.fixed_nodes}
 """Topologies that work with any number of nodes."""
 
+BOTH_WAYS = ("ring", "fedlay", "random-regular", "complete", "dumbbell")
+"""Topologies whose links never change and, with any options, go in both directions."""
+
 PAIRS = [
     (topology, name)
     for name, rule in LEARNING.items()
     for topology, one in SIZABLE.items()
-    if rule.needs in one.serves
+    if rule.needs in one.serves and (name != "gradient-tracking" or topology in BOTH_WAYS)
 ]
 
 

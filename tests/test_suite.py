@@ -344,6 +344,8 @@ def test_suite_s_has_every_published_algorithm_and_fits_the_job_array():
         "diloco-standby",
         "noloco",
         "sparta",
+        "sgp",
+        "gradient-tracking",
         "one-peer",
         "base-k",
         "relaysum",

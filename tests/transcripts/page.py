@@ -12,6 +12,7 @@ from transcripts.watching import Names, Notes
 from transcripts.wording import OWN, Wording, ids
 
 from healmpi.algorithms.asynchronous_server import AsynchronousServer
+from healmpi.algorithms.push_sum import PushSum
 from healmpi.algorithms.relaysum import RelaySum
 from healmpi.config import Config
 from healmpi.messages import Message, numbered
@@ -93,7 +94,7 @@ class Page:
         chosen = self._config.chosen
         number = (
             "with weight"
-            if hasattr(chosen.rule_settings, "weighting")
+            if hasattr(chosen.rule_settings, "weighting") or issubclass(chosen.rule, PushSum)
             else "of version"
             if issubclass(chosen.rule, AsynchronousServer)
             else "counting"
