@@ -148,7 +148,7 @@ def test_fedlay_links_each_node_to_its_neighbours_in_every_ring():
         ),
         (
             ["run.algorithm=custom", "topology.name=ring", "rule.name=central"],
-            ["topology.name", "ring", "elevator, multi-star, star"],
+            ["topology.name", "ring", "elevator, multi-star, standby, star"],
         ),
         (
             ["run.algorithm=custom", "topology.name=ring", "rule.name=none"],
