@@ -68,6 +68,9 @@ RUNS = {
     "heal+-ledger": [*BASE, *FAULTS, "run.algorithm=heal+", "ledger.kind=log"],
     "heal-diloco-topk": [*BASE, *BUSY, "run.algorithm=heal-diloco", "rule.codec=topk"],
     **{name: [*BASE, *BUSY, f"run.algorithm={name}"] for name in ("noloco", "gasloc", "sparta")},
+    "fedavg-yogi": [*BASE, "run.algorithm=fedavg", "rule.outer=yogi", "rule.outer_correction=adam"],
+    "diloco-standby": [*BASE, *FAULTS, *BUSY, "run.algorithm=diloco-standby", "faults.crash_hubs=all"],
+    **{name: [*BASE, *FAULTS, *BUSY, f"run.algorithm={name}"] for name in ("base-k", "relaysum", "sgp", "gradient-tracking")},
 }  # fmt: skip
 """Every shipped rule and overlay with a state, on every clock. `-alone`: in one process."""
 
