@@ -851,10 +851,8 @@ class _Resolution:
         if faults.real and kind != REALTIME:
             why = "with other clocks all ranks wait for each other"
             raise faults.refusal("real", f"expected false unless clock.kind is {REALTIME!r}; {why}")
-        mtbf_s = max((event.mtbf_s for event in plan.events_of(faults)), default=0)
-        if kind == LOCKSTEP and mtbf_s:
-            name = "crash_mtbf_s" if faults.crash_mtbf_s else "plan.mtbf_s"
-            raise UsageError(f"faults.{name}", mtbf_s, f"expected 0{no_time}")
+        if kind == LOCKSTEP:
+            plan.check_without_time(faults, no_time)
         if self._sections["evaluation"].every_s and kind == LOCKSTEP:
             raise self._sections["evaluation"].refusal("every_s", f"expected 0{no_time}")
         for title in ("topology", "rule"):

@@ -115,6 +115,23 @@ class Common(EventFields):
         low=0,
     )
     spare_hubs: bool = option(False, "Whether the current hubs or servers are excluded.")
+    at_s: float = option(
+        0.0,
+        "Simulated and real time, instead of `cycle`: the first moment, in seconds since cycle 1 "
+        "began. It takes effect at the nearest beginning of a cycle.",
+        low=0.0,
+        high=1e9,
+    )
+    until_s: float = option(
+        0.0,
+        "The second at which loss, a partition or Byzantine behaviour ends, or after which "
+        "crashes and churn are not repeated. 0: the end of the run.",
+        low=0.0,
+        high=1e9,
+    )
+    every_s: float = option(
+        0.0, "Seconds after which the fault begins again and again. 0: once.", low=0.0, high=1e9
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,6 +147,7 @@ class FaultKind:
     """A kind of fault.
 
     - hits_nodes: whether it has victims
+    - lasts: whether it is a state that lasts for some time, not something that happens at a moment
     - Event: fields of an entry of the plan, in addition to the common ones
     - Short: options of the section `faults` that create an entry
     - first_field: name of the short option for the first cycle, without the kind's prefix
@@ -137,6 +155,7 @@ class FaultKind:
 
     name: ClassVar[str] = ""
     hits_nodes: ClassVar[bool] = True
+    lasts: ClassVar[bool] = True
     Event: ClassVar[type[Section]] = Lasting
     Short: ClassVar[type[Section]]
     first_field: ClassVar[str] = "first_cycle"
@@ -196,6 +215,7 @@ class Crash(FaultKind):
     """
 
     name: ClassVar[str] = "crash"
+    lasts: ClassVar[bool] = False
     first_field: ClassVar[str] = "cycle"
 
     @dataclass(frozen=True, slots=True)
@@ -279,6 +299,7 @@ class Churn(FaultKind):
     """
 
     name: ClassVar[str] = "churn"
+    lasts: ClassVar[bool] = False
 
     @dataclass(frozen=True, slots=True)
     class Short(ShortFields):
@@ -407,7 +428,7 @@ class Partition(FaultKind):
             raise UsageError(
                 "faults.plan",
                 described(event),
-                "a partition has no victims; set only kind, cycle, last_cycle, cut and region",
+                "a partition has no victims; set only kind, cut, region, and its cycles or seconds",
             )
         if (event.cut == REGION) != bool(event.region):
             raise UsageError(

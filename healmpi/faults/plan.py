@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from healmpi import streams
+from healmpi.faults import seconds
 from healmpi.faults.behaviours import kinds_of
 from healmpi.faults.kinds import (
     ALL,
@@ -58,6 +59,7 @@ def _check_event(event: Any) -> None:
     if kind.hits_nodes:
         _check_victims(event)
     kind.check(event)
+    seconds.check(event)
     if event.last_cycle and event.last_cycle < event.cycle:
         raise UsageError(
             "faults.plan.last_cycle",
@@ -168,6 +170,16 @@ def check(section: Any, nodes: int, rule: Any, cycles: int, regions: Sequence[st
             )
 
 
+def check_without_time(section: Any, why: str) -> None:
+    """Raise UsageError if the plan needs seconds. why: the end of the sentence 'expected 0'."""
+    if section.crash_mtbf_s:
+        raise UsageError("faults.crash_mtbf_s", section.crash_mtbf_s, f"expected 0{why}")
+    for event in section.plan:
+        for name in ("mtbf_s", *seconds.FIELDS):
+            if getattr(event, name):
+                raise UsageError(f"faults.plan.{name}", getattr(event, name), f"expected 0{why}")
+
+
 def check_needs(section: Any, sections: Mapping[str, Any]) -> None:
     """Raise UsageError if an option that an entry needs is not set.
 
@@ -214,7 +226,9 @@ def _nodes(count: int) -> str:
 
 
 def when(event: Any) -> str:
-    """Return the cycles of an entry, for example 'at 10' or '10-20'."""
+    """Return the cycles or seconds of an entry, for example 'at 10', '10-20' or 'at 30 s'."""
+    if seconds.is_timed(event):
+        return seconds.wording(event)
     last = NO_END if event.mtbf_s else max(event.cycle, event.last_cycle)
     if last == event.cycle:
         return f"at {event.cycle}"
@@ -283,8 +297,8 @@ class Plan:
         hit: set[int] = set()
         if self._spared:
             surroundings = Surroundings(())
-        for index, event, times in self._due(cycle):
-            rng = streams.picker(self._seed, "faults", cycle + 2**32, index)
+        for key, event, times in self._due(cycle):
+            rng = streams.picker(self._seed, "faults", *key)
             for _ in range(times):
                 victims: list[int] = []
                 if FAULTS[event.kind].hits_nodes:
@@ -295,11 +309,15 @@ class Plan:
                 found.append((event, victims))
         return found
 
-    def _due(self, cycle: int) -> Iterator[tuple[int, Any, int]]:
-        """The entries that are due in a cycle: position in the plan, entry, number of times."""
+    def _due(self, cycle: int) -> Iterator[tuple[tuple[int, int], Any, int]]:
+        """The entries that are due in a cycle: key of the random stream, entry, number of times."""
         for index, event in enumerate(self._events):
-            if times := self._times(index, event, cycle):
-                yield index, event, times
+            if seconds.is_timed(event):
+                # The stream does not depend on the cycle, so all periods have the same victims.
+                for number, placed in seconds.due(event, cycle, self._cycle_s, self._seed, index):
+                    yield (number + 2**33, index), placed, 1
+            elif times := self._times(index, event, cycle):
+                yield (cycle + 2**32, index), event, times
 
     def _times(self, index: int, event: Any, cycle: int) -> int:
         """Return how many times an entry is due in a cycle.
