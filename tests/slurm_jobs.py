@@ -142,7 +142,8 @@ class Cluster:
 
         try:
             return self.until(f"the end of job {number}", all_ended, timeout_s)
-        except AssertionError:
+        except AssertionError as error:
+            error.add_note(str([(job.state, job.facts["Reason"]) for job in self.jobs(number)]))
             self.tool("scancel", number)
             raise
 
@@ -177,6 +178,16 @@ def checkout(folder: Path, site: str, *lines: str, bound: bool = False) -> Path:
     with open(folder / "jobs" / "site.sh", "a") as file:
         file.write("\n".join([*edits, *SITES[site], *lines]) + "\n")
     return folder
+
+
+def as_rank(site: str = "openmpi") -> str:
+    """Return the words that make a short command part of an MPI program.
+
+    If a process ends before Open MPI's daemon has noted its start, mpirun waits for ever. That
+    happens to `grep` in one of a hundred starts. MPI_Init waits for the daemon.
+    """
+    program = "import subprocess, sys, mpi4py.MPI; sys.exit(subprocess.call(sys.argv[1:]))"
+    return shlex.join([str(python(site)), "-c", program])
 
 
 def log(folder: Path) -> str:

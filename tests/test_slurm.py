@@ -12,7 +12,7 @@ import h5py
 import numpy as np
 import pytest
 from launch import PREFIXES, ROOT, finish, healmpi, python, sets, start
-from slurm_jobs import SCRIPT, Cluster, checkout, interpreter, log
+from slurm_jobs import SCRIPT, Cluster, as_rank, checkout, interpreter, log
 
 pytestmark = pytest.mark.slow
 
@@ -452,7 +452,7 @@ def submit_launches(
 def test_each_rank_has_a_gpu_of_its_own(slurm, tmp_path):
     folder = checkout(tmp_path, "openmpi")
     launches = {
-        "mpirun": f"{PREFIXES['openmpi']}/bin/mpirun --bind-to none -n 4",
+        "mpirun": f"{PREFIXES['openmpi']}/bin/mpirun --bind-to none -n 4 {as_rank()}",
         "srun": "srun",
         "bound": "srun --gpu-bind=single:1",
     }
@@ -472,6 +472,7 @@ def test_with_gpus_per_task_srun_and_hydra_work_and_open_mpi_is_rejected(slurm, 
     folder = checkout(tmp_path, "openmpi")
     launches = {"srun": "srun"}
     launches |= {name: f"{prefix}/bin/mpirun -n 2" for name, prefix in PREFIXES.items()}
+    launches["openmpi"] += f" {as_rank()}"
     show = "bash jobs/slurm/one-gpu.sh sh -c 'echo GPU $CUDA_VISIBLE_DEVICES'"
     options = ["--nodes=1", "--ntasks=2", "--gpus-per-task=1"]
     for name, number in submit_launches(slurm, folder, launches, show, *options).items():
@@ -537,7 +538,7 @@ def test_each_rank_is_bound_to_its_allocated_cores(slurm, tmp_path, site):
     numbers = [
         slurm.script(
             folder,
-            f"launch {ranks} {mask}",
+            f"launch {ranks} {as_rank(site)} {mask}",
             f"--ntasks={ranks}",
             f"--cpus-per-task={cores}",
             "--nodes=1",
@@ -551,7 +552,8 @@ def test_each_rank_is_bound_to_its_allocated_cores(slurm, tmp_path, site):
 @on_slurm
 def test_each_rank_knows_the_end_of_the_job(slurm, tmp_path):
     folder = checkout(tmp_path, "openmpi")
-    body = "launch 1 printenv SLURM_JOB_END_TIME; date --date @$SLURM_JOB_END_TIME +%FT%T"
+    body = f"launch 1 {as_rank()} printenv SLURM_JOB_END_TIME"
+    body += "; date --date @$SLURM_JOB_END_TIME +%FT%T"
     (job,) = slurm.ended(slurm.script(folder, body, "--ntasks=1", "--time=7"))
     assert job.code == 0, log(folder)
     start_s, end_s = (
