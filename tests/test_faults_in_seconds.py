@@ -56,7 +56,16 @@ def test_faults_are_on_time_on_average_whatever_the_period(cycle_s):
 
 @pytest.mark.parametrize("entry", [{"fraction": 0.05, "every_s": 30}, {"mtbf_s": 30}])
 def test_all_periods_have_the_same_victims(entry):
-    short, long = (due(one, int(600 / one), at_s=20, until_s=500, **entry) for one in (0.5, 2))
+    def crashes(cycle_s: float) -> list[tuple[int, list[int]]]:
+        plan = Plan([FaultEvent(at_s=20, until_s=500, **entry)], 1, cycle_s=cycle_s)
+        live, found = set(range(100)), []
+        for cycle in range(1, int(600 / cycle_s)):
+            for _, victims in plan.due(cycle, Surroundings(sorted(live))):
+                live -= set(victims)
+                found.append((cycle, victims))
+        return found
+
+    short, long = crashes(0.5), crashes(50)
     assert len(short) > 2
     assert [victims for _, victims in short] == [victims for _, victims in long]
     assert all(20 <= (cycle - 1) * 0.5 <= 500 for cycle, _ in short)
