@@ -46,7 +46,7 @@ class Injector(Protocol):
     def regions(self) -> Sequence[str]: ...
 
     def crash(self, node: int, kind: str, detail: str) -> None:
-        """Stop a node for good.
+        """Stop a node.
 
         - kind: the kind of fault
         - detail: one of boundary.POINTS
@@ -81,6 +81,24 @@ MTBF_TEXT = (
     "Simulated and real time: mean time between failures, in seconds. Crashes then recur at "
     "random times until the end of the run. Each hits a random node unless another option "
     "selects the victims. 0: one crash."
+)
+
+STATE, ASK = "state", "ask"
+"""What a node restarts from, see `faults.crash_restart_from`."""
+
+RESTART = "restart"
+"""The kind of a restart in the record of faults."""
+
+RESTART_TEXT = "Number of cycles after which a crashed node restarts. 0: never."
+
+RESTART_S_TEXT = (
+    "Simulated and real time: seconds after which a crashed node restarts, rounded to whole "
+    "cycles, at least one. 0: never."
+)
+
+RESTART_FROM_TEXT = (
+    "How a crashed node restarts. 'state': with the state that it had. 'ask': it has lost "
+    "everything but its data, and asks other nodes for a model."
 )
 
 VICTIM_COUNT = (
@@ -209,7 +227,7 @@ class FaultKind:
 
 
 class Crash(FaultKind):
-    """Nodes stop for good.
+    """Nodes stop, for good or until they restart (restarts.py).
 
     This happens at the start of a cycle or at a point inside it, see boundary.POINTS.
     """
@@ -224,6 +242,9 @@ class Crash(FaultKind):
 
         point: str = option(START, "Point of the cycle at which a crash happens.", choices=POINTS)
         mtbf_s: float = option(0.0, MTBF_TEXT, low=0.0, high=1e9)
+        restart_after: int = option(0, RESTART_TEXT, low=0, high=NO_END)
+        restart_after_s: float = option(0.0, RESTART_S_TEXT, low=0.0, high=1e9)
+        restart_from: str = option(STATE, RESTART_FROM_TEXT, choices=(STATE, ASK))
 
     @dataclass(frozen=True, slots=True)
     class Short(ShortFields):
@@ -247,13 +268,27 @@ class Crash(FaultKind):
             START, "Point of the cycle at which the nodes crash.", choices=POINTS
         )
         crash_mtbf_s: float = option(0.0, MTBF_TEXT, low=0.0, high=1e9)
+        crash_restart_after: int = option(0, RESTART_TEXT, low=0, high=NO_END)
+        crash_restart_after_s: float = option(0.0, RESTART_S_TEXT, low=0.0, high=1e9)
+        crash_restart_from: str = option(STATE, RESTART_FROM_TEXT, choices=(STATE, ASK))
+
+    @staticmethod
+    def restarts(event: Any) -> bool:
+        """Whether the victims of an entry come back."""
+        return bool(event.restart_after or event.restart_after_s)
+
+    @staticmethod
+    def check(event: Any) -> None:
+        _check_restart("faults.plan.", *(getattr(event, name) for name in _RESTART_FIELDS))
 
     @staticmethod
     def short(section: Any) -> list[dict[str, Any]]:
         if section.crash_dose and section.crash_hubs == ANY:
             allowed = "expected 0 unless faults.crash_hubs is 'one' or 'all'"
             raise UsageError("faults.crash_dose", section.crash_dose, allowed)
-        common = {
+        restart = {name: getattr(section, f"crash_{name}") for name in _RESTART_FIELDS}
+        _check_restart("faults.crash_", *restart.values())
+        common = restart | {
             "cycle": section.crash_cycle,
             "point": section.crash_point,
             "mtbf_s": section.crash_mtbf_s,
@@ -273,7 +308,7 @@ class Crash(FaultKind):
 
     @staticmethod
     def is_between_cycles(event: Any) -> bool:
-        return bool(event.point == START)
+        return bool(event.point == START) and not Crash.restarts(event)
 
     @staticmethod
     def hit(node: int, event: Any, injector: Injector) -> None:
@@ -284,7 +319,29 @@ class Crash(FaultKind):
         again = f"every {event.mtbf_s:g} s on average" if event.mtbf_s else ""
         point = "" if event.point == START else event.point.replace("_", " ")
         details = ", ".join(filter(None, (again, point)))
+        details = "; ".join(filter(None, (details, _restart_wording(event))))
         return f" ({details})" if details else ""
+
+
+_RESTART_FIELDS = ("restart_after", "restart_after_s", "restart_from")
+
+
+def _check_restart(prefix: str, cycles: int, after_s: float, source: str) -> None:
+    """Raise UsageError if the fields of a restart contradict each other."""
+    if cycles and after_s:
+        allowed = f"expected 0 if {prefix}restart_after is set; give either cycles or seconds"
+        raise UsageError(f"{prefix}restart_after_s", after_s, allowed)
+    if source != STATE and not (cycles or after_s):
+        allowed = f"it needs {prefix}restart_after or {prefix}restart_after_s above 0"
+        raise UsageError(f"{prefix}restart_from", source, allowed)
+
+
+def _restart_wording(event: Any) -> str:
+    if not Crash.restarts(event):
+        return ""
+    cycles = f"{event.restart_after} cycle{'s' * (event.restart_after > 1)}"
+    after = cycles if event.restart_after else f"{event.restart_after_s:g} s"
+    return f"restart after {after}{' by asking' * (event.restart_from == ASK)}"
 
 
 RANDOM, INITIAL = "random", "initial"

@@ -172,10 +172,11 @@ def check(section: Any, nodes: int, rule: Any, cycles: int, regions: Sequence[st
 
 def check_without_time(section: Any, why: str) -> None:
     """Raise UsageError if the plan needs seconds. why: the end of the sentence 'expected 0'."""
-    if section.crash_mtbf_s:
-        raise UsageError("faults.crash_mtbf_s", section.crash_mtbf_s, f"expected 0{why}")
+    for name in ("crash_mtbf_s", "crash_restart_after_s"):
+        if getattr(section, name):
+            raise UsageError(f"faults.{name}", getattr(section, name), f"expected 0{why}")
     for event in section.plan:
-        for name in ("mtbf_s", *seconds.FIELDS):
+        for name in ("mtbf_s", "restart_after_s", *seconds.FIELDS):
             if getattr(event, name):
                 raise UsageError(f"faults.plan.{name}", getattr(event, name), f"expected 0{why}")
 
