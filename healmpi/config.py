@@ -60,6 +60,7 @@ from healmpi.sections import (
     DEFAULT_DATASET,
     EFFECT,
     LOCKSTEP,
+    MOST_CYCLES,
     NO_LEDGER,
     REALTIME,
     SECTIONS,
@@ -339,6 +340,8 @@ class _Resolution:
         choice = self.topology_choice()
         nodes = self._nodes(choice)
         self._set("run", nodes=nodes)
+        if self._has_budget:  # what is ignored must not distinguish runs
+            self._set("run", cycles=SECTIONS["run"]().cycles)
         topology = self._topology(choice, nodes)
         rule, rule_settings = self._rule(topology)
         average = self._average(topology, rule, rule_settings)
@@ -806,11 +809,14 @@ class _Resolution:
     def _check(self, nodes: int, chosen: Chosen) -> None:
         run, evaluation = self._sections["run"], self._sections["evaluation"]
         self._check_clock()
+        if self._has_budget:
+            self._check_budget()
         if chosen.has_ledger:
             self._check_ledger(chosen)
         regions = self._check_network()
         most, rule = (plan.ANY_NUMBER, None) if chosen.topology.spared else (nodes, chosen.rule)
-        plan.check(self._sections["faults"], most, rule, run.cycles, regions)
+        cycles = MOST_CYCLES if self._has_budget else run.cycles
+        plan.check(self._sections["faults"], most, rule, cycles, regions)
         plan.check_needs(self._sections["faults"], self._in_effect())
         ticks = chosen.overlay_ticks + 1 + chosen.round_ticks
         if (run.cycles + run.warmup_cycles) * ticks >= 2**31:
@@ -859,6 +865,31 @@ class _Resolution:
             if kind in TIMED and not self._choices[title].chosen.asynchronous:
                 allowed = "expected a class with `asynchronous = True` (docs/extending.md) if clock.kind is"
                 raise self._choices[title].refusal(f"{allowed} {kind!r}")
+
+    @property
+    def _has_budget(self) -> bool:
+        """Whether seconds or bytes end the run, instead of `run.cycles`."""
+        return bool(self._sections["run"].seconds or self._sections["run"].megabytes)
+
+    def _check_budget(self) -> None:
+        """Raise UsageError if seconds or bytes cannot end the run."""
+        run, learner, compute = (self._sections[title] for title in ("run", "learner", "compute"))
+        kind = self._sections["clock"].kind
+        if run.seconds and kind == LOCKSTEP:
+            timed = " or ".join(map(repr, TIMED))
+            allowed = f"expected 0 unless clock.kind is {timed}; lockstep does not simulate time"
+            raise run.refusal("seconds", allowed)
+        if run.megabytes and kind == REALTIME:
+            why = "ranks do not meet after a cycle to add up their bytes"
+            raise run.refusal("megabytes", f"expected 0 if clock.kind is {REALTIME!r}: {why}")
+        if not run.seconds and compute.availability == "markov":
+            why = "absences are drawn in advance, up to the end of the run"
+            allowed = f"expected more than 0 with run.megabytes and 'markov' availability: {why}"
+            raise run.refusal("seconds", allowed)
+        why = " with run.seconds or run.megabytes, since the number of cycles is not given"
+        _refuse_changed(learner, "schedule", why)
+        if 0 < learner.warmup < 1:
+            raise learner.refusal("warmup", f"expected 0 or a number of steps{why}")
 
     def _check_ledger(self, chosen: Chosen) -> None:
         """Raise UsageError if the run has no hubs to check, or nobody can recompute their work."""

@@ -13,7 +13,7 @@ from dataclasses import dataclass, fields
 from typing import Any, get_args
 
 from healmpi.catalogue import DIGEST, RULES, TOPOLOGIES
-from healmpi.sections import SECTIONS
+from healmpi.sections import MOST_CYCLES, SECTIONS
 from healmpi.settings import (
     LENGTH,
     NOTHING,
@@ -115,8 +115,9 @@ class Identity:
 
     @property
     def cycles(self) -> int:
-        """Number of learning cycles."""
-        return int(self.config["run"]["cycles"])
+        """Number of learning cycles; the largest possible one if seconds or bytes end the run."""
+        run = self.config["run"]
+        return MOST_CYCLES if run.get("seconds") or run.get("megabytes") else int(run["cycles"])
 
     def difference(self, there: Identity, passed_over: Collection[str] = (NOTHING,)) -> str:
         """The first difference from another run, as the end of a sentence about that run.

@@ -19,6 +19,7 @@ from typing import Any, ClassVar, NamedTuple, cast
 
 import numpy as np
 
+from healmpi.lineage import Lineage
 from healmpi.messages import MODEL, Kind, Message
 from healmpi.pace import LOCKSTEP, Pace
 from healmpi.settings import Misuse, NoSettings, Section
@@ -250,6 +251,7 @@ class Setup(NamedTuple):
       has its own optimizer
     - parameters: for each name of a parameter or buffer, in the order of the model: start, stop and
       shape. All nodes share this table
+    - lineage: receives what the rule records about its averages; None: nobody does
     """
 
     node: int
@@ -269,6 +271,7 @@ class Setup(NamedTuple):
     seed: int = 0
     learning_rate: Callable[[int], float] | None = None
     parameters: Mapping[str, tuple[int, int, tuple[int, ...]]] = {}
+    lineage: Lineage | None = None
 
 
 class Rule(Stateful):
@@ -325,6 +328,7 @@ class Rule(Stateful):
     updated_in: int | None = None
     record: Any = None
     _participants: Any = None
+    _lineage: Lineage | None = None
     _cycle: int = 0
 
     def __init__(self, setup: Setup):
@@ -335,6 +339,8 @@ class Rule(Stateful):
         self.rng, self.average, self.pace = setup.rng, setup.average, setup.pace
         if setup.draw is not None:
             self._participants = setup.draw
+        if setup.lineage is not None:
+            self._lineage = setup.lineage
         # For each used model, its age in ticks and in cycles. Emptied by `Node.take_ages`.
         self.model_ages: list[tuple[int, int]] = []
 
@@ -462,12 +468,34 @@ class Rule(Stateful):
         """Whether a message counts in this cycle. Without common cycles all messages do."""
         return self.pace.free or message[3] == self._cycle
 
-    def record_update(self, tick: int, cycle: int, messages: Iterable[Message]) -> None:
+    def end_training(self, event: Trained) -> list[Action]:
+        """Record the end of a training, and call `trained`. Only the host calls this."""
+        if self._lineage is not None:
+            self._lineage.trained(self.model, event.tick, event.steps)
+        return self.trained(event)
+
+    def record_shared(self, tick: int) -> None:
+        """Record that the node's model of this tick has entered a common one without a message."""
+        if self._lineage is not None:
+            self._lineage.shared(tick)
+
+    def record_discarded(self, tick: int) -> None:
+        """Record that what the node sends from now on contains none of its trainings so far."""
+        if self._lineage is not None:
+            self._lineage.discarded(tick)
+
+    def record_update(
+        self, tick: int, cycle: int, messages: Iterable[Message], model: np.ndarray | None = None
+    ) -> None:
         """Record that the node has merged models of other nodes into its own.
 
-        messages: the messages that carried these models.
+        - messages: the messages that carried these models
+        - model: the averaged model, float32 [size]. None: the one that the node holds after this
+          event, until its next training ends
         """
-        self.updated_in = cycle
+        self.updated_in, messages = cycle, tuple(messages)
+        if self._lineage is not None:
+            self._lineage.updated(messages, model)
         if self.pace.free:
             self.model_ages += [(tick - one.tick, cycle - one.cycle) for one in messages]
 
@@ -593,7 +621,7 @@ class Node(Stateful):
             return self._begin(cast(CycleStarted, event))
         rule: Any = self.rule
         actions = {
-            Trained: rule.trained,
+            Trained: rule.end_training,
             GroupAveraged: rule.averaged,
             GroupAbandoned: rule.abandoned,
         }[kind](event)

@@ -37,6 +37,8 @@ LOCKSTEP, VIRTUAL, REALTIME = "lockstep", "virtual", "realtime"
 TIMED = (VIRTUAL, REALTIME)
 """Clocks in which messages and training take time."""
 
+MOST_CYCLES = 10_000_000
+
 COMMON, RANDOM = "common", "random"
 
 
@@ -78,10 +80,24 @@ class RunSection(Section):
     )
     cycles: int = option(
         30,
-        "Number of learning cycles. They are numbered from 1.",
+        "Number of learning cycles. They are numbered from 1. Ignored if `seconds` or `megabytes` "
+        "is set.",
         low=1,
-        high=10_000_000,
+        high=MOST_CYCLES,
         decides=LENGTH,
+    )
+    seconds: float = option(
+        0.0,
+        "Simulated and real time: the run ends after this time, warm-up included. 0: no such limit.",
+        low=0.0,
+        high=1e9,
+    )
+    megabytes: float = option(
+        0.0,
+        "The run ends with the cycle in which all nodes together have sent this much, with models "
+        "counted as in network.model_mb. Not available in real time. 0: no such limit.",
+        low=0.0,
+        high=1e12,
     )
     warmup_cycles: int = option(
         0,

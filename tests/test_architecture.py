@@ -32,7 +32,7 @@ LAYERS = [
     {"transport", "simulated.network", "simulated.machines", "learning"},
     {"algorithms", "overlay"},
     {"node"},
-    {"pace"},
+    {"pace", "lineage"},
     {"state"},
     {"messages", "streams", "cores"},
     {"extension"},

@@ -69,6 +69,8 @@ class AsynchronousServer(Rule):
         if self.overlay.is_hub():
             return []
         self.start = self.model
+        if self.sends_updates:
+            self.record_discarded(tick)
         return (
             [Train(self.model)]
             if self.takes_part(cycle)
@@ -113,6 +115,7 @@ class AsynchronousServer(Rule):
                 if self.average.takes(message.payload):
                     self.model, self.version = message.payload, message.number
                     self.record_update(tick, self._cycle, [message])
+                    self.record_discarded(tick)
         return answers
 
     def alarm(self, tick: int) -> list[Action]:

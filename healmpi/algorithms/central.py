@@ -570,6 +570,7 @@ class Central(Rule):
             vector = found
             self._hold_answer(vector)
             self.record_update(tick, self._cycle, self._answers.values())
+            self.record_discarded(tick)
         else:
             if self.variates and self._has_sent:
                 self.variates.miss()
@@ -599,7 +600,8 @@ class Central(Rule):
         found, _ = self._averaged([message.payload])
         if found is None:
             return
-        self.record_update(tick, self._cycle, [message])
+        self.record_update(tick, self._cycle, [message], found[: len(self.model)])
+        self.record_discarded(tick)
         if self.phase is Phase.IDLE:
             self._hold_answer(found)
         else:
@@ -741,6 +743,9 @@ class Central(Rule):
         if own is None or models or grouped:
             # Otherwise the result contains only the hub's own model.
             self.record_update(tick, self._cycle, models.values())
+            if own is not None:
+                self.record_shared(own.tick)
+            self.record_discarded(tick)
         # An answer has the cycle of the message that it answers.
         asked = [(client, self._models[client].cycle) for client in sorted(self._models)]
         return [

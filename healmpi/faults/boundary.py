@@ -170,6 +170,10 @@ class Traffic:
         self._bytes_out[place] += moved
         self._bytes_in[place] += moved
 
+    def sent_so_far(self) -> tuple[np.ndarray, np.ndarray]:
+        """Messages and bytes that were sent, int64 [nodes, number of a kind] each."""
+        return self._tables["messages_out"], self._tables["bytes_out"]
+
     def tables(self) -> dict[str, np.ndarray]:
         """The counters, int64 [nodes, kinds] each, by their names in the results.
 
@@ -219,7 +223,7 @@ class FaultBoundary:
         self.seconds, self.facts, self.clock = transport.seconds, transport.facts, transport.clock
         self.idle_ranks = transport.idle_ranks
         self.allreduce, self.gather = transport.allreduce, transport.gather
-        self.allgather = transport.allgather
+        self.allgather, self.add_up = transport.allgather, transport.add_up
         self.give_up, self.finish = transport.give_up, transport.finish
         self.attackers = Attackers(seed)
         self.byzantine_actions: dict[int, list[Action]] | None = None

@@ -48,7 +48,7 @@ def run_rounds(
         if wanted:
             results, wanted = train(wanted), []
             for node, model, _, _, _, steps in results:
-                collect(node, rules[node].trained(Trained(tick, model, steps)))
+                collect(node, rules[node].end_training(Trained(tick, model, steps)))
         inbox: defaultdict[int, list[Message]] = defaultdict(list)
         if sent:
             traffic.passed(sent, rules)

@@ -18,7 +18,9 @@ from healmpi.config import Config
 from healmpi.faults import plan
 from healmpi.faults.boundary import FaultBoundary
 from healmpi.hosting.audit import Recomputed, recompute
+from healmpi.hosting.consensus import squared_distances
 from healmpi.hosting.guard import Guard
+from healmpi.hosting.kept_steps import count_steps
 from healmpi.hosting.population import Population
 from healmpi.hosting.recorder import (
     EVALUATION,
@@ -73,6 +75,9 @@ class RankResult(NamedTuple):
 
 
 Watch = Callable[[Progress], None]
+
+Models = dict[int, tuple[np.ndarray, np.ndarray]]
+"""Id of a node on this rank -> the model that it holds, and its last averaged one."""
 
 
 def wants_audit(config: Config, vector_size: int) -> bool:
@@ -134,16 +139,27 @@ class EndOfCycle:
             kept and not self._transport.clock.pace.free and wants_audit(self._config, vector_size)
         )
 
-    def end_cycle(self, cycle: int, ticks: int, started: float, tick: int) -> None:
+    def count_bytes(self) -> int:
+        """Record the bytes that the nodes of this rank have sent in this cycle; return their sum."""
+        simulated, size = 1e6 * self._config.network.model_mb, self._learner and self._learner.size
+        scale = simulated / (4 * size) if simulated and size else 1.0
+        found = self._recorder.measures["link_bytes"] = self._recorder.link_bytes(scale)
+        return int(found.sum())
+
+    def end_cycle(self, cycle: int, ticks: int, started: float, tick: int, is_last: bool) -> None:
         """End a cycle whose last tick has been closed.
 
         - ticks: number of ticks in which something happened
         - started: time.perf_counter() at the start of the cycle
         - tick: first tick of the next cycle
+        - is_last: whether the run ends with this cycle
         """
         self._transport.end_cycle(tick)
         ended = time.perf_counter()
-        self._guard(lambda: self._evaluate(cycle))
+        evaluates = self._evaluates(cycle, is_last)
+        if evaluates:
+            self._guard(lambda: self._evaluate(cycle))
+        self._compare_nodes(evaluates)
         evaluated = time.perf_counter()
         self._report(cycle)
         self._account(evaluated - ended, time.perf_counter() - started + self.tail_s)
@@ -167,25 +183,25 @@ class EndOfCycle:
     # Evaluation.
 
     def _evaluate(self, cycle: int) -> None:
-        """Evaluate models of live nodes, if this cycle is due for evaluation."""
-        if self._learner is None or not self._evaluates(cycle):
-            return
-        self._evaluate_models(
-            {node.id: node.model for node in self._sample(cycle) if node.model is not None},
-            self._recorder.evaluations,
-        )
+        """Evaluate models of live nodes."""
+        lineages = self._population.lineages
+        models = {
+            node.id: (node.model, lineages[node.id].averaged_model(node.model))
+            for node in self._sample(cycle)
+            if node.model is not None
+        }
+        self._evaluate_models(models, self._recorder.evaluations)
 
-    def _evaluate_models(self, models: dict[int, np.ndarray], evaluations: Evaluations) -> None:
-        """Evaluate these models.
-
-        - models: id of a node on this rank -> its model
-        - evaluations: receives the results
-        """
+    def _evaluate_models(self, both: Models, evaluations: Evaluations) -> None:
+        """Evaluate these models. evaluations: receives the results."""
         assert self._learner is not None
         tested, index = self._learner.tested, self._recorder.index
-        for (node, model), found in zip(
-            models.items(), self._learner.evaluate([*models.values()]), strict=True
-        ):
+        models = {node: held for node, (held, _) in both.items()}
+        others = {node: average for node, (held, average) in both.items() if average is not held}
+        results = self._learner.evaluate([*models.values(), *others.values()])
+        of_others = dict(zip(others, results[len(models) :], strict=True))
+        for (node, model), found in zip(models.items(), results, strict=False):
+            evaluations.add_averaged(index(node), of_others.get(node, found))
             own = own_accuracy(found.hits, tested, self._labels(node))
             measured = self._learner.evaluate_own(node, model)
             if measured is not None and found.scores:
@@ -198,6 +214,27 @@ class EndOfCycle:
                 models, self._learner.evaluate([*models.values()], with_trigger=True), strict=True
             ):
                 evaluations.backdoor_success[index(node)] = backdoor_success(found.hits, tested)
+
+    def _compare_nodes(self, evaluates: bool) -> None:
+        """Count the steps that were kept, and measure the consensus. Called on all ranks together.
+
+        evaluates: whether models are evaluated in this cycle
+        """
+        if self._learner is None:
+            return
+        transport, recorder = self._transport, self._recorder
+        transport.allreduce()  # this wait has a deadline, and leaves the core to others
+        recorder.measures |= count_steps(self._population.lineages, transport.allgather)
+        if evaluates:
+            models = {
+                recorder.index(node.id): node.model
+                for node in self._population.standing()
+                if node.model is not None
+            }
+            found = np.full(len(self._population.hosted), np.nan, np.float32)
+            size = self._learner.size
+            found[list(models)] = squared_distances([*models.values()], size, transport)
+            recorder.measures["consensus_distance"] = found
 
     def _labels(self, node: int) -> np.ndarray:
         """Number of training samples of the node by label.
@@ -220,17 +257,16 @@ class EndOfCycle:
         chosen = set(streams.picker(self._config.run.seed, "evaluation", cycle).sample(live, count))
         return [node for node in standing if node.id in chosen]
 
-    def _evaluates(self, cycle: int) -> bool:
+    def _evaluates(self, cycle: int, is_last: bool) -> bool:
+        if self._learner is None or cycle < 1:
+            return False
         evaluation, clock = self._config.evaluation, self._transport.clock
         every = evaluation.every
         if evaluation.every_s and isinstance(clock, SimulatedClock):
             # Evaluate at the first end of a cycle after each multiple of every_s.
             step, cycles = evaluation.every_s * TICKS_IN_S, self._config.run.warmup_cycles + cycle
-            return cycle >= 1 and (
-                cycle == self._config.run.cycles
-                or cycles * clock.period // step > (cycles - 1) * clock.period // step
-            )
-        return every > 0 and cycle >= 1 and (cycle % every == 0 or cycle == self._config.run.cycles)
+            return is_last or cycles * clock.period // step > (cycles - 1) * clock.period // step
+        return every > 0 and (is_last or cycle % every == 0)
 
     # Reporting.
 

@@ -22,6 +22,7 @@ from healmpi.config import Config
 from healmpi.faults.boundary import FaultBoundary
 from healmpi.faults.plan import Plan
 from healmpi.hosting.action_checks import ActionChecks
+from healmpi.hosting.budget import Budget
 from healmpi.hosting.direct_rounds import run_rounds
 from healmpi.hosting.end_of_cycle import EndOfCycle, RankResult, Watch
 from healmpi.hosting.fault_injector import FaultInjector
@@ -79,6 +80,7 @@ class Host:
         self._checkpointing = Checkpointing(
             boundary, self._guard, saver, 1 - config.run.warmup_cycles
         )
+        self._budget = Budget(config, boundary)
         cycle_s = boundary.clock.period / TICKS_IN_S
         plan = Plan(config.fault_events(), seed, chosen.topology.spared, cycle_s)
         self._injector = FaultInjector(plan, self.population, boundary, recorder, self._guard)
@@ -108,7 +110,7 @@ class Host:
 
         Raises RunFailed, Stopped or StepTimeout.
         """
-        for cycle in range(self._next_cycle, self._config.run.cycles + 1):
+        for cycle in range(self._next_cycle, self._budget.last_cycle + 1):
             started = time.perf_counter()
             self._cycle = self._recorder.cycle = cycle
             if self._ledger is not None:
@@ -119,8 +121,13 @@ class Host:
             self._choose_participants()
             learns = self._learner is not None and cycle >= 1
             self._tick, ticks = self._run_cycle(cycle, self._tick, learns)
+            is_last = self._budget.is_used_up(cycle, self.end_of_cycle.count_bytes())
+            if is_last:
+                self._end_last_cycle()
             # 4. Evaluate models and write the rows of the cycle.
-            self.end_of_cycle.end_cycle(cycle, ticks, started, self._tick)
+            self.end_of_cycle.end_cycle(cycle, ticks, started, self._tick, is_last)
+            if is_last and cycle < self._budget.last_cycle:
+                break
             # 5. Save the state, or stop, if the first rank has decided so.
             self.end_of_cycle.tail_s += self._save_or_stop(cycle)
         self._guard.fail_together()
@@ -145,6 +152,9 @@ class Host:
             end.tail_s,
         )
 
+    def _end_last_cycle(self) -> None:
+        """Deal with what is still under way; in lockstep there is nothing."""
+
     def _choose_participants(self) -> None:
         self.population.begin_cycle(self._transport.live)
 
@@ -167,6 +177,7 @@ class Host:
         return parts | {
             "learner": learner,
             "tick": self._tick,
+            "spent": self._budget.spent,
             "complaints": self.end_of_cycle.complaints,
             "audited": self.end_of_cycle.audited,
             "ledger": None if self._ledger is None else self._ledger.state(),
@@ -175,6 +186,7 @@ class Host:
     def resume(self, cycle: int, state: dict[str, Any]) -> None:
         """Resume after this cycle, from the state that was saved at its end."""
         self._next_cycle, self._tick = cycle + 1, state["tick"]
+        self._budget.spent = state.get("spent", self._budget.spent)  # since format 5
         end = self.end_of_cycle
         # A run counts as audited only if every part of it was.
         end.complaints, end.audited = state["complaints"], state["audited"] and end.audited

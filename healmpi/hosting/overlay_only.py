@@ -40,7 +40,7 @@ class _FailedElsewhere(Exception):
 
 def fits(config: Config, ranks: int) -> bool:
     """Whether a run in lockstep needs neither messages nor an object for each node."""
-    if config.learns or (ranks > 1 and config.run.nodes < MANY):
+    if config.learns or config.run.megabytes or (ranks > 1 and config.run.nodes < MANY):
         return False
     if any(config.chosen.choices[part].own for part in ("topology", "rule")):
         return False  # a custom subclass may behave differently

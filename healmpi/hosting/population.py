@@ -18,10 +18,11 @@ from healmpi.faults.boundary import FaultBoundary
 from healmpi.faults.kinds import RANDOM
 from healmpi.learning.learner import Learner
 from healmpi.learning.rates import LearningRate
+from healmpi.lineage import Lineage
 from healmpi.node import HUBS, NEVER, Event, Node, Setup, Step
 from healmpi.overlay.static import Graph
 from healmpi.overlay.topology import Start
-from healmpi.sections import COMMON
+from healmpi.sections import COMMON, REALTIME
 from healmpi.settings import Misuse
 
 
@@ -34,6 +35,7 @@ class Population:
     topology: the topology of the run
     incarnation: how often each node of the run was replaced
     sends_updates: whether the rule sends updates, or parts of models, instead of models
+    lineages: what becomes of the training of each node; empty without learning
     """
 
     def __init__(
@@ -48,6 +50,8 @@ class Population:
         self._draw = self._drawn()  # None if all nodes take part in each round
         self._new: set[int] = set()  # nodes that were replaced in this cycle
         self.codec = self._codec()  # None if models are sent as they are
+        counts_steps = config.clock.kind != REALTIME  # where ranks do not meet after a cycle
+        self.lineages = {node: Lineage(counts_steps) for node in hosted if learner is not None}
         self.nodes = {node: self._first(node) for node in hosted}
 
     def _codec(self) -> Codec | None:
@@ -120,6 +124,7 @@ class Population:
         samples = self._learner.samples_of(node)
         steps = chosen.learner.steps_of_job(samples)
         rate = LearningRate(chosen.learner.settings, self._config.run.cycles, steps)
+        self.lineages[node].begin_again()
         setup = Setup(
             node,
             self._config.run.nodes,
@@ -138,6 +143,7 @@ class Population:
             seed=seed,
             learning_rate=None if chosen.task.has_optimizer else rate,
             parameters=self._learner.places,
+            lineage=self.lineages[node],
         )
         return Node(node, overlay, chosen.rule(setup), pace)
 
@@ -188,6 +194,7 @@ class Population:
             "incarnation": self.incarnation,
             "nodes": {node: one.state() for node, one in self.nodes.items()},
             "codec": self.codec.state() if self.codec else None,
+            "lineages": {node: one.saved() for node, one in self.lineages.items()},
         }
 
     def resume(self, state: dict[str, Any]) -> None:
@@ -205,6 +212,8 @@ class Population:
             if self._learner and model is not None and len(model) != self._learner.size:
                 size = self._learner.size
                 raise Misuse(f"its models have {len(model)} values, but they now have {size}")
+        for node, saved in state.get("lineages", {}).items():  # since format 5
+            self.lineages[node].resume(saved)
         if self.codec is not None:
             self.codec.restore(state["codec"])
 

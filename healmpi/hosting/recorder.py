@@ -19,7 +19,7 @@ import numpy as np
 
 from healmpi.faults.boundary import Traffic
 from healmpi.learning.learner import Evaluation, TrainResult
-from healmpi.messages import Kind
+from healmpi.messages import GROUP_REDUCTION, HEADER_BYTES, Kind
 from healmpi.node import GroupReport
 from healmpi.results.rows import CycleRows, FaultRow, GroupRow
 from healmpi.results.schema import GROUP_OUTCOMES, PHASES
@@ -112,6 +112,13 @@ class Evaluations:
         )
         self.class_hits, self.crc = np.zeros(classes, np.int64), np.zeros(count, np.uint32)
         self.scores = np.full((count, scores), np.nan, np.float32)
+        self.averaged_accuracy, self.averaged_loss = self.accuracy.copy(), self.loss.copy()
+        self.averaged_scores = self.scores.copy()
+
+    def add_averaged(self, index: int, found: Evaluation) -> None:
+        """Store the results on the common test set for the last averaged model of a node."""
+        self.averaged_accuracy[index], self.averaged_loss[index] = found.accuracy, found.loss
+        self.averaged_scores[index, : len(found.scores)] = found.scores
 
     def add(self, index: int, found: Evaluation, own_accuracy: float, model: np.ndarray) -> None:
         """Store the results for the model of a node."""
@@ -150,6 +157,8 @@ class Recorder:
     ):
         self._nodes, self._view_size, self._classes = nodes, view_size, classes
         self._scores = scores
+        self._models = [kind for kind in kinds if kind.carries_model]
+        self._headers = [0 if kind == GROUP_REDUCTION else HEADER_BYTES for kind in self._models]
         self.cycle = 0
         self.traffic = Traffic(nodes, kinds, model_size)
         self.times = Times(nodes)
@@ -167,6 +176,19 @@ class Recorder:
         self.train_loss = np.full(count, np.nan, np.float32)
         self.trained = np.zeros(count, bool)
         self.evaluations = Evaluations(count, self._classes, self._scores)
+        self.measures: dict[str, np.ndarray] = {}  # further fields of CycleRows
+
+    def link_bytes(self, scale: float) -> np.ndarray:
+        """Bytes that each node has sent in this cycle, float64 [nodes], all whole numbers.
+
+        scale: the factor by which models count as larger than they are
+        """
+        messages, sizes = self.traffic.sent_so_far()
+        found: np.ndarray = sizes.sum(axis=1).astype(np.float64)
+        if scale != 1.0:
+            models = sizes[:, self._models] - messages[:, self._models] * self._headers
+            found += np.round(models.sum(axis=1) * (scale - 1.0))
+        return found
 
     def index(self, node: int) -> int:
         return node - self._nodes.start
@@ -249,6 +271,10 @@ class Recorder:
             own_accuracy=self.evaluations.own_accuracy,
             backdoor_success=self.evaluations.backdoor_success,
             scores=self.evaluations.scores,
+            averaged_accuracy=self.evaluations.averaged_accuracy,
+            averaged_loss=self.evaluations.averaged_loss,
+            averaged_scores=self.evaluations.averaged_scores,
+            **self.measures,
             train_loss=self.train_loss,
             trained=self.trained,
             alive=np.array(alive, bool),

@@ -48,7 +48,8 @@ def state_for(nodes: range, sources: Sequence[Source]) -> State:
     populations = [state["population"] for state in states]
     found = first | {
         "population": populations[0]
-        | {name: _tables(nodes, [one[name] for one in populations]) for name in ("nodes", "codec")},
+        | {name: _tables(nodes, [one[name] for one in populations]) for name in ("nodes", "codec")}
+        | {"lineages": _tables(nodes, [one.get("lineages", {}) for one in populations])},
         "ledger": _tables(nodes, [state["ledger"] for state in states]),
         "complaints": [text for state in inherited for text in state["complaints"]],
         "audited": all(state["audited"] for state in states),

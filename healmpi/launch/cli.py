@@ -228,7 +228,7 @@ def _run(options: argparse.Namespace) -> int:
     how = run_one.Options(options.force, options.resume, limits=limits)
     try:
         prepared = run_one.prepare(config, ranks)
-        with contextlib.closing(RunBar(prepared.config, ranks, options.out)) as bar:
+        with contextlib.closing(RunBar(prepared, ranks, options.out)) as bar:
             done = run_one.execute(prepared, ranks, options.out, bar.watch, how, bar.start)
     except run_one.RunFailed as error:
         if ranks.leads:

@@ -20,6 +20,7 @@ from healmpi.algorithms.averaging import Average
 from healmpi.algorithms.codecs import exact_floats, floats_sent
 from healmpi.catalogue import Chosen
 from healmpi.config import Config
+from healmpi.hosting import budget
 from healmpi.hosting.host import Host
 from healmpi.learning.learner import Learner, TrainJob
 from healmpi.node import HUBS
@@ -28,7 +29,7 @@ from healmpi.realtime.carrier import Carrier, ChannelCarrier
 from healmpi.realtime.host import RealTimeHost
 from healmpi.realtime.round_trips import RoundTrips
 from healmpi.realtime.transport import RealTimeTransport
-from healmpi.sections import COMMON, LOCKSTEP, REALTIME
+from healmpi.sections import COMMON, LOCKSTEP, MOST_CYCLES, REALTIME
 from healmpi.simulated import network
 from healmpi.simulated.host import SimulatedHost
 from healmpi.simulated.links import Links
@@ -280,11 +281,16 @@ def _check_period(config: Config, period: int, overlay: int) -> None:
     In a period that is not longer than the overlay step, no round would ever begin. The length of a
     run is limited by the tick numbers in messages.
     """
-    cycles = config.run.cycles + config.run.warmup_cycles
+    run, last = config.run, budget.last_cycle(config, period)
+    cycles = last + run.warmup_cycles
     if period <= overlay:
         allowed = f"expected 0, or more than {overlay / TICKS_IN_S:g} seconds, the duration of an overlay step"
         raise config.clock.refusal("period_s", allowed)
-    if cycles * period >= LONGEST_RUN:
+    if not 1 <= last <= MOST_CYCLES:
+        least, most = ((run.warmup_cycles + n) * period / TICKS_IN_S for n in (0, MOST_CYCLES))
+        why = f"a cycle takes {period / TICKS_IN_S:g} s, and 1 to {MOST_CYCLES} follow the warm-up"
+        raise run.refusal("seconds", f"expected more than {least:g} and at most {most:g}: {why}")
+    if cycles * period >= LONGEST_RUN and (run.seconds or not run.megabytes):
         most, years = LONGEST_RUN // cycles / TICKS_IN_S, LONGEST_RUN / TICKS_IN_S / 3600 / 24 / 365
         allowed = (
             f"at most {most:.0f} seconds with {cycles} cycles: "
@@ -299,7 +305,7 @@ def _absences(config: Config, period: int) -> Absences | None:
         return None
     if compute.availability == MARKOV:
         on, off = (TICKS_IN_S * seconds for seconds in (compute.on_s, compute.off_s))
-        length = (run.cycles + run.warmup_cycles) * period
+        length = (budget.last_cycle(config, period) + run.warmup_cycles) * period
         return drawn_absences(on, off, length, run.nodes, run.seed)
     return traced_absences(config.path_of(compute.availability), run.nodes, TICKS_IN_S)
 

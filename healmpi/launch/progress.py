@@ -14,7 +14,9 @@ from typing import Any
 
 from healmpi import cores
 from healmpi.config import Config
+from healmpi.hosting import budget
 from healmpi.hosting.end_of_cycle import Progress
+from healmpi.launch.preparation import Prepared
 from healmpi.launch.process import Ranks
 from healmpi.launch.suite import Experiment, Suite
 from healmpi.results.folder import PartsFolder
@@ -47,8 +49,10 @@ def _bar(**options: Any):
 class RunBar:
     """Shows the opening line and a progress bar on rank 0. Prints nothing on other ranks."""
 
-    def __init__(self, config: Config, ranks: Ranks, out: Path):
+    def __init__(self, prepared: Prepared, ranks: Ranks, out: Path):
+        config = prepared.config
         self._config, self._ranks, self._out = config, ranks, out
+        self._total = budget.known_cycles(config, prepared.clock)
         self._bar: Any = None
         self._note = _crowded(config, ranks)
 
@@ -64,16 +68,18 @@ class RunBar:
             f"healmpi merge {self._out})"
         )
         print(wrapped(until), flush=True)
-        total = self._config.run.cycles + self._config.run.warmup_cycles
+        total = self._total
         if done:
-            print(f"continuing after {done} of {total} cycles", flush=True)
+            print(f"continuing after {done}{f' of {total}' if total else ''} cycles", flush=True)
         self._bar = _bar(total=total, initial=done, unit="cycle")
 
     def _opening(self) -> str:
         config, size, choices = self._config, self._ranks.size, self._config.chosen.choices
         nodes = "1 node" if config.run.nodes == 1 else f"{config.run.nodes} nodes"
         processes = "1 rank" if size == 1 else f"{size} ranks"
-        what = f"{config.title}: {nodes} on {processes}, {config.run.cycles} cycles"
+        limits = (config.run.seconds, "s"), (config.run.megabytes, "MB")
+        length = " or ".join(f"{limit:g} {unit}" for limit, unit in limits if limit)
+        what = f"{config.title}: {nodes} on {processes}, {length or f'{config.run.cycles} cycles'}"
         if config.learns:
             data = f"{choices['data'].label} ({choices['partition'].label})"
             what += f", {choices['model'].label} on {data}"

@@ -14,7 +14,7 @@ from typing import IO, Any
 
 import healmpi
 from healmpi.config import Config
-from healmpi.hosting import checkpoint
+from healmpi.hosting import budget, checkpoint
 from healmpi.hosting.guard import RunFailed
 from healmpi.hosting.stop_conditions import Limits, Stopper
 from healmpi.identity import MAY_CHANGE, Identity
@@ -217,7 +217,7 @@ def _needed_bytes(prepared: Prepared, ranks: Ranks) -> int:
     config, chosen = prepared.config, prepared.config.chosen
     return preflight.estimate_bytes(
         nodes=config.run.nodes,
-        cycles=config.run.cycles + config.run.warmup_cycles,
+        cycles=budget.known_cycles(config, prepared.clock) or 1 + config.run.warmup_cycles,
         kinds=len(chosen.kinds),
         ranks=ranks.size,
         model_size=prepared.model_size,
@@ -280,7 +280,7 @@ class StateSaver:
         self._saving_s: float = saved["saving_s"] if saved else 0.0
         self._capability = capability
         self._kept: int | None = saved["cycle"] if saved else None
-        self.stopper = Stopper(limits, prepared.config.run.cycles)
+        self.stopper = Stopper(limits, budget.last_cycle(prepared.config, prepared.clock.period))
         if ranks.job is not None:
             self.stopper.are_back = ranks.job.are_back
         self.of_dead: Callable[[State, list[int]], dict[int, State]] = lambda state, dead: {}

@@ -17,7 +17,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from healmpi.hosting import checkpoint, overlay_only, provenance
+from healmpi.hosting import budget, checkpoint, overlay_only, provenance
 from healmpi.hosting.checkpoint import Index
 from healmpi.hosting.end_of_cycle import Watch
 from healmpi.hosting.guard import RunFailed
@@ -93,7 +93,7 @@ def _execute(
             if ranks.rank == 0:
                 stack.enter_context(lock_parts(prepared, ranks, out, options, left))
         if left.ended:
-            started(config.run.cycles + config.run.warmup_cycles)
+            started(budget.known_cycles(config, prepared.clock) or 0)
             return _merge(ranks, out, left.replaces, options)
         index = left.index
         if isinstance(saved, conversion.Conversion):

@@ -10,9 +10,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-import numpy as np
-
-from healmpi.hosting.end_of_cycle import LARGEST_COMPLAINT_COUNT, EndOfCycle, Progress
+from healmpi.hosting.end_of_cycle import LARGEST_COMPLAINT_COUNT, EndOfCycle, Models, Progress
 from healmpi.hosting.recorder import Evaluations
 from healmpi.realtime.journal import Code, Journal
 
@@ -29,7 +27,7 @@ class DeferredEvaluation(EndOfCycle):
 
     def __init__(self, *arguments: Any):
         super().__init__(*arguments)
-        self._kept: list[tuple[dict[int, np.ndarray], Evaluations]] = []
+        self._kept: list[tuple[Models, Evaluations]] = []
         self._bytes, self._count = 0, 0  # size and number of the kept models
         self._evaluation_s = self._measured()
         self.journal: Journal | None = None
@@ -53,13 +51,17 @@ class DeferredEvaluation(EndOfCycle):
         """Whether so many models are kept that they must be evaluated soon."""
         return self._bytes > MOST_KEPT_BYTES
 
-    def _evaluate_models(self, models: dict[int, np.ndarray], evaluations: Evaluations) -> None:
+    def _evaluate_models(self, models: Models, evaluations: Evaluations) -> None:
         self._kept.append((models, evaluations))
-        self._count += len(models)
-        self._bytes += sum({id(model): model.nbytes for model in models.values()}.values())
+        self._count += sum(1 if held is average else 2 for held, average in models.values())
+        sizes = {id(model): model.nbytes for both in models.values() for model in both}
+        self._bytes += sum(sizes.values())
         if self.journal is not None:
             for node in models:
                 self.journal.put(Code.EVALUATED, node, 0, (self._recorder.cycle,))
+
+    def _compare_nodes(self, evaluates: bool) -> None:
+        """Measure nothing, since that would need all ranks."""
 
     def _report(self, cycle: int) -> None:
         """Collect audit differences. Rank 0 reports progress from what it knows locally."""

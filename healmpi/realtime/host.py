@@ -142,7 +142,7 @@ class RealTimeHost(SimulatedHost):
             behind = max(0, self._watch.now() - self._tick) + AHEAD_S * TICKS_IN_S
             behind += self._inner.adapt().hop
             pause = cycle + 1 + math.ceil(behind / self._clock.period)
-            if pause < self._config.run.cycles:
+            if pause < self._budget.last_cycle:
                 ranks.announce_pause(pause)
         if ranks.pause is None or cycle < ranks.pause:
             return 0.0

@@ -114,6 +114,8 @@ def _complete(run: Run, config_json: str) -> bool:
     """Whether every rank has finished and recorded all configured cycles."""
     wanted = json.loads(config_json).get("run", {})
     expected = wanted.get("cycles", len(run.cycles)) + wanted.get("warmup_cycles", 0)
+    if wanted.get("seconds") or wanted.get("megabytes"):
+        expected = len(run.cycles)  # a rank finishes only when the budget is used up
     lengths = {len(run.cycles), *(part.committed["cycles"] for part in run.parts)}
     return bool((run.states == FINISHED).all()) and lengths == {expected}
 
@@ -183,8 +185,9 @@ def _write_cycles(group: Group, run: Run) -> None:
     # small.
     most_rows = max(1, BLOCK_BYTES // max(1, row_bytes))
     loss = scores_of(group.file["cycles"])[0].loss_unit
+    losses = "loss", "averaged_loss"
     made = [
-        group.create(replace(column, unit=loss) if column.name == "loss" else column, most_rows)
+        group.create(replace(column, unit=loss) if column.name in losses else column, most_rows)
         for column in CYCLE_COLUMNS
     ]
     _fill(group, made, run, CYCLE_COLUMNS, "cycles")

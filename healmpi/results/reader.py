@@ -39,6 +39,7 @@ from .schema import (
     SEALED_SINCE,
     SIMULATED,
     SINCE,
+    STEPS,
     TABLES,
     Column,
     minor_of,
@@ -448,8 +449,9 @@ _LIMITS = {
 """Smallest and largest allowed value, by unit."""
 
 _LIMITS_OF = {
-    **dict.fromkeys(("accuracy", "own_accuracy", "class_accuracy", "backdoor_success"), (0.0, 1.0 + _ROUNDING)),
+    **dict.fromkeys(("accuracy", "averaged_accuracy", "own_accuracy", "class_accuracy", "backdoor_success"), (0.0, 1.0 + _ROUNDING)),
     **dict.fromkeys(SIMULATED, (-_LONGEST_S, _LONGEST_S)), "incarnation": (0, math.inf), "staleness": (-1, math.inf),
+    **dict.fromkeys(STEPS, (-1, math.inf)), "consensus_distance": (0, math.inf),
 }  # fmt: skip
 """Smallest and largest allowed value, by column. These take precedence over _LIMITS."""
 

@@ -95,7 +95,8 @@ def _block(part: Part, rows: slice, layout: Layout) -> _Block:
     with open_part(part.path) as file:
         group, of_nodes = file["cycles"], {}
         for one in CYCLE_COLUMNS:
-            shape = count, mine.stop - mine.start, *[0] * (len(one.dims) - 2)
+            width = len(part.attrs["scores"]) if "score" in one.dims else 0
+            shape = count, mine.stop - mine.start, *[width] * (len(one.dims) - 2)
             is_there = one.name in group
             values = (
                 group[one.name][rows, mine] if is_there else np.full(shape, one.missing, one.dtype)

@@ -10,7 +10,9 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from healmpi.results.schema import ROBUST, SIMULATED
+from healmpi.results.schema import CYCLE_COLUMNS, SIMULATED
+
+_DECLARED = {one.name: one for one in CYCLE_COLUMNS}
 
 
 @dataclass(slots=True)
@@ -56,14 +58,23 @@ class CycleRows:
     averages_short: Sequence[int] | None = None
     backdoor_success: np.ndarray | None = None
     scores: np.ndarray | None = None
+    averaged_accuracy: np.ndarray | None = None
+    averaged_loss: np.ndarray | None = None
+    averaged_scores: np.ndarray | None = None
+    consensus_distance: np.ndarray | None = None
+    link_bytes: np.ndarray | None = None
+    steps_trained: np.ndarray | None = None
+    steps_kept: np.ndarray | None = None
+    steps_open: np.ndarray | None = None
 
     def column(self, name: str) -> np.ndarray:
         """The data for a table of the group `cycles`."""
         found = (self.simulated or {}).get(name) if name in SIMULATED else getattr(self, name)
         if found is not None:
             return np.asarray(found)
-        shape = (len(self.alive), 0) if name == "scores" else len(self.alive)
-        return np.full(shape, 0 if name in ROBUST else np.nan)
+        declared, scores = _DECLARED[name], 0 if self.scores is None else self.scores.shape[1]
+        shape = (len(self.alive), scores) if "score" in declared.dims else len(self.alive)
+        return np.full(shape, declared.missing)
 
 
 @dataclass(slots=True)

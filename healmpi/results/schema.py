@@ -18,7 +18,7 @@ from .scores import ACCURACY, ACCURACY_TARGETS, OWN, StoredScore
 
 SCHEMA = "healmpi-results"
 PART_SCHEMA = "healmpi-results-part"
-SCHEMA_VERSION = "1.14"
+SCHEMA_VERSION = "1.15"
 """A reader must reject files with another major version.
 
 A higher minor version only adds data, which older readers can ignore.
@@ -200,8 +200,28 @@ CYCLE_COLUMNS = _in_parts(
     Column("models_refused", "i4", _NODE, "model", 0, "received models that the node rejected because they contain NaN or infinity"),
     Column("averages_short", "i4", _NODE, "average", 0,
         "averages that had too few models to tolerate the expected number of Byzantine nodes"),
+    Column("averaged_accuracy", "f4", _NODE, "1", np.nan,
+        "`accuracy` of the node's last averaged model, which it would hand to its user; "
+        "before its first average, of the model that it holds"),
+    Column("averaged_loss", "f4", _NODE, "nat", np.nan, "`loss` of the model of `averaged_accuracy`"),
+    Column("averaged_scores", "f4", ("cycle", "node", "score"), "1", np.nan,
+        "`scores` of the model of `averaged_accuracy`; nan for a score on the test samples of the node's owners"),
+    Column("consensus_distance", "f4", _NODE, "1", np.nan,
+        "squared distance of the node's model from the mean of all live nodes' models; nan: not evaluated, or real time"),
+    Column("link_bytes", "f8", _NODE, "B", np.nan, "sum of `bytes_out`, with models counted as in `network.model_mb`"),
+    Column("steps_trained", "i4", _NODE, "step", -1, "optimizer steps of the node's trainings that ended in the cycle; -1: not counted"),
+    Column("steps_kept", "i4", _NODE, "step", -1,
+        "steps of the node, of this or earlier cycles, that entered a common model in the cycle; -1: not counted"),
+    Column("steps_open", "i4", _NODE, "step", -1,
+        "steps of the node's last training, if its model has no others that are not yet in a common model; -1: not counted"),
 )  # fmt: skip
 """Data about every node in every cycle: the array fields of rows.CycleRows."""
+
+AVERAGED = ("averaged_accuracy", "averaged_loss", "averaged_scores")
+"""Columns about the last averaged model of each node."""
+
+STEPS = ("steps_trained", "steps_kept", "steps_open")
+"""Columns about what becomes of training steps. They are not counted in real time."""
 
 OF_ALL = ("ticks", "time_s", "common_hubs")
 """Columns with one value per cycle, which is the same in all parts."""
@@ -359,6 +379,9 @@ _AFTER_FAULTS = {
 }  # fmt: skip
 
 _OTHER_FIGURES = {
+    "consensus_distance": ("1", "mean `consensus_distance` of the live nodes in the last evaluated cycle; not in real time"),
+    "kept_share": ("1",
+        "share of the training steps that have entered a common model, without the last `steps_open` of live nodes; not in real time"),
     "backdoor_success_mean": ("1", "mean `backdoor_success` over the nodes that are not Byzantine; only with a backdoor attack"),
     "cycles_to_hubs": ("cycle",
         "first cycle in which the views of all live nodes had `hub_count` ids in common; only in overlay-only runs"),
@@ -410,7 +433,7 @@ def figures_of(scores: Sequence[StoredScore], goals: Sequence[str]) -> dict[str,
     - goals: target values of the main score; the file records when each was reached
     """
     (main, *others), worst = scores, "lowest" if scores[0].higher_is_better else "highest"
-    mean, last, goal = f"{main.name}_mean", main.worst_name, f"mean {main.name} of at "
+    mean, last, goal = f"{main.name}_mean", main.worst_name, f"mean averaged {main.name} of at "
     goal += "least" if main.higher_is_better else "most"
     only = "only if the run has Byzantine nodes"
     declared = {
@@ -423,8 +446,12 @@ def figures_of(scores: Sequence[StoredScore], goals: Sequence[str]) -> dict[str,
             "mean `own_accuracy` of the nodes of `accuracy_mean`: test classes are weighted as in each node's training shard"),
         "own_accuracy_min": ("1", "lowest `own_accuracy` of these nodes; only if the data are partitioned by owner"),
         "loss_mean": (main.loss_unit, f"mean test loss of the nodes of `{mean}`"),
+        **{f"averaged_{one.name}_mean": (one.unit, f"mean {one.name} of the last averaged models of the nodes of `{mean}`")
+           for one in scores if not one.name.startswith(OWN)},
+        "averaged_loss_mean": (main.loss_unit, "mean test loss of these averaged models"),
         **{f"cycles_to_{one}": ("cycle", f"first evaluated cycle with a {goal} {one}") for one in goals},
         **{f"seconds_to_{one}": ("s", f"time until the end of the first evaluated cycle with a {goal} {one}") for one in goals},
+        **{f"bytes_to_{one}": ("B", f"`link_bytes` of all nodes until the end of the cycle `cycles_to_{one}`") for one in goals},
         **{name: (unit, doc.replace("accuracy", main.name)) for name, (unit, doc) in _AFTER_FAULTS.items()},
         f"honest_{mean}": (main.unit, f"`{mean}` over the nodes that are not Byzantine; {only}"),
         f"honest_{main.name}_{last}": (main.unit, f"`{main.name}_{last}` over the nodes that are not Byzantine; {only}"),
@@ -482,6 +509,7 @@ SINCE = {
     "cycles/class_hits": 3, **dict.fromkeys((f"cycles/{name}" for name in (*SIMULATED, "time_s")), 6),
     **dict.fromkeys((f"cycles/{name}" for name in ROBUST), 8), "cycles/backdoor_success": 9, "cycles/common_hubs": 11,
     **dict.fromkeys(("cycles/score", "cycles/score_unit", "cycles/higher_is_better", "cycles/scores"), 12),
+    **dict.fromkeys((f"cycles/{name}" for name in (*AVERAGED, *STEPS, "consensus_distance", "link_bytes")), 15),
 }  # fmt: skip
 """Minor version that introduced each table. Tables that are not listed have always existed."""
 

@@ -96,6 +96,32 @@ def main_values(cycles: Mapping[str, Any], rows: Any) -> np.ndarray:
     return accuracy
 
 
+def averaged_values(cycles: Mapping[str, Any], rows: Any) -> np.ndarray:
+    """Like `main_values`, for the last averaged model of each node.
+
+    Cycles that were recorded before schema 1.15 have the score of the model that the node held.
+    """
+    held = main_values(cycles, rows)
+    if "averaged_accuracy" not in cycles:
+        return held
+    has_scores = len(cycles["score"]) > 0
+    found = cycles["averaged_scores" if has_scores else "averaged_accuracy"][rows]
+    found = found[..., 0] if has_scores else found
+    return np.where(np.isnan(found), held, found)
+
+
+def sent_bytes(cycles: Mapping[str, Any], rows: Any) -> np.ndarray:
+    """The bytes that each node has sent, with models counted as in `network.model_mb`: float64.
+
+    The arguments and the shape are those of `main_values`. Cycles that were recorded before schema
+    1.15 count the real size of models.
+    """
+    counted = cycles["link_bytes"][rows] if "link_bytes" in cycles else np.nan
+    if np.isnan(counted).any():
+        return np.where(np.isnan(counted), cycles["bytes_out"][rows].sum(axis=-1), counted)
+    return np.asarray(counted)
+
+
 def has_owners(file: Any) -> bool:
     """Whether the data are partitioned by owner.
 

@@ -6,6 +6,7 @@ accuracy is valid. A run that lost a message without recording why is INVALID.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
@@ -28,10 +29,12 @@ from healmpi.results.schema import (
 )
 from healmpi.results.scores import (
     StoredScore,
+    averaged_values,
     goals_of,
     has_owners,
     main_values,
     scores_of,
+    sent_bytes,
 )
 from healmpi.results.writer import BLOCK_BYTES, row_ranges
 
@@ -93,6 +96,8 @@ class _Survey:
     - live, hubs, evaluated: for each cycle the numbers of live nodes, live hubs and evaluated live
       nodes
     - score: for each cycle the mean of the main score over the evaluated live nodes
+    - averaged: the same for their last averaged models
+    - link_bytes: for each cycle the bytes that were sent, see scores.sent_bytes
     - diverged: a few losses that are NaN or infinity: (table, index of the cycle, node)
     """
 
@@ -106,6 +111,8 @@ class _Survey:
     hubs: list[int] = field(default_factory=list)
     evaluated: list[int] = field(default_factory=list)
     score: list[float] = field(default_factory=list)
+    averaged: list[float] = field(default_factory=list)
+    link_bytes: list[float] = field(default_factory=list)
     diverged: list[tuple[str, int, int]] = field(default_factory=list)
     diverged_count: int = 0
 
@@ -120,6 +127,7 @@ def _survey(file: h5py.File) -> _Survey:
         survey.accepted += group["messages_in"][block].sum(axis=(0, 1), dtype=np.int64)
         survey.dropped += group["messages_dropped"][block].sum(axis=(0, 1), dtype=np.int64)
         survey.bytes_sent += int(group["bytes_out"][block].sum(dtype=np.int64))
+        survey.link_bytes += sent_bytes(group, block).sum(axis=1).tolist()
         survey.seconds += group["seconds"][block].sum(axis=(0, 1))
         for name in survey.robust:
             survey.robust[name] += int(group[name][block].sum(dtype=np.int64))
@@ -141,10 +149,11 @@ def _survey_learning(survey: _Survey, group: h5py.Group, block: slice) -> None:
     survey.hubs += (alive & (group["is_hub"][block] != 0)).sum(axis=1).tolist()
     counts = evaluated.sum(axis=1)
     survey.evaluated += counts.tolist()
-    totals = np.where(evaluated, score, 0.0).sum(axis=1, dtype=np.float64)
-    survey.score += np.divide(
-        totals, counts, out=np.full(len(counts), np.nan), where=counts > 0
-    ).tolist()
+    for means, values in ((survey.score, score), (survey.averaged, averaged_values(group, block))):
+        totals = np.where(evaluated, values, 0.0).sum(axis=1, dtype=np.float64)
+        means += np.divide(
+            totals, counts, out=np.full(len(counts), np.nan), where=counts > 0
+        ).tolist()
     trained = alive & (group["trained"][block] != 0)
     for what, wrong in (
         ("loss", evaluated & ~np.isfinite(loss)),
@@ -334,6 +343,7 @@ def _figures(file: h5py.File, survey: _Survey) -> list[FigureOfMerit]:
         learnt
         | {name: count for name, count in survey.robust.items() if count}
         | _simulated(file, survey, learnt)
+        | _kept_share(file)
         | _hubs(file)
         | _deaths(file)
         | _late_share(file)
@@ -370,6 +380,7 @@ def _learning(file: h5py.File, survey: _Survey) -> dict[str, float]:
                 values = values[~np.isnan(values)]  # NaN: no test samples for this node
                 if values.size:
                     found |= _of_nodes(other, values)
+            found |= _averaged(group, row, scored)
         # This table exists since version 1.3. It is NaN if the test set has none of a node's
         # classes.
         if "own_accuracy" in group:
@@ -378,12 +389,49 @@ def _learning(file: h5py.File, survey: _Survey) -> dict[str, float]:
                 found["own_accuracy_mean"] = np.nanmean(own)
                 if has_owners(file):
                     found["own_accuracy_min"] = np.nanmin(own)
-    cycles, means = group["cycle"][:], np.array(survey.score)
+    cycles, means = group["cycle"][:], np.array(survey.averaged)
     for target in goals_of(file):
         reached = evaluated[main.reached(means[evaluated], float(target))]
         if reached.size:
             found[f"cycles_to_{target}"] = cycles[reached[0]]
+            found[f"bytes_to_{target}"] = sum(survey.link_bytes[: reached[0] + 1])
     return found
+
+
+def _averaged(group: h5py.Group, row: int, scored: np.ndarray) -> dict[str, float]:
+    """Figures of the averaged models, and the consensus distance; none before version 1.15.
+
+    - row: index in /cycles
+    - scored: which nodes are alive and evaluated, bool [nodes]
+    """
+    if "averaged_loss" not in group:
+        return {}
+    tables = {
+        "averaged_accuracy_mean": group["averaged_accuracy"][row][scored],
+        "averaged_loss_mean": group["averaged_loss"][row][scored],
+        "consensus_distance": group["consensus_distance"][row][group["alive"][row] != 0],
+    }
+    for score, values in zip(scores_of(group), group["averaged_scores"][row].T, strict=False):
+        tables[f"averaged_{score.name}_mean"] = values[scored]
+    return {
+        name: values.astype(np.float64).mean()
+        for name, values in tables.items()
+        if not np.isnan(values).all()
+    }
+
+
+def _kept_share(file: h5py.File) -> dict[str, float]:
+    """The share of the training steps that have entered a common model, if they were counted."""
+    group, trained, kept = file["cycles"], 0, 0
+    if "steps_kept" not in group or not len(group["cycle"]):
+        return {}
+    for block in _blocks(group):
+        trained += int(group["steps_trained"][block].clip(0).sum(dtype=np.int64))
+        kept += int(group["steps_kept"][block].clip(0).sum(dtype=np.int64))
+    trained -= int(group["steps_open"][-1][group["alive"][-1] != 0].clip(0).sum(dtype=np.int64))
+    # A custom rule need not record what it averages.
+    is_custom = json.loads(file["config"].attrs["json"]).get("rule", {}).get("factory")
+    return {"kept_share": kept / trained} if trained > 0 and (kept or not is_custom) else {}
 
 
 def _of_nodes(score: StoredScore, values: np.ndarray) -> dict[str, float]:

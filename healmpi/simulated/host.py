@@ -85,18 +85,20 @@ class SimulatedHost(Host):
     # A cycle.
 
     def _run_cycle(self, cycle: int, tick: int, learns: bool) -> tuple[int, int]:
-        """Run a period of simulated time.
+        """Run a period of simulated time, or the part of it that `run.seconds` leave.
 
         Returns the tick at which the period ends, and 0 as the number of ticks, since the nodes
         have no common ticks to count.
         """
         # If nothing takes time, a period is a lockstep cycle that may be followed by idle time.
-        self._in_lockstep = self._clock.timeless and self._needs_no_messages
+        end = min(tick + self._clock.period, self._budget.last_tick)
+        is_whole = end == tick + self._clock.period
+        self._in_lockstep = self._clock.timeless and self._needs_no_messages and is_whole
         if self._in_lockstep:
             for node in self.population.standing():
                 self._recorder.times.begins(node.id, tick)
             return super()._run_cycle(cycle, tick, learns)[0], 0
-        schedule, end = self._schedule, tick + self._clock.period
+        schedule = self._schedule
         self._guard(
             lambda: schedule.begin_cycle(
                 self.population.standing(), self.population.incarnation, tick
@@ -110,9 +112,11 @@ class SimulatedHost(Host):
                 now.tick,
             )
             closed = self._advance(last, end)
-        if cycle == self._config.run.cycles:
-            self._transport.drain()
         return end, 0
+
+    def _end_last_cycle(self) -> None:
+        if not self._in_lockstep:
+            self._transport.drain()
 
     def _run_direct_rounds(self, tick: int, cycle: int) -> int:
         ticks = super()._run_direct_rounds(tick, cycle)

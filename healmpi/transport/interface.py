@@ -18,6 +18,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
+import numpy as np
+
 from healmpi.algorithms.averaging import Average
 from healmpi.messages import Commitment, Message
 from healmpi.node import NEVER, Action, EnterGroup, GroupAbandoned, GroupAveraged
@@ -215,6 +217,9 @@ class Transport(Protocol):
     def allgather(self, value: Any) -> list[Any]:
         """The values of all ranks in rank order, on every rank."""
 
+    def add_up(self, values: np.ndarray) -> np.ndarray:
+        """The sum of the int64 arrays of all ranks, on every rank. Not available in real time."""
+
     def state(self) -> Any:
         """The state that lasts from one cycle to the next, for a checkpoint."""
 
@@ -298,6 +303,9 @@ class TransportBase:
 
     def quiet_until(self) -> int:
         return 0
+
+    def add_up(self, values: np.ndarray) -> np.ndarray:
+        raise NotImplementedError
 
     def drain(self) -> dict[int, list[Message]]:
         return {}

@@ -78,6 +78,9 @@ class SingleProcess(TransportBase):
     def allgather(self, value: Any) -> list[Any]:
         return [value]
 
+    def add_up(self, values: np.ndarray) -> np.ndarray:
+        return values
+
     def finish(self) -> None:
         pass
 

@@ -149,6 +149,12 @@ class MpiRank(TransportBase):
     def allgather(self, value: Any) -> list[Any]:
         return self._harness.allgather(value)
 
+    def add_up(self, values: np.ndarray) -> np.ndarray:
+        # It ends because it follows `allreduce`, in which all ranks have met.
+        total = np.empty_like(values)
+        self._harness.Allreduce(values, total, MPI.SUM)
+        return total
+
     def finish(self) -> None:
         # Each step has received all that was sent, so only hub groups can have open operations.
         self._backend.close()

@@ -1,0 +1,113 @@
+"""What becomes of a node's training: its last averaged model, and the steps that others have used.
+
+This is bookkeeping of the benchmark. Rules report to it (node.py:Rule.record_update), and nothing
+that they compute depends on it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from healmpi.messages import Message
+from healmpi.state import Configured
+
+STILL = 2**62
+"""`Training.until` while the node's model contains the training."""
+
+
+class Training(NamedTuple):
+    """A training that is not yet in a common model.
+
+    Models that the node has sent from the tick `ended` and before the tick `until` contain it.
+    """
+
+    ended: int
+    until: int
+    steps: int
+
+
+class Lineage(Configured):
+    """The bookkeeping for one node id. The host saves it, so it is no part of a rule's state.
+
+    - counts_steps: whether to follow the steps of trainings
+
+    - used: sender and tick of the models that the node has averaged in this cycle
+    - steps_trained, steps_kept: counters of this cycle
+    """
+
+    __slots__ = (
+        *("_average", "_counts_steps", "_holds_average", "_open"),
+        *("steps_kept", "steps_trained", "used"),
+    )
+
+    def __init__(self, counts_steps: bool = True):
+        self._counts_steps = counts_steps
+        self._average: np.ndarray | None = None  # set once the node's model has moved on from it
+        self._holds_average = False
+        self._open: list[Training] = []
+        self.used: list[tuple[int, int]] = []
+        self.steps_trained = self.steps_kept = 0
+
+    def begin_again(self) -> None:
+        """A new node takes this id. Only models that are under way can save the open trainings."""
+        self._average, self._holds_average = None, False
+        if self._open:
+            self.discarded(self._open[-1].ended + 1)
+
+    # The averaged model.
+
+    def averaged_model(self, held: np.ndarray) -> np.ndarray:
+        """The node's last averaged model; before its first average, the one that it holds."""
+        return held if self._average is None else self._average
+
+    def updated(self, messages: Iterable[Message], model: np.ndarray | None) -> None:
+        """The node has averaged. model: the result; None: it is the model that the node holds."""
+        self._average, self._holds_average = model, model is None
+        if self._counts_steps:
+            self.used += [(one.source, one.tick) for one in messages if one.payload is not None]
+
+    def trained(self, held: np.ndarray, tick: int, steps: int) -> None:
+        """A training has ended. held: the node's model before it takes the result."""
+        if self._holds_average:
+            self._average, self._holds_average = held, False
+        if self._counts_steps:
+            self.steps_trained += steps
+            self._open.append(Training(tick, STILL, steps))
+
+    # Steps.
+
+    def shared(self, tick: int) -> None:
+        """The model that the node had in this tick has entered a common model."""
+        left = []
+        for one in self._open:
+            if one.ended > tick:
+                left.append(one)
+            elif tick < one.until:
+                self.steps_kept += one.steps
+        self._open = left
+
+    def discarded(self, tick: int) -> None:
+        """From this tick on, the node's model contains none of its trainings so far."""
+        self._open = [
+            Training(ended, min(until, tick), steps) for ended, until, steps in self._open
+        ]
+
+    @property
+    def steps_open(self) -> int:
+        """The steps of the node's last training, if it is the only one that can still be kept."""
+        held = [one.steps for one in self._open[-2:] if one.until == STILL]
+        return held[0] if len(held) == 1 else 0
+
+    # Checkpoints.
+
+    def saved(self) -> Any:
+        """The state between two cycles, as plain data."""
+        return self._average, self._holds_average, [tuple(one) for one in self._open]
+
+    def resume(self, saved: Any) -> None:
+        """Restore what `saved` returned."""
+        self._average, self._holds_average, trainings = saved
+        self._open = [Training(*one) for one in trainings]

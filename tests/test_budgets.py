@@ -1,0 +1,81 @@
+"""A run can end after simulated seconds or after bytes, as a complete run."""
+
+import h5py
+import numpy as np
+import pytest
+from compare import assert_same, tables
+from simulate import bits, execute, in_pieces, simulate
+
+from healmpi.config import Config
+from healmpi.launch.process import Refused
+from healmpi.settings import UsageError
+
+SMALL = ["data.dataset=synthetic", "run.nodes=6", "run.algorithm=federated", "evaluation.every=50"]
+TIMED = ["clock.kind=virtual", "clock.period_s=2", "network.profile=lan", "compute.sample_ms=1"]
+TIMED += ["compute.profile=uniform"]
+TEN_MB = [*SMALL, *TIMED, "network.model_mb=10"]
+
+
+def read(path, *names):
+    with h5py.File(path) as file:
+        assert file["summary"].attrs["verdict"] == "VALID" and file.attrs["complete"]
+        return [file[name][()] for name in names]
+
+
+def test_a_run_ends_exactly_after_its_seconds_with_an_evaluation(tmp_path):
+    job = [*SMALL, *TIMED, "run.seconds=65", "run.cycles=2", "run.warmup_cycles=1"]
+    job += ["faults.crash_cycle=31", "faults.crash_nodes=[3]"]
+    whole = execute(job, tmp_path / "whole.h5")
+    times, accuracy, live = read(whole, "cycles/time_s", "cycles/accuracy", "summary/live_nodes")
+    assert times.tolist() == [*range(2, 65, 2), 65] and live == 5
+    assert np.flatnonzero(~np.isnan(accuracy[:, 0])).tolist() == [32]
+    assert_same(tables(whole), tables(in_pieces(job, tmp_path, [31])), "resumed")
+
+
+def test_a_run_ends_with_the_cycle_that_uses_up_its_megabytes(tmp_path):
+    # Five clients send and receive 10 MB in each cycle.
+    job = [*TEN_MB, "run.megabytes=350"]
+    whole = execute(job, tmp_path / "whole.h5")
+    sent, accuracy = read(whole, "cycles/link_bytes", "cycles/accuracy")
+    np.testing.assert_allclose(sent.sum(axis=1), [1e8] * 4, rtol=1e-5)
+    assert np.isnan(accuracy[:-1]).all() and not np.isnan(accuracy[-1]).any()
+    assert_same(tables(whole), tables(in_pieces(job, tmp_path, [2])), "resumed")
+
+
+@pytest.mark.parametrize("more", [[], ["run.algorithm=elevator", "run.nodes=30"], TIMED])
+def test_a_run_with_megabytes_is_the_run_with_as_many_cycles(more):
+    expected = bits([*SMALL, *more, "run.cycles=4"])
+    megabytes = expected["bytes_out"].sum() / 1e6
+    assert_same(expected, bits([*SMALL, *more, f"run.megabytes={megabytes}"]), "megabytes")
+
+
+@pytest.mark.parametrize(("seconds", "cycles"), [(3, 2), (100, 4)])
+def test_the_first_of_two_budgets_ends_the_run(seconds, cycles):
+    assert len(simulate(*TEN_MB, "run.megabytes=350", f"run.seconds={seconds}").rows) == cycles
+
+
+def test_a_run_that_sends_nothing_does_not_wait_for_its_megabytes_for_ever():
+    found = simulate(
+        *SMALL, "run.algorithm=central", "run.nodes=1", "run.megabytes=1", "learner.local_steps=1"
+    )
+    assert len(found.rows) == 100
+
+
+@pytest.mark.parametrize(
+    ("job", "text"),
+    [
+        (["run.seconds=5"], "run.seconds.*lockstep"),
+        (["run.megabytes=5", "clock.kind=realtime"], "run.megabytes.*realtime"),
+        (["run.megabytes=5", "learner.schedule=cosine"], "learner.schedule.*'constant'"),
+        (["run.megabytes=5", "learner.warmup=0.1"], "learner.warmup.*number of steps"),
+        ([*TIMED, "run.megabytes=5", "compute.availability=markov"], "run.seconds.*markov"),
+    ],
+)
+def test_a_budget_that_cannot_work_is_refused(job, text):
+    with pytest.raises(UsageError, match=text):
+        Config.load(None, [*SMALL, *job]).resolve()
+
+
+def test_seconds_that_end_in_the_warm_up_are_refused():
+    with pytest.raises((Refused, UsageError), match=r"run\.seconds.*more than 6"):
+        simulate(*SMALL, *TIMED, "run.seconds=6", "run.warmup_cycles=3")
