@@ -2,7 +2,9 @@
 
 import numpy as np
 import pytest
-from simulate import bits, simulate
+from healmpi_analysis.records import read_record
+from healmpi_analysis.recovery import episodes
+from simulate import bits, execute, simulate
 
 from healmpi.config import Config
 from healmpi.faults.plan import FaultEvent, Plan, Surroundings, wording
@@ -126,3 +128,13 @@ def test_runs_with_different_periods_meet_the_same_faults_at_the_same_seconds():
 def test_a_resumed_run_meets_the_same_faults():
     options = [*SMALL, PLAN, "clock.period_s=2", "run.cycles=6"]
     np.testing.assert_equal(bits(options, stops=[2]), bits(options))
+
+
+def test_the_analysis_finds_the_cycles_of_a_fault_that_is_placed_in_seconds(tmp_path):
+    plan = (
+        'faults.plan=[{kind="partition", at_s=1, until_s=5.2, every_s=11},'
+        '{kind="loss", fraction=0.1, at_s=14}]'
+    )
+    path = execute([*SMALL, plan, "clock.period_s=2", "run.cycles=10"], tmp_path / "a.h5")
+    found = [(one.kind, one.first, one.last) for one in episodes(read_record(path))]
+    assert found == [("partition", 2, 3), ("partition", 7, 8), ("loss", 8, 10)]

@@ -180,14 +180,28 @@ def _end_of_window(record: Record, kind: str, first: int) -> int:
     """Return the last cycle of the fault that begins in cycle `first`, capped at the run's end."""
     faults = record.facts.config.get("faults", {})
     lasts = [
-        event.get("last_cycle", 0) or first
+        _last_cycle(record, event, first)
         for event in faults.get("plan", [])
-        if (event.get("kind"), event.get("cycle")) == (kind, first)
+        if event.get("kind") == kind
     ]
     if faults.get(f"{kind}_fraction", 0) > 0 and faults.get(f"{kind}_first_cycle") == first:
         lasts.append(faults.get(f"{kind}_last_cycle", first) or np.inf)
     end = int(record.cycles[-1]) if len(record.cycles) else first
     return int(max(first, min(end, max(lasts, default=first))))
+
+
+def _last_cycle(record: Record, event: dict, first: int) -> float:
+    """Return the last cycle of an entry of the plan if it begins in cycle `first`; else `first`."""
+    at, until, every = (event.get(name, 0) for name in ("at_s", "until_s", "every_s"))
+    if not (at or until):
+        return (event.get("cycle") == first and event.get("last_cycle", 0)) or first
+    # As in healmpi/faults/seconds.py: a moment belongs to the nearest beginning of a cycle.
+    period = round(1e6 * float(np.nan_to_num(record.series["seconds"].median()))) or 1
+    at, until, every = (round(1e6 * one) for one in (at, until, every))
+    later = max(0, first * period - period // 2 - 1 - at) // every * every if every else 0
+    if 1 + (at + later + period // 2) // period != first:
+        return first
+    return (until + later + period // 2) // period if until else np.inf
 
 
 # Recovery.
