@@ -41,7 +41,7 @@ from healmpi.catalogue import (
     own,
 )
 from healmpi.extension import beside, file_source
-from healmpi.faults import plan
+from healmpi.faults import outages, plan
 from healmpi.identity import Identity, text_of
 from healmpi.learning.data import Data, located, path_of
 from healmpi.learning.datasets.csv_file import Csv
@@ -818,6 +818,8 @@ class _Resolution:
         cycles = MOST_CYCLES if self._has_budget else run.cycles
         plan.check(self._sections["faults"], most, rule, cycles, regions)
         plan.check_needs(self._sections["faults"], self._in_effect())
+        if traces := outages.checked_traces(self._sections["faults"].plan, path_of):
+            self._choices["trace"] = Choice("faults.plan", "file", None, NoSettings(), True, traces)
         ticks = chosen.overlay_ticks + 1 + chosen.round_ticks
         if (run.cycles + run.warmup_cycles) * ticks >= 2**31:
             allowed = (

@@ -37,6 +37,7 @@ _FILES = {
     "base": "the file that the adapter in model.pretrained relies on",
     "network": "the file of network.profile",
     "absences": "the file of compute.availability",
+    "trace": "the trace in faults.plan",
     "start": "the file of model.start",
 }
 

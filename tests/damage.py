@@ -15,7 +15,7 @@ and the commands that read them:
 - parts: verify, merge;
 - checkpoints: run --resume;
 - suites: suite, suite --force;
-- data files: run --dry-run.
+- data files and traces of failures: run --dry-run.
 
 The kind `tables` generates csv files instead. Files with known samples must give these samples.
 Files with random cells must be rejected or give finite samples.
@@ -52,6 +52,7 @@ import numpy as np
 import written
 from digests import digests
 
+from healmpi.faults.plan import FaultEvent, Plan, Surroundings
 from healmpi.launch import cli
 
 CASE_S = 120
@@ -496,6 +497,52 @@ class DataFiles(Kind):
         return outcome
 
 
+class Traces(Kind):
+    """Traces of failures as csv, csv.gz and JSON: run --dry-run, then the crashes of the plan."""
+
+    CELLS = ("", "nan", "-1", "1e400", "1e-320", "1,5", "2024-02-30", "2024-03-30", "5 s", "²", '"')
+
+    def prepare(self, seed: int) -> None:
+        rng = random.Random(seed)
+        starts = [round(rng.uniform(0, 90), 2) for _ in range(60)]
+        rows = [(f"m{rng.randrange(12)}", at, round(at + rng.uniform(0, 9), 2)) for at in starts]
+        text = "node,start,end\n" + "".join(f"{','.join(map(str, row))}\n" for row in rows)
+        events = [
+            {"node_id": node, "event_time": time, "event_type": what}
+            for node, *times in rows
+            for time, what in zip(times, ("fault_start", "fault_end"), strict=True)
+        ]
+        (self.folder / "a.csv").write_text(text)
+        (self.folder / "a.csv.gz").write_bytes(gzip.compress(text.encode()))
+        (self.folder / "a.json").write_text(json.dumps(events, indent=1))
+        self.good = self._crashes(self.folder / "a.csv")
+        assert self.good and all(self._crashes(one) == self.good for one in self.folder.iterdir())
+
+    @staticmethod
+    def _crashes(path: Path) -> list:
+        plan = Plan([FaultEvent(kind="trace", file=str(path), last_cycle=30)], 1, nodes=10)
+        return [one for cycle in range(1, 31) for one in plan.due(cycle, Surroundings(range(10)))]
+
+    def case(self, place: Path, rng: random.Random) -> tuple[str, Callable[[], Outcome]]:
+        bad = place / rng.choice(["a.csv", "a.csv.gz", "a.json"])
+        shutil.copy(self.folder / bad.name, bad)
+        if bad.suffix == ".gz" or rng.random() < 0.5:
+            return damage_file(bad, rng), lambda: self._read(bad)
+        text, cell = bad.read_text(), rng.choice(self.CELLS)
+        begin, end = rng.choice([one.span() for one in re.finditer(r"[\w.]+", text)])
+        bad.write_text(text[:begin] + cell + text[end:], encoding="utf-8")
+        return f"{bad.name}: {cell!r} at character {begin}", lambda: self._read(bad)
+
+    def _read(self, bad: Path) -> Outcome:
+        plan = f"faults.plan=[{{kind='trace', file='{bad}', last_cycle=30}}]"
+        options = ("--set", "data.dataset=synthetic", "--set", plan)
+        outcome, result = Outcome(), run_command(cli.main, "run", "--dry-run", *options)
+        # What is accepted must give a plan. A changed digit in a text cannot be noticed.
+        same = result[0] == 0 and (self._crashes(bad) == self.good or bad.suffix != ".gz")
+        check_result(outcome, "run --dry-run", result, same, refusals=(2,))
+        return outcome
+
+
 class Tables(Kind):
     """Generated csv files with known samples, and others with random cells."""
 
@@ -519,6 +566,7 @@ KINDS: dict[str, type[Kind]] = {
     "checkpoints": Checkpoints,
     "suites": Suites,
     "data": DataFiles,
+    "traces": Traces,
     "tables": Tables,
 }
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, fields
+from pathlib import PurePath
 from typing import Any, ClassVar, Protocol
 
 from healmpi.faults import behaviours
@@ -26,6 +27,9 @@ from healmpi.settings import Section, UsageError, option
 
 NO_END = 2**31 - 1
 """Last cycle of a fault that lasts until the end of the run."""
+
+SHORTEST = 0.001
+"""Least time between repeated faults, in seconds or cycles."""
 
 ANY, ONE, ALL = "none", "one", "all"
 
@@ -142,8 +146,8 @@ class Common(EventFields):
     )
     until_s: float = option(
         0.0,
-        "The second at which loss, a partition or Byzantine behaviour ends, or after which "
-        "crashes and churn are not repeated. 0: the end of the run.",
+        "The second at which the fault ends, or after which crashes and churn are not repeated. "
+        "0: the end of the run.",
         low=0.0,
         high=1e9,
     )
@@ -157,7 +161,7 @@ class Lasting(EventFields):
     """The field of entries that can last for several cycles."""
 
     last_cycle: int = option(
-        0, "Last cycle of churn, loss, a partition or Byzantine behaviour. 0: only `cycle`.", low=0
+        0, "Last cycle of the kinds other than crash. 0: only `cycle`; for bursts: no end.", low=0
     )
 
 
@@ -175,7 +179,7 @@ class FaultKind:
     hits_nodes: ClassVar[bool] = True
     lasts: ClassVar[bool] = True
     Event: ClassVar[type[Section]] = Lasting
-    Short: ClassVar[type[Section]]
+    Short: ClassVar[type[Section]] = ShortFields
     first_field: ClassVar[str] = "first_cycle"
 
     @staticmethod
@@ -275,7 +279,7 @@ class Crash(FaultKind):
     @staticmethod
     def restarts(event: Any) -> bool:
         """Whether the victims of an entry come back."""
-        return bool(event.restart_after or event.restart_after_s)
+        return bool(event.restart_after or event.restart_after_s or event.kind in OUTAGES)
 
     @staticmethod
     def check(event: Any) -> None:
@@ -633,6 +637,134 @@ class Byzantine(FaultKind):
     @staticmethod
     def where(event: Any) -> str:
         return f" ({event.behaviour})"
+
+
+class Trace(FaultKind):
+    """Nodes crash and restart as the machines of a recorded trace did."""
+
+    name: ClassVar[str] = "trace"
+    hits_nodes: ClassVar[bool] = False
+
+    @dataclass(frozen=True, slots=True)
+    class Event(Lasting):
+        """The trace, and the part of it that is used."""
+
+        file: str = option(
+            "",
+            "Trace of failures and repairs: a table with the columns node, start and end, or a JSON "
+            "list of events with node_id, event_time and event_type.",
+        )
+        window: tuple[float, ...] = option(
+            (),
+            "First and last time of the trace, in its unit, that become `cycle` and `last_cycle`, "
+            "or `at_s` and `until_s`. Empty: its first and last event.",
+            low=-1e18,
+            high=1e18,
+        )
+        machines: int = option(
+            0,
+            "Number of machines that the trace has observed, with those that never failed. 0: "
+            "those that it names.",
+            low=0,
+            high=10**9,
+        )
+        restart_from: str = option(STATE, RESTART_FROM_TEXT, choices=(STATE, ASK))
+
+    @staticmethod
+    def check(event: Any) -> None:
+        _check_outages(event)
+        if not event.file:
+            raise UsageError("faults.plan.file", "", "expected the file of a trace")
+        if event.window and (len(event.window) != 2 or event.window[0] >= event.window[1]):
+            allowed = "expected two times of the trace, the earlier one first, such as [100, 130]"
+            raise UsageError("faults.plan.window", list(event.window), allowed)
+        if event.last_cycle <= event.cycle and not event.until_s:
+            allowed = "say when the trace ends: set last_cycle above cycle, or until_s above at_s"
+            raise UsageError("faults.plan", described(event), allowed)
+
+    @staticmethod
+    def where(event: Any) -> str:
+        window = " {:.12g} to {:.12g}".format(*event.window) if event.window else ""
+        return f" ({PurePath(event.file).name}{window}{_asking(event)})"
+
+
+class Bursts(FaultKind):
+    """Nodes crash in bursts and restart, at random times.
+
+    The defaults are fitted to the trace of InfiniteHBD (Shou et al. 2025, arXiv 2502.03885).
+    """
+
+    name: ClassVar[str] = "bursts"
+    hits_nodes: ClassVar[bool] = False
+
+    @dataclass(frozen=True, slots=True)
+    class Event(Lasting):
+        """The distributions of the times between faults, and of repairs."""
+
+        mtbf_s: float = option(0.0, MTBF_TEXT, low=0.0, high=1e9)
+        mtbf_cycles: float = option(
+            0.0,
+            "For bursts, instead of `mtbf_s`: mean number of cycles between faults.",
+            low=0.0,
+            high=1e9,
+        )
+        burst_share: float = option(
+            0.125, "Share of the faults that come together with the one before.", low=0.0, high=0.99
+        )
+        gap_shape: float = option(
+            0.65,
+            "Shape of the Weibull distribution of the other times between faults. 1: exponential; "
+            "less: faults cluster.",
+            low=0.2,
+            high=100.0,
+        )
+        repair_ratio: float = option(
+            1.44,
+            "Median time of a repair, divided by the mean time between faults. 0: no repairs.",
+            low=0.0,
+            high=1e9,
+        )
+        repair_shape: float = option(
+            0.42, "Shape of the Weibull distribution of the times of repairs.", low=0.2, high=100.0
+        )
+        restart_from: str = option(STATE, RESTART_FROM_TEXT, choices=(STATE, ASK))
+
+    @staticmethod
+    def check(event: Any) -> None:
+        _check_outages(event)
+        if bool(event.mtbf_s) == bool(event.mtbf_cycles):
+            allowed = "bursts need exactly one of mtbf_s and mtbf_cycles"
+            raise UsageError("faults.plan", described(event), allowed)
+        if event.mtbf_cycles and (event.at_s or event.until_s):
+            allowed = "expected 0 with at_s or until_s; set mtbf_s instead"
+            raise UsageError("faults.plan.mtbf_cycles", event.mtbf_cycles, allowed)
+        name = "mtbf_s" if event.mtbf_s else "mtbf_cycles"
+        if getattr(event, name) < SHORTEST:
+            raise UsageError(f"faults.plan.{name}", getattr(event, name), f"at least {SHORTEST}")
+
+    @staticmethod
+    def where(event: Any) -> str:
+        mean = f"{event.mtbf_s:g} s" if event.mtbf_s else f"{event.mtbf_cycles:g} cycles"
+        changed = described(event).items()
+        shapes = "".join(f", {name} {value:g}" for name, value in changed if name in _OF_BURSTS)
+        return f" (every {mean} on average{shapes}{_asking(event)})"
+
+
+_OF_BURSTS = ("burst_share", "gap_shape", "repair_ratio", "repair_shape")
+
+OUTAGES = (Trace.name, Bursts.name)
+"""The kinds that stand for many crashes with restarts. The plan yields them, see outages.py."""
+
+
+def _check_outages(event: Any) -> None:
+    for name, value in described(event).items():
+        if name in ("fraction", "nodes", "hubs", "dose", "best_connected", "spare_hubs", "every_s"):
+            allowed = f"kind = {event.kind!r} chooses its own victims and moments"
+            raise UsageError(f"faults.plan.{name}", value, allowed)
+
+
+def _asking(event: Any) -> str:
+    return "; restart by asking" if event.restart_from == ASK else ""
 
 
 FAULTS: dict[str, type[FaultKind]] = {kind.name: kind for kind in FaultKind.__subclasses__()}

@@ -11,6 +11,7 @@ from __future__ import annotations
 import random
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any, NamedTuple
 
 from healmpi import streams
@@ -21,6 +22,8 @@ from healmpi.faults.kinds import (
     ANY,
     FAULTS,
     NO_END,
+    OUTAGES,
+    STATE,
     Byzantine,
     Common,
     Injector,
@@ -28,6 +31,7 @@ from healmpi.faults.kinds import (
     described,
     target_count,
 )
+from healmpi.faults.outages import Outages, PathOf
 from healmpi.settings import Section, UsageError, assemble, field_names, option
 
 ANY_NUMBER = 2**31
@@ -219,7 +223,7 @@ def whom(event: Any) -> str:
         return f"{_nodes(event.dose)} with {hubs}" if event.dose else hubs
     if event.fraction:
         return f"{100 * event.fraction:.3g}%"
-    return "one node" if event.mtbf_s else ""
+    return "one node" if event.mtbf_s and event.kind not in OUTAGES else ""
 
 
 def _nodes(count: int) -> str:
@@ -230,7 +234,8 @@ def when(event: Any) -> str:
     """Return the cycles or seconds of an entry, for example 'at 10', '10-20' or 'at 30 s'."""
     if seconds.is_timed(event):
         return seconds.wording(event)
-    last = NO_END if event.mtbf_s else max(event.cycle, event.last_cycle)
+    endless = event.mtbf_s or (event.mtbf_cycles and not event.last_cycle)
+    last = NO_END if endless else max(event.cycle, event.last_cycle)
     if last == event.cycle:
         return f"at {event.cycle}"
     return f"{event.cycle}-{'end' if last == NO_END else last}"
@@ -269,13 +274,25 @@ class Plan:
 
     - spared: whether no node is ever hit
     - cycle_s: seconds from the beginning of a cycle to the beginning of the next; 0 in lockstep
+    - nodes, path_of: the number of nodes, and where files are; only for traces and bursts
     """
 
     def __init__(
-        self, events: Sequence[Any], seed: int, spared: bool = False, cycle_s: float = 0.0
+        self,
+        events: Sequence[Any],
+        seed: int,
+        spared: bool = False,
+        cycle_s: float = 0.0,
+        nodes: int = 0,
+        path_of: PathOf = Path,
     ):
         self._events, self._seed, self._spared = tuple(events), seed, spared
         self._cycle_s = cycle_s
+        self._outages = {
+            index: Outages(event, index, seed, nodes, cycle_s, path_of)
+            for index, event in enumerate(events)
+            if event.kind in OUTAGES and not spared
+        }
 
     def has_faults(self, cycle: int) -> bool:
         """Whether any entry is due in this cycle."""
@@ -313,7 +330,13 @@ class Plan:
     def _due(self, cycle: int) -> Iterator[tuple[tuple[int, int], Any, int]]:
         """The entries that are due in a cycle: key of the random stream, entry, number of times."""
         for index, event in enumerate(self._events):
-            if seconds.is_timed(event):
+            if event.kind in OUTAGES:
+                crashes = self._outages[index].crashes(cycle) if index in self._outages else {}
+                for node, after in crashes.items():
+                    source = event.restart_from if after else STATE
+                    fields = {"cycle": cycle, "restart_after": after, "restart_from": source}
+                    yield (cycle, index), FaultEvent(nodes=(node,), **fields), 1
+            elif seconds.is_timed(event):
                 # The stream does not depend on the cycle, so all periods have the same victims.
                 for number, placed in seconds.due(event, cycle, self._cycle_s, self._seed, index):
                     yield (number + 2**33, index), placed, 1

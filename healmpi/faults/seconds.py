@@ -11,20 +11,18 @@ from collections.abc import Iterator
 from typing import Any
 
 from healmpi import streams
-from healmpi.faults.kinds import FAULTS, NO_END, Churn, Crash
+from healmpi.faults.kinds import FAULTS, NO_END, SHORTEST, Bursts, Churn, Crash
 from healmpi.settings import UsageError
 
 FIELDS = ("at_s", "until_s", "every_s")
-
-SHORTEST_S = 0.001
-"""Least time between repetitions."""
 
 _MICRO = 1_000_000  # whole microseconds keep sums such as 0.1 + 0.2 exact
 
 
 def is_timed(event: Any) -> bool:
     """Whether an entry is placed in seconds."""
-    return bool(event.at_s or event.until_s or event.every_s)
+    bursts = event.kind == Bursts.name and event.mtbf_s
+    return bool(event.at_s or event.until_s or event.every_s or bursts)
 
 
 def check(event: Any) -> None:
@@ -37,11 +35,11 @@ def check(event: Any) -> None:
 
     for name, default in (("cycle", 1), ("last_cycle", 0)):
         if getattr(event, name) != default:
-            refuse(name, "an entry is placed either in cycles or in seconds (at_s, until_s)")
+            refuse(name, "an entry is placed either in cycles or in seconds; use at_s and until_s")
     if event.until_s and event.until_s <= event.at_s:
         refuse("until_s", f"expected 0 (the end of the run), or more than at_s ({event.at_s:g})")
-    if 0 < event.every_s < SHORTEST_S:
-        refuse("every_s", f"expected 0 (once), or at least {SHORTEST_S}")
+    if 0 < event.every_s < SHORTEST:
+        refuse("every_s", f"expected 0 (once), or at least {SHORTEST}")
     if event.every_s and event.mtbf_s:
         refuse("every_s", "expected 0 with mtbf_s, which repeats the crash at random moments")
     if not FAULTS[event.kind].lasts:

@@ -82,7 +82,9 @@ class Host:
         )
         self._budget = Budget(config, boundary)
         cycle_s = boundary.clock.period / TICKS_IN_S
-        plan = Plan(config.fault_events(), seed, chosen.topology.spared, cycle_s)
+        plan = Plan(
+            config.fault_events(), seed, chosen.topology.spared, cycle_s, nodes, config.path_of
+        )
         self._injector = FaultInjector(plan, self.population, boundary, recorder, self._guard)
         # Custom subclasses may behave differently, so they always exchange real messages.
         self._is_custom = chosen.choices["topology"].own or chosen.choices["rule"].own

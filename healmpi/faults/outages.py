@@ -1,0 +1,187 @@
+"""The crashes and restarts that come from a trace, or from the generator of bursts.
+
+Both give outages of nodes on the time axis of their entry: seconds, or cycles, since cycle 1 began.
+They depend on the seed and the number of nodes, but not on the period, the algorithm or the ranks.
+"""
+
+from __future__ import annotations
+
+import heapq
+import math
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from healmpi import streams
+from healmpi.extension import Source, file_source
+from healmpi.faults import seconds, trace_files
+from healmpi.faults.kinds import NO_END, Trace
+from healmpi.faults.trace_files import Outage
+from healmpi.settings import UsageError
+
+NEVER = 1e12
+"""A repair after this time is never reached."""
+
+PathOf = Callable[[str], Path]
+
+
+class Down(NamedTuple):
+    """A time in which a node is down. end: inf if it is never repaired."""
+
+    start: float
+    end: float
+    node: int
+
+
+def span(event: Any) -> tuple[float, float]:
+    """Return the first and last time at which a fault of an entry can begin."""
+    if seconds.is_timed(event):
+        return event.at_s, event.until_s or math.inf
+    return event.cycle - 1, event.last_cycle - 1 if event.last_cycle else math.inf
+
+
+# Traces.
+
+
+def in_window(event: Any, path_of: PathOf) -> tuple[list[Outage], list[str]]:
+    """Return the outages in the window of a trace, at their times in the run, and all machines.
+
+    Raises UsageError.
+    """
+    try:
+        every = trace_files.read(path_of(event.file))
+    except ValueError as error:
+        raise UsageError("faults.plan.file", event.file, str(error)) from None
+    machines = sorted({one.machine for one in every})
+    if 0 < event.machines < len(machines):
+        allowed = f"expected 0, or at least the {len(machines)} machines that the trace names"
+        raise UsageError("faults.plan.machines", event.machines, allowed)
+    whole = every[0].start, max(one.end if one.end < math.inf else one.start for one in every)
+    begin, end = event.window or whole
+    first, last = span(event)
+
+    def scaled(time: float) -> float:
+        if time <= begin or time == math.inf:
+            return first if time <= begin else time
+        return first + (time - begin) / (end - begin) * (last - first)
+
+    found = [
+        Outage(scaled(one.start), scaled(one.end), one.machine)
+        for one in every
+        if begin <= one.start <= end or one.start < begin < one.end
+    ]
+    if not found:
+        allowed = (
+            f"no machine is down then; the trace lasts from {whole[0]:.12g} to {whole[1]:.12g}"
+        )
+        raise UsageError("faults.plan.window", list(event.window), allowed)
+    return found, machines
+
+
+def checked_traces(events: Sequence[Any], path_of: PathOf) -> Source | None:
+    """Return the files and hashes of a plan's traces; None if it has none. Raises UsageError."""
+    traces = [event for event in events if event.kind == Trace.name]
+    for event in traces:
+        in_window(event, path_of)
+    files = [file_source(path_of(event.file)) for event in traces]
+    names, digests = ", ".join(one.file for one in files), " ".join(one.sha256 for one in files)
+    return Source(names, digests) if traces else None
+
+
+def nodes_of(
+    machines: Sequence[str], total: int, nodes: int, rng: streams.Picker
+) -> dict[str, int]:
+    """Return the node of each machine that has one.
+
+    - machines: those that the trace names
+    - total: number of machines that were observed; 0: only these
+    """
+    numbered = all(one.isascii() and one.isdecimal() and len(one) < 10 for one in machines)
+    if not total and numbered and max(map(int, machines)) < nodes:
+        return {one: int(one) for one in machines}
+    places = rng.sample(range(max(total, len(machines), nodes)), len(machines))
+    return {one: node for one, node in zip(machines, places, strict=True) if node < nodes}
+
+
+def traced(event: Any, nodes: int, rng: streams.Picker, path_of: PathOf) -> Iterator[Down]:
+    """Yield the outages of an entry of the kind `trace`, by start. Raises UsageError."""
+    found, machines = in_window(event, path_of)
+    node = nodes_of(machines, event.machines, nodes, rng)
+    return (Down(one.start, one.end, node[one.machine]) for one in found if one.machine in node)
+
+
+# Bursts.
+
+
+def generated(event: Any, nodes: int, rng: streams.Picker) -> Iterator[Down]:
+    """Yield the outages of an entry of the kind `bursts`, by start.
+
+    A fault comes together with the one before it, or after a time with a Weibull distribution.
+    Repairs take times with a Weibull distribution, too. A fault hits a node that is not down.
+    """
+    mean, (now, last) = event.mtbf_s or event.mtbf_cycles, span(event)
+    gap = mean / (1 - event.burst_share) / math.gamma(1 + 1 / event.gap_shape)
+    repair = mean * event.repair_ratio / math.log(2) ** (1 / event.repair_shape)
+    working, broken = list(range(nodes)), list[tuple[float, int]]()
+    now += rng.weibullvariate(gap, event.gap_shape)
+    while now <= min(last, NEVER):
+        while broken and broken[0][0] <= now:
+            working.append(heapq.heappop(broken)[1])
+        if not working:  # no fault is possible before the next repair
+            now = broken[0][0] + rng.weibullvariate(gap, event.gap_shape)
+            continue
+        place = rng.randrange(len(working))
+        working[place], working[-1] = working[-1], working[place]
+        end = now + rng.weibullvariate(repair, event.repair_shape) if repair else math.inf
+        heapq.heappush(broken, (end, working[-1]))
+        yield Down(now, end, working.pop())
+        if rng.random() >= event.burst_share:
+            now += rng.weibullvariate(gap, event.gap_shape)
+
+
+# Cycles.
+
+
+class Outages:
+    """The outages of an entry, cycle by cycle.
+
+    It needs no checkpoint: after a resume it passes over the cycles before.
+
+    - index: position of the entry in the plan
+    - cycle_s: seconds from the beginning of a cycle to the beginning of the next
+    """
+
+    def __init__(
+        self, event: Any, index: int, seed: int, nodes: int, cycle_s: float, path_of: PathOf
+    ):
+        rng = streams.picker(seed, "outages", index)
+        self._coming = (
+            traced(event, nodes, rng, path_of)
+            if event.kind == Trace.name
+            else generated(event, nodes, rng)
+        )
+        self._period = cycle_s if seconds.is_timed(event) else 1.0
+        self._next = next(self._coming, None)
+        self._cycle, self._found = -math.inf, dict[int, int]()
+
+    def crashes(self, cycle: int) -> dict[int, int]:
+        """Return for each node that crashes in a cycle after how many cycles it restarts; 0: never.
+
+        A node is down for at least one cycle, so that a long period cannot skip a fault.
+        """
+        assert cycle >= self._cycle, "cycles are asked for in ascending order"
+        if cycle > self._cycle:
+            ends: dict[int, float] = {}
+            while self._next and (first := self._cycle_of(self._next.start)) <= cycle:
+                if first == cycle:
+                    ends[self._next.node] = self._next.end
+                self._next = next(self._coming, None)
+            self._cycle = cycle
+            self._found = {
+                node: min(NO_END, max(1, self._cycle_of(end) - cycle)) if end < NEVER else 0
+                for node, end in sorted(ends.items())
+            }
+        return self._found
+
+    def _cycle_of(self, time: float) -> int:
+        return seconds.cycle_of(time, self._period)

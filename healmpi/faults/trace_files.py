@@ -1,0 +1,241 @@
+"""Reads a trace of failures and repairs: a table of faults, or a list of events.
+
+Source of the list's format: the fault trace of InfiniteHBD (Shou et al. 2025, arXiv 2502.03885).
+"""
+
+from __future__ import annotations
+
+import functools
+import itertools
+import json
+import math
+import re
+import zlib
+from collections.abc import Iterable, Iterator, Sequence
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from healmpi import tables
+
+LARGEST_MB, MOST_ROWS = 64, 200_000
+"""Limits of a file after decompression. Every rank reads it."""
+
+LATEST = 1e18
+"""Limit of times. A double cannot tell larger ones apart, and their differences could overflow."""
+
+EVENT = ("node_id", "event_time", "event_type")
+STARTS, ENDS = "fault_start", "fault_end"
+
+_COLUMNS = (
+    {"node", "machine", "host", "hostname", "server"},
+    {"start", "begin", "from", "down"},
+    {"end", "until", "to", "up"},
+)
+"""Words of which the name of the column of machines, of starts and of ends contains one."""
+
+_NEVER = tables.MISSING | tables.NO_NUMBER | {"never", "inf", "none", "nat"}
+_NO_NAME = tables.MISSING | {"total", "sum"}
+_DATE = "date"
+
+
+class Outage(NamedTuple):
+    """A time in which a machine is down. end: inf if it is never repaired."""
+
+    start: float
+    end: float
+    machine: str
+
+
+def read(path: Path) -> tuple[Outage, ...]:
+    """Return the outages in a file, by start. Those of one machine do not overlap.
+
+    Times are the file's numbers; dates become days since the first fault. Raises ValueError with a
+    sentence.
+    """
+    try:
+        if not path.is_file():
+            raise ValueError("it is a folder" if path.is_dir() else "there is no such file")
+        found = path.stat()
+        return _read(path, found.st_ino, found.st_size, found.st_mtime_ns)
+    except tables.DoubtfulNumbers as error:
+        raise ValueError(f"{error}; write one number with more or fewer decimals") from None
+    except tables.TableError as error:
+        raise ValueError(f"expected {error}") from None
+    except (OSError, EOFError, zlib.error) as error:
+        raise ValueError(f"it cannot be read ({error})") from None
+
+
+@functools.lru_cache(maxsize=4)
+def _read(path: Path, *changes: int) -> tuple[Outage, ...]:
+    """Cached, since each run of a suite needs the file. changes: they change with the file."""
+    with path.open("rb") as raw, tables.unpacked(raw) as stream:
+        data = stream.read(LARGEST_MB * 10**6 + 1)
+    if len(data) > LARGEST_MB * 10**6:
+        raise ValueError(f"it has more than {LARGEST_MB} MB; keep only the part that you need")
+    begin = data[:200].decode(json.detect_encoding(data), "ignore").lstrip()
+    found = _joined(_of_json(data) if begin.startswith(("[", "{")) else _of_table(path))
+    if not found:
+        raise ValueError("it contains no fault")
+    return found
+
+
+def _joined(faults: Iterable[Outage]) -> tuple[Outage, ...]:
+    """Join the faults of a machine that overlap."""
+    found: list[Outage] = []
+    for one in sorted(faults, key=lambda one: (one.machine, one.start)):
+        if found and found[-1].machine == one.machine and one.start <= found[-1].end:
+            found[-1] = found[-1]._replace(end=max(found[-1].end, one.end))
+        else:
+            found.append(one)
+    return tuple(sorted(found))
+
+
+def _rows(rows: Iterable[Any]) -> list[Any]:
+    found = list(itertools.islice(rows, MOST_ROWS + 1))
+    if len(found) > MOST_ROWS:
+        raise ValueError(f"it has more than {MOST_ROWS} rows; keep only the part that you need")
+    return found
+
+
+# Lists of events.
+
+
+def _of_json(data: bytes) -> list[Outage]:
+    try:
+        events = json.loads(data)
+    except (ValueError, RecursionError) as error:
+        raise ValueError(f"it is not valid JSON ({error})") from None
+    if not isinstance(events, list):
+        raise ValueError(f"expected a list of events with {', '.join(EVENT)}")
+    rows = []
+    for number, event in enumerate(_rows(events), 1):
+        cells = [event.get(name) if isinstance(event, dict) else None for name in EVENT]
+        for name, cell in zip(EVENT, cells, strict=True):
+            if type(cell) not in (str, int, float):
+                raise ValueError(f"event {number} needs a text or number as its {name}")
+        rows.append((f"event {number}", [*map(str, cells)]))
+    return _of_events(rows, _Times(""))
+
+
+def _of_events(rows: Iterable[tuple[str, Sequence[str]]], times: _Times) -> list[Outage]:
+    """Pair starts and ends. rows: the place in the file, and the cells of EVENT."""
+    events = []
+    for place, (machine, time, what) in rows:
+        kind = what.strip().casefold()
+        if kind not in (STARTS, ENDS):
+            raise ValueError(f"{place}: event_type is {what!r:.40}, not {STARTS} or {ENDS}")
+        events.append((times.of(time, place), kind == ENDS, _machine(machine, place)))
+    events.sort()
+    found, begun = [], dict[str, list[float]]()
+    for moment, ends, machine in events:
+        starts = begun.setdefault(machine, [])
+        if ends:
+            # Without a start, the fault has begun before the trace.
+            found.append(Outage(starts.pop() if starts else events[0][0], moment, machine))
+        else:
+            starts.append(moment)
+    found += [Outage(one, math.inf, machine) for machine, left in begun.items() for one in left]
+    return times.finished(found)
+
+
+# Tables.
+
+
+def _of_table(path: Path) -> list[Outage]:
+    with tables.opened(path) as table:
+        lines, times = _rows(table.lines), _Times(table.decimal)
+    if not lines:
+        return []
+    names = [re.findall(r"[^\W\d_]+", cell.casefold()) for cell in lines[0].cells]
+    if all(name.split("_") in names for name in EVENT):
+        places = [names.index(name.split("_")) for name in EVENT]
+        return _of_events(_cells(lines[1:], places, len(names)), times)
+    places, has_names = _columns(lines[0], names)
+    found = []
+    for place, (machine, begins, ends) in _cells(lines[has_names:], places, len(names)):
+        start = times.of(begins, place)
+        end = math.inf if ends.strip().casefold() in _NEVER else times.of(ends, place)
+        if end < start:
+            raise ValueError(f"{place}: the end {ends!r:.40} is before the start {begins!r:.40}")
+        found.append(Outage(start, end, _machine(machine, place)))
+    return times.finished(found)
+
+
+def _columns(first: tables.Line, names: Sequence[Sequence[str]]) -> tuple[list[int], bool]:
+    """Return the positions of machine, start and end, and whether the first line has names."""
+    found = [[at for at, name in enumerate(names) if one.intersection(name)] for one in _COLUMNS]
+    if all(len(one) == 1 for one in found) and len({one[0] for one in found}) == len(found):
+        return [one[0] for one in found], True
+    cells = first.cells
+    # Other names are not taken in this order: the third column could be a duration.
+    if len(cells) >= 3 and not "".join(cells[3:]).strip() and re.match(r"\s*[-+.,]?\d", cells[1]):
+        return [0, 1, 2], False
+    raise ValueError(
+        f"it needs the columns node, start and end, once each, but line {first.number} is "
+        f"{', '.join(cells)!r:.80}"
+    )
+
+
+def _cells(
+    lines: Iterable[tables.Line], places: Sequence[int], width: int
+) -> Iterator[tuple[str, list[str]]]:
+    """Yield the place of each line in the file, and its cells at these positions."""
+    for number, cells in lines:
+        if cells[0].startswith("# ") or (cells[0].startswith("#") and not any(cells[1:])):
+            continue
+        if len(cells) <= max(places) or "".join(cells[width:]).strip():
+            raise ValueError(f"line {number} has {len(cells)} columns, not {width}")
+        yield f"line {number}", [cells[at] for at in places]
+
+
+# Cells.
+
+
+def _machine(cell: str, place: str) -> str:
+    """Return the name of a machine. Spreadsheets write 7 as 7.0, too."""
+    name = cell.strip()
+    if name.casefold() in _NO_NAME or name.startswith("#"):
+        raise ValueError(f"{place}: {cell!r} is not the name of a machine")
+    whole = re.fullmatch(r"0*([0-9]{1,18})([.,]0+)?", name)
+    return whole[1] if whole else name
+
+
+class _Times:
+    """Reads the times of a file, which must all have the same unit."""
+
+    def __init__(self, decimal: str):
+        self._decimal = decimal
+        self._unit: str | None = None
+
+    def of(self, cell: str, place: str) -> float:
+        """Return a number, or a date in seconds. Raises ValueError."""
+        text, unit = tables.quantity(cell)
+        try:
+            if re.match(r"\s*\d{4}[-/]\d\d[-/]", cell):
+                date = datetime.fromisoformat(cell.strip().replace("/", "-"))
+                found = date.replace(tzinfo=date.tzinfo or UTC).timestamp()
+                unit = f"{_DATE} with a time zone" if date.tzinfo else _DATE
+            else:
+                found = tables.number(text, self._decimal)
+        except ValueError:
+            found = math.nan
+        if not abs(found) <= LATEST or not re.search(r"\d", cell) or unit in ("<", ">"):
+            raise ValueError(
+                f"{place}: {cell!r:.40} is not a time; expected a number, or a date such as "
+                "2024-03-30 14:05"
+            )
+        self._unit = unit if self._unit is None else self._unit
+        if unit != self._unit:
+            raise ValueError(f"{place}: {cell!r:.40} has another unit than the times before it")
+        return found
+
+    def finished(self, found: list[Outage]) -> list[Outage]:
+        """Return the outages with dates as days since the first fault."""
+        if not (self._unit or "").startswith(_DATE):
+            return found
+        first = min(one.start for one in found)
+        return [
+            Outage((start - first) / 86400, (end - first) / 86400, machine)
+            for start, end, machine in found
+        ]
