@@ -27,6 +27,7 @@ from typing import Any, NamedTuple
 
 from healmpi import algorithms, overlay
 from healmpi.algorithms import averages
+from healmpi.algorithms import asking
 from healmpi.algorithms.averaging import Average
 from healmpi.algorithms.participation import MODEL_REQUEST, participation_of
 from healmpi.extension import (
@@ -194,6 +195,8 @@ class Chosen:
     has_ledger: bool = False
     spares_embeddings: bool = False
     """Whether the weight decay is 0 by default, in place of the task's."""
+    restarts_ask: bool = False
+    """Whether nodes that restart can ask others for a model."""
 
     @property
     def kinds(self) -> tuple[Kind, ...]:
@@ -201,7 +204,8 @@ class Chosen:
         asks = self.participation < 1.0 or getattr(self.rule_settings, "newcomers_ask", False)
         requests = (MODEL_REQUEST,) if self.rule.needs == HUBS and asks else ()
         proofs = (PROOF,) if self.has_ledger else ()
-        return tuple(dict.fromkeys((*self.topology.kinds, *self.rule.kinds, *requests, *proofs)))
+        further = *requests, *proofs, *(asking.KINDS if self.restarts_ask else ())
+        return tuple(dict.fromkeys((*self.topology.kinds, *self.rule.kinds, *further)))
 
     @property
     def participation(self) -> float:
@@ -216,7 +220,7 @@ class Chosen:
     @property
     def round_ticks(self) -> int:
         """Largest number of ticks that a learning round takes."""
-        return self.rule.round_ticks(self.rule_settings)
+        return max(self.rule.round_ticks(self.rule_settings), asking.ASK_TICKS * self.restarts_ask)
 
     def vector_size(self, model_size: int) -> int:
         """Number of floats in a model message; `model_size` is that of the model."""

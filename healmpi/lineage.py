@@ -1,7 +1,7 @@
 """What becomes of a node's training: its last averaged model, and the steps that others have used.
 
-This is bookkeeping of the benchmark. Rules report to it (node.py:Rule.record_update), and nothing
-that they compute depends on it.
+This is bookkeeping of the benchmark. Rules report to it (node.py:Rule.record_update). They use it
+only to hand their last averaged model to a node that restarts.
 """
 
 from __future__ import annotations

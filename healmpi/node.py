@@ -434,6 +434,20 @@ class Rule(Stateful):
         """Handle the end of an abandoned hub group."""
         return []
 
+    def restart(self) -> None:
+        """Drop what is out of date when the node restarts from its state after a crash.
+
+        The round that was under way has ended, and `fleeting` attributes have their initial values.
+        """
+
+    def hand_over(self) -> tuple[np.ndarray, int]:
+        """Return a model for a node that has lost its state, and a number for its `adopt`."""
+        return self.model if self._lineage is None else self._lineage.averaged_model(self.model), 0
+
+    def adopt(self, model: np.ndarray, number: int) -> None:
+        """Begin with what another node has handed over, instead of the initial model."""
+        self.model = model
+
     def joined(self, **vectors: np.ndarray) -> np.ndarray:
         """Return the read-only payload for all `message_vectors`, each float32 [size]."""
         shapes = {name: np.shape(vector) for name, vector in vectors.items()}
@@ -575,6 +589,13 @@ class Node(Stateful):
         self._pace = pace
         if self.rule is not None:
             self.rule.set_pace(pace)
+
+    def restart(self) -> None:
+        """End the round in which the node has crashed. Called after `restore`."""
+        self.wake = NEVER
+        if self.rule is not None:
+            self.rule.wake = NEVER
+            self.rule.restart()
 
     def take_ages(self) -> list[tuple[int, int]]:
         """Return the ages, in ticks and cycles, of the models used since the last call.

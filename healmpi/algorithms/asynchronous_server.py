@@ -49,6 +49,12 @@ class AsynchronousServer(Rule):
         super().__init__(setup)
         self.version, self.start = 0, setup.model
 
+    def hand_over(self) -> tuple[np.ndarray, int]:
+        return super().hand_over()[0], self.version
+
+    def adopt(self, model: np.ndarray, number: int) -> None:
+        self.model, self.version = model, number
+
     # Methods for subclasses.
 
     def take(self, vector: Any, staleness: int) -> None:

@@ -35,7 +35,7 @@ when the next cycle begins misses that round.
 from __future__ import annotations
 
 import copy
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum, auto
 from typing import Any, ClassVar, NamedTuple
@@ -91,6 +91,9 @@ from healmpi.state import Stateful
 
 GLOBAL_MODEL = kind("global_model", carries_model=True, serves=CLIENTS)
 """The global model of a hub or server, for a client."""
+
+BACK = -1
+"""The number of an empty GLOBAL_MODEL by which a server that has restarted calls its clients."""
 
 DEFAULT_ATTEMPTS, MOST_ATTEMPTS = 3, 100
 
@@ -246,6 +249,9 @@ class Central(Rule):
     _requests: int = 0
     """Number of rounds in which a newcomer still requests the global model instead of training."""
 
+    _is_back: bool = False
+    """Whether the node has restarted since it last began a round."""
+
     name: ClassVar[str] = "central"
     Settings: ClassVar[type[Section]] = CentralSettings
     needs: ClassVar[str] = HUBS
@@ -400,6 +406,14 @@ class Central(Rule):
         self._answers: dict[int, Message] = {}
         self._models: dict[int, Message] = {}
 
+    def restart(self) -> None:
+        self._is_back = True
+
+    def adopt(self, model: np.ndarray, number: int) -> None:
+        self.model, self._requests, self._is_back = model, 0, True
+        if self.outer:
+            self.outer.take(model)
+
     # How long a node waits, in ticks.
 
     def set_pace(self, pace: Pace) -> None:
@@ -436,15 +450,38 @@ class Central(Rule):
             self._usual = 0  # the clients change in each round, so their number is unknown
         asks = self._requests > 0 and self.updated_in is None
         self._requests = self._requests - 1 if asks else 0
+        calls = self._call_clients(tick, late) if self._is_back else []
         if self.overlay.is_hub():
             self._models = late
             self.phase, self.wake = Phase.COLLECTING, tick + self.collecting_time()
-            return [self._train()] if self.trains_as_hub and not (self.busy or asks) else []
+            trains = self.trains_as_hub and not (self.busy or asks)
+            return [*calls, self._train()] if trains else calls
         self._usual = 0
         if asks or not self.takes_part(cycle):
             return self._turn_to_hubs(tick, MODEL_REQUEST, None, 0)
         self.phase, self.wake = Phase.TRAINING, NEVER
         return [self._train()]
+
+    def _call_clients(self, tick: int, arrived: Collection[int]) -> list[Action]:
+        """Server after a restart: tell clients that they wait for an answer to a lost model."""
+        self._is_back = False
+        if not (self.pace.apart and self.overlay.followers()):
+            return []
+        clients = sorted(set(self.overlay.view).difference(arrived, self.overlay.hubs()))
+        return to_each(clients, GLOBAL_MODEL, self.node, self._cycle, tick, None, BACK)
+
+    def _send_again(self, tick: int, server: int) -> list[Action]:
+        """Client: repeat the message that a server has lost in its crash."""
+        if self.phase is not Phase.AWAITING or server not in self._asked:
+            return []
+        if not self._has_sent:
+            return self._turn_to_hubs(tick, MODEL_REQUEST, None, 0)
+        if self.variates:
+            # The node has not kept the vector, so it begins a new round.
+            self._take_over(tick)
+            return []
+        number = self._counts if self.settings.weighting == BY_SAMPLES else 0
+        return self._turn_to_hubs(tick, MODEL, self.model, number)
 
     def _train(self) -> Train:
         self._start = self.model
@@ -505,6 +542,8 @@ class Central(Rule):
                 actions += self._collect(tick, message)
             elif message.kind != GLOBAL_MODEL:
                 rest.append(message)
+            elif message.number == BACK:
+                actions += self._send_again(tick, message.source)
             elif (
                 self.phase is Phase.AWAITING
                 and message.source in self._asked

@@ -20,6 +20,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Any, ClassVar
 
+import numpy as np
+
 from healmpi.algorithms.participation import (
     check_fanout,
     fanout_option,
@@ -80,6 +82,12 @@ class Gossip(Rule):
         self._cycle = 0
         self._received: dict[int, Message] = {}
         self._trains = False
+
+    def hand_over(self) -> tuple[np.ndarray, int]:
+        return self.model, self.age
+
+    def adopt(self, model: np.ndarray, number: int) -> None:
+        self.model, self.age = model, number
 
     def begin(self, tick: int, cycle: int) -> list[Action]:
         """Send the model, then merge and train."""

@@ -12,6 +12,9 @@ As published, a lost parcel is gone, and the mean is wrong. Here its sender keep
 comes, and meanwhile sends that peer only an INQUIRY in each round. Running sums (Hadjicostis et al.)
 need no receipts, but in float32 they lose digits as they grow, they cannot be packed like a model,
 and weight drains into dead nodes for ever.
+
+A sender that gives up takes its parcel back. If the peer returns and had taken it after all, the
+parcel exists twice, so the sender subtracts it again.
 """
 
 from __future__ import annotations
@@ -55,6 +58,12 @@ class PushSum(Rule):
     centres: ClassVar[bool] = True
     keeps_record: ClassVar[bool] = False
 
+    _given_up: tuple[Message, ...] = ()
+    """Parcels that were taken back without a receipt."""
+
+    _debts: tuple[Message, ...] = ()
+    """Those that the peer has taken too. number: the weight that is still to be subtracted."""
+
     @classmethod
     def most_averaged(cls, settings: Any, topology: Any, senders: int) -> dict[str, int]:
         return {"average": senders + 1}
@@ -81,6 +90,8 @@ class PushSum(Rule):
 
     def trained(self, event: Trained) -> list[Action]:
         self.model, self._training = self._stepped(event.model), False
+        if self._debts:
+            self._pay_debt()
         actions = self._inquire(event.tick)
         peers = [peer for peer in self.overlay.peers() if peer not in self._open]
         share = self.weight // (len(peers) + 1)
@@ -102,6 +113,19 @@ class PushSum(Rule):
         model = with_buffers(model, trained[len(trained) - self._buffers :])
         return model if is_finite(model) else trained
 
+    @np.errstate(over="ignore", invalid="ignore")
+    def _pay_debt(self) -> None:
+        """Subtract a parcel from x and w, but at most half of w in a round."""
+        debt, *others = self._debts
+        paid = min(debt.number, self.weight // 2)
+        self.weight -= paid
+        factor = paid / self.weight
+        model = self.average.combine((self.model, debt.payload), (1.0 + factor, -factor))
+        model = with_buffers(model, self.model[len(model) - self._buffers :])
+        self.model = model if is_finite(model) else self.model
+        rest = [debt._replace(number=debt.number - paid)] if paid < debt.number else []
+        self._debts = (*rest, *others)
+
     def _inquire(self, tick: int) -> list[Action]:
         """Ask for overdue receipts. A peer that is given up is still asked, in case it returns."""
         wait = self._patience * (self.pace.hop + len(self._open) * (self.pace.haul - 1))
@@ -110,6 +134,7 @@ class PushSum(Rule):
             if tick > parcel.tick + wait:
                 if asked == INQUIRIES:
                     self._parcels.append(parcel)
+                    self._given_up += (parcel,)
                     parcel = parcel._replace(payload=None, number=0)
                 self._open[peer] = parcel, asked + 1
                 actions += to_each(
@@ -151,6 +176,10 @@ class PushSum(Rule):
             del self._open[receipt.source]
             if outcome != TAKEN and parcel.number:
                 self._parcels.append(parcel)
+            elif not parcel.number:
+                if outcome == TAKEN:
+                    self._debts += tuple(o for o in self._given_up if o.target == parcel.target)
+                self._given_up = tuple(o for o in self._given_up if o.target != parcel.target)
 
     def _merge(self, tick: int) -> None:
         """Add the parcels to x and w, in ascending order of node ids."""

@@ -81,6 +81,10 @@ class RelaySum(Rule):
         self._received: dict[tuple[int, int, int], Message] = {}  # by cycle, tree and source
         self._relayed: dict[tuple[int, int], Part] = {}  # of the last round, by tree and source
 
+    def restart(self) -> None:
+        """Relay no old models: they would count for whole branches of a tree."""
+        self._received, self._relayed = {}, {}
+
     def begin(self, tick: int, cycle: int) -> list[Action]:
         self._cycle, self.wake, self._start = cycle, NEVER, self.model
         self._latest = tick + self.pace.apart + self.least_period(self.pace, len(self._links))

@@ -14,7 +14,15 @@ from typing import Any
 import numpy as np
 
 from healmpi import streams
-from healmpi.faults.behaviours import AND, KNOWLEDGE, OMNISCIENT, AttackGroup, Behaviour, kinds_of
+from healmpi.faults.behaviours import (
+    AND,
+    KNOWLEDGE,
+    OMNISCIENT,
+    AttackGroup,
+    Behaviour,
+    alters_views,
+    kinds_of,
+)
 from healmpi.faults.behaviours.models import Knowledge, ModelAttack, SentModel, Trace, split
 from healmpi.node import Action
 from healmpi.overlay.topology import AlterIds
@@ -94,6 +102,10 @@ class Attackers:
     def alters_models(self, node: int) -> bool:
         """Whether the node is Byzantine and can send models that its rule does not prescribe."""
         return not all(one.alters_only_views for one in self._behaviours.get(node, ()))
+
+    def alters_views(self, node: int) -> bool:
+        """Whether the node is Byzantine and lies about its view."""
+        return any(alters_views(one.name) for one in self._behaviours.get(node, ()))
 
     @property
     def answers(self) -> dict[int, AlterIds]:

@@ -299,10 +299,16 @@ class FaultBoundary:
         self._partitions.append(sides)
 
     def crash(self, node: int, hosted: bool) -> None:
-        """Isolate a node for good, at the start of a cycle. hosted: whether it is on this rank."""
+        """Isolate a node at the start of a cycle. hosted: whether it is on this rank."""
         self._live.discard(node)
         if hosted:
             self._isolate(node)
+
+    def restart(self, node: int) -> None:
+        """End the isolation of a crashed node, at the start of a cycle."""
+        self._live.add(node)
+        self._crashed.discard(node)
+        self.set_absent(self._absent)
 
     def crash_at(self, node: int, point: str, hosted: bool, others: Iterable[int] = ()) -> None:
         """Let a node crash at a point inside this cycle. others: nodes that crash with it."""

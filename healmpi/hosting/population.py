@@ -1,4 +1,4 @@
-"""The nodes of one rank: how they are created, replaced and saved, and their final models."""
+"""The nodes of one rank: how they are created, replaced, restarted and saved, and their final models."""
 
 from __future__ import annotations
 
@@ -9,13 +9,14 @@ from typing import Any
 import numpy as np
 
 from healmpi import streams
+from healmpi.algorithms.asking import Asker, AskingNode
 from healmpi.algorithms.averaging import Counts
 from healmpi.algorithms.codecs import NONE, TOPK, Codec, rounding
 from healmpi.algorithms.largest_changes import LargestChanges
 from healmpi.algorithms.participation import Draw
 from healmpi.config import Config
 from healmpi.faults.boundary import FaultBoundary
-from healmpi.faults.kinds import RANDOM
+from healmpi.faults.kinds import ASK, RANDOM
 from healmpi.learning.learner import Learner
 from healmpi.learning.rates import LearningRate
 from healmpi.lineage import Lineage
@@ -94,19 +95,25 @@ class Population:
             self._draw.among(live - self._new or live)
         self._new = set()
 
-    def _first(self, node: int) -> Node:
-        """A node as it is at the start of a run."""
+    def _first(self, node: int, asks: bool = False) -> Node:
+        """A node as it is at the start of a run. asks: see `_make`."""
         everybody, first_cycle = range(self._config.run.nodes), 1 - self._config.run.warmup_cycles
         model = self._learner.initial(node) if self._learner else None
-        return self._make(node, everybody, model, first_cycle)
+        return self._make(node, everybody, model, first_cycle, asks)
 
     def _make(
-        self, node: int, known: Collection[int], model: np.ndarray | None, cycle: int
+        self,
+        node: int,
+        known: Collection[int],
+        model: np.ndarray | None,
+        cycle: int,
+        asks: bool = False,
     ) -> Node:
         """A node in its initial state.
 
         known: ids from which its first view is sampled
         model: its initial model; None without learning
+        asks: whether it asks for a model before its first round
         """
         seed, incarnation = self._config.run.seed, self.incarnation[node]
         chosen = self._config.chosen
@@ -124,7 +131,6 @@ class Population:
         samples = self._learner.samples_of(node)
         steps = chosen.learner.steps_of_job(samples)
         rate = LearningRate(chosen.learner.settings, self._config.run.cycles, steps)
-        self.lineages[node].begin_again()
         setup = Setup(
             node,
             self._config.run.nodes,
@@ -145,19 +151,22 @@ class Population:
             parameters=self._learner.places,
             lineage=self.lineages[node],
         )
-        return Node(node, overlay, chosen.rule(setup), pace)
+        if not chosen.restarts_ask:
+            return Node(node, overlay, chosen.rule(setup), pace)
+        return AskingNode(node, overlay, chosen.rule(setup), pace, Asker(setup) if asks else None)
 
     def standing(self) -> list[Node]:
         """The nodes that have not crashed and are not away, by ascending id."""
         isolated = self._transport.isolated
         return [self.nodes[node] for node in self.hosted if node not in isolated]
 
-    def replace(self, node: int, known: Collection[int], cycle: int) -> bool:
+    def replace(self, node: int, known: Collection[int], cycle: int, asks: bool = False) -> bool:
         """Replace a node by a newcomer.
 
         Called on all ranks; returns whether the node is on this one.
 
         known: ids from which its first view is sampled
+        asks: whether it asks for a model; until it has one, it holds the node's initial model
         """
         self.incarnation[node] += 1
         self._new.add(node)
@@ -168,14 +177,35 @@ class Population:
             self.codec.forget(node)
         if self._learner:
             self._learner.forget(node)
-            fresh = self._config.faults.newcomer_model == RANDOM
+            self.lineages[node].begin_again()
+            fresh = self._config.faults.newcomer_model == RANDOM and not asks
             model = (
                 self._learner.newcomer(node, self.incarnation[node])
                 if fresh
                 else self._learner.initial(node)
             )
-        self.nodes[node] = self._make(node, known, model, cycle)
+        self.nodes[node] = self._make(node, known, model, cycle, asks)
         return True
+
+    def restart(self, node: int, source: str, known: Collection[int], cycle: int) -> None:
+        """Restart a crashed node. Called on all ranks.
+
+        source: what it restarts from. A node that asks is a newcomer, see `replace`.
+        """
+        if source == ASK:
+            self.replace(node, known, cycle, asks=True)
+        elif node in self.hosted:
+            # Outside `in_motion` a state lacks the round that was under way.
+            saved = self.nodes[node].state()
+            self.nodes[node] = self._first(node, AskingNode.was_asking(saved))
+            self.nodes[node].restore(saved)
+            self.nodes[node].restart()
+            if self.codec is not None:
+                self.codec.forget(node)
+
+    def is_anybody_asking(self) -> bool:
+        """Whether a live node of this rank has restarted and has no model yet."""
+        return any(isinstance(node.rule, Asker) for node in self.standing())
 
     def all_finished(self) -> bool:
         """Whether every live node of this rank has completed its last round.
@@ -206,7 +236,7 @@ class Population:
         self.incarnation = state["incarnation"]
         for node, saved in state["nodes"].items():
             if self.incarnation[node]:
-                self.nodes[node] = self._first(node)
+                self.nodes[node] = self._first(node, AskingNode.was_asking(saved))
             self.nodes[node].restore(saved)
             model = self.nodes[node].model
             if self._learner and model is not None and len(model) != self._learner.size:

@@ -373,7 +373,7 @@ def _fault_lines(file: h5py.File) -> list[str]:
         said = printable(detail, None)
         said = "" if node >= 0 and said[-1:].isdigit() else said
         events[cycle, node >= 0, printable(kind), said] += 1
-    hit = sum(node >= 0 for node in columns[1])
+    hit = sum(node >= 0 and kind != b"restart" for node, kind in zip(*columns[1:3], strict=True))
     # Files up to schema 1.1 do not contain the plan.
     plan = _facts(file["faults"]).get("scenario")
     planned = "" if plan is None else f" ({plan})"

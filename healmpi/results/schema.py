@@ -176,7 +176,7 @@ CYCLE_COLUMNS = _in_parts(
     Column("trained", "i1", _NODE, "bool", 0, "whether the node trained in the cycle"),
     Column("alive", "i1", _NODE, "bool", 0, "whether the node was alive at the end of the cycle"),
     Column("is_hub", "i1", _NODE, "bool", 0, "whether the node considered itself a hub at the end of the cycle"),
-    Column("incarnation", "i4", _NODE, "1", 0, "how often churn has replaced the node with this id"),
+    Column("incarnation", "i4", _NODE, "1", 0, "how often churn, or a restart without its state, has replaced the node with this id"),
     Column("staleness", "i4", _NODE, "cycle", -1,
         "cycles since the node last received and used a global model or another node's model; -1: never"),
     Column("model_crc32", "u4", _NODE, "1", 0, "CRC-32 of the model's float32 bytes at the end of the cycle; 0: not computed"),
@@ -297,9 +297,9 @@ FAULT_COLUMNS = _in_parts(
     Column("tick", "i8", _FAULT, "tick", 0, "tick of the fault, counted from the start of the run; -1: at the end of the cycle"),
     Column("node", "i4", _FAULT, "node", 0, "the affected node; -1: none"),
     Column("kind", f"S{KIND_BYTES}", _FAULT, "text", b"",
-        "'crash', 'churn', 'loss' (of messages), 'partition' or 'byzantine'; 'none': an event found too few victims"),
+        "'crash', 'restart', 'churn', 'loss' (of messages), 'partition' or 'byzantine'; 'none': an event found too few victims"),
     Column("detail", f"S{DETAIL_BYTES}", _FAULT, "text", b"",
-        "depends on `kind`: the crash point, the new node's incarnation, the Byzantine behaviour, the messages lost, or the event "
+        "depends on `kind`: the crash point, what the node restarts from, the new node's incarnation, the Byzantine behaviour, the messages lost, or the event "
         "that found too few victims"),
 )  # fmt: skip
 """The fields of rows.FaultRow."""

@@ -14,7 +14,7 @@ from typing import NamedTuple
 import h5py
 import numpy as np
 
-from healmpi.faults.kinds import ATTACK_ENDED, Byzantine
+from healmpi.faults.kinds import ATTACK_ENDED, RESTART, Byzantine
 from healmpi.results.integrity import Opened
 from healmpi.results.schema import (
     COMPUTED_DIFFERENTLY,
@@ -488,7 +488,7 @@ def _recovery(file: h5py.File, survey: _Survey, times: np.ndarray) -> dict[str, 
     Empty if the score never recovered, or if there were no faults.
     """
     cycles, means = file["cycles/cycle"][:], np.array(survey.score)
-    hit = file["faults/cycle"][:][file["faults/kind"][:] != b"none"]
+    hit = file["faults/cycle"][:][~np.isin(file["faults/kind"][:], (b"none", RESTART.encode()))]
     evaluated = np.flatnonzero(survey.evaluated)
     before = evaluated[cycles[evaluated] < hit.min()] if hit.size else evaluated[:0]
     if not before.size:
