@@ -21,12 +21,15 @@ of `base` and `axes`.
 
 An experiment is named after its values on all axes: heal-crash20-s1. Seeds vary slowest, so a suite
 that is stopped early has all algorithms with fewer seeds.
+
+The tables `tuning` and `tuned` are described in tuning.py.
 """
 
 from __future__ import annotations
 
 import copy
 import fnmatch
+import hashlib
 import itertools
 import re
 import tomllib
@@ -39,9 +42,9 @@ from typing import Any, NamedTuple
 from healmpi import earlier
 from healmpi.catalogue import PRESETS
 from healmpi.config import Config, overridden
-from healmpi.launch import unused_options
+from healmpi.launch import tuning, unused_options
 from healmpi.learning.data import path_of
-from healmpi.settings import UsageError, read_toml
+from healmpi.settings import UsageError, read_toml, toml_value
 
 SHIPPED = resources.files("healmpi") / "suites"
 
@@ -50,7 +53,7 @@ SHORT = {"algorithm": ("run.algorithm", ""), "nodes": ("run.nodes", "n"), "seed"
 
 LABEL = re.compile(r"[A-Za-z0-9._+]+(-[A-Za-z0-9._+]+)*")
 
-KEYS = ("title", "base", "axes", "exclude")
+KEYS = ("title", "base", "axes", "exclude", "tuning", "tuned")
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,13 +85,18 @@ def shipped() -> list[str]:
 
 
 def load(
-    name: str, overrides: Sequence[str] = (), ranks: int = 1, only: Sequence[str] = ()
+    name: str,
+    overrides: Sequence[str] = (),
+    ranks: int = 1,
+    only: Sequence[str] = (),
+    out: Path | None = None,
 ) -> Suite:
     """Load a suite by its name or file, and check all configurations for this number of ranks.
 
     - overrides: `section.field=value`, set in every experiment
     - only: names of the experiments to select, with the wildcards `*` and `?`; empty: all.
       Experiments that are not selected are not checked.
+    - out: the folder of the results, which may have tuned values
 
     Raises UsageError.
     """
@@ -96,13 +104,53 @@ def load(
     places, removed = _places(table), {}
     if only and name in earlier.REMOVED_EXPERIMENTS:
         removed = _places(tomllib.loads(earlier.REMOVED_EXPERIMENTS[name]))
-    folder = None if name in shipped() else path_of(name).parent
-    known = places | removed
-    experiments = [
-        _experiment(called, *known[place], overrides, ranks, folder)
-        for place, called in _matching(name, list(places), list(removed), only)
-    ]
+    known, tuned, experiments = places | removed, tuning.read(table, out), []
+    for found, called in _matching(name, list(places), list(removed), only):
+        place = known[found]
+        if tuned is not None:
+            place = place.changed(tuning.sections_of(tuned.choice_for(place.labels)))
+        experiments.append(_experiment(called, *place, overrides, ranks, _folder_of(name)))
     return Suite(str(table.get("title", name)), tuple(experiments))
+
+
+class Trials:
+    """The trials with which a suite is tuned. The arguments are those of `load`.
+
+    On the axes for which no choice is made, a trial has the first value. Raises UsageError.
+
+    - keys: the combinations for which the selected experiments need a choice
+    """
+
+    def __init__(
+        self, name: str, overrides: Sequence[str], ranks: int, only: Sequence[str], out: Path
+    ):
+        table = _read(name)
+        places, found = _places(table), tuning.read(table, out)
+        if found is None:
+            raise UsageError("--tune", True, f"the suite {name} has no table `tuning`")
+        self.tuning, self._context = found, (overrides, ranks, _folder_of(name))
+        self._first = {found.key(place.labels): place for place in reversed(places.values())}
+        selected = (places[place] for place, _ in _matching(name, list(places), [], only))
+        self.keys = list(dict.fromkeys(found.key(place.labels) for place in selected))
+        # Refuse a wrong value of a late step before the work starts.
+        for key, step in itertools.product(self.keys, range(len(found.steps))):
+            for choice in found.candidates(step, found.start()):
+                self.experiment(key, choice)
+
+    def experiment(self, key: str, choice: tuning.Choice) -> Experiment:
+        """The trial of a choice. Equal choices have equal names. Raises UsageError."""
+        name = f"{key}-{hashlib.sha256(toml_value(choice).encode()).hexdigest()[:8]}"
+        place = self._first[key].changed(self.tuning.base).changed(tuning.sections_of(choice))
+        found = _experiment(name, *place, *self._context)
+        if not found.config.data.validation_fraction:
+            allowed = "expected more than 0, since trials must not be scored on the test samples"
+            raise UsageError("tuning.base.data.validation_fraction", 0, allowed)
+        return found
+
+
+def _folder_of(name: str) -> Path | None:
+    """The folder to which paths in a suite file are relative."""
+    return None if name in shipped() else path_of(name).parent
 
 
 def _places(table: dict[str, Any]) -> dict[str, _Place]:
@@ -177,6 +225,10 @@ class _Place(NamedTuple):
     base: dict[str, Any]
     labels: dict[str, str]
     values: list[_Value]
+
+    def changed(self, sections: dict[str, dict[str, Any]]) -> _Place:
+        """The same combination with further options, which take precedence."""
+        return self._replace(values=[*self.values, _Value("", sections)])
 
 
 class _Axis(NamedTuple):
