@@ -18,6 +18,7 @@ Modules, from a file to a page:
     groups, scenario             name runs by algorithm, options and faults; group them by task
     metrics, recovery, timing, topology, statistics                 measure runs and groups
     verdicts                     which algorithms survive which faults, and at what cost
+    contest/                     who reaches a target first in simulated time
     formatting, tables, figures/ show the numbers
     page, sections, report       build the page of a report; folder.py writes it
     compare, identical_runs, export, published/, bench/             the other commands of cli.py

@@ -32,8 +32,8 @@ from healmpi_analysis.results.commit import with_commit
 
 OK, USAGE, REGRESSED, NOT_EVALUATED, INTERRUPTED = 0, 2, 3, 4, 130
 
-_QUESTIONS = ("survive", "cost", "heal", "machine", "all")
-"""Keys of sections.QUESTIONS, repeated here because importing that module takes a second."""
+_QUESTIONS = ("first", "survive", "cost", "heal", "machine", "all")
+"""Keys of sections.HEADINGS, repeated here because importing that module takes a second."""
 
 _LIBRARIES = (
     "pandas", "xarray", "h5netcdf", "matplotlib", "networkx", "scipy", "h5py", "numpy", "tqdm",
@@ -162,8 +162,8 @@ def _add_report(parser: argparse.ArgumentParser) -> None:
     add("--title", default="", help="heading of the page")
     text = "number of groups that get figures of single nodes (default: 6)"
     add("--detailed", type=_count, default=6, metavar="N", help=text)
-    text = f"questions that the page answers: {', '.join(_QUESTIONS)} (default: all)"
-    names: dict[str, Any] = {"type": _names(_QUESTIONS), "default": _QUESTIONS, "metavar": "Q,..."}
+    text = f"questions that the page answers: {', '.join(_QUESTIONS)} (default: all that apply)"
+    names: dict[str, Any] = {"type": _names(_QUESTIONS), "default": (), "metavar": "Q,..."}
     add("--question", dest="questions", help=text, **names)
     text = "only tasks whose name contains one of these strings; a task is a data set and a model"
     add("--task", dest="tasks", type=_names(), default=(), metavar="T,...", help=text)
@@ -180,6 +180,8 @@ def _report(options: argparse.Namespace) -> int:
     made = make_report(**vars(options))
     _print_left_out(made.left_out)
     unreadable = f", {plural(len(made.refused), 'file')} cannot be read" if made.refused else ""
+    if made.answer:
+        print(made.answer, end="\n\n")
     print(f"{made.page}: {made.used} of {made.runs} runs{unreadable}")
     return OK
 

@@ -215,6 +215,15 @@ class Table:
         body = "\n".join(f"| {' | '.join(line)} |" for line in (headers, rule, *rows))
         return f"## {self.title}\n\n{body}\n\n{self.note}\n"
 
+    def text(self) -> str:
+        """Return headers and rows in aligned columns, for a terminal."""
+        lines = [[column.header for column in self.columns], *self.rows()]
+        forms = [
+            f"{'>' if column.numeric else '<'}{max(map(len, texts))}"
+            for column, texts in zip(self.columns, zip(*lines, strict=True), strict=True)
+        ]
+        return "\n".join("  ".join(map(format, line, forms)).rstrip() for line in lines)
+
     def latex(self) -> str:
         """Return a `table` environment for booktabs, with title and note as its caption."""
         alignment = "".join("r" if column.numeric else "l" for column in self.columns)

@@ -41,7 +41,7 @@ DETAILED = 6
 """Default number of groups per task that get figures of single nodes."""
 
 _DATA, _MODEL, _CUSTOM_PARTITION = "data.dataset", "model.name", "partition.factory"
-_OF_A_TASK = ("data.", "partition.", "model.", "task.")
+OF_A_TASK = ("data.", "partition.", "model.", "task.")
 
 _WITHOUT_EFFECT_ON_ONE_NODE = (
     PARTITION, "data.alpha", "data.shards_per_node", "data.label_groups", "model.initial",
@@ -254,7 +254,7 @@ def _task(record: Record, *, one_node: bool = False) -> tuple:
     options = tuple(
         (name, value)
         for name, value in options_of(record)
-        if name.startswith(_OF_A_TASK) and name not in ignored
+        if name.startswith(OF_A_TASK) and name not in ignored
     )
     return record.score, *options
 
@@ -321,7 +321,7 @@ def _task_names(firsts: Sequence[Record]) -> list[str]:
     for name, record in zip(plain, firsts, strict=True):
         alike = [one.config for one, other in zip(firsts, plain, strict=True) if other == name]
         options = [
-            one for one in differences(alike) if one.startswith(_OF_A_TASK) and one != "task.goals"
+            one for one in differences(alike) if one.startswith(OF_A_TASK) and one != "task.goals"
         ]
         if record.config.get(PARTITION, IID) != IID and PARTITION not in options:
             options.insert(0, PARTITION)

@@ -63,6 +63,12 @@ td:first-child { min-width: clamp(10rem, 22vw, 18rem); }
 .matrix tbody th { position: sticky; left: 0; background: #fff; }
 .matrix td:first-child, .matrix th:first-child { min-width: 0; } .matrix small { font-size: 12px; }
 .matrix td { print-color-adjust: exact; -webkit-print-color-adjust: exact; }
+.races td, .races th { padding: .1rem .45rem; white-space: nowrap; font-size: .8rem;
+  line-height: 1.3; }
+.races td:first-child { min-width: 0; } .races tr.next td { border-top: 2px solid #8d97a3; }
+.races td.text { white-space: normal; min-width: 11.5rem; } .races + .note { max-width: none; }
+.races .wins { background: #dcecf7; } .races .loses { background: #fde6d6; }
+.races .unclear { color: var(--soft); font-style: italic; }
 .lost1 { background: #fdeedd; } .lost2 { background: #fbd3a6; } .lost3 { background: #f0a35e; }
 .lost4 { background: #8f4308; color: #fff; }
 details { margin: .6rem 0; } summary { cursor: pointer; } code { font-size: .88em; }

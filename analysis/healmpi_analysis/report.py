@@ -12,16 +12,18 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from healmpi_analysis import page, sections, terminal
+from healmpi_analysis.contest import tables as contest_tables
+from healmpi_analysis.contest.results import Contest, contest_of
 from healmpi_analysis.folder import Folder
 from healmpi_analysis.groups import DETAILED, Task, chosen, group_records, split_tasks
 from healmpi_analysis.metrics import final_distance
 from healmpi_analysis.records import Reading, Record, read_all, without_damaged
-from healmpi_analysis.sections import QUESTIONS, Result
+from healmpi_analysis.sections import FIRST, HEADINGS, QUESTIONS, Result
 from healmpi_analysis.source import open_source
 from healmpi_analysis.tables import all_tables, run_table
 from healmpi_analysis.verdicts import Sentence, matrix, sentences
@@ -33,6 +35,10 @@ PAGE, MANIFEST = "index.html", ".healmpi-report"
 """MANIFEST lists the files of a report. The next report written to the same folder replaces or
 removes only these."""
 
+MOST_TUNED_GROUPS = 24
+"""If algorithms are tuned for each race of a contest, each tuning is a group of its own. With more
+groups than this, a report by default answers only who is first, and has no further figures."""
+
 
 @dataclass(frozen=True, slots=True)
 class Report:
@@ -43,6 +49,7 @@ class Report:
     - used: number of runs in the figures
     - refused: (path, reason) of unreadable files
     - left_out: one sentence for each file that does not count
+    - answer: who reaches the target first, for a terminal; empty without a contest
     """
 
     page: Path
@@ -50,6 +57,7 @@ class Report:
     used: int
     refused: list[tuple[Path, str]]
     left_out: list[str]
+    answer: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,14 +67,14 @@ class Wanted:
     - include_invalid: include runs that are not VALID
     - detailed: number of groups per task that get figures of single nodes
     - figures: False makes only tables
-    - questions: keys of QUESTIONS
+    - questions: keys of HEADINGS; empty: all that apply
     - tasks, algorithms: see groups.chosen
     """
 
     include_invalid: bool = False
     detailed: int = DETAILED
     figures: bool = True
-    questions: Collection[str] = field(default_factory=lambda: tuple(QUESTIONS))
+    questions: Collection[str] = ()
     tasks: Sequence[str] = ()
     algorithms: Sequence[str] = ()
 
@@ -97,23 +105,32 @@ def _write(reading: Reading, folder: Folder, name: str, wanted: Wanted, quiet: b
     used = recorded if wanted.include_invalid or not valid else valid
     used = chosen(used, wanted.tasks, wanted.algorithms)
     groups = group_records(used)
-    results, found = _evaluated(split_tasks(used))
+    tasks = split_tasks(used)
+    results, found = _evaluated(tasks)
+    contest = contest_of(tasks) if FIRST in (wanted.questions or HEADINGS) else None
+    races = (
+        (contest_tables.race_table(contest), contest_tables.entry_table(contest)) if contest else ()
+    )
+    draws, brief = wanted.figures, _is_brief(contest, wanted, len(groups))
+    wanted = _with_questions(wanted, contest, brief)
     tables = all_tables(groups, _distances(used)) if "all" in wanted.questions else []
     answers = sections.answer_table(results)
     labels = {run.path: group.label for group in groups for run in group.runs}
     runs = run_table(reading.records, labels)
     with folder:
+        drawn = _draw_contest(folder, contest) if contest and draws else []
         if wanted.figures:
             _draw(folder, results, wanted, quiet)
-        for table in (answers, *tables, runs):
+        for table in (*races, answers, *tables, runs):
             for ending, data in table.files().items() if len(table.frame) else ():
                 folder.save(f"tables/{table.name}.{ending}", data)
         bodies = {
+            FIRST: lambda: sections.first(contest, races, drawn),
             "survive": lambda: sections.survival(results, found),
             "cost": lambda: sections.cost(results),
             "heal": lambda: sections.figures("heal", results),
             "machine": lambda: sections.machine(groups, results),
-            "all": lambda: sections.everything(results, tables),
+            "all": lambda: sections.BRIEF * brief + sections.everything(results, tables),
         }
         nothing = "<p>The runs contain no data on this question, or figures were switched off.</p>"
         invalid = not valid and not wanted.include_invalid
@@ -122,7 +139,7 @@ def _write(reading: Reading, folder: Folder, name: str, wanted: Wanted, quiet: b
             sections.header(name, wanted.questions, results, reading, used),
             *(
                 page.section(question, heading, bodies[question]() or nothing)
-                for question, heading in QUESTIONS.items()
+                for question, heading in HEADINGS.items()
                 if question in wanted.questions
             ),
             page.section("runs", sections.RUNS, about),
@@ -130,7 +147,23 @@ def _write(reading: Reading, folder: Folder, name: str, wanted: Wanted, quiet: b
         folder.save(PAGE, page.page(name, parts))
         folder.swap()
     place = folder.out / PAGE
-    return Report(place, len(reading.records), len(used), reading.refused, reading.left_out())
+    answer = contest_tables.for_terminal(contest, races[0]) if contest else ""
+    counts = len(reading.records), len(used)
+    return Report(place, *counts, reading.refused, reading.left_out(), answer)
+
+
+def _is_brief(contest: Contest | None, wanted: Wanted, groups: int) -> bool:
+    """Whether the report leaves out the other questions, see MOST_TUNED_GROUPS."""
+    if contest is None or wanted.questions:
+        return False
+    return groups > MOST_TUNED_GROUPS and contest_tables.is_tuned(contest)
+
+
+def _with_questions(wanted: Wanted, contest: Contest | None, brief: bool) -> Wanted:
+    """Fill in the questions that apply, unless the caller chose some."""
+    if brief:
+        return replace(wanted, questions=(FIRST, "all"), figures=False)
+    return replace(wanted, questions=wanted.questions or tuple(HEADINGS if contest else QUESTIONS))
 
 
 def _evaluated(tasks: Sequence[Task]) -> tuple[list[Result], list[Sentence]]:
@@ -154,6 +187,20 @@ def _distances(records: Sequence[Record]) -> dict[Path, float]:
 
 
 # The figures.
+
+
+def _draw_contest(folder: Folder, contest: Contest) -> list[str]:
+    """Save the pictures of a contest, and return their HTML."""
+    from healmpi_analysis.contest.figure import contest_pictures  # imports matplotlib
+    from healmpi_analysis.figures.catalogue import styled
+
+    drawn = []
+    for one in styled(lambda: contest_pictures(contest)):
+        place, files = f"figures/{one.name}", one.files()
+        for ending, data in files.items():
+            folder.save(f"{place}.{ending}", data)
+        drawn.append(page.picture(one, place, files))
+    return drawn
 
 
 def _draw(folder: Folder, results: Sequence[Result], wanted: Wanted, quiet: bool) -> None:

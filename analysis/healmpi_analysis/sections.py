@@ -1,6 +1,7 @@
 """The sections of a report's page as HTML.
 
 header        what was run, and links to the sections
+first         who reaches the target first: a sentence, a row for each race, the picture
 survival      sentences, matrices and figures on which algorithms survive which faults
 cost          sentences and figures on what the algorithms sent
 machine       signs that the measured times are unreliable
@@ -19,6 +20,8 @@ import numpy as np
 import pandas as pd
 
 from healmpi_analysis import __version__, formatting, page, verdicts
+from healmpi_analysis.contest import tables as contest_tables
+from healmpi_analysis.contest.results import LOSES, WINS, Contest
 from healmpi_analysis.groups import Group, Task, differences
 from healmpi_analysis.page import escape
 from healmpi_analysis.records import Reading, Record, by
@@ -34,7 +37,17 @@ QUESTIONS = {
     "machine": "Can the measured times be trusted?",
     "all": "All figures and tables",
 }
+FIRST = "first"
+HEADINGS = {FIRST: contest_tables.TITLE} | QUESTIONS
+"""The question FIRST applies only to several algorithms in simulated time."""
+
 RUNS = "Runs in this report"
+
+BRIEF = (
+    "<p>The algorithms are tuned for each race, so the other questions would take hundreds of "
+    "figures, and are left out. To see them, give <code>healmpi-report</code> the files of a few "
+    "races, or name the questions with <code>--question</code>.</p>"
+)
 
 MOST_SENTENCES, MOST_VALUES, MOST_ROWS = 6, 6, 40
 """Longer lists are folded or cut."""
@@ -63,7 +76,7 @@ def header(
     used: Sequence[Record],
 ) -> str:
     """Return the header of the page. used: the runs in figures and tables."""
-    headings = {key: text for key, text in QUESTIONS.items() if key in questions} | {"runs": RUNS}
+    headings = {key: text for key, text in HEADINGS.items() if key in questions} | {"runs": RUNS}
     links = "".join(f'<a href="#{target}">{escape(text)}</a>' for target, text in headings.items())
     return (
         f'<header><h1>{escape(name)}</h1><p class="ran">{escape(_what_was_run(results, used))}</p>'
@@ -111,6 +124,53 @@ def _problems(reading: Reading, used: Sequence[Record]) -> str:
 
 def _any_used(records: Sequence[Record], used: Sequence[Record]) -> bool:
     return bool({record.path for record in records} & {record.path for record in used})
+
+
+# Who is first?
+
+
+def first(contest: Contest | None, tables: Sequence[formatting.Table], drawn: Sequence[str]) -> str:
+    """Return the answer. tables: of the races and of their entries. drawn: HTML of the pictures."""
+    if contest is None:
+        return (
+            "<p>This question needs several algorithms in simulated time, with the same task, "
+            "network and faults. Scores other than accuracy also need a target in task.goals.</p>"
+        )
+    races, entries = tables
+    return (
+        f'<p class="answer">{escape(contest_tables.summary(contest))}</p>{_races(contest, races)}'
+        f'<p class="note">{escape(races.note)}</p>{page.pictures(drawn)}'
+        + page.fold(
+            f"{entries.title}, with their settings",
+            f'<div class="races">{page.table(entries)}</div>',
+        )
+    )
+
+
+def _races(contest: Contest, table: formatting.Table) -> str:
+    """Return the table of races, compact enough for one screen, with HEAL's standing in colour."""
+    aligned = ["n" * column.numeric for column in table.columns]
+    headers = [column.header for column in table.columns]
+    head = "".join(
+        f'<th class="{look}">{escape(text)}</th>'
+        for look, text in zip(aligned, headers, strict=True)
+    )
+    lines, before = [], None
+    for result, texts in zip(contest.results, table.rows(), strict=True):
+        looks = dict.fromkeys(("task", "faults"), "text") | {"unclear": "unclear"}
+        looks["HEAL"] = result.standing if result.standing in (WINS, LOSES) else ""
+        looks["first"] = "unclear" if result.unclear else ""
+        cells = "".join(
+            f'<td class="{looks.get(header, look)}">{escape(text)}</td>'
+            for header, look, text in zip(headers, aligned, texts, strict=True)
+        )
+        place = result.race.task, result.race.network
+        lines.append(f'<tr class="{"next" * (place != before)}">{cells}</tr>\n')
+        before = place
+    return (
+        f'<div class="scroll races" tabindex="0"><table><thead><tr>{head}</tr></thead><tbody>'
+        f"{''.join(lines)}</tbody></table></div>"
+    )
 
 
 # Which algorithms survive?
