@@ -233,7 +233,6 @@ def _load_all(
             for node, part in shards.items()
         }
     read: dict[str, Any] = {"data_read": data.summary(), "class_names": class_names(data)}
-    read["model_floats"] = int(learner.size)
     if data.has_classes:
         largest = data.class_sizes(data.test_y).max()
         read["majority_accuracy"] = round(float(largest / len(data.test_y)), 4)
