@@ -26,8 +26,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from healmpi import algorithms, overlay
-from healmpi.algorithms import averages
-from healmpi.algorithms import asking
+from healmpi.algorithms import asking, averages
 from healmpi.algorithms.averaging import Average
 from healmpi.algorithms.participation import MODEL_REQUEST, participation_of
 from healmpi.extension import (

@@ -41,7 +41,7 @@ from healmpi.catalogue import (
     own,
 )
 from healmpi.extension import beside, file_source
-from healmpi.faults import outages, plan
+from healmpi.faults import outages, plan, restarts
 from healmpi.identity import Identity, text_of
 from healmpi.learning.data import Data, located, path_of
 from healmpi.learning.datasets.csv_file import Csv
@@ -358,7 +358,8 @@ class _Resolution:
         model.start = self._start()
         parts = topology, rule, rule_settings, average, data, partition, model, learner, task
         has_ledger = self._sections["ledger"].kind != NO_LEDGER
-        chosen = Chosen(*parts, self._choices, has_ledger, spares_embeddings)
+        asks = bool(rule.kinds) and restarts.may_ask(plan.events_of(self._sections["faults"]))
+        chosen = Chosen(*parts, self._choices, has_ledger, spares_embeddings, asks)
         self._check(nodes, chosen)
         return Config(self._sections, chosen)
 
@@ -859,6 +860,9 @@ class _Resolution:
         if faults.real and kind != REALTIME:
             why = "with other clocks all ranks wait for each other"
             raise faults.refusal("real", f"expected false unless clock.kind is {REALTIME!r}; {why}")
+        if faults.real and restarts.are_planned(plan.events_of(faults)):
+            why = "the plan cannot start a killed rank again"
+            raise faults.refusal("real", f"expected false if crashed nodes restart; {why}")
         if kind == LOCKSTEP:
             plan.check_without_time(faults, no_time)
         if self._sections["evaluation"].every_s and kind == LOCKSTEP:
@@ -903,6 +907,9 @@ class _Resolution:
             raise ledger.refusal(
                 "kind", f"expected {NO_LEDGER!r} with rule.name = {label!r}; {why}"
             )
+        if restarts.are_planned(plan.events_of(self._sections["faults"])):
+            why = "a restart loses the round whose records the node would have to prove"
+            raise ledger.refusal("kind", f"expected {NO_LEDGER!r} if crashed nodes restart; {why}")
         if rule.codec != NONE:
             why = "a packed model is not the average that its hub has signed"
             raise rule.refusal(

@@ -38,6 +38,11 @@ BUSY = [
     "network.gemodel=[0.05, 0.3, 0.9, 0.01]", "compute.profile=stragglers",
 ]  # fmt: skip
 ATTACK = "faults.plan=[{{kind='byzantine', cycle=2, last_cycle=7, fraction=0.3, {}}}]"
+# At the stop, some nodes are down and others ask for a model.
+RESTARTS = (
+    "faults.plan=[{cycle=2, hubs='all', dose=3, restart_after=2, restart_from='ask'},"
+    " {cycle=3, fraction=0.3, point='after_send', restart_after=3}]"
+)
 OVERLAY = ["run.algorithm=elevator", "run.nodes=30", "run.cycles=8", *FAULTS[1:]]
 
 NETWORK = """from torch import nn
@@ -71,6 +76,7 @@ RUNS = {
     "fedavg-yogi": [*BASE, "run.algorithm=fedavg", "rule.outer=yogi", "rule.outer_correction=adam"],
     "diloco-standby": [*BASE, *FAULTS, *BUSY, "run.algorithm=diloco-standby", "faults.crash_hubs=all"],
     **{name: [*BASE, *FAULTS, *BUSY, f"run.algorithm={name}"] for name in ("base-k", "relaysum", "sgp", "gradient-tracking")},
+    **{f"{name}-restarts": [*BASE, *BUSY, f"run.algorithm={name}", RESTARTS] for name in ("diloco", "sgp")},
 }  # fmt: skip
 """Every shipped rule and overlay with a state, on every clock. `-alone`: in one process."""
 

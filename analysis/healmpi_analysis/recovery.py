@@ -37,6 +37,9 @@ scale."""
 HIT_NOBODY = "none"
 """The `kind` that the file records for a fault that matched no node."""
 
+RESTART = "restart"
+"""The `kind` of the end of a crash, which is no fault of its own."""
+
 NEVER = np.inf
 """Time until an event that did not happen during the observation. A time that was not measured is
 nan instead."""
@@ -141,7 +144,7 @@ def fault_free_runs(records: Sequence[Record]) -> dict[Path, Record]:
 
 def episodes(record: Record) -> list[Episode]:
     """Return the episodes of a run in order of time. Faults that matched no node do not count."""
-    found, hits = [], record.faults[record.faults["kind"] != HIT_NOBODY]
+    found, hits = [], record.faults[~record.faults["kind"].isin((HIT_NOBODY, RESTART))]
     for kind, faults in hits.groupby("kind", sort=True):
         cycles = np.unique(faults["cycle"])
         for run in np.split(cycles, np.flatnonzero(np.diff(cycles) > 1) + 1):

@@ -5,15 +5,17 @@ All ranks compute the same victims; a fault is carried out on the rank that host
 
 from __future__ import annotations
 
+import functools
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import TYPE_CHECKING, Any
 
 from healmpi.faults import behaviours, plan
 from healmpi.faults.behaviours import AttackGroup
 from healmpi.faults.behaviours.models import SentModel
 from healmpi.faults.boundary import START, FaultBoundary
-from healmpi.faults.kinds import ATTACK_ENDED, Byzantine
+from healmpi.faults.kinds import ATTACK_ENDED, RESTART, STATE, Byzantine
+from healmpi.faults.restarts import Restarts
 from healmpi.hosting.guard import Guard
 from healmpi.hosting.population import Population
 from healmpi.hosting.recorder import Recorder
@@ -24,6 +26,9 @@ if TYPE_CHECKING:
 NewcomerHook = Callable[[int, int, int, Sequence[int]], None]
 """Receives a newcomer: its id, the tick, the cycle and the ids that it may know."""
 
+RestartHook = Callable[[int, int, int, str, Sequence[int]], None]
+"""Receives the same for a node that restarts, with what it restarts from before the ids."""
+
 
 class FaultInjector:
     """Carries out the fault plan on one rank.
@@ -31,11 +36,13 @@ class FaultInjector:
     Kinds of faults act through its methods, see faults/kinds.py:Injector.
 
     on_newcomer: called when a node of this rank was replaced
+    on_restart: called before a node of this rank restarts
     """
 
     def __init__(
         self,
         faults: plan.Plan,
+        restarts: Restarts,
         population: Population,
         boundary: FaultBoundary,
         recorder: Recorder,
@@ -45,6 +52,8 @@ class FaultInjector:
         self._recorder, self._guard = recorder, guard
         self._rank_killer: RankKiller | None = None
         self.on_newcomer: NewcomerHook = lambda node, tick, cycle, known: None
+        self.restarts = restarts
+        self.on_restart: RestartHook = lambda node, tick, cycle, source, known: None
         self._cycle = self._tick = 0
         # Victims of this cycle whose ranks are killed, with kind and point of the crash.
         self._killed = list[tuple[int, str, str]]()
@@ -69,7 +78,9 @@ class FaultInjector:
             boundary.set_absent(boundary.clock.away(tick))
         if attackers.need_models:
             self._exchange_models()
-        due = self._plan.due(cycle, self._surroundings(cycle))
+        restarted = self._restart(self.restarts.take_due(cycle))
+        due = self._plan.due(cycle, self._surroundings(cycle, restarted))
+        self.restarts.add(cycle, due)
         if self._population.hosted.start == 0:
             for kind, text in plan.remarks(cycle, due):
                 self._recorder.fault(tick, -1, kind, text)
@@ -78,6 +89,26 @@ class FaultInjector:
         if self._rank_killer is not None:
             self._kill_ranks(self._rank_killer, first)
         self._guard(attackers.decide)
+
+    def _restart(self, due: dict[int, str]) -> Collection[int]:
+        """Restart nodes, and return them. due: what each restarts from."""
+        for node in due:
+            self._boundary.restart(node)
+        known = sorted(self._boundary.live) if due else []
+        for node, source in due.items():
+            self._guard(functools.partial(self._restart_node, node, source, known))
+        return due.keys()
+
+    def _restart_node(self, node: int, source: str, known: Sequence[int]) -> None:
+        population = self._population
+        if node in population.hosted:
+            self.on_restart(node, self._tick, self._cycle, source, known)
+        population.restart(node, source, known, self._cycle)
+        if node in population.hosted:
+            if source != STATE and self._boundary.attackers.alters_views(node):
+                population.nodes[node].overlay.set_byzantine(True)
+            detail = "from its state" if source == STATE else "by asking"
+            self._recorder.fault(self._tick, node, RESTART, detail)
 
     def _exchange_models(self) -> None:
         """Give attackers the models that all nodes have sent in the last cycle."""
@@ -88,15 +119,24 @@ class FaultInjector:
         sent = self._boundary.allgather(mine)
         self._guard(lambda: attackers.learn(sent))
 
-    def _surroundings(self, cycle: int) -> plan.Surroundings:
-        """What the plan needs to know about the run to choose victims; the same on all ranks."""
+    def _surroundings(self, cycle: int, restarted: Collection[int]) -> plan.Surroundings:
+        """What the plan needs to know about the run to choose victims; the same on all ranks.
+
+        restarted: nodes that are just back. Only a fixed server is sure to have kept its role.
+        """
+        outdated = () if self._population.topology.static else restarted
         hubs: list[int] = []
         if self._plan.needs_hubs(cycle):
             none: list[int] = []
             mine = self._guard.value(
                 lambda: [node.id for node in self._population.standing() if node.is_hub], none
             )
-            hubs = [hub for part in self._boundary.allgather(mine) for hub in part]
+            hubs = [
+                hub
+                for part in self._boundary.allgather(mine)
+                for hub in part
+                if hub not in outdated
+            ]
         degrees: Counter[int] = Counter()
         if self._plan.needs_degrees(cycle):
             nobody: Counter[int] = Counter()

@@ -21,6 +21,7 @@ from healmpi.catalogue import Chosen
 from healmpi.config import Config
 from healmpi.faults.boundary import FaultBoundary
 from healmpi.faults.plan import Plan
+from healmpi.faults.restarts import Restarts
 from healmpi.hosting.action_checks import ActionChecks
 from healmpi.hosting.budget import Budget
 from healmpi.hosting.direct_rounds import run_rounds
@@ -85,7 +86,9 @@ class Host:
         plan = Plan(
             config.fault_events(), seed, chosen.topology.spared, cycle_s, nodes, config.path_of
         )
-        self._injector = FaultInjector(plan, self.population, boundary, recorder, self._guard)
+        self._injector = FaultInjector(
+            plan, Restarts(cycle_s), self.population, boundary, recorder, self._guard
+        )
         # Custom subclasses may behave differently, so they always exchange real messages.
         self._is_custom = chosen.choices["topology"].own or chosen.choices["rule"].own
         self._checks = (
@@ -179,6 +182,7 @@ class Host:
         return parts | {
             "learner": learner,
             "tick": self._tick,
+            "restarts": self._injector.restarts.pending,
             "spent": self._budget.spent,
             "complaints": self.end_of_cycle.complaints,
             "audited": self.end_of_cycle.audited,
@@ -189,6 +193,7 @@ class Host:
         """Resume after this cycle, from the state that was saved at its end."""
         self._next_cycle, self._tick = cycle + 1, state["tick"]
         self._budget.spent = state.get("spent", self._budget.spent)  # since format 5
+        self._injector.restarts.pending = state.get("restarts", {})  # since format 5
         end = self.end_of_cycle
         # A run counts as audited only if every part of it was.
         end.complaints, end.audited = state["complaints"], state["audited"] and end.audited
@@ -379,6 +384,7 @@ class Host:
             and (stepped or not chosen.overlay_ticks)
             and self.population.codec is None
             and not self._transport.attackers
+            and not (chosen.restarts_ask and self.population.is_anybody_asking())
         )
 
     def _run_direct_rounds(self, tick: int, cycle: int) -> int:

@@ -21,7 +21,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from healmpi.config import Config
-from healmpi.faults.kinds import Byzantine, Churn
+from healmpi.faults.kinds import ASK, Byzantine, Churn
 from healmpi.hosting.end_of_cycle import Watch
 from healmpi.hosting.guard import RunFailed
 from healmpi.hosting.recorder import Sink
@@ -95,6 +95,17 @@ class RealTimeHost(SimulatedHost):
     def _make_schedule(self) -> RealTimeSchedule:
         assert isinstance(self._clock, RealTimeClock)
         return RealTimeSchedule(self._clock, self._samples, self._is_batched)
+
+    def _before_restart(
+        self, node: int, tick: int, cycle: int, source: str, known: Sequence[int]
+    ) -> None:
+        if self._queue is not None:
+            self._queue.cancel(node)
+        super()._before_restart(node, tick, cycle, source, known)
+        self._paces.pop(node, None)
+        if self._journal is not None:
+            more = (cycle, 1, *known) if source == ASK else (cycle, 0)
+            self._journal.put(Code.RESTARTED, node, tick, more)
 
     def run(self) -> None:
         self._inner.begin(self._tick)
@@ -237,6 +248,7 @@ class RealTimeHost(SimulatedHost):
         if has_died(state):
             self._next_cycle, self._tick = cycle + 1, state["tick"]
             self.population.incarnation = state["incarnation"]
+            self._injector.restarts.pending = state.get("restarts", {})  # since format 5
             for node in set(range(self._config.run.nodes)) - state["remaining"]:
                 self._transport.crash(node, node in self.population.hosted)
             self._inner.facts.counts.update(state["facts_of_death"])
@@ -244,6 +256,7 @@ class RealTimeHost(SimulatedHost):
                 self._ledger.restore({})
         else:
             super().resume(cycle, state)
+        self._injector.restarts.lose_states(self._returning)
         if self._journal is not None:
             self._journal.restore(state["real_time"][1])
             for node in mine:
@@ -263,6 +276,7 @@ def state_of_dead(
     return {
         "tick": state["tick"],
         "remaining": state["remaining"],
+        "restarts": state["restarts"],
         "incarnation": state["population"]["incarnation"],
         "real_time": (state["real_time"][0], journal),
         "facts_of_death": dict(facts),

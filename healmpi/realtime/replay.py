@@ -18,6 +18,7 @@ from typing import Any, cast
 import numpy as np
 
 from healmpi.config import Config
+from healmpi.faults.kinds import ASK, STATE
 from healmpi.hosting.population import Population
 from healmpi.learning.learner import Learner, TrainJob, TrainResult
 from healmpi.messages import Message
@@ -111,6 +112,8 @@ class Replay:
             return True
         if code is Code.REPLACED:
             self.population.replace(node, more[1:], more[0])
+        elif code is Code.RESTARTED:
+            self.population.restart(node, ASK if more[1] else STATE, more[2:], more[0])
         elif code is Code.RETURNED:
             self.population.incarnation[node] = more[0]
         elif code is Code.PACED:

@@ -121,6 +121,14 @@ class TrainingQueue:
                     self._journal.put(Code.WORKED, job.node, now, (job.incarnation, job.cycle))
         return True
 
+    def cancel(self, node: int) -> None:
+        """Drop the queued training of a node, or complete it if it has begun."""
+        self._waiting = deque(job for job in self._waiting if job.node != node)
+        running = self._now
+        if any(job.node == node for job in running):
+            while self._steps is not None and self._now is running:
+                self.work(())
+
     def finish(self) -> None:
         """Complete all queued trainings without a pause."""
         while self.work(()):

@@ -299,7 +299,8 @@ FAULT_COLUMNS = _in_parts(
     Column("kind", f"S{KIND_BYTES}", _FAULT, "text", b"",
         "'crash', 'restart', 'churn', 'loss' (of messages), 'partition' or 'byzantine'; 'none': an event found too few victims"),
     Column("detail", f"S{DETAIL_BYTES}", _FAULT, "text", b"",
-        "depends on `kind`: the crash point, what the node restarts from, the new node's incarnation, the Byzantine behaviour, the messages lost, or the event "
+        "depends on `kind`: the crash point, what the node restarts from, the new node's incarnation, "
+        "the Byzantine behaviour, the messages lost, or the event "
         "that found too few victims"),
 )  # fmt: skip
 """The fields of rows.FaultRow."""

@@ -61,8 +61,17 @@ class EventSchedule:
             self._starts[node.id] = tick + self._clock.phases[node.id]
             self.call(node.id, max(node.wake, tick))
 
+    def restart(self, node: int, train: Train) -> None:
+        """Drop what a node had begun before its crash.
+
+        Its training is computed first. It changes the optimizer, and may have been computed ahead.
+        """
+        if node in self._jobs:
+            self._do([node], train)
+        self._forget(node)
+
     def _forget(self, node: int) -> None:
-        """Drop the calls and trainings of a node that a newcomer has replaced."""
+        """Drop the calls and trainings of a node."""
         for table in (self._calls, self._jobs, self._results):
             table.pop(node, None)
 

@@ -45,6 +45,12 @@ class SimulatedHost(Host):
             learner = cast("SerialLearner", self._learner)
             self._sharing = WorkStealing(idle_ranks, learner, self._recorder, self._guard)
         self._transport.idle_work = self._use_idle_time
+        self._injector.on_restart = self._before_restart
+
+    def _before_restart(
+        self, node: int, tick: int, cycle: int, source: str, known: Sequence[int]
+    ) -> None:
+        self._schedule.restart(node, self._train_now)
 
     @property
     def _is_batched(self) -> bool:
