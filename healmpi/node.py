@@ -292,6 +292,8 @@ class Rule(Stateful):
     - centres: it passes its own model to averages, so it can use `centred` ones
     - common_model: its nodes continue from a common global model, so `rule.codec` can be 'topk'
     - keeps_record: it has a `record`; otherwise each average is audited when it is computed
+    - all_reduces: all nodes average in one hub group. `begin_cycle` is called, and so is `begin`
+      even if the last round continues
     - direct: if one process hosts all nodes, the rule's rounds may run without a transport
       (hosting/direct_rounds.py). The rule must only send and train, and if nothing takes time, all
       nodes must end a round in the same tick. Custom rules always exchange real messages
@@ -318,6 +320,7 @@ class Rule(Stateful):
     centres: ClassVar[bool] = False
     common_model: ClassVar[bool] = False
     keeps_record: ClassVar[bool] = True
+    all_reduces: ClassVar[bool] = False
     direct: ClassVar[bool] = False
     fleeting: ClassVar[frozenset[str]] = frozenset(("overlay", "pace", "record", "model_ages"))
     borrowed: ClassVar[frozenset[str]] = fleeting
@@ -405,6 +408,9 @@ class Rule(Stateful):
     def set_pace(self, pace: Pace) -> None:
         """Use other durations from now on. In real time they follow the speed of the network."""
         self.pace = pace
+
+    def begin_cycle(self, cycle: int) -> None:
+        """Note that a cycle has begun, before the overlay's step. Only if `all_reduces` is set."""
 
     def begin(self, tick: int, cycle: int) -> list[Action]:
         """Start a round."""
@@ -653,6 +659,8 @@ class Node(Stateful):
         tick, self._cycle, learn, stepped = event
         offsets, self._learns = self.overlay.offsets, learn and self.rule is not None
         self._offset, self._step_at, self._round = len(offsets), NEVER, NEVER
+        if learn and self.rule is not None and self.rule.all_reduces:
+            self.rule.begin_cycle(self._cycle)
         if offsets and not stepped:
             self._offset, self._step_at = 0, tick + offsets[0] * self._pace.hop
         elif self._learns:
@@ -702,7 +710,7 @@ class Node(Stateful):
         if rule.waits_in_vain():
             actions = actions + rule.alarm(tick)
         rule.busy = self.training
-        if (
+        if not rule.all_reduces and (
             (self.training and not (rule.trains_as_hub and self.is_hub))
             or rule.wake != NEVER
             or any(type(one) is Train for one in actions)

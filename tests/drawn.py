@@ -32,6 +32,7 @@ PAIRS = [
     for name, rule in LEARNING.items()
     for topology, one in SIZABLE.items()
     if rule.needs in one.serves and (name != "gradient-tracking" or topology in BOTH_WAYS)
+    if not rule.all_reduces or topology in ("star", "standby")
 ]
 
 
@@ -60,6 +61,7 @@ def preset(number: int, name: str) -> list[str]:
         *participation(rng, PRESETS[name].rule),
         *codec(rng, PRESETS[name].rule),
         *(adaptive(rng) if name == "fedavg" else []),
+        *([f"rule.outer={rng.choice(['none', 'nesterov'])}"] if name == "allreduce" else []),
     ]
 
 
@@ -85,7 +87,7 @@ def participation(rng: random.Random, rule: str) -> list[str]:
 
 def codec(rng: random.Random, rule: str) -> list[str]:
     """In half of the runs models are packed, if the rule sends any."""
-    if not any(kind.carries_model for kind in RULES[rule].kinds):
+    if RULES[rule].all_reduces or not any(kind.carries_model for kind in RULES[rule].kinds):
         return []
     found = rng.choice(["none", "bf16", "int8", "topk" if RULES[rule].common_model else "none"])
     return [f"rule.codec={found}"]

@@ -62,7 +62,7 @@ def assert_sound(models: np.ndarray) -> None:
 
 def codecs_of(algorithm: str) -> tuple[str, ...]:
     rule = RULES[PRESETS[algorithm].rule]
-    packed = ("bf16", "int8") if rule.kinds else ()
+    packed = ("bf16", "int8") if rule.kinds and not rule.all_reduces else ()
     return ("none", *packed, *(("topk",) if rule.common_model else ()))
 
 
@@ -77,6 +77,7 @@ TABLE = [
     ("gaia", "rule.average=geometric_median rule.before=nnm rule.tolerated=0"),
     ("federated", "rule.weighting=samples"),
     *(("federated", f"rule.outer={name} rule.outer_rate=2") for name in ("momentum", "adam")),
+    ("allreduce", "rule.outer=nesterov rule.outer_rate=2"),
     ("fedavg", "rule.outer=yogi rule.outer_rate=2"),
     *(("federated", f"{SCAFFOLD} rule.codec={codec}") for codec in ("none", "bf16", "int8")),
     ("fedbuff", "rule.server_rate=3"),

@@ -342,6 +342,7 @@ def test_suite_s_has_every_published_algorithm_and_fits_the_job_array():
         "heal-diloco",
         "federated-standby",
         "diloco-standby",
+        "allreduce",
         "noloco",
         "sparta",
         "sgp",

@@ -167,6 +167,14 @@ class Outer(Stateful):
     def forget(self) -> None:
         """Forget the momentum, but not the model."""
 
+    def memory(self) -> np.ndarray | None:
+        """Return the momentum for another node with the same global model, float32 [size]."""
+        raise NotImplementedError
+
+    def recall(self, memory: np.ndarray) -> None:
+        """Adopt what `memory` returned."""
+        raise NotImplementedError
+
     def step(self, mean: np.ndarray) -> np.ndarray:
         """Return the next global model, float32 [size], read-only, for `take`.
 
@@ -205,6 +213,12 @@ class Momentum(Outer):
     def forget(self) -> None:
         self._before = self.model
 
+    def memory(self) -> np.ndarray | None:
+        return self._before
+
+    def recall(self, memory: np.ndarray) -> None:
+        self._before = memory
+
     def _step(
         self, model: np.ndarray, change: np.ndarray, rate: np.float32, momentum: np.float32
     ) -> np.ndarray:
@@ -227,6 +241,12 @@ class Nesterov(Outer):
 
     def forget(self) -> None:
         self._ahead = self.model
+
+    def memory(self) -> np.ndarray | None:
+        return self._ahead
+
+    def recall(self, memory: np.ndarray) -> None:
+        self._ahead = memory
 
     def _step(
         self, model: np.ndarray, change: np.ndarray, rate: np.float32, momentum: np.float32

@@ -225,6 +225,42 @@ class CentralRecord(NamedTuple):
         )
 
 
+class GroupRecord(NamedTuple):
+    """A round of an all-reduce. Vectors are float32 [size] or None.
+
+    - sent: the vector with which the node entered a group
+    - members, weights, result: the group that has averaged, and its average
+    """
+
+    sent: np.ndarray | None = None
+    members: tuple[int, ...] = ()
+    weights: tuple[int, ...] = ()
+    result: np.ndarray | None = None
+
+    def objections(self, node: int, records: Records, average: Average) -> list[str]:
+        """Return a sentence for each error."""
+        if not self.members:
+            return []
+        missing = _missing(self.members, records, "sent")
+        if missing:
+            return [f"averaged models from nodes {missing}, but those nodes sent no model"]
+        # The average is recomputed only once: the others compare with the first member that has it.
+        first = next(one for one in self.members if records[one].members == self.members)
+        if first != node and same(records[first].result, self.result):
+            return []
+        expected = average.among_hubs.serial(_sent(self.members, records), self.weights)
+        return (
+            []
+            if same(expected, self.result)
+            else [f"average of group {list(self.members)} differs from its serial recomputation"]
+        )
+
+    def as_sent(self, node: int, actions: Sequence[Action]) -> GroupRecord:
+        """Return the record with the model that really left the node."""
+        entries = [one for one in actions if type(one) is EnterGroup]
+        return self._replace(sent=entries[-1].vector) if entries else self
+
+
 def _missing(nodes: Sequence[int], records: Records, what: str) -> list[int]:
     return [
         node for node in nodes if node not in records or getattr(records[node], what, None) is None

@@ -196,7 +196,8 @@ def clock_of(
     found = network.chosen(config.network, config.path_of(config.network.profile))
     simulated = 1e6 * config.network.model_mb
     float_bytes = simulated / model_size if simulated and model_size else 4
-    links = None if found is None else Links(found, nodes, seed, float_bytes)
+    balanced = chosen.rule.all_reduces
+    links = None if found is None else Links(found, nodes, seed, float_bytes, balanced)
     vectors = len(chosen.rule.message_vectors)
     each = vector_size // vectors
     sent = floats_sent(config.rule, each, exact_floats(each, model_size, buffers))

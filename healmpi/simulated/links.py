@@ -16,6 +16,7 @@ import itertools
 import math
 import random
 import statistics
+from collections import Counter
 from collections.abc import Sequence
 from typing import Any
 
@@ -58,9 +59,18 @@ class Links:
     - network: the network profile
     - nodes: number of nodes in the run
     - float_bytes: size of each float of a model on the network. More than 4 simulates larger models
+    - balanced: whether groups average as in `all_reduce`
     """
 
-    def __init__(self, network: Network, nodes: int, seed: int, float_bytes: float = 4):
+    def __init__(
+        self,
+        network: Network,
+        nodes: int,
+        seed: int,
+        float_bytes: float = 4,
+        balanced: bool = False,
+    ):
+        self._balanced = balanced
         self._network, self._seed, self._float_bytes = network, seed, float_bytes
         self.region = network.placed(nodes)
         self._latency = [[ticks(value) for value in row] for row in network.latency_ms]
@@ -161,6 +171,8 @@ class Links:
         Slices are sent to the members and averages are returned, each at the rate of the slowest
         link.
         """
+        if self._balanced:
+            return self.all_reduce(members, floats)
         latency = max(
             self._latency[self.region[one]][self.region[other]]
             for one in members
@@ -175,6 +187,32 @@ class Links:
             if self._rate
         ]
         return 2 * (latency + (math.ceil(part / min(rates)) if rates else 0))
+
+    def all_reduce(self, members: Sequence[int], floats: int) -> int:
+        """Ticks that a large group needs to average, if it makes the best use of its links.
+
+        Each member averages a slice. It receives that slice from all others and returns the
+        average, so there are two latencies for any number of members. With equal links each member
+        sends and receives 2 (m - 1) / m of a vector.
+        """
+        regions = Counter(self.region[member] for member in members)
+        latency = max(self._latency[one][other] for one in regions for other in regions)
+        size, count = self._of_model(floats), len(members)
+        if self._rate:
+            # Equal slices, each at the rate of its pair of regions.
+            per_byte = max(
+                sum((regions[other] - (one == other)) / self._rate[one][other] for other in regions)
+                for one in regions
+            )
+            return 2 * (latency + math.ceil(size * per_byte / count))
+        ways = [rates for rates in (self._up, self._down) if rates]
+        if not ways:
+            return 2 * latency
+        slower = [min(rates[member] for rates in ways) for member in members]
+        # Slices in proportion to what the links can carry, as in hivemind. A member with the share
+        # f moves 1 + (m - 2) f vectors each way. Even with f = 0 that is one vector.
+        per_byte = max(1 / min(slower), 2 * (count - 1) / sum(slower))
+        return 2 * latency + math.ceil(size * per_byte)
 
     # Sending and receiving.
 

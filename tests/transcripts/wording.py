@@ -9,6 +9,7 @@ import numpy as np
 from transcripts.watching import Moment, Names
 
 from healmpi.algorithms.agreement import read_commit
+from healmpi.algorithms.quorum import KINDS as COPIED
 from healmpi.messages import Commitment, Message, numbered
 from healmpi.node import (
     EnterGroup,
@@ -26,7 +27,7 @@ OWN = "\0"
 line.
 """
 
-SHOWN_ONCE = ("group_propose", "group_commit", "news_request", "news_reply")
+SHOWN_ONCE = ("group_propose", "group_commit", "join", "news_request", "news_reply")
 """Message kinds whose content is shown only where they are sent."""
 
 
@@ -120,7 +121,9 @@ class Wording:
         )
 
     def _loud(self, messages: Iterable[Message]) -> list[Message]:
-        return [message for message in messages if numbered(message.kind).name not in self._quiet]
+        loud = [message for message in messages if numbered(message.kind).name not in self._quiet]
+        # Copies of these are shown once.
+        return list({one[:3] if one.kind in COPIED else id(one): one for one in loud}.values())
 
     def _sent(self, messages: list[Message], arrow: str) -> Iterator[str]:
         targets: dict[tuple[str, str], list[int]] = {}
@@ -156,6 +159,10 @@ class Wording:
         kind, payload, number = numbered(message.kind).name, message.payload, message.number
         if kind == "group_commit":
             return _group(read_commit(message))
+        if kind == "join":
+            return f"group {number // 2} of {ids(max(one, ~one) for one in payload)}"
+        if kind == "ready":
+            return f"attempt {payload[0]}"
         if kind == "group_propose":
             return f"attempt {number}"
         if kind == "group_promise":

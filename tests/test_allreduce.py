@@ -1,0 +1,292 @@
+"""All live nodes share the averaging: its result, its cost, and regrouping after failures."""
+
+from collections import Counter
+
+import drawn
+import numpy as np
+import pytest
+import torch
+from compare import assert_same, bits_on_ranks
+from scipy.optimize import linprog
+from simulate import Simulated, bits, simulate
+
+from healmpi.algorithms.records import GroupRecord
+from healmpi.config import Config
+from healmpi.faults.boundary import POINTS
+from healmpi.learning.learner import TrainJob
+from healmpi.messages import GROUP_REDUCTION
+from healmpi.results.schema import GROUP_OUTCOMES
+from healmpi.settings import UsageError
+from healmpi.simulated.links import Links
+from healmpi.simulated.network import Network
+
+SMALL = [*drawn.TINY, "data.samples=300", "run.algorithm=allreduce", "learner.optimizer=sgd"]
+NESTEROV = "rule.outer=nesterov"
+MB = 1_000_000
+STEADY = "network.latency_ms=50", "network.jitter_ms=0"
+
+
+def plan(*events: dict) -> str:
+    return f"faults.plan={drawn.toml_list(list(events))}"
+
+
+def simulated(network: str, *more: str) -> list[str]:
+    """Training takes a second, and a model counts as 1 MB."""
+    return [
+        "clock.kind=virtual", f"network.profile={network}", "network.model_mb=1.0", "compute.profile=uniform",
+        "compute.sample_ms=250.0", "learner.local_steps=1", "learner.batch_size=4", *more,
+    ]  # fmt: skip
+
+
+CLOCKS = pytest.mark.parametrize(
+    "clock", [[], simulated("aws", "clock.period_s=6")], ids=["lockstep", "simulated"]
+)
+"""In both, a round ends within its cycle, even after a failure."""
+
+
+def groups(run: Simulated, outcome: str = "averaged") -> list[tuple[int, tuple[int, ...]]]:
+    """The cycle and the members of each group with this outcome."""
+    rows = [one for one in run.groups if GROUP_OUTCOMES[one.outcome] == outcome]
+    return sorted(
+        (cycle, members) for cycle, _, members in {(r.cycle, r.epoch, r.members) for r in rows}
+    )
+
+
+def plain_loop(run: Simulated, trainers: list[dict[int, int]], **outer) -> np.ndarray:
+    """Local SGD with torch's optimizer as the outer one. trainers: node -> incarnation, by cycle."""
+    weights = torch.nn.Parameter(torch.tensor(run.learner.initial(0)))
+    optimizer = torch.optim.SGD([weights], **(outer or {"lr": 1.0}))
+    for cycle, nodes in enumerate(trainers, 1):
+        start = weights.detach().numpy().copy()
+        results = run.learner.train([TrainJob(*one, cycle, start) for one in nodes.items()])
+        weights.grad = torch.tensor(start - np.mean([one.model for one in results], axis=0))
+        optimizer.step()
+    return weights.detach().numpy()
+
+
+def live_models(run: Simulated) -> np.ndarray:
+    return np.array([node.model for node in run.host.population.standing()])
+
+
+OUTERS = {
+    "none": {},
+    "momentum": {"lr": 1.0, "momentum": 0.9},
+    "nesterov": {"lr": 0.7, "momentum": 0.9, "nesterov": True},
+}
+
+
+# The result.
+
+
+@CLOCKS
+@pytest.mark.parametrize("outer", OUTERS)
+def test_the_models_are_those_of_a_plain_loop(outer, clock):
+    run = simulate(
+        *SMALL, "run.nodes=7", "run.cycles=5", "data.partition=dirichlet", f"rule.outer={outer}", *clock,
+    )  # fmt: skip
+    expected = plain_loop(run, [dict.fromkeys(range(7), 0)] * 5, **OUTERS[outer])
+    assert np.allclose(live_models(run), expected, atol=1e-5)
+    assert len(set(run.host.population.digests())) == 1
+    assert run.complaints == [] and run.host.end_of_cycle.audited
+
+
+def test_the_audit_objects_to_a_wrong_average_of_any_member():
+    average = Config.load(None, SMALL).resolve(1).chosen.average
+    sent = np.float32([[1, 2], [3, 6], [9, 9]])
+    right = {
+        node: GroupRecord(one, (0, 1, 2), (1, 1, 0), np.float32([2, 4]))
+        for node, one in enumerate(sent)
+    }
+    for wrong in range(3):
+        records = right | {wrong: right[wrong]._replace(result=sent[2])}
+        found = [node for node, one in records.items() if one.objections(node, records, average)]
+        assert found == [wrong]
+
+
+# The cost.
+
+
+def test_a_round_takes_the_time_and_the_bytes_of_an_optimal_all_reduce():
+    """Training, two small messages, two latencies, and 2 (n - 1) / n models at 1 MB/s."""
+    network = simulated("uniform", *STEADY, "network.rate_mbit=8")
+    run = simulate(*SMALL, *network, "run.nodes=20", "run.cycles=101", "clock.period_s=0.31")
+    one_round = 1.0 + 4 * 0.05 + 2 * 19 / 20
+    ends = 0.05 + one_round * np.arange(1, 11)  # the first round begins after a heartbeat
+    assert [cycle for cycle, _ in groups(run)] == np.ceil(ends / 0.31).tolist()
+    for way in ("bytes_out", "bytes_in"):
+        moved = run.of_kinds(way, GROUP_REDUCTION).sum(axis=(0, 2))
+        assert np.allclose(moved, 10 * 2 * 19 / 20 * 4 * run.learner.size, atol=10)
+
+
+@pytest.mark.parametrize("mbit", [[8, 8, 8, 8, 8], [8, 9, 10, 11, 12], [1, 8, 20, 40, 80], [2, 8]])
+def test_unequal_links_take_the_time_of_the_best_slices(mbit):
+    """The linear program of hivemind: minimize the largest (1 + (m - 2) f_i) / rate_i."""
+    count, rates = len(mbit), np.array(mbit) / 8
+    network = Network(
+        regions=tuple(map(str, range(count))), latency_ms=((0.0,) * count,) * count,
+        up_mbit=tuple(mbit), down_mbit=(100.0,) * count,
+    )  # fmt: skip
+    loads = np.column_stack([np.diag((count - 2) / rates), -np.ones(count)])
+    best = linprog([0] * count + [1], loads, -1 / rates, [[1] * count + [0]], [1]).fun
+    found = Links(network, count, 0, balanced=True).exchange(range(count), MB // 4)
+    assert found == pytest.approx(MB * best, rel=1e-3)
+
+
+def test_slices_between_regions_take_the_rate_of_their_pair():
+    network = Network(
+        regions=("a", "b"), latency_ms=((1.0, 30.0), (30.0, 1.0)), rate_mbit=((80.0, 8.0), (8.0, 80.0)),
+    )  # fmt: skip
+    # Twice: a quarter of 1 MB to one node at 10 MB/s, and to two at 1 MB/s.
+    expected = 2 * (0.03 + 0.25 / 10 + 2 * 0.25)
+    found = Links(network, 4, 0, balanced=True).exchange(range(4), MB // 4)
+    assert found == pytest.approx(1e6 * expected, rel=1e-3)
+
+
+def test_the_number_of_simulated_messages_grows_only_linearly():
+    run = simulate(*SMALL, "run.nodes=100", "run.cycles=2")
+    kinds = [kind for kind in run.config.chosen.kinds if kind != GROUP_REDUCTION]
+    assert run.of_kinds("messages_out", *kinds).sum(axis=(1, 2)).tolist() == [8 * 99] * 2
+
+
+# Failures.
+
+
+@CLOCKS
+@pytest.mark.parametrize("victim", [0, 4], ids=["coordinator", "member"])
+@pytest.mark.parametrize("point", POINTS)
+def test_a_crash_loses_at_most_its_round(point, victim, clock):
+    event = {"kind": "crash", "cycle": 2, "nodes": [victim], "point": point}
+    run = simulate(*SMALL, "run.nodes=6", "run.cycles=5", plan(event), *clock)
+    left = tuple(node for node in range(6) if node != victim)
+    assert groups(run)[-3:] == [(3, left), (4, left), (5, left)]
+    assert len(np.unique(live_models(run), axis=0)) == 1 and run.complaints == []
+
+
+@pytest.mark.parametrize("point", ["start", "after_promise", "after_commit", "in_reduction"])
+def test_the_others_repeat_the_average_without_a_crashed_member(point):
+    event = {"kind": "crash", "cycle": 2, "nodes": [4], "point": point}
+    run = simulate(*SMALL, "run.nodes=5", "run.cycles=3", NESTEROV, plan(event))
+    trainers = [dict.fromkeys(range(count), 0) for count in (5, 4, 4)]
+    assert np.allclose(live_models(run), plain_loop(run, trainers, **OUTERS["nesterov"]), atol=1e-5)
+    assert len(groups(run, "abandoned")) == (point != "start")
+
+
+def test_a_failure_is_noticed_only_by_a_timeout():
+    network = simulated("uniform", "network.latency_ms=100", "network.jitter_ms=0")
+    common = [*SMALL, *network, "network.rate_mbit=8", "run.cycles=1"]
+
+    def has_averaged(nodes: int, seconds: float, *points: str) -> bool:
+        events = ({"kind": "crash", "cycle": 1, "nodes": [4], "point": one} for one in points)
+        more = f"run.nodes={nodes}", f"clock.period_s={seconds}", plan(*events)
+        return bool(groups(simulate(*common, *more)))
+
+    # Four nodes need a heartbeat, a training, four more latencies and 1.5 transfers: 3 s.
+    assert has_averaged(4, 3.05)
+    # The coordinator waits for the fifth, and a group with a dead member waits much longer.
+    assert not has_averaged(5, 3.25, "start") and has_averaged(5, 3.35, "start")
+    assert not has_averaged(5, 5.2, "after_promise") and has_averaged(5, 8.0, "after_promise")
+
+
+def test_a_node_that_crashes_while_it_waits_does_not_make_the_group_fail():
+    """Node 3 is silent, so the others wait into the next cycle, in which node 4 is dead."""
+    network = simulated("uniform", *STEADY, "clock.period_s=1.15")
+    events = ({"kind": "crash", "cycle": node - 2, "nodes": [node]} for node in (3, 4))
+    run = simulate(*SMALL, *network, "run.nodes=5", "run.cycles=2", plan(*events))
+    assert groups(run) == [(2, (0, 1, 2))] and not groups(run, "abandoned")
+
+
+def test_a_slow_node_does_not_hold_up_the_others_and_still_counts():
+    slow = "compute.profile=stragglers", "compute.straggler_share=0.1", "clock.patience=0.8"
+    run = simulate(
+        *SMALL, *simulated("lan", *slow), "compute.straggler_factor=3.5", "run.nodes=10", "run.cycles=17",
+    )  # fmt: skip
+    counted = sorted(Counter(one.node for one in run.groups if one.weight).values())
+    assert 3 <= counted[0] <= 4 and counted[1] >= 15
+
+
+@CLOCKS
+@pytest.mark.parametrize(("loss", "least"), [(0.05, 9), (0.2, 8)])
+def test_lost_messages_do_not_stop_the_averages(loss, least, clock):
+    run = simulate(*SMALL, "run.nodes=30", "run.cycles=10", f"faults.loss_fraction={loss}", *clock)
+    assert sum(len(members) >= 25 for _, members in groups(run)) >= least
+    assert run.column("messages_dropped").sum() > 50 and run.complaints == []
+
+
+@CLOCKS
+def test_both_parts_of_a_partition_continue_and_become_one_again(clock):
+    event = {"kind": "partition", "cycle": 2, "last_cycle": 4}
+    run = simulate(*SMALL, "run.nodes=8", "run.cycles=7", NESTEROV, plan(event), *clock)
+    sizes = [(cycle, len(members)) for cycle, members in groups(run)]
+    assert sizes[:7] == [(1, 8), *((cycle, 4) for cycle in (2, 2, 3, 3, 4, 4))]
+    assert sizes[-2:] == [(6, 8), (7, 8)] and all(one.weight for one in run.groups)
+    assert len(set(run.host.population.digests())) == 1
+
+
+@CLOCKS
+@pytest.mark.parametrize("outer", OUTERS)
+def test_newcomers_get_the_model_and_the_momentum_and_do_not_change_the_mean(outer, clock):
+    event = {"kind": "churn", "cycle": 3, "last_cycle": 3, "nodes": [0, 2, 5]}
+    run = simulate(
+        *SMALL, "run.nodes=6", "run.cycles=5", f"rule.outer={outer}", plan(event), *clock
+    )
+    before, during = dict.fromkeys(range(6), 0), dict.fromkeys((1, 3, 4), 0)
+    after = before | dict.fromkeys((0, 2, 5), 1)
+    expected = plain_loop(run, [before, before, during, after, after], **OUTERS[outer])
+    assert np.allclose(live_models(run), expected, atol=1e-5)
+
+
+def test_a_node_that_was_away_does_not_count_until_it_has_the_model(tmp_path):
+    (tmp_path / "away.csv").write_text("node,from,to\n0,2.5,8\n")
+    away = f"compute.availability={tmp_path / 'away.csv'}"
+    clock = simulated("aws", "clock.period_s=3", away)
+    run = simulate(*SMALL, "run.nodes=4", "run.cycles=6", NESTEROV, *clock)
+    everybody, others = dict.fromkeys(range(4), 0), dict.fromkeys((1, 2, 3), 0)
+    trainers = [everybody, others, others, others, everybody, everybody]
+    assert np.allclose(live_models(run), plain_loop(run, trainers, **OUTERS["nesterov"]), atol=1e-5)
+
+
+@CLOCKS
+def test_learning_begins_again_if_all_nodes_are_new(clock):
+    event = {"kind": "churn", "cycle": 2, "last_cycle": 2, "fraction": 1.0}
+    run = simulate(*SMALL, "run.nodes=4", "run.cycles=5", plan(event), *clock)
+    assert groups(run)[-1] == (5, (0, 1, 2, 3)) and run.column("trained")[-1].all()
+
+
+@pytest.mark.parametrize(
+    ("option", "named"),
+    [
+        ("rule.outer=adam", "linear outer step"),
+        ("rule.codec=bf16", "unpacked"),
+        ("run.algorithm=custom rule.name=allreduce topology.name=elevator", "one server"),
+    ],
+)
+def test_what_a_group_cannot_do_is_refused(option, named):
+    with pytest.raises(UsageError, match=named):
+        Config.load(None, [*SMALL, *option.split()]).resolve(1)
+
+
+# The same bits.
+
+HARD = [
+    *SMALL, NESTEROV, "run.nodes=9", "run.cycles=9",
+    plan(
+        {"kind": "crash", "cycle": 3, "hubs": "all", "point": "in_reduction"}, {"kind": "partition", "cycle": 4, "last_cycle": 5},
+        {"kind": "churn", "cycle": 6, "last_cycle": 7, "fraction": 0.3}, {"kind": "loss", "cycle": 8, "fraction": 0.4},
+    ),
+]  # fmt: skip
+HARD_RUNS = [HARD, [*HARD, *simulated("aws")], [*HARD, *simulated("phones", "clock.phases=random")]]
+
+
+@pytest.mark.parametrize("options", HARD_RUNS, ids=["lockstep", "aws", "phones"])
+def test_a_resumed_run_has_the_same_bits(options):
+    whole, pieces = (bits(options, stops=at) for at in ((), (1, 3, 6, 7)))
+    for name, values in whole.items():
+        np.testing.assert_array_equal(pieces[name], values, name)
+
+
+@pytest.mark.mpi
+def test_three_ranks_give_the_same_bits_and_use_communicators(tmp_path):
+    found = bits_on_ranks("openmpi", 3, HARD_RUNS, tmp_path)
+    for run, one in zip(HARD_RUNS, found, strict=True):
+        assert_same(bits(run), one, str(run))
+        assert one["communicators"][0] > 0
