@@ -74,6 +74,7 @@ RUNS = {
     "heal-diloco-topk": [*BASE, *BUSY, "run.algorithm=heal-diloco", "rule.codec=topk"],
     **{name: [*BASE, *BUSY, f"run.algorithm={name}"] for name in ("noloco", "gasloc", "sparta")},
     "fedavg-yogi": [*BASE, "run.algorithm=fedavg", "rule.outer=yogi", "rule.outer_correction=adam"],
+    "allreduce": [*BASE, *FAULTS, *BUSY, "run.algorithm=allreduce", "rule.outer=nesterov"],
     "diloco-standby": [*BASE, *FAULTS, *BUSY, "run.algorithm=diloco-standby", "faults.crash_hubs=all"],
     **{name: [*BASE, *FAULTS, *BUSY, f"run.algorithm={name}"] for name in ("base-k", "relaysum", "sgp", "gradient-tracking")},
     **{f"{name}-restarts": [*BASE, *BUSY, f"run.algorithm={name}", RESTARTS] for name in ("diloco", "sgp")},

@@ -246,6 +246,28 @@ def test_a_node_that_was_away_does_not_count_until_it_has_the_model(tmp_path):
 
 
 @CLOCKS
+@pytest.mark.parametrize("source", ["state", "ask"])
+@pytest.mark.parametrize("victim", [0, 3], ids=["coordinator", "member"])
+def test_a_restarted_node_does_not_drag_the_mean_back(victim, source, clock):
+    event = {"kind": "crash", "cycle": 2, "nodes": [victim], "restart_after": 2}
+    events = plan(event | {"restart_from": source})
+    run = simulate(*SMALL, "run.nodes=5", "run.cycles=7", NESTEROV, events, *clock)
+    # In lockstep, asking takes the round of its cycle.
+    missed = 3 + (source == "ask" and not clock)
+    first = dict.fromkeys(range(5), 0)
+    others = {node: 0 for node in first if node != victim}
+    trainers = [first, *[others] * missed, *[first | {victim: int(source == "ask")}] * (6 - missed)]
+    assert np.allclose(live_models(run), plain_loop(run, trainers, **OUTERS["nesterov"]), atol=1e-5)
+
+
+def test_only_steps_in_an_average_are_kept():
+    event = {"kind": "crash", "cycle": 2, "nodes": [3], "point": "in_reduction"}
+    run = simulate(*SMALL, "run.nodes=4", "run.cycles=3", "learner.local_steps=2", plan(event))
+    assert run.column("steps_trained").sum(axis=0).tolist() == [6, 6, 6, 4]
+    assert run.column("steps_kept").sum(axis=0).tolist() == [6, 6, 6, 2]
+
+
+@CLOCKS
 def test_learning_begins_again_if_all_nodes_are_new(clock):
     event = {"kind": "churn", "cycle": 2, "last_cycle": 2, "fraction": 1.0}
     run = simulate(*SMALL, "run.nodes=4", "run.cycles=5", plan(event), *clock)

@@ -144,16 +144,18 @@ class AllReduce(Rule):
 
     def begin_cycle(self, cycle: int) -> None:
         if cycle > self._cycle + 1:
-            # The node was away, and the others have gone on without it.
-            self._outdated = True
-            self.quorum.clear()
-            self._end()
-            self.wake = NEVER
+            self.restart()  # the node was away
         self._cycle = cycle
+
+    def restart(self) -> None:
+        """End the round: the others have gone on without this node."""
+        self._outdated, self.wake = True, NEVER
+        self.quorum.clear()
+        self._end()
 
     def begin(self, tick: int, cycle: int) -> list[Action]:
         """Start a round. If the last one still waits for a group, report again."""
-        self.record = GroupRecord()
+        self._cycle, self.record = cycle, GroupRecord()
         actions: list[Action] = []
         if self.pace.apart:
             if self.overlay.is_hub():
