@@ -377,7 +377,8 @@ def _score(a: Group, b: Group, tolerance: float) -> Change | None:
         name, needed = f"{score.name} and {other.name}", "the same main score on both sides"
         return Change(name, "1", np.nan, np.nan, np.nan, verdict=UNKNOWN, needed=needed)
     sides = [
-        {run.seed: metrics.final_score(run) for run in group.one_of_each_seed} for group in (a, b)
+        {run.seed: metrics.final_score(run.held) for run in group.one_of_each_seed}
+        for group in (a, b)
     ]
     single = min(map(len, sides)) == 1
     if single and (shared := sides[0].keys() & sides[1].keys()):
@@ -459,11 +460,14 @@ def _traffic(a: Group, b: Group, name: str, unit: str) -> Change:
 
 def _seconds_to(a: Group, b: Group) -> list[Change]:
     """Compare the seconds to the most difficult goal that all runs of both sides reached."""
-    runs = [*a.runs, *b.runs]
+    both = [list(a.runs), list(b.runs)]
+    if not all(run.is_averaged for side in both for run in side):
+        both = [[run.held for run in side] for side in both]
+    runs = [*both[0], *both[1]]
     if len({run.score for run in runs}) > 1:
         return []
     for goal, target in reversed(metrics.goals_reached(runs).items()):
-        sides = [[metrics.seconds_to(run, target) for run in group.runs] for group in (a, b)]
+        sides = [[metrics.seconds_to(run, target) for run in side] for side in both]
         if all(0 < value < np.inf for side in sides for value in side):
             return [_ratio(f"seconds to {runs[0].score.name} {goal}", "s", *sides)]
     return []

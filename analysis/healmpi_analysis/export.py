@@ -27,8 +27,8 @@ from healmpi_analysis.results.scores import ACCURACY
 
 MANIFEST = ".healmpi-export"
 _SECTIONS = {
-    "accuracy": ("accuracy", "own", "class"),
-    "traffic": ("messages", "bytes", "kind", "model", "sent", "hub", "other"),
+    "accuracy": ("accuracy", "averaged", "own", "class"),
+    "traffic": ("messages", "bytes", "kind", "model", "sent", "link", "hub", "other"),
     "time": ("seconds", "elapsed", "wall", "phase"),
 }
 """TensorBoard section -> first words of the names of its columns. Scores other than accuracy go
@@ -146,7 +146,8 @@ def _tags(record: Record, table: pd.DataFrame) -> dict[str, str]:
         name: f"{sections.get(name.partition('_')[0], 'nodes')}/{name}" for name in table.columns
     }
     if record.facts.scores != (ACCURACY,):
-        names = [*map(record.column, ("", "std", record.score.worst_name, "settled"))]
+        parts = "", "std", record.score.worst_name, "settled"
+        names = [one.column(part) for one in (record.held, record) for part in parts]
         names += map(column_of, record.facts.scores)
         found |= {name: f"score/{name}" for name in names}
     return found

@@ -84,7 +84,7 @@ def _units_of_scores(records: Sequence[Record]) -> dict[str, str]:
     for record in records:
         main, *others = record.facts.scores
         parts = ("", "std", main.worst_name, "settled")
-        found |= {record.column(part): main.unit for part in parts}
+        found |= {one.column(part): main.unit for one in (record.held, record) for part in parts}
         found |= {column_of(one): one.unit for one in others}
     return found
 
@@ -107,6 +107,8 @@ def runs(places: Places, *, quiet: bool = True, verify: bool = True) -> pd.DataF
         "messages_per_cycle": metrics.messages_per_cycle,
         "model_messages_per_cycle": metrics.model_messages_per_cycle,
         "bytes_per_cycle": metrics.bytes_per_cycle,
+        "kept_share": metrics.kept_share,
+        "consensus_distance": metrics.consensus_distance,
     }
     columns = {name: [figure(record) for record in records] for name, figure in figures.items()}
     about = _run_columns(records)
@@ -119,7 +121,9 @@ def _score_columns(record: Record, others: Collection[str]) -> dict[str, float]:
 
     others: names of the other columns, which the column of the score must not clash with.
     """
-    return {column_of(record.score, others): metrics.final_score(record)} | {
+    finals = {column_of(record.score, others): metrics.final_score(record.held)}
+    finals |= {record.column(): metrics.final_score(record)} if record.is_averaged else {}
+    return finals | {
         f"cycles_to_{goal}": metrics.cycles_to(record, float(goal)) for goal in record.facts.goals
     }
 

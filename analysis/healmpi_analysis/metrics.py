@@ -19,12 +19,45 @@ from healmpi_analysis.source import BLOCK_BYTES, Source
 
 
 def final_score(record: Record) -> float:
-    """Main score, mean over live nodes in the last evaluated cycle; infinite if a model diverged."""
+    """The last value of `Record.main`; infinite if a model diverged."""
     return float(record.main.iloc[-1]) if len(record.main) else np.nan
 
 
-final_accuracy = final_score
-"""Alias, kept for compatibility."""
+def final_accuracy(record: Record) -> float:
+    """Like `final_score`, for the models that the nodes held."""
+    return final_score(record.held)
+
+
+def scored_models(records: Sequence[Record]) -> str:
+    """Say in a sentence which models the scores of these runs are about."""
+    averaged, older = "Scores are those of each node's last averaged model", "before schema 1.15"
+    count = sum(not record.is_averaged for record in records)
+    if not count:
+        return f"{averaged}."
+    if count == len(records):
+        return f"Scores are those of the models that nodes held: files {older} have no others."
+    return (
+        f"{averaged}, but in {count} of {len(records)} runs, which were written {older}, those of "
+        "the models that nodes held."
+    )
+
+
+def kept_share(record: Record) -> float:
+    """Share of the training steps that have entered a common model, as in docs/results.md."""
+    series = record.series
+    if series["steps_trained"].isna().all():
+        return np.nan
+    kept = series["steps_kept"].sum()
+    trained = series["steps_trained"].sum() - series["steps_open"].iloc[-1]
+    # A custom rule need not record what it averages.
+    is_known = trained > 0 and (kept or not record.config.get("rule.factory"))
+    return float(kept / trained) if is_known else np.nan
+
+
+def consensus_distance(record: Record) -> float:
+    """Mean squared distance of the live nodes' models from their mean, when last evaluated."""
+    evaluated = record.series["consensus_distance"][record.series["evaluated"] > 0]
+    return float(evaluated.iloc[-1]) if len(evaluated) else np.nan
 
 
 def mean_final_score(records: Sequence[Record]) -> tuple[float, statistics.Bounds]:
@@ -64,8 +97,7 @@ own_accuracy = own_score
 def final_distance(source: Source) -> float:
     """Root mean square over live nodes of the L2 distance from a final model to the mean model.
 
-    It is nan if models were not saved. For earlier cycles, a results file contains only a checksum
-    of each model, which shows whether models are equal but not how far apart they are.
+    It is nan if models were not saved. Its square is the `consensus_distance`.
     """
     models = source.models()
     if models is None or not len(source.cycles) or 0 in models.shape:
@@ -142,14 +174,19 @@ def seconds_to(record: Record, target: float) -> float:
 
 
 def bytes_to(record: Record, target: float) -> float:
-    """Bytes sent by all nodes up to and including the cycle that reaches `target`."""
+    """The `link_bytes` at the end of the cycle that reaches `target`."""
     cycle = cycles_to(record, target)
-    return float(sent_bytes(record)[cycle]) if np.isfinite(cycle) else np.nan
+    return float(link_bytes(record)[cycle]) if np.isfinite(cycle) else np.nan
 
 
 def sent_bytes(record: Record) -> pd.Series:
     """Bytes sent by all nodes from the first recorded cycle to the end of each cycle."""
     return record.series["bytes"].cumsum()
+
+
+def link_bytes(record: Record) -> pd.Series:
+    """Like `sent_bytes`, with models counted as in `network.model_mb`."""
+    return record.series["link_bytes"].cumsum()
 
 
 def seconds(record: Record) -> float:

@@ -21,7 +21,8 @@ import pandas as pd
 
 from healmpi_analysis import terminal
 from healmpi_analysis.errors import AnalysisError, Damage, TooManyOpen, Unreachable
-from healmpi_analysis.results.scores import OWN, StoredScore
+from healmpi_analysis.results.schema import STEPS
+from healmpi_analysis.results.scores import OWN, StoredScore, sent_bytes
 from healmpi_analysis.scenario import flatten, scenario_of
 from healmpi_analysis.source import Facts, Source, find, open_source
 
@@ -29,6 +30,7 @@ from healmpi_analysis.source import Facts, Source, find, open_source
 TABLES = (
     "accuracy", "scores", "alive", "is_hub", "incarnation", "staleness", "model_crc32", "own_accuracy", "seconds",
     "messages_out", "messages_in", "bytes_out", "bytes_in",
+    "averaged_accuracy", "averaged_scores", "consensus_distance", "link_bytes", *STEPS,
 )
 """Tables of /cycles that are read. Columns that need a missing table are nan."""
 
@@ -36,10 +38,13 @@ UNITS = {
     "own_accuracy": "1", "evaluated": "node", "live": "node", "hubs": "node", "stale": "node", "messages": "message",
     "model_messages": "message", "hub_messages": "message", "other_messages": "message", "bytes": "B", "hub_bytes": "B",
     "other_bytes": "B", "seconds": "s", "wall_seconds": "s", "elapsed": "s", "wall_elapsed": "s", "distinct_models": "1",
-    "models_seen": "node", "hub_set": "1",
+    "models_seen": "node", "hub_set": "1", "link_bytes": "B", "consensus_distance": "1", **dict.fromkeys(STEPS, "step"),
 }
 # fmt: on
 """Units of the task-independent columns of Record.series that `loading.load` returns."""
+
+AVERAGED = "averaged_"
+"""Name prefix of the columns about the last averaged model of each node."""
 
 NOT_THE_ALGORITHM = ("harness", "evaluation")
 """Phases that belong to the benchmark, not to the algorithm."""
@@ -65,11 +70,17 @@ class Record:
     - if the task has other scores, the main one takes the place of accuracy in these names, for
       example `perplexity` and `perplexity_max`. `column` returns the names. The mean of each other
       score is in a column named after that score
+    - averaged_accuracy and so on: the four columns of the main score for the nodes' last averaged
+      models; absent before schema 1.15
     - own_accuracy: mean accuracy of the same nodes on their own data, see `own`; nan if not
       recorded
     - evaluated, live, hubs: number of nodes; hubs are live nodes that consider themselves hubs
     - stale: number of live nodes that used no other node's model in this cycle
     - messages, model_messages, bytes: sent by all nodes in this cycle
+    - link_bytes: like bytes, with models counted as in `network.model_mb` since schema 1.15
+    - consensus_distance: mean squared distance of the live nodes' models from their mean
+    - steps_trained, steps_kept, steps_open: sums over nodes, the last one over live nodes. These
+      and the consensus distance are nan if they were not measured
     - hub_messages, other_messages, hub_bytes, other_bytes: sent and accepted by all hubs, and by
       all other live nodes
     - seconds, wall_seconds: duration of the cycle. elapsed, wall_elapsed: since the start, at the
@@ -91,6 +102,8 @@ class Record:
         the previous cycle).
     rank_table: one row per rank.
     config: 'section.option' -> value.
+    is_averaged: whether `main` and `column` refer to the nodes' last averaged models. Otherwise
+        they refer to the models that the nodes held.
     """
 
     facts: Facts
@@ -103,6 +116,12 @@ class Record:
     class_accuracy: np.ndarray
     faults: pd.DataFrame
     rank_table: pd.DataFrame
+    is_averaged: bool = False
+
+    @property
+    def held(self) -> Record:
+        """The same run, scored on the models that the nodes held."""
+        return replace(self, is_averaged=False)
 
     @property
     def path(self) -> Path:
@@ -152,11 +171,11 @@ class Record:
 
         part: '' for the mean, 'std', 'min' or 'max' (the worst node), or 'settled'.
         """
-        return column_of(self.score) + f"_{part}" * bool(part)
+        return AVERAGED * self.is_averaged + column_of(self.score) + f"_{part}" * bool(part)
 
     @property
     def main(self) -> pd.Series:
-        """Mean of the main score in the evaluated cycles, index `cycle`."""
+        """Mean of the main score in the evaluated cycles, index `cycle`; see `is_averaged`."""
         return self.series[self.column()].dropna()
 
     @property
@@ -246,6 +265,8 @@ def reduce_source(source: Source) -> Record:
                 "hub_set": np.array([zlib.crc32(one) for one in np.packbits(hub, axis=1)], int),
             }
             | _scores(facts.scores, block, counted, incarnation)
+            | _averaged(facts.scores[0], block, counted, incarnation)
+            | _common_model(block, alive)
             | _models(block, alive)
             | _traffic(block, alive, hub, facts)
             | clock.add(block["seconds"])
@@ -278,6 +299,7 @@ def reduce_source(source: Source) -> Record:
         class_accuracy=classes.astype(np.float64),
         faults=faults.assign(was_hub=was_hub),
         rank_table=ranks,
+        is_averaged="averaged_accuracy" in tables,
         **arrays,
     )
 
@@ -340,6 +362,34 @@ def _scores(
     return found | {other: values for other, values in others.items() if other not in found}
 
 
+def _averaged(
+    main: StoredScore, block: dict[str, np.ndarray], counted: np.ndarray, incarnation: np.ndarray
+) -> dict[str, np.ndarray]:
+    """Return the columns of the main score for averaged models; the arguments are those above."""
+    if "averaged_accuracy" not in block:
+        return {}
+    # A run that began before schema 1.15 lacks them in its first cycles.
+    tables = {
+        name: np.where(np.isnan(block[AVERAGED + name]), block[name], block[AVERAGED + name])
+        for name in ("accuracy", "scores")
+    }
+    tables["scores"] = tables["scores"][..., :1]
+    found, name = _scores([main], block | tables, counted, incarnation), column_of(main)
+    parts = "", "_std", f"_{main.worst_name}", "_settled"
+    return {AVERAGED + name + part: found[name + part] for part in parts}
+
+
+def _common_model(block: dict[str, np.ndarray], alive: np.ndarray) -> dict[str, np.ndarray]:
+    if "consensus_distance" not in block:
+        return dict.fromkeys(("consensus_distance", *STEPS), np.full(len(alive), np.nan))
+    distance = block["consensus_distance"].astype(np.float64)
+    found = {"consensus_distance": _mean_and_std(distance, alive & ~np.isnan(distance))[0]}
+    for name in STEPS:
+        steps = block[name].clip(0) * (alive if name == "steps_open" else 1)
+        found[name] = np.where((block[name] >= 0).any(axis=1), steps.sum(axis=1), np.nan)
+    return found
+
+
 def _mean_and_std(values: np.ndarray, which: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     """Return mean and standard deviation of the selected values along the last axis.
 
@@ -378,6 +428,7 @@ def _traffic(
         "messages": messages.sum(axis=1),
         "model_messages": messages[:, models].sum(axis=1),
         "bytes": size.sum(axis=1),
+        "link_bytes": sent_bytes(block, slice(None)).sum(axis=1),
     }
     for what in ("messages", "bytes"):
         load = sum(block[f"{what}_{way}"].sum(axis=2, dtype=np.int64) for way in ("out", "in"))

@@ -224,7 +224,7 @@ class Source(Protocol):
     def _width(self, name: str) -> int:
         if name == "seconds":
             return len(self.facts.phases)
-        if name == "scores":
+        if name in ("scores", "averaged_scores"):
             return len(self.facts.scores)
         return len(self.facts.kinds) if name in BY_KIND else 1
 

@@ -186,15 +186,23 @@ def score_table(groups: Sequence[Group]) -> Table:
                     "p90": statistics.percentile(values, 90),
                     "nodes_std": statistics.mean(spreads),
                     "own": statistics.mean([metrics.own_score(run) for run in runs]),
-                    "sent_bytes": statistics.mean([run.series["bytes"].sum() for run in runs]),
+                    "sent_bytes": statistics.mean([run.series["link_bytes"].sum() for run in runs]),
+                    "kept_share": statistics.mean([metrics.kept_share(run) for run in runs]),
+                    "consensus_distance": statistics.mean(
+                        [metrics.consensus_distance(run) for run in runs]
+                    ),
                 }
             )
     note = (
         "Mean over live nodes in the last evaluated cycle, then over n seeds, with its 95 % "
         "interval (Student's t). std: standard deviation over seeds. std over nodes: standard "
-        "deviation over the nodes of a run, mean over seeds. sent: by all nodes in the whole run."
+        "deviation over the nodes of a run, mean over seeds. sent: by all nodes in the whole run. "
+        + metrics.scored_models([run for group in groups for run in group.runs])
     )
-    digits, frame, own = _digits(groups, 4), pd.DataFrame(rows), []
+    digits, frame, own, kept = _digits(groups, 4), pd.DataFrame(rows), [], []
+    if "kept_share" in frame and frame["kept_share"].notna().any():
+        note += " steps kept: share of the training steps that have entered a common model."
+        kept = [_number("steps kept", "kept_share", 2)]
     if "own" in frame and frame["own"].notna().any():
         own_data = "own labels: the test set weighted by the labels of each node's training shard"
         if any(group.runs[0].has_owners for group in groups):
@@ -210,6 +218,7 @@ def score_table(groups: Sequence[Group]) -> Table:
         _number("90 %", "p90", digits),
         _number("std over nodes", "nodes_std", digits),
         *own,
+        *kept,
         _size("sent", "sent_bytes"),
     )
     scores = ("mean", "median", "p10", "p90")
@@ -266,7 +275,8 @@ def target_table(timed: Sequence[Group]) -> Table:
         f"The first evaluated cycle in which the mean {score.name} reaches the goal; the seconds "
         "until its end, without evaluation and recording; the bytes that all nodes had sent by "
         f"then. Medians over the runs that reached it, {_OF_MEDIANS}. If some runs did not reach "
-        "it, the median is too favourable. never: no run reached it."
+        "it, the median is too favourable. never: no run reached it. "
+        + metrics.scored_models([run for group in timed for run in group.runs])
     )
     texts = {value: text for text, value in goals.items()}
     columns = (

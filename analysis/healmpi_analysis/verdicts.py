@@ -229,7 +229,7 @@ def _cell(group: Group, fault_free: dict) -> Cell:
         low,
         high,
         central=is_central(group),
-        bytes=statistics.mean([float(run.series["bytes"].sum()) for run in runs]),
+        bytes=statistics.mean([float(run.series["link_bytes"].sum()) for run in runs]),
         models=statistics.mean([float(run.series["model_messages"].sum()) for run in runs]),
         not_hit=all(set(run.faults["kind"]) == {HIT_NOBODY} for run in runs),
         score=score,

@@ -162,7 +162,7 @@ def costs(groups: Sequence[Group], looks: style.Palette) -> Iterator[Picture]:
     simulated = [group for group in groups if group.runs[0].simulated]
 
     def megabytes(run: Record) -> pd.Series:
-        return metrics.sent_bytes(run) / 1e6
+        return metrics.link_bytes(run) / 1e6
 
     def models(run: Record) -> pd.Series:
         return run.series["model_messages"].cumsum()
@@ -233,7 +233,7 @@ def _pareto_front(groups: Sequence[Group], looks: style.Palette) -> Iterator[Pic
         points = []
         for group in mine:
             runs = group.one_of_each_seed
-            sent = statistics.mean([float(run.series["bytes"].sum()) / 1e6 for run in runs])
+            sent = statistics.mean([float(run.series["link_bytes"].sum()) / 1e6 for run in runs])
             points.append((sent, metrics.mean_final_score(runs)[0]))
             _mark(axes, points[-1], group, looks)
         best = np.array(pareto_optimal([(sent, sign * end) for sent, end in points])) * (1, sign)
@@ -276,7 +276,7 @@ def around_the_fault(groups: Sequence[Group], looks: style.Palette) -> Iterator[
     def drawn(piece: tuple[str, Sequence[Group]]) -> Picture:
         scenario, mine = piece
         with_hubs = any(run.series["hubs"].any() for group in mine for run in group.runs)
-        score = mine[0].runs[0].column()
+        score = mine[0].runs[0].held.column()
         names = (score, "hubs") if with_hubs else (score,)
         figure = style.new_figure((3.9 if with_hubs else 2.6) + 0.14 * len(mine))
         heights = [2, 1][: len(names)]
@@ -308,7 +308,7 @@ def around_the_fault(groups: Sequence[Group], looks: style.Palette) -> Iterator[
 def _around(axes: Axes, group: Group, name: str, looks: style.Palette, band: float) -> None:
     found = []
     for run in group.one_of_each_seed:
-        series = run.series[name].dropna()
+        series = run.main if name == run.held.column() else run.series[name].dropna()
         if faults := episodes(run):
             series.index = series.index - (faults[0].first - 1)
         found.append(series[(series.index >= _AROUND[0]) & (series.index <= _AROUND[1])])

@@ -239,7 +239,7 @@ def over_bytes(groups: Sequence[Group], looks: style.Palette) -> Iterator[Pictur
         "{} over bytes sent",
         [*sending, *central],
         looks,
-        lambda run: metrics.sent_bytes(run) / 1e6,
+        lambda run: metrics.link_bytes(run) / 1e6,
         "MB sent by all nodes together",
         "Sent by all nodes until the end of the cycle, including headers; mean over seeds.",
     )

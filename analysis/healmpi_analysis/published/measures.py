@@ -46,7 +46,7 @@ def take(records: Sequence[Record], data: dict) -> Taken:
         if reason:
             left_out.append(f"{record.path} {reason}")
         else:
-            runs.append(_run(record, data))
+            runs.append(_run(record.held, data))  # the publications score these models
     return Taken(runs, left_out, any(record.valid for record in records))
 
 

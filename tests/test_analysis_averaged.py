@@ -1,0 +1,65 @@
+"""The analysis scores averaged models, and falls back to held ones for files before schema 1.15."""
+
+import shutil
+
+import h5py
+import healmpi_analysis
+import pytest
+from digests import unseal
+from healmpi_analysis import cli, metrics
+from healmpi_analysis.records import read_record
+from simulate import execute
+
+from healmpi.results.schema import SINCE
+
+GOAL = 0.7
+JOB = [
+    *("data.dataset=synthetic", "data.partition=shards", "run.nodes=6", "run.seconds=16"),
+    *("run.algorithm=federated", "learner.local_steps=3", f"task.goals=[{GOAL}]"),
+    *("clock.kind=virtual", "clock.period_s=2", "network.profile=lan", "network.model_mb=1"),
+    *("faults.crash_cycle=5", "faults.crash_nodes=[0]"),
+]
+
+
+@pytest.fixture(scope="module")
+def new(tmp_path_factory):
+    return execute(JOB, tmp_path_factory.mktemp("new") / "x.h5")
+
+
+@pytest.fixture(scope="module")
+def old(new, tmp_path_factory):
+    path = shutil.copy(new, tmp_path_factory.mktemp("old") / "x.h5")
+    with h5py.File(path, "r+") as file:
+        for name in (name for name, minor in SINCE.items() if minor >= 15):
+            for axis in file[name].dims:
+                axis.detach_scale(axis[0])
+            del file[name]
+        unseal(file)
+    return path
+
+
+def figure(path, name):
+    with h5py.File(path) as file:
+        return pytest.approx(float(file[f"summary/{name}"][()]))
+
+
+def test_the_analysis_agrees_with_the_figures_of_merit(new):
+    record = read_record(new)
+    assert metrics.final_score(record) == figure(new, "averaged_accuracy_mean")
+    assert metrics.final_score(record) != figure(new, "accuracy_mean")
+    assert metrics.final_accuracy(record) == figure(new, "accuracy_mean")
+    assert metrics.seconds_to(record, GOAL) == figure(new, f"seconds_to_{GOAL}")
+    assert metrics.bytes_to(record, GOAL) == figure(new, f"bytes_to_{GOAL}")
+    row = healmpi_analysis.runs(new).iloc[0]
+    assert row["accuracy"] == figure(new, "accuracy_mean")
+    assert row["averaged_accuracy"] == figure(new, "averaged_accuracy_mean")
+    assert row["consensus_distance"] == figure(new, "consensus_distance")
+    assert row["kept_share"] == 0.5
+
+
+def test_an_older_file_is_scored_on_held_models_and_the_report_says_so(old, new, tmp_path):
+    assert metrics.final_score(read_record(old)) == figure(new, "accuracy_mean")
+    for path, text in ((old, "models that nodes held"), (new, "last averaged model")):
+        out = tmp_path / path.parent.name
+        assert cli.main([str(path), "-o", str(out)]) == 0
+        assert text in " ".join((out / "index.html").read_text().split())
