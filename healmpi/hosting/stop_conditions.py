@@ -63,8 +63,8 @@ class Limits:
     keep: bool = False
 
     def with_files(self, *files: Path) -> Limits:
-        """The same limits with these STOP files."""
-        return replace(self, files=files)
+        """The same limits with further STOP files."""
+        return replace(self, files=(*self.files, *files))
 
 
 class Stopped(Exception):

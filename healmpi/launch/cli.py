@@ -348,6 +348,8 @@ def _add_suite(commands: argparse._SubParsersAction) -> None:
     suite.add_argument("--list", action="store_true", help=text)
     text = "run only these experiments; * and ? are wildcards"
     suite.add_argument("--only", nargs="+", action="extend", default=[], metavar="NAME", help=text)
+    text = "run the trials of the suite's table `tuning`, and keep the best values in FOLDER"
+    suite.add_argument("--tune", action="store_true", help=text)
     _add_overrides(suite, "set an option in all experiments (repeatable)")
     text = "replace files and parts that are damaged or belong to another configuration"
     suite.add_argument("--force", action="store_true", help=text)
@@ -366,19 +368,40 @@ def _suite(options: argparse.Namespace) -> int:
         key_file=_key_file(options, lambda out: out / ".key"),
     )
     with ranks.refuse_together():
-        suite, limits = _resolved_suite(options, ranks)
+        limits = _limits(options)
+        if options.out is None and not options.list:
+            raise UsageError("-o", "", "name a folder for the results, for example -o out/S")
+    try:
+        run = _tune if options.tune and not options.list else _experiments
+        return run(options, ranks, limits)
+    except Stopped as stop:
+        if ranks.leads:
+            process.say(f"stopped {stop}. The same command continues the suite")
+        return STOPPED
+
+
+def _tune(options: argparse.Namespace, ranks: Ranks, limits: Limits) -> int:
+    with ranks.refuse_together():
+        trials = suites.Trials(
+            options.file, options.overrides, ranks.size, options.only, options.out
+        )
+    first = (trials.experiment(key, trials.tuning.start()) for key in trials.keys)
+    ranks.check_same({f"trial {one.name}": one.config.hash() for one in first})
+    from healmpi.launch.run_tuning import tune
+
+    return ranks.exit_code(tune(trials, ranks, options.out, options.force, limits, options.verify))
+
+
+def _experiments(options: argparse.Namespace, ranks: Ranks, limits: Limits) -> int:
+    with ranks.refuse_together():
+        suite = suites.load(options.file, options.overrides, ranks.size, options.only, options.out)
     ranks.check_same({f"experiment {one.name}": one.config.hash() for one in suite.experiments})
     if options.list:
         return _list(options) if ranks.rank == 0 else VALID
     from healmpi.launch import run_suite
     from healmpi.launch.run_output import conclude_suite
 
-    try:
-        outcomes = run_suite.run(suite, ranks, options.out, options.force, limits, options.verify)
-    except Stopped as stop:
-        if ranks.leads:
-            process.say(f"stopped {stop}. The same command continues the suite")
-        return STOPPED
+    outcomes = run_suite.run(suite, ranks, options.out, options.force, limits, options.verify)
     code = conclude_suite(outcomes, options.out, options.verify) if ranks.leads else None
     return ranks.exit_code(code)
 
@@ -386,17 +409,11 @@ def _suite(options: argparse.Namespace) -> int:
 def _list(options: argparse.Namespace) -> int:
     from healmpi.launch.run_output import listing
 
-    suite = suites.load(options.file, options.overrides, only=options.only)
+    if options.tune:
+        raise UsageError("--tune", True, "it cannot be combined with --list")
+    suite = suites.load(options.file, options.overrides, only=options.only, out=options.out)
     print(listing(suite, options.out, options.verify))
     return VALID
-
-
-def _resolved_suite(options: argparse.Namespace, ranks: Ranks) -> tuple[suites.Suite, Limits]:
-    """Check the options. Raises UsageError."""
-    limits = _limits(options)
-    if options.out is None and not options.list:
-        raise UsageError("-o", "", "name a folder for the results, for example -o out/S")
-    return suites.load(options.file, options.overrides, ranks.size, options.only), limits
 
 
 # Commands that read files

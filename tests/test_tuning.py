@@ -1,0 +1,163 @@
+"""`healmpi suite --tune` chooses the values that reach the goal first on validation data."""
+
+import json
+import tomllib
+
+import h5py
+import numpy as np
+import pytest
+from launch import finish, healmpi, healmpi_mpi, python, start_forked
+
+from healmpi.launch import suite as suites
+from healmpi.settings import UsageError
+
+SUITE = """
+[base.run]
+nodes = 6
+seconds = 12
+[base.clock]
+kind = "virtual"
+[base.compute]
+profile = "uniform"
+[base.data]
+dataset = "spambase"
+[base.model]
+name = "logistic"
+[base.task]
+goals = [0.87]
+[base.learner]
+optimizer = "sgd"
+local_steps = 2
+[axes]
+algorithm = ["fedavg", "ring"]
+seed = [1, 2]
+[axes.scenario.none]
+[axes.scenario.half.faults]
+crash_cycle = 2
+crash_fraction = 0.5
+[tuning]
+for_each = ["algorithm"]
+[tuning.base]
+run.seed = 0
+data.validation_fraction = 0.2
+[[tuning.steps]]
+"learner.learning_rate" = [1e-5, 0.1, 1e-3]
+[[tuning.steps]]
+"clock.period_s" = [1.0, 0.5, 4.0]
+"""
+BEST = {"learner.learning_rate": 0.1, "clock.period_s": 0.5}
+TUNE = "suite", "s.toml", "--tune", "-o", "out"
+
+
+def written(folder, text=SUITE):
+    (folder / "s.toml").write_text(text)
+    return str(folder / "s.toml")
+
+
+def choices(folder):
+    return tomllib.loads((folder / "out/tuned.toml").read_text())["tuned"]
+
+
+def config_of(path):
+    with h5py.File(path) as file:
+        return json.loads(file["config"].attrs["json"])
+
+
+@pytest.fixture(scope="module")
+def tuned(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("tuned")
+    written(folder)
+    done = healmpi(*TUNE, cwd=folder)
+    assert done.code == 0, done.err
+    return folder
+
+
+def test_the_values_that_learn_fastest_are_chosen(tuned):
+    assert choices(tuned) == {"fedavg": BEST, "ring": BEST}
+
+
+def test_all_methods_get_the_same_trials_on_validation_data_and_another_seed(tuned):
+    tried = {"fedavg": set(), "ring": set()}
+    for config in map(config_of, (tuned / "out/tuning").glob("*.h5")):
+        assert (config["run"]["seed"], config["data"]["validation_fraction"]) == (0, 0.2)
+        assert not config["faults"]["crash_fraction"]
+        values = config["learner"]["learning_rate"], config["clock"]["period_s"]
+        tried[config["run"]["algorithm"]].add(values)
+    expected = {(1e-5, 1.0), (0.1, 1.0), (1e-3, 1.0), (0.1, 0.5), (0.1, 4.0)}
+    assert tried == {"fedavg": expected, "ring": expected}
+
+
+def test_the_suite_then_runs_with_the_choice_on_the_test_samples(tuned):
+    done = healmpi("suite", "s.toml", "-o", "out", "--only", "ring-half-s2", cwd=tuned)
+    assert done.code == 0, done.err
+    config = config_of(tuned / "out/ring-half-s2.h5")
+    assert (config["learner"]["learning_rate"], config["clock"]["period_s"]) == (0.1, 0.5)
+    assert (config["run"]["seed"], config["data"]["validation_fraction"]) == (2, 0)
+
+
+def test_the_folder_overrides_the_suite_file_and_set_overrides_both(tuned, tmp_path):
+    file = written(tmp_path, SUITE + '[tuned]\nring = {"clock.period_s" = 3.0}')
+
+    def period(*overrides, out=None):
+        (one,) = suites.load(file, overrides, only=["ring-none-s1"], out=out).experiments
+        return one.config.clock.period_s
+
+    out = tuned / "out"
+    assert (period(), period(out=out), period("clock.period_s=2", out=out)) == (3, 0.5, 2)
+    with pytest.raises(UsageError, match=r"values for fedavg.*--tune"):
+        suites.load(file)
+
+
+@pytest.mark.parametrize("task", ["classification", "regression"])
+def test_without_a_goal_the_final_score_decides_in_its_direction(tmp_path, task):
+    features = np.random.default_rng(0).normal(size=(300, 3))
+    targets = features.sum(axis=1)
+    np.savez(tmp_path / "d.npz", x=features, y=targets if task == "regression" else targets > 0)
+    text = SUITE.replace("goals = [0.87]", f'name = "{task}"')
+    written(tmp_path, text.replace('dataset = "spambase"', 'file = "d.npz"'))
+    done = healmpi(*TUNE, "--only", "fedavg-*", cwd=tmp_path)
+    assert done.code == 0, done.err
+    assert {key: one["learner.learning_rate"] for key, one in choices(tmp_path).items()} == {
+        "fedavg": 0.1
+    }
+
+
+@pytest.mark.slow
+def test_two_ranks_and_two_processes_choose_the_same(tuned, tmp_path):
+    for name in ("ranks", "processes"):
+        (tmp_path / name).mkdir()
+        written(tmp_path / name)
+    assert healmpi_mpi("openmpi", 2, *TUNE, cwd=tmp_path / "ranks").code == 0
+    command = [python(), "-m", "healmpi", *TUNE]
+    both = [start_forked(command, tmp_path / "processes") for _ in range(2)]
+    assert [finish(one, 120).code for one in both] == [0, 0]
+    assert choices(tmp_path / "ranks") == choices(tmp_path / "processes") == choices(tuned)
+
+
+def test_a_stop_file_in_the_folder_stops_the_trials(tmp_path):
+    written(tmp_path)
+    (tmp_path / "out").mkdir()
+    (tmp_path / "out/STOP").touch()
+    assert healmpi(*TUNE, cwd=tmp_path).code == 75
+    assert not list(tmp_path.glob("**/*.h5"))
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "message"),
+    [
+        ('for_each = ["algorithm"]', 'for_each = ["seed"]', "a list of algorithm, scenario"),
+        ('for_each = ["algorithm"]', "each = 1", "for_each, base and steps"),
+        ("data.validation_fraction = 0.2", "", "must not be scored on the test samples"),
+        ("run.seed = 0", "seed = 0", "tuning.base = "),
+        ('"clock.period_s"', "clock.period_s", "quoted 'section.option'"),
+        ("[1.0, 0.5, 4.0]", "[]", "quoted 'section.option'"),
+        ("[1.0, 0.5, 4.0]", "[1.0, -1.0]", "clock.period_s = -1.0"),
+        pytest.param("[1.0, 0.5, 4.0]", str([*range(1001)]), "at most 1000", id="many"),
+        ("[tuning]", "[tuned]\nring = 1\n[tuning]", "a table of tables"),
+        ("[tuning]", "[tuned]\nring = {period_s = 1}\n[tuning]", "tuned.ring = "),
+        pytest.param(SUITE[SUITE.index("[tuning]") :], "", "no table `tuning`", id="none"),
+    ],
+)
+def test_a_wrong_tuning_is_refused_before_any_trial(tmp_path, old, new, message):
+    with pytest.raises(UsageError, match=message):
+        suites.Trials(written(tmp_path, SUITE.replace(old, new)), (), 1, (), tmp_path)
