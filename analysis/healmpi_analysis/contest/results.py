@@ -225,13 +225,13 @@ def _result(race: Race) -> Result:
 def _entry(group: Group, target: float) -> Entry:
     runs = [run for run in group.one_of_each_seed if len(run.main)]
     finishes = tuple(_finish(run, target) for run in runs)
-    kept = statistics.median([np.nan for run in runs])
+    kept = statistics.median([metrics.kept_share(run) for run in runs])
     return Entry(group, finishes, _median(map(metrics.final_score, runs)), kept)
 
 
 def _finish(run: Record, target: float) -> Finish:
     seconds, sent = metrics.seconds_to(run, target), metrics.bytes_to(run, target)
     if math.isnan(seconds):
-        seconds, sent = math.inf, float(metrics.sent_bytes(run).iloc[-1])
+        seconds, sent = math.inf, float(metrics.link_bytes(run).iloc[-1])
     evaluations = run.series["elapsed"][run.main.index].to_numpy()
     return Finish(seconds, float(evaluations[evaluations < seconds].max(initial=0.0)), sent)

@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 
 import pandas as pd
 
+from healmpi_analysis import metrics
 from healmpi_analysis.contest.races import SURROUNDINGS, short_name
 from healmpi_analysis.contest.results import (
     CLOSE,
@@ -284,14 +285,16 @@ def _rules(contest: Contest) -> str:
             "lead is clear, and ties if seeds or evaluations do not separate them. Otherwise the "
             "race is open."
         )
+    older = not all(entry.group.runs[0].is_averaged for entry in _entries(contest))
     if any(entry.group.config.get("network.model_mb") for entry in _entries(contest)):
-        note += " Models count with their simulated size, except in files before version 1.15."
+        note += " Models count with their simulated size" + ", except in older files" * older + "."
     if any(map(_hit_at_different_times, contest.results)):
         note += (
             " Some faults are placed in cycles, so they hit algorithms with shorter periods "
             "earlier; faults.plan can place them in seconds."
         )
     runs = [entry.group.runs[0] for entry in _entries(contest)]
+    note += f" {metrics.scored_models(runs)}"
     if any(set(run.faults["kind"]) == {HIT_NOBODY} for run in runs):
         note += " A fault of hubs hits servers too, but no node of an algorithm that has neither."
     plans = dict.fromkeys(
