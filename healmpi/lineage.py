@@ -34,45 +34,55 @@ class Lineage(Configured):
 
     - counts_steps: whether to follow the steps of trainings
 
+    - averaged_at: the tick of the node's last average; None: there is none, or it is unknown
     - used: sender and tick of the models that the node has averaged in this cycle
     - steps_trained, steps_kept: counters of this cycle
     """
 
     __slots__ = (
-        *("_average", "_counts_steps", "_holds_average", "_open"),
-        *("steps_kept", "steps_trained", "used"),
+        *("_average", "_counts_steps", "_holds_average", "_open", "_updated_in"),
+        *("averaged_at", "steps_kept", "steps_trained", "used"),
     )
 
     def __init__(self, counts_steps: bool = True):
         self._counts_steps = counts_steps
         self._average: np.ndarray | None = None  # set once the node's model has moved on from it
         self._holds_average = False
+        self._updated_in: int | None = None  # the last value of `Rule.updated_in` that was seen
         self._open: list[Training] = []
+        self.averaged_at: int | None = None
         self.used: list[tuple[int, int]] = []
         self.steps_trained = self.steps_kept = 0
 
     def begin_again(self) -> None:
         """A new node takes this id. Only models that are under way can save the open trainings."""
-        self._average, self._holds_average = None, False
+        self._average, self._holds_average, self._updated_in = None, False, None
+        self.averaged_at = None
         if self._open:
             self.discarded(self._open[-1].ended + 1)
 
     # The averaged model.
 
-    def averaged_model(self, held: np.ndarray) -> np.ndarray:
-        """The node's last averaged model; before its first average, the one that it holds."""
-        return held if self._average is None else self._average
+    def averaged_model(self, held: np.ndarray, updated_in: int | None) -> np.ndarray:
+        """The node's last averaged model; before its first average, the one that it holds.
 
-    def updated(self, messages: Iterable[Message], model: np.ndarray | None) -> None:
+        updated_in: that of the rule. A custom rule may report an average just by setting it
+        """
+        return held if self._average is None or updated_in != self._updated_in else self._average
+
+    def updated(
+        self, tick: int, cycle: int, messages: Iterable[Message], model: np.ndarray | None
+    ) -> None:
         """The node has averaged. model: the result; None: it is the model that the node holds."""
-        self._average, self._holds_average = model, model is None
+        self._average, self._holds_average, self._updated_in = model, model is None, cycle
+        self.averaged_at = tick
         if self._counts_steps:
             self.used += [(one.source, one.tick) for one in messages if one.payload is not None]
 
-    def trained(self, held: np.ndarray, tick: int, steps: int) -> None:
+    def trained(self, held: np.ndarray, updated_in: int | None, tick: int, steps: int) -> None:
         """A training has ended. held: the node's model before it takes the result."""
-        if self._holds_average:
-            self._average, self._holds_average = held, False
+        if self._holds_average or updated_in != self._updated_in:
+            self._average, self._holds_average, self._updated_in = held, False, updated_in
         if self._counts_steps:
             self.steps_trained += steps
             self._open.append(Training(tick, STILL, steps))
@@ -105,9 +115,11 @@ class Lineage(Configured):
 
     def saved(self) -> Any:
         """The state between two cycles, as plain data."""
-        return self._average, self._holds_average, [tuple(one) for one in self._open]
+        average = self._average, self._holds_average, self._updated_in, self.averaged_at
+        return average, [tuple(one) for one in self._open]
 
     def resume(self, saved: Any) -> None:
         """Restore what `saved` returned."""
-        self._average, self._holds_average, trainings = saved
+        average, trainings = saved
+        self._average, self._holds_average, self._updated_in, self.averaged_at = average
         self._open = [Training(*one) for one in trainings]

@@ -448,7 +448,9 @@ class Rule(Stateful):
 
     def hand_over(self) -> tuple[np.ndarray, int]:
         """Return a model for a node that has lost its state, and a number for its `adopt`."""
-        return self.model if self._lineage is None else self._lineage.averaged_model(self.model), 0
+        if self._lineage is None:
+            return self.model, 0
+        return self._lineage.averaged_model(self.model, self.updated_in), 0
 
     def adopt(self, model: np.ndarray, number: int) -> None:
         """Begin with what another node has handed over, instead of the initial model."""
@@ -491,7 +493,7 @@ class Rule(Stateful):
     def end_training(self, event: Trained) -> list[Action]:
         """Record the end of a training, and call `trained`. Only the host calls this."""
         if self._lineage is not None:
-            self._lineage.trained(self.model, event.tick, event.steps)
+            self._lineage.trained(self.model, self.updated_in, event.tick, event.steps)
         return self.trained(event)
 
     def record_shared(self, tick: int) -> None:
@@ -515,7 +517,7 @@ class Rule(Stateful):
         """
         self.updated_in, messages = cycle, tuple(messages)
         if self._lineage is not None:
-            self._lineage.updated(messages, model)
+            self._lineage.updated(tick, cycle, messages, model)
         if self.pace.free:
             self.model_ages += [(tick - one.tick, cycle - one.cycle) for one in messages]
 

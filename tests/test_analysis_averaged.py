@@ -57,6 +57,16 @@ def test_the_analysis_agrees_with_the_figures_of_merit(new):
     assert row["kept_share"] == 0.5
 
 
+def test_the_idle_rest_of_a_long_period_does_not_count_until_models_are_ready(tmp_path):
+    # To the server and back, a model spends 1 s on each of four links, and 0.1 s on each way.
+    job = [one for one in JOB if not one.startswith(("faults", "network"))]
+    job += ["network.profile=uniform", "network.rate_mbit=8", "network.model_mb=1"]
+    job += ["network.latency_ms=100", "run.nodes=2", "data.partition=iid"]
+    record = read_record(execute([*job, "clock.period_s=30", "run.seconds=150"], tmp_path / "x.h5"))
+    begun = metrics.seconds_to(record, GOAL) - 30
+    assert metrics.seconds_until_ready(record, GOAL) == pytest.approx(begun + 4.2, abs=0.01)
+
+
 def test_an_older_file_is_scored_on_held_models_and_the_report_says_so(old, new, tmp_path):
     assert metrics.final_score(read_record(old)) == figure(new, "accuracy_mean")
     for path, text in ((old, "models that nodes held"), (new, "last averaged model")):

@@ -4,6 +4,7 @@ import h5py
 import numpy as np
 import pytest
 from compare import assert_same, bits_on_ranks
+from launch import ROOT
 from simulate import bits, execute, simulate
 
 from healmpi.messages import MODEL
@@ -59,7 +60,16 @@ def test_a_model_that_is_its_own_average_is_evaluated_once(algorithm):
     found = simulate(*SMALL, f"run.algorithm={algorithm}", "run.nodes=0")
     assert (found.column("averaged_loss") == found.column("loss")).all()
     for node in found.nodes.values():
-        assert found.host.population.lineages[node.id].averaged_model(node.model) is node.model
+        lineage = found.host.population.lineages[node.id]
+        assert lineage.averaged_model(node.model, node.updated_in) is node.model
+
+
+def test_a_custom_rule_reports_an_average_by_setting_updated_in(monkeypatch):
+    monkeypatch.chdir(ROOT / "docs" / "examples")
+    job = [*SMALL, "run.algorithm=gossip", "rule.factory=pull:Pull"]
+    found = simulate(*job, "faults.loss_fraction=1", "faults.loss_first_cycle=4")
+    held, averaged = found.column("loss"), found.column("averaged_loss")
+    assert (averaged[2:] == held[2]).all() and (held[3:] != held[2]).all()
 
 
 def test_targets_are_reached_by_averaged_models_and_cost_the_bytes_until_then(tmp_path):

@@ -173,6 +173,19 @@ def seconds_to(record: Record, target: float) -> float:
     return float(record.series["elapsed"][cycle]) if np.isfinite(cycle) else np.nan
 
 
+def seconds_until_ready(record: Record, target: float) -> float:
+    """Like `seconds_to`, without the rest of the cycle in which no averaged model changed any more.
+
+    Models are evaluated at the ends of periods. This measure does not charge an algorithm with a
+    long period for that.
+    """
+    end = seconds_to(record, target)
+    if not (record.is_averaged and np.isfinite(end)):
+        return end
+    ready, lasted = record.series.loc[cycles_to(record, target), ["ready_s", "seconds"]]
+    return float(np.clip(ready, end - lasted, end)) if np.isfinite(ready) else end
+
+
 def bytes_to(record: Record, target: float) -> float:
     """The `link_bytes` at the end of the cycle that reaches `target`."""
     cycle = cycles_to(record, target)

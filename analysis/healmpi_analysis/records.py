@@ -30,7 +30,7 @@ from healmpi_analysis.source import Facts, Source, find, open_source
 TABLES = (
     "accuracy", "scores", "alive", "is_hub", "incarnation", "staleness", "model_crc32", "own_accuracy", "seconds",
     "messages_out", "messages_in", "bytes_out", "bytes_in",
-    "averaged_accuracy", "averaged_scores", "consensus_distance", "link_bytes", *STEPS,
+    "averaged_accuracy", "averaged_scores", "averaged_loss", "averaged_s", "consensus_distance", "link_bytes", *STEPS,
 )
 """Tables of /cycles that are read. Columns that need a missing table are nan."""
 
@@ -38,7 +38,7 @@ UNITS = {
     "own_accuracy": "1", "evaluated": "node", "live": "node", "hubs": "node", "stale": "node", "messages": "message",
     "model_messages": "message", "hub_messages": "message", "other_messages": "message", "bytes": "B", "hub_bytes": "B",
     "other_bytes": "B", "seconds": "s", "wall_seconds": "s", "elapsed": "s", "wall_elapsed": "s", "distinct_models": "1",
-    "models_seen": "node", "hub_set": "1", "link_bytes": "B", "consensus_distance": "1", **dict.fromkeys(STEPS, "step"),
+    "models_seen": "node", "hub_set": "1", "link_bytes": "B", "ready_s": "s", "consensus_distance": "1", **dict.fromkeys(STEPS, "step"),
 }
 # fmt: on
 """Units of the task-independent columns of Record.series that `loading.load` returns."""
@@ -77,6 +77,7 @@ class Record:
     - evaluated, live, hubs: number of nodes; hubs are live nodes that consider themselves hubs
     - stale: number of live nodes that used no other node's model in this cycle
     - messages, model_messages, bytes: sent by all nodes in this cycle
+    - ready_s: when the last of the evaluated nodes got its averaged model; nan if that is unknown
     - link_bytes: like bytes, with models counted as in `network.model_mb` since schema 1.15
     - consensus_distance: mean squared distance of the live nodes' models from their mean
     - steps_trained, steps_kept, steps_open: sums over nodes, the last one over live nodes. These
@@ -267,6 +268,7 @@ def reduce_source(source: Source) -> Record:
             | _scores(facts.scores, block, counted, incarnation)
             | _averaged(facts.scores[0], block, counted, incarnation)
             | _common_model(block, alive)
+            | {"ready_s": _ready_s(block, counted)}
             | _models(block, alive)
             | _traffic(block, alive, hub, facts)
             | clock.add(block["seconds"])
@@ -377,6 +379,14 @@ def _averaged(
     found, name = _scores([main], block | tables, counted, incarnation), column_of(main)
     parts = "", "_std", f"_{main.worst_name}", "_settled"
     return {AVERAGED + name + part: found[name + part] for part in parts}
+
+
+def _ready_s(block: dict[str, np.ndarray], counted: np.ndarray) -> np.ndarray:
+    if "averaged_s" not in block:
+        return np.full(len(counted), np.nan)
+    evaluated = counted & ~np.isnan(block["averaged_loss"])
+    last = np.where(evaluated, block["averaged_s"], -np.inf).max(axis=1, initial=-np.inf)
+    return np.where(evaluated.any(axis=1), last, np.nan)
 
 
 def _common_model(block: dict[str, np.ndarray], alive: np.ndarray) -> dict[str, np.ndarray]:

@@ -186,7 +186,7 @@ class EndOfCycle:
         """Evaluate models of live nodes."""
         lineages = self._population.lineages
         models = {
-            node.id: (node.model, lineages[node.id].averaged_model(node.model))
+            node.id: (node.model, lineages[node.id].averaged_model(node.model, node.updated_in))
             for node in self._sample(cycle)
             if node.model is not None
         }
@@ -404,6 +404,9 @@ class EndOfCycle:
         if not clock.pace.free:
             return {}
         times = self._recorder.times.columns(clock.links, [node.take_ages() for node in nodes])
+        ticks = [one.averaged_at for one in self._population.lineages.values()]
+        if ticks:
+            self._recorder.measures["averaged_s"] = np.array(ticks, np.float64) / TICKS_IN_S
         return {"simulated": times, "time_s": tick / TICKS_IN_S}
 
     def _shows_views(self, cycle: int) -> bool:

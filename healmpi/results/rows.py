@@ -61,6 +61,7 @@ class CycleRows:
     averaged_accuracy: np.ndarray | None = None
     averaged_loss: np.ndarray | None = None
     averaged_scores: np.ndarray | None = None
+    averaged_s: np.ndarray | None = None
     consensus_distance: np.ndarray | None = None
     link_bytes: np.ndarray | None = None
     steps_trained: np.ndarray | None = None

@@ -206,6 +206,7 @@ CYCLE_COLUMNS = _in_parts(
     Column("averaged_loss", "f4", _NODE, "nat", np.nan, "`loss` of the model of `averaged_accuracy`"),
     Column("averaged_scores", "f4", ("cycle", "node", "score"), "1", np.nan,
         "`scores` of the model of `averaged_accuracy`; nan for a score on the test samples of the node's owners"),
+    Column("averaged_s", "f8", _NODE, "s", np.nan, "time of the node's last average; nan: there is none, or lockstep"),
     Column("consensus_distance", "f4", _NODE, "1", np.nan,
         "squared distance of the node's model from the mean of all live nodes' models; nan: not evaluated, or real time"),
     Column("link_bytes", "f8", _NODE, "B", np.nan, "sum of `bytes_out`, with models counted as in `network.model_mb`"),
@@ -217,7 +218,7 @@ CYCLE_COLUMNS = _in_parts(
 )  # fmt: skip
 """Data about every node in every cycle: the array fields of rows.CycleRows."""
 
-AVERAGED = ("averaged_accuracy", "averaged_loss", "averaged_scores")
+AVERAGED = ("averaged_accuracy", "averaged_loss", "averaged_scores", "averaged_s")
 """Columns about the last averaged model of each node."""
 
 STEPS = ("steps_trained", "steps_kept", "steps_open")
