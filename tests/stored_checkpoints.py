@@ -67,6 +67,7 @@ RUNS = {
     "gossip-newscast": [*BASE, *BUSY, "run.algorithm=gossip", "topology.name=newscast"],
     "epidemic": [*BASE, *FAULTS, "run.algorithm=epidemic"],
     **{name: [*BASE, *BUSY, f"run.algorithm={name}"] for name in ("fedasync", "fedbuff", "adpsgd")},
+    "gossip-megabytes": [*BASE, "run.algorithm=gossip", "run.megabytes=0.014"],
     "overlay": OVERLAY,
     "overlay-alone": OVERLAY,
     "real-time": [*BASE, "run.algorithm=federated", "run.cycles=12", "clock.kind=realtime", "clock.period_s=0.3"],
