@@ -79,6 +79,33 @@ def pair(number: int) -> list[str]:
     ]  # fmt: skip
 
 
+def restarting(number: int, name: str) -> list[str]:
+    """Return a configuration of `preset` in which nodes crash and restart, some repeatedly.
+
+    Odd numbers are in simulated time.
+    """
+    rng = random.Random(f"restarts {name} {number}")
+    victims = [{"fraction": 0.3}, {"fraction": 1.0}, {"nodes": [0, 1]}]
+    victims += [{"hubs": hubs, "dose": 3} for hubs in ("one", "all")]
+    crashes = [
+        {"kind": "crash", "cycle": rng.randint(1, 6), "point": rng.choice(POINTS)} | whom
+        for whom in rng.choices(victims, k=rng.randint(1, 4))
+    ]
+    events = [*with_restarts(crashes, rng), *(_event(rng) for _ in range(rng.randint(0, 1)))]
+    clock = simulated(rng) if number % 2 else []
+    return [*preset(number, name), *clock, f"faults.plan={toml_list(events)}"]
+
+
+def with_restarts(events: list[dict], rng: random.Random, share: float = 1.0) -> list[dict]:
+    """Return the events, with restarts after about this share of the crashes."""
+    return [
+        event | {"restart_after": rng.randint(1, 3), "restart_from": rng.choice(["state", "ask"])}
+        if event["kind"] == "crash" and rng.random() < share
+        else event
+        for event in events
+    ]
+
+
 def participation(rng: random.Random, rule: str) -> list[str]:
     """In half of the runs only some clients take part in each round, if the rule supports that."""
     shares = [[], [], [f"rule.{PARTICIPATION}=0.5"], [f"rule.{PARTICIPATION}=0.1"]]

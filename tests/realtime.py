@@ -47,6 +47,7 @@ def job(number: int, least_nodes: int = 3) -> list[str]:
     """Return a configuration in real time: a random preset with a short period, network and faults."""
     rng = random.Random(f"realtime {number}")
     plan = [one for one in (_fault(rng) for _ in range(rng.randint(0, 2))) if one]
+    plan = drawn.with_restarts(plan, random.Random(f"restarts {number}"), 0.5)
     network = rng.choice(
         [
             [],

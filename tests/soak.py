@@ -104,9 +104,11 @@ def _round(seed: int) -> list[str]:
 
 def _job(rng: random.Random) -> list[str]:
     number = rng.randrange(10**9)
-    kind = rng.choice(("heal", "pair", "preset", "ledger"))
+    kind = rng.choice(("heal", "pair", "preset", "ledger", "restarts"))
     if kind == "ledger":
         return [*ledgers.job(number, attacked=rng.random() < 0.7), *ledgers.LEDGER]
+    if kind == "restarts":
+        return drawn.restarting(number, rng.choice(drawn.PRESET_NAMES))
     if kind == "heal":
         return drawn.overrides(number)
     return (
