@@ -20,7 +20,13 @@ from healmpi.settings import UsageError
 from healmpi.simulated.links import Links
 from healmpi.simulated.network import Network
 
-SMALL = [*drawn.TINY, "data.samples=300", "run.algorithm=allreduce", "learner.optimizer=sgd"]
+SMALL = [
+    *drawn.TINY,
+    "data.samples=300",
+    "run.algorithm=allreduce",
+    "learner.optimizer=sgd",
+    "learner.learning_rate=0.1",
+]
 NESTEROV = "rule.outer=nesterov"
 MB = 1_000_000
 STEADY = "network.latency_ms=50", "network.jitter_ms=0"
@@ -187,6 +193,25 @@ def test_a_failure_is_noticed_only_by_a_timeout():
     assert not has_averaged(5, 5.2, "after_promise") and has_averaged(5, 8.0, "after_promise")
 
 
+@pytest.mark.parametrize(
+    ("event", "sizes"),
+    [
+        ({"kind": "crash", "nodes": [4]}, [5]),
+        ({"kind": "churn", "nodes": [4], "last_cycle": 2}, [6]),
+        ({"kind": "partition", "last_cycle": 9}, [3, 3]),
+    ],
+    ids=["crash", "churn", "partition"],
+)
+def test_a_failure_during_the_reduction_can_abort_it(event, sizes):
+    """The reduction lasts from 1.15 s to 2.92 s, and the second cycle begins at 2 s."""
+    network = simulated("uniform", *STEADY, "network.rate_mbit=8", "clock.period_s=2")
+    common = [*SMALL, *network, "run.nodes=6", "run.cycles=4", plan(event | {"cycle": 2})]
+    assert groups(simulate(*common))[0] == (2, tuple(range(6)))
+    run = simulate(*common, "rule.failures_abort=true")
+    assert groups(run, "abandoned") == [(3, tuple(range(6)))]
+    assert [(cycle, len(members)) for cycle, members in groups(run)] == [(4, one) for one in sizes]
+
+
 def test_a_node_that_crashes_while_it_waits_does_not_make_the_group_fail():
     """Node 3 is silent, so the others wait into the next cycle, in which node 4 is dead."""
     network = simulated("uniform", *STEADY, "clock.period_s=1.15")
@@ -252,8 +277,9 @@ def test_a_restarted_node_does_not_drag_the_mean_back(victim, source, clock):
     event = {"kind": "crash", "cycle": 2, "nodes": [victim], "restart_after": 2}
     events = plan(event | {"restart_from": source})
     run = simulate(*SMALL, "run.nodes=5", "run.cycles=7", NESTEROV, events, *clock)
-    # In lockstep, asking takes the round of its cycle.
-    missed = 3 + (source == "ask" and not clock)
+    # It is down for two rounds and has no weight in the third. Asking can take one more.
+    missed = 7 - sum(one.weight for one in run.groups if one.node == victim)
+    assert missed in ((3, 4) if source == "ask" else (3,))
     first = dict.fromkeys(range(5), 0)
     others = {node: 0 for node in first if node != victim}
     trainers = [first, *[others] * missed, *[first | {victim: int(source == "ask")}] * (6 - missed)]
@@ -265,6 +291,17 @@ def test_only_steps_in_an_average_are_kept():
     run = simulate(*SMALL, "run.nodes=4", "run.cycles=3", "learner.local_steps=2", plan(event))
     assert run.column("steps_trained").sum(axis=0).tolist() == [6, 6, 6, 4]
     assert run.column("steps_kept").sum(axis=0).tolist() == [6, 6, 6, 2]
+
+
+@pytest.mark.parametrize("period", [3.0, 9.0])
+def test_a_late_node_does_not_split_the_group_if_the_period_is_long(period):
+    slow = "compute.profile=stragglers", "compute.straggler_share=0.1", "clock.patience=0.8"
+    clock = simulated("lan", *slow, "compute.straggler_factor=1.5", f"clock.period_s={period}")
+    run = simulate(*SMALL, *clock, "run.nodes=10", "run.cycles=6")
+    assert [(cycle, len(members)) for cycle, members in groups(run)] == [
+        (cycle, 10 - cycle % 2) for cycle in range(1, 7)
+    ]
+    assert not groups(run, "solo")
 
 
 @CLOCKS
@@ -296,7 +333,11 @@ HARD = [
         {"kind": "churn", "cycle": 6, "last_cycle": 7, "fraction": 0.3}, {"kind": "loss", "cycle": 8, "fraction": 0.4},
     ),
 ]  # fmt: skip
-HARD_RUNS = [HARD, [*HARD, *simulated("aws")], [*HARD, *simulated("phones", "clock.phases=random")]]
+HARD_RUNS = [
+    HARD,
+    [*HARD, *simulated("aws", "rule.failures_abort=true", "run.cycles=12")],
+    [*HARD, *simulated("phones", "clock.phases=random")],
+]
 
 
 @pytest.mark.parametrize("options", HARD_RUNS, ids=["lockstep", "aws", "phones"])

@@ -54,7 +54,7 @@ from healmpi.node import (
     Trained,
 )
 from healmpi.pace import Pace
-from healmpi.settings import Section, UsageError
+from healmpi.settings import Section, UsageError, option
 
 OUTER_MOMENTUM = kind("outer_momentum", carries_model=True)
 """For a member whose model was outdated. payload: `Outer.memory`. number: the group's epoch."""
@@ -74,6 +74,12 @@ class AllReduceSettings(Section):
     outer: str = outer_option()
     outer_rate: float = rate_option()
     outer_momentum: float = momentum_option()
+    failures_abort: bool = option(
+        False,
+        "'allreduce', simulated time: whether a reduction that is under way fails if a member "
+        "crashes or is cut off, so that the others repeat it after a timeout. Otherwise it "
+        "completes, as in a hub group.",
+    )
 
 
 class Phase(Enum):
@@ -133,6 +139,7 @@ class AllReduce(Rule):
         self._begun = self._reported = 0  # ticks: the start of the round, and of the attempt
         self._attempt, self._coordinator = 0, -1
         self._deadline = NEVER
+        self._gives_up = 0  # the node waits at least until this cycle, since a period can be long
         self._answered = -1  # the tick of the last roll call, whose copies need no answer
         # The fields of the EnterGroup of this attempt.
         self._group: tuple[Any, ...] = ()
@@ -199,6 +206,7 @@ class AllReduce(Rule):
         if self.pace.apart:
             # A late node waits for a group under way, perhaps a failed one, and the next training.
             self._deadline = tick + 2 * (self.pace.apart + self._slack())
+            self._gives_up = self._cycle + 2
         else:
             self._deadline = self._begun + ATTEMPT_TICKS * ATTEMPTS
         return self._report(tick)
@@ -206,7 +214,7 @@ class AllReduce(Rule):
     def _report(self, tick: int) -> list[Action]:
         hubs = self.overlay.hubs()[:1]
         self._coordinator = hubs[0] if hubs else -1
-        told = self._attempt, (self.updated_in or 0) if self._outdated else CURRENT
+        told = self._attempt, (self.updated_in or 0) if self._outdated else CURRENT, self._round
         fields = READY, self.node, self._cycle, tick, told, self._begun
         return self._sent(tick, repeated(hubs, self._attempt, *fields))
 
@@ -247,6 +255,9 @@ class AllReduce(Rule):
         weights = tuple(int(one >= 0) for one in message.payload)
         epoch, reused = divmod(message.number, 2)
         self.quorum.note_group(message.tick, members)
+        # A node that was late or did not train begins its next round together with the others.
+        begun = min(message.cycle, self._cycle)
+        self._round = begun if self._outdated else max(self._round, begun)
         vector = self.outer.step(self.model) if self.outer and not self._outdated else self.model
         # The group is checked, since a member that has lost all copies does not enter.
         self._group = epoch, members, weights, vector, bool(reused), True
@@ -260,8 +271,9 @@ class AllReduce(Rule):
     def _enter(self, tick: int) -> list[Action]:
         group = EnterGroup(*self._group)
         self.record = GroupRecord(group.vector)
-        # An outcome always arrives, unless the node is absent then.
-        self.phase, self._deadline = Phase.ENTERED, NEVER
+        # An outcome arrives before this deadline, unless the node is absent then.
+        self.phase = Phase.ENTERED
+        self._deadline = tick + 4 * self.pace.haul + 2 if self.pace.apart else NEVER
         return [group]
 
     # Deadlines.
@@ -271,6 +283,8 @@ class AllReduce(Rule):
         if self._deadline <= tick:
             if self.phase is Phase.JOINED:
                 actions = self._enter(tick)
+            elif self.phase is Phase.WAITING and self.pace.apart and self._cycle < self._gives_up:
+                self._deadline = tick + self.pace.apart
             else:
                 self._end()
         if self.quorum.wake <= tick:

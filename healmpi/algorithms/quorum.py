@@ -23,8 +23,8 @@ from healmpi.state import Stateful
 READY = kind("ready", promises=True)
 """The sender waits for a group.
 
-payload: its attempt in this round; and CURRENT, or the last cycle in which its outdated model was
-averaged. number: the tick in which its round began.
+payload: its attempt in this round; CURRENT, or the last cycle in which its outdated model was
+averaged; and the cycle in which its round began. number: the tick in which that was.
 """
 
 ROLL_CALL = kind("roll_call")
@@ -33,7 +33,8 @@ ROLL_CALL = kind("roll_call")
 JOIN = kind("join")
 """The group is agreed on. payload: its members; bitwise inverted if their models do not count.
 
-number: 2 * epoch, plus 1 if the group is reused.
+number: 2 * epoch, plus 1 if the group is reused. cycle: the last one in which a member that counts
+began its round.
 """
 
 KINDS = (READY, ROLL_CALL, JOIN)
@@ -140,7 +141,8 @@ class Quorum(Stateful):
         listed = tuple(node if ready[node].payload[1] == newest else ~node for node in members)
         self.note_group(tick, members)
         number = self._number(cycle, members, pace)
-        return repeated(members, attempt, JOIN, self._node, cycle, tick, listed, number)
+        begun = max(one.payload[2] for one in ready.values() if one.payload[1] == newest)
+        return repeated(members, attempt, JOIN, self._node, begun, tick, listed, number)
 
     def _number(self, cycle: int, members: tuple[int, ...], pace: Pace) -> int:
         """Return the `number` of a JOIN. For reused groups see `agreement.Agreement`."""

@@ -274,6 +274,12 @@ class FaultBoundary:
         """Live nodes that do not crash during this cycle, ascending; the same on all ranks."""
         return sorted(self.remaining - self._absent)
 
+    def are_connected(self, nodes: Sequence[int]) -> bool:
+        """Whether these nodes were all live when this cycle began, and no partition divides them."""
+        return self.live >= set(nodes) and all(
+            len({sides[node] for node in nodes} - {None}) < 2 for sides in self._partitions
+        )
+
     # Faults. These methods are called on all ranks.
 
     def begin_cycle(self) -> None:

@@ -17,6 +17,7 @@ from healmpi.learning.learner import TrainJob, TrainResult
 from healmpi.messages import Message
 from healmpi.node import NEVER, CycleStarted, Event, Node, Step
 from healmpi.simulated.event_schedule import EventSchedule
+from healmpi.simulated.hub_groups import SimulatedGroups
 from healmpi.transport.clock import SimulatedClock
 from healmpi.transport.interface import TickEnd
 
@@ -36,6 +37,7 @@ class SimulatedHost(Host):
         # Whether this cycle runs as in lockstep.
         self._in_lockstep = False
         self._schedule = self._make_schedule()
+        self._incarnations = list(self.population.incarnation)  # as they were in the last cycle
         self._sharing: WorkStealing | None = None
         idle_ranks = self._transport.idle_ranks
         # With batched training, a single training is too short to be worth sending to another rank.
@@ -87,6 +89,7 @@ class SimulatedHost(Host):
         super().resume(cycle, state)
         schedule, self._recorder.times.at_work = state["schedule"]
         self._schedule.restore(schedule)
+        self._incarnations = list(self.population.incarnation)
 
     # A cycle.
 
@@ -104,6 +107,8 @@ class SimulatedHost(Host):
             for node in self.population.standing():
                 self._recorder.times.begins(node.id, tick)
             return super()._run_cycle(cycle, tick, learns)[0], 0
+        if self._config.rule.failures_abort and self._config.chosen.rule.all_reduces:
+            self._interrupt_groups(tick)
         schedule = self._schedule
         self._guard(
             lambda: schedule.begin_cycle(
@@ -123,6 +128,17 @@ class SimulatedHost(Host):
     def _end_last_cycle(self) -> None:
         if not self._in_lockstep:
             self._transport.drain()
+
+    def _interrupt_groups(self, tick: int) -> None:
+        """Let the faults of this cycle break the reductions that are under way."""
+        before, self._incarnations = self._incarnations, list(self.population.incarnation)
+
+        def is_broken(members: Sequence[int]) -> bool:
+            is_replaced = any(before[one] != self._incarnations[one] for one in members)
+            return is_replaced or not self._transport.are_connected(members)
+
+        if isinstance(self._transport.hub_groups, SimulatedGroups):
+            self._transport.hub_groups.interrupt(tick, is_broken)
 
     def _run_direct_rounds(self, tick: int, cycle: int) -> int:
         ticks = super()._run_direct_rounds(tick, cycle)

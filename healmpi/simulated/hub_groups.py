@@ -139,6 +139,18 @@ class SimulatedGroups:
                 for table in (open_group.entered, open_group.waiting, open_group.vectors):
                     table.pop(node, None)
 
+    def interrupt(self, now: int, is_broken: Callable[[Sequence[int]], bool]) -> None:
+        """Abandon exchanges under way whose members cannot finish them. Called on all ranks.
+
+        The members notice it only when they stop waiting, as if the last one had not entered.
+        """
+        for epoch, open_group in self._open.items():
+            members = open_group.group[1]
+            if open_group.settled and self._complete_at(open_group) > now and is_broken(members):
+                open_group.settled, open_group.result = False, None
+                del open_group.entered[max(members, key=open_group.entered.__getitem__)]
+                self._mark_changed(epoch)
+
     def take_entries(self) -> list[GroupEntry]:
         """Remove and return the entries that must be sent to the other ranks of the groups."""
         taken, self._entries = self._entries, []
