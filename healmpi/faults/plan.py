@@ -9,6 +9,7 @@ implemented by its kind (kinds.py).
 from __future__ import annotations
 
 import random
+from bisect import bisect_left
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -317,11 +318,13 @@ class Plan:
             surroundings = Surroundings(())
         for key, event, times in self._due(cycle):
             rng = streams.picker(self._seed, "faults", *key)
+            # A trace yields many entries that name a node. They must not go through all nodes.
+            among = _among(event.nodes, surroundings.live) if event.nodes else surroundings.live
             for _ in range(times):
                 victims: list[int] = []
                 if FAULTS[event.kind].hits_nodes:
                     spared = hit.union(surroundings.hubs) if event.spare_hubs else hit
-                    free = [node for node in surroundings.live if node not in spared]
+                    free = [node for node in among if node not in spared]
                     victims = _pick(event, free, surroundings, hit, rng)
                 hit.update(victims)
                 found.append((event, victims))
@@ -384,6 +387,12 @@ def carry_out(due: Sequence[tuple[Any, list[int]]], injector: Injector) -> None:
         hits = {node: event for event, victims in mine for node in victims}
         for node in sorted(hits):
             kind.hit(node, hits[node], injector)
+
+
+def _among(nodes: Sequence[int], live: Sequence[int]) -> list[int]:
+    """Return those of the nodes that are alive. live: ascending."""
+    places = ((node, bisect_left(live, node)) for node in nodes)
+    return [node for node, at in places if at < len(live) and live[at] == node]
 
 
 def _pick(
