@@ -79,6 +79,7 @@ RUNS = {
     "diloco-standby": [*BASE, *FAULTS, *BUSY, "run.algorithm=diloco-standby", "faults.crash_hubs=all"],
     **{name: [*BASE, *FAULTS, *BUSY, f"run.algorithm={name}"] for name in ("base-k", "relaysum", "sgp", "gradient-tracking")},
     **{f"{name}-restarts": [*BASE, *BUSY, f"run.algorithm={name}", RESTARTS] for name in ("diloco", "sgp")},
+    "heal-bursts": [*BASE, *BUSY, "faults.plan=[{kind='bursts', mtbf_cycles=1.5}, {kind='loss', fraction=0.1, at_s=0.5}]"],
 }  # fmt: skip
 """Every shipped rule and overlay with a state, on every clock. `-alone`: in one process."""
 
