@@ -44,8 +44,14 @@ data.validation_fraction = 0.2
 "learner.learning_rate" = [1e-5, 0.1, 1e-3]
 [[tuning.steps]]
 "clock.period_s" = [1.0, 0.5, 4.0]
+[[tuning.steps]]
+algorithm = ["fedavg"]
+"rule.outer_rate" = [1.0, 0.01]
+"rule.outer" = ["momentum"]
+"rule.outer_momentum" = [0.0]
 """
 BEST = {"learner.learning_rate": 0.1, "clock.period_s": 0.5}
+OUTER = {"rule.outer_rate": 1.0, "rule.outer": "momentum", "rule.outer_momentum": 0.0}
 TUNE = "suite", "s.toml", "--tune", "-o", "out"
 
 
@@ -73,7 +79,7 @@ def tuned(tmp_path_factory):
 
 
 def test_the_values_that_learn_fastest_are_chosen(tuned):
-    assert choices(tuned) == {"fedavg": BEST, "ring": BEST}
+    assert choices(tuned) == {"fedavg": BEST | OUTER, "ring": BEST}
 
 
 def test_all_methods_get_the_same_trials_on_validation_data_and_another_seed(tuned):
@@ -148,6 +154,8 @@ def test_a_stop_file_in_the_folder_stops_the_trials(tmp_path):
         ('for_each = ["algorithm"]', 'for_each = ["seed"]', "a list of algorithm, scenario"),
         ('for_each = ["algorithm"]', "each = 1", "for_each, base and steps"),
         ("data.validation_fraction = 0.2", "", "must not be scored on the test samples"),
+        ('algorithm = ["fedavg"]', 'algorithm = ["heal"]', "expected one of fedavg, ring"),
+        ('algorithm = ["fedavg"]', 'scenario = ["none"]', "quoted 'section.option'"),
         ("run.seed = 0", "seed = 0", "tuning.base = "),
         ('"clock.period_s"', "clock.period_s", "quoted 'section.option'"),
         ("[1.0, 0.5, 4.0]", "[]", "quoted 'section.option'"),

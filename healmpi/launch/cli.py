@@ -385,7 +385,7 @@ def _tune(options: argparse.Namespace, ranks: Ranks, limits: Limits) -> int:
         trials = suites.Trials(
             options.file, options.overrides, ranks.size, options.only, options.out
         )
-    first = (trials.experiment(key, trials.tuning.start()) for key in trials.keys)
+    first = (trials.experiment(key, {}) for key in trials.steps)
     ranks.check_same({f"trial {one.name}": one.config.hash() for one in first})
     from healmpi.launch.run_tuning import tune
 

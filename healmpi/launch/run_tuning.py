@@ -37,19 +37,21 @@ def tune(
     A combination with a trial that runs elsewhere is left to the process that ends its last trial.
     Returns the exit code on the rank that prints. Raises what `run_suite.run` raises.
     """
-    plan, folder = trials.tuning, out / FOLDER
-    best, hopeless = dict.fromkeys(trials.keys, plan.start()), list[str]()
+    folder, hopeless = out / FOLDER, list[str]()
+    best = {key: tuning.start_of(steps) for key, steps in trials.steps.items()}
+    count = max(map(len, trials.steps.values()))
     limits = limits.with_files(out / STOP_FILE)
-    for step in range(len(plan.steps)):
-        tried = [(key, one) for key in best for one in plan.candidates(step, best[key])]
+    for step in range(count):
+        due = {key: trials.steps[key][step] for key in best if step < len(trials.steps[key])}
+        tried = [(key, one) for key in due for one in due[key].candidates(best[key])]
         if not tried:
             break
         with ranks.refuse_together():
             experiments = tuple(trials.experiment(*one) for one in tried)
-        title = f"Tuning, step {step + 1} of {len(plan.steps)}: {', '.join(plan.steps[step])}"
+        title = f"Tuning, step {step + 1} of {count}"
         outcomes = run_suite.run(Suite(title, experiments), ranks, folder, force, limits, verify)
         standings = ranks.of_first(partial(_standings, outcomes, folder, verify))
-        for key in list(best):
+        for key in due:
             mine = [index for index, one in enumerate(tried) if one[0] == key]
             ended = {index: found for index in mine if (found := standings[index]) is not None}
             if len(ended) < len(mine):
@@ -113,7 +115,7 @@ def _conclude(trials: Trials, best: Mapping[str, Choice], hopeless: list[str], o
         print(wrapped(f"{key}: {values}"))
     for key in hopeless:
         print(f"FAILED {key}: no trial ended valid and with a score")
-    if left := len(trials.keys) - len(best) - len(hopeless):
-        say(f"other processes are still tuning {left} of {len(trials.keys)}")
+    if left := len(trials.steps) - len(best) - len(hopeless):
+        say(f"other processes are still tuning {left} of {len(trials.steps)}")
     print(f"choices: {out / tuning.FILE}\nthe same command without --tune uses them", flush=True)
     return FAULT if hopeless else VALID

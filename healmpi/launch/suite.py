@@ -104,7 +104,7 @@ def load(
     places, removed = _places(table), {}
     if only and name in earlier.REMOVED_EXPERIMENTS:
         removed = _places(tomllib.loads(earlier.REMOVED_EXPERIMENTS[name]))
-    known, tuned, experiments = places | removed, tuning.read(table, out), []
+    known, tuned, experiments = places | removed, _tuning(table, out), []
     for found, called in _matching(name, list(places), list(removed), only):
         place = known[found]
         if tuned is not None:
@@ -118,34 +118,40 @@ class Trials:
 
     On the axes for which no choice is made, a trial has the first value. Raises UsageError.
 
-    - keys: the combinations for which the selected experiments need a choice
+    - steps: the steps of each combination for which the selected experiments need a choice
     """
 
     def __init__(
         self, name: str, overrides: Sequence[str], ranks: int, only: Sequence[str], out: Path
     ):
         table = _read(name)
-        places, found = _places(table), tuning.read(table, out)
+        places, found = _places(table), _tuning(table, out)
         if found is None:
             raise UsageError("--tune", True, f"the suite {name} has no table `tuning`")
-        self.tuning, self._context = found, (overrides, ranks, _folder_of(name))
+        self._base, self._context = found.base, (overrides, ranks, _folder_of(name))
         self._first = {found.key(place.labels): place for place in reversed(places.values())}
         selected = (places[place] for place, _ in _matching(name, list(places), [], only))
-        self.keys = list(dict.fromkeys(found.key(place.labels) for place in selected))
+        self.steps = {found.key(one.labels): found.steps_for(one.labels) for one in selected}
         # Refuse a wrong value of a late step before the work starts.
-        for key, step in itertools.product(self.keys, range(len(found.steps))):
-            for choice in found.candidates(step, found.start()):
-                self.experiment(key, choice)
+        for key, steps in self.steps.items():
+            for step in steps:
+                for choice in step.candidates(tuning.start_of(steps)):
+                    self.experiment(key, choice)
 
     def experiment(self, key: str, choice: tuning.Choice) -> Experiment:
         """The trial of a choice. Equal choices have equal names. Raises UsageError."""
         name = f"{key}-{hashlib.sha256(toml_value(choice).encode()).hexdigest()[:8]}"
-        place = self._first[key].changed(self.tuning.base).changed(tuning.sections_of(choice))
+        place = self._first[key].changed(self._base).changed(tuning.sections_of(choice))
         found = _experiment(name, *place, *self._context)
         if not found.config.data.validation_fraction:
             allowed = "expected more than 0, since trials must not be scored on the test samples"
             raise UsageError("tuning.base.data.validation_fraction", 0, allowed)
         return found
+
+
+def _tuning(table: dict[str, Any], out: Path | None) -> tuning.Tuning | None:
+    axes = (_axis(axis, values) for axis, values in table["axes"].items())
+    return tuning.read(table, {one.name: [v.label for v in one.values] for one in axes}, out)
 
 
 def _folder_of(name: str) -> Path | None:
