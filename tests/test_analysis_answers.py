@@ -426,7 +426,7 @@ def test_a_page_contains_the_chosen_questions(tmp_path, capsys):
     with pytest.raises(SystemExit):
         main([*given, "--question", "why"])
     assert (
-        "'why' is not allowed: expected survive, cost, heal, machine, all"
+        "'why' is not allowed: expected first, survive, cost, heal, machine, all"
         in capsys.readouterr().err
     )
 

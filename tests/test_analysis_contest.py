@@ -193,6 +193,18 @@ def test_races_that_differ_in_other_ways_have_different_names(runs):
     ]
 
 
+def test_the_note_names_algorithms_that_a_fault_does_not_hit(runs):
+    crash = {"faults": "all hubs crash at 3"}
+    nobody = pd.DataFrame({"cycle": [3], "node": [-1], "kind": ["none"]})
+    spared = [replace(run, faults=nobody) for run in runs("gossip", 1, (2,), **crash)]
+    found = contest(runs("heal", 10, (3,), **crash), spared)
+    note = tables.race_table(found).note
+    assert "'all hubs crash' hit no node of gossip." in note and "placed in cycles" in note
+    assert "HEAL is ahead in 0 and behind in 1 that need more or longer runs" in tables.summary(
+        found
+    )
+
+
 def test_a_contest_needs_several_algorithms_in_simulated_time(runs):
     assert contest(runs("heal", 1, (2,)), runs("heal", 2, (2,))) is None
     real = {"options": {"clock.kind": "realtime"}}
@@ -249,10 +261,10 @@ def test_the_report_of_real_runs_agrees_with_their_figures_of_merit(tmp_path, ca
     capsys.readouterr()
     assert main([str(tmp_path), "-o", str(out), "-q", "--no-figures"]) == 0
     table = pd.read_csv(out / "tables" / "contest_all.csv", index_col="algorithm")
-    for algorithm, values in expected.items():
-        assert table.loc[algorithm, ["seconds", "bytes", "kept_share"]].tolist() == pytest.approx(
-            values
-        )
+    for algorithm, (end_s, *values) in expected.items():
+        assert table.loc[algorithm, ["bytes", "kept_share"]].tolist() == pytest.approx(values)
+        # On a fast network the models are ready long before the period ends.
+        assert end_s - 3 < table.loc[algorithm, "seconds"] < end_s - 0.5
     assert table["bytes"].min() > 1e7
     printed, first = capsys.readouterr().out, min(expected, key=expected.get)
     assert f"{first} is first (unclear)" in printed and "too few seeds  " in printed

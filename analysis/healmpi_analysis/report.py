@@ -108,9 +108,8 @@ def _write(reading: Reading, folder: Folder, name: str, wanted: Wanted, quiet: b
     tasks = split_tasks(used)
     results, found = _evaluated(tasks)
     contest = contest_of(tasks) if FIRST in (wanted.questions or HEADINGS) else None
-    races = (
-        (contest_tables.race_table(contest), contest_tables.entry_table(contest)) if contest else ()
-    )
+    makers = contest_tables.race_table, contest_tables.entry_table
+    races = [make(contest) for make in makers] if contest else []
     draws, brief = wanted.figures, _is_brief(contest, wanted, len(groups))
     wanted = _with_questions(wanted, contest, brief)
     tables = all_tables(groups, _distances(used)) if "all" in wanted.questions else []

@@ -37,7 +37,9 @@ def contest_pictures(contest: Contest) -> Iterator[Picture]:
     """Yield the picture, or several if there are very many races."""
     title = f"Simulated seconds until {tables.goal(contest.results)} is reached"
     pieces = chunks(contest.results, MOST_PANELS)
-    return pictures("contest", title, pieces, lambda piece: _picture(piece, title))
+    return pictures(
+        "contest", "All algorithms in a picture", pieces, lambda piece: _picture(piece, title)
+    )
 
 
 def _picture(results: Sequence[Result], title: str) -> Picture:
@@ -173,7 +175,8 @@ def _bar(axes: Axes, row: int, entry: Entry, colour: str) -> None:
         axes.barh(row, entry.least_s, 0.8, fill=False, edgecolor=colour, linewidth=0.6, ls=":")
         some = f"reached by {entry.reached} of {len(entry.finishes)}"
         text = some if entry.reached else tables.NOT_REACHED
-        axes.text(gap, row + 0.04, text, **look | {"size": SIZE - 1})
+        look["size"] = SIZE - 1
+        axes.text(gap, row + 0.04, text, **look)
         return
     low, high = min(entry.times), max(one.least_s for one in entry.finishes)
     axes.barh(row, entry.seconds, 0.8, color=colour)

@@ -84,7 +84,9 @@ def _in_short(plan: str) -> str:
     def shortened(found: re.Match) -> str:
         return found[1] + " repeatedly" * (found[1] == "crash" and "every" in found[2])
 
-    return re.sub(r"\b(crash|churn|partition|byzantine)( (?:[^,(]|\([^)]*\))*)", shortened, plan)
+    return re.sub(
+        r"\b(crash|churn|loss|partition|byzantine)( (?:[^,(]|\([^)]*\))*)", shortened, plan
+    )
 
 
 def _with_loss(scenario: str, config: dict) -> str:

@@ -30,6 +30,9 @@ FEW, OVERLAP, CLOSE, SHORT = (
 NOBODY = "nobody reaches it"
 WINS, TIES, LOSES, OPEN = "wins", "ties", "loses", "open"
 
+_TICK_S = 1e-6
+"""The step of simulated time."""
+
 
 class Finish(NamedTuple):
     """How one run did.
@@ -109,12 +112,15 @@ def doubt(first: Entry, second: Entry) -> str:
     """Return why `first`, which arrives, is not clearly before `second`; '' if it is."""
     if min(len(first.finishes), len(second.finishes)) < FEWEST_SEEDS:
         return FEW
-    if second.arrives and _median(one.missed_s for one in second.finishes) < first.seconds - 1e-6:
+    if (
+        second.arrives
+        and _median(one.missed_s for one in second.finishes) < first.seconds - _TICK_S / 2
+    ):
         return CLOSE
     slowest = max(first.times)
     if slowest == math.inf or slowest >= min(second.times):
         return OVERLAP
-    return SHORT if any(one.least_s < slowest - 1e-6 for one in second.finishes) else ""
+    return SHORT if any(one.least_s < slowest - _TICK_S / 2 for one in second.finishes) else ""
 
 
 class Lead(NamedTuple):
@@ -230,8 +236,12 @@ def _entry(group: Group, target: float) -> Entry:
 
 
 def _finish(run: Record, target: float) -> Finish:
-    seconds, sent = metrics.seconds_to(run, target), metrics.bytes_to(run, target)
-    if math.isnan(seconds):
-        seconds, sent = math.inf, float(metrics.link_bytes(run).iloc[-1])
-    evaluations = run.series["elapsed"][run.main.index].to_numpy()
-    return Finish(seconds, float(evaluations[evaluations < seconds].max(initial=0.0)), sent)
+    cycle, elapsed = metrics.cycles_to(run, target), run.series["elapsed"]
+    evaluations = elapsed[run.main.index]
+    if math.isnan(cycle):
+        return Finish(
+            math.inf, float(evaluations.iloc[-1]), float(metrics.link_bytes(run).iloc[-1])
+        )
+    missed_s = float(evaluations[evaluations.index < cycle].to_numpy().max(initial=0.0))
+    seconds = max(metrics.seconds_until_ready(run, target), _TICK_S)
+    return Finish(seconds, missed_s, metrics.bytes_to(run, target))

@@ -82,9 +82,8 @@ def _heal_in_all(results: Sequence[Result]) -> str:
     if counts[OPEN]:
         duels = [one.duel for one in results if one.duel and one.standing == OPEN]
         ahead = sum(duel.first.is_heal and duel.factor > 1 for duel in duels)
-        found.append(
-            f"is ahead in {ahead} of the {len(duels)} with too few or too short runs for a verdict"
-        )
+        behind = sum(not duel.first.is_heal and duel.factor > 1 for duel in duels)
+        found.append(f"is ahead in {ahead} and behind in {behind} that need more or longer runs")
     return f"; against the best baseline, HEAL {', and '.join(found)}"
 
 
@@ -161,21 +160,21 @@ def is_tuned(contest: Contest) -> bool:
 def _settings(contest: Contest) -> Callable[[Entry], dict]:
     """Return a function that gives the tuned options of an entry.
 
-    These are the options that it changes from race to race, and those that it has changed from the
-    default while others have not, except for the choices and counts that define the algorithm.
+    First come the options of clock and learner that differ, and those that it changes from race to
+    race. Its other options follow if they are not at their default, even those of its preset.
     """
     varied = _varied(contest)
     differing = differences([_own_options(entry) for entry in _entries(contest)])
 
     def of_entry(entry: Entry) -> dict:
         config, changed = entry.group.config, flatten(entry.group.runs[0].facts.changed or {})
-        return {
-            name: config.get(name)
+        tuned = [
+            name
             for name in differing
-            if name in varied[entry.name]
-            or name.startswith(("clock.", "learner."))
-            or (name in changed and isinstance(config.get(name), float))
-        }
+            if name in varied[entry.name] or name.startswith(("clock.", "learner."))
+        ]
+        others = [name for name in differing if name in changed and not name.endswith(".name")]
+        return {name: config.get(name) for name in (*tuned, *others)}
 
     return of_entry
 
@@ -295,8 +294,7 @@ def _rules(contest: Contest) -> str:
         )
     runs = [entry.group.runs[0] for entry in _entries(contest)]
     note += f" {metrics.scored_models(runs)}"
-    if any(set(run.faults["kind"]) == {HIT_NOBODY} for run in runs):
-        note += " A fault of hubs hits servers too, but no node of an algorithm that has neither."
+    note += _not_hit(contest)
     plans = dict.fromkeys(
         one.race.plan for one in contest.results if one.race.plan != one.race.faults
     )
@@ -305,6 +303,18 @@ def _rules(contest: Contest) -> str:
     if contest.alone:
         note += f" Left out, with only one algorithm: {contest.alone} of the races."
     return note
+
+
+def _not_hit(contest: Contest) -> str:
+    """Name the algorithms that a fault spares, as the death of hubs does those without hubs."""
+    spared: dict[str, set[str]] = {}
+    for result in contest.results:
+        for entry in result.entries:
+            if all(set(run.faults["kind"]) == {HIT_NOBODY} for run in entry.group.runs):
+                spared.setdefault(result.race.faults, set()).add(entry.name)
+    return "".join(
+        f" '{faults}' hit no node of {_listed(sorted(names))}." for faults, names in spared.items()
+    )
 
 
 def for_terminal(contest: Contest, races: Table) -> str:
@@ -328,7 +338,8 @@ def entry_table(contest: Contest) -> Table:
     for result in contest.results:
         for entry in result.entries:
             own = settings(entry)
-            numbers = _numbers(entry) | {"kept_share": entry.kept}
+            period_s = float(entry.group.runs[0].series["seconds"].iloc[0])
+            numbers = _numbers(entry) | {"kept_share": entry.kept, "period_s": period_s}
             rows.append(_about(result) | {"algorithm": entry.name} | numbers | own)
             texts.append(
                 _names(result, contest)
@@ -339,12 +350,13 @@ def entry_table(contest: Contest) -> Table:
                     "sent": "over " * (not entry.arrives) + size(entry.bytes),
                     "final score": score_number(result.score, entry.final, 3),
                     "steps kept": number(entry.kept, 2),
+                    "period (s)": seconds(period_s),
                     "settings": " ".join(f"{short_name(one)}={own[one]}" for one in own) or DASH,
                 }
             )
     note = (
         "The fastest of each race first; medians over the seeds. reached: seeds that reached the "
         "target. steps kept: share of the training steps that ended up in a common model. "
-        "settings: options that differ among the algorithms or from race to race."
+        "settings: options that differ among the algorithms or from race to race; period_s=0 is automatic."
     )
     return _table("contest_all", "All algorithms in each race", note, rows, texts)
