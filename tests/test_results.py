@@ -726,6 +726,9 @@ def test_figures_of_merit_equal_values_computed_by_hand(tmp_path):
         "cycles_to_0.85": 2,
         "cycles_to_0.90": 3,
         "cycles_to_0.95": 3,
+        "bytes_to_0.85": 2 * 40 * len(KINDS),
+        "bytes_to_0.90": 3 * 40 * len(KINDS),
+        "bytes_to_0.95": 3 * 40 * len(KINDS),
         "live_nodes": 3,
         "hubs": 2,
         "wall_s": 2.0,
@@ -1161,7 +1164,10 @@ def test_every_dataset_of_a_results_file_is_declared(tmp_path):
         "word": "w",
     }
     rows = random_run(tmp_path, counts=(2,))
-    rows[0][-1].accuracy[:] = 1  # all target accuracies are reached
+    last = rows[0][-1]
+    last.accuracy[:] = 1  # all target accuracies are reached
+    last.averaged_accuracy = last.averaged_loss = last.consensus_distance = np.ones(2)
+    last.steps_trained = last.steps_kept = np.ones(2, int)
     faults = [FaultRow(1, 2, 0, "crash", "start")]
     out = write_run(
         tmp_path / "a.h5", rows, [group_row()], faults, rank_facts=facts, models=np.ones((2, 5))
@@ -1256,7 +1262,7 @@ def test_every_dataset_of_a_part_is_declared(tmp_path):
         f"{group}/{column.name}": column.dtype
         for group, columns in PART_TABLES.items()
         for column in columns
-        if column.name != "scores"  # it exists only for tasks with scores of their own
+        if "score" not in column.dims  # these exist only for tasks with scores of their own
     }
     merged = {f"{group}/{column.name}" for group, columns in TABLES.items() for column in columns}
     assert expected.keys() - merged == {"cycles/class_hits"}, (

@@ -374,8 +374,10 @@ def _averaged(
     tables = {
         name: np.where(np.isnan(block[AVERAGED + name]), block[name], block[AVERAGED + name])
         for name in ("accuracy", "scores")
+        if name in block
     }
-    tables["scores"] = tables["scores"][..., :1]
+    if "scores" in tables:  # parts of a classification do not have them
+        tables["scores"] = tables["scores"][..., :1]
     found, name = _scores([main], block | tables, counted, incarnation), column_of(main)
     parts = "", "_std", f"_{main.worst_name}", "_settled"
     return {AVERAGED + name + part: found[name + part] for part in parts}
