@@ -221,6 +221,7 @@ def test_tests_share_helpers_and_import_no_other_tests():
 
 NAMED = {*TOPOLOGIES, *RULES} - {"none"}
 HOMONYMS = {
+    "allreduce": ("healmpi/bench/",),
     "complete": ("healmpi/results/", "analysis/"),
     "elevator": (
         "analysis/healmpi_analysis/published/",
@@ -230,7 +231,8 @@ HOMONYMS = {
     "uniform": ("healmpi/simulated/",),
 }
 """Files in which a name of a topology or rule means something else: whether a run is complete, an
-algorithm of a publication, a suite, a section of the settings, or a probability distribution.
+algorithm of a publication, a suite, a section of the settings, a probability distribution, or the
+collective of MPI.
 """
 
 
