@@ -120,6 +120,24 @@ def simulate_config(
     return found
 
 
+def check_valid(run: Simulated) -> None:
+    """Check the conditions for VALID on the rows of a run."""
+    assert len(run.rows) == run.config.run.cycles + run.config.run.warmup_cycles
+    out, into, dropped = (
+        run.column(name).sum(axis=1) for name in ("messages_out", "messages_in", "messages_dropped")
+    )
+    assert (out == into + dropped).all()
+    members = {}
+    for row in run.groups:
+        assert members.setdefault(row.epoch, row.members) == row.members
+    alive, trained = run.column("alive"), run.column("trained")
+    assert np.isfinite(run.column("train_loss")[trained]).all()
+    assert np.isfinite(
+        run.column("loss")[run.config.run.warmup_cycles :][alive[run.config.run.warmup_cycles :]]
+    ).all()
+    assert run.host.end_of_cycle.audited and run.complaints == []
+
+
 # All results of a run, for comparisons.
 
 OF_ALL = ("cycle", "ticks", "time_s", "common_hubs")

@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from simulate import simulate
+from simulate import check_valid, simulate
 
 from healmpi.algorithms.agreement import GROUP_COMMIT
 from healmpi.algorithms.averages.mean import Mean
@@ -549,24 +549,6 @@ def test_every_preset_is_valid_with_any_fault_plan(name, number):
 @given(st.integers(0, 10**9))
 def test_every_pair_of_topology_and_rule_is_valid_with_any_fault_plan(number):
     check_valid(simulate(*drawn.pair(number)))
-
-
-def check_valid(run) -> None:
-    """Check the conditions for VALID on the rows of a run."""
-    assert len(run.rows) == run.config.run.cycles + run.config.run.warmup_cycles
-    out, into, dropped = (
-        run.column(name).sum(axis=1) for name in ("messages_out", "messages_in", "messages_dropped")
-    )
-    assert (out == into + dropped).all()
-    members = {}
-    for row in run.groups:
-        assert members.setdefault(row.epoch, row.members) == row.members
-    alive, trained = run.column("alive"), run.column("trained")
-    assert np.isfinite(run.column("train_loss")[trained]).all()
-    assert np.isfinite(
-        run.column("loss")[run.config.run.warmup_cycles :][alive[run.config.run.warmup_cycles :]]
-    ).all()
-    assert run.host.end_of_cycle.audited and run.complaints == []
 
 
 @pytest.mark.parametrize(

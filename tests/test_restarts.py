@@ -10,8 +10,7 @@ import pytest
 import realtime
 from compare import assert_same, tables
 from launch import run_many
-from simulate import bits, execute, simulate, simulate_config, until
-from test_faults import check_valid
+from simulate import bits, check_valid, execute, simulate, simulate_config, until
 
 from healmpi.algorithms import asking
 from healmpi.algorithms.push_sum import ONE
