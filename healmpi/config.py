@@ -71,6 +71,7 @@ from healmpi.settings import (
     NoSettings,
     Section,
     UsageError,
+    defaults_of,
     field_names,
     from_table,
     full_name,
@@ -341,7 +342,7 @@ class _Resolution:
         nodes = self._nodes(choice)
         self._set("run", nodes=nodes)
         if self._has_budget:  # what is ignored must not distinguish runs
-            self._set("run", cycles=SECTIONS["run"]().cycles)
+            self._set("run", cycles=defaults_of(SECTIONS["run"])["cycles"])
         topology = self._topology(choice, nodes)
         rule, rule_settings = self._rule(topology)
         average = self._average(topology, rule, rule_settings)
