@@ -7,26 +7,21 @@ only to hand their last averaged model to a node that restarts.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any, NamedTuple
+from typing import Any
 
 import numpy as np
 
 from healmpi.messages import Message
 from healmpi.state import Configured
 
+Training = tuple[int, int, int]
+"""A training that is not yet in a common model: `ended`, `until`, and its number of steps.
+
+Models that the node has sent from the tick `ended` and before the tick `until` contain it.
+"""
+
 STILL = 2**62
-"""`Training.until` while the node's model contains the training."""
-
-
-class Training(NamedTuple):
-    """A training that is not yet in a common model.
-
-    Models that the node has sent from the tick `ended` and before the tick `until` contain it.
-    """
-
-    ended: int
-    until: int
-    steps: int
+"""`until` while the node's model contains the training."""
 
 
 class Lineage(Configured):
@@ -59,7 +54,7 @@ class Lineage(Configured):
         self._average, self._holds_average, self._updated_in = None, False, None
         self.averaged_at = None
         if self._open:
-            self.discarded(self._open[-1].ended + 1)
+            self.discarded(self._open[-1][0] + 1)
 
     # The averaged model.
 
@@ -85,30 +80,28 @@ class Lineage(Configured):
             self._average, self._holds_average, self._updated_in = held, False, updated_in
         if self._counts_steps:
             self.steps_trained += steps
-            self._open.append(Training(tick, STILL, steps))
+            self._open.append((tick, STILL, steps))
 
     # Steps.
 
     def shared(self, tick: int) -> None:
         """The model that the node had in this tick has entered a common model."""
         left = []
-        for one in self._open:
-            if one.ended > tick:
-                left.append(one)
-            elif tick < one.until:
-                self.steps_kept += one.steps
+        for ended, until, steps in self._open:
+            if ended > tick:
+                left.append((ended, until, steps))
+            elif tick < until:
+                self.steps_kept += steps
         self._open = left
 
     def discarded(self, tick: int) -> None:
         """From this tick on, the node's model contains none of its trainings so far."""
-        self._open = [
-            Training(ended, min(until, tick), steps) for ended, until, steps in self._open
-        ]
+        self._open = [(ended, min(until, tick), steps) for ended, until, steps in self._open]
 
     @property
     def steps_open(self) -> int:
         """The steps of the node's last training, if it is the only one that can still be kept."""
-        held = [one.steps for one in self._open[-2:] if one.until == STILL]
+        held = [steps for _, until, steps in self._open[-2:] if until == STILL]
         return held[0] if len(held) == 1 else 0
 
     # Checkpoints.
@@ -116,10 +109,10 @@ class Lineage(Configured):
     def saved(self) -> Any:
         """The state between two cycles, as plain data."""
         average = self._average, self._holds_average, self._updated_in, self.averaged_at
-        return average, [tuple(one) for one in self._open]
+        return average, self._open
 
     def resume(self, saved: Any) -> None:
         """Restore what `saved` returned."""
         average, trainings = saved
         self._average, self._holds_average, self._updated_in, self.averaged_at = average
-        self._open = [Training(*one) for one in trainings]
+        self._open = trainings

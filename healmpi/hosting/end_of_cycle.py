@@ -31,7 +31,7 @@ from healmpi.hosting.recorder import (
     Recorder,
     Sink,
 )
-from healmpi.learning.learner import Learner
+from healmpi.learning.learner import Evaluation, Learner
 from healmpi.learning.poisoning import BACKDOOR, backdoor_success
 from healmpi.node import Action, Node
 from healmpi.transport.clock import TICKS_IN_S, SimulatedClock
@@ -116,6 +116,8 @@ class EndOfCycle:
         self._tests_backdoor = BACKDOOR in plan.poisonings(config.fault_events())
         self.complaints: list[str] = []
         self.tail_s = 0.0
+        # Averaged models that their nodes no longer held, with their results at the last evaluation.
+        self._evaluated: list[tuple[np.ndarray, Evaluation]] = []
         self._labels_of: dict[int, np.ndarray] = {}
         self._counts_common = (
             learner is None
@@ -197,11 +199,15 @@ class EndOfCycle:
         assert self._learner is not None
         tested, index = self._learner.tested, self._recorder.index
         models = {node: held for node, (held, _) in both.items()}
-        others = {node: average for node, (held, average) in both.items() if average is not held}
-        results = self._learner.evaluate([*models.values(), *others.values()])
-        of_others = dict(zip(others, results[len(models) :], strict=True))
-        for (node, model), found in zip(models.items(), results, strict=False):
-            evaluations.add_averaged(index(node), of_others.get(node, found))
+        known = {id(model): found for model, found in self._evaluated}
+        averages = [average for _, average in both.values()]
+        wanted = {id(model): model for model in averages if id(model) not in known}
+        wanted |= {id(model): model for model in models.values()}
+        known |= zip(wanted, self._learner.evaluate([*wanted.values()]), strict=True)
+        self._evaluated = [(one, known[id(one)]) for held, one in both.values() if one is not held]
+        evaluations.add_averaged([*map(index, both)], [known[id(model)] for model in averages])
+        for node, model in models.items():
+            found = known[id(model)]
             own = own_accuracy(found.hits, tested, self._labels(node))
             measured = self._learner.evaluate_own(node, model)
             if measured is not None and found.scores:

@@ -115,10 +115,12 @@ class Evaluations:
         self.averaged_accuracy, self.averaged_loss = self.accuracy.copy(), self.loss.copy()
         self.averaged_scores = self.scores.copy()
 
-    def add_averaged(self, index: int, found: Evaluation) -> None:
-        """Store the results on the common test set for the last averaged model of a node."""
-        self.averaged_accuracy[index], self.averaged_loss[index] = found.accuracy, found.loss
-        self.averaged_scores[index, : len(found.scores)] = found.scores
+    def add_averaged(self, indices: list[int], found: Sequence[Evaluation]) -> None:
+        """Store the results on the common test set for the last averaged models of nodes."""
+        self.averaged_accuracy[indices] = [one.accuracy for one in found]
+        self.averaged_loss[indices] = [one.loss for one in found]
+        if found and found[0].scores:
+            self.averaged_scores[indices, : len(found[0].scores)] = [one.scores for one in found]
 
     def add(self, index: int, found: Evaluation, own_accuracy: float, model: np.ndarray) -> None:
         """Store the results for the model of a node."""
