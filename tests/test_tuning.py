@@ -9,6 +9,7 @@ import pytest
 from launch import finish, healmpi, healmpi_mpi, python, start_forked
 
 from healmpi.launch import suite as suites
+from healmpi.results import info
 from healmpi.settings import UsageError
 
 SUITE = """
@@ -20,7 +21,8 @@ kind = "virtual"
 [base.compute]
 profile = "uniform"
 [base.data]
-dataset = "spambase"
+dataset = "synthetic"
+samples = 600
 [base.model]
 name = "logistic"
 [base.task]
@@ -101,6 +103,15 @@ def test_the_suite_then_runs_with_the_choice_on_the_test_samples(tuned):
     assert (config["run"]["seed"], config["data"]["validation_fraction"]) == (2, 0)
 
 
+def test_the_table_of_runs_that_end_after_a_time_has_seconds_and_averaged_models(tuned):
+    done = healmpi("suite", "s.toml", "-o", "out", "--only", "fedavg-none-s1", cwd=tuned)
+    figures = {one.name: one.value for one in info.conclusion(tuned / "out/fedavg-none-s1.h5")[1]}
+    assert figures["seconds_to_0.85"] != figures["cycles_to_0.85"]
+    expected = f"{figures['averaged_accuracy_mean']:.4f}", f"{figures['seconds_to_0.85']:.4g}"
+    assert " ".join(["fedavg-none 1", *expected]) in " ".join(done.out.split())
+    assert "seconds of the clock until" in done.out
+
+
 def test_the_folder_overrides_the_suite_file_and_set_overrides_both(tuned, tmp_path):
     file = written(tmp_path, SUITE + '[tuned]\nring = {"clock.period_s" = 3.0}')
 
@@ -120,7 +131,7 @@ def test_without_a_goal_the_final_score_decides_in_its_direction(tmp_path, task)
     targets = features.sum(axis=1)
     np.savez(tmp_path / "d.npz", x=features, y=targets if task == "regression" else targets > 0)
     text = SUITE.replace("goals = [0.87]", f'name = "{task}"')
-    written(tmp_path, text.replace('dataset = "spambase"', 'file = "d.npz"'))
+    written(tmp_path, text.replace('dataset = "synthetic"\nsamples = 600', 'file = "d.npz"'))
     done = healmpi(*TUNE, "--only", "fedavg-*", cwd=tmp_path)
     assert done.code == 0, done.err
     assert {key: one["learner.learning_rate"] for key, one in choices(tmp_path).items()} == {

@@ -79,6 +79,7 @@ class Row(NamedTuple):
     - figures: for each figure of merit, its values in the runs that have it
     - score: name of the main score
     - goals: target values of the main score; the files record when each was reached
+    - timed: the runs end after a time, so that seconds are compared instead of cycles
     """
 
     name: str
@@ -89,6 +90,7 @@ class Row(NamedTuple):
     figures: dict[str, list[float]]
     score: str = ACCURACY.name
     goals: tuple[str, ...] = ACCURACY_TARGETS
+    timed: bool = False
 
 
 def summarise(outcomes: Sequence[Outcome], folder: Path, verify: bool = True) -> list[Row]:
@@ -125,7 +127,8 @@ def summarise(outcomes: Sequence[Outcome], folder: Path, verify: bool = True) ->
         config = members[0].experiment.config
         main = config.chosen.task.scores[0]
         goals = all_goals(main, config.task.goals)
-        rows.append(Row(name, len(members), invalid, failed, elsewhere, figures, main.name, goals))
+        counts = len(members), invalid, failed, elsewhere
+        rows.append(Row(name, *counts, figures, main.name, goals, bool(config.run.seconds)))
     return rows
 
 
@@ -149,15 +152,16 @@ COLUMNS = {
 """Column title for each figure of merit. These columns follow those of the goals."""
 
 
-def _legend(score: str, goals: Sequence[str]) -> str:
+def _legend(score: str, goals: Sequence[str], timed: bool) -> str:
     """Explain the columns, in lines that fit a terminal."""
     values = ", ".join(goals[:-1]) + " and " * (len(goals) > 1) + "".join(goals[-1:])
     reached = f"an accuracy of {values}" if score == ACCURACY.name else f"{score} is {values}"
-    reached = f"cycles until {reached}, " if goals else ""
+    reached = f"{'seconds of the clock' if timed else 'cycles'} until {reached}, " if goals else ""
+    models = "of the last averaged models" if timed else "over live nodes in the last cycle"
     medians = f"medians: {reached}models sent per cycle, final live nodes and hubs, seconds"
     return "\n".join(
         (
-            f"{score}: mean over live nodes in the last cycle; +-: deviation over seeds",
+            f"{score}: mean {models}; +-: deviation over seeds",
             textwrap.fill(medians, settings.COLUMNS, break_on_hyphens=False),
         )
     )
@@ -166,13 +170,13 @@ def _legend(score: str, goals: Sequence[str]) -> str:
 def table(rows: Sequence[Row]) -> str:
     """Format the rows: the score as mean +- standard deviation, other figures as medians.
 
-    Medians cover only the runs that have the figure. Rows with different scores or goals are in
+    Medians cover only the runs that have the figure. Rows with different scores, goals or units are in
     separate tables.
     """
-    alike: dict[tuple[str, tuple[str, ...]], list[Row]] = {}
+    alike: dict[tuple[str, tuple[str, ...], bool], list[Row]] = {}
     for row in rows:
-        alike.setdefault((row.score, row.goals), []).append(row)
-    return "\n\n".join(_table(score, goals, mine) for (score, goals), mine in alike.items())
+        alike.setdefault((row.score, row.goals, row.timed), []).append(row)
+    return "\n\n".join(_table(score, goals, mine) for (score, goals, _), mine in alike.items())
 
 
 def _table(score: str, goals: Sequence[str], rows: Sequence[Row]) -> str:
@@ -190,7 +194,7 @@ def _table(score: str, goals: Sequence[str], rows: Sequence[Row]) -> str:
         lines += (
             [row.name, f"   {text}{trouble}"] if alone else [f"{row.name:{longest}}{text}{trouble}"]
         )
-    lines.append(_legend(score, goals))
+    lines.append(_legend(score, goals, rows[0].timed))
     if any("(" in cell for line in cells[1:] for cell in line):
         lines.append("in brackets: number of runs that reached the target")
     return "\n".join(lines)
@@ -201,14 +205,16 @@ def _troubles(row: Row) -> Sequence[tuple[int, str]]:
 
 
 def _cells(row: Row) -> list[str]:
-    found = [str(row.runs), _spread(row.figures.get(f"{row.score}_mean", []))]
-    for name in (*(f"cycles_to_{goal}" for goal in row.goals), *COLUMNS):
+    score, until = (
+        (f"averaged_{row.score}", "seconds_to") if row.timed else (row.score, "cycles_to")
+    )
+    found = [str(row.runs), _spread(row.figures.get(f"{score}_mean", []))]
+    for name in (*(f"{until}_{goal}" for goal in row.goals), *COLUMNS):
         values = row.figures.get(name, [])
         # Add the number of runs if some did not reach the goal.
         short = (
             f"({len(values)})"
-            if 0 < len(values) < row.runs - row.failed - row.elsewhere
-            and name.startswith("cycles_to")
+            if 0 < len(values) < row.runs - row.failed - row.elsewhere and name.startswith(until)
             else ""
         )
         found.append(f"{statistics.median(values):.4g}{short}" if values else "-")
