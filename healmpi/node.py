@@ -155,6 +155,7 @@ class Overlay(Stateful):
     - offsets: ticks after the start of a cycle in which `advance` must be called
     - ticks: length of the step in a cycle
     - kinds: kinds of messages for the overlay
+    - head_start: by how many messages' latencies a hub ends the step before its clients
 
     By default an overlay sends nothing and has no hubs.
     """
@@ -164,6 +165,7 @@ class Overlay(Stateful):
     offsets: ClassVar[Sequence[int]] = ()
     ticks: ClassVar[int] = 0
     kinds: ClassVar[frozenset[Kind]] = frozenset()
+    head_start: ClassVar[int] = 0
     view: tuple[int, ...]
 
     def advance(self, offset: int, tick: int, cycle: int) -> list[Message]:

@@ -212,3 +212,29 @@ def test_failovers_give_the_same_bits_on_three_ranks(tmp_path):
     runs = [options, [*options, "run.algorithm=diloco-standby", *simulated("aws")]]
     for run, found in zip(runs, bits_on_ranks("openmpi", 3, runs, tmp_path), strict=True):
         assert_same(bits(run), found, str(run))
+
+
+FAR = [*SMALL, "run.nodes=12", "run.cycles=9", "clock.kind=virtual", "network.profile=aws"]
+
+
+def renewed(run: Simulated) -> list[int]:
+    """How many nodes have got a global model, in each cycle after the first."""
+    return (np.diff(run.column("averaged_s"), axis=0) > 0).sum(axis=1).tolist()
+
+
+@pytest.mark.parametrize("trains_on", ["true", "false"])
+def test_the_server_waits_for_clients_that_begin_only_with_its_heartbeat(trains_on):
+    more = "compute.profile=uniform", f"rule.trains_on={trains_on}", "rule.keeps_answers=false"
+    run = simulate(*FAR, *more)
+    assert renewed(run) == [12] * 8
+    assert (run.column("steps_kept") == run.column("steps_trained")).all()
+
+
+def test_a_client_that_was_late_once_still_gets_global_models():
+    # Their late models count towards the quorum, so the server no longer waits for the farthest.
+    split = plan(partition(2, 3))
+    kept, dropped = (
+        renewed(simulate(*FAR, "compute.profile=uniform", split, f"rule.keeps_answers={one}"))
+        for one in ("true", "false")
+    )
+    assert kept[-3:] == [12] * 3 and max(dropped[-3:]) < 12

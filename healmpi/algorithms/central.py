@@ -190,6 +190,12 @@ class CentralSettings(Section):
         "Simulated and real time: whether a client continues training if its answer is later than "
         "usual, and adopts the answer when it arrives. Otherwise it waits for up to two more cycles.",
     )
+    keeps_answers: bool = option(
+        False,
+        "With `trains_on`: whether a client keeps an answer that arrives after its next model was "
+        "sent, and adopts it if no newer one comes in time. Otherwise a client whose answers are "
+        "always that late never gets a global model.",
+    )
     participation: float = participation_option()
     outer: str = outer_option()
     outer_rate: float = rate_option()
@@ -241,7 +247,7 @@ class Central(Rule):
     """The cycle in which the client received no answer, and the hubs that it had asked."""
 
     _overdue: np.ndarray | None = None
-    """A global model that came too late, during the next training."""
+    """A global model that came too late, during the next round."""
 
     _has_sent: bool = False
     """Whether the client has sent a model in this round, and not only a request."""
@@ -423,7 +429,9 @@ class Central(Rule):
     def collecting_time(self) -> int:
         """Return how long this hub waits for the models of its clients."""
         usual = self.collecting(self.settings, self.pace)
-        return usual + self.pace.spread if self._trains_on else usual
+        # An overlay takes its steps early only if messages take longer than a tick.
+        ahead = self.overlay.head_start * self.pace.hop if self.pace.hop > 1 else 0
+        return usual + max(ahead, self.pace.spread if self._trains_on else 0)
 
     def answer_time(self, tick: int) -> int:
         """Return how long a client waits for the global models of its hubs."""
@@ -611,7 +619,11 @@ class Central(Rule):
             self.record_update(tick, self._cycle, self._answers.values())
             self.record_discarded(tick)
         else:
-            if self.variates and self._has_sent:
+            if self._overdue is not None:
+                self._hold_answer(self._overdue)
+                self._overdue = None
+                self.record_discarded(tick)
+            elif self.variates and self._has_sent:
                 self.variates.miss()
             if self._trains_on:
                 self._owed = self._cycle, self._asked
@@ -632,15 +644,17 @@ class Central(Rule):
     def _receive_overdue(self, tick: int, message: Message) -> None:
         """Client: adopt a global model that arrives after the client has stopped waiting for it.
 
-        If the client is training, the model is stored until the training ends.
+        If the client is training or waits for a newer answer, the model is stored until that ends.
         """
-        if self.phase not in (Phase.IDLE, Phase.TRAINING) or message.payload is None:
+        awaits = self.phase is Phase.AWAITING and self.settings.keeps_answers
+        if not (awaits or self.phase in (Phase.IDLE, Phase.TRAINING)) or message.payload is None:
             return
         found, _ = self._averaged([message.payload])
         if found is None:
             return
         self.record_update(tick, self._cycle, [message], found[: len(self.model)])
-        self.record_discarded(tick)
+        if not awaits:
+            self.record_discarded(tick)
         if self.phase is Phase.IDLE:
             self._hold_answer(found)
         else:

@@ -68,6 +68,7 @@ class StandbyNode(Overlay):
     offsets: ClassVar[Sequence[int]] = (BEAT, SUSPECT, CLAIM, CHOOSE)
     ticks: ClassVar[int] = CHOOSE
     kinds: ClassVar[frozenset[Kind]] = frozenset(KINDS)
+    head_start: ClassVar[int] = 1  # clients wait for the heartbeat
 
     def __init__(self, start: Start, nodes: int):
         self.node, self._nodes = start.node, nodes
