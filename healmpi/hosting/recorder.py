@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
+from healmpi.algorithms.asking import HANDOVER
 from healmpi.faults.boundary import Traffic
 from healmpi.learning.learner import Evaluation, TrainResult
 from healmpi.messages import GROUP_REDUCTION, HEADER_BYTES, Kind
@@ -159,7 +160,7 @@ class Recorder:
     ):
         self._nodes, self._view_size, self._classes = nodes, view_size, classes
         self._scores = scores
-        self._models = [kind for kind in kinds if kind.carries_model]
+        self._models = [kind for kind in kinds if kind.carries_model or kind == HANDOVER]
         self._headers = [0 if kind == GROUP_REDUCTION else HEADER_BYTES for kind in self._models]
         self.cycle = 0
         self.traffic = Traffic(nodes, kinds, model_size)
