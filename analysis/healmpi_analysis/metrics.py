@@ -199,7 +199,7 @@ def sent_bytes(record: Record) -> pd.Series:
 
 def link_bytes(record: Record) -> pd.Series:
     """Like `sent_bytes`, with models counted as in `network.model_mb`."""
-    return record.series["link_bytes"].cumsum()
+    return record.series["link_bytes"].cumsum(skipna=False)
 
 
 def seconds(record: Record) -> float:

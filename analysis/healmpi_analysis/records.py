@@ -440,7 +440,7 @@ def _traffic(
         "messages": messages.sum(axis=1),
         "model_messages": messages[:, models].sum(axis=1),
         "bytes": size.sum(axis=1),
-        "link_bytes": sent_bytes(block, slice(None)).sum(axis=1),
+        "link_bytes": sent_bytes(block, slice(None), facts.config).sum(axis=1),
     }
     for what in ("messages", "bytes"):
         load = sum(block[f"{what}_{way}"].sum(axis=2, dtype=np.int64) for way in ("out", "in"))

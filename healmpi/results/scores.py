@@ -110,14 +110,15 @@ def averaged_values(cycles: Mapping[str, Any], rows: Any) -> np.ndarray:
     return np.where(np.isnan(found), held, found)
 
 
-def sent_bytes(cycles: Mapping[str, Any], rows: Any) -> np.ndarray:
+def sent_bytes(cycles: Mapping[str, Any], rows: Any, config: Mapping[str, Any]) -> np.ndarray:
     """The bytes that each node has sent, with models counted as in `network.model_mb`: float64.
 
-    The arguments and the shape are those of `main_values`. Cycles that were recorded before schema
-    1.15 count the real size of models.
+    The first arguments and the shape are those of `main_values`. Files before schema 1.15 count the
+    real size of models. In a later file, older cycles are NaN if that is not the simulated size.
     """
     counted = cycles["link_bytes"][rows] if "link_bytes" in cycles else np.nan
-    if np.isnan(counted).any():
+    is_unknown = "link_bytes" in cycles and config.get("network", {}).get("model_mb")
+    if np.isnan(counted).any() and not is_unknown:
         return np.where(np.isnan(counted), cycles["bytes_out"][rows].sum(axis=-1), counted)
     return np.asarray(counted)
 

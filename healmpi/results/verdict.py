@@ -118,7 +118,7 @@ class _Survey:
 
 
 def _survey(file: h5py.File) -> _Survey:
-    group = file["cycles"]
+    group, config = file["cycles"], json.loads(file["config"].attrs["json"])
     sent, accepted, dropped = np.zeros((3, len(group["kind"])), np.int64)
     # These tables exist since version 1.8.
     survey = _Survey(sent, accepted, dropped, {name: 0 for name in ROBUST if name in group})
@@ -127,7 +127,7 @@ def _survey(file: h5py.File) -> _Survey:
         survey.accepted += group["messages_in"][block].sum(axis=(0, 1), dtype=np.int64)
         survey.dropped += group["messages_dropped"][block].sum(axis=(0, 1), dtype=np.int64)
         survey.bytes_sent += int(group["bytes_out"][block].sum(dtype=np.int64))
-        survey.link_bytes += sent_bytes(group, block).sum(axis=1).tolist()
+        survey.link_bytes += sent_bytes(group, block, config).sum(axis=1).tolist()
         survey.seconds += group["seconds"][block].sum(axis=(0, 1))
         for name in survey.robust:
             survey.robust[name] += int(group[name][block].sum(dtype=np.int64))
@@ -394,7 +394,8 @@ def _learning(file: h5py.File, survey: _Survey) -> dict[str, float]:
         reached = evaluated[main.reached(means[evaluated], float(target))]
         if reached.size:
             found[f"cycles_to_{target}"] = cycles[reached[0]]
-            found[f"bytes_to_{target}"] = sum(survey.link_bytes[: reached[0] + 1])
+            if not np.isnan(sent := sum(survey.link_bytes[: reached[0] + 1])):
+                found[f"bytes_to_{target}"] = sent
     return found
 
 
