@@ -1,13 +1,20 @@
 """A run can end after simulated seconds or after bytes, as a complete run."""
 
+from types import SimpleNamespace
+
 import h5py
 import numpy as np
 import pytest
 from compare import assert_same, tables
-from simulate import bits, execute, in_pieces, simulate
+from simulate import bits, execute, in_pieces, simulate, until
 
 from healmpi.config import Config
+from healmpi.hosting.end_of_cycle import Progress
 from healmpi.launch.process import Refused
+from healmpi.launch.progress import SuiteBar
+from healmpi.launch.suite import Suite
+from healmpi.results import info
+from healmpi.results.schema import ResultsError
 from healmpi.settings import UsageError
 
 SMALL = ["data.dataset=synthetic", "run.nodes=6", "run.algorithm=federated", "evaluation.every=50"]
@@ -79,3 +86,27 @@ def test_a_budget_that_cannot_work_is_refused(job, text):
 def test_seconds_that_end_in_the_warm_up_are_refused():
     with pytest.raises((Refused, UsageError), match=r"run\.seconds.*more than 6"):
         simulate(*SMALL, *TIMED, "run.seconds=6", "run.warmup_cycles=3")
+
+
+def test_a_stopped_run_with_seconds_names_no_number_of_cycles(tmp_path):
+    out = until([*SMALL, *TIMED, "run.seconds=100"], tmp_path / "x.h5", 2)
+    with pytest.raises(ResultsError, match="after cycle 2 is saved"):
+        info.describe(out)
+
+
+def test_the_bar_of_a_suite_never_goes_back_after_a_run_with_many_cycles():
+    config = Config.load(None, [*SMALL, *TIMED, "run.seconds=200"]).resolve()
+    both = [SimpleNamespace(name=name, config=config) for name in "ab"]
+    with SuiteBar(Suite("two", tuple(both)), both, True) as bar:
+        bar.begin(both[0])
+        for cycle in range(1, 101):
+            bar.watch(Progress(cycle, 6, 1, 0.5))
+        before = bar._bar.n
+        bar.end(both[0], None)
+        assert before <= bar._bar.n == pytest.approx(bar._bar.total / 2)
+
+
+def test_the_summary_shows_only_the_fields_that_an_entry_of_the_plan_sets(tmp_path):
+    job = [*SMALL, *TIMED, "run.seconds=4", "faults.plan=[{at_s=2.0, nodes=[1]}]"]
+    text = info.describe(execute(job, tmp_path / "x.h5"))
+    assert '  faults.plan = [{"at_s": 2.0, "nodes": [1]}]' in text.splitlines()

@@ -721,7 +721,7 @@ SIZED = [
 def test_the_size_of_models_and_of_records_is_known_before_the_run(more, tmp_path):
     path = ledger_of(execute([*SIZED, *more], tmp_path / "a.h5"))
     config = Config.load(None, [*SIZED, *more]).resolve()
-    estimates = estimate_bytes(config, LedgerFolder(path).run.floats)
+    estimates = estimate_bytes(config, LedgerFolder(path).run.floats, config.run.cycles)
     for estimate, pattern in zip(estimates, ("*.models", "*.car"), strict=True):
         size = sum(file.stat().st_size for file in path.glob(pattern))
         assert 0.95 * size <= estimate <= 1.25 * size

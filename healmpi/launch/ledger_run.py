@@ -9,6 +9,7 @@ from typing import Any
 from healmpi.algorithms.central import Central
 from healmpi.algorithms.outer import NONE
 from healmpi.config import Config
+from healmpi.hosting import budget
 from healmpi.launch.preparation import Prepared
 from healmpi.launch.process import Ranks
 from healmpi.launch.resume import Options
@@ -27,7 +28,7 @@ RECORD_BYTES, INPUT_BYTES = 370, 115
 """Size of a record without inputs in its file, and of an input. Small numbers take a little less."""
 
 
-def estimate_bytes(config: Config, floats: int) -> tuple[int, int]:
+def estimate_bytes(config: Config, floats: int, cycles: int) -> tuple[int, int]:
     """Estimate the bytes of all models of a ledger, and of all records. floats: size of a model."""
     settings, hubs = config.chosen.rule_settings, config.hubs_wanted
     clients, asked = config.run.nodes - hubs, min(settings.fanout, hubs)
@@ -37,8 +38,8 @@ def estimate_bytes(config: Config, floats: int) -> tuple[int, int]:
     # Clients that sit out a round get the answers too, and name them in their next record.
     inputs = (trained + clients) * asked + of_hubs + hubs * hubs
     return (
-        round(config.run.cycles * signed * (blocks.CID_BYTES + 4 * floats)),
-        round(config.run.cycles * (signed * RECORD_BYTES + inputs * INPUT_BYTES)),
+        round(cycles * signed * (blocks.CID_BYTES + 4 * floats)),
+        round(cycles * (signed * RECORD_BYTES + inputs * INPUT_BYTES)),
     )
 
 
@@ -71,7 +72,9 @@ class LedgerRun:
                 )
             free = shutil.disk_usage(path if files else path.parent).free
             free += sum(file.lstat().st_size for file in files)
-        models, signed = estimate_bytes(config, self._prepared.vector_size)
+        period = self._prepared.clock.period
+        cycles = 1 if config.run.megabytes else budget.last_cycle(config, period)
+        models, signed = estimate_bytes(config, self._prepared.vector_size, cycles)
         if models + signed > free:
             needs = f"its models need about {size_text(models)} and its records {size_text(signed)}"
             why = f"{needs}, but only {size_text(free)} are free in {path.parent}"

@@ -124,7 +124,7 @@ class SuiteBar:
     def __init__(self, suite: Suite, todo: Sequence[Experiment], prints: bool):
         self._suite, self._todo, self._prints = suite, todo, prints
         self._bar: Any = None
-        self._step = self._shown = 0.0
+        self._cost = self._step = self._shown = 0.0
         self._number = 0
         self._score = ""
         self._reasons: set[str] = set()
@@ -151,7 +151,8 @@ class SuiteBar:
         if self._bar is not None:
             config = experiment.config
             self._score = config.chosen.task.scores[0].name
-            self._step = cost(config) / (config.run.cycles + config.run.warmup_cycles)
+            self._cost = cost(config)
+            self._step = self._cost / (config.run.cycles + config.run.warmup_cycles)
             self._shown = 0.0
             text = f"{self._number}/{len(self._todo)} {experiment.name}"
             self._bar.set_description_str(text, refresh=False)
@@ -159,13 +160,14 @@ class SuiteBar:
     def skip(self, cycles: int) -> None:
         """Skip cycles that are already completed."""
         if self._bar is not None:
-            self._advance(cycles * self._step)
+            # If seconds or bytes end a run, it can have more cycles than were estimated.
+            self._advance(min(cycles * self._step, self._cost - self._shown))
 
     def watch(self, state: Progress) -> None:
         """Update the bar after a cycle."""
         score = "" if math.isnan(state.score) else f", {self._score} {state.score:.3f}"
         self._bar.set_postfix_str(f"cycle {state.cycle}{score}", refresh=False)
-        self._advance(self._step)
+        self.skip(1)
 
     def _advance(self, amount: float) -> None:
         # The sum of floats can be slightly larger than the total.

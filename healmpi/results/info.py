@@ -19,7 +19,7 @@ import numpy as np
 
 from healmpi.catalogue import DIGEST
 from healmpi.config import Config, hash_of
-from healmpi.identity import Identity, text_of
+from healmpi.identity import Identity, changed, text_of
 from healmpi.results.folder import PartsFolder
 from healmpi.results.integrity import FAULTS, Opened, attribute_of, first_line, printable
 from healmpi.results.reader import open_file, open_results
@@ -168,14 +168,14 @@ def _what_to_do(path: Path) -> str:
     saved = _saved_cycle(folder)
     if saved is not None:
         return (
-            f"the run stopped, and its state after cycle {saved[0]} of {saved[1]} is saved. To "
+            f"the run stopped, and its state after cycle {saved} is saved. To "
             "continue it, repeat the command (add --resume to `healmpi run`)"
         )
     return f"run `healmpi merge {path}`"
 
 
-def _saved_cycle(folder: PartsFolder) -> tuple[int, int] | None:
-    """The cycle of the checkpoint and the run's number of cycles; None without a checkpoint.
+def _saved_cycle(folder: PartsFolder) -> str | None:
+    """The cycle of the checkpoint, such as '3' or '3 of 8'; None without a checkpoint.
 
     Only for messages: hosting/checkpoint.py checks the index before a run resumes from it.
     """
@@ -184,10 +184,13 @@ def _saved_cycle(folder: PartsFolder) -> tuple[int, int] | None:
             return None
         with folder.index.open("rb") as stream:
             index = json.loads(stream.read(_INDEX_BYTES))
-        cycle, cycles = index["cycle"], json.loads(index["config"])["run"]["cycles"]
+        run = json.loads(index["config"])["run"]
+        cycle, cycles = index["cycle"], run["cycles"]
     except (OSError, ValueError, TypeError, KeyError, RecursionError):
         return None
-    return (cycle, cycles) if type(cycle) is int and type(cycles) is int else None
+    if type(cycle) is not int or type(cycles) is not int:
+        return None
+    return str(cycle) if run.get("seconds") or run.get("megabytes") else f"{cycle} of {cycles}"
 
 
 # Lines about the configuration.
@@ -250,8 +253,9 @@ def _differences(file: h5py.File) -> list[str]:
     """Options that differ from their defaults and do not follow from the heading."""
     table = json.loads(file["config"].attrs["json"])
     defaults = _defaults(table, int(file.attrs["ranks"]))
+    brief = changed(table)  # an entry of the fault plan has the fields of all kinds of faults
     found = [
-        f"  {section}.{name} = {json.dumps(value)}"
+        f"  {section}.{name} = {json.dumps(brief.get(section, {}).get(name, value))}"
         for section, values in table.items()
         for name, value in values.items()
         if (section, name) not in _SHOWN and defaults.get(section, {}).get(name) != value
