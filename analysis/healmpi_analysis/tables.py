@@ -186,7 +186,9 @@ def score_table(groups: Sequence[Group]) -> Table:
                     "p90": statistics.percentile(values, 90),
                     "nodes_std": statistics.mean(spreads),
                     "own": statistics.mean([metrics.own_score(run) for run in runs]),
-                    "sent_bytes": statistics.mean([run.series["link_bytes"].sum() for run in runs]),
+                    "sent_bytes": statistics.mean(
+                        [run.series["link_bytes"].sum(skipna=False) for run in runs]
+                    ),
                     "kept_share": statistics.mean([metrics.kept_share(run) for run in runs]),
                     "consensus_distance": statistics.mean(
                         [metrics.consensus_distance(run) for run in runs]
