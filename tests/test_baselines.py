@@ -344,6 +344,16 @@ def test_hits_by_class_equal_a_count_over_the_test_samples():
     assert evaluation.accuracy == evaluation.hits.sum() / run.learner.tested.sum()
 
 
+def test_the_accuracy_on_own_labels_has_the_same_bits_alone_and_among_other_nodes():
+    rng = np.random.default_rng(1)
+    tested = rng.integers(50, 99, 40) * (np.arange(40) != 3)
+    hits, labels = rng.integers(0, 50, (2, 30, 40))
+    labels[7] = 0
+    alone = [own_accuracy(right, tested, mine) for right, mine in zip(hits, labels, strict=True)]
+    np.testing.assert_array_equal(own_accuracy(hits, tested, labels), alone)
+    assert np.flatnonzero(np.isnan(alone)).tolist() == [7]
+
+
 def test_a_models_accuracy_on_its_own_shard_is_weighted_by_the_labels_that_it_holds():
     hits, tested = np.array([8, 1, 0]), np.array([10, 10, 0])
     assert own_accuracy(hits, tested, np.array([5, 0, 0])) == 0.8, "a node with a single label"

@@ -33,7 +33,7 @@ def squared_distances(
     places = np.array([place_of[id(model)] for model in models], np.int64)
     copies = np.bincount(places, minlength=len(unique))
 
-    largest = np.max([0.0, *(np.abs(block).max() for _, block in _blocks(unique, size))])
+    largest = np.max([0.0, *(max(one.max(), -one.min()) for _, one in _blocks(unique, size))])
     counts, largests = zip(*transport.allgather((len(models), largest)), strict=True)
     count, largest = sum(counts), np.max(largests)
     if not count or not np.isfinite(largest):
@@ -43,12 +43,14 @@ def squared_distances(
     total = np.zeros(size, np.int64)
     for rows, block in _blocks(unique, size):
         whole = (block * np.float32(2.0**shift)).astype(np.int64)
-        total += np.einsum("i,ij->j", copies[rows], whole)
+        is_single = len(whole) == 1 and copies[rows.start] == 1
+        total += whole[0] if is_single else np.einsum("i,ij->j", copies[rows], whole)
     mean = (transport.add_up(total) / count * 2.0**-shift).astype(np.float32)
 
     found = np.zeros(len(unique))
     for rows, block in _blocks(unique, size):
-        found[rows] = np.square(block - mean, dtype=np.float64).sum(axis=1)
+        apart = (block - mean).astype(np.float64)
+        found[rows] = np.square(apart, out=apart).sum(axis=1)
     return found[places]
 
 

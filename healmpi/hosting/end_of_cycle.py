@@ -7,6 +7,7 @@ separately.
 from __future__ import annotations
 
 import time
+import zlib
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, NamedTuple
@@ -206,20 +207,33 @@ class EndOfCycle:
         known |= zip(wanted, self._learner.evaluate([*wanted.values()]), strict=True)
         self._evaluated = [(one, known[id(one)]) for held, one in both.values() if one is not held]
         evaluations.add_averaged([*map(index, both)], [known[id(model)] for model in averages])
-        for node, model in models.items():
-            found = known[id(model)]
-            own = own_accuracy(found.hits, tested, self._labels(node))
-            measured = self._learner.evaluate_own(node, model)
-            if measured is not None and found.scores:
-                found = found._replace(scores=(*found.scores, measured))
-            elif measured is not None:
-                own = measured
-            evaluations.add(index(node), found, own, self._learner.completed(model))
+        self._add_held(models, [known[id(model)] for model in models.values()], evaluations)
         if self._tests_backdoor:
             for node, found in zip(
                 models, self._learner.evaluate([*models.values()], with_trigger=True), strict=True
             ):
                 evaluations.backdoor_success[index(node)] = backdoor_success(found.hits, tested)
+
+    def _add_held(
+        self, models: dict[int, np.ndarray], found: list[Evaluation], evaluations: Evaluations
+    ) -> None:
+        """Store the results of the models that nodes hold, with their scores on their own data."""
+        learner = self._learner
+        if learner is None or not models:
+            return
+        hits, labels = np.array([one.hits for one in found]), np.array([*map(self._labels, models)])
+        own = own_accuracy(hits, learner.tested, labels)
+        for row, (node, model) in enumerate(models.items()):
+            measured = learner.evaluate_own(node, model)
+            if measured is not None and found[row].scores:
+                found[row] = found[row]._replace(scores=(*found[row].scores, measured))
+            elif measured is not None:
+                own[row] = measured
+        # Clients of a hub often hold the same array.
+        unique = {id(model): model for model in models.values()}
+        crc = {key: zlib.crc32(learner.completed(model).data) for key, model in unique.items()}
+        crcs = [crc[id(model)] for model in models.values()]
+        evaluations.add([*map(self._recorder.index, models)], found, own, crcs)
 
     def _compare_nodes(self, evaluates: bool) -> None:
         """Count the steps that were kept, and measure the consensus. Called on all ranks together.
@@ -428,18 +442,21 @@ def _record(node: Node) -> Any:
     return None if node.rule is None else node.rule.record
 
 
-def own_accuracy(hits: np.ndarray, tested: np.ndarray, labels: np.ndarray) -> float:
+def own_accuracy(hits: np.ndarray, tested: np.ndarray, labels: np.ndarray) -> np.ndarray:
     """Accuracy on a test set whose labels are as frequent as in the node's own samples.
 
     This is the sum over all classes c of share(c) * hits(c) / tested(c), where share(c) is the
     fraction of the node's samples with label c. Classes without test samples are left out. The
     result is NaN if no class remains.
 
-    - hits: int64 [classes], correctly classified test samples
+    - hits: int64 [..., classes], correctly classified test samples
     - tested: int64 [classes], test samples
-    - labels: int64 [classes], training samples of the node
+    - labels: int64 [..., classes], training samples of the node
+
+    Returns float64 [...].
     """
     known = tested > 0
-    shard = labels[known]
-    total = int(shard.sum())
-    return float((shard * (hits[known] / tested[known])).sum() / total) if total else float("nan")
+    # Unlike a mask, `compress` keeps rows contiguous, so a sum does not depend on the other rows.
+    shard, right = labels.compress(known, axis=-1), hits.compress(known, axis=-1)
+    total, weighted = shard.sum(axis=-1), (shard * (right / tested[known])).sum(axis=-1)
+    return np.divide(weighted, total, out=np.full(np.shape(total), np.nan), where=total > 0)

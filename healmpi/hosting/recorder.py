@@ -11,7 +11,6 @@ nodes.
 
 from __future__ import annotations
 
-import zlib
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
@@ -123,15 +122,21 @@ class Evaluations:
         if found and found[0].scores:
             self.averaged_scores[indices, : len(found[0].scores)] = [one.scores for one in found]
 
-    def add(self, index: int, found: Evaluation, own_accuracy: float, model: np.ndarray) -> None:
-        """Store the results for the model of a node."""
-        self.accuracy[index], self.loss[index] = found.accuracy, found.loss
-        self.own_accuracy[index] = own_accuracy
-        if found.scores:
-            self.scores[index] = found.scores
+    def add(
+        self, indices: list[int], found: Sequence[Evaluation], own: np.ndarray, crcs: list[int]
+    ) -> None:
+        """Store the results for the models that one or more nodes hold.
+
+        - own: their `own_accuracy`, float64 [indices]
+        - crcs: their CRC-32
+        """
+        self.accuracy[indices] = [one.accuracy for one in found]
+        self.loss[indices] = [one.loss for one in found]
+        self.own_accuracy[indices], self.crc[indices] = own, crcs
+        if found[0].scores:
+            self.scores[indices] = [one.scores for one in found]
         else:
-            self.class_hits += found.hits
-        self.crc[index] = zlib.crc32(model.data)
+            self.class_hits += np.sum([one.hits for one in found], axis=0)
 
     @property
     def main(self) -> np.ndarray:

@@ -290,10 +290,9 @@ class Learner:
         self, models: Sequence[np.ndarray], x: np.ndarray, y: np.ndarray, task: Task
     ) -> list[Evaluation]:
         """The results of these models on samples in their stored form. task: what scores them."""
-        return [
-            Evaluation(float(hits.sum() / len(y)), float(loss / len(y)), hits)
-            for hits, loss in zip(*self._scores(models, x, y), strict=True)
-        ]
+        hits, losses = self._scores(models, x, y)
+        accuracies, means = (hits.sum(axis=1) / len(y)).tolist(), (losses / len(y)).tolist()
+        return [Evaluation(*one) for one in zip(accuracies, means, hits, strict=True)]
 
     def _scores(
         self, models: Sequence[np.ndarray], x: np.ndarray, y: np.ndarray
