@@ -69,7 +69,7 @@ SHORTER = (
     (r"\$share", "0.1"),  # one turn of a loop
     (r"healmpi bench (?!--list)", "healmpi bench --time 1 "),
     (
-        r"suite (A|W|B|faults|skew|hubs|elevator|crowds|byzantine\S*|capture|dumbbell|language\S*|networks-W|participation|realtime"
+        r"suite (A|W|B|faults|skew|hubs|elevator|crowds|byzantine\S*|capture|contest|dumbbell|language\S*|networks-W|participation|realtime"
         r"|reproduction|uplinks|ledger-cost|ledger)\b(?!.*--list)",
         r"suite \1 --list",
     ),
