@@ -148,12 +148,17 @@ def test_damage_in_an_unused_table_is_an_error_unless_verification_is_off(tmp_pa
 @pytest.mark.parametrize("block_bytes", [1, 2**25])
 def test_digests_are_verified_while_tables_are_read(tmp_path, monkeypatch, block_bytes):
     """If only some rows of a table were read, the others are read to complete its digest."""
+    accuracy = tables()["accuracy"]
+    counts = np.zeros(accuracy.shape, np.int32)
     path = write(
         tmp_path / "a.h5",
         score=np.array([b"r2"]),
         score_unit=np.array([b"1"]),
         higher_is_better=np.array([1], np.int8),
-        scores=tables()["accuracy"][:, :, None],
+        **dict.fromkeys(("scores", "averaged_scores"), accuracy[:, :, None]),
+        **dict.fromkeys(("averaged_accuracy", "averaged_loss", "consensus_distance"), accuracy),
+        **dict.fromkeys(("averaged_s", "link_bytes"), accuracy.astype(np.float64)),
+        **dict.fromkeys(("steps_trained", "steps_kept", "steps_open"), counts),
     )
     with h5py.File(path, "a") as file:
         seal(file)

@@ -218,7 +218,7 @@ def test_invalid_suites_are_rejected_with_the_reason(tmp_path, change, words):
 
 def test_for_an_unknown_suite_the_shipped_ones_are_listed():
     byzantine = ["byzantine", "byzantine-elevator", "byzantine-hubs", "byzantine-share", "capture"]
-    known = [*"ABSW", *byzantine, "cost", "crowds", "dumbbell", "elevator", "faults"]
+    known = [*"ABSW", *byzantine, "contest", "cost", "crowds", "dumbbell", "elevator", "faults"]
     known += [
         "heal-options",
         "hubs",

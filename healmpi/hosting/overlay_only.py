@@ -86,6 +86,7 @@ class OverlayOnlyHost:
             stepped = time.perf_counter()
             ticks = self._count(self._advance(cycle))
             self._tick += self._config.chosen.overlay_ticks + 1
+            self._recorder.measures["link_bytes"] = self._recorder.link_bytes(1.0)
             ended = time.perf_counter()
             self._recorder.spread(MESSAGING, ended - stepped)
             self._recorder.spread(HARNESS, stepped - started + self._tail_s)
