@@ -1,13 +1,17 @@
 """The analysis scores averaged models, and falls back to held ones for files before schema 1.15."""
 
+import itertools
 import shutil
+from pathlib import Path
 
 import h5py
 import healmpi_analysis
 import pytest
 from digests import unseal
-from healmpi_analysis import cli, metrics
-from healmpi_analysis.records import read_record
+from healmpi_analysis import cli, metrics, verdicts
+from healmpi_analysis.groups import split_tasks
+from healmpi_analysis.records import read_all, read_record
+from healmpi_analysis.source import find
 from simulate import execute
 
 from healmpi.results.schema import SINCE
@@ -73,3 +77,27 @@ def test_an_older_file_is_scored_on_held_models_and_the_report_says_so(old, new,
         out = tmp_path / path.parent.name
         assert cli.main([str(path), "-o", str(out)]) == 0
         assert text in " ".join((out / "index.html").read_text().split())
+
+
+def test_a_server_that_never_returns_does_not_survive_although_clients_keep_its_model(tmp_path):
+    job = ["model.name=logistic", "run.nodes=6", "run.cycles=10", "learner.local_steps=1"]
+    crash = ["faults.crash_cycle=3", "faults.crash_nodes=[0]"]
+    for algorithm, seed, faults in itertools.product(
+        ("fedavg", "federated-standby"), (1, 2, 3), ([], crash)
+    ):
+        chosen = [f"run.algorithm={algorithm}", f"run.seed={seed}", *faults]
+        execute([*job, *chosen], tmp_path / f"{algorithm}-{seed}-{len(faults)}.h5")
+    (task,) = split_tasks(read_all([tmp_path]).records)
+    cells = {one.variant: one for one in verdicts.matrix(task) if one.pairs}
+    fixed = cells["fedavg"]
+    assert (fixed.gain, fixed.verdict) == (0, verdicts.FAILS)
+    assert "learning ended when the last server died" in verdicts.sentences(task, [fixed])[0].text
+    assert not cells["federated-standby"].frozen
+
+
+def test_the_trials_of_a_tuning_are_read_only_if_their_folder_is_named(new, tmp_path):
+    (tmp_path / "tuning").mkdir()
+    result, trial = (Path(shutil.copy(new, tmp_path / name)) for name in ("a.h5", "tuning/b.h5"))
+    assert find([tmp_path]).paths == [result, trial]
+    (tmp_path / "tuned.toml").touch()
+    assert (find([tmp_path]).paths, find([trial.parent]).paths) == ([result], [trial])

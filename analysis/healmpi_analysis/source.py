@@ -685,6 +685,11 @@ def _inside(folder: Path) -> list[Path]:
     )
 
 
+def _has_trials(folder: Path) -> bool:
+    """Whether `healmpi suite --tune` has written this folder. It is read only if it is named."""
+    return folder.name == "tuning" and folder.with_name("tuned.toml").exists()
+
+
 def _walk(folder: Path, seen: set[str]) -> Iterator[Path]:
     """Yield files and folders of parts to any depth.
 
@@ -705,5 +710,5 @@ def _walk(folder: Path, seen: set[str]) -> Iterator[Path]:
             merged = entry.with_name(entry.name.removesuffix(".parts"))
             if parts.part_files(entry) and not merged.exists():
                 yield entry
-        elif entry.is_dir():
+        elif entry.is_dir() and not _has_trials(entry):
             yield from _walk(entry, seen)

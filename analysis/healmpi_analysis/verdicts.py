@@ -14,6 +14,7 @@ times StoredScore.scale of the fault-free runs. The first verdict that applies c
     little       the fault-free runs reach less than LITTLE of the best algorithm's score, or have
                  an error of more than the best algorithm's error divided by LITTLE
     unharmed     the 95 % interval of the mean loss ends below one point
+    fails        the servers died for good, so that the averaged models stay as they are
     survives     the score became worse by at most SWING since the fault, for the whole interval,
                  and a loss is seen
     level        the same, but no loss is seen
@@ -92,6 +93,7 @@ class Cell:
     score: the main score of the task.
     scale: StoredScore.scale of the fault-free runs.
     diverged: number of pairs in which models diverged only with the fault.
+    frozen: whether the averaged models stopped changing in all runs, for lack of a server.
     """
 
     variant: str
@@ -122,6 +124,7 @@ class Cell:
     score: StoredScore = ACCURACY
     scale: float = 1.0
     diverged: int = 0
+    frozen: bool = False
 
     @property
     def seen(self) -> bool:
@@ -142,6 +145,8 @@ class Cell:
             return HAD_LITTLE
         if self.loss_high <= POINT * self.scale:
             return UNHARMED
+        if self.frozen:
+            return FAILS
         if self.gain_low >= -SWING * self.scale:
             return SURVIVES if self.seen else LEVEL
         seen = self.seen and self.loss > POINT * self.scale
@@ -266,7 +271,20 @@ def _cell(group: Group, fault_free: dict) -> Cell:
         hubs_died=all(all_hubs_died(run) for run, _ in pairs),
         scale=scale,
         diverged=_losses(pairs).count(np.inf),
+        frozen=all(_is_frozen(*pair, start) for pair, start in zip(pairs, starts, strict=True)),
     )
+
+
+def _is_frozen(run: Record, fault_free: Record, start: float) -> bool:
+    """Whether no hub was left, and nobody averaged, in the second half of the cycles from `start`.
+
+    Clients then keep their last global model. Its score does not fall, but learning has ended.
+    """
+    after = run.series[run.series.index >= start]
+    late = after.iloc[len(after) // 2 :]
+    if not run.is_averaged or late.empty or not fault_free.series["hubs"].iloc[-1]:
+        return False
+    return bool(((late["hubs"] == 0) & (late["stale"] == late["live"])).all())
 
 
 def cycles_until_back(run: Record, fault_free: Record) -> float:
@@ -319,7 +337,7 @@ def as_frame(task: str, cells: Sequence[Cell]) -> pd.DataFrame:
     The column with the final score has the name of the score.
     """
     names = [field.name for field in dataclasses.fields(Cell)]
-    shown = [name for name in names if name not in ("score", "scale", "diverged")]
+    shown = [name for name in names if name not in ("score", "scale", "diverged", "frozen")]
     rows = [
         {"task": task}
         | {
@@ -430,6 +448,8 @@ def _about_first(cell: Cell) -> str:
             f"{opening}; models diverged in {cell.diverged} of {cell.pairs} runs with the fault, "
             "but not in the same runs without it."
         )
+    if cell.frozen and cell.verdict == FAILS:
+        return f"{opening}, {_lost(cell)}; learning ended when the last server died."
     more = "; more seeds are needed for a verdict" if cell.verdict == OPEN else ""
     return f"{opening}, {_lost(cell)}{_kept(cell)}{_learning(cell)}{_back(cell)}{more}."
 
