@@ -153,6 +153,7 @@ ENDINGS = {"python": r"\.py", "toml": r"\.toml"}
 """Language of a block -> pattern of the file extension."""
 
 GIVEN_RESULTS = {
+    "docs/contest.md": ["out/contest/a.h5"],
     "docs/analysis.md": ("a.h5", "b.h5", "results/a.h5", "before/a.h5", "after/a.h5"),
     "docs/results.md": ("out.h5",),
     **{
