@@ -153,7 +153,7 @@ ENDINGS = {"python": r"\.py", "toml": r"\.toml"}
 """Language of a block -> pattern of the file extension."""
 
 GIVEN_RESULTS = {
-    "docs/contest.md": ["out/contest/a.h5"],
+    "docs/contest.md": ("out/contest/a.h5",),
     "docs/analysis.md": ("a.h5", "b.h5", "results/a.h5", "before/a.h5", "after/a.h5"),
     "docs/results.md": ("out.h5",),
     **{
@@ -259,7 +259,7 @@ def prepare(folder: Path, document: str) -> None:
         (folder / name).write_text(content)
     own_data(folder)
     for number, name in enumerate(GIVEN_RESULTS.get(document, ())):
-        (folder / name).parent.mkdir(exist_ok=True)
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
         small = f"--set data.dataset=synthetic --set run.cycles=3 --set run.seed={number + 1}"
         done = shell(folder, f"healmpi run {small} -o {shlex.quote(name)}")
         assert done.code == 0, done.err
