@@ -2,7 +2,7 @@
 
 import os
 
-from healmpi import earlier as earlier
+from healmpi import aliases as aliases
 
 __version__ = "0.2.0"
 

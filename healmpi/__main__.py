@@ -10,7 +10,7 @@ with contextlib.suppress(OSError):  # the folder no longer exists
     if sys.path and not sys.flags.safe_path and sys.path[0] in ("", os.getcwd()):
         del sys.path[0]
 
-from healmpi.launch.cli import main
+from healmpi.cli.dispatch import main
 
 if __name__ == "__main__":
     sys.exit(main())

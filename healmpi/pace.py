@@ -1,7 +1,7 @@
 """How long messages and trainings take in a run. Nodes derive their deadlines from it.
 
 For example, `Central.collecting_time` is how long a hub waits for its clients. For simulated and
-real time, `launch/clocks.py:clock_of` computes the durations.
+real time, `clocks/choose.py:clock_of` computes the durations.
 """
 
 from __future__ import annotations

@@ -120,9 +120,9 @@ def option(default: Any, doc: str, **limits: Any) -> Any:
 
     - meanings: choice -> short explanation
     - section: title of another section that the option belongs to
-    - usual: a value that means the same as the default: it does not count as a change (identity.py)
+    - usual: a value that means the same as the default: it does not count as a change (config/identity.py)
     - decides: RECORD, LENGTH or NOTHING if the results do not depend on the option; it may then
-      differ when a run is resumed (identity.py)
+      differ when a run is resumed (config/identity.py)
     """
     metadata = {"doc": doc, **limits}
     if isinstance(default, dict):

@@ -219,8 +219,8 @@ def _machine(device: str = "cpu") -> str:
 
 
 def _floor(name: str, rounds: int) -> dict:
-    from healmpi.config import Config
-    from healmpi.launch import run_one
+    from healmpi.config.configuration import Config
+    from healmpi.runs import run_one
 
     model, cycles, further = FLOORS[name]
     config = Config.load(
@@ -245,8 +245,8 @@ def _on_device(overrides: Sequence[str], device: str, rounds: int) -> dict:
     """
     import torch
 
-    from healmpi.config import Config
-    from healmpi.launch import run_one
+    from healmpi.config.configuration import Config
+    from healmpi.runs import run_one
 
     def prepare(kind: str) -> tuple:
         own = ["run.algorithm=federated", "run.cycles=3", f"learner.device={device}"]
@@ -278,7 +278,7 @@ def _host_rate(config, prepared, direct) -> float:
 
     direct: whether overlay steps and rounds may be computed without messages.
     """
-    from healmpi.launch.clocks import host_of, transport_of
+    from healmpi.clocks.choose import host_of, transport_of
 
     rates, ended = [0.0], [0.0]
 
@@ -346,7 +346,7 @@ def _plain(network):
     """Return the network with torch's own layers: each convolution is followed by its pooling."""
     from torch import nn
 
-    from healmpi.learning.convolutions import PooledConv2d
+    from healmpi.learning.models.convolutions import PooledConv2d
 
     if not isinstance(network, nn.Sequential):
         return network
@@ -547,10 +547,10 @@ def _cycles_of(nodes: int, cycles: int, together: bool) -> dict:
     """Return the seconds of each cycle of Elevator, results included, and the peak memory
     in bytes.
     """
-    from healmpi.config import Config
-    from healmpi.hosting.host import Host
-    from healmpi.hosting.overlay_only import OverlayOnlyHost
-    from healmpi.launch import run_one
+    from healmpi.config.configuration import Config
+    from healmpi.engine.host import Host
+    from healmpi.engine.overlay_only import OverlayOnlyHost
+    from healmpi.runs import run_one
     from healmpi.transport.local import LocalTransport
 
     overrides = [
@@ -594,10 +594,10 @@ def _most_memory() -> int:
 
 def _codec(name: str, rounds: int) -> dict[str, list[float]]:
     """Return the ratios for a client's model, which its server unpacks, in each round."""
-    from healmpi.algorithms.central import GLOBAL_MODEL
-    from healmpi.algorithms.codecs import TOPK, rounding
-    from healmpi.algorithms.largest_changes import LargestChanges
-    from healmpi.hosting import allocator
+    from healmpi.algorithms.codecs.codec import TOPK, rounding
+    from healmpi.algorithms.codecs.topk import LargestChanges
+    from healmpi.algorithms.heal.rule import GLOBAL_MODEL
+    from healmpi.machine import allocator
     from healmpi.messages import MODEL, Message
     from healmpi.node import GroupReport
 

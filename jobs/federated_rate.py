@@ -27,8 +27,8 @@ from types import SimpleNamespace
 import benchmark
 import torch
 
-from healmpi.config import Config
-from healmpi.launch import run_one
+from healmpi.config.configuration import Config
+from healmpi.runs import run_one
 
 CYCLES, RATE, BATCH = 3, 0.1, 32
 

@@ -55,8 +55,8 @@ def main() -> None:
 
 def measured(name: str, rounds: int) -> tuple[list[float], list[float]]:
     """Return the trainings per second of healmpi and of gossipy in each turn."""
-    from healmpi.config import Config
-    from healmpi.launch import run_one
+    from healmpi.config.configuration import Config
+    from healmpi.runs import run_one
 
     overrides = [
         *benchmark.COMMON,

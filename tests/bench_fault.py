@@ -18,7 +18,7 @@ import threading
 import numpy as np
 from mpi4py import MPI
 
-from healmpi.launch import cli
+from healmpi.cli import dispatch
 
 fault, sys.argv[1:] = sys.argv[1], sys.argv[2:]
 
@@ -104,4 +104,4 @@ for name in ("Allreduce", "Alltoallv", "Ialltoallv", "Iallgatherv"):
     setattr(Bad, name, broken(name))
 
 MPI.COMM_WORLD = Bad(MPI.COMM_WORLD)
-sys.exit(cli.main())
+sys.exit(dispatch.main())

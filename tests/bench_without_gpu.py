@@ -13,7 +13,7 @@ from types import SimpleNamespace
 import torch
 from mpi4py import MPI
 
-from healmpi.launch import cli
+from healmpi.cli import dispatch
 
 support, sys.argv[1:] = int(sys.argv[1]), sys.argv[2:]
 
@@ -54,6 +54,6 @@ torch.zeros, torch.empty = on_the_host(torch.zeros), on_the_host(torch.empty)
 torch.cuda.is_available, torch.cuda.device_count = lambda: True, lambda: 1
 torch.cuda.set_device = torch.cuda.synchronize = lambda *device: None
 ctypes.CDLL, MPI.COMM_WORLD = library, Watched(MPI.COMM_WORLD)
-code = cli.main()
+code = dispatch.main()
 print(f"MPI got {sorted(seen)}\n", end="", flush=True)
 sys.exit(code)

@@ -52,8 +52,8 @@ import numpy as np
 import written
 from digests import digests
 
+from healmpi.cli import dispatch
 from healmpi.faults.plan import FaultEvent, Plan, Surroundings
-from healmpi.launch import cli
 
 CASE_S = 120
 """Time limit of a case."""
@@ -233,7 +233,7 @@ def damage_file(path: Path, rng: random.Random) -> str:
 
 def run_here(overrides: Sequence[str], out: Path, *more: str) -> tuple[int, str, str]:
     settings = [word for one in overrides for word in ("--set", one)]
-    return run_command(cli.main, "run", *settings, "-o", out, "--world", "local", *more)
+    return run_command(dispatch.main, "run", *settings, "-o", out, "--world", "local", *more)
 
 
 class Results(Kind):
@@ -242,7 +242,7 @@ class Results(Kind):
     def prepare(self, seed: int) -> None:
         self.good = self.folder / "a.h5"
         assert run_here([*drawn.overrides(seed), "results.save_models=true"], self.good)[0] == 0
-        self.info = run_command(cli.main, "info", self.good)[1]
+        self.info = run_command(dispatch.main, "info", self.good)[1]
         self.tables = digests(self.good)
         self.report = self._report(self.good, self.folder / "report")
 
@@ -255,11 +255,11 @@ class Results(Kind):
         from healmpi_analysis import cli as analysis
 
         outcome = Outcome()
-        result = run_command(cli.main, "info", bad)
+        result = run_command(dispatch.main, "info", bad)
         check_result(
             outcome, "info", result, result[1] == self.info.replace(str(self.good), str(bad))
         )
-        result = run_command(cli.main, "verify", bad)
+        result = run_command(dispatch.main, "verify", bad)
         check_result(outcome, "verify", result, result[0] != 0 or self._same(bad))
         result = run_command(analysis.main, "compare", self.good, bad, "--ignore-time", "-q")
         check_result(outcome, "compare", result, result[0] != 0 or self._same(bad))
@@ -305,7 +305,7 @@ class Parts(Kind):
                 path.unlink()
         (self.folder / "a.h5.stop").unlink()
         shutil.copytree(self.folder / "a.h5.parts", self.folder / "again.h5.parts")
-        assert run_command(cli.main, "merge", self.folder / "again.h5")[0] == 0
+        assert run_command(dispatch.main, "merge", self.folder / "again.h5")[0] == 0
         self.rows, self.tables = _rows(self.folder / "again.h5"), digests(self.folder / "again.h5")
 
     def case(self, place: Path, rng: random.Random) -> tuple[str, Callable[[], Outcome]]:
@@ -315,9 +315,9 @@ class Parts(Kind):
 
     def _merge(self, out: Path) -> Outcome:
         outcome = Outcome()
-        result = run_command(cli.main, "verify", Path(f"{out}.parts"))
+        result = run_command(dispatch.main, "verify", Path(f"{out}.parts"))
         check_result(outcome, "verify", result, True)
-        result = run_command(cli.main, "merge", out)
+        result = run_command(dispatch.main, "merge", out)
         # If a part is damaged from some cycle on, merge uses the cycles before and says so.
         less = (
             result[0] == 0
@@ -416,7 +416,7 @@ class Suites(Kind):
 
     def _suite(self, out: Path, *more: str) -> tuple[int, str, str]:
         return run_command(
-            cli.main, "suite", self.folder / "s.toml", "-o", out, "--world", "local", *more
+            dispatch.main, "suite", self.folder / "s.toml", "-o", out, "--world", "local", *more
         )
 
     def _digests(self, folder: Path) -> dict[str, dict[str, str]]:
@@ -476,7 +476,9 @@ class DataFiles(Kind):
         ), self.good
 
     def _look(self, path: Path) -> tuple[int, str, str]:
-        code, out, err = run_command(cli.main, "run", "--dry-run", "--set", f"data.file={path}")
+        code, out, err = run_command(
+            dispatch.main, "run", "--dry-run", "--set", f"data.file={path}"
+        )
         return code, "".join(line for line in out.splitlines() if line.startswith("# data: ")), err
 
     def case(self, place: Path, rng: random.Random) -> tuple[str, Callable[[], Outcome]]:
@@ -536,7 +538,7 @@ class Traces(Kind):
     def _read(self, bad: Path) -> Outcome:
         plan = f"faults.plan=[{{kind='trace', file='{bad}', last_cycle=30}}]"
         options = ("--set", "data.dataset=synthetic", "--set", plan)
-        outcome, result = Outcome(), run_command(cli.main, "run", "--dry-run", *options)
+        outcome, result = Outcome(), run_command(dispatch.main, "run", "--dry-run", *options)
         # What is accepted must give a plan. A changed digit in a text cannot be noticed.
         same = result[0] == 0 and (self._crashes(bad) == self.good or bad.suffix != ".gz")
         check_result(outcome, "run --dry-run", result, same, refusals=(2,))

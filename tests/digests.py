@@ -190,7 +190,7 @@ def _add(stored: dict) -> dict:
 
 
 def _renew(stored: dict, topology: str) -> dict:
-    from healmpi.config import Config
+    from healmpi.config.configuration import Config
 
     assert probe() in stored["learnt"], "add this platform first, with the unchanged source"
     stored["learnt"] = {probe(): stored["learnt"][probe()]}

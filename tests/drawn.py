@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 
 from healmpi.algorithms.participation import OPTION as PARTICIPATION
-from healmpi.catalogue import PRESETS, RULES, TOPOLOGIES
+from healmpi.config.catalogue import PRESETS, RULES, TOPOLOGIES
 from healmpi.faults.boundary import POINTS
 from healmpi.settings import field_names
 

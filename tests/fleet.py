@@ -7,7 +7,7 @@ import random
 import graph_measures
 
 from healmpi import streams
-from healmpi.overlay.elevator_node import ElevatorNode, ElevatorSettings, RandomKeys
+from healmpi.overlay.elevator.node import ElevatorNode, ElevatorSettings, RandomKeys
 
 
 class Fleet:

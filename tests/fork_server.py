@@ -95,8 +95,8 @@ def _prepare() -> None:
     """Do what each run would do once: import further modules, and fill caches of healmpi."""
     import importlib
 
-    from healmpi.config import Config
-    from healmpi.hosting import provenance
+    from healmpi.config.configuration import Config
+    from healmpi.engine import provenance
 
     for name in ("multiprocessing.synchronize", "networkx", "numpy.ma"):
         importlib.import_module(name)
@@ -197,7 +197,7 @@ def _run(client: int, files: list[int], variables: dict[str, str]) -> None:
     import importlib
     import runpy
 
-    from healmpi import cores
+    from healmpi.machine import cores
 
     os.setsid()
     place = f"/proc/{client}"

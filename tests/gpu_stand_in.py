@@ -186,7 +186,7 @@ def active() -> Iterator[None]:
 
 
 if __name__ == "__main__":
-    from healmpi.launch.cli import main
+    from healmpi.cli.dispatch import main
 
     with active():
         sys.exit(main())

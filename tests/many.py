@@ -16,9 +16,9 @@ from pathlib import Path
 
 import simulate
 
-from healmpi.config import Config
-from healmpi.launch import run_one
-from healmpi.transport import mpi
+from healmpi.config.configuration import Config
+from healmpi.runs import run_one
+from healmpi.transport.mpi import transport as mpi
 
 
 def main() -> None:

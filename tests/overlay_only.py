@@ -5,8 +5,8 @@ mpirun ... python -m mpi4py tests/overlay_only.py COMMAND...
 
 import sys
 
-from healmpi.hosting import overlay_only
-from healmpi.launch import cli
+from healmpi.cli import dispatch
+from healmpi.engine import overlay_only
 
 overlay_only.MANY = 0
-sys.exit(cli.main())
+sys.exit(dispatch.main())

@@ -28,8 +28,8 @@ import numpy as np
 from launch import finish, mpirun, python, run_command, run_many, sets, start_forked, wait_until
 from simulate import execute
 
-from healmpi.catalogue import PRESETS
-from healmpi.launch.replay import replay
+from healmpi.cli.replay import replay
+from healmpi.config.catalogue import PRESETS
 from healmpi.results.folder import PartsFolder
 from healmpi.results.info import conclusion
 

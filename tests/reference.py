@@ -17,7 +17,7 @@ from typing import Any
 
 import numpy as np
 
-from healmpi.catalogue import (
+from healmpi.config.catalogue import (
     AVERAGES,
     DATASETS,
     LEARNERS,
@@ -26,12 +26,12 @@ from healmpi.catalogue import (
     RULES,
     TOPOLOGIES,
 )
+from healmpi.config.sections import EFFECT, SECTIONS
 from healmpi.faults.plan import FAULTS, FaultEvent
-from healmpi.launch import suite
+from healmpi.network import profiles
 from healmpi.results.schema import FIGURES, MEANINGS, TABLES, Column
-from healmpi.sections import EFFECT, SECTIONS
+from healmpi.runs import suite_file
 from healmpi.settings import Section, full_name, hints_of, toml_value
-from healmpi.simulated import network
 
 DOCUMENT = Path(__file__).parents[1] / "docs" / "reference.md"
 
@@ -82,7 +82,9 @@ def page() -> str:
         "`healmpi suite NAME -o FOLDER` runs a suite, `healmpi suite NAME --list` names its experiments.",
         "",
     ]
-    lines += _table(("suite", "content"), ((f"`{name}`", _title(name)) for name in suite.shipped()))
+    lines += _table(
+        ("suite", "content"), ((f"`{name}`", _title(name)) for name in suite_file.shipped())
+    )
     lines += [
         "## Figures of merit",
         "",
@@ -108,7 +110,7 @@ def _table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> list[str]:
 
 
 def _title(name: str) -> str:
-    return tomllib.loads((suite.SHIPPED / f"{name}.toml").read_text(encoding="utf-8"))["title"]
+    return tomllib.loads((suite_file.SHIPPED / f"{name}.toml").read_text(encoding="utf-8"))["title"]
 
 
 # Options.
@@ -154,10 +156,10 @@ def _values(name: str) -> dict[str, str]:
     """Return choice -> meaning for an option whose choices are not declared with it."""
     if name == "network.profile":
         return {
-            one: tomllib.loads((network.SHIPPED / f"{one}.toml").read_text(encoding="utf-8"))[
+            one: tomllib.loads((profiles.SHIPPED / f"{one}.toml").read_text(encoding="utf-8"))[
                 "title"
             ]
-            for one in network.shipped()
+            for one in profiles.shipped()
         }
     return {
         one: getattr(kind, "doc", None) or (kind.__doc__ or "").splitlines()[0].rstrip(".")

@@ -12,8 +12,8 @@ import numpy as np
 
 from healmpi.algorithms.averages.mean import Mean
 from healmpi.messages import MODEL, Message
-from healmpi.transport.mpi import MPI, MpiTransport, place
-from healmpi.transport.steps import APART_BYTES, RECEIVED
+from healmpi.transport.mpi.steps import APART_BYTES, RECEIVED
+from healmpi.transport.mpi.transport import MPI, MpiTransport, place
 
 FLOATS = [0, 1, *(APART_BYTES // 4 + more for more in (-1, 0, 1)), 61_706, 2**18 + 1]
 

@@ -8,14 +8,14 @@ state of the optimizer with those of serial training. Prints how many jobs each 
 
 import numpy as np
 
-from healmpi.config import Config
-from healmpi.hosting.guard import Guard
-from healmpi.hosting.recorder import Recorder
-from healmpi.launch import run_one
-from healmpi.learning.learner import TrainJob
-from healmpi.simulated.idle_ranks import TAKEN_ON, WorkStealing
-from healmpi.simulated.mpi import SimulatedMpiTransport
-from healmpi.transport import mpi
+from healmpi.clocks.simulated.idle_ranks import TAKEN_ON, WorkStealing
+from healmpi.clocks.simulated.mpi import SimulatedMpiTransport
+from healmpi.config.configuration import Config
+from healmpi.engine.guard import Guard
+from healmpi.engine.recorder import Recorder
+from healmpi.learning.learners.learner import TrainJob
+from healmpi.runs import run_one
+from healmpi.transport.mpi import transport as mpi
 
 OVERRIDES = [
     *("run.nodes=30", "data.dataset=synthetic", "data.samples=600", "model.name=mlp", "learner.kind=serial", "clock.kind=virtual"),

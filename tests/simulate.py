@@ -17,15 +17,15 @@ from typing import Any
 import numpy as np
 
 from healmpi import state
-from healmpi.config import Config
-from healmpi.hosting import stop_conditions
-from healmpi.hosting.host import Host
-from healmpi.launch import run_one
-from healmpi.launch.clocks import host_of, transport_of
-from healmpi.launch.run_one import Ranks, prepare
-from healmpi.learning.learner import Learner
+from healmpi.clocks.choose import host_of, transport_of
+from healmpi.config.configuration import Config
+from healmpi.engine import stop_conditions
+from healmpi.engine.host import Host
+from healmpi.learning.learners.learner import Learner
 from healmpi.results.rows import CycleRows, FaultRow, GroupRow
 from healmpi.results.schema import SIMULATED
+from healmpi.runs import run_one
+from healmpi.runs.run_one import Ranks, prepare
 
 
 @dataclass
@@ -82,7 +82,7 @@ def simulate_config(
     """Run a configuration, on all ranks together.
 
     - direct: whether overlay steps and rounds may be computed without messages
-    - saver: see hosting/stop_conditions.py
+    - saver: see engine/stop_conditions.py
     - saved: the cycle after which the run continues, and the state of its host
     """
     ranks = ranks or Ranks()

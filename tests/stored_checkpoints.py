@@ -21,9 +21,9 @@ import h5py
 import simulate
 from digests import digests, probe
 
-from healmpi.hosting.provenance import TRANSPORT_PREFIXES
-from healmpi.launch import computation
-from healmpi.launch.process import Ranks
+from healmpi.engine.provenance import TRANSPORT_PREFIXES
+from healmpi.runs import computation
+from healmpi.runs.process import Ranks
 
 STOP = 4
 
@@ -121,7 +121,7 @@ def store(archive: Path, runs: dict[str, list[str]], ranks: Ranks) -> None:
 
 
 if __name__ == "__main__":
-    from healmpi.transport import mpi
+    from healmpi.transport.mpi import transport as mpi
 
     target, sys.argv = Path(sys.argv[1]).resolve(), ["healmpi"]
     store(target, RUNS, Ranks(*mpi.place(), mpi))

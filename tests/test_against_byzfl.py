@@ -22,8 +22,8 @@ import torch
 from hypothesis import assume, given
 from hypothesis import strategies as st
 
-from healmpi.algorithms.robust import RobustSettings
-from healmpi.catalogue import AVERAGES
+from healmpi.algorithms.averages.robust_base import RobustSettings
+from healmpi.config.catalogue import AVERAGES
 
 
 @pytest.fixture(scope="module")

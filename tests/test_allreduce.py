@@ -11,14 +11,14 @@ from scipy.optimize import linprog
 from simulate import Simulated, bits, simulate
 
 from healmpi.algorithms.records import GroupRecord
-from healmpi.config import Config
+from healmpi.config.configuration import Config
 from healmpi.faults.boundary import POINTS
-from healmpi.learning.learner import TrainJob
+from healmpi.learning.learners.learner import TrainJob
 from healmpi.messages import GROUP_REDUCTION
+from healmpi.network.links import Links
+from healmpi.network.profiles import Network
 from healmpi.results.schema import GROUP_OUTCOMES
 from healmpi.settings import UsageError
-from healmpi.simulated.links import Links
-from healmpi.simulated.network import Network
 
 SMALL = [
     *drawn.TINY,

@@ -14,7 +14,7 @@ from healmpi_analysis.groups import known_algorithms, split_tasks
 from healmpi_analysis.records import read_record
 from matplotlib.colors import to_hex, to_rgb
 
-from healmpi.catalogue import PRESETS
+from healmpi.config.catalogue import PRESETS
 
 
 def written(folder, algorithm: str, **changes):

@@ -27,7 +27,7 @@ from healmpi_analysis.tables import score_table
 from healmpi_analysis.verdicts import FAILS, HAD_LITTLE, UNHARMED, matrix, sentences
 from simulate import execute
 
-from healmpi.launch.run_output import Row, table
+from healmpi.runs.final_lines import Row, table
 
 WORDS = "all hubs crash at 3"
 QUIET = (40.0, 20.0, 12.0, 10.0, 9.0, 8.0)

@@ -15,9 +15,9 @@ from launch import ROOT, finish, start
 from realtime import free_ports
 from simulate import execute
 
-from healmpi import urls
-from healmpi.launch.cli import main
+from healmpi.cli.dispatch import main
 from healmpi.ledger import contract
+from healmpi.network import urls
 
 pytestmark = pytest.mark.slow
 
@@ -48,7 +48,7 @@ print(json.dumps({
 # One process runs many commands, since web3 takes seconds to import.
 COMMANDS = """
 import contextlib, io, json, sys
-from healmpi.launch.cli import main
+from healmpi.cli.dispatch import main
 for words in json.loads(sys.argv[1]):
     with contextlib.redirect_stdout(io.StringIO()) as text, contextlib.redirect_stderr(text):
         code = main(["ledger", *words])

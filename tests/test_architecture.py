@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 import healmpi
-from healmpi.catalogue import AVERAGES, DATASETS, LEARNERS, MODELS, RULES, TOPOLOGIES
+from healmpi.config.catalogue import AVERAGES, DATASETS, LEARNERS, MODELS, RULES, TOPOLOGIES
 from healmpi.faults.plan import FAULTS
 from healmpi.learning.partition import PARTITIONS
 
@@ -58,31 +58,31 @@ ALLOWED_IMPORTERS = {
                 "steps",
             )
         ),
-        "realtime/mpi.py",
-        "simulated/idle_ranks.py",
+        "clocks/realtime/mpi.py",
+        "clocks/simulated/idle_ranks.py",
     },
     "torch": {
         "learning/models/",
-        "learning/batched.py",
-        "learning/counted.py",
-        "learning/cross_entropy.py",
-        "learning/inputs.py",
-        "learning/optimizers.py",
-        "learning/convolutions.py",
-        "learning/device.py",
+        "learning/learners/batched.py",
+        "learning/learners/ignored_targets.py",
+        "learning/learners/cross_entropy.py",
+        "learning/learners/text_inputs.py",
+        "learning/learners/optimizers.py",
+        "learning/models/convolutions.py",
+        "learning/learners/device.py",
         "learning/model.py",
         "learning/tasks/",
-        "learning/model_checks.py",
+        "learning/learners/model_checks.py",
         "learning/task.py",
-        "learning/task_checks.py",
-        "learning/perceptrons.py",
-        "learning/serial.py",
-        "learning/vmapped.py",
+        "learning/learners/task_checks.py",
+        "learning/learners/perceptrons.py",
+        "learning/learners/serial.py",
+        "learning/learners/vmapped.py",
         "bench/buffers.py",
     },
     **dict.fromkeys(("cryptography", "libipld", "web3"), frozenset(("ledger/",))),
     "h5py": {"results/"},
-    "tqdm": {"launch/progress.py"},
+    "tqdm": {"runs/progress.py"},
 }
 PURE = (
     "overlay/", "algorithms/", "node.py", "pace.py", "state.py", "messages.py", "streams.py", "settings.py", "catalogue.py", "config.py",
@@ -225,10 +225,10 @@ HOMONYMS = {
     "complete": ("healmpi/results/", "analysis/"),
     "elevator": (
         "analysis/healmpi_analysis/published/",
-        "healmpi/earlier.py",
-        "healmpi/overlay/elevator_node.py",
+        "healmpi/aliases.py",
+        "healmpi/overlay/elevator/node.py",
     ),
-    "uniform": ("healmpi/simulated/",),
+    "uniform": ("healmpi/clocks/simulated/",),
 }
 """Files in which a name of a topology or rule means something else: whether a run is complete, an
 algorithm of a publication, a suite, a section of the settings, a probability distribution, or the
@@ -301,7 +301,7 @@ def own_name(statement: ast.stmt) -> str | None:
     ("place", "catalogue"),
     [
         ("overlay/", TOPOLOGIES), ("algorithms/averages/", AVERAGES), ("algorithms/", RULES), ("learning/datasets/", DATASETS),
-        ("learning/models/", MODELS), ("learning/learner_kinds.py", LEARNERS), ("learning/partition.py", PARTITIONS),
+        ("learning/models/", MODELS), ("learning/learners/kinds.py", LEARNERS), ("learning/partition.py", PARTITIONS),
         ("faults/kinds.py", FAULTS),
     ],
     ids=str,

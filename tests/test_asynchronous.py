@@ -16,14 +16,14 @@ from healmpi.algorithms.asynchronous_server import (
     FedBuffSettings,
 )
 from healmpi.algorithms.averages.mean import Mean
-from healmpi.algorithms.central import GLOBAL_MODEL, Central, CentralSettings
-from healmpi.algorithms.exchange import HUB_AVERAGE, HubExchange
+from healmpi.algorithms.heal.exchange import HUB_AVERAGE, HubExchange
+from healmpi.algorithms.heal.rule import GLOBAL_MODEL, Central, CentralSettings
 from healmpi.messages import MODEL, Message
+from healmpi.network.machines import Absences, drawn_absences
 from healmpi.node import NEVER, Overlay, Setup, Train, Trained
 from healmpi.pace import Pace
 from healmpi.results.schema import GROUP_OUTCOMES
 from healmpi.settings import NoSettings
-from healmpi.simulated.machines import Absences, drawn_absences
 from healmpi.state import in_motion
 
 SPAMBASE = ["data.dataset=spambase", "learner.optimizer=sgd", "learner.learning_rate=0.1"]

@@ -11,18 +11,18 @@ from healmpi_analysis.loading import open_source
 from launch import healmpi, healmpi_mpi
 from simulate import execute, simulate
 
-from healmpi.algorithms.central import Central, CentralSettings
-from healmpi.config import Config
-from healmpi.hosting.audit import recompute
-from healmpi.hosting.end_of_cycle import own_accuracy
-from healmpi.hosting.stop_conditions import Limits, Stopped
-from healmpi.launch import input_checks
-from healmpi.launch import run_one as launch
-from healmpi.launch import suite as suites
-from healmpi.launch.run_one import Ranks, prepare
-from healmpi.learning.learner import TrainJob
+from healmpi.algorithms.heal.rule import Central, CentralSettings
+from healmpi.config.configuration import Config
+from healmpi.engine.audit import recompute
+from healmpi.engine.end_of_cycle import own_accuracy
+from healmpi.engine.stop_conditions import Limits, Stopped
+from healmpi.learning.learners.learner import TrainJob
 from healmpi.messages import MODEL
 from healmpi.node import Trained
+from healmpi.runs import input_checks
+from healmpi.runs import run_one as launch
+from healmpi.runs import suite_file as suites
+from healmpi.runs.run_one import Ranks, prepare
 from healmpi.settings import UsageError
 
 SMALL = (

@@ -10,14 +10,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from healmpi import streams
-from healmpi.learning.batched import BatchedLearner
 from healmpi.learning.datasets.synthetic import Synthetic
-from healmpi.learning.learner import TrainJob
-from healmpi.learning.learner_kinds import Auto, Batched, Serial
+from healmpi.learning.learners.batched import BatchedLearner
+from healmpi.learning.learners.kinds import Auto, Batched, Serial
+from healmpi.learning.learners.learner import TrainJob
+from healmpi.learning.learners.perceptrons import Perceptrons, independent_of_batch
 from healmpi.learning.models.lenet5 import Lenet5
 from healmpi.learning.models.logistic import Logistic
 from healmpi.learning.models.mlp import Mlp
-from healmpi.learning.perceptrons import Perceptrons, independent_of_batch
 from healmpi.settings import UsageError
 
 LEARNERS = [

@@ -21,7 +21,7 @@ from healmpi.bench.comparing import compare
 from healmpi.bench.machine import Location, cores_of_ranks
 from healmpi.bench.measuring import CaseRecord
 from healmpi.bench.network import Network, RoundTrip
-from healmpi.launch.run_bench import sizes
+from healmpi.cli.bench import sizes
 from healmpi.results.bench_file import BenchFile, read, write
 from healmpi.results.schema import ResultsError
 from healmpi.settings import UsageError

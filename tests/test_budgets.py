@@ -8,13 +8,13 @@ import pytest
 from compare import assert_same, tables
 from simulate import bits, execute, in_pieces, simulate, until
 
-from healmpi.config import Config
-from healmpi.hosting.end_of_cycle import Progress
-from healmpi.launch.process import Refused
-from healmpi.launch.progress import SuiteBar
-from healmpi.launch.suite import Suite
+from healmpi.config.configuration import Config
+from healmpi.engine.end_of_cycle import Progress
 from healmpi.results import info
 from healmpi.results.schema import ResultsError
+from healmpi.runs.process import Refused
+from healmpi.runs.progress import SuiteBar
+from healmpi.runs.suite_file import Suite
 from healmpi.settings import UsageError
 
 SMALL = ["data.dataset=synthetic", "run.nodes=6", "run.algorithm=federated", "evaluation.every=50"]

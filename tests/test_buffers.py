@@ -11,11 +11,11 @@ import torch
 from simulate import Interruption, execute, simulate, simulate_config
 from torch import nn
 
-from healmpi.catalogue import AVERAGES, PRESETS, RULES
-from healmpi.config import Config
-from healmpi.hosting.guard import RunFailed
-from healmpi.launch.cli import main
-from healmpi.launch.export_model import export
+from healmpi.cli.dispatch import main
+from healmpi.cli.export_model import export
+from healmpi.config.catalogue import AVERAGES, PRESETS, RULES
+from healmpi.config.configuration import Config
+from healmpi.engine.guard import RunFailed
 from healmpi.learning.model import CustomModel
 
 pytestmark = pytest.mark.filterwarnings("error::RuntimeWarning")

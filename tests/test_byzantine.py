@@ -12,13 +12,13 @@ import pytest
 from compare import assert_same_on_ranks
 from simulate import bits, execute, simulate_config
 
-from healmpi.config import Config
+from healmpi.config.configuration import Config
 from healmpi.faults.attackers import Attackers
 from healmpi.faults.behaviours import BEHAVIOURS, ONCE_HUB, AttackGroup
 from healmpi.messages import ASKERS, VIEW, Message
-from healmpi.overlay.elevator import CACHE_REPLY, CACHE_REQUEST
-from healmpi.overlay.elevator_node import ElevatorNode
-from healmpi.overlay.lift import GENERATORS, successors
+from healmpi.overlay.elevator.lift import GENERATORS, successors
+from healmpi.overlay.elevator.node import ElevatorNode
+from healmpi.overlay.elevator.topology import CACHE_REPLY, CACHE_REQUEST
 from healmpi.results import verdict
 from healmpi.settings import UsageError
 from healmpi.streams import picker

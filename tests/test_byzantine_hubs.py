@@ -11,7 +11,7 @@ import pytest
 from compare import assert_same, assert_same_on_ranks
 from simulate import bits, execute, simulate_config
 
-from healmpi.algorithms.agreement import (
+from healmpi.algorithms.heal.agreement import (
     GROUP_COMMIT,
     GROUP_PROMISE,
     GROUP_PROPOSE,
@@ -19,10 +19,10 @@ from healmpi.algorithms.agreement import (
     name_of,
     read_commit,
 )
-from healmpi.algorithms.central import GLOBAL_MODEL
-from healmpi.algorithms.exchange import HUB_AVERAGE
-from healmpi.catalogue import PRESETS, RULES
-from healmpi.config import Config
+from healmpi.algorithms.heal.exchange import HUB_AVERAGE
+from healmpi.algorithms.heal.rule import GLOBAL_MODEL
+from healmpi.config.catalogue import PRESETS, RULES
+from healmpi.config.configuration import Config
 from healmpi.faults.behaviours import BEHAVIOURS, AttackGroup
 from healmpi.faults.behaviours.hubs import HUGE
 from healmpi.faults.behaviours.models import ModelAttack

@@ -5,10 +5,21 @@ import random
 import numpy as np
 import pytest
 
-from healmpi.algorithms import agreement
-from healmpi.algorithms.agreement import ATTEMPT_TICKS, GROUP_COMMIT, GROUP_PROMISE, GROUP_PROPOSE
 from healmpi.algorithms.averages.mean import Mean
-from healmpi.algorithms.central import GLOBAL_MODEL, MOST_REQUESTS, Central, CentralSettings, Phase
+from healmpi.algorithms.heal import agreement
+from healmpi.algorithms.heal.agreement import (
+    ATTEMPT_TICKS,
+    GROUP_COMMIT,
+    GROUP_PROMISE,
+    GROUP_PROPOSE,
+)
+from healmpi.algorithms.heal.rule import (
+    GLOBAL_MODEL,
+    MOST_REQUESTS,
+    Central,
+    CentralSettings,
+    Phase,
+)
 from healmpi.algorithms.participation import MODEL_REQUEST
 from healmpi.messages import MODEL, Kind, Message
 from healmpi.node import (

@@ -24,13 +24,14 @@ from launch import (
 )
 from simulate import bits, execute, in_pieces
 
-from healmpi.config import Config
-from healmpi.hosting import checkpoint, stop_conditions
-from healmpi.launch import run_one
-from healmpi.launch import suite as suites
-from healmpi.learning.batched import BatchedLearner
+from healmpi.config.configuration import Config
+from healmpi.engine import stop_conditions
+from healmpi.engine.checkpoints import checkpoint
+from healmpi.learning.learners.batched import BatchedLearner
 from healmpi.results import info, merge, merged_file
 from healmpi.results.folder import PartsFolder
+from healmpi.runs import run_one
+from healmpi.runs import suite_file as suites
 from healmpi.settings import UsageError
 
 pytestmark = pytest.mark.slow

@@ -26,7 +26,7 @@ from launch import (
 )
 
 import healmpi as package
-from healmpi.config import Config
+from healmpi.config.configuration import Config
 from healmpi.results.folder import PartsFolder
 from healmpi.results.parts import read_parts
 
@@ -74,7 +74,7 @@ def wait_until_parts_grow(out: Path, ranks: int) -> None:
 )
 def test_help_and_version_import_neither_torch_nor_mpi(option, words, tmp_path):
     program = (
-        "import sys\nfrom healmpi.launch.cli import main\ntry:\n    code = main([sys.argv[1]])\n"
+        "import sys\nfrom healmpi.cli.dispatch import main\ntry:\n    code = main([sys.argv[1]])\n"
         "except SystemExit as end:\n    code = end.code\n"
         "print('heavy:', sorted({'torch', 'mpi4py'} & set(sys.modules)))\nsys.exit(code)"
     )

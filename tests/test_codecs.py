@@ -7,10 +7,8 @@ import pytest
 from compare import assert_same, bits_on_ranks
 from simulate import bits, simulate
 
-from healmpi.algorithms.central import GLOBAL_MODEL
-from healmpi.algorithms.codecs import floats_sent
-from healmpi.algorithms.largest_changes import DECAY, PATIENCE, LargestChanges
-from healmpi.algorithms.packing import (
+from healmpi.algorithms.codecs.codec import floats_sent
+from healmpi.algorithms.codecs.packing import (
     pack_bfloat16,
     pack_changes,
     pack_int8,
@@ -19,7 +17,9 @@ from healmpi.algorithms.packing import (
     unpack_changes,
     unpack_int8,
 )
-from healmpi.config import Config
+from healmpi.algorithms.codecs.topk import DECAY, PATIENCE, LargestChanges
+from healmpi.algorithms.heal.rule import GLOBAL_MODEL
+from healmpi.config.configuration import Config
 from healmpi.messages import MODEL, Message
 from healmpi.node import GroupReport
 from healmpi.settings import UsageError

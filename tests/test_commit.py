@@ -15,7 +15,7 @@ from healmpi.results.commit import commit
 ROOT = Path(__file__).parents[1]
 SOURCE = (
     *(".gitattributes", "LICENSE", "README.md", "pyproject.toml", "setup.py"),
-    *("healmpi/__init__.py", "healmpi/earlier.py", "healmpi/data/commit.txt"),
+    *("healmpi/__init__.py", "healmpi/aliases.py", "healmpi/data/commit.txt"),
     *("healmpi/results/__init__.py", "healmpi/results/commit.py"),
     "analysis/healmpi_analysis/__init__.py",
 )

@@ -8,10 +8,10 @@ from itertools import pairwise
 
 import pytest
 
-from healmpi.config import Config, hash_of
+from healmpi.config.configuration import Config, hash_of
+from healmpi.config.identity import MAY_CHANGE, Identity, changed, decides, text_of
+from healmpi.config.sections import SECTIONS
 from healmpi.faults.plan import FaultEvent
-from healmpi.identity import MAY_CHANGE, Identity, changed, decides, text_of
-from healmpi.sections import SECTIONS
 from healmpi.settings import UsageError
 
 # (options, ranks, what the message must contain)

@@ -8,13 +8,13 @@ import pytest
 from compare import assert_same
 from simulate import bits, simulate
 
-from healmpi.algorithms.central import Central
 from healmpi.algorithms.epidemic import Epidemic
+from healmpi.algorithms.heal.rule import Central
 from healmpi.algorithms.participation import participation_option
-from healmpi.catalogue import PRESETS, RULES, TOPOLOGIES
-from healmpi.config import Config
-from healmpi.hosting.guard import RunFailed
-from healmpi.launch.cli import main
+from healmpi.cli.dispatch import main
+from healmpi.config.catalogue import PRESETS, RULES, TOPOLOGIES
+from healmpi.config.configuration import Config
+from healmpi.engine.guard import RunFailed
 from healmpi.node import NEVER, Rule, Train
 from healmpi.settings import Section
 

@@ -18,9 +18,9 @@ from hypothesis import strategies as st
 from written import CELLS, Written, arbitrary, complaint_about, rows_of
 
 import healmpi
-from healmpi.launch import cli
+from healmpi.cli import dispatch
 from healmpi.learning.data import Data, Dataset
-from healmpi.learning.datasets.csv_file import Csv
+from healmpi.learning.datasets.csv.file import Csv
 from healmpi.learning.datasets.mnist import Mnist10k
 from healmpi.learning.datasets.npz_file import Npz
 from healmpi.learning.datasets.spambase import Spambase
@@ -1048,15 +1048,15 @@ def test_runs_dry_runs_and_info_say_what_was_read(tmp_path, capsys):
         "--set",
         "run.cycles=1",
     ]
-    assert cli.main(["run", *given, "--dry-run"]) == 0
+    assert dispatch.main(["run", *given, "--dry-run"]) == 0
     shown = capsys.readouterr().out
     assert (
         shown.splitlines()[-2] == f"# data: {SAID}"
         and tomllib.loads(shown)["data"]["dataset"] == "csv"
     )
-    assert cli.main(["run", *given, "-o", str(tmp_path / "out.h5")]) == 0
+    assert dispatch.main(["run", *given, "-o", str(tmp_path / "out.h5")]) == 0
     assert capsys.readouterr().err.count(f"healmpi: data: {SAID}\n") == 1
-    assert cli.main(["info", str(tmp_path / "out.h5")]) == 0
+    assert dispatch.main(["info", str(tmp_path / "out.h5")]) == 0
     assert f"data: {SAID}" in " ".join(capsys.readouterr().out.split())
     with h5py.File(tmp_path / "out.h5") as file:
         assert json.loads(file["provenance"].attrs["class_names"]) == ["setosa", "virginica"]
@@ -1067,15 +1067,15 @@ def test_a_suite_says_once_what_all_its_experiments_read(tmp_path, capsys):
     (tmp_path / "s.toml").write_text(
         '[base.data]\nfile = "set.csv"\n[base.run]\nnodes = 4\ncycles = 1\n[axes]\nseed = [1, 2]\n'
     )
-    assert cli.main(["suite", str(tmp_path / "s.toml"), "-o", str(tmp_path / "out")]) == 0
+    assert dispatch.main(["suite", str(tmp_path / "s.toml"), "-o", str(tmp_path / "out")]) == 0
     assert capsys.readouterr().err.count("data: csv: 24 samples") == 1
 
 
 def test_a_dry_run_rejects_invalid_data_and_accepts_missing_files(tmp_path, capsys):
-    assert cli.main(["run", "--dry-run", "--set", f"data.file={tmp_path / 'later.csv'}"]) == 0
+    assert dispatch.main(["run", "--dry-run", "--set", f"data.file={tmp_path / 'later.csv'}"]) == 0
     assert "# data: not read: data.file = " in capsys.readouterr().out
     csv(tmp_path, "1\n2\n")
-    assert cli.main(["run", "--dry-run", "--set", f"data.file={tmp_path / 'set.csv'}"]) == 2
+    assert dispatch.main(["run", "--dry-run", "--set", f"data.file={tmp_path / 'set.csv'}"]) == 2
     assert "line 1 has one column" in capsys.readouterr().err
 
 

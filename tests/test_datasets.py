@@ -10,11 +10,11 @@ import numpy as np
 import pytest
 
 import healmpi.learning.datasets
-from healmpi.extension import discover
 from healmpi.learning.data import Data, Dataset, dataset
 from healmpi.learning.datasets.mnist import IDX_NAMES, FashionMnist, Mnist, Mnist10k
 from healmpi.learning.datasets.spambase import Spambase
 from healmpi.learning.datasets.synthetic import Synthetic
+from healmpi.plugins.finding import discover
 from healmpi.settings import UsageError
 
 
@@ -292,8 +292,8 @@ def test_the_shipped_data_sets_declare_their_size_and_default_model():
 
 def test_data_and_partitions_can_be_used_without_torch():
     code = """if True:
-        import sys, healmpi.learning.datasets, healmpi.learning.models, healmpi.learning.learner_kinds, healmpi.learning.partition
-        from healmpi.extension import discover
+        import sys, healmpi.learning.datasets, healmpi.learning.models, healmpi.learning.learners.kinds, healmpi.learning.partition
+        from healmpi.plugins.finding import discover
         for package in (healmpi.learning.datasets, healmpi.learning.models):
             assert discover(package, object)
         sys.exit("torch" in sys.modules)"""

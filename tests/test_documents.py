@@ -6,7 +6,7 @@ import shlex
 import pytest
 from documents import DOCUMENTS, ROOT, WIDTH, blocks, commands, follow, reason_to_skip, shorter
 
-from healmpi.launch import arguments
+from healmpi.runs import arguments
 
 COMMANDS = [
     (f"{document}:{block.line}", command)

@@ -4,8 +4,9 @@ import copy
 
 import pytest
 
-from healmpi.config import Config
-from healmpi.launch import cli, suite
+from healmpi.cli import dispatch
+from healmpi.config.configuration import Config
+from healmpi.runs import suite_file
 from healmpi.settings import UsageError
 
 EARLIER = """
@@ -63,7 +64,7 @@ def test_both_names_must_have_the_same_value(old, new, tmp_path, capsys):
     assert value_of(Config.load(None, [f"{old}=2", f"{new}=2"]), new) == 2
     (tmp_path / "a.toml").write_text(f"{new} = 3\n{old} = 2")
     for given in ([str(tmp_path / "a.toml")], ["--set", f"{old}=2", "--set", f"{new}=3"]):
-        assert cli.main(["run", "--dry-run", *given]) == 2
+        assert dispatch.main(["run", "--dry-run", *given]) == 2
         said = " ".join(capsys.readouterr().err.split())
         assert f"{old} = 2 is not allowed: it is an earlier name of {new}, which is 3" in said
 
@@ -87,7 +88,7 @@ def test_a_suite_can_have_the_earlier_names_in_its_base_axes_and_overrides(tmp_p
         [axes.view.wide]
         topology.view_size = 9
     """)
-    loaded = suite.load(str(tmp_path / "s.toml"), ["heal.weighting=models"])
+    loaded = suite_file.load(str(tmp_path / "s.toml"), ["heal.weighting=models"])
     configs = {one.name: one.config for one in loaded.experiments}
     assert {name: (one.rule.fanout, one.topology.view_size) for name, one in configs.items()} == {
         "fanout1-narrow": (1, 5),

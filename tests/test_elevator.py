@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from simulate import simulate
 
 from healmpi.messages import Kind, Message
-from healmpi.overlay.elevator_node import (
+from healmpi.overlay.elevator.node import (
     BACKWARD_REPLY,
     BACKWARD_REQUEST,
     CACHE_REPLY,

@@ -22,11 +22,11 @@ from launch import (
 )
 from simulate import bits, execute, in_pieces, simulate
 
-from healmpi.config import Config
-from healmpi.extension import find, source_of
-from healmpi.launch import run_one, suite
-from healmpi.launch.run_one import Ranks, Refused, RunFailed
+from healmpi.config.configuration import Config
+from healmpi.plugins.finding import find, source_of
 from healmpi.results import info
+from healmpi.runs import run_one, suite_file
+from healmpi.runs.run_one import Ranks, Refused, RunFailed
 from healmpi.settings import UsageError
 
 FLAVOURS = ["openmpi", "mpich"]
@@ -204,7 +204,7 @@ def test_each_example_runs_from_the_top_folder(name, monkeypatch, tmp_path):
 
 def test_the_example_of_a_suite_compares_two_topologies(monkeypatch):
     monkeypatch.chdir(ROOT)
-    names = [one.name for one in suite.load("docs/examples/suite.toml", []).experiments]
+    names = [one.name for one in suite_file.load("docs/examples/suite.toml", []).experiments]
     assert names == [f"{links}-s{seed}" for seed in (1, 2, 3) for links in ("ring", "tree")]
 
 
@@ -940,36 +940,6 @@ def test_random_numbers_that_ignore_the_seed_are_rejected_on_several_ranks(works
     assert_refused(links, "topology.factory: links = ", "the same on every rank")
     samples = healmpi_mpi("openmpi", 2, *base, *sets("data.factory=wrong:Noise"), cwd=workshop)
     assert_refused(samples, "data.dataset = 'wrong:Noise'", "the same samples on every rank")
-
-
-# Programs written for earlier versions.
-
-
-@pytest.mark.slow
-def test_modules_and_names_of_earlier_versions_are_aliases(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    program = """
-import sys, healmpi
-assert not {"torch", "numpy", "typing_extensions", "healmpi.config"} & set(sys.modules), "importing healmpi alone stays cheap"
-from healmpi import suite
-from healmpi.cli import main
-from healmpi.config import Config, ConfigError, to_toml
-from healmpi.learning import datasets, models
-from healmpi.run import Ranks, execute, prepare
-from healmpi.settings import UsageError
-import healmpi.launch.cli, healmpi.launch.suite
-assert suite is healmpi.launch.suite and main is healmpi.launch.cli.main and ConfigError is UsageError
-config = Config.load(None, ["data.dataset=spambase", "run.cycles=2", "model.hidden=[7]", "model.name=mlp"]).resolve()
-assert to_toml(config) == config.to_toml()
-data = datasets.load(config.data, 3)
-assert (data.train_x == config.chosen.data.load(3).train_x).all()
-flat = models.FlatModel(models.build(config.model, data.input_shape, data.classes))
-assert len(flat.vector) == 57 * 7 + 7 + 7 * 2 + 2
-for module in (datasets, models, healmpi.config):
-    assert not hasattr(module, "nothing")
-"""
-    done = finish(start([python(), "-c", program], tmp_path), 280)
-    assert (done.code, done.err) == (0, "")
 
 
 def test_a_custom_rule_can_send_messages_after_hours_of_simulated_time():

@@ -10,7 +10,7 @@ from healmpi_analysis.records import read_record
 from launch import ROOT
 from simulate import bits, execute, simulate
 
-from healmpi.algorithms.asking import HANDOVER
+from healmpi.algorithms.ask_for_model import HANDOVER
 from healmpi.messages import MODEL
 from healmpi.results.verdict import _figures, _survey
 

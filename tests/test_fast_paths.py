@@ -9,9 +9,9 @@ import pytest
 from simulate import Simulated, simulate, simulate_config
 
 from healmpi import state
-from healmpi.catalogue import RULES
-from healmpi.config import Config
-from healmpi.hosting.recorder import MESSAGING
+from healmpi.config.catalogue import RULES
+from healmpi.config.configuration import Config
+from healmpi.engine.recorder import MESSAGING
 from healmpi.settings import field_names
 
 BETWEEN_CYCLES = (

@@ -11,11 +11,11 @@ from compare import assert_same, bits_on_ranks
 from simulate import bits, simulate
 
 from healmpi import streams
-from healmpi.config import Config
+from healmpi.cli import dispatch
+from healmpi.config.configuration import Config
 from healmpi.faults import trace_files
 from healmpi.faults.outages import generated
 from healmpi.faults.plan import FaultEvent, Plan, Surroundings, wording
-from healmpi.launch import cli
 from healmpi.settings import UsageError
 
 SMALL = ("data.dataset=spambase", "run.nodes=8", "run.algorithm=gossip", "run.cycles=12")
@@ -120,7 +120,7 @@ def test_a_repair_without_a_fault_ends_one_that_began_before_the_trace(saved):
 def test_a_bad_file_is_refused_before_the_run(saved, tmp_path, capsys, content, sentence):
     plan = f"faults.plan=[{{kind='trace', file='{saved(content)}', last_cycle=9}}]"
     out = tmp_path / "out" / "a.h5"
-    assert cli.main(["run", "--set", plan, "-o", str(out), "--world", "local"]) == 2
+    assert dispatch.main(["run", "--set", plan, "-o", str(out), "--world", "local"]) == 2
     said = " ".join(capsys.readouterr().err.split())
     assert "faults.plan.file" in said and sentence in said
     assert not out.parent.exists()

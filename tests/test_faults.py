@@ -9,9 +9,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from simulate import check_valid, simulate
 
-from healmpi.algorithms.agreement import GROUP_COMMIT
 from healmpi.algorithms.averages.mean import Mean
-from healmpi.config import Config
+from healmpi.algorithms.heal.agreement import GROUP_COMMIT
+from healmpi.config.configuration import Config
 from healmpi.faults.boundary import POINTS, FaultBoundary
 from healmpi.faults.plan import (
     FaultEvent,

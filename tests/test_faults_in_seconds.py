@@ -6,7 +6,7 @@ from healmpi_analysis.records import read_record
 from healmpi_analysis.recovery import episodes
 from simulate import bits, execute, simulate
 
-from healmpi.config import Config
+from healmpi.config.configuration import Config
 from healmpi.faults.plan import FaultEvent, Plan, Surroundings, wording
 from healmpi.settings import UsageError
 

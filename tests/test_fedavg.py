@@ -5,7 +5,7 @@ import pytest
 from compare import assert_same
 from simulate import bits, simulate
 
-from healmpi.learning.learner import TrainJob
+from healmpi.learning.learners.learner import TrainJob
 
 NODES, CYCLES = 6, 4
 RUN = (

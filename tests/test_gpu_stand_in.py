@@ -9,8 +9,8 @@ import torch
 from torch.utils._python_dispatch import TorchDispatchMode
 
 from healmpi.learning.data import dataset
-from healmpi.learning.learner import TrainJob
-from healmpi.learning.learner_kinds import Serial
+from healmpi.learning.learners.kinds import Serial
+from healmpi.learning.learners.learner import TrainJob
 from healmpi.learning.models.gpt import Gpt
 from healmpi.learning.tasks.next_token import NextToken
 

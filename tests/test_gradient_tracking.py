@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 from simulate import bits, simulate
 
-from healmpi.config import Config
+from healmpi.config.configuration import Config
 from healmpi.learning.data import Data, dataset
 from healmpi.learning.partition import Partition
 from healmpi.settings import UsageError

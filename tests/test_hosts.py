@@ -14,7 +14,7 @@ from hosts import Hosts
 from launch import finish, python, run_command, sets, start
 from simulate import execute
 
-from healmpi.realtime.journal import Code, entries
+from healmpi.clocks.realtime.journal import Code, entries
 from healmpi.results import info
 from healmpi.results.folder import PartsFolder
 

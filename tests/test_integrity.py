@@ -19,8 +19,8 @@ import pytest
 from digests import unseal
 from simulate import execute
 
-from healmpi.config import hash_of
-from healmpi.launch import cli
+from healmpi.cli import dispatch
+from healmpi.config.configuration import hash_of
 from healmpi.results import info, integrity, merged_file, verify
 from healmpi.results.integrity import ALIGNED, HEADER, OBJECT, START
 from healmpi.results.reader import open_results
@@ -475,7 +475,7 @@ def test_a_malicious_file_is_rejected_in_one_line(copy, capsys, what, version):
                 integrity.seal(file)
     with pytest.raises(ResultsError):
         info.describe(copy, verify=False)
-    assert cli.main(["verify", str(copy)]) == 3
+    assert dispatch.main(["verify", str(copy)]) == 3
     printed = capsys.readouterr()
     (line,) = printed.out.splitlines()
     assert line.startswith(f"{copy} is damaged: ") and line.isprintable() and printed.err == ""
@@ -486,9 +486,11 @@ def test_texts_that_are_not_utf8_are_shown_with_escapes(copy, capsys):
         not_utf8(file, "/", "title")
         not_utf8(file, "provenance", "started")
         file["ranks/host"][0] = b"r\xe9s"
-    assert cli.main(["verify", str(copy)]) == 3, "it has changed since its digests were written"
-    assert cli.main(["verify", str(old(copy))]) == 0
-    assert cli.main(["info", str(copy)]) == 0
+    assert dispatch.main(["verify", str(copy)]) == 3, (
+        "it has changed since its digests were written"
+    )
+    assert dispatch.main(["verify", str(old(copy))]) == 0
+    assert dispatch.main(["info", str(copy)]) == 0
     printed = capsys.readouterr().out
     assert r"\udcff\udcfe: 6 nodes" in printed and r"started \udcff\udcfe" in printed
     assert r"on r\xe9s" in printed
@@ -572,7 +574,7 @@ def test_output_contains_no_control_characters_and_is_limited(copy, capsys):
         table = json.loads(file["config"].attrs["json"])
         configured(file, json.dumps(table | {"x": {"y": [[]] * 10_000}}))
         integrity.seal(file)
-    assert cli.main(["info", str(copy)]) == 0
+    assert dispatch.main(["info", str(copy)]) == 0
     shown = capsys.readouterr().out
     assert (
         r"\x1b[31mred\rgone" in shown
@@ -581,7 +583,7 @@ def test_output_contains_no_control_characters_and_is_limited(copy, capsys):
         and len(shown) < 30_000
     )
     moved = copy.rename(copy.with_name("a\x1b[2J.h5"))
-    assert cli.main(["verify", str(moved)]) == 0
+    assert dispatch.main(["verify", str(moved)]) == 0
     assert "\x1b" not in capsys.readouterr().out
 
 
@@ -614,7 +616,7 @@ def test_a_file_of_an_older_version_gives_the_same_output(made, copy, capsys):
     assert info.conclusion(copy) == info.conclusion(made) and info.identity(copy) == info.identity(
         made
     )
-    assert cli.main(["verify", str(copy)]) == 0
+    assert dispatch.main(["verify", str(copy)]) == 0
     assert (
         capsys.readouterr().out
         == f"{copy}: has no digests, since it was written with schema 1.4 or earlier; its structure is correct\n"
@@ -639,8 +641,8 @@ def test_a_file_of_a_later_version_is_read(copy):
 def test_without_verification_a_changed_number_is_accepted(copy, capsys):
     with h5py.File(copy, "r+") as file:
         file["cycles/bytes_out"][0, 0, 0] += 1
-    assert cli.main(["info", str(copy)]) == 2
-    assert cli.main(["info", "--no-verify", str(copy)]) == 0
+    assert dispatch.main(["info", str(copy)]) == 2
+    assert dispatch.main(["info", "--no-verify", str(copy)]) == 0
     printed = capsys.readouterr()
     assert (
         "/cycles/bytes_out does not match its stored SHA-256" in printed.err
@@ -652,7 +654,7 @@ def test_verify_prints_a_line_per_file_and_returns_the_worst_exit_code(
     made, copy, tmp_path, capsys
 ):
     count = len([one for columns in TABLES.values() for one in columns])
-    assert cli.main(["verify", str(made)]) == 0
+    assert dispatch.main(["verify", str(made)]) == 0
     line = capsys.readouterr().out
     found = re.fullmatch(
         rf"{re.escape(str(made))}: good \((\d+) tables, {made.stat().st_size} bytes, schema {SCHEMA_VERSION}\)\n",
@@ -677,12 +679,12 @@ def test_verify_prints_a_line_per_file_and_returns_the_worst_exit_code(
         ),
         ([tmp_path], 2, []),
     ):
-        assert cli.main(["verify", *map(str, given)]) == code, given
+        assert dispatch.main(["verify", *map(str, given)]) == code, given
         printed = capsys.readouterr()
         assert len(printed.out.splitlines()) == len(lines)
         assert all(part in line for part, line in zip(lines, printed.out.splitlines(), strict=True))
         assert (absent in given) == ("absent.h5 does not exist" in printed.err)
-    assert cli.main(["verify"]) == 2
+    assert dispatch.main(["verify"]) == 2
 
 
 def test_a_damaged_file_does_not_count_as_a_finished_run(copy, capsys):
@@ -692,7 +694,7 @@ def test_a_damaged_file_does_not_count_as_a_finished_run(copy, capsys):
         info.identity(copy)
     before = copy.read_bytes()
     options = [word for one in SMALL for word in ("--set", one)]
-    assert cli.main(["run", *options, "-o", str(copy), "--resume"]) == 2
+    assert dispatch.main(["run", *options, "-o", str(copy), "--resume"]) == 2
     assert "exists" in capsys.readouterr().err and copy.read_bytes() == before, (
         "a damaged file is neither used nor replaced"
     )

@@ -8,10 +8,10 @@ import numpy as np
 import pytest
 from launch import sets
 
-from healmpi.config import Config
-from healmpi.launch import cli
-from healmpi.launch.preparation import load
+from healmpi.cli import dispatch
+from healmpi.config.configuration import Config
 from healmpi.learning.data import Dataset
+from healmpi.runs.preparation import load
 from healmpi.settings import UsageError
 
 
@@ -190,6 +190,6 @@ def test_a_class_and_an_owner_that_empty_cells_remove_are_named(tmp_path):
 def test_a_guessed_label_column_gets_a_note_of_its_own(tmp_path, monkeypatch, capfd, how):
     monkeypatch.chdir(tmp_path)
     options = table(tmp_path, "smokes,runs,health", *SURVEY), "run.nodes=3", "run.cycles=1"
-    assert cli.main(["run", *how, *sets(*options)]) == 0
+    assert dispatch.main(["run", *how, *sets(*options)]) == 0
     assert "\nhealmpi: note: the labels are column 3 (health): " in "\n" + capfd.readouterr().err
     assert not read(*options, "data.label=health").notes

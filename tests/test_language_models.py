@@ -11,12 +11,12 @@ from digests import digests
 from launch import HUGGING_FACE, healmpi, healmpi_mpi, sets
 
 from healmpi import streams
-from healmpi.config import Config
+from healmpi.config.configuration import Config
 from healmpi.learning.data import dataset
-from healmpi.learning.learner import TrainJob
-from healmpi.learning.learner_kinds import LEARNERS, LearnerSettings
+from healmpi.learning.learners.kinds import LEARNERS, LearnerSettings
+from healmpi.learning.learners.learner import TrainJob
 from healmpi.learning.models.gpt import Gpt
-from healmpi.learning.models.huggingface import HuggingFace
+from healmpi.learning.models.huggingface.model import HuggingFace
 from healmpi.learning.tasks.next_token import NextToken
 
 

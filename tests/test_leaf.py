@@ -7,9 +7,9 @@ import json
 import numpy as np
 import pytest
 
-from healmpi.config import Config
-from healmpi.launch.preparation import data_summary, load
+from healmpi.config.configuration import Config
 from healmpi.learning.data import Dataset
+from healmpi.runs.preparation import data_summary, load
 from healmpi.settings import UsageError
 
 LINE = " " * 5 + "to be or not to be\n"

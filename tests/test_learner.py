@@ -13,21 +13,21 @@ import torch
 from torch import nn
 
 from healmpi import streams
-from healmpi.catalogue import own as own_choice
-from healmpi.extension import PREFIX, find
-from healmpi.learning import device
+from healmpi.config.catalogue import own as own_choice
 from healmpi.learning.data import Data, Dataset
 from healmpi.learning.datasets.mnist import Mnist10k
 from healmpi.learning.datasets.spambase import Spambase
 from healmpi.learning.datasets.synthetic import Synthetic
-from healmpi.learning.learner import Learner, TrainJob
-from healmpi.learning.learner_kinds import Serial
+from healmpi.learning.learners import device
+from healmpi.learning.learners.kinds import Serial
+from healmpi.learning.learners.learner import Learner, TrainJob
 from healmpi.learning.model import CustomModel, Model
 from healmpi.learning.models.flat import FlatModel
 from healmpi.learning.models.lenet5 import Lenet5
 from healmpi.learning.models.logistic import Logistic
 from healmpi.learning.models.mlp import Mlp
 from healmpi.learning.partition import Iid
+from healmpi.plugins.finding import PREFIX, find
 from healmpi.settings import UsageError
 
 NETS = """

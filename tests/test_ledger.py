@@ -25,10 +25,9 @@ from launch import ROOT, finish, healmpi, run_many, sets, start, wait_until, wit
 from ledgers import LEDGER, byzantine, complaints, figures, verified
 from simulate import execute, in_pieces
 
-from healmpi.config import Config
-from healmpi.launch.cli import main
-from healmpi.launch.ledger_run import estimate_bytes
-from healmpi.launch.replay import replay
+from healmpi.cli.dispatch import main
+from healmpi.cli.replay import replay
+from healmpi.config.configuration import Config
 from healmpi.ledger import blocks, proofs, records
 from healmpi.ledger.blocks import LEAF_FLOATS, Damaged
 from healmpi.ledger.folder import LedgerFolder
@@ -37,6 +36,7 @@ from healmpi.ledger.records import ANSWERED, AVERAGED, TRAINED, Record, Run
 from healmpi.ledger.verify import verify
 from healmpi.messages import MODEL
 from healmpi.node import EnterGroup
+from healmpi.runs.ledger_run import estimate_bytes
 
 HEAL = [*TINY, "run.nodes=12", "elevator.hub_count=3", "run.warmup_cycles=6", "run.cycles=8"]
 

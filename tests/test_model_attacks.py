@@ -12,13 +12,13 @@ import pytest
 from compare import assert_same, assert_same_on_ranks
 from simulate import bits, execute, simulate
 
-from healmpi.catalogue import PRESETS, RULES
-from healmpi.config import Config
+from healmpi.config.catalogue import PRESETS, RULES
+from healmpi.config.configuration import Config
 from healmpi.faults.behaviours import ALWAYS, AS_HUB, BEHAVIOURS, ONCE_HUB, AttackGroup
 from healmpi.faults.behaviours.models import Knowledge, ModelAttack, SentModel, largest_z
 from healmpi.learning.data import Dataset, dataset
-from healmpi.learning.learner import TrainJob
-from healmpi.learning.learner_kinds import Batched, Serial
+from healmpi.learning.learners.kinds import Batched, Serial
+from healmpi.learning.learners.learner import TrainJob
 from healmpi.learning.models.logistic import Logistic
 from healmpi.learning.poisoning import (
     BACKDOOR,

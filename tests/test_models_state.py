@@ -15,13 +15,13 @@ from launch import healmpi, healmpi_mpi, sets
 from torch import nn
 
 from healmpi import streams
-from healmpi.extension import PREFIX, find
 from healmpi.learning.datasets.synthetic import Synthetic
-from healmpi.learning.learner import Learner, TrainJob
-from healmpi.learning.learner_kinds import Serial
+from healmpi.learning.learners.kinds import Serial
+from healmpi.learning.learners.learner import Learner, TrainJob
+from healmpi.learning.learners.model_checks import _attributes, batches, parts_of
 from healmpi.learning.model import CustomModel
-from healmpi.learning.model_checks import _attributes, batches, parts_of
 from healmpi.learning.models.mlp import Mlp
+from healmpi.plugins.finding import PREFIX, find
 from healmpi.settings import UsageError
 
 NETS = """

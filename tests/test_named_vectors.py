@@ -8,10 +8,10 @@ import torch
 from simulate import bits, simulate
 from torch import nn
 
-from healmpi.algorithms.codecs import rounding
-from healmpi.config import Config
+from healmpi.algorithms.codecs.codec import rounding
+from healmpi.config.configuration import Config
+from healmpi.engine.guard import RunFailed
 from healmpi.faults.behaviours.models import Trace
-from healmpi.hosting.guard import RunFailed
 from healmpi.messages import HEADER_BYTES, MODEL, Message, to_each
 from healmpi.node import Rule, Train
 from healmpi.settings import UsageError

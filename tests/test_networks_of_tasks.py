@@ -10,8 +10,8 @@ import torch
 from torch import nn
 
 from healmpi.learning.data import dataset
-from healmpi.learning.learner import TrainJob
-from healmpi.learning.learner_kinds import LEARNERS, LearnerSettings
+from healmpi.learning.learners.kinds import LEARNERS, LearnerSettings
+from healmpi.learning.learners.learner import TrainJob
 from healmpi.learning.model import CustomModel
 from healmpi.learning.tasks.classification import Classification
 from healmpi.learning.tasks.multi_label import MultiLabel

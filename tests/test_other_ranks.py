@@ -13,10 +13,10 @@ from launch import healmpi, healmpi_mpi, run_many, sets
 from simulate import execute, until
 from stored_checkpoints import BASE, FAULTS, RUNS
 
-from healmpi.hosting import checkpoint
-from healmpi.launch import run_one
+from healmpi.engine.checkpoints import checkpoint
 from healmpi.results import info, merge
 from healmpi.results.folder import PartsFolder
+from healmpi.runs import run_one
 
 pytestmark = [pytest.mark.slow, pytest.mark.mpi]
 

@@ -8,10 +8,18 @@ import torch
 from compare import assert_same
 from simulate import bits, simulate
 
-from healmpi.algorithms.central import CentralSettings
-from healmpi.algorithms.outer import ADAM, MOMENTUM, NESTEROV, RATES, YOGI, outer_of, unused_options
-from healmpi.config import Config
-from healmpi.learning.learner import TrainJob
+from healmpi.algorithms.heal.rule import CentralSettings
+from healmpi.algorithms.outer_optimizers import (
+    ADAM,
+    MOMENTUM,
+    NESTEROV,
+    RATES,
+    YOGI,
+    outer_of,
+    unused_options,
+)
+from healmpi.config.configuration import Config
+from healmpi.learning.learners.learner import TrainJob
 from healmpi.settings import UsageError
 
 SIZE = 500

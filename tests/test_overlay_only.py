@@ -15,11 +15,11 @@ from hypothesis import strategies as st
 from launch import ROOT, mpirun, run_command
 from simulate import execute
 
-from healmpi.hosting import overlay_only
-from healmpi.overlay import vectorized_elevator
-from healmpi.overlay.elevator import Elevator, ElevatorSettings
+from healmpi.engine import overlay_only
+from healmpi.overlay.elevator import arrays
+from healmpi.overlay.elevator.arrays import VectorizedElevator, most_frequent_ids
+from healmpi.overlay.elevator.topology import Elevator, ElevatorSettings
 from healmpi.overlay.topology import Start
-from healmpi.overlay.vectorized_elevator import VectorizedElevator, most_frequent_ids
 from healmpi.results import info
 
 FIRST_CYCLE = -1
@@ -92,8 +92,8 @@ def test_arrays_give_the_same_views_and_traffic_as_nodes(data):
     )
     chance = random.Random(data.draw(st.integers(0, 10**6), label="seed"))
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(vectorized_elevator, "LARGEST_TABLE", chance.choice((0, 2**25)))
-        patch.setattr(vectorized_elevator, "NODES_PER_BLOCK", chance.choice((7, 2**12)))
+        patch.setattr(arrays, "LARGEST_TABLE", chance.choice((0, 2**25)))
+        patch.setattr(arrays, "NODES_PER_BLOCK", chance.choice((7, 2**12)))
         both = Both(chance.randrange(10**6), nodes, options)
         for cycle in range(FIRST_CYCLE, 13):
             if chance.random() < 0.3 and len(both.live) > 3:

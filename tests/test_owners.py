@@ -9,9 +9,9 @@ import numpy as np
 import pytest
 from launch import healmpi, healmpi_mpi, sets
 
-from healmpi.config import Config
-from healmpi.launch.preparation import data_summary, load, without_clock
+from healmpi.config.configuration import Config
 from healmpi.learning.data import Dataset
+from healmpi.runs.preparation import data_summary, load, without_clock
 from healmpi.settings import UsageError
 
 SIZES = {"Bonn": 12, "Köln 9": 20, "Köln 10": 30}

@@ -15,17 +15,17 @@ import torch
 from torch import nn
 from torch.nn.functional import cross_entropy
 
-from healmpi.config import Config
-from healmpi.launch.preparation import load, without_clock
+from healmpi.config.configuration import Config
 from healmpi.learning import poisoning
 from healmpi.learning.data import dataset
 from healmpi.learning.datasets.npz_file import Npz
-from healmpi.learning.learner import TrainJob
-from healmpi.learning.learner_kinds import LEARNERS, LearnerSettings
+from healmpi.learning.learners.kinds import LEARNERS, LearnerSettings
+from healmpi.learning.learners.learner import TrainJob
 from healmpi.learning.models import files
 from healmpi.learning.models.gpt import Gpt
 from healmpi.learning.task import Score, Task
 from healmpi.learning.tasks.next_token import NextToken
+from healmpi.runs.preparation import load, without_clock
 from healmpi.settings import UsageError
 
 LENGTH, VOCABULARY, END = 10, 30, 2

@@ -16,8 +16,8 @@ import numpy as np
 import pytest
 from fleet import Fleet
 
-from healmpi.overlay.elevator import ElevatorSettings
-from healmpi.overlay.vectorized_elevator import VectorizedElevator
+from healmpi.overlay.elevator.arrays import VectorizedElevator
+from healmpi.overlay.elevator.topology import ElevatorSettings
 
 pytestmark = pytest.mark.slow
 

@@ -26,11 +26,9 @@ from digests import fixed_length
 from launch import finish, healmpi, mpirun, sets, start, start_forked, wait_until
 
 from healmpi import messages
-from healmpi.config import Config, hash_of
-from healmpi.hosting import stop_conditions
-from healmpi.identity import text_of
-from healmpi.launch import run_one
-from healmpi.launch import suite as suites
+from healmpi.config.configuration import Config, hash_of
+from healmpi.config.identity import text_of
+from healmpi.engine import stop_conditions
 from healmpi.results import info, merge
 from healmpi.results import writer as writer_module
 from healmpi.results.folder import PartsFolder
@@ -46,6 +44,8 @@ from healmpi.results.part_integrity import (
 from healmpi.results.parts import check_part, read_parts
 from healmpi.results.schema import COMMITTED, GROWING, PHASES, ROBUST, SIMULATED, ResultsError
 from healmpi.results.writer import CycleRows, FaultRow, GroupRow, PartWriter
+from healmpi.runs import run_one
+from healmpi.runs import suite_file as suites
 
 pytestmark = pytest.mark.slow
 

@@ -10,13 +10,13 @@ from compare import assert_same, assert_same_on_ranks
 from simulate import bits, execute, simulate, simulate_config
 
 from healmpi.algorithms.averages.mean import Mean
-from healmpi.algorithms.central import GLOBAL_MODEL
 from healmpi.algorithms.epidemic import Epidemic, EpidemicSettings
-from healmpi.algorithms.exchange import HUB_AVERAGE
 from healmpi.algorithms.gossip import Gossip, GossipSettings
+from healmpi.algorithms.heal.exchange import HUB_AVERAGE
+from healmpi.algorithms.heal.rule import GLOBAL_MODEL
 from healmpi.algorithms.participation import MODEL_REQUEST, Draw
-from healmpi.config import Config
-from healmpi.learning.learner import TrainJob
+from healmpi.config.configuration import Config
+from healmpi.learning.learners.learner import TrainJob
 from healmpi.messages import MODEL, Message
 from healmpi.node import NEVER, Setup
 from healmpi.settings import UsageError

@@ -11,8 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from launch import ROOT
 
-from healmpi.config import Config
-from healmpi.launch.preparation import without_clock
+from healmpi.config.configuration import Config
 from healmpi.learning.data import Dataset, dataset
 from healmpi.learning.partition import (
     LEAST_ALPHA,
@@ -25,6 +24,7 @@ from healmpi.learning.partition import (
     Shards,
     label_counts,
 )
+from healmpi.runs.preparation import without_clock
 from healmpi.settings import UsageError, field_names
 
 KINDS = ("iid", "dirichlet", "shards", "groups")
@@ -245,7 +245,10 @@ def test_mistakes_of_a_custom_partition_are_named(tmp_path, returned, reason):
         (["data.partition=even"], r"one of 'iid', .* 'custom'"),
         (["data.partition=custom"], "partition.factory = '' .* when data.partition is 'custom'"),
         (["partition.options.a=1"], "for a custom class; remove them, or set partition.factory"),
-        (["partition.factory=healmpi.config:Config"], "derived from healmpi.learning.partition"),
+        (
+            ["partition.factory=healmpi.config.configuration:Config"],
+            "derived from healmpi.learning.partition",
+        ),
         ([BY_FEATURE, "data.partition=shards"], "'iid' or 'custom' if partition.factory is set"),
         (
             [BY_FEATURE, "partition.options.feature=0"],

@@ -10,11 +10,11 @@ import h5py
 import pytest
 from launch import finish, healmpi, python, sets, start
 
-from healmpi.config import Config
-from healmpi.extension import PREFIX, find
-from healmpi.launch import cli
-from healmpi.launch import suite as suites
+from healmpi.cli import dispatch
+from healmpi.config.configuration import Config
+from healmpi.plugins.finding import PREFIX, find
 from healmpi.results.integrity import storable
+from healmpi.runs import suite_file as suites
 from healmpi.settings import UsageError
 
 SMALL = sets("data.dataset=synthetic", "data.samples=200", "run.nodes=8", "run.cycles=2")
@@ -85,7 +85,7 @@ def test_a_configuration_must_be_utf_8(field):
     ["run ~/f.toml --out=~/x.h5", "suite ~/f.toml --out=~/x.h5", "info ~/x.h5", "merge ~/x.h5"],
 )
 def test_a_tilde_is_the_home_folder_in_every_argument(words, here):
-    options = cli.parser().parse_args(words.split())
+    options = dispatch.parser().parse_args(words.split())
     found = options.out if hasattr(options, "out") else options.file
     assert found == here / "x.h5"
 

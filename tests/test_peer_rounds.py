@@ -12,7 +12,7 @@ from healmpi.algorithms.averages.mean import Mean
 from healmpi.algorithms.gasloc import GASLoC, GASLoCSettings
 from healmpi.algorithms.noloco import NoLoCo, NoLoCoSettings
 from healmpi.algorithms.sparta import Sparta, SpartaSettings
-from healmpi.config import Config
+from healmpi.config.configuration import Config
 from healmpi.messages import HEADER_BYTES, MODEL, Message
 from healmpi.node import NEVER, Setup, Train, Trained
 from healmpi.pace import LOCKSTEP, Pace

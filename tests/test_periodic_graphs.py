@@ -10,7 +10,7 @@ from simulate import simulate
 
 from healmpi.algorithms.averages.mean import Mean
 from healmpi.algorithms.dsgd import DecentralizedSGD
-from healmpi.config import Config
+from healmpi.config.configuration import Config
 from healmpi.messages import MODEL, Message
 from healmpi.node import NEVER, CycleStarted, Node, Setup, Step, Trained
 from healmpi.overlay.base_k import BaseK, BaseKSettings

@@ -11,8 +11,8 @@ from digests import digests
 from launch import HUGGING_FACE, healmpi, sets
 from tiny_models import CLASSIFIER
 
-from healmpi.config import Config
-from healmpi.learning.learner import TrainJob
+from healmpi.config.configuration import Config
+from healmpi.learning.learners.learner import TrainJob
 
 pytestmark = pytest.mark.slow
 

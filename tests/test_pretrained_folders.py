@@ -13,9 +13,10 @@ import tiny_models as tiny
 import torch
 from tiny_models import CAUSAL, CLASSIFIER, peft
 
-from healmpi.config import Config
-from healmpi.launch import export_model, run_one
-from healmpi.launch.process import Refused
+from healmpi.cli import export_model
+from healmpi.config.configuration import Config
+from healmpi.runs import run_one
+from healmpi.runs.process import Refused
 from healmpi.settings import UsageError
 
 safetensors = pytest.importorskip("safetensors.torch", reason="an extra package")

@@ -24,10 +24,12 @@ from launch import (
     wait_until,
 )
 
-from healmpi import cores
-from healmpi.config import Config
-from healmpi.hosting import checkpoint, stop_conditions
-from healmpi.launch import cli, preparation
+from healmpi.cli import dispatch
+from healmpi.config.configuration import Config
+from healmpi.engine import stop_conditions
+from healmpi.engine.checkpoints import checkpoint
+from healmpi.machine import cores
+from healmpi.runs import preparation
 from healmpi.settings import UsageError
 
 OVERLAY = sets("run.algorithm=elevator", "run.nodes=4", "run.cycles=2")
@@ -161,7 +163,7 @@ LEFT_BEHIND = [
 
 
 def run_here(given: list[str], capsys) -> tuple[int, str, str]:
-    code = cli.main([str(word) for word in given])
+    code = dispatch.main([str(word) for word in given])
     shown = capsys.readouterr()
     return code, shown.out, shown.err
 
@@ -267,8 +269,8 @@ def test_ignored_signals_remain_ignored(tmp_path):
 
 
 def test_a_run_that_ends_before_writing_says_so(tmp_path):
-    assert cli._left(tmp_path / "a.h5") == "nothing was written"
-    assert cli._left(None) == "nothing was written"
+    assert dispatch._left(tmp_path / "a.h5") == "nothing was written"
+    assert dispatch._left(None) == "nothing was written"
 
 
 # GPUs.
@@ -276,7 +278,7 @@ def test_a_run_that_ends_before_writing_says_so(tmp_path):
 
 GPUS = """
 import sys, torch
-from healmpi.launch import cli
+from healmpi.runs import cli
 
 def take(number):
     print(f"GPU {number}", flush=True)

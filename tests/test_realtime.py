@@ -24,18 +24,18 @@ from launch import (
 from simulate import execute
 
 from healmpi.algorithms.averages.mean import Mean
-from healmpi.config import Config
-from healmpi.launch.replay import replay
-from healmpi.launch.run_one import Ranks, prepare
-from healmpi.learning.learner import TrainJob, run_to_end
+from healmpi.cli.replay import replay
+from healmpi.clocks.realtime import incidents, journal
+from healmpi.clocks.realtime.hub_groups import RealTimeGroups
+from healmpi.clocks.realtime.incidents import Observations
+from healmpi.clocks.realtime.journal import Code, Journal, entries
+from healmpi.clocks.realtime.round_trips import RoundTrips, Trip
+from healmpi.config.configuration import Config
+from healmpi.learning.learners.learner import TrainJob, run_to_end
 from healmpi.messages import Message
 from healmpi.node import NEVER, EnterGroup, GroupAbandoned, GroupAveraged
 from healmpi.pace import Pace
-from healmpi.realtime import incidents, journal
-from healmpi.realtime.hub_groups import RealTimeGroups
-from healmpi.realtime.incidents import Observations
-from healmpi.realtime.journal import Code, Journal, entries
-from healmpi.realtime.round_trips import RoundTrips, Trip
+from healmpi.runs.run_one import Ranks, prepare
 from healmpi.transport.clock import Lateness, RealTimeClock, WallClock
 from healmpi.transport.hub_groups import GuardedAverage
 
@@ -171,7 +171,7 @@ def test_real_crashes_require_real_time_and_mpi_with_fault_tolerance(tmp_path):
 NEWSCAST_FIRST = """
 import sys
 import healmpi.overlay.newscast
-from healmpi.launch.cli import main
+from healmpi.cli.dispatch import main
 sys.exit(main())
 """
 """Imports modules in another order than `healmpi` does, so that message kinds have other numbers."""

@@ -10,7 +10,7 @@ from simulate import simulate
 
 from healmpi.algorithms.averages.mean import Mean
 from healmpi.algorithms.relaysum import RelaySum, RelaySumSettings
-from healmpi.config import Config
+from healmpi.config.configuration import Config
 from healmpi.messages import HEADER_BYTES, MODEL, Message
 from healmpi.node import NEVER, CycleStarted, Node, Setup, Step, Trained
 from healmpi.overlay.double_tree import DoubleTree

@@ -12,9 +12,9 @@ from compare import assert_same, tables
 from launch import run_many
 from simulate import bits, check_valid, execute, simulate, simulate_config, until
 
-from healmpi.algorithms import asking
+from healmpi.algorithms import ask_for_model
 from healmpi.algorithms.push_sum import ONE
-from healmpi.config import Config
+from healmpi.config.configuration import Config
 from healmpi.faults import plan as plans
 from healmpi.results import info
 from healmpi.settings import UsageError
@@ -114,20 +114,22 @@ def test_a_server_that_asks_gets_a_global_model_and_not_one_that_a_client_has_tr
     run = simulate(*options, "run.cycles=6", plan(down([0], 4, 2, "ask")))
     given = [before.nodes[client].model.tobytes() for client in range(1, 6)]
     assert run.nodes[0].model.tobytes() in given
-    assert run.of_kinds("messages_out", asking.HANDOVER).sum() == 1
+    assert run.of_kinds("messages_out", ask_for_model.HANDOVER).sum() == 1
 
 
 def test_the_most_recent_model_is_fetched_and_dead_neighbours_do_no_harm():
     """Only node 5 has received the global model of cycle 3."""
     events = down([1, 2, 3], 3, 1), {"nodes": [4], "cycle": 3}, down([0], 4, 1, "ask")
     run = simulate(*SMALL, "run.algorithm=federated", "run.cycles=5", plan(*events))
-    assert run.of_kinds("messages_out", asking.HANDOVER).sum(axis=0)[:, 0].tolist() == [0] * 5 + [1]
+    assert run.of_kinds("messages_out", ask_for_model.HANDOVER).sum(axis=0)[:, 0].tolist() == [
+        0
+    ] * 5 + [1]
 
 
 def test_if_nobody_has_a_model_all_begin_again_with_the_initial_one():
     options = [*SMALL, "run.algorithm=federated", "learner.batch_size=100"]
     lost = plan(down(list(range(6)), 2, 1, "ask"))
-    run = simulate(*options, f"run.cycles={2 + asking.MOST_ROUNDS + 2}", lost)
+    run = simulate(*options, f"run.cycles={2 + ask_for_model.MOST_ROUNDS + 2}", lost)
     expected = simulate(*options, "run.cycles=2").nodes[0].model
     np.testing.assert_allclose(run.nodes[0].model, expected, atol=1e-6)
 

@@ -19,8 +19,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from healmpi import messages
-from healmpi.config import Config, hash_of
-from healmpi.identity import Identity
+from healmpi.config.configuration import Config, hash_of
+from healmpi.config.identity import Identity
 from healmpi.results import folder, info, integrity, merge, merged_file, parts, preflight, verdict
 from healmpi.results import writer as writer_module
 from healmpi.results.folder import PartsFolder, write_whole

@@ -16,10 +16,10 @@ from hypothesis import strategies as st
 from launch import healmpi, sets
 from simulate import bits, execute, simulate, simulate_config
 
+from healmpi.algorithms.averages.robust_base import BEFORE, RobustSettings
 from healmpi.algorithms.averaging import BLOCK, Average, Counts
-from healmpi.algorithms.robust import BEFORE, RobustSettings
-from healmpi.catalogue import AVERAGES
-from healmpi.config import Config
+from healmpi.config.catalogue import AVERAGES
+from healmpi.config.configuration import Config
 from healmpi.settings import UsageError
 
 CENTRED = [name for name, one in AVERAGES.items() if one.centred]

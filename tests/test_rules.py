@@ -9,11 +9,11 @@ from simulate import simulate
 
 from healmpi import streams
 from healmpi.algorithms.averages.mean import Mean
-from healmpi.algorithms.central import GLOBAL_MODEL
 from healmpi.algorithms.epidemic import Epidemic, EpidemicSettings
 from healmpi.algorithms.gossip import Gossip, GossipSettings
-from healmpi.hosting.audit import recompute
-from healmpi.learning.learner import TrainJob
+from healmpi.algorithms.heal.rule import GLOBAL_MODEL
+from healmpi.engine.audit import recompute
+from healmpi.learning.learners.learner import TrainJob
 from healmpi.messages import GROUP_REDUCTION, MODEL, Message
 from healmpi.node import NEVER, Setup, Train, Trained
 

@@ -10,16 +10,16 @@ import pytest
 import torch
 from simulate import until
 
-from healmpi.hosting import checkpoint
-from healmpi.hosting.stop_conditions import Limits
-from healmpi.launch import computation, run_one, run_suite, suite
-from healmpi.launch.export_model import export
-from healmpi.launch.replay import replay
-from healmpi.learning import uncorrected
-from healmpi.realtime import journal
+from healmpi.cli.export_model import export
+from healmpi.cli.replay import replay
+from healmpi.clocks.realtime import journal
+from healmpi.engine.checkpoints import checkpoint
+from healmpi.engine.stop_conditions import Limits
+from healmpi.learning.datasets import uncorrected
 from healmpi.results import info
 from healmpi.results.folder import PartsFolder
 from healmpi.results.integrity import seal
+from healmpi.runs import computation, run_one, run_suite, suite_file
 from healmpi.settings import UsageError
 
 pytestmark = pytest.mark.slow
@@ -138,7 +138,7 @@ def test_a_suite_says_that_it_adds_to_results_of_an_earlier_version(tmp_path, ca
     def notes(seeds: list[int]) -> str:
         base = '[base.run]\nnodes = 4\ncycles = 1\nalgorithm = "federated"'
         (tmp_path / "s.toml").write_text(f'title = "t"\n{base}\n[axes]\nseed = {seeds}')
-        experiments = suite.load(str(tmp_path / "s.toml"), [])
+        experiments = suite_file.load(str(tmp_path / "s.toml"), [])
         run_suite.run(experiments, run_one.Ranks(), tmp_path, False, Limits())
         return " ".join(capfd.readouterr().err.split())
 

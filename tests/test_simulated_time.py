@@ -16,14 +16,14 @@ from hypothesis import strategies as st
 from launch import ROOT, healmpi, healmpi_mpi, sets
 from simulate import bits, execute, simulate_config
 
-from healmpi.config import Config
-from healmpi.launch import cli
+from healmpi.cli import dispatch
+from healmpi.clocks.simulated.transport import TimedQueue
+from healmpi.config.configuration import Config
 from healmpi.messages import HEADER_BYTES, LOST, MODEL, Message
-from healmpi.simulated import network
-from healmpi.simulated.links import PACKET_BYTES, UP, Links
-from healmpi.simulated.machines import Machines
-from healmpi.simulated.network import Network
-from healmpi.simulated.transport import TimedQueue
+from healmpi.network import profiles
+from healmpi.network.links import PACKET_BYTES, UP, Links
+from healmpi.network.machines import Machines
+from healmpi.network.profiles import Network
 
 CRASHES = (
     'faults.plan=[{cycle = 4, hubs = "one", point = "in_reduction"}, {cycle = 5, nodes = [6, 7], point = "after_send"}, '
@@ -169,7 +169,7 @@ networks = st.builds(
         regions=("a", "b"), latency_ms=((0.5, latency), (latency, 1.0)), jitter_ms=jitter, jitter=kind, up_mbit=(rate, 2 * rate),
         down_mbit=(rate, 5.0)
     ),
-    st.floats(0.001, 500), st.floats(0, 50), st.sampled_from(network.JITTERS), st.floats(0.5, 1000),
+    st.floats(0.001, 500), st.floats(0, 50), st.sampled_from(profiles.JITTERS), st.floats(0.5, 1000),
 )  # fmt: skip
 sendings = st.lists(
     st.tuples(
@@ -188,13 +188,13 @@ def test_messages_arrive_after_their_latency_and_in_the_order_of_the_uplink(desc
     for tick, source, target, floats in sorted(sent):
         latency = described.latency_ms[source // 2][target // 2]
         due, _ = tried.send(tick, message(source, target, floats))
-        assert due >= tick + network.ticks(latency) and due >= tick + tried.shortest(
+        assert due >= tick + profiles.ticks(latency) and due >= tick + tried.shortest(
             [range(2), range(2, 4)]
         ) * (source // 2 != target // 2)
         if 4 * floats > PACKET_BYTES:
             left = tried._free[UP][source]
             took = math.ceil((HEADER_BYTES + 4 * floats) / (described.up_mbit[source // 2] / 8))
-            assert left == max(last[source], tick) + took and due >= left + network.ticks(
+            assert left == max(last[source], tick) + took and due >= left + profiles.ticks(
                 latency
             ), "models are sent one after another"
             last[source] = left
@@ -275,14 +275,14 @@ def test_nodes_are_placed_in_blocks_by_the_shares_of_regions():
     assert described.placed(8) == [0, 0, 0, 0, 1, 1, 2, 2] and len(described.placed(1001)) == 1001
 
 
-@pytest.mark.parametrize("name", network.shipped())
+@pytest.mark.parametrize("name", profiles.shipped())
 def test_the_shipped_profiles_are_valid_and_name_their_source(name):
-    found = network.load(name, ROOT / "none")
+    found = profiles.load(name, ROOT / "none")
     assert found.source and found.title_text and Links(found, 100, 1).longest() > 0
 
 
 def test_devices_have_rates_around_the_median_of_their_profile():
-    found = Links(network.load("phones", ROOT), 2001, 1)._up
+    found = Links(profiles.load("phones", ROOT), 2001, 1)._up
     assert (
         min(found) >= 3.448 / 8
         and max(found) <= 53.08 / 8
@@ -351,7 +351,7 @@ def test_random_runs_in_simulated_time_are_valid(number, tmp_path):
         lambda one: drawn.preset(one, rng.choice(drawn.PRESET_NAMES)),
     ][number % 3](number)
     path = execute([*overrides, *drawn.simulated(rng)], tmp_path / "out.h5")
-    assert cli.main(["verify", str(path)]) == 0
+    assert dispatch.main(["verify", str(path)]) == 0
     assert tables(path)["cycles/time_s"][-1] > 0 and verdict(path) == "VALID"
 
 
@@ -460,7 +460,7 @@ def test_a_custom_profile_may_have_a_byte_order_mark_and_latencies_from_a_csv_fi
         'regions = ["a", "b"]\nlatency_csv = "ms.csv"\n', encoding="utf-8-sig"
     )
     (tmp_path / "ms.csv").write_text("1,20\n20,1\n", encoding="utf-8-sig")
-    assert network.load("net.toml", tmp_path / "net.toml").latency_ms == ((1.0, 20.0), (20.0, 1.0))
+    assert profiles.load("net.toml", tmp_path / "net.toml").latency_ms == ((1.0, 20.0), (20.0, 1.0))
 
 
 @pytest.mark.parametrize(

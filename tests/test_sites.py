@@ -12,8 +12,9 @@ from pathlib import Path
 import pytest
 from launch import ROOT, finish, healmpi, healmpi_mpi, sets, start
 
-from healmpi.config import Config
-from healmpi.launch import cli, references, suite
+from healmpi.cli import check_reference, dispatch
+from healmpi.config.configuration import Config
+from healmpi.runs import suite_file
 
 SMALL = sets("data.dataset=synthetic", "data.samples=200", "model.name=logistic", "run.cycles=4")
 CRASH = sets("faults.crash_cycle=2", "faults.crash_hubs=all")
@@ -34,7 +35,7 @@ def check(folder, capsys):
     """Return a function that checks results. It returns the exit code, and the output as one line."""
 
     def run(results: Path = folder / "mine", against: Path = folder / "mine.jsonl"):
-        code = cli.main(["check-reference", str(results), "--reference", str(against)])
+        code = dispatch.main(["check-reference", str(results), "--reference", str(against)])
         return code, " ".join("".join(capsys.readouterr()).split())
 
     return run
@@ -42,9 +43,9 @@ def check(folder, capsys):
 
 def edited(folder: Path, path: Path, **fields) -> Path:
     """Write the reference with other entries in some fields, and with the right SHA-256."""
-    (one,) = references.read(folder / "mine.jsonl")
+    (one,) = check_reference.read(folder / "mine.jsonl")
     changed = {name: getattr(one, name) | entries for name, entries in fields.items()}
-    path.write_bytes(references.encoded([one._replace(**changed)]))
+    path.write_bytes(check_reference.encoded([one._replace(**changed)]))
     return path
 
 
@@ -52,12 +53,15 @@ def edited(folder: Path, path: Path, **fields) -> Path:
 
 
 def test_the_included_references_cover_the_suite_s_and_the_main_job():
-    configs = {f"S/{one.name}": one.config for one in suite.load("S").experiments}
+    configs = {f"S/{one.name}": one.config for one in suite_file.load("S").experiments}
     for name in ("heal", "heal+"):
         main = Config.load(str(ROOT / "jobs" / "main.toml"), [f"run.algorithm={name}"])
         configs[f"main/{name}"] = main.resolve(8)
-    assert {one.name: one.configuration for one in references.read(references.SHIPPED)} == {
-        name: references.configuration_of(config.identity()) for name, config in configs.items()
+    assert {
+        one.name: one.configuration for one in check_reference.read(check_reference.SHIPPED)
+    } == {
+        name: check_reference.configuration_of(config.identity())
+        for name, config in configs.items()
     }
 
 
@@ -84,7 +88,7 @@ def test_a_data_file_counts_by_its_content_and_not_by_its_path(tmp_path):
     def configuration(name: str, last: int) -> str:
         (tmp_path / name).write_text("".join(f"{n},{n % 2}\n" for n in (*range(99), last)))
         config = Config.load(None, [f"data.file={tmp_path / name}"]).resolve()
-        return references.configuration_of(config.identity())
+        return check_reference.configuration_of(config.identity())
 
     assert configuration("a.csv", 1) == configuration("b.csv", 1) != configuration("c.csv", 2)
 
@@ -96,15 +100,15 @@ def test_a_file_of_references_fails_if_any_bit_is_changed(folder, check, tmp_pat
         changed[bit // 8] ^= 1 << bit % 8
         with path.open("r+b" if bit else "wb") as file:
             file.write(changed)
-        with pytest.raises(references.Unusable):
-            references.read(path)
+        with pytest.raises(check_reference.Unusable):
+            check_reference.read(path)
     code, text = check(against=path)
     assert code == 3 and "is damaged" in text
 
 
-@pytest.mark.parametrize("name", references.BITS)
+@pytest.mark.parametrize("name", check_reference.BITS)
 def test_a_digest_that_differs_by_one_bit_fails_on_the_same_platform(folder, check, tmp_path, name):
-    (one,) = references.read(folder / "mine.jsonl")
+    (one,) = check_reference.read(folder / "mine.jsonl")
     bits = {name: f"{int(one.bits[name], 16) ^ 1:016x}"}
     code, text = check(against=edited(folder, tmp_path / "a", bits=bits))
     assert code == 3 and f"the bits of its {name} differ" in text and "INVALID: 1 of 1" in text
@@ -149,7 +153,7 @@ def test_another_configuration_a_damaged_file_and_an_unfinished_run_fail(folder,
 )
 def test_wrong_usage_is_named(folder, capsys, monkeypatch, words, reason):
     monkeypatch.chdir(folder)
-    assert cli.main(words.split()) == 2
+    assert dispatch.main(words.split()) == 2
     out, err = capsys.readouterr()
     assert out == "" and reason in err and len(err.splitlines()) == 1
 
@@ -162,9 +166,9 @@ def files_in(folder: Path) -> set[str]:
 
 
 def test_job_scripts_that_exist_are_not_replaced(tmp_path, capsys):
-    assert cli.main(["jobs", str(tmp_path)]) == 0
+    assert dispatch.main(["jobs", str(tmp_path)]) == 0
     (tmp_path / "jobs" / "site.sh").write_text("mine")
-    assert cli.main(["jobs", str(tmp_path)]) == 2
+    assert dispatch.main(["jobs", str(tmp_path)]) == 2
     assert "exists already" in capsys.readouterr().err
     assert (tmp_path / "jobs" / "site.sh").read_text() == "mine"
 
@@ -198,7 +202,7 @@ def test_an_installed_source_distribution_has_the_main_job_scripts_and_reference
     main = Config.load(str(ROOT / "jobs" / "main.toml")).resolve().hash()
     assert main in command(python, "-m", "healmpi", "run", "--preset", "main", "--dry-run")
     command(python, "-m", "healmpi", "jobs", site)
-    assert cli.main(["jobs", str(tmp_path / "from checkout")]) == 0
+    assert dispatch.main(["jobs", str(tmp_path / "from checkout")]) == 0
     assert files_in(site) == files_in(tmp_path / "from checkout") > {"jobs/slurm/functions.sh"}
     assert str(python) in (site / "jobs" / "reframe" / "healmpi_checks.py").read_text()
     # Without Slurm, a script takes the number of ranks from this variable.
@@ -206,4 +210,4 @@ def test_an_installed_source_distribution_has_the_main_job_scripts_and_reference
     no_torch = sets("run.algorithm=elevator", "run.cycles=10")
     printed = command("bash", "jobs/slurm/single-node.sh", *no_torch, cwd=site, **job)
     assert "\nVALID\n" in printed
-    assert (packages / "healmpi" / "suites" / references.SHIPPED.name).exists()
+    assert (packages / "healmpi" / "suites" / check_reference.SHIPPED.name).exists()

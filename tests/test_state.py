@@ -16,10 +16,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from healmpi.hosting import checkpoint, state_file
-from healmpi.hosting.checkpoint import Index, Unusable
-from healmpi.hosting.state_file import Damaged
-from healmpi.identity import Identity
+from healmpi.config.identity import Identity
+from healmpi.engine.checkpoints import checkpoint, state_file
+from healmpi.engine.checkpoints.checkpoint import Index, Unusable
+from healmpi.engine.checkpoints.state_file import Damaged
 from healmpi.messages import MODEL, Message
 from healmpi.results.folder import PartsFolder
 from healmpi.results.schema import COMMITTED

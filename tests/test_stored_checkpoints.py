@@ -1,7 +1,7 @@
 """Checkpoints of every released format resume, with the numbers that their version would have given.
 
 If one of these tests fails after a change of healmpi, the change alters either what a checkpoint
-holds (hosting/migrations.py) or what a run computes (launch/computation.py).
+holds (engine/checkpoints/migrations.py) or what a run computes (runs/computation.py).
 """
 
 import json
@@ -17,12 +17,12 @@ from digests import LEARNT, probe
 from simulate import until
 from stored_checkpoints import RUNS, STOP, expected
 
-from healmpi.hosting import checkpoint
-from healmpi.launch import computation
-from healmpi.launch.replay import replay
+from healmpi.cli.replay import replay
+from healmpi.engine.checkpoints import checkpoint
 from healmpi.results import info
 from healmpi.results.folder import PartsFolder
 from healmpi.results.part_integrity import chain_again
+from healmpi.runs import computation
 
 pytestmark = pytest.mark.slow
 

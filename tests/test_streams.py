@@ -10,7 +10,7 @@ import h5py
 import pytest
 from launch import finish, healmpi, healmpi_mpi, mpirun, python, sets, start
 
-from healmpi.config import Config
+from healmpi.config.configuration import Config
 from healmpi.learning.data import path_of
 from healmpi.settings import UsageError
 

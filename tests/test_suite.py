@@ -20,16 +20,16 @@ from launch import (
 )
 from simulate import simulate_config
 
-from healmpi.config import Config
-from healmpi.hosting.host import Host
-from healmpi.hosting.stop_conditions import Limits
-from healmpi.launch import run_suite
-from healmpi.launch import suite as suites
-from healmpi.launch.process import Ranks
-from healmpi.launch.run_output import Row, summarise, table
-from healmpi.launch.run_suite import Outcome, result_path
+from healmpi.config.configuration import Config
+from healmpi.engine.host import Host
+from healmpi.engine.stop_conditions import Limits
 from healmpi.learning.data import Dataset
 from healmpi.results.folder import PartsFolder
+from healmpi.runs import run_suite
+from healmpi.runs import suite_file as suites
+from healmpi.runs.final_lines import Row, summarise, table
+from healmpi.runs.process import Ranks
+from healmpi.runs.run_suite import Outcome, result_path
 from healmpi.settings import UsageError
 
 pytestmark = pytest.mark.slow

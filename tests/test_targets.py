@@ -7,9 +7,9 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from healmpi.config import Config
-from healmpi.launch.preparation import load
+from healmpi.config.configuration import Config
 from healmpi.learning.data import Dataset
+from healmpi.runs.preparation import load
 from healmpi.settings import UsageError
 
 HOUSES = "rooms,price,near\n" + "".join(

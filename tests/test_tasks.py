@@ -10,11 +10,10 @@ import pytest
 import torch
 from launch import healmpi, healmpi_mpi, sets
 
-from healmpi.config import Config
-from healmpi.launch.preparation import without_clock
+from healmpi.config.configuration import Config
 from healmpi.learning.data import dataset
-from healmpi.learning.learner import TrainJob
-from healmpi.learning.learner_kinds import LEARNERS, LearnerSettings
+from healmpi.learning.learners.kinds import LEARNERS, LearnerSettings
+from healmpi.learning.learners.learner import TrainJob
 from healmpi.learning.model import CustomModel
 from healmpi.learning.models.logistic import Logistic
 from healmpi.learning.task import Score, Task
@@ -23,6 +22,7 @@ from healmpi.learning.tasks.multi_label import MultiLabel
 from healmpi.learning.tasks.next_token import NextToken
 from healmpi.learning.tasks.regression import Regression
 from healmpi.results.scores import goals_of, scores_of
+from healmpi.runs.preparation import without_clock
 from healmpi.settings import UsageError
 
 RNG = np.random.default_rng(0)

@@ -16,9 +16,9 @@ from hypothesis import given, strategies
 from launch import finish, healmpi, sets, start, wait_until
 
 from healmpi.settings import UsageError
-from healmpi.transport import tcp_start
-from healmpi.transport.tcp import ENDED, LEFT, SILENT, CutOff
-from healmpi.transport.tcp_start import PORT, addresses
+from healmpi.transport.tcp import connect as tcp_start
+from healmpi.transport.tcp.connect import PORT, addresses
+from healmpi.transport.tcp.job import ENDED, LEFT, SILENT, CutOff
 
 SHORT = ["clock.kind=realtime", "clock.slack_ms=10", "clock.period_s=0.1", *realtime.drawn.TINY]
 

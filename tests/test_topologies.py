@@ -2,16 +2,14 @@
 
 import random
 from collections import Counter
-from importlib import import_module
 
 import graph_measures
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from healmpi.catalogue import TOPOLOGIES
-from healmpi.config import Config
-from healmpi.earlier import MODULES
+from healmpi.config.catalogue import TOPOLOGIES
+from healmpi.config.configuration import Config
 from healmpi.messages import Message
 from healmpi.node import HUBS
 from healmpi.overlay.newscast import NEWS_REPLY, YEAR, NewscastNode
@@ -371,10 +369,3 @@ def test_defaults_are_adapted_to_a_small_number_of_nodes():
         Config.load(None, ["run.algorithm=gaia", "run.nodes=100"]).resolve().rule.group_attempts
         == 5
     )
-
-
-@pytest.mark.parametrize(
-    "name", [name for name in MODULES if ".overlay." in name or "algorithms" in name]
-)
-def test_a_module_of_an_earlier_version_is_an_alias(name):
-    assert import_module(name).__name__ == MODULES[name]

@@ -15,9 +15,9 @@ import pytest
 from launch import healmpi, healmpi_mpi, sets
 from offline_wandb import wandb_history
 
-from healmpi.config import Config
-from healmpi.hosting.end_of_cycle import Progress
-from healmpi.launch import trackers
+from healmpi.config.configuration import Config
+from healmpi.engine.end_of_cycle import Progress
+from healmpi.runs import trackers
 from healmpi.settings import UsageError
 
 STAND_IN = """

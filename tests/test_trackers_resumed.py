@@ -11,9 +11,9 @@ import pytest
 from launch import healmpi, sets
 from offline_wandb import wandb_history
 
-from healmpi.config import Config
-from healmpi.hosting.end_of_cycle import Progress
-from healmpi.launch import trackers
+from healmpi.config.configuration import Config
+from healmpi.engine.end_of_cycle import Progress
+from healmpi.runs import trackers
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore")]  # of the trackers' packages
 

@@ -14,12 +14,12 @@ from launch import healmpi, healmpi_mpi, sets
 from torch import nn
 
 from healmpi import streams
-from healmpi.config import Config
+from healmpi.config.configuration import Config
 from healmpi.learning.data import dataset
-from healmpi.learning.learner import TrainJob
-from healmpi.learning.learner_kinds import LEARNERS, LearnerSettings
+from healmpi.learning.learners.kinds import LEARNERS, LearnerSettings
+from healmpi.learning.learners.learner import TrainJob
+from healmpi.learning.learners.optimizers import factors
 from healmpi.learning.models.mlp import Mlp
-from healmpi.learning.optimizers import factors
 from healmpi.learning.tasks.classification import Classification
 from healmpi.state import decode, encode
 

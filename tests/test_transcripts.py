@@ -9,7 +9,7 @@ import difflib
 import pytest
 from transcript import DOCUMENT, FOLDER, QUOTED, path_of, scenes, transcript
 
-from healmpi.catalogue import PRESETS
+from healmpi.config.catalogue import PRESETS
 
 SCENES = scenes()
 

@@ -8,8 +8,8 @@ import numpy as np
 import pytest
 from launch import finish, healmpi, healmpi_mpi, python, start_forked
 
-from healmpi.launch import suite as suites
 from healmpi.results import info
+from healmpi.runs import suite_file as suites
 from healmpi.settings import UsageError
 
 SUITE = """

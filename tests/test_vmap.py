@@ -19,11 +19,12 @@ from launch import ROOT, healmpi_mpi, sets
 from simulate import bits, execute, simulate
 from torch import nn
 
-from healmpi.launch.export_model import export
+from healmpi.cli.export_model import export
 from healmpi.learning.data import dataset
-from healmpi.learning.device import Resident
-from healmpi.learning.learner import TrainJob, run_to_end
-from healmpi.learning.learner_kinds import Serial, Vmap
+from healmpi.learning.learners.device import Resident
+from healmpi.learning.learners.kinds import Serial, Vmap
+from healmpi.learning.learners.learner import TrainJob, run_to_end
+from healmpi.learning.learners.vmapped import slots
 from healmpi.learning.model import CustomModel
 from healmpi.learning.models.gpt import Gpt
 from healmpi.learning.models.lenet5 import Lenet5
@@ -32,7 +33,6 @@ from healmpi.learning.tasks.classification import Classification
 from healmpi.learning.tasks.multi_label import MultiLabel
 from healmpi.learning.tasks.next_token import NextToken
 from healmpi.learning.tasks.regression import Regression
-from healmpi.learning.vmapped import slots
 from healmpi.settings import UsageError
 
 SIZES = (14, 11, 16, 14, 5, 14, 20)

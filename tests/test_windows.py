@@ -16,9 +16,9 @@ from numpy.lib.stride_tricks import sliding_window_view
 from simulate import simulate
 
 from healmpi import streams
-from healmpi.config import Config
-from healmpi.launch.preparation import data_summary, load
+from healmpi.config.configuration import Config
 from healmpi.learning.data import Dataset, split
+from healmpi.runs.preparation import data_summary, load
 from healmpi.settings import UsageError
 
 WIDTH = 24

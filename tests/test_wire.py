@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from healmpi.algorithms import central
+from healmpi.algorithms.heal import rule as central
 from healmpi.messages import (
     HEADER_BYTES,
     LONGEST_WAY,
@@ -20,7 +20,7 @@ from healmpi.messages import (
     named,
     numbered,
 )
-from healmpi.overlay import elevator
+from healmpi.overlay.elevator import topology as elevator
 from healmpi.transport.wire import WireError, decode, encode
 
 int32 = st.integers(-(2**31), 2**31 - 1)

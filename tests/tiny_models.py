@@ -9,9 +9,10 @@ import numpy as np
 import pytest
 import torch
 
-from healmpi.config import Config
-from healmpi.launch import export_model, run_one
+from healmpi.cli import export_model
+from healmpi.config.configuration import Config
 from healmpi.results import info
+from healmpi.runs import run_one
 
 transformers = pytest.importorskip("transformers", reason="an extra package")
 peft = pytest.importorskip("peft", reason="an extra package")

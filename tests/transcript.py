@@ -19,10 +19,10 @@ from typing import Any
 from transcripts.page import Page, Scene
 from transcripts.watching import Named, Notes, Tap, Watched
 
-from healmpi.config import Config
-from healmpi.launch.clocks import host_of, transport_of
-from healmpi.launch.run_one import Ranks, prepare
+from healmpi.clocks.choose import host_of, transport_of
+from healmpi.config.configuration import Config
 from healmpi.results.rows import FaultRow
+from healmpi.runs.run_one import Ranks, prepare
 
 FOLDER = Path(__file__).parent / "transcripts"
 DOCUMENT = Path(__file__).parents[1] / "docs" / "transcripts.md"

@@ -9,8 +9,9 @@ import sys
 
 import numpy as np
 
-from healmpi.launch import cli
-from healmpi.transport import mpi_hub_groups, wire_checks
+from healmpi.cli import dispatch
+from healmpi.transport import wire_checks
+from healmpi.transport.mpi import hub_groups
 
 which, arguments = sys.argv[1], sys.argv[2:]
 NUMBER = 20
@@ -37,6 +38,6 @@ def bad_slice(values):
 if which == "message":
     wire_checks.WireChecks.sealed = bad_message
 else:
-    mpi_hub_groups.with_sum = bad_slice
+    hub_groups.with_sum = bad_slice
 sys.argv[1:] = arguments
-sys.exit(cli.main())
+sys.exit(dispatch.main())

@@ -10,7 +10,7 @@ from pathlib import Path
 import numpy as np
 
 from healmpi.learning.data import Dataset
-from healmpi.learning.datasets.csv_file import Csv
+from healmpi.learning.datasets.csv.file import Csv
 from healmpi.settings import UsageError
 
 CELLS = (

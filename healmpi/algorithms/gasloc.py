@@ -7,7 +7,7 @@ trained one. eta is the learning rate and mu the momentum of the outer step. Eac
     y   <- phi + eta (theta - phi)
     phi <- mean of y over the node and its peers + mu (y - the previous y)
 
-Averaged over all nodes, these are the steps of DiLoCo (outer.py, `nesterov`), except that the
+Averaged over all nodes, these are the steps of DiLoCo (outer_optimizers.py, `nesterov`), except that the
 first one has no momentum. The momentum also drives models apart: with new random peers in each
 cycle they diverge for mu >= 0.71 if each node has one peer, and for mu >= 0.80 with two. On a
 fixed graph with links in both directions they do not.
@@ -21,7 +21,7 @@ from typing import Any, ClassVar
 import numpy as np
 
 from healmpi.algorithms.averaging import with_buffers
-from healmpi.algorithms.outer import NESTEROV, RATES, momentum_option, rate_option
+from healmpi.algorithms.outer_optimizers import NESTEROV, RATES, momentum_option, rate_option
 from healmpi.algorithms.peer_round import PeerRound
 from healmpi.node import Setup
 from healmpi.settings import Section

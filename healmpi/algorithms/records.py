@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from healmpi.algorithms.averaging import Average
-from healmpi.algorithms.outer import Outer
+from healmpi.algorithms.outer_optimizers import Outer
 from healmpi.messages import CLIENTS, HUBS, Message, numbered
 from healmpi.node import Action, EnterGroup
 

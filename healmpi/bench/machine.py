@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from healmpi.cores import GIVEN
+from healmpi.machine.cores import GIVEN
 
 READINGS = 2000
 

@@ -15,8 +15,8 @@ from healmpi.messages import MODEL, Message, message_of
 from healmpi.transport.backoff import Backoff
 from healmpi.transport.hub_groups import GuardedAverage, Reduction
 from healmpi.transport.interface import Facts
-from healmpi.transport.mpi import MpiTransport, cores_are_shared
-from healmpi.transport.mpi_hub_groups import MpiGroupBackend
+from healmpi.transport.mpi.hub_groups import MpiGroupBackend
+from healmpi.transport.mpi.transport import MpiTransport, cores_are_shared
 
 # Lower bounds.
 

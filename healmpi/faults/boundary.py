@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from healmpi import streams
-from healmpi.algorithms.codecs import Codec
+from healmpi.algorithms.codecs.codec import Codec
 from healmpi.faults.attackers import Attackers
 from healmpi.messages import (
     GROUP_REDUCTION,

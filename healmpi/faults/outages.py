@@ -13,10 +13,10 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from healmpi import streams
-from healmpi.extension import Source, file_source
 from healmpi.faults import seconds, trace_files
 from healmpi.faults.kinds import NO_END, Trace
 from healmpi.faults.trace_files import Outage
+from healmpi.plugins.finding import Source, file_source
 from healmpi.settings import UsageError
 
 NEVER = 1e12

@@ -16,7 +16,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from healmpi import tables
+from healmpi.learning.datasets.csv import dialect
 
 LARGEST_MB, MOST_ROWS = 64, 200_000
 """Limits of a file after decompression. Every rank reads it."""
@@ -34,8 +34,8 @@ _COLUMNS = (
 )
 """Words of which the name of the column of machines, of starts and of ends contains one."""
 
-_NEVER = tables.MISSING | tables.NO_NUMBER | {"never", "inf", "none", "nat"}
-_NO_NAME = tables.MISSING | {"total", "sum"}
+_NEVER = dialect.MISSING | dialect.NO_NUMBER | {"never", "inf", "none", "nat"}
+_NO_NAME = dialect.MISSING | {"total", "sum"}
 _DATE = "date"
 
 
@@ -58,9 +58,9 @@ def read(path: Path) -> tuple[Outage, ...]:
             raise ValueError("it is a folder" if path.is_dir() else "there is no such file")
         found = path.stat()
         return _read(path, found.st_ino, found.st_size, found.st_mtime_ns)
-    except tables.DoubtfulNumbers as error:
+    except dialect.DoubtfulNumbers as error:
         raise ValueError(f"{error}; write one number with more or fewer decimals") from None
-    except tables.TableError as error:
+    except dialect.TableError as error:
         raise ValueError(f"expected {error}") from None
     except (OSError, EOFError, zlib.error) as error:
         raise ValueError(f"it cannot be read ({error})") from None
@@ -69,7 +69,7 @@ def read(path: Path) -> tuple[Outage, ...]:
 @functools.lru_cache(maxsize=4)
 def _read(path: Path, *changes: int) -> tuple[Outage, ...]:
     """Cached, since each run of a suite needs the file. changes: they change with the file."""
-    with path.open("rb") as raw, tables.unpacked(raw) as stream:
+    with path.open("rb") as raw, dialect.unpacked(raw) as stream:
         data = stream.read(LARGEST_MB * 10**6 + 1)
     if len(data) > LARGEST_MB * 10**6:
         raise ValueError(f"it has more than {LARGEST_MB} MB; keep only the part that you need")
@@ -143,7 +143,7 @@ def _of_events(rows: Iterable[tuple[str, Sequence[str]]], times: _Times) -> list
 
 
 def _of_table(path: Path) -> list[Outage]:
-    with tables.opened(path) as table:
+    with dialect.opened(path) as table:
         lines, times = _rows(table.lines), _Times(table.decimal)
     if not lines:
         return []
@@ -162,7 +162,7 @@ def _of_table(path: Path) -> list[Outage]:
     return times.finished(found)
 
 
-def _columns(first: tables.Line, names: Sequence[Sequence[str]]) -> tuple[list[int], bool]:
+def _columns(first: dialect.Line, names: Sequence[Sequence[str]]) -> tuple[list[int], bool]:
     """Return the positions of machine, start and end, and whether the first line has names."""
     found = [[at for at, name in enumerate(names) if one.intersection(name)] for one in _COLUMNS]
     if all(len(one) == 1 for one in found) and len({one[0] for one in found}) == len(found):
@@ -178,7 +178,7 @@ def _columns(first: tables.Line, names: Sequence[Sequence[str]]) -> tuple[list[i
 
 
 def _cells(
-    lines: Iterable[tables.Line], places: Sequence[int], width: int
+    lines: Iterable[dialect.Line], places: Sequence[int], width: int
 ) -> Iterator[tuple[str, list[str]]]:
     """Yield the place of each line in the file, and its cells at these positions."""
     for number, cells in lines:
@@ -210,14 +210,14 @@ class _Times:
 
     def of(self, cell: str, place: str) -> float:
         """Return a number, or a date in seconds. Raises ValueError."""
-        text, unit = tables.quantity(cell)
+        text, unit = dialect.quantity(cell)
         try:
             if re.match(r"\s*\d{4}[-/]\d\d[-/]", cell):
                 date = datetime.fromisoformat(cell.strip().replace("/", "-"))
                 found = date.replace(tzinfo=date.tzinfo or UTC).timestamp()
                 unit = f"{_DATE} with a time zone" if date.tzinfo else _DATE
             else:
-                found = tables.number(text, self._decimal)
+                found = dialect.number(text, self._decimal)
         except ValueError:
             found = math.nan
         if not abs(found) <= LATEST or not re.search(r"\d", cell) or unit in ("<", ">"):

@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING, Any, ClassVar
 import numpy as np
 
 from healmpi import streams
-from healmpi.extension import path_of as path_of
-from healmpi.learning import uncorrected
+from healmpi.learning.datasets import uncorrected
+from healmpi.learning.splits.windows import Parts, split_windows
 from healmpi.learning.task import CLASSES, IGNORED
-from healmpi.learning.windows import Parts, split_windows
+from healmpi.plugins.finding import path_of as path_of
 from healmpi.settings import NoSettings, Section, SectionType, UsageError, option, plural
 
 if TYPE_CHECKING:
@@ -146,7 +146,7 @@ class Dataset:
     - features: name of each feature; empty: unknown
     - origin: float64, offsets that were subtracted from the features in the file, see `origins`
     - train_extras, test_extras: for tokens, any of EXTRAS by name: whole numbers or booleans in the
-      shape of train_x and test_x. Learners stack them behind the tokens (inputs.py)
+      shape of train_x and test_x. Learners stack them behind the tokens (text_inputs.py)
     - is_running_text: whether the tokens are cut from running texts, so that none is padding
     - notes: sentences about the data that the user must see; each is printed on its own line
     - is_drawn: whether `split` chose the test part; if not, it is compared with the training part

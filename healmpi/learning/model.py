@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 import numpy as np
 
-from healmpi.extension import importable_here
 from healmpi.learning.data import EXTRAS, MASK, Dataset
-from healmpi.learning.models import pad_tokens
 from healmpi.learning.models.files import Start
 from healmpi.learning.models.flat import OtherBuffers
+from healmpi.learning.models.huggingface import pad_tokens
 from healmpi.learning.models.modes import keep_evaluation_mode
+from healmpi.plugins.finding import importable_here
 from healmpi.settings import NoSettings, Section, UsageError, error_text
 
 if TYPE_CHECKING:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 import statistics
 
-from healmpi.learning.learner_kinds import LearnerSettings
+from healmpi.learning.learners.kinds import LearnerSettings
 from healmpi.state import Configured
 
 
@@ -21,7 +21,7 @@ class LearningRate(Configured):
 
     def __call__(self, cycle: int) -> float:
         """Return the mean learning rate of the node's steps in this cycle."""
-        from healmpi.learning.optimizers import factors  # needs torch
+        from healmpi.learning.learners.optimizers import factors  # needs torch
 
         found = factors(self._settings, cycle, self._cycles, self._steps)
         return self._settings.learning_rate * statistics.fmean(itertools.islice(found, self._steps))

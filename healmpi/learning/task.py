@@ -33,7 +33,7 @@ KINDS = CLASSES, NUMBERS, FLAGS, TOKENS = "classes", "numbers", "flags", "tokens
 IGNORED = -100
 """The target of a position that counts in neither loss nor score, as in torch and transformers.
 
-`Task.loss` and `Task.measure` do not get these positions (counted.py).
+`Task.loss` and `Task.measure` do not get these positions (ignored_targets.py).
 """
 
 

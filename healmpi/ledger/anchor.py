@@ -15,9 +15,9 @@ from eth_account import Account
 from web3 import HTTPProvider, Web3
 from web3.middleware import SignAndSendRawMiddlewareBuilder
 
-from healmpi import urls
 from healmpi.ledger import contract
 from healmpi.ledger.blocks import Cid
+from healmpi.network import urls
 from healmpi.settings import UsageError, as_text, error_text
 
 TIMEOUT_S, MINED_S = 30, 300

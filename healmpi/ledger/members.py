@@ -28,11 +28,11 @@ import numpy as np
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from healmpi import streams
-from healmpi.algorithms.agreement import Used
-from healmpi.algorithms.central import GLOBAL_MODEL, HEAVIEST, Averaging, Central
-from healmpi.algorithms.exchange import HUB_AVERAGE
+from healmpi.algorithms.heal.agreement import Used
+from healmpi.algorithms.heal.exchange import HUB_AVERAGE
+from healmpi.algorithms.heal.rule import GLOBAL_MODEL, HEAVIEST, Averaging, Central
 from healmpi.algorithms.records import same
-from healmpi.config import Config
+from healmpi.config.configuration import Config
 from healmpi.ledger import blocks, proofs
 from healmpi.ledger.blocks import Cid, Damaged
 from healmpi.ledger.folder import LedgerFolder, Log, read

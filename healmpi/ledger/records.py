@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
 from healmpi.algorithms.averaging import Average
-from healmpi.catalogue import AVERAGES
+from healmpi.config.catalogue import AVERAGES
 from healmpi.ledger import blocks
 from healmpi.ledger.blocks import Cid, Damaged, is_cid, is_count, list_of, or_none
 from healmpi.settings import UsageError, from_table

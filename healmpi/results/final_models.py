@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from healmpi.identity import Identity
+from healmpi.config.identity import Identity
 from healmpi.results.info import identity_of, open_run
 from healmpi.results.verdict import byzantine_nodes
 from healmpi.settings import UsageError

@@ -1,13 +1,13 @@
 """The folder OUT.h5.parts, which holds all data of a run until it ends.
 
     rank-00000.h5           the part of a rank (writer.py)
-    state-12-rank-00000     its state after 12 cycles (hosting/checkpoint.py)
+    state-12-rank-00000     its state after 12 cycles (engine/checkpoints/checkpoint.py)
     checkpoint.json         lists the valid states
     converted/              these files for another number of ranks, until they replace the others
-    tracked-RUN_ID          the values that were sent to trackers (launch/trackers.py)
+    tracked-RUN_ID          the values that were sent to trackers (runs/trackers.py)
     lock                    locked with flock by the running process; contains its pid and host
 
-OUT.h5.journal contains the events that nodes received in a real-time run (realtime/journal.py),
+OUT.h5.journal contains the events that nodes received in a real-time run (clocks/realtime/journal.py),
 and OUT.h5.ledger the ledger (ledger/folder.py). Both are kept after the run.
 
 Other modules get these names from here. On file systems without locks, which are common on
@@ -90,7 +90,7 @@ class PartsFolder:
 
     @property
     def converted(self) -> PartsFolder:
-        """The place of the files that are to replace these, see launch/conversion.py."""
+        """The place of the files that are to replace these, see runs/conversion.py."""
         return PartsFolder(self.path / _CONVERTED / "run")
 
     def part(self, rank: int) -> Path:

@@ -17,9 +17,9 @@ from typing import Any, TypeVar
 import h5py
 import numpy as np
 
-from healmpi.catalogue import DIGEST
-from healmpi.config import Config, hash_of
-from healmpi.identity import Identity, changed, text_of
+from healmpi.config.catalogue import DIGEST
+from healmpi.config.configuration import Config, hash_of
+from healmpi.config.identity import Identity, changed, text_of
 from healmpi.results.folder import PartsFolder
 from healmpi.results.integrity import FAULTS, Opened, attribute_of, first_line, printable
 from healmpi.results.reader import open_file, open_results
@@ -177,7 +177,7 @@ def _what_to_do(path: Path) -> str:
 def _saved_cycle(folder: PartsFolder) -> str | None:
     """The cycle of the checkpoint, such as '3' or '3 of 8'; None without a checkpoint.
 
-    Only for messages: hosting/checkpoint.py checks the index before a run resumes from it.
+    Only for messages: engine/checkpoints/checkpoint.py checks the index before a run resumes from it.
     """
     try:
         if not stat.S_ISREG(folder.index.lstat().st_mode):

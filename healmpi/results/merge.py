@@ -20,7 +20,7 @@ from typing import NamedTuple
 import h5py
 import numpy as np
 
-from healmpi.identity import Identity, text_of
+from healmpi.config.identity import Identity, text_of
 from healmpi.results import merged_file
 from healmpi.results.folder import PartsFolder
 from healmpi.results.info import identity_of

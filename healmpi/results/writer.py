@@ -26,7 +26,7 @@ import h5py
 import numpy as np
 from h5py import h5d, h5p, h5s
 
-from healmpi.config import hash_of
+from healmpi.config.configuration import hash_of
 from healmpi.messages import Kind
 from healmpi.results.integrity import (
     FAULTS,

@@ -1,5 +1,5 @@
 """Carries messages between nodes, in one process (local.py) or over MPI (mpi.py).
 
-Both implement `interface.Transport` for lockstep. The transports in simulated/ and realtime/ build
+Both implement `interface.Transport` for lockstep. The transports in clocks/simulated/ and clocks/realtime/ build
 on the modules of this package.
 """

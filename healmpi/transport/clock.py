@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from healmpi.pace import LOCKSTEP, Pace
 
 if TYPE_CHECKING:
-    from healmpi.simulated.links import Links
+    from healmpi.network.links import Links
 
 TICKS_IN_S = 1_000_000
 """Ticks of SimulatedClock and RealTimeClock in a second."""

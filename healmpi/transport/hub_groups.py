@@ -18,7 +18,7 @@ If the members must first make sure that all have received the same group (`chec
 precedes these. In that tick the ranks only exchange notices, and a rank abandons the group if the
 notice of another rank is missing.
 
-A `Backend` moves the data: see local.py and mpi_hub_groups.py.
+A `Backend` moves the data: see local.py and mpi/hub_groups.py.
 """
 
 from __future__ import annotations

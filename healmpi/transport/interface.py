@@ -5,8 +5,8 @@ on all ranks with `advance`, which returns what is due for each node. Ticks in w
 are skipped. The other methods serve the benchmark itself, such as gathering results. They also work
 for crashed nodes, since a crash only affects the protocol.
 
-For lockstep there is a transport in one process (local.py) and one over MPI (mpi.py). simulated/
-and realtime/ have those for the other clocks. The fault boundary (faults/boundary.py) wraps any of
+For lockstep there is a transport in one process (local.py) and one over MPI (mpi.py). clocks/simulated/
+and clocks/realtime/ have those for the other clocks. The fault boundary (faults/boundary.py) wraps any of
 them, so that nodes can crash.
 """
 
@@ -149,13 +149,13 @@ class Transport(Protocol):
 
     - clock: defines ticks
     - idle_work: work that this rank can do while it waits; returns whether there was any
-    - idle_ranks: for sharing work with waiting ranks, see simulated/idle_ranks.py; None if there
+    - idle_ranks: for sharing work with waiting ranks, see clocks/simulated/idle_ranks.py; None if there
       are none
     - failure: an error inside a collective operation, deferred so that the operation could
       complete; None if there was none
     - direct: whether all nodes are in this process and every message to a live node arrives.
       Overlay steps can then be computed without messages (Topology.advance_all), and so can
-      the rounds of some rules (hosting/direct_rounds.py).
+      the rounds of some rules (engine/direct_rounds.py).
     """
 
     rank: int
@@ -234,7 +234,7 @@ class Transport(Protocol):
 
 
 class Job(Protocol):
-    """The ranks of a command, outside of a run: the module mpi.py, or tcp.py:TcpJob.
+    """The ranks of a command, outside of a run: the module mpi.py, or tcp/job.py:TcpJob.
 
     WORLD: 'mpi' or 'tcp'
     """

@@ -14,7 +14,7 @@ build:
   script: python -m pip install --no-deps --no-build-isolation .
   python:
     entry_points:
-      - healmpi = healmpi.launch.cli:main
+      - healmpi = healmpi.cli.dispatch:main
       - healmpi-report = healmpi_analysis.cli:main
 
 requirements:

@@ -1,6 +1,6 @@
 """Classes derived from shipped ones without any change."""
 
-from healmpi.algorithms.central import Central
+from healmpi.algorithms.heal.rule import Central
 from healmpi.overlay.elevator import Elevator
 
 

@@ -14,7 +14,7 @@ from transcripts.wording import OWN, Wording, ids
 from healmpi.algorithms.asynchronous_server import AsynchronousServer
 from healmpi.algorithms.push_sum import PushSum
 from healmpi.algorithms.relaysum import RelaySum
-from healmpi.config import Config
+from healmpi.config.configuration import Config
 from healmpi.messages import Message, numbered
 from healmpi.results.rows import FaultRow
 

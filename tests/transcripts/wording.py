@@ -8,8 +8,8 @@ from collections.abc import Iterable, Iterator, Sequence
 import numpy as np
 from transcripts.watching import Moment, Names
 
-from healmpi.algorithms.agreement import read_commit
-from healmpi.algorithms.quorum import KINDS as COPIED
+from healmpi.algorithms.allreduce.quorum import KINDS as COPIED
+from healmpi.algorithms.heal.agreement import read_commit
 from healmpi.messages import Commitment, Message, numbered
 from healmpi.node import (
     EnterGroup,

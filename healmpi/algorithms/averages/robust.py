@@ -1,6 +1,6 @@
 """The robust averaging rules. m is the number of models, f of which may be Byzantine.
 
-The base classes are in algorithms/robust.py. The subclasses of `Centred` start from the model of
+The base classes are in algorithms/averages/robust_base.py. The subclasses of `Centred` start from the model of
 the node that averages, so only peers can use them.
 """
 
@@ -14,7 +14,13 @@ from typing import ClassVar
 
 import numpy as np
 
-from healmpi.algorithms.robust import Centred, Robust, mean_of, nearest, tolerated_option
+from healmpi.algorithms.averages.robust_base import (
+    Centred,
+    Robust,
+    mean_of,
+    nearest,
+    tolerated_option,
+)
 from healmpi.settings import Section, option
 
 # Rules that treat each parameter separately. Source of both rules: Yin et al. 2018,

@@ -1,6 +1,6 @@
 """Benchmark `communicator`: create, reuse and free the communicator of a group.
 
-It measures healmpi's hub groups (transport/mpi_hub_groups.py), which use MPI_Comm_create_group.
+It measures healmpi's hub groups (transport/mpi/hub_groups.py), which use MPI_Comm_create_group.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Benchmark `healing`: the time that new hubs need after the death of the old ones.
 
 The hubs agree on a group, create its communicator, and average. They use healmpi's protocol
-(algorithms/agreement.py) and transport. The variant "agreement" ends when the group is agreed on.
+(algorithms/heal/agreement.py) and transport. The variant "agreement" ends when the group is agreed on.
 The time until a death is noticed depends on timeouts and is not included; jobs/healing.py measures
 it by killing ranks.
 """
@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from healmpi.algorithms.agreement import Agreement
+from healmpi.algorithms.heal.agreement import Agreement
 from healmpi.bench.benchmarks.average import AverageCase, Healmpi
 from healmpi.bench.benchmarks.communicator import Create
 from healmpi.bench.benchmarks.messages import Latency

@@ -3,7 +3,7 @@
 - consensus: NBX (Hoefler, Siebert and Lumsdaine, PPoPP 2010). Sends are synchronous; a rank enters
   a non-blocking barrier when its messages have been received.
 - alltoallv: exchange the sizes with MPI_Alltoall, then the data with MPI_Alltoallv.
-- healmpi: close a tick (transport/mpi.py). Messages are sent immediately, and then all ranks
+- healmpi: close a tick (transport/mpi/transport.py). Messages are sent immediately, and then all ranks
   exchange the numbers of sent messages.
 """
 
@@ -20,7 +20,7 @@ from healmpi.bench import buffers
 from healmpi.bench.case import Bound, Case, Setting, Traffic
 from healmpi.bench.shared import Barrier, Copy, TransportNode
 from healmpi.transport.backoff import Backoff
-from healmpi.transport.mpi import cores_are_shared
+from healmpi.transport.mpi.transport import cores_are_shared
 
 SIZES = (8, 4096, 2**18)
 DEGREES = (1, 4, 16)

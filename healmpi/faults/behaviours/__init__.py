@@ -15,9 +15,9 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import Any, ClassVar, NamedTuple
 
-from healmpi.extension import discover
 from healmpi.messages import Message, numbered
 from healmpi.node import Action
+from healmpi.plugins.finding import discover
 from healmpi.settings import UsageError
 from healmpi.state import Stateful
 from healmpi.streams import Picker

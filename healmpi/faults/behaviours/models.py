@@ -18,7 +18,7 @@ from typing import Any, ClassVar, NamedTuple
 
 import numpy as np
 
-from healmpi.algorithms.robust import Robust
+from healmpi.algorithms.averages.robust_base import Robust
 from healmpi.faults.behaviours import (
     KNOWLEDGE,
     OMNISCIENT,

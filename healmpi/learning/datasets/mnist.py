@@ -27,7 +27,7 @@ from healmpi.learning.data import (
     split,
     test_fraction_option,
 )
-from healmpi.learning.user_files import folder_option
+from healmpi.learning.datasets.user_files import folder_option
 from healmpi.settings import Section, UsageError, option
 
 IDX_NAMES = (

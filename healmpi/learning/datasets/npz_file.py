@@ -26,8 +26,6 @@ from typing import ClassVar, NamedTuple
 
 import numpy as np
 
-from healmpi import tables
-from healmpi.learning import uncorrected
 from healmpi.learning.data import (
     EXTRAS,
     MASK,
@@ -40,10 +38,10 @@ from healmpi.learning.data import (
     split,
     test_fraction_option,
 )
-from healmpi.learning.datasets import npz_texts
+from healmpi.learning.datasets import npz_texts, uncorrected
+from healmpi.learning.datasets.csv import dialect
 from healmpi.learning.datasets.npz_texts import Part
-from healmpi.learning.task import FLAGS, IGNORED, NUMBERS, TOKENS
-from healmpi.learning.user_files import (
+from healmpi.learning.datasets.user_files import (
     UserData,
     UserFiles,
     drop_option,
@@ -52,6 +50,7 @@ from healmpi.learning.user_files import (
     in_order,
     owner_option,
 )
+from healmpi.learning.task import FLAGS, IGNORED, NUMBERS, TOKENS
 from healmpi.settings import Section, UsageError, option, plural
 
 SAMPLES = (
@@ -224,7 +223,7 @@ class Npz(UserData):
         if not zipfile.is_zipfile(path):
             with path.open("rb") as raw:
                 begin = raw.read(64)
-            what = tables.what_begins_with(begin) or "in a different format"
+            what = dialect.what_begins_with(begin) or "in a different format"
             if begin.startswith(b"\x93NUMPY"):
                 what = "a single array from numpy.save; save samples and labels with "
                 what += "numpy.savez(FILE, x=..., y=...)"

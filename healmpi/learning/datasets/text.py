@@ -27,7 +27,8 @@ from healmpi.learning.data import (
     test_fraction_option,
     tested,
 )
-from healmpi.learning.user_files import (
+from healmpi.learning.datasets.csv.dialect import what_begins_with
+from healmpi.learning.datasets.user_files import (
     UserData,
     UserFile,
     UserFiles,
@@ -35,7 +36,6 @@ from healmpi.learning.user_files import (
     folder_option,
 )
 from healmpi.settings import Section, UsageError, error_text, installing, option
-from healmpi.tables import what_begins_with
 
 _MARKS = {
     b"\xef\xbb\xbf": "utf-8-sig",

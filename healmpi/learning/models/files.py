@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from healmpi.learning.data import Dataset
-from healmpi.learning.models import adapters
-from healmpi.learning.models.folders import ADAPTER_CONFIG
+from healmpi.learning.models.huggingface import adapters
+from healmpi.learning.models.huggingface.folders import ADAPTER_CONFIG
 from healmpi.settings import UsageError, error_text, installing
 
 if TYPE_CHECKING:

@@ -18,8 +18,8 @@ import functools
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from healmpi.learning.models import adapters
 from healmpi.learning.models.constants import Constants, constant_names
+from healmpi.learning.models.huggingface import adapters
 from healmpi.settings import UsageError
 
 if TYPE_CHECKING:

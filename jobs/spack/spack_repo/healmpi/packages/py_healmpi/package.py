@@ -57,4 +57,4 @@ class PyHealmpi(PythonPackage, CudaPackage):
     depends_on("py-scipy@1.11.2:", type=("build", "run"), when="+analysis")
 
     # By default Spack's test imports all packages, also those that need a variant.
-    import_modules = ["healmpi", "healmpi.launch.cli"]  # noqa: RUF012
+    import_modules = ["healmpi", "healmpi.cli.dispatch"]  # noqa: RUF012

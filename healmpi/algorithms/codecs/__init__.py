@@ -1,0 +1,1 @@
+"""Codecs: how models are packed while they travel between nodes (`rule.codec`)."""

@@ -1,0 +1,1 @@
+"""HEAL: clients train, hubs average. FedAvg and Gaia are special cases."""

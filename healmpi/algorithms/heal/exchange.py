@@ -1,0 +1,152 @@
+"""Hubs average without a group: each sends its average to all hubs that it knows.
+
+`agreement.HubAveraging` compares this with averaging in a group.
+
+Source: HEAL (arXiv 2605.27475), whose hubs exchange h (h - 1) models in a cycle. A hub averages
+what has arrived by its deadline, so after a message loss hubs can have different averages. In ticks
+after a hub has finished collecting models: 0 send, 1 average.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import ClassVar
+
+import numpy as np
+
+from healmpi.algorithms.averaging import Average
+from healmpi.algorithms.heal.agreement import HubAveraging, Used
+from healmpi.messages import HUBS, Commitment, Message, kind, to_each
+from healmpi.node import NEVER, Action, GroupReport, Overlay
+from healmpi.pace import Pace
+
+HUB_AVERAGE = kind("hub_average", carries_model=True, serves=HUBS, weighs=True)
+"""A hub's average, sent to another hub.
+
+- payload: the average; None if the hub has no models
+- number: its weight
+"""
+
+EXCHANGE_TICKS = 1
+
+
+class HubExchange(HubAveraging):
+    """One hub that sends its average to all others. average: how models are averaged."""
+
+    fleeting: ClassVar[frozenset[str]] = frozenset(
+        (
+            "_average",
+            "_cycle",
+            "_members",
+            "_others",
+            "_overlay",
+            "_own",
+            "_pace",
+            "_received",
+            "_used",
+            "_weights",
+            "result",
+            "wake",
+        )
+    )
+    borrowed: ClassVar[frozenset[str]] = frozenset(("_average", "_used"))
+
+    def __init__(
+        self,
+        node: int,
+        nodes: int,
+        overlay: Overlay,
+        average: Average,
+        pace: Pace,
+        most: int = 2**31 - 1,
+    ):
+        super().__init__(node, nodes, overlay, pace, most)
+        self._average = average
+        self._own: tuple[np.ndarray | None, int] = (None, 0)  # this hub's average and its weight
+        self._others: frozenset[int] = frozenset()
+        # For each hub: its average, the weight, and the cycle in which it was sent.
+        self._received: dict[int, tuple[np.ndarray | None, int, int]] = {}
+        self._members: tuple[int, ...] = ()
+        self._weights: tuple[int, ...] = ()
+        self._used: list[Used] = []
+
+    @property
+    def ended(self) -> bool:
+        return self.wake == NEVER
+
+    @property
+    def group(self) -> Commitment | None:
+        return (
+            Commitment(self._epoch, self._members, self._weights, False)
+            if len(self._members) > 1
+            else None
+        )
+
+    def used(self) -> Sequence[Used]:
+        return self._used
+
+    @property
+    def _epoch(self) -> int:
+        return self._cycle * self._nodes + self._node
+
+    def begin(
+        self, tick: int, cycle: int, average: np.ndarray | None, weight: int, size: int
+    ) -> list[Action]:
+        """Send this hub's average to the others."""
+        self._cycle = cycle
+        self._own = (average, weight)
+        self._members = ()
+        self._weights = ()
+        self.result = None
+        self.wake = tick + self._pace.scatter + self._behind(tick)
+        self._others = frozenset(hub for hub in self._overlay.hubs() if hub != self._node)
+        sent: list[Action] = to_each(
+            sorted(self._others), HUB_AVERAGE, self._node, cycle, tick, average, weight
+        )
+        return sent + self._end_if_complete(tick)
+
+    def _end_if_complete(self, tick: int) -> list[Action]:
+        """Finish if all other hubs have sent their averages of this cycle.
+
+        A late average of the previous round also counts, unless there is a newer one, but does not
+        end the wait.
+        """
+        now = {hub for hub, (_, _, cycle) in self._received.items() if cycle >= self._cycle}
+        return self.alarm(tick) if not self.ended and self._others <= now else []
+
+    def keep(self, tick: int, messages: Sequence[Message], is_hub: bool) -> list[Action]:
+        """Store averages that arrive before this hub has finished collecting models."""
+        if is_hub:
+            self._received |= {
+                one.source: (one.payload, min(one.number, self._most), one.cycle)
+                for one in messages
+                if one.kind == HUB_AVERAGE
+            }
+        return []
+
+    def receive(self, tick: int, messages: Sequence[Message]) -> list[Action]:
+        """Store averages, and finish when all have arrived."""
+        self.keep(tick, messages, True)
+        return self._end_if_complete(tick)
+
+    def alarm(self, tick: int) -> list[Action]:
+        """Average what has arrived with this hub's average, in ascending order of ids."""
+        found = self._received | {self._node: (*self._own, self._cycle)}
+        self._received, self.wake = {}, NEVER
+        self._members = tuple(sorted(found))
+        self._weights = tuple(found[hub][1] for hub in self._members)
+        alone = len(self._members) == 1
+        self._used = [
+            (hub, cycle, vector, 1 if alone else weight)
+            for hub, (vector, weight, cycle) in sorted(found.items())
+            if vector is not None
+        ]
+        self.result = self._own[0] if alone else None
+        if self._used and not alone:
+            _, _, vectors, weights = zip(*self._used, strict=True)
+            self.result, places = self._average.sift(vectors, weights)
+            self._used = [self._used[place] for place in places]
+        outcome = "solo" if alone else "empty" if self.result is None else "averaged"
+        return [
+            GroupReport(0, self._epoch, self._node, outcome, False, self._own[1], self._members)
+        ]

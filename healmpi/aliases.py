@@ -1,0 +1,238 @@
+"""Python names of earlier versions, so that programs that use them keep working.
+
+No code of healmpi uses these names. Nothing is imported before a program asks for it, so that
+`import healmpi` stays fast. Earlier names of options are in config/earlier_names.py.
+"""
+
+from __future__ import annotations
+
+import sys
+from importlib import import_module
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+
+TYPE_CHECKING = False  # as in `typing`, whose import takes longer than that of healmpi
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from types import ModuleType
+    from typing import Any
+
+GRAPHS = "chord complete dumbbell fedlay multi_star random_regular ring single star"
+
+ROBUST_AVERAGES = (
+    "centred_clipping clipped_gossip cs_plus geometric_median krum mda median nna trimmed_mean"
+)
+
+MODULES = {
+    "algorithms.agreement": "algorithms.heal.agreement",
+    "algorithms.central": "algorithms.heal.rule",
+    "algorithms.codecs": "algorithms.codecs.codec",
+    "algorithms.exchange": "algorithms.heal.exchange",
+    "algorithms.fedasync": "algorithms.asynchronous_server",
+    "algorithms.fedbuff": "algorithms.asynchronous_server",
+    "algorithms.largest_changes": "algorithms.codecs.topk",
+    "algorithms.outer": "algorithms.outer_optimizers",
+    "algorithms.packing": "algorithms.codecs.packing",
+    "algorithms.robust": "algorithms.averages.robust_base",
+    "catalogue": "config.catalogue",
+    "cli": "cli.dispatch",
+    "config": "config.configuration",
+    "cores": "machine.cores",
+    "extension": "plugins.finding",
+    "hosting": "",
+    "hosting.action_checks": "engine.action_checks",
+    "hosting.allocator": "machine.allocator",
+    "hosting.audit": "engine.audit",
+    "hosting.checkpoint": "engine.checkpoints.checkpoint",
+    "hosting.direct_rounds": "engine.direct_rounds",
+    "hosting.end_of_cycle": "engine.end_of_cycle",
+    "hosting.fault_injector": "engine.fault_injector",
+    "hosting.guard": "engine.guard",
+    "hosting.host": "engine.host",
+    "hosting.overlay_only": "engine.overlay_only",
+    "hosting.population": "engine.population",
+    "hosting.provenance": "engine.provenance",
+    "hosting.recorder": "engine.recorder",
+    "hosting.state_file": "engine.checkpoints.state_file",
+    "hosting.stop_conditions": "engine.stop_conditions",
+    "identity": "config.identity",
+    "launch": "",
+    "launch.arguments": "cli.dispatch",
+    "launch.cli": "cli.dispatch",
+    "launch.clocks": "clocks.choose",
+    "launch.export_model": "cli.export_model",
+    "launch.input_checks": "runs.preparation",
+    "launch.job_scripts": "cli.jobs",
+    "launch.ledger_command": "cli.ledger",
+    "launch.ledger_run": "runs.ledger_run",
+    "launch.preparation": "runs.preparation",
+    "launch.process": "runs.process",
+    "launch.progress": "runs.progress",
+    "launch.real_time_run": "runs.real_time_run",
+    "launch.references": "cli.check_reference",
+    "launch.replay": "cli.replay",
+    "launch.resume": "runs.resume",
+    "launch.run": "runs.run_one",
+    "launch.run_bench": "cli.bench",
+    "launch.run_one": "runs.run_one",
+    "launch.run_output": "runs.final_lines",
+    "launch.run_pattern": "cli.pattern",
+    "launch.run_suite": "runs.run_suite",
+    "launch.suite": "runs.suite_file",
+    "launch.trackers": "runs.trackers",
+    "learning.batched": "learning.learners.batched",
+    "learning.convolutions": "learning.models.convolutions",
+    "learning.cross_entropy": "learning.learners.cross_entropy",
+    "learning.datasets.csv_cells": "learning.datasets.csv.cells",
+    "learning.datasets.csv_columns": "learning.datasets.csv.columns",
+    "learning.datasets.csv_file": "learning.datasets.csv.file",
+    "learning.datasets.csv_folder": "learning.datasets.csv.folder",
+    "learning.datasets.csv_roles": "learning.datasets.csv.roles",
+    "learning.datasets.idx": "learning.datasets.mnist",
+    "learning.datasets.mnist10k": "learning.datasets.mnist",
+    "learning.device": "learning.learners.device",
+    "learning.learner": "learning.learners.learner",
+    "learning.learner_kinds": "learning.learners.kinds",
+    "learning.model_checks": "learning.learners.model_checks",
+    "learning.models.huggingface": "learning.models.huggingface.model",
+    "learning.optimizers": "learning.learners.optimizers",
+    "learning.perceptrons": "learning.learners.perceptrons",
+    "learning.serial": "learning.learners.serial",
+    "learning.task_checks": "learning.learners.task_checks",
+    "learning.user_files": "learning.datasets.user_files",
+    "learning.vmapped": "learning.learners.vmapped",
+    "overlay.elevator": "overlay.elevator.topology",
+    "overlay.elevator_node": "overlay.elevator.node",
+    "overlay.lift": "overlay.elevator.lift",
+    "overlay.vectorized_elevator": "overlay.elevator.arrays",
+    "randomness": "plugins.global_generators",
+    "realtime": "",
+    "realtime.carrier": "clocks.realtime.carrier",
+    "realtime.deferred_evaluation": "clocks.realtime.deferred_evaluation",
+    "realtime.host": "clocks.realtime.host",
+    "realtime.hub_groups": "clocks.realtime.hub_groups",
+    "realtime.incidents": "clocks.realtime.incidents",
+    "realtime.journal": "clocks.realtime.journal",
+    "realtime.mpi": "clocks.realtime.mpi",
+    "realtime.replay": "clocks.realtime.replay",
+    "realtime.round_trips": "clocks.realtime.round_trips",
+    "realtime.training": "clocks.realtime.training",
+    "realtime.transport": "clocks.realtime.transport",
+    "run": "runs.run_one",
+    "sections": "config.sections",
+    "simulated": "",
+    "simulated.event_schedule": "clocks.simulated.event_schedule",
+    "simulated.host": "clocks.simulated.host",
+    "simulated.hub_groups": "clocks.simulated.hub_groups",
+    "simulated.idle_ranks": "clocks.simulated.idle_ranks",
+    "simulated.links": "network.links",
+    "simulated.machines": "network.machines",
+    "simulated.mpi": "clocks.simulated.mpi",
+    "simulated.network": "network.profiles",
+    "simulated.transport": "clocks.simulated.transport",
+    "suite": "runs.suite_file",
+    "tables": "learning.datasets.csv.dialect",
+    "transport.mpi": "transport.mpi.transport",
+    "transport.mpi_channel": "transport.mpi.channel",
+    "transport.mpi_hub_groups": "transport.mpi.hub_groups",
+    "transport.steps": "transport.mpi.steps",
+    "transport.tcp": "transport.tcp.job",
+    "transport.tcp_start": "transport.tcp.connect",
+    **{f"overlay.{name}": "overlay.static" for name in GRAPHS.split()},
+    **{
+        f"algorithms.averages.{name}": "algorithms.averages.robust"
+        for name in ROBUST_AVERAGES.split()
+    },
+}
+"""Earlier modules, and the modules that now have their contents, separated by spaces.
+
+An earlier name may still be in use, as that of a package or of a module that has been split.
+"""
+
+ATTRIBUTES: dict[str, Callable[[], Any]] = {
+    "config.ConfigError": lambda: _module("settings").UsageError,
+    "config.to_toml": lambda: _module("config").Config.to_toml,
+    "learning.datasets.load": lambda: lambda section, seed: _chosen("data", section).load(seed),
+    "learning.models.build": lambda: (
+        lambda section, *sizes: _chosen("model", section).build(*sizes)
+    ),
+    "learning.models.FlatModel": lambda: _module("learning.models.flat").FlatModel,
+}
+"""Earlier functions and classes that have another name today, and how to get them."""
+
+
+def _module(name: str) -> Any:
+    return import_module(f"healmpi.{name}")
+
+
+def _chosen(title: str, section: Any) -> Any:
+    """The object that a section of the configuration describes, with defaults in all others."""
+    config = _module("config").Config()
+    return getattr(type(config)(config.sections | {title: section}).resolve().chosen, title)
+
+
+_WITH_ATTRIBUTES = {name.rpartition(".")[0] for name in ATTRIBUTES}
+_WITH_ALIASES = {*MODULES, *_WITH_ATTRIBUTES}
+
+
+def _forward(module: ModuleType) -> None:
+    """Let a module find the attributes that it once had."""
+    earlier = module.__name__.removeprefix("healmpi.")
+
+    def get(name: str) -> Any:
+        if f"{earlier}.{name}" in ATTRIBUTES:
+            return ATTRIBUTES[f"{earlier}.{name}"]()
+        # `from package import module` first asks for an attribute. That must not import others.
+        inside = getattr(module.__spec__, "submodule_search_locations", None)
+        if not (name.startswith("__") or (inside and PathFinder.find_spec(name, inside))):
+            for successor in map(_module, MODULES.get(earlier, "").split()):
+                if name in vars(successor):
+                    return vars(successor)[name]
+        raise AttributeError(f"module {module.__name__!r} has no attribute {name!r}")
+
+    vars(module)["__getattr__"] = get
+
+
+class _Present(SourceFileLoader):
+    """Loads a module that still exists, and adds its earlier names."""
+
+    def exec_module(self, module: ModuleType) -> None:
+        super().exec_module(module)
+        _forward(module)
+
+
+class _Gone:
+    """Loads a module that no longer exists: its only successor, or one that asks all of them."""
+
+    @staticmethod
+    def create_module(spec: ModuleSpec) -> None:
+        return None
+
+    @staticmethod
+    def exec_module(module: ModuleType) -> None:
+        earlier = module.__name__.removeprefix("healmpi.")
+        successors = MODULES[earlier].split()
+        if len(successors) == 1 and earlier not in _WITH_ATTRIBUTES:
+            # After this function, Python uses the module that is in sys.modules.
+            sys.modules[module.__name__] = _module(successors[0])
+        else:
+            _forward(module)
+
+
+class _Finder:
+    """Finds the modules that have aliases, and leaves all others to Python."""
+
+    @staticmethod
+    def find_spec(name: str, path: Any = None, target: Any = None) -> ModuleSpec | None:
+        top, _, earlier = name.partition(".")
+        if top != "healmpi" or earlier not in _WITH_ALIASES:
+            return None
+        spec = PathFinder.find_spec(name, path)
+        # A folder without code, such as one that has kept only its __pycache__, has no origin.
+        if spec is None or spec.origin is None:
+            return ModuleSpec(name, _Gone, is_package=not MODULES[earlier])  # type: ignore[arg-type]
+        if isinstance(spec.loader, SourceFileLoader):
+            spec.loader = _Present(name, spec.origin)
+        return spec
+
+
+sys.meta_path.insert(0, _Finder)

@@ -1,0 +1,261 @@
+"""The commands `healmpi ledger verify | export | anchor`. They need neither MPI nor torch."""
+
+from __future__ import annotations
+
+import argparse
+import importlib
+import itertools
+import re
+import sys
+import time
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from healmpi.network import urls
+from healmpi.plugins.finding import path_of
+from healmpi.runs import process
+from healmpi.runs.process import FAULT, INVALID, VALID
+from healmpi.settings import UsageError, installing, plural, wrapped
+
+if TYPE_CHECKING:
+    from healmpi.ledger.folder import LedgerFolder
+    from healmpi.ledger.verify import Verified
+
+SHOWN = 10
+"""Largest number of lines about one subject."""
+
+PACKAGES = {"ledger": ("cryptography", "libipld"), "anchor": ("web3",)}
+"""The packages of each extra."""
+
+
+def require(extra: str, name: str, value: Any) -> None:
+    """Raise UsageError about an option if the packages of an extra are missing."""
+    for package in PACKAGES[extra]:
+        try:
+            importlib.import_module(package)
+        except ImportError:
+            allowed = f"this needs the package {package}; {installing(extra)}"
+            raise UsageError(name, value, allowed) from None
+
+
+def add_parser(commands: argparse._SubParsersAction) -> None:
+    title = "verify, export or anchor the ledger of a run"
+    ledger = commands.add_parser("ledger", help=title, description=f"{title.capitalize()}.")
+    actions = ledger.add_subparsers(required=True, metavar="ACTION", dest="action")
+    folder = "OUT.h5.ledger, which a run with ledger.kind = 'log' writes"
+    rpc, contract = "URL of a node of an Ethereum chain", "address of the contract"
+
+    text = (
+        "Checks whose logs are whole, which averages are right, and who is proven false. Exit codes: "
+        "0 all is right, 2 wrong usage, 3 something is damaged or false, or the run has not ended."
+    )
+    verify = actions.add_parser("verify", help="check all records and averages", description=text)
+    verify.add_argument("folder", type=path_of, metavar="FOLDER", help=folder)
+    text = "the root that the ledger must have, as the run or `healmpi info` prints it"
+    verify.add_argument("--root", metavar="CID", help=text)
+    verify.add_argument("--rpc", metavar="URL", help=f"{rpc}, on which the root must be anchored")
+    verify.add_argument("--contract", metavar="ADDRESS", help=contract)
+
+    text = "Writes all models, records and proofs to one file, for `ipfs dag import`."
+    export = actions.add_parser("export", help="write a CAR file for IPFS", description=text)
+    text = f"{folder} (default: the only one in the folder of OUT.car)"
+    export.add_argument("folder", type=path_of, nargs="?", metavar="FOLDER", help=text)
+    export.add_argument("out", type=path_of, metavar="OUT.car")
+    export.add_argument("--force", action="store_true", help="replace an existing file")
+
+    text = (
+        "Stores the root in a contract, with the time. This sends a transaction, which costs a fee."
+    )
+    anchor = actions.add_parser("anchor", help="store the root in a contract", description=text)
+    anchor.add_argument("folder", type=path_of, metavar="FOLDER", help=folder)
+    anchor.add_argument("--rpc", required=True, metavar="URL", help=rpc)
+    text = "file with the private key of the account that pays, in hexadecimal"
+    anchor.add_argument("--key", required=True, type=path_of, metavar="FILE", help=text)
+    anchor.add_argument("--contract", metavar="ADDRESS", help=f"{contract} (default: a new one)")
+
+
+def execute(options: argparse.Namespace) -> int:
+    """Execute one of the commands. Raises UsageError."""
+    require("ledger", "COMMAND", "ledger")
+    from healmpi.ledger.blocks import Damaged
+
+    try:
+        return {"verify": _verify, "export": _export, "anchor": _anchor}[options.action](options)
+    except Damaged as error:
+        print(f"{wrapped(str(error))}\nDAMAGED")
+        return INVALID
+    except UsageError as error:
+        # The URL can have been given in the place of another argument.
+        name, value, allowed = error.args
+        raise UsageError(name, urls.without_secrets(value), allowed) from None
+    except OSError as error:
+        process.say(str(error))
+        return FAULT
+
+
+def _opened(path: Path) -> LedgerFolder:
+    """The ledger in a folder, or that of a results file. Raises UsageError and Damaged."""
+    from healmpi.ledger.folder import LedgerFolder
+
+    for folder in (path, Path(f"{path}.ledger")):
+        if folder.is_dir() and LedgerFolder.files(folder):
+            return LedgerFolder(folder)
+    allowed = "expected the folder OUT.h5.ledger of a run with ledger.kind = 'log'"
+    raise UsageError("FOLDER", str(path), allowed)
+
+
+def _chain(url: str) -> Any:
+    # The Ethereum packages raise this limit so far that deeply nested blocks overflow the stack.
+    limit = sys.getrecursionlimit()
+    require("anchor", "--rpc", urls.shown(url))
+    from healmpi.ledger.anchor import Chain
+
+    sys.setrecursionlimit(limit)
+    return Chain(url)
+
+
+def _date(seconds: int) -> str:
+    return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(min(seconds, 2**37)))
+
+
+# healmpi ledger verify
+
+
+def _verify(options: argparse.Namespace) -> int:
+    from healmpi.ledger.blocks import text_of
+    from healmpi.ledger.verify import verify
+
+    if (options.rpc is None) != (options.contract is None):
+        missing = "--rpc" if options.rpc is None else "--contract"
+        raise UsageError(missing, "", "--rpc and --contract are needed together")
+    if options.root is not None and not re.fullmatch("bafyrei[a-z2-7]{52}", options.root):
+        raise UsageError("--root", options.root, "expected a CID of 59 characters: bafyrei...")
+    folder, anchor = _opened(options.folder), []
+    root = folder.stored_root() if options.rpc else None
+    anchored = _chain(options.rpc).anchored_at(options.contract, root[0]) if root else 0
+    found = verify(folder)
+    if options.root is not None and options.root != (found.root and text_of(found.root)):
+        found.problems.append(f"the root is not {options.root}")
+    if anchored:
+        anchor = [f"anchor: {_date(anchored)}"]
+    elif options.rpc:
+        found.problems.append(
+            f"the root is not anchored in {urls.without_secrets(options.contract)}"
+        )
+    verdict = _verdict(found)
+    lines = [*_heading(folder, found), *anchor, *_findings(folder, found), verdict]
+    print("\n".join(map(wrapped, lines)))
+    return VALID if verdict == "RIGHT" else INVALID
+
+
+def _heading(folder: LedgerFolder, found: Verified) -> Iterator[str]:
+    from healmpi.ledger.blocks import text_of
+
+    run = folder.run
+    yield f"{run.title}: {plural(run.nodes, 'node')}, models of {run.floats} floats"
+    yield f"run: {text_of(run.cid)}"
+    if found.root is not None:
+        yield f"root: {text_of(found.root)}"
+    else:
+        yield "root: none, so missing last records of a log cannot be noticed"
+    if run.seed is not None:
+        yield f"keys: derived from the seed {run.seed}, so anybody can sign for any node"
+
+
+def _findings(folder: LedgerFolder, found: Verified) -> Iterator[str]:
+    from healmpi.ledger.records import TRAINED
+
+    nodes, records = folder.run.nodes, plural(found.records, "record")
+    yield f"logs: {nodes - len(found.damaged)} of {nodes} are whole, {records}"
+    yield from _some(f"node {node}: {text}" for node, text in found.damaged.items())
+    yield from _some(found.problems)
+    false = {one.cid for pairs in found.false.values() for _, one in pairs if one.step != TRAINED}
+    counts = {
+        "false": len(false),
+        "with missing inputs": found.incomplete,
+        "not recomputed (outer optimizer or custom average)": found.unchecked,
+    }
+    others = "".join(f", {count} {what}" for what, count in counts.items() if count)
+    yield f"averages: {found.right} right{others}"
+    yield f"proven false: {plural(len(found.false), 'node')}"
+    yield from _some(_accusation(node, found) for node in sorted(found.false))
+    if silent := (+found.unanswered).most_common():
+        yield "models that a hub has averaged and not answered (no proof: answers can be lost):"
+        yield from _some(f"node {hub}: {count} of {found.averaged[hub]}" for hub, count in silent)
+
+
+def _accusation(node: int, found: Verified) -> str:
+    claims = Counter(claim for claim, _ in found.false[node])
+    first = min(record.cycle for _, record in found.false[node])
+    what = ", ".join(f"{claim} ({plural(count, 'record')})" for claim, count in claims.items())
+    sizes = [len(proof.data) for proof in found.stored if proof.record.node == node]
+    stored = f"{plural(len(sizes), 'proof')} found in the run"
+    return f"node {node}, first in cycle {first}: {what}; {stored}" + (
+        f", the smallest of {min(sizes)} bytes" if sizes else ""
+    )
+
+
+def _some(lines: Iterable[str]) -> Iterator[str]:
+    rest = iter(lines)
+    yield from (f"  {line}" for line in itertools.islice(rest, SHOWN))
+    if more := sum(1 for _ in rest):
+        yield f"  ... and {more} more"
+
+
+def _verdict(found: Verified) -> str:
+    wrong = ["DAMAGED"] * (not found.is_whole) + ["FALSE"] * bool(found.false)
+    return " and ".join(wrong) or ("RIGHT" if found.root else "UNFINISHED")
+
+
+# healmpi ledger export, healmpi ledger anchor
+
+
+def _whole(path: Path) -> tuple[LedgerFolder, Verified]:
+    """Open a ledger whose files are intact. Raises UsageError and Damaged."""
+    from healmpi.ledger.blocks import Damaged
+    from healmpi.ledger.verify import verify
+
+    folder = _opened(path)
+    found = verify(folder, averages=False)
+    if not found.is_whole:
+        raise Damaged(f"{folder.path} is not whole; `healmpi ledger verify` says why")
+    return folder, found
+
+
+def _export(options: argparse.Namespace) -> int:
+    from healmpi.ledger.blocks import text_of
+    from healmpi.ledger.verify import exported
+    from healmpi.results.folder import write_whole
+
+    out = options.out
+    if out.suffix != ".car" or out.is_dir() or not out.parent.is_dir():
+        raise UsageError("OUT.car", str(out), "expected a name with .car in an existing folder")
+    if out.exists() and not options.force:
+        raise UsageError("OUT.car", str(out), "the file exists already; --force replaces it")
+    beside = [options.folder] if options.folder else sorted(out.parent.glob("*.ledger"))
+    if len(beside) != 1:
+        there = f"{out.parent.resolve()} has {plural(len(beside), 'ledger')}"
+        raise UsageError("FOLDER", "", f"name the ledger before OUT.car, since {there}")
+    folder, _ = _whole(beside[0])
+    if out.parent.resolve() == folder.path.resolve():
+        raise UsageError("OUT.car", str(out), "expected a file outside the ledger")
+    root, pieces = exported(folder)
+    write_whole(out, pieces)
+    print(f"wrote {out}, {out.stat().st_size} bytes\nroot: {text_of(root)}")
+    return VALID
+
+
+def _anchor(options: argparse.Namespace) -> int:
+    from healmpi.ledger.blocks import text_of
+
+    chain, (_, found) = _chain(options.rpc), _whole(options.folder)
+    if found.root is None:
+        raise UsageError(
+            "FOLDER", str(options.folder), "it has no root, since its run has not ended"
+        )
+    address = chain.anchor(options.key, options.contract, found.root)
+    when = _date(chain.anchored_at(address, found.root))
+    print(f"root: {text_of(found.root)}\ncontract: {address}\nanchor: {when}")
+    return VALID

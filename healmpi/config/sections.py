@@ -1,0 +1,599 @@
+"""The sections of the configuration.
+
+Each consists of the general options below and of those that topologies, rules and so on declare
+(config/catalogue.py). In `nodes`, `view_size`, `hub_count` and others, 0 means "choose for me", since TOML
+has no null.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Mapping
+from dataclasses import dataclass, fields
+from typing import Any, ClassVar
+
+from healmpi.algorithms.codecs.codec import TOPK, codec_option, share_option
+from healmpi.config.catalogue import (
+    AUTO,
+    AVERAGES,
+    DATASETS,
+    LEARNERS,
+    MODELS,
+    PARTITIONS,
+    PRESETS,
+    RULES,
+    TASKS,
+    TOPOLOGIES,
+)
+from healmpi.faults import plan
+from healmpi.learning.tasks.classification import Classification
+from healmpi.network import machines, profiles
+from healmpi.settings import LENGTH, NOTHING, RECORD, Section, assemble, field_names, option
+
+DEFAULT_DATASET = "mnist10k"
+
+LOCKSTEP, VIRTUAL, REALTIME = "lockstep", "virtual", "realtime"
+
+TIMED = (VIRTUAL, REALTIME)
+"""Clocks in which messages and training take time."""
+
+MOST_CYCLES = 10_000_000
+
+COMMON, RANDOM = "common", "random"
+
+
+OWN = "a custom one, given in `factory`"
+
+UNSCALED = "none"
+"""Value of `data.scaling` for features that stay as they are."""
+
+
+def _choices(catalogue: Mapping[str, Any], **more: str) -> dict[str, Any]:
+    """The choices of an option with a short explanation of each.
+
+    - catalogue: shipped classes by name
+    - more: further choices and their explanations
+    """
+    meanings = {
+        name: getattr(one, "doc", None) or (one.__doc__ or "").splitlines()[0].rstrip(".")
+        for name, one in catalogue.items()
+    }
+    return {"choices": (*meanings, *more), "meanings": meanings | more}
+
+
+@dataclass(frozen=True, slots=True)
+class RunSection(Section):
+    """The algorithm, the number of nodes and the length of the run."""
+
+    title: ClassVar[str] = "run"
+    algorithm: str = option(
+        "heal",
+        "The algorithm: a combination of a topology and a rule.",
+        **_choices(PRESETS, custom="the combination of topology.name and rule.name"),
+    )
+    nodes: int = option(
+        0,
+        "Number of nodes. 0: one per MPI rank, but at least 8; with data.partition = 'natural', "
+        "one per data owner.",
+        low=0,
+        high=1_000_000,
+    )
+    cycles: int = option(
+        30,
+        "Number of learning cycles. They are numbered from 1. Ignored if `seconds` or `megabytes` "
+        "is set.",
+        low=1,
+        high=MOST_CYCLES,
+        decides=LENGTH,
+    )
+    seconds: float = option(
+        0.0,
+        "Simulated and real time: the run ends after this time, warm-up included. 0: no such limit.",
+        low=0.0,
+        high=1e9,
+    )
+    megabytes: float = option(
+        0.0,
+        "The run ends with the cycle in which all nodes together have sent this much, with models "
+        "counted as in network.model_mb. Not available in real time. 0: no such limit.",
+        low=0.0,
+        high=1e12,
+    )
+    warmup_cycles: int = option(
+        0,
+        "Number of cycles before cycle 1 in which only the overlay runs. The last one "
+        "has number 0.",
+        low=0,
+        high=1_000_000,
+    )
+    seed: int = option(1, "Seed of all random numbers of the run.", low=0, high=2**63 - 1)
+
+
+@dataclass(frozen=True, slots=True)
+class DataSection(Section):
+    """The data set, and how it is partitioned among the nodes."""
+
+    title: ClassVar[str] = "data"
+    dataset: str = option(
+        AUTO,
+        "The data set.",
+        **_choices(
+            DATASETS,
+            custom=OWN,
+            auto=(
+                "chosen from `factory`, `file` or `folder` if one is set; otherwise "
+                f"{DEFAULT_DATASET}"
+            ),
+        ),
+    )
+    factory: str = option("", "'module:Class' of a custom data set, see docs/extending.md.")
+    options: dict[str, Any] = option({}, "Options of the custom data set.")
+    partition: str = option(
+        "iid",
+        "How training samples are distributed to nodes.",
+        **_choices(PARTITIONS, custom="a custom one, given in `partition.factory`"),
+    )
+    validation_fraction: float = option(
+        0.0,
+        "Share of the training samples that is held out to choose hyperparameters. All scores are "
+        "then computed on it instead of on the test part. 0: no validation part.",
+        low=0.0,
+        high=0.9,
+    )
+    scaling: str = option(
+        "standard",
+        "How features are scaled.",
+        choices=("standard", UNSCALED),
+        meanings={
+            "standard": "to mean 0 and standard deviation 1 on the training samples",
+            UNSCALED: "no scaling; custom models get integers from npz files unchanged, as tokens",
+        },
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class PartitionSection(Section):
+    """A custom partition, instead of those that data.partition offers."""
+
+    title: ClassVar[str] = "partition"
+    factory: str = option("", "'module:Class' of a custom partition, see docs/extending.md.")
+    options: dict[str, Any] = option({}, "Options of the custom partition.")
+
+
+@dataclass(frozen=True, slots=True)
+class TaskSection(Section):
+    """What the models learn, and how they are scored."""
+
+    title: ClassVar[str] = "task"
+    name: str = option(
+        AUTO,
+        "The task.",
+        **_choices(
+            TASKS,
+            custom=OWN,
+            auto="from `factory` if set, otherwise the data set's default task",
+        ),
+        usual=Classification.name,
+    )
+    factory: str = option("", "'module:Class' of a custom task, see docs/extending.md.")
+    options: dict[str, Any] = option({}, "Options of the custom task.")
+    goals: tuple[float, ...] = option(
+        (),
+        "Target values of the main score. The results record when each is reached. For accuracy, "
+        "0.85, 0.90 and 0.95 are always included.",
+        decides=RECORD,
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class ModelSection(Section):
+    """The model that the nodes train."""
+
+    title: ClassVar[str] = "model"
+    name: str = option(
+        AUTO,
+        "The network.",
+        **_choices(
+            MODELS,
+            custom=OWN,
+            auto="from `factory` if set, otherwise the data set's default model",
+        ),
+    )
+    factory: str = option(
+        "",
+        "'module:function' of a custom model. function(input_shape, classes) returns a "
+        "torch.nn.Module.",
+    )
+    options: dict[str, Any] = option({}, "Options of the custom model, see docs/extending.md.")
+    initial: str = option(
+        "common",
+        "Initial models: 'common', the same for all nodes; 'independent', a random one for each.",
+        choices=("common", "independent"),
+    )
+    start: str = option(
+        "",
+        "File with the weights from which all nodes start: .safetensors, or .pt with a "
+        "state_dict. Names and shapes must be those of this run's network. Only the last layer "
+        "may differ in its number of outputs; that layer is then initialized randomly. Empty: "
+        "random weights.",
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class LearnerSection(Section):
+    """How a node trains on its shard."""
+
+    title: ClassVar[str] = "learner"
+    kind: str = option(
+        "auto",
+        "Whether the nodes of a rank are trained together or one after another.",
+        **_choices(LEARNERS),
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class TopologySection(Section):
+    """Which nodes know each other."""
+
+    title: ClassVar[str] = "topology"
+    name: str = option(
+        AUTO,
+        "The topology.",
+        **_choices(
+            TOPOLOGIES, custom=OWN, auto="from `factory` if set, otherwise from run.algorithm"
+        ),
+    )
+    factory: str = option("", "'module:Class' of a custom topology, see docs/extending.md.")
+    options: dict[str, Any] = option({}, "Options of the custom topology.")
+
+
+@dataclass(frozen=True, slots=True)
+class RuleSection(Section):
+    """The learning round: which nodes train, and which models are averaged."""
+
+    title: ClassVar[str] = "rule"
+    name: str = option(
+        AUTO,
+        "The rule.",
+        **_choices(RULES, custom=OWN, auto="from `factory` if set, otherwise from run.algorithm"),
+    )
+    factory: str = option("", "'module:Class' of a custom rule, see docs/extending.md.")
+    options: dict[str, Any] = option({}, "Options of the custom rule.")
+    average: str = option(
+        "mean",
+        f"How models are averaged: {', '.join(map(repr, AVERAGES))}, or 'module:Class' "
+        "of a custom averaging rule.",
+    )
+    average_options: dict[str, Any] = option({}, "Options of the custom averaging rule.")
+    hub_average: str = option(
+        "", "Averaging rule that hubs use among themselves. Empty: the same as `average`."
+    )
+    hub_average_options: dict[str, Any] = option(
+        {},
+        "Options of `hub_average`, for example {tolerated = 1}. Omitted options are taken from "
+        "`average`.",
+    )
+    client_average: str = option(
+        "",
+        "Averaging rule of a client that receives models from several hubs. Empty: the "
+        "same as `average`.",
+    )
+    client_average_options: dict[str, Any] = option({}, "Options of `client_average`.")
+    codec: str = codec_option()
+    codec_share: float = share_option()
+
+
+NO_LEDGER, LOG = "none", "log"
+
+
+@dataclass(frozen=True, slots=True)
+class LedgerSection(Section):
+    """Signed records with which nodes can check their hubs, see docs/ledger.md."""
+
+    title: ClassVar[str] = "ledger"
+    kind: str = option(
+        NO_LEDGER,
+        "Whether nodes keep a ledger.",
+        choices=(NO_LEDGER, LOG),
+        meanings={
+            NO_LEDGER: "no ledger",
+            LOG: "each node publishes its models with signed records, in the folder OUT.h5.ledger",
+        },
+    )
+    check_rate: float = option(
+        0.0,
+        "Probability that a client recomputes a global model that it receives, and one of the "
+        "hub averages in it. All nodes drop a hub that is proven false.",
+        low=0.0,
+        high=1.0,
+    )
+    unanswered_limit: int = option(
+        0,
+        "A client drops a hub that has averaged this many of its models in a row without an "
+        "answer. Lost answers count too, so a correct hub can be dropped. 0: no limit.",
+        low=0,
+        high=1_000_000,
+    )
+    keys: str = option(
+        "",
+        "Folder with the Ed25519 key of each node: node-0.pem, node-1.pem and so on. Empty: the "
+        "keys are derived from run.seed, and are not secret.",
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class ClockSection(Section):
+    """How time passes."""
+
+    title: ClassVar[str] = "clock"
+    kind: str = option(
+        LOCKSTEP,
+        "What drives the nodes, see docs/clocks.md.",
+        choices=(LOCKSTEP, VIRTUAL, REALTIME),
+        meanings={
+            LOCKSTEP: "supersteps; a message takes one superstep, and training takes no time",
+            VIRTUAL: (
+                "simulated time; `network` sets how long messages take, `compute` how "
+                "long training takes"
+            ),
+            REALTIME: (
+                "the wall clock; ranks do not wait for each other, and `network` and "
+                "`compute` add delays"
+            ),
+        },
+    )
+    period_s: float = option(
+        0.0,
+        "Seconds between the starts of a node's cycles. 0: as short as the fastest "
+        "nodes allow. A node that has not finished its round starts the next one later.",
+        low=0.0,
+        high=1e6,
+    )
+    phases: str = option(
+        COMMON,
+        "'common': all nodes start their cycles together; 'random': each node has its "
+        "own random offset.",
+        choices=(COMMON, RANDOM),
+    )
+    patience: float = option(
+        0.9,
+        "Share of the nodes whose training a hub waits for. Slower nodes are late.",
+        above=0.0,
+        high=1.0,
+    )
+    slack_ms: float = option(
+        0.0,
+        "Real time: extra time that nodes wait for a message, on top of the network delay. It is "
+        "needed because ranks answer only between training steps. 0: measured before the run.",
+        low=0.0,
+        high=1e6,
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class NetworkSection(Section):
+    """The simulated network. It has no effect if clock.kind is 'lockstep'."""
+
+    title: ClassVar[str] = "network"
+    profile: str = option(
+        "none",
+        "'none': one microsecond per message; 'uniform': all links are equal, with the values "
+        f"below; {', '.join(map(repr, profiles.shipped()))}; or a TOML file, see docs/clocks.md.",
+    )
+    latency_ms: float = option(10.0, "'uniform': one-way latency.", low=0.0, high=1e6)
+    jitter_ms: float = option(
+        0.0, "'uniform': largest random addition to the latency.", low=0.0, high=1e6
+    )
+    rate_mbit: float = option(
+        0.0, "'uniform': upload and download rate of a node. 0: unlimited.", low=0.0, high=1e9
+    )
+    model_mb: float = option(
+        0.0,
+        "Simulated size of a model on the links, in megabytes. 0: its real size.",
+        low=0.0,
+        high=1e6,
+    )
+    loss: float = option(
+        0.0,
+        "Share of the messages that are lost, in addition to the loss of the profile.",
+        low=0.0,
+        high=1.0,
+    )
+    gemodel: tuple[float, ...] = option(
+        (),
+        "Loss in bursts on each directed link (Gilbert-Elliott model): p, r, 1-h, 1-k as in netem.",
+        low=0.0,
+        high=1.0,
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class ComputeSection(Section):
+    """Simulated speed and availability of nodes, unless clock.kind is 'lockstep'.
+
+    In real time, training takes at least this long.
+    """
+
+    title: ClassVar[str] = "compute"
+    profile: str = option(
+        "none",
+        "Speed of the nodes.",
+        choices=tuple(machines.PROFILES),
+        meanings={name: one.doc for name, one in machines.PROFILES.items()},
+    )
+    sample_ms: float = option(
+        0.0,
+        "Time that a typical node needs to train on one sample. 0: use the profile's value.",
+        low=0.0,
+        high=1e6,
+    )
+    straggler_share: float = option(0.2, "'stragglers': share of slow nodes.", low=0.0, high=1.0)
+    straggler_factor: float = option(
+        5.0, "'stragglers': how many times slower they are.", low=1.0, high=1e6
+    )
+    availability: str = option(
+        machines.ALWAYS,
+        "When nodes are available: 'always'; 'markov', alternately available and absent; or a csv "
+        "file of absences with the columns node, from and to, in seconds. A node that is absent "
+        "at the start of a cycle skips it and returns with its old state.",
+    )
+    on_s: float = option(
+        600.0, "'markov': mean time for which a node is available.", above=0.0, high=1e9
+    )
+    off_s: float = option(
+        60.0, "'markov': mean time for which a node is absent.", above=0.0, high=1e9
+    )
+
+
+def _options_of_files() -> dict[tuple[str, str], tuple[str, tuple[str, ...]]]:
+    """Options about data files, and the data sets that use them.
+
+    `test_fraction` and the options of 'synthetic' are left out. Their descriptions say when they
+    apply.
+    """
+    options = {
+        name: field_names(kind.Settings)
+        for name, kind in DATASETS.items()
+        if any("path" in item.metadata for item in fields(kind.Settings))
+    }
+    return {
+        ("data", name): ("dataset", tuple(one for one in options if name in options[one]))
+        for name in sorted({*itertools.chain(*options.values())} - {"test_fraction"})
+    }
+
+
+EFFECT: dict[tuple[str, str], tuple[str, tuple[str, ...]]] = {
+    **_options_of_files(),
+    ("network", "latency_ms"): ("profile", (profiles.UNIFORM,)),
+    ("network", "jitter_ms"): ("profile", (profiles.UNIFORM,)),
+    ("network", "rate_mbit"): ("profile", (profiles.UNIFORM,)),
+    ("clock", "slack_ms"): ("kind", (REALTIME,)),
+    **{("ledger", name): ("kind", (LOG,)) for name in ("check_rate", "unanswered_limit", "keys")},
+    ("rule", "codec_share"): ("codec", (TOPK,)),
+    ("compute", "sample_ms"): (
+        "profile",
+        tuple(name for name in machines.PROFILES if name != machines.NONE),
+    ),
+    ("compute", "straggler_share"): ("profile", (machines.STRAGGLERS,)),
+    ("compute", "straggler_factor"): ("profile", (machines.STRAGGLERS,)),
+    ("compute", "on_s"): ("availability", (machines.MARKOV,)),
+    ("compute", "off_s"): ("availability", (machines.MARKOV,)),
+}
+"""Options that have an effect only with certain values of another option of their section.
+
+The entries are the name of the other option and these values.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class EvaluationSection(Section):
+    """When models are evaluated on the common test set."""
+
+    title: ClassVar[str] = "evaluation"
+    every: int = option(
+        1,
+        "Cycles between evaluations. The last cycle is always evaluated. 0: never.",
+        low=0,
+        decides=RECORD,
+    )
+    every_s: float = option(
+        0.0,
+        "Seconds between evaluations, which take place at the end of a cycle. Not available in "
+        "lockstep. 0: use `every`.",
+        low=0.0,
+        high=1e9,
+        decides=RECORD,
+    )
+    nodes: int = option(
+        0,
+        "Number of live nodes that are evaluated, sampled each time. 0: all.",
+        low=0,
+        decides=RECORD,
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class ResultsSection(Section):
+    """What is written to the results file, and how often."""
+
+    title: ClassVar[str] = "results"
+    views_every: int = option(
+        1, "Cycles between recorded views of the overlay. 0: never.", low=0, decides=RECORD
+    )
+    flush_every: int = option(
+        5,
+        "Cycles between flushes of the part files. A killed job loses at most this many cycles.",
+        low=1,
+        decides=NOTHING,
+    )
+    save_models: bool = option(
+        False, "Whether to store the final model of each node.", decides=RECORD
+    )
+    trackers: tuple[str, ...] = option(
+        (),
+        "Experiment trackers that show the scores during the run (in real time, scores are known "
+        "only at the end). TensorBoard reads the folder `runs` beside the results file. W&B runs "
+        "offline and writes to `wandb`, and MLflow writes `mlflow.db`, unless environment "
+        "variables such as WANDB_MODE or MLFLOW_TRACKING_URI name a server.",
+        choices=("tensorboard", "wandb", "mlflow"),
+        decides=NOTHING,
+    )
+    audit: str = option(
+        "auto",
+        "Whether to check all averages by recomputing them serially: 'on', 'off', or 'auto' "
+        "(only in small runs).",
+        choices=("auto", "on", "off"),
+        decides=RECORD,
+    )
+    journal_mb: float = option(
+        1000.0,
+        "Real time: largest size of each rank's journal for `healmpi replay`. A message"
+        " takes 40 bytes. 0: no journal.",
+        low=0.0,
+        high=1e9,
+        decides=NOTHING,
+    )
+    wire_checks: bool = option(
+        False,
+        "Whether MPI messages carry a CRC-32. A mismatch makes the run INVALID.",
+        decides=NOTHING,
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class LimitsSection(Section):
+    """Wall-clock deadlines. They end a run that would hang, and never change results."""
+
+    title: ClassVar[str] = "limits"
+    step_timeout_s: float = option(
+        600.0,
+        "Longest time that a rank waits for the others to finish a step, training included.",
+        above=0.0,
+        decides=NOTHING,
+    )
+
+
+def _sections() -> dict[str, type[Section]]:
+    """All sections by title, in the order in which they are written.
+
+    They contain the general options above and the declared ones.
+    """
+    shipped: list[Any] = [*DATASETS.values(), *PARTITIONS.values(), *TASKS.values()]
+    shipped += [*MODELS.values(), *LEARNERS.values()]
+    shipped += [*TOPOLOGIES.values(), *RULES.values(), *AVERAGES.values()]
+    declared = [kind.Settings for kind in shipped]
+    general: list[type[Section]] = [RunSection, DataSection, PartitionSection, TaskSection]
+    general += [ModelSection, LearnerSection, TopologySection, RuleSection]
+    found: dict[str, Any] = {
+        kind.title: assemble(kind.title, kind.__doc__ or "", kind, declared) for kind in general
+    }
+    # A topology can declare a section with its own name.
+    for name, topology in TOPOLOGIES.items():
+        if topology.Settings.title == name:
+            found[name] = assemble(name, topology.Settings.__doc__ or "", None, [topology.Settings])
+    found["faults"], found["ledger"] = plan.FaultsSection, LedgerSection
+    plain = (ClockSection, NetworkSection, ComputeSection, EvaluationSection, ResultsSection)
+    return found | {kind.title: kind for kind in (*plain, LimitsSection)}
+
+
+SECTIONS = _sections()

@@ -1,0 +1,1 @@
+"""Checkpoints: their files, earlier formats, and other numbers of ranks."""

@@ -1,0 +1,145 @@
+"""Converts the state of a host from an earlier format of checkpoints to the current one.
+
+    format 3 -> 4    classes, attributes and parts of the state got other names
+    format 4 -> 5    only the index changed (checkpoint.py)
+
+A change of what a shipped class stores needs a new format and a step here. The stored checkpoints
+of tests/test_stored_checkpoints.py notice such a change.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, NamedTuple
+
+from healmpi.faults.behaviours import AND
+from healmpi.state import KEEPS_OTHERS
+
+State = dict[str, Any]
+
+
+def migrated(host: State, version: int) -> State:
+    """The state of a host, saved in this format, in the current format.
+
+    Raises LookupError, TypeError or ValueError if it is not a state of that format.
+    """
+    for since, step in STEPS.items():
+        if version <= since:
+            host = step(host)
+    return host
+
+
+# Format 3.
+
+
+class _Renaming(NamedTuple):
+    """What has changed in a class, and so in its custom subclasses.
+
+    - marks: attributes by which a state of the class is recognised
+    - names: old name of an attribute -> new name; '': it is no longer stored
+    """
+
+    marks: set[str]
+    names: Mapping[str, str]
+
+
+_CLASSES_OF_3 = {
+    "Climber": "ElevatorNode",
+    "Mixed": "NewscastNode",
+    "Drawn": "UniformNode",
+    "Exchange": "HubExchange",
+}
+
+_ATTRIBUTES_OF_3 = (
+    _Renaming({"_cycle", "id", "missed"}, {"missed": ""}),
+    _Renaming(
+        {"backward", "_heard", "_missed"},
+        {
+            "_heard": "_answered_before",
+            "_missed": "_unanswered",
+            "_missing": "_expected",
+            "_ring": "_shuffled_askers",
+            "_rng": "",
+        },
+    ),
+    _Renaming({"entries", "heard", "_drawn"}, {"heard": "received", "_drawn": "random_bits"}),
+    _Renaming({"_came", "_others", "ended"}, {"_came": "_received", "ended": ""}),
+    _Renaming(
+        {"_heard_of", "_exposed"},
+        {"_heard_of": "_member_lists", "_exposed": "_contradictory", "group": "", "_more": ""},
+    ),
+)
+
+
+def _from_3(host: State) -> State:
+    if "masses" in host:  # of engine/overlay_only.py
+        overlay = dict(host["masses"])
+        overlay["unanswered"] = overlay.pop("missed")
+        counts, _ = host["world"]
+        kept = {name: host[name] for name in ("incarnation", "tick")}
+        return kept | {"overlay": overlay, "transport": counts}
+    live, crashing, crashed, loss, attacks, (informed, traces), below = host["world"]
+    attacks = {node: _attack_from_3(*attack) for node, attack in attacks.items()}
+    attackers = attacks, [tuple(group) for group in informed], traces
+    is_lockstep = host["timetable"] is None
+    if not is_lockstep and host["real"] is None and type(mail := below[1][0]) is dict:
+        # Without a network, messages were kept by the tick in which they are due.
+        arriving = [(due, message) for due, messages in mail.items() for message in messages]
+        below = below[0], ([arriving, []], *below[1][1:])
+    nodes = {node: _object_from_3(one) for node, one in host["population"]["nodes"].items()}
+    found = {name: host[name] for name in ("tick", "complaints", "audited")} | {
+        "population": host["population"] | {"nodes": nodes, "codec": None},
+        "transport": (
+            (live, crashing, crashed),
+            loss,
+            attackers,
+            below[0] if is_lockstep else below,
+        ),
+        "learner": _learner_from_3(host["learner"]),
+        "ledger": None,
+    }
+    if not is_lockstep:
+        found["schedule"] = host["timetable"]
+    if host["real"] is not None:
+        found |= {"real_time": host["real"], "remaining": live - crashing}
+    return found
+
+
+def _object_from_3(state: Any) -> Any:
+    """The state of a node, or of a part of it. What a class stores in its own way is unchanged."""
+    if type(state) is not dict or not {"class", "own", "parts"} <= state.keys():
+        return state
+    own = dict(state["own"])
+    for marks, names in _ATTRIBUTES_OF_3:
+        if marks <= own.keys():
+            own = {names.get(name, name): value for name, value in own.items()}
+            own.pop("", None)
+    if {"backward", "_answered_before"} <= own.keys():
+        own["_is_new"] = False
+    if {"_usual", "phase"} <= own.keys():
+        # A client that trains still has the model with which it began, and one that waits has sent.
+        own |= {"_start": own["model"], "_has_sent": True}
+    parts = {name: _object_from_3(part) for name, part in state["parts"].items()}
+    name = _CLASSES_OF_3.get(state["class"], state["class"])
+    return state | {"class": name, "own": own, "parts": parts, KEEPS_OTHERS: True}
+
+
+def _attack_from_3(name: str, group: Any, state: State) -> Any:
+    behaviours = state["parts"] if AND in name else [state]
+    for one in behaviours:
+        one["own"]["attacking"] = one["own"].pop("lying")
+    return name, group, behaviours
+
+
+def _learner_from_3(learner: State) -> State:
+    if learner.get("kind") != "serial":
+        return learner
+    # There was one flat parameter, and one group whose options never changed.
+    nodes: State = {
+        node: (life, ({0: one}, [{}])) for node, (life, one) in learner["nodes"].items()
+    }
+    return learner | {"nodes": nodes}
+
+
+STEPS: dict[int, Callable[[State], State]] = {3: _from_3}
+"""For each format whose states differ from those of the next one: the conversion."""

@@ -1,0 +1,462 @@
+"""The end of a cycle: evaluates models, reports progress, accounts for time and passes on the rows.
+
+All of this is work of the benchmark, not of the algorithm. It happens between cycles and is timed
+separately.
+"""
+
+from __future__ import annotations
+
+import time
+import zlib
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from healmpi import streams
+from healmpi.config.configuration import Config
+from healmpi.engine.audit import Recomputed, recompute
+from healmpi.engine.consensus import squared_distances
+from healmpi.engine.guard import Guard
+from healmpi.engine.kept_steps import count_steps
+from healmpi.engine.population import Population
+from healmpi.engine.recorder import (
+    EVALUATION,
+    HARNESS,
+    MESSAGING,
+    WAIT,
+    Evaluations,
+    Recorder,
+    Sink,
+)
+from healmpi.faults import plan
+from healmpi.faults.boundary import FaultBoundary
+from healmpi.learning.learners.learner import Evaluation, Learner
+from healmpi.learning.poisoning import BACKDOOR, backdoor_success
+from healmpi.node import Action, Node
+from healmpi.transport.clock import TICKS_IN_S, SimulatedClock
+
+AUDIT_BYTES = 8 * 2**20
+"""With results.audit = 'auto', a run is audited if its models together have at most this size."""
+
+LARGEST_COMPLAINT_COUNT = 20
+
+
+@dataclass(frozen=True, slots=True)
+class Progress:
+    """The state of the whole run after a cycle, for progress displays.
+
+    score: mean of the main score over the evaluated live nodes; NaN without evaluation
+    """
+
+    cycle: int
+    live: int
+    hubs: int
+    score: float
+
+
+class RankResult(NamedTuple):
+    """What a rank contributes to the results after the last cycle.
+
+    - digests: SHA-256 of the models of its nodes; empty without learning
+    - models: the models of its nodes, float32 [nodes, size], or None
+    - complaints: differences that the audit found, on rank 0
+    - audited: whether the run was audited
+    - all_finished: whether every live node has completed its last round
+    - tail_s: seconds since the last rows were made
+    """
+
+    digests: list[str]
+    models: np.ndarray | None
+    complaints: list[str]
+    audited: bool
+    all_finished: bool
+    tail_s: float
+
+
+Watch = Callable[[Progress], None]
+
+Models = dict[int, tuple[np.ndarray, np.ndarray]]
+"""Id of a node on this rank -> the model that it holds, and its last averaged one."""
+
+
+def wants_audit(config: Config, vector_size: int) -> bool:
+    """Whether the configuration asks for an audit.
+
+    vector_size: number of floats that are sent as a model
+    """
+    small = config.run.nodes * vector_size * 4 <= AUDIT_BYTES
+    return config.results.audit == "on" or (config.results.audit == "auto" and small)
+
+
+class EndOfCycle:
+    """Ends cycles on one rank.
+
+    - sink: receives the rows of each cycle
+    - watch: called on rank 0 after each cycle
+
+    - complaints: differences that the audit found, on rank 0
+    - tail_s: seconds since the last rows were made; they are accounted for in the next cycle
+    """
+
+    def __init__(
+        self,
+        config: Config,
+        transport: FaultBoundary,
+        population: Population,
+        learner: Learner | None,
+        recorder: Recorder,
+        sink: Sink,
+        watch: Watch,
+        guard: Guard,
+    ):
+        self._config, self._transport, self._population = config, transport, population
+        self._learner, self._recorder = learner, recorder
+        self._sink, self._watch, self._guard = sink, watch, guard
+        self._tests_backdoor = BACKDOOR in plan.poisonings(config.fault_events())
+        self.complaints: list[str] = []
+        self.tail_s = 0.0
+        # Averaged models that their nodes no longer held, with their results at the last evaluation.
+        self._evaluated: list[tuple[np.ndarray, Evaluation]] = []
+        self._labels_of: dict[int, np.ndarray] = {}
+        self._counts_common = (
+            learner is None
+            and config.chosen.topology.hubs_wanted > 0
+            and not transport.clock.pace.free
+        )
+        self._common_hubs = -1
+        average = config.chosen.average
+        # If set, each average is audited where it is made.
+        self._recomputed = average if isinstance(average, Recomputed) else None
+        self.audited = self._recomputed is not None or (
+            learner is not None and self._keeps_records(config.chosen.vector_size(learner.size))
+        )
+        if self.audited and self._recomputed is None:
+            transport.byzantine_actions = {}
+
+    def _keeps_records(self, vector_size: int) -> bool:
+        # A custom rule may keep no records.
+        kept = all(_record(node) is not None for node in self._population.nodes.values())
+        return (
+            kept and not self._transport.clock.pace.free and wants_audit(self._config, vector_size)
+        )
+
+    def count_bytes(self) -> int:
+        """Record the bytes that the nodes of this rank have sent in this cycle; return their sum."""
+        simulated, size = 1e6 * self._config.network.model_mb, self._learner and self._learner.size
+        scale = simulated / (4 * size) if simulated and size else 1.0
+        found = self._recorder.measures["link_bytes"] = self._recorder.link_bytes(scale)
+        return int(found.sum())
+
+    def end_cycle(self, cycle: int, ticks: int, started: float, tick: int, is_last: bool) -> None:
+        """End a cycle whose last tick has been closed.
+
+        - ticks: number of ticks in which something happened
+        - started: time.perf_counter() at the start of the cycle
+        - tick: first tick of the next cycle
+        - is_last: whether the run ends with this cycle
+        """
+        self._transport.end_cycle(tick)
+        ended = time.perf_counter()
+        evaluates = self._evaluates(cycle, is_last)
+        if evaluates:
+            self._guard(lambda: self._evaluate(cycle))
+        self._compare_nodes(evaluates)
+        evaluated = time.perf_counter()
+        self._report(cycle)
+        self._account(evaluated - ended, time.perf_counter() - started + self.tail_s)
+
+        # The time from here on is accounted for in the next cycle, since the rows are passed on
+        # now.
+        handing_over = time.perf_counter()
+        self._guard(lambda: self._pass_on_rows(cycle, ticks, tick))
+        self.tail_s = time.perf_counter() - handing_over
+
+    def end_run(self) -> None:
+        """Complete the reports after the last cycle, on all ranks."""
+
+    def evaluate_kept(self) -> bool:
+        """After the run, evaluate models whose evaluation was deferred.
+
+        Works on this rank alone. Returns whether there were any.
+        """
+        return False
+
+    # Evaluation.
+
+    def _evaluate(self, cycle: int) -> None:
+        """Evaluate models of live nodes."""
+        lineages = self._population.lineages
+        models = {
+            node.id: (node.model, lineages[node.id].averaged_model(node.model, node.updated_in))
+            for node in self._sample(cycle)
+            if node.model is not None
+        }
+        self._evaluate_models(models, self._recorder.evaluations)
+
+    def _evaluate_models(self, both: Models, evaluations: Evaluations) -> None:
+        """Evaluate these models. evaluations: receives the results."""
+        assert self._learner is not None
+        tested, index = self._learner.tested, self._recorder.index
+        models = {node: held for node, (held, _) in both.items()}
+        known = {id(model): found for model, found in self._evaluated}
+        averages = [average for _, average in both.values()]
+        wanted = {id(model): model for model in averages if id(model) not in known}
+        wanted |= {id(model): model for model in models.values()}
+        known |= zip(wanted, self._learner.evaluate([*wanted.values()]), strict=True)
+        self._evaluated = [(one, known[id(one)]) for held, one in both.values() if one is not held]
+        evaluations.add_averaged([*map(index, both)], [known[id(model)] for model in averages])
+        self._add_held(models, [known[id(model)] for model in models.values()], evaluations)
+        if self._tests_backdoor:
+            for node, found in zip(
+                models, self._learner.evaluate([*models.values()], with_trigger=True), strict=True
+            ):
+                evaluations.backdoor_success[index(node)] = backdoor_success(found.hits, tested)
+
+    def _add_held(
+        self, models: dict[int, np.ndarray], found: list[Evaluation], evaluations: Evaluations
+    ) -> None:
+        """Store the results of the models that nodes hold, with their scores on their own data."""
+        learner = self._learner
+        if learner is None or not models:
+            return
+        hits, labels = np.array([one.hits for one in found]), np.array([*map(self._labels, models)])
+        own = own_accuracy(hits, learner.tested, labels)
+        for row, (node, model) in enumerate(models.items()):
+            measured = learner.evaluate_own(node, model)
+            if measured is not None and found[row].scores:
+                found[row] = found[row]._replace(scores=(*found[row].scores, measured))
+            elif measured is not None:
+                own[row] = measured
+        # Clients of a hub often hold the same array.
+        unique = {id(model): model for model in models.values()}
+        crc = {key: zlib.crc32(learner.completed(model).data) for key, model in unique.items()}
+        crcs = [crc[id(model)] for model in models.values()]
+        evaluations.add([*map(self._recorder.index, models)], found, own, crcs)
+
+    def _compare_nodes(self, evaluates: bool) -> None:
+        """Count the steps that were kept, and measure the consensus. Called on all ranks together.
+
+        evaluates: whether models are evaluated in this cycle
+        """
+        if self._learner is None:
+            return
+        transport, recorder = self._transport, self._recorder
+        transport.allreduce()  # this wait has a deadline, and leaves the core to others
+        recorder.measures |= count_steps(self._population.lineages, transport.allgather)
+        if evaluates:
+            models = {
+                recorder.index(node.id): node.model
+                for node in self._population.standing()
+                if node.model is not None
+            }
+            found = np.full(len(self._population.hosted), np.nan, np.float32)
+            size = self._learner.size
+            found[list(models)] = squared_distances([*models.values()], size, transport)
+            recorder.measures["consensus_distance"] = found
+
+    def _labels(self, node: int) -> np.ndarray:
+        """Number of training samples of the node by label.
+
+        A newcomer takes over the samples of the node that it replaces, so they never change.
+        """
+        if node not in self._labels_of and self._learner is not None:
+            self._labels_of[node] = self._learner.label_counts(node)
+        return self._labels_of[node]
+
+    def _sample(self, cycle: int) -> list[Node]:
+        """The nodes of this rank that are evaluated in this cycle.
+
+        All ranks make the same random choice among the live nodes.
+        """
+        count, standing = self._config.evaluation.nodes, self._population.standing()
+        live = self._transport.survivors()
+        if not count or count >= len(live):
+            return standing
+        chosen = set(streams.picker(self._config.run.seed, "evaluation", cycle).sample(live, count))
+        return [node for node in standing if node.id in chosen]
+
+    def _evaluates(self, cycle: int, is_last: bool) -> bool:
+        if self._learner is None or cycle < 1:
+            return False
+        evaluation, clock = self._config.evaluation, self._transport.clock
+        every = evaluation.every
+        if evaluation.every_s and isinstance(clock, SimulatedClock):
+            # Evaluate at the first end of a cycle after each multiple of every_s.
+            step, cycles = evaluation.every_s * TICKS_IN_S, self._config.run.warmup_cycles + cycle
+            return is_last or cycles * clock.period // step > (cycles - 1) * clock.period // step
+        return every > 0 and (is_last or cycle % every == 0)
+
+    # Reporting.
+
+    def _report(self, cycle: int) -> None:
+        """Report the cycle to rank 0, for the progress display and the audit."""
+        standing = self._population.standing()
+        hubs = self._guard.value(lambda: sum(node.is_hub for node in standing), 0)
+        scores = self._recorder.evaluations.main
+        scores = scores[~np.isnan(scores)]
+        nothing: dict[int, Any] = {}
+        records = self._guard.value(lambda: self._records(cycle), nothing)
+        self._transport.allreduce()
+        self._common_hubs = self._count_common() if self._counts_common else -1
+        transport = self._transport
+        byzantine_actions = transport.byzantine_actions if records else {}
+        gathered = self._transport.gather(
+            (
+                len(standing),
+                hubs,
+                float(scores.sum()),
+                len(scores),
+                records,
+                self._objections(cycle),
+                byzantine_actions or {},
+                transport.packed_actions if records else {},
+            )
+        )
+        if gathered is None:
+            return
+        live, hubs, total, evaluated = (sum(part[index] for part in gathered) for index in range(4))
+        self._watch(Progress(cycle, live, hubs, total / evaluated if evaluated else float("nan")))
+        records, byzantine_actions, packed_actions = (
+            {node: one for part in gathered for node, one in part[place].items()}
+            for place in (4, 6, 7)
+        )
+        self._guard(lambda: self._audit(cycle, records, byzantine_actions, packed_actions))
+        self.complaints += [text for part in gathered for text in part[5]][
+            : LARGEST_COMPLAINT_COUNT - len(self.complaints)
+        ]
+
+    def _count_common(self) -> int:
+        """Number of ids that are in the views of all live nodes. Called on all ranks together."""
+        nodes = self._config.run.nodes
+        nobody = np.zeros(nodes, np.int64)
+
+        def named() -> np.ndarray:
+            return np.bincount(
+                [peer for node in self._population.standing() for peer in node.view],
+                minlength=nodes,
+            )
+
+        live = len(self._transport.survivors())
+        return (
+            int(
+                np.count_nonzero(
+                    sum(self._transport.allgather(self._guard.value(named, nobody))) == live
+                )
+            )
+            if live
+            else 0
+        )
+
+    def _records(self, cycle: int) -> dict[int, Any]:
+        """What the nodes of this rank did in this cycle, including nodes that crashed during it."""
+        if not self.audited or self._recomputed is not None or cycle < 1:
+            return {}
+        live = self._transport.live
+        return {
+            node: _record(self._population.nodes[node])
+            for node in self._population.hosted
+            if node in live
+        }
+
+    def _objections(self, cycle: int) -> list[str]:
+        """Differences on this rank, if averages are audited where they are made."""
+        if self._recomputed is None:
+            return []
+        found = list(self._recomputed.complaints)
+        self._recomputed.complaints.clear()
+        return [f"cycle {cycle}: {text}" for text in found[:LARGEST_COMPLAINT_COUNT]]
+
+    def _audit(
+        self,
+        cycle: int,
+        records: dict[int, Any],
+        byzantine_actions: dict[int, list[Action]],
+        packed_actions: dict[int, list[Action]],
+    ) -> None:
+        """Recompute the averages of the cycle, on rank 0.
+
+        A run whose rule does not keep a record in every cycle cannot be audited.
+        """
+        if any(record is None for record in records.values()):
+            self.audited = False
+        if records and self.audited and len(self.complaints) < LARGEST_COMPLAINT_COUNT:
+            self.complaints += recompute(
+                cycle, records, self._config.chosen.average, byzantine_actions, packed_actions
+            )
+
+    def _account(self, evaluated_s: float, wall_s: float) -> None:
+        """Divide the wall time of the cycle among the phases; the rest belongs to the harness."""
+        recorder, inside = self._recorder, self._transport.seconds.take()
+        recorder.group_seconds(self._transport.hub_groups.seconds_of)
+        self._transport.hub_groups.seconds_of.clear()
+        recorder.close_messaging()
+        recorder.spread(MESSAGING, inside.messaging)
+        recorder.spread(WAIT, inside.wait)
+        recorder.spread(EVALUATION, evaluated_s)
+        recorder.spread(HARNESS, max(0.0, wall_s - recorder.seconds.sum()))
+
+    # The rows.
+
+    def _pass_on_rows(self, cycle: int, ticks: int, tick: int) -> None:
+        recorder, population, isolated = self._recorder, self._population, self._transport.isolated
+        nodes = [population.nodes[node] for node in population.hosted]
+        alive = [node.id not in isolated for node in nodes]
+        recorder.pass_on(
+            self._sink,
+            ticks,
+            alive=alive,
+            is_hub=[up and node.is_hub for up, node in zip(alive, nodes, strict=True)],
+            incarnation=[population.incarnation[node.id] for node in nodes],
+            counts=population.counts,
+            common_hubs=self._common_hubs,
+            staleness=[
+                -1 if node.updated_in is None else cycle - node.updated_in for node in nodes
+            ],
+            views=[node.view for node in nodes] if self._shows_views(cycle) else None,
+            **self._simulated(nodes, tick),
+        )
+
+    def _simulated(self, nodes: list[Node], tick: int) -> dict[str, Any]:
+        """Columns that exist only if time is not lockstep."""
+        clock = self._transport.clock
+        if not clock.pace.free:
+            return {}
+        times = self._recorder.times.columns(clock.links, [node.take_ages() for node in nodes])
+        ticks = [one.averaged_at for one in self._population.lineages.values()]
+        if ticks:
+            self._recorder.measures["averaged_s"] = np.array(ticks, np.float64) / TICKS_IN_S
+        return {"simulated": times, "time_s": tick / TICKS_IN_S}
+
+    def _shows_views(self, cycle: int) -> bool:
+        every, first = self._config.results.views_every, 1 - self._config.run.warmup_cycles
+        # The views of a static topology are written once.
+        return every > 0 and (
+            cycle == first if self._config.chosen.topology.static else cycle % every == 0
+        )
+
+
+def _record(node: Node) -> Any:
+    """What the node's rule did in this cycle; None if there is nothing to audit."""
+    return None if node.rule is None else node.rule.record
+
+
+def own_accuracy(hits: np.ndarray, tested: np.ndarray, labels: np.ndarray) -> np.ndarray:
+    """Accuracy on a test set whose labels are as frequent as in the node's own samples.
+
+    This is the sum over all classes c of share(c) * hits(c) / tested(c), where share(c) is the
+    fraction of the node's samples with label c. Classes without test samples are left out. The
+    result is NaN if no class remains.
+
+    - hits: int64 [..., classes], correctly classified test samples
+    - tested: int64 [classes], test samples
+    - labels: int64 [..., classes], training samples of the node
+
+    Returns float64 [...].
+    """
+    known = tested > 0
+    # Unlike a mask, `compress` keeps rows contiguous, so a sum does not depend on the other rows.
+    shard, right = labels.compress(known, axis=-1), hits.compress(known, axis=-1)
+    total, weighted = shard.sum(axis=-1), (shard * (right / tested[known])).sum(axis=-1)
+    return np.divide(weighted, total, out=np.full(np.shape(total), np.nan), where=total > 0)

@@ -1,0 +1,262 @@
+"""The nodes of one rank: how they are created, replaced, restarted and saved, and their final models."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Collection, Set
+from typing import Any
+
+import numpy as np
+
+from healmpi import streams
+from healmpi.algorithms.ask_for_model import Asker, AskingNode
+from healmpi.algorithms.averaging import Counts
+from healmpi.algorithms.codecs.codec import NONE, TOPK, Codec, rounding
+from healmpi.algorithms.codecs.topk import LargestChanges
+from healmpi.algorithms.participation import Draw
+from healmpi.config.configuration import Config
+from healmpi.config.sections import COMMON, REALTIME
+from healmpi.faults.boundary import FaultBoundary
+from healmpi.faults.kinds import ASK, RANDOM
+from healmpi.learning.learners.learner import Learner
+from healmpi.learning.rates import LearningRate
+from healmpi.lineage import Lineage
+from healmpi.node import HUBS, NEVER, Event, Node, Setup, Step
+from healmpi.overlay.static import Graph
+from healmpi.overlay.topology import Start
+from healmpi.settings import Misuse
+
+
+class Population:
+    """The nodes of one rank.
+
+    hosted: their ids, consecutive
+    learner: None if only the overlay runs
+
+    topology: the topology of the run
+    incarnation: how often each node of the run was replaced
+    sends_updates: whether the rule sends updates, or parts of models, instead of models
+    lineages: what becomes of the training of each node; empty without learning
+    """
+
+    def __init__(
+        self, config: Config, hosted: range, learner: Learner | None, transport: FaultBoundary
+    ):
+        self._config, self._learner, self._transport = config, learner, transport
+        self.hosted, self.topology = hosted, config.chosen.topology
+        rule = config.chosen.rule
+        self.sends_updates = rule.sends_updates or rule.sends_entries
+        self.incarnation = [0] * config.run.nodes
+        self.counts = Counts()  # counters of averages in this cycle
+        self._draw = self._drawn()  # None if all nodes take part in each round
+        self._new: set[int] = set()  # nodes that were replaced in this cycle
+        self.codec = self._codec()  # None if models are sent as they are
+        counts_steps = config.clock.kind != REALTIME  # where ranks do not meet after a cycle
+        self.lineages = {node: Lineage(counts_steps) for node in hosted if learner is not None}
+        self.nodes = {node: self._first(node) for node in hosted}
+
+    def _codec(self) -> Codec | None:
+        settings = self._config.rule
+        if self._learner is None or settings.codec == NONE:
+            return None
+        size, buffers = self._learner.size, self._learner.buffers
+        if settings.codec != TOPK:
+            vectors = len(self._config.chosen.rule.message_vectors)
+            return rounding(settings.codec, size, buffers, vectors)
+        return LargestChanges(
+            size, settings.codec_share, lambda node: self.nodes[node].model, buffers
+        )
+
+    def unpacked(self, node: int, event: Event) -> Event:
+        """Return the event with the models of its messages unpacked."""
+        if self.codec is None or type(event) is not Step or not event.messages:
+            return event
+        return Step(event.tick, self.codec.decode(node, event.messages))
+
+    def _drawn(self) -> Draw | None:
+        chosen, run = self._config.chosen, self._config.run
+        servers = (
+            self.topology.servers
+            if isinstance(self.topology, Graph) and chosen.rule.needs == HUBS
+            else ()
+        )
+        return (
+            Draw(run.seed, run.nodes, chosen.participation, servers)
+            if chosen.participation < 1.0
+            else None
+        )
+
+    def begin_cycle(self, live: Set[int]) -> None:
+        """Set the nodes that can be selected for rounds of this cycle. Called on all ranks.
+
+        Newcomers cannot be selected, since they have no global model to start from.
+        """
+        if self._draw is not None:
+            self._draw.among(live - self._new or live)
+        self._new = set()
+
+    def _first(self, node: int, asks: bool = False) -> Node:
+        """A node as it is at the start of a run. asks: see `_make`."""
+        everybody, first_cycle = range(self._config.run.nodes), 1 - self._config.run.warmup_cycles
+        model = self._learner.initial(node) if self._learner else None
+        return self._make(node, everybody, model, first_cycle, asks)
+
+    def _make(
+        self,
+        node: int,
+        known: Collection[int],
+        model: np.ndarray | None,
+        cycle: int,
+        asks: bool = False,
+    ) -> Node:
+        """A node in its initial state.
+
+        known: ids from which its first view is sampled
+        model: its initial model; None without learning
+        asks: whether it asks for a model before its first round
+        """
+        seed, incarnation = self._config.run.seed, self.incarnation[node]
+        chosen = self._config.chosen
+        overlay = chosen.topology.overlay(
+            Start(node, known, cycle, streams.picker(seed, "overlay", node, incarnation))
+        )
+        pace = self._transport.clock.pace
+        if model is None:
+            return Node(node, overlay, None, pace)
+        assert self._learner is not None
+        shared = incarnation == 0 and self._config.model.initial == COMMON
+        if shared and self.codec is not None:
+            self.codec.join(node, model)
+        rng = streams.picker(seed, "learning", node, incarnation)
+        samples = self._learner.samples_of(node)
+        steps = chosen.learner.steps_of_job(samples)
+        rate = LearningRate(chosen.learner.settings, self._config.run.cycles, steps)
+        setup = Setup(
+            node,
+            self._config.run.nodes,
+            chosen.rule_settings,
+            overlay,
+            model,
+            rng,
+            chosen.average.at(node, self.counts),
+            samples,
+            chosen.learner.plain_rate(chosen.task) or 0.0,
+            pace,
+            self._draw,
+            shared=shared,
+            joins=incarnation > 0,
+            buffers=self._learner.buffers,
+            seed=seed,
+            learning_rate=None if chosen.task.has_optimizer else rate,
+            parameters=self._learner.places,
+            lineage=self.lineages[node],
+        )
+        if not chosen.restarts_ask:
+            return Node(node, overlay, chosen.rule(setup), pace)
+        return AskingNode(node, overlay, chosen.rule(setup), pace, Asker(setup) if asks else None)
+
+    def standing(self) -> list[Node]:
+        """The nodes that have not crashed and are not away, by ascending id."""
+        isolated = self._transport.isolated
+        return [self.nodes[node] for node in self.hosted if node not in isolated]
+
+    def replace(self, node: int, known: Collection[int], cycle: int, asks: bool = False) -> bool:
+        """Replace a node by a newcomer.
+
+        Called on all ranks; returns whether the node is on this one.
+
+        known: ids from which its first view is sampled
+        asks: whether it asks for a model; until it has one, it holds the node's initial model
+        """
+        self.incarnation[node] += 1
+        self._new.add(node)
+        if node not in self.hosted:
+            return False
+        model = None
+        if self.codec is not None:
+            self.codec.forget(node)
+        if self._learner:
+            self._learner.forget(node)
+            self.lineages[node].begin_again()
+            fresh = self._config.faults.newcomer_model == RANDOM and not asks
+            model = (
+                self._learner.newcomer(node, self.incarnation[node])
+                if fresh
+                else self._learner.initial(node)
+            )
+        self.nodes[node] = self._make(node, known, model, cycle, asks)
+        return True
+
+    def restart(self, node: int, source: str, known: Collection[int], cycle: int) -> None:
+        """Restart a crashed node. Called on all ranks.
+
+        source: what it restarts from. A node that asks is a newcomer, see `replace`.
+        """
+        if source == ASK:
+            self.replace(node, known, cycle, asks=True)
+        elif node in self.hosted:
+            # Outside `in_motion` a state lacks the round that was under way.
+            saved = self.nodes[node].state()
+            self.nodes[node] = self._first(node, AskingNode.was_asking(saved))
+            self.nodes[node].restore(saved)
+            self.nodes[node].restart()
+            if self.codec is not None:
+                self.codec.forget(node)
+
+    def is_anybody_asking(self) -> bool:
+        """Whether a live node of this rank has restarted and has no model yet."""
+        return any(isinstance(node.rule, Asker) for node in self.standing())
+
+    def all_finished(self) -> bool:
+        """Whether every live node of this rank has completed its last round.
+
+        If time is not lockstep, a run may end while nodes are in a round, so this is always True.
+        """
+        return self._transport.clock.pace.free or all(
+            node.rule is None or node.rule.wake == NEVER for node in self.standing()
+        )
+
+    # State and models.
+
+    def state(self) -> dict[str, Any]:
+        """The state that lasts from one cycle to the next, for a checkpoint."""
+        return {
+            "incarnation": self.incarnation,
+            "nodes": {node: one.state() for node, one in self.nodes.items()},
+            "codec": self.codec.state() if self.codec else None,
+            "lineages": {node: one.saved() for node, one in self.lineages.items()},
+        }
+
+    def resume(self, state: dict[str, Any]) -> None:
+        """Restore what `state` returned.
+
+        Newcomers are created again, with their own random streams. The state lacks the nodes of
+        ranks that had died. Raises Misuse if it does not fit.
+        """
+        self.incarnation = state["incarnation"]
+        for node, saved in state["nodes"].items():
+            if self.incarnation[node]:
+                self.nodes[node] = self._first(node, AskingNode.was_asking(saved))
+            self.nodes[node].restore(saved)
+            model = self.nodes[node].model
+            if self._learner and model is not None and len(model) != self._learner.size:
+                size = self._learner.size
+                raise Misuse(f"its models have {len(model)} values, but they now have {size}")
+        for node, saved in state.get("lineages", {}).items():  # since format 5
+            self.lineages[node].resume(saved)
+        if self.codec is not None:
+            self.codec.restore(state["codec"])
+
+    def models(self) -> np.ndarray | None:
+        """The models of these nodes, float32 [nodes, size]; None without learning."""
+        return np.stack(self._models()) if self._learner else None
+
+    def digests(self) -> list[str]:
+        """SHA-256 of each node's model; empty without learning."""
+        return [hashlib.sha256(model.data).hexdigest() for model in self._models()]
+
+    def _models(self) -> list[np.ndarray]:
+        """The models of these nodes; empty without learning."""
+        models = [self.nodes[node].model for node in self.hosted]
+        learner = self._learner
+        return [learner.completed(model) for model in models if learner and model is not None]

@@ -1,0 +1,142 @@
+"""Collects where a result comes from: versions, machine, launcher, MPI settings and job.
+
+Only the environment variables named here are recorded, so that no secrets get into results.
+"""
+
+from __future__ import annotations
+
+import datetime
+import functools
+import hashlib
+import os
+import platform
+import socket
+import sys
+from importlib import metadata
+from pathlib import Path
+
+import healmpi
+from healmpi.machine import cores
+from healmpi.results.commit import commit
+
+PACKAGES = ("mpi4py", "torch", "numpy", "h5py", "tqdm")
+JOB_VARIABLES = (
+    "SLURM_JOB_ID",
+    "SLURM_ARRAY_JOB_ID",
+    "SLURM_ARRAY_TASK_ID",
+    "SLURM_JOB_NODELIST",
+    "SLURM_NTASKS",
+    "SLURM_CPUS_PER_TASK",
+    "OMP_NUM_THREADS",
+)
+TRANSPORT_PREFIXES = ("OMPI_MCA_", "PRTE_MCA_", "PMIX_MCA_", "MPIR_CVAR_", "I_MPI_", "UCX_", "FI_")
+"""Prefixes of the variables that configure MPI's transport and the placement of ranks."""
+
+TRANSPORT = "mpi_variables"
+OTHER_VARIABLES = (
+    *cores.BINDING_VARIABLES,
+    "ATEN_CPU_CAPABILITY",
+    "MKL_CBWR",
+    "MKL_NUM_THREADS",
+    "TORCH_ALLOW_TF32_CUBLAS_OVERRIDE",
+)
+
+
+def collect(
+    *, world: str, ranks: int, seed: int, threads: int, mpi_library: str
+) -> dict[str, str | int | float]:
+    """Facts about this run that are the same on all ranks."""
+    facts: dict[str, str | int | float] = {
+        "healmpi": healmpi.__version__,
+        "python": platform.python_version(),
+        "platform": platform.platform(),
+        "started": datetime.datetime.now(datetime.UTC).isoformat(timespec="seconds"),
+        "command": " ".join(sys.argv),
+        "world": world,
+        "mpi_library": mpi_library,
+        "ranks": ranks,
+        "seed": seed,
+        "threads_per_rank": threads,
+    }
+    facts |= _versions()
+    facts |= {
+        name.lower(): os.environ[name]
+        for name in (*JOB_VARIABLES, *OTHER_VARIABLES)
+        if name in os.environ
+    }
+    set_here = sorted(name for name in os.environ if name.startswith(TRANSPORT_PREFIXES))
+    facts[TRANSPORT] = " ".join(f"{name}={os.environ[name]}" for name in set_here)
+    if found := commit():
+        facts["git_commit"] = found
+    return facts
+
+
+_WITHOUT_EFFECT = ("cli", "runs", "bench", "suites")
+"""Folders that do not affect results, except for `preparation.py`, which loads data and models."""
+
+
+@functools.cache
+def code() -> str:
+    """SHA-256 of the source code that affects results, as hexadecimal digits.
+
+    This is all of healmpi except the command line, the benchmarks and the suites.
+    """
+    found, place = hashlib.sha256(), Path(healmpi.__file__).parent
+    for path in sorted(path for pattern in ("*.py", "*.toml") for path in place.rglob(pattern)):
+        name = path.relative_to(place)
+        if name.parts[0] not in _WITHOUT_EFFECT or name.name == "preparation.py":
+            found.update(
+                f"{name.as_posix()} {hashlib.sha256(path.read_bytes()).hexdigest()}\n".encode()
+            )
+    return found.hexdigest()
+
+
+@functools.cache
+def _versions() -> dict[str, str]:
+    found = {}
+    for package in PACKAGES:
+        try:
+            found[package] = metadata.version(package)
+        except metadata.PackageNotFoundError:
+            found[package] = "absent"
+    return found
+
+
+def of_rank(threads: int) -> dict[str, str | int | float]:
+    """Facts about this rank.
+
+    cpu_capability is the level of vector instructions that torch uses, which can affect the last
+    bits of results; it is empty without torch.
+    """
+    known: dict[str, str | int | float] = {
+        "host": socket.gethostname(),
+        "pid": os.getpid(),
+        "cores": len(cores.GIVEN),
+        "threads": threads,
+    }
+    return known | {
+        "binding": cores.as_text(),
+        "cpu_model": _cpu_model(),
+        "cpu_capability": capability(),
+    }
+
+
+def capability() -> str:
+    """Vector instructions that torch uses, such as 'AVX512'; empty if torch is not loaded."""
+    torch = sys.modules.get("torch")
+    return "" if torch is None else str(torch.backends.cpu.get_cpu_capability())
+
+
+def _cpu_model() -> str:
+    try:
+        lines = Path("/proc/cpuinfo").read_text(encoding="ascii", errors="replace").splitlines()
+    except OSError:
+        lines = []
+    # ARM processors have "CPU part" instead of a model name.
+    found = [
+        line.partition(":")[2].strip()
+        for name in ("model name", "CPU part")
+        for line in lines
+        if line.startswith(name)
+    ]
+    return found[0] if found else platform.processor() or platform.machine()

@@ -1,0 +1,1 @@
+"""Reads data sets from csv files. file.py is the data set."""

@@ -1,0 +1,328 @@
+"""What nodes and learners exchange: jobs, results, and the base class of learners.
+
+This module does not import torch, which takes seconds.
+"""
+
+from __future__ import annotations
+
+import copy
+import math
+import zlib
+from collections.abc import Generator, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, TypeVar
+
+import numpy as np
+
+from healmpi.learning.data import Dataset
+from healmpi.learning.poisoning import backdoor_test_set
+from healmpi.learning.task import IGNORED, LONGEST_SCORE_NAME, Score, Task
+from healmpi.plugins import global_generators
+
+if TYPE_CHECKING:
+    from healmpi.learning.learners.kinds import LearnerSettings
+    from healmpi.learning.model import Model
+
+EVALUATION_BATCH = 1000
+"""Largest number of test samples that are evaluated at a time."""
+
+MOST_OUTPUTS = 2**25
+"""Largest number of outputs that are evaluated at a time, 128 MB.
+
+A language model has one output for each token of its vocabulary, at each position.
+"""
+
+Value = TypeVar("Value")
+
+
+class Assignment(NamedTuple):
+    """What the nodes of a rank learn.
+
+    - seed: seed of the run
+    - initial: 'common' or 'independent', as model.initial
+    - shards: for each hosted node, indices of its training samples, int64, not empty
+    - sizes: number of samples of every node of the run, so that all ranks report the same errors
+    - cycles: number of cycles of the run, for schedules of the learning rate
+    """
+
+    settings: LearnerSettings
+    seed: int
+    initial: str
+    model: Model
+    dataset: Dataset
+    shards: Mapping[int, np.ndarray]
+    sizes: Mapping[int, int]
+    task: Task
+    cycles: int
+
+
+class TrainJob(NamedTuple):
+    """The training of a node in one cycle.
+
+    - node, incarnation: id of the node, and how often it was replaced
+    - model: float32 [size], the model to start from; it is not modified
+    - correction: float32 [size], added to each gradient; None: no correction
+    - poison: how the samples are altered (poisoning.py); '': not at all
+    """
+
+    node: int
+    incarnation: int
+    cycle: int
+    model: np.ndarray
+    correction: np.ndarray | None = None
+    poison: str = ""
+
+
+class TrainResult(NamedTuple):
+    """The result of a TrainJob.
+
+    - model: float32 [size], new and read-only
+    - loss: mean of the batch losses, each before its step, and weighted by its number of targets if
+      some positions have none; can be NaN or infinity
+    - samples: number of samples in all steps, with repetitions
+    - seconds: wall-clock time
+    - steps: number of steps
+    """
+
+    node: int
+    model: np.ndarray
+    loss: float
+    samples: int
+    seconds: float
+    steps: int = 0
+
+
+class Evaluation(NamedTuple):
+    """The result of a model on the test set.
+
+    - accuracy: share of correct samples; NaN if the task has other scores
+    - loss: mean loss of a sample; for classification the cross entropy in nats
+    - hits: int64 [classes], number of correct samples of each class
+    - scores: the values of `Task.scores`, in that order; empty for classification
+    """
+
+    accuracy: float
+    loss: float
+    hits: np.ndarray
+    scores: tuple[float, ...] = ()
+
+
+TrainingSteps = Generator[None, None, list[TrainResult]]
+"""Training that pauses after each step. At the end it returns the results."""
+
+
+def run_to_end(steps: Generator[None, None, Value]) -> Value:
+    """Run a generator without pauses and return its result."""
+    while True:
+        try:
+            next(steps)
+        except StopIteration as end:
+            return end.value
+
+
+class Learner:
+    """Trains and evaluates the models of a rank's nodes.
+
+    - dataset, task: the data of the run, and what is learnt
+    - size: length of a model vector
+    - buffers: number of values at the end of the vector that are buffers, such as BatchNorm's
+      running statistics, or parameters that are never trained
+    - places: for each name of a parameter or buffer in the vector: start, stop and shape
+    - tested: int64 [classes], number of test samples of each class; empty if the task does not
+      count hits by class
+    - model_hashes: hashes that must be the same on every rank, keyed by their name in error
+      messages
+    - kind: 'serial', 'batched' or 'vmap'
+    - remark: a sentence for the user about `kind` or the model's input; '' if there is none
+    - own_tests: for each hosted node, indices of the test samples of its owners; None: unknown
+
+    The bits of a result may depend on the node, its incarnation and the cycle, but never on the
+    rank.
+    """
+
+    kind: ClassVar[str]
+    size: int
+    buffers: int = 0
+    places: dict[str, tuple[int, int, tuple[int, ...]]]
+    model_hashes: Mapping[str, str]
+    remark: str = ""
+    own_tests: Mapping[int, np.ndarray] | None = None
+
+    def __init__(self, given: Assignment, device: Any):
+        """Create the learner of a rank. device: the torch.device that trains."""
+        self.dataset, self.task, self._settings = given.dataset, given.task, given.settings
+        self._seed, self._cycles, self._device = given.seed, given.cycles, device
+        self._shards = dict(given.shards)
+        self.tested = self._class_sizes(self.dataset.test_y)
+        # The data as the task has seen them; `dataset` may get the form that a network needs.
+        self._given_data, self._own_tasks = given.dataset, dict[int, Task | None]()
+        # For each node, the incarnation and its optimizer state.
+        self._states: dict[int, tuple[int, Any]] = {}
+
+    @property
+    def scores(self) -> tuple[Score, ...]:
+        """The scores that are recorded; empty for classification, which has `accuracy`.
+
+        These are the scores of the task. If nodes have their own test samples, the main score on
+        those samples is added.
+        """
+        if self.task.is_classification:
+            return ()
+        main = self.task.scores[0]
+        # The prefix must match OWN in results/scores.py.
+        own = main._replace(name=f"own_{main.name}"[:LONGEST_SCORE_NAME])
+        return (*self.task.scores, *([] if self.own_tests is None else [own]))
+
+    def samples_of(self, node: int) -> int:
+        """Number of the node's training samples."""
+        return len(self._shards[node])
+
+    def label_counts(self, node: int) -> np.ndarray:
+        """Number of the node's training samples of each class: int64 [classes]."""
+        return self._class_sizes(self.dataset.train_y[self._shards[node]])
+
+    def _class_sizes(self, targets: np.ndarray) -> np.ndarray:
+        """Number of targets of each class; empty if the task does not count hits by class."""
+        return np.zeros(0, np.int64) if self.scores else self.dataset.class_sizes(targets)
+
+    def initial(self, node: int) -> np.ndarray:
+        """The initial model of a node: float32 [size], read-only.
+
+        It is the same for all nodes if model.initial is 'common'.
+        """
+        raise NotImplementedError
+
+    def newcomer(self, node: int, incarnation: int) -> np.ndarray:
+        """A random model for this incarnation of the node: float32 [size], read-only."""
+        raise NotImplementedError
+
+    def completed(self, model: np.ndarray) -> np.ndarray:
+        """The model of a node as the network uses it, with exact constant buffers: float32 [size]."""
+        return model
+
+    # Training.
+
+    def _state_of(self, job: TrainJob) -> Any:
+        """The node's optimizer state; None if there is none, as for a new incarnation."""
+        incarnation, state = self._states.get(job.node, (job.incarnation, None))
+        return state if incarnation == job.incarnation else None
+
+    def train(self, jobs: Sequence[TrainJob]) -> list[TrainResult]:
+        """Train the model of each job on its node's samples. Results are in the order of the jobs.
+
+        Raises KeyError if a node is not hosted here.
+        """
+        raise NotImplementedError
+
+    def in_steps(self, jobs: Sequence[TrainJob]) -> TrainingSteps:
+        """Like `train`, with pauses between steps.
+
+        During a pause the caller may do anything that does not use this learner.
+        """
+        raise NotImplementedError
+
+    # Optimizer states, which are kept from cycle to cycle.
+
+    def state(self) -> dict[int, tuple[int, Any]]:
+        """The incarnation and the optimizer state of each node, as plain data (state.py)."""
+        from healmpi.learning.learners.optimizers import as_arrays
+
+        return {node: (life, as_arrays(state)) for node, (life, state) in self._states.items()}
+
+    def restore(self, states: Mapping[int, tuple[int, Any]]) -> None:
+        """Restore what `state` returned. The arrays must not be used elsewhere afterwards."""
+        from healmpi.learning.learners.optimizers import as_tensors
+
+        self._states = {
+            node: (life, as_tensors(state, self._device)) for node, (life, state) in states.items()
+        }
+
+    def node_state(self, node: int) -> Any:
+        """A copy of the node's state, for `restore_node`; None if there is none."""
+        return copy.deepcopy(self._states.get(node))
+
+    def restore_node(self, node: int, state: Any) -> None:
+        """Restore what `node_state` returned. This undoes any training since that call."""
+        if state is None:
+            self.forget(node)
+        else:
+            self._states[node] = state
+
+    def forget(self, node: int) -> None:
+        """Drop the node's state, if there is one."""
+        self._states.pop(node, None)
+
+    # Evaluation.
+
+    def evaluate(
+        self, models: Sequence[np.ndarray], with_trigger: bool = False
+    ) -> list[Evaluation]:
+        """Evaluate models on the test set.
+
+        - models: float32 [size] each; identical models are evaluated only once
+        - with_trigger: use test samples with the backdoor's trigger
+        """
+        data = self.dataset
+        x, y = backdoor_test_set(data) if with_trigger else (data.test_x, data.test_y)
+        unique, places = distinct(models)
+        found = self._evaluations(unique, x, y, self.task)
+        return [found[row] for row in places]
+
+    def evaluate_own(self, node: int, model: np.ndarray) -> float | None:
+        """The main score of a model on the test samples of the node's owners.
+
+        NaN if there are none; None if the owners of test samples are unknown.
+        """
+        if self.own_tests is None:
+            return None
+        rows, data = self.own_tests[node], self.dataset
+        if data.test_y.dtype == np.int64 and data.test_y.ndim == 2:
+            rows = rows[np.any(data.test_y[rows] != IGNORED, axis=1)]
+        if node not in self._own_tasks and len(rows):
+            with global_generators.isolated():
+                global_generators.seed_all(1, False)
+                self._own_tasks[node] = self.task.for_own_tests(self._given_data, rows)
+        if (task := self._own_tasks.get(node)) is None:
+            return float("nan")
+        (found,) = self._evaluations([model], data.test_x[rows], data.test_y[rows], task)
+        return found.scores[0] if found.scores else found.accuracy
+
+    def _evaluations(
+        self, models: Sequence[np.ndarray], x: np.ndarray, y: np.ndarray, task: Task
+    ) -> list[Evaluation]:
+        """The results of these models on samples in their stored form. task: what scores them."""
+        hits, losses = self._scores(models, x, y)
+        accuracies, means = (hits.sum(axis=1) / len(y)).tolist(), (losses / len(y)).tolist()
+        return [Evaluation(*one) for one in zip(accuracies, means, hits, strict=True)]
+
+    def _scores(
+        self, models: Sequence[np.ndarray], x: np.ndarray, y: np.ndarray
+    ) -> tuple[np.ndarray, np.ndarray]:
+        """Scores of these models on samples in their stored form.
+
+        Returns the number of correct samples by class, int64 [models, classes], and the sum of the
+        losses, float64 [models].
+        """
+        raise NotImplementedError
+
+
+def evaluation_batch(task: Task, data: Dataset) -> int:
+    """Number of test samples that are evaluated at a time. It is the same on every rank."""
+    outputs = math.prod(task.output_shape(data) or (1,))
+    return max(1, min(EVALUATION_BATCH, MOST_OUTPUTS // outputs))
+
+
+def distinct(vectors: Sequence[np.ndarray]) -> tuple[list[np.ndarray], list[int]]:
+    """The distinct vectors, and for each input vector its index among them."""
+    found: list[np.ndarray] = []
+    by_checksum: dict[int, list[int]] = {}
+    places: dict[int, int] = {}
+    vectors = [*vectors]  # the rows of an array are new objects each time
+    # Many nodes hold the same array, which is then compared only once.
+    for key, vector in {id(vector): vector for vector in vectors}.items():
+        bits, like = vector.view(np.uint32), by_checksum.setdefault(zlib.crc32(vector.data), [])
+        same = (place for place in like if np.array_equal(found[place].view(np.uint32), bits))
+        places[key] = next(same, len(found))
+        if places[key] == len(found):
+            like.append(len(found))
+            found.append(vector)
+    return found, [places[id(vector)] for vector in vectors]

@@ -1,0 +1,485 @@
+"""The serial learner: trains and evaluates the models of a rank's nodes, one after another.
+
+Sources: minibatch SGD as in FedAvg's ClientUpdate (McMahan et al. 2017, algorithm 1); Adam (Kingma,
+Ba 2015), whose state is kept for each node, a choice of healmpi.
+
+One network serves all nodes: a model is copied into its vector, trained, and copied out. So the
+bits of a result do not depend on the vector's memory address, on the other nodes of the rank, or on
+the order of jobs. Random numbers depend on the node, its incarnation and the cycle.
+
+The global random generators of torch, numpy and Python are seeded before each job and before each
+batch of an evaluation, for dropout and custom networks. Afterwards they are restored. Custom
+networks are checked first (model_checks.py).
+"""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from typing import Any, NamedTuple
+
+import numpy as np
+import torch
+
+from healmpi import streams
+from healmpi.learning.learners import (
+    cross_entropy,
+    device,
+    ignored_targets,
+    model_checks,
+    optimizers,
+    task_checks,
+)
+from healmpi.learning.learners.kinds import LearnerKind, LearnerSettings
+from healmpi.learning.learners.learner import (
+    Assignment,
+    Evaluation,
+    Learner,
+    TrainingSteps,
+    TrainJob,
+    TrainResult,
+    evaluation_batch,
+    run_to_end,
+)
+from healmpi.learning.learners.text_inputs import Inputs
+from healmpi.learning.model import CustomModel
+from healmpi.learning.models.convolutions import WithoutAutograd
+from healmpi.learning.models.flat import FlatModel
+from healmpi.learning.poisoning import poisoned
+from healmpi.learning.task import IGNORED, Task, means_of
+from healmpi.plugins import global_generators
+from healmpi.settings import UsageError, error_text
+
+FORWARD_BATCH = 100
+"""Samples that pass through a shipped network at a time in an evaluation.
+
+With 100, the values between its layers fit into the processor's cache.
+"""
+
+GATHERED_BATCHES = 8
+"""Number of training batches whose samples are copied in one call."""
+
+
+class Samples(NamedTuple):
+    """Samples as tensors.
+
+    - x: float32 [samples, *input_shape], scaled; int64 for tokens, which may be stacked with their
+      extras (text_inputs.py)
+    - y: the targets, with the type and shape of Dataset.train_y
+    """
+
+    x: torch.Tensor
+    y: torch.Tensor
+
+
+class SerialLearner(Learner):
+    """Trains and evaluates one model after another.
+
+    - flat: the network that serves all nodes
+    - staging: copies models into and out of it
+    """
+
+    kind = "serial"
+
+    def __init__(self, given: Assignment):
+        """Create the learner of a rank.
+
+        Sets the number of torch threads in this process. Raises UsageError if the model does not
+        fit the data.
+        """
+        settings, dataset, model = given.settings, given.dataset, given.model
+        torch.set_num_threads(LearnerKind(settings).threads())
+        super().__init__(given, device.find(settings))
+        self.task.prepare(dataset)
+        if model.start is not None and model.start.has_same_targets(dataset):
+            self.task.adopt(model.start.facts)
+        model.expect(dataset, self.task)
+        self._initial, self._model = given.initial, model
+        self._custom = isinstance(model, CustomModel)
+        self._inputs: Inputs | None = None
+        first = None
+        if dataset.has_tokens:
+            first = self._build(streams.whole(self._seed, "init common"))
+            self._inputs = Inputs(dataset, model, first, uses_vmap=self.kind == "vmap")
+            self._inputs.connect(first)
+            self.dataset, self.remark = self._inputs.data, "; ".join(self._inputs.remarks)
+        self._has_ignored = self.dataset.has_ignored
+        self._samples = {node: self._training_samples(node) for node in self._shards}
+        # Shipped networks use only torch's generator.
+        self._any_generator = self._custom or dataset.augment is not None
+        if dataset.augment is not None:
+            self._check_augment(dataset.augment)
+        if self.task.factory:
+            self._check_task()
+        self._unused: frozenset[str] = frozenset()
+        if isinstance(model, CustomModel):
+            self._unused = self._check_model(model, given.sizes)
+        module = self._build(streams.whole(self._seed, "init common")) if first is None else first
+        hashes = model_checks.hashes if self._custom else model_checks.frozen_hashes
+        self.model_hashes = hashes(module)
+        self.flat = FlatModel(module.to(self._device), self._unused)
+        if self._custom:
+            self.flat.count_gradients()
+        with global_generators.isolated():
+            self.flat.separate_constants(lambda: self._trial_step(given.sizes))
+        self.size, self.places = self.flat.size, self.flat.places
+        self.buffers = self.size - len(self.flat.gradient)
+        self.staging = device.Staging(self.flat.vector, self._device.type != "cpu")
+        self._common = self.staging.take()
+        if task_checks.sees_its_targets(module, self.dataset, self._device):
+            raise model.refusal(
+                "this network reads later positions, so it sees the tokens that it must predict; "
+                "use one that reads from left to right, as GPT does"
+            )
+        own = optimizers.of_task(self.task, self.flat, settings)
+        trained = [self.flat.parameters_view]
+        if settings.weight_decay_on != "all":
+            trained = [optimizers.shared(one.detach(), one.grad) for one in self.flat.trainable]
+        self._optimizer = own or optimizers.NodeOptimizer(optimizers.make(settings, trained))
+        self._gradient_of: Callable[[torch.Tensor, torch.Tensor], torch.Tensor] = self._by_autograd
+        is_plain = self._device.type == "cpu" and settings.precision == "float32"
+        if isinstance(module, WithoutAutograd) and self.task.is_classification and is_plain:
+            self._gradient_of = module.backward
+
+    # Models.
+
+    def initial(self, node: int) -> np.ndarray:
+        return self._common if self._initial == "common" else self.newcomer(node, 0)
+
+    def newcomer(self, node: int, incarnation: int) -> np.ndarray:
+        flat = FlatModel(self._build(self._seed_of(node, incarnation)), self._unused)
+        self.flat.constants.fill(flat.vector)
+        return device.Staging(flat.vector, False).take()
+
+    def completed(self, model: np.ndarray) -> np.ndarray:
+        return self.flat.constants.completed(model)
+
+    def _seed_of(self, node: int, incarnation: int) -> int:
+        return streams.whole(self._seed, "init", node, incarnation)
+
+    def _build(self, seed: int) -> torch.nn.Module:
+        # Use the CPU's generator, so that initial models are the same on every device.
+        with global_generators.isolated():
+            global_generators.seed_all(seed)
+            outputs = self.task.outputs(self.dataset)
+            module = self._model.build(self.dataset.input_shape, outputs)
+        if self._model.start is not None:
+            self._model.start.fill(module, outputs)
+        if self._inputs is not None:
+            self._inputs.connect(module)
+        shape = self.task.output_shape(self.dataset)
+        if not (self._custom or self.dataset.classes or shape is None or len(shape) == 1):
+            # Shipped networks return all numbers of a sample in one row.
+            module.register_forward_hook(lambda module, x, out: out.view(len(out), *shape))
+        return module
+
+    def _trial_step(self, sizes: Mapping[int, int]) -> None:
+        """Compute the gradient of a batch that is the same on every rank."""
+        data, count = self.dataset, min(self._settings.batch_size, max(sizes.values()))
+        self.flat.module.train()
+        global_generators.seed_all(1, self._device.type == "cuda")
+        self._by_autograd(*self._tensors(data.train_x[:count].copy(), data.train_y[:count]))
+
+    def _check_task(self) -> None:
+        """Try a custom task before the run. Raises UsageError."""
+        data, count = self.dataset, self._settings.batch_size
+        module = self._build(streams.whole(self._seed, "init common")).to(self._device)
+        batch = self._tensors(data.train_x[:count].copy(), data.train_y[:count])
+        with global_generators.isolated():
+            global_generators.seed_all(1, self._device.type == "cuda")
+            task_checks.try_task(self.task, module, *batch)
+
+    def _check_model(self, model: CustomModel, sizes: Mapping[int, int]) -> frozenset[str]:
+        """Check a custom network before the run. Raises UsageError.
+
+        - sizes: number of samples of each node
+
+        Returns the names of the parameters that get no gradient in any step.
+        """
+        seeds = [streams.whole(self._seed, "init common")]
+        if self._initial == "independent" and len(sizes) > 1:
+            seeds += [self._seed_of(node, 0) for node in (0, 1)]
+        batches = model_checks.batches(sizes, self._settings.batch_size, self._settings.local_steps)
+        return model_checks.check(
+            model, self._build, seeds, self.dataset, batches, self._device, self.task
+        )
+
+    def _check_augment(self, augment: Callable[[torch.Tensor, torch.Tensor], Any]) -> None:
+        """Raise UsageError if a custom data set does not augment samples as it should."""
+
+        def refusal(allowed: str) -> UsageError:
+            allowed = f"its augment(x, targets) must {allowed}"
+            return UsageError("data.factory", self.dataset.name, allowed)
+
+        data, count, found = self.dataset, self._settings.batch_size, []
+        for _ in range(2):
+            x, y = self._tensors(data.train_x[:count].copy(), data.train_y[:count])
+            if data.has_tokens and x.ndim == 3:
+                x = x[:, 0]
+            with global_generators.isolated():
+                global_generators.seed_all(1, self._device.type == "cuda")
+                try:
+                    found.append(tuple(augment(x, y)))
+                except Exception as error:
+                    raise refusal(f"not fail ({error_text(error)})") from error
+            shapes = [one.shape for one in found[-1] if isinstance(one, torch.Tensor)]
+            if len(shapes) != 2 or shapes[0] != x.shape or shapes[1][:1] != x.shape[:1]:
+                both = "return two tensors: x with its shape unchanged, and one target per sample"
+                raise refusal(both)
+        if not all(torch.equal(*both) for both in zip(*found, strict=True)):
+            source = "the global generators of torch, numpy or Python"
+            raise refusal(f"take random numbers from {source}")
+
+    # Training.
+
+    def train(self, jobs: Sequence[TrainJob]) -> list[TrainResult]:
+        with global_generators.isolated():
+            return [run_to_end(self._train(job)) for job in jobs]
+
+    def in_steps(self, jobs: Sequence[TrainJob]) -> TrainingSteps:
+        results, apart = (
+            [],
+            global_generators.Apart() if self._any_generator else contextlib.nullcontext(),
+        )
+        for job in jobs:
+            steps = self._train(job)
+            while True:
+                # Only this code uses torch's generators, and shipped networks use no others.
+                with apart:
+                    try:
+                        next(steps)
+                    except StopIteration as end:
+                        results.append(end.value)
+                        break
+                yield
+        return results
+
+    def _train(self, job: TrainJob) -> Generator[None, None, TrainResult]:
+        """Train a node. Pauses after each step.
+
+        Most of the time is spent in the loop. So attributes are looked up before it, and values are
+        read from torch only after it.
+        """
+        started = time.perf_counter()
+        if not self.flat.module.training:
+            self.flat.module.train()
+        self.staging.put(job.model)
+        self.flat.reset_others()
+        self._optimizer.load(self._state_of(job))
+        key = streams.keys(self._seed, "batches", [(job.node, job.incarnation, job.cycle)])
+        global_generators.seed_all(
+            int(key[0]) >> 1, self._device.type == "cuda", self._any_generator
+        )
+        gradient_of, adjust = self._gradient_of, self._adjustment(job)
+        step, augment = self._optimizer.step, self.dataset.augment
+        total, targets = torch.zeros((2,), device=self._device)
+        steps, samples, has_ignored = 0, 0, self._has_ignored
+        poison = job.poison
+        shard = self._training_samples(job.node, poison) if poison else self._samples[job.node]
+        for x, y in _batches(shard, key, self._settings):
+            if augment is not None:
+                x, y = augment(x, y)
+            loss = gradient_of(x, y)
+            if adjust is not None:
+                adjust()
+            step()
+            if has_ignored:
+                count = (y != IGNORED).sum()
+                loss, targets = loss * count, targets + count
+            total += loss
+            steps += 1
+            samples += len(y)
+            yield
+        mean = float(total) / (max(1, float(targets)) if has_ignored else steps)
+        if self._settings.optimizer_state == "keep":
+            self._states[job.node] = job.incarnation, self._optimizer.state()
+        self.flat.check_training(steps)
+        seconds = time.perf_counter() - started
+        return TrainResult(job.node, self.staging.take(), mean, samples, seconds, steps)
+
+    def _by_autograd(self, x: torch.Tensor, y: torch.Tensor) -> torch.Tensor:
+        """Compute the gradient of a batch. Returns its loss."""
+        self.flat.gradient.zero_()
+        with device.repeatable(self._device):
+            outputs = self.task.predictions(self._outputs_to_train(x))
+            loss = (
+                ignored_targets.loss(self.task, outputs, y)
+                if self._has_ignored
+                else self.task.loss(outputs, y)
+            )
+            loss.backward()
+        return loss.detach()
+
+    def _outputs_to_train(self, x: torch.Tensor, network: Callable[..., Any] | None = None) -> Any:
+        """The outputs of a batch in training, in float32 whatever the precision is.
+
+        - network: what to call instead of the module
+        """
+        network = network or self.flat.module
+        if self._settings.precision == "float32":
+            return network(x)
+        with torch.autocast(self._device.type, torch.bfloat16):
+            outputs = network(x)
+        return outputs.float() if isinstance(outputs, torch.Tensor) else outputs
+
+    def _adjustment(self, job: TrainJob) -> Callable[[], None] | None:
+        """A function to call before each step of the optimizer; None if there is nothing to do.
+
+        It adds FedProx's proximal term and the learning rule's correction to the gradient, clips it,
+        and sets the learning rate.
+        """
+        gradient, now, mu = self.flat.gradient, self.flat.parameters_view, self._settings.proximal
+        terms: list[Callable[[], Any]] = []
+        if mu:
+            start = now.clone()
+            terms.append(lambda: gradient.add_(now - start, alpha=mu))
+        if job.correction is not None:
+            fixed = torch.tensor(job.correction[: len(gradient)], device=self._device)
+            terms.append(lambda: gradient.add_(fixed))
+        if self._settings.clip_norm:
+            trainable, most = self.flat.trainable, self._settings.clip_norm
+            terms.append(lambda: torch.nn.utils.clip_grad_norm_(trainable, most))
+        if self._settings.is_scheduled:
+            steps = LearnerKind(self._settings).steps_of_job(self.samples_of(job.node))
+            factors = optimizers.factors(self._settings, job.cycle, self._cycles, steps)
+            terms.append(lambda: self._optimizer.scale_rate(next(factors)))
+
+        def adjust() -> None:
+            with torch.no_grad():
+                for term in terms:
+                    term()
+
+        return adjust if terms else None
+
+    def _training_samples(self, node: int, poison: str = "") -> Samples:
+        assert len(self._shards[node]) > 0, "a node needs at least one sample"
+        return self._tensors(*poisoned(self.dataset, self._shards[node], poison))
+
+    def _tensors(self, x: np.ndarray, y: np.ndarray) -> Samples:
+        """Scale stored samples and copy them to the device."""
+        scaled = torch.from_numpy(self.dataset.scaled(x))
+        return Samples(scaled.to(self._device), torch.from_numpy(y.copy()).to(self._device))
+
+    # Another rank can do a job: it has the same data and computes the same bits.
+
+    def pack_job(self, job: TrainJob) -> Any:
+        """Everything that another rank needs for a job, as plain data for `train_packed`."""
+        incarnation, state = self._states.get(job.node, (0, None))
+        return tuple(job), self._shards[job.node], incarnation, optimizers.as_arrays(state)
+
+    def train_packed(self, packed: Any) -> Any:
+        """Do a job for another rank. Returns plain data for its `unpack_result`."""
+        fields, shard, incarnation, state = packed
+        job = TrainJob(*fields)
+        self._shards[job.node] = shard
+        self._samples[job.node] = self._training_samples(job.node)
+        if state is not None:
+            self._states[job.node] = incarnation, optimizers.as_tensors(state, self._device)
+        (result,) = self.train([job])
+        del self._shards[job.node], self._samples[job.node]
+        incarnation, state = self._states.pop(job.node, (0, None))
+        return tuple(result), incarnation, optimizers.as_arrays(state)
+
+    def unpack_result(self, packed: Any) -> TrainResult:
+        """Store what `train_packed` returned on another rank."""
+        fields, incarnation, state = packed
+        result = TrainResult(*fields)
+        if state is not None:
+            self._states[result.node] = incarnation, optimizers.as_tensors(state, self._device)
+        result.model.setflags(write=False)
+        return result
+
+    # Evaluation.
+
+    def _evaluations(
+        self, models: Sequence[np.ndarray], x: np.ndarray, y: np.ndarray, task: Task
+    ) -> list[Evaluation]:
+        if self.task.is_classification:
+            return super()._evaluations(models, x, y, task)
+        sums: list[dict[str, Any]] = [{} for _ in models]
+        for row, outputs, batch in self._outputs_of(models, x, y):
+            whole = self.task.predictions(outputs), batch.y
+            for piece in ignored_targets.pieces(task, *whole) if self._has_ignored else [whole]:
+                weight = piece[1].numel() if self._has_ignored else len(batch.y)
+                for name, mean in means_of(task, *piece).items():
+                    # Sums are in float64, so that they do not depend on the size of the test set.
+                    sums[row][name] = sums[row].get(name, 0.0) + mean * weight
+        count = int((y != IGNORED).sum()) if self._has_ignored else len(y)
+        return [
+            _evaluation(task, {name: np.asarray(total / count) for name, total in one.items()})
+            for one in sums
+        ]
+
+    def _scores(
+        self, models: Sequence[np.ndarray], x: np.ndarray, y: np.ndarray
+    ) -> tuple[np.ndarray, np.ndarray]:
+        classes = len(self.tested)
+        hits, loss = np.zeros((len(models), classes), np.int64), np.zeros(len(models))
+        for row, outputs, batch in self._outputs_of(models, x, y):
+            found, total = cross_entropy.scores(outputs, batch.y, classes)
+            hits[row] += found
+            loss[row] += total
+        return hits, loss
+
+    def _outputs_of(
+        self, models: Sequence[np.ndarray], x: np.ndarray, y: np.ndarray
+    ) -> Iterator[tuple[int, torch.Tensor, Samples]]:
+        """For each batch and each model: index of the model, its outputs, and the batch."""
+        self.flat.module.eval()
+        with torch.no_grad(), global_generators.isolated():
+            # Batches are the outer loop, so each is scaled only once, and only one batch at a time
+            # exists as floats.
+            size = evaluation_batch(self.task, self.dataset)
+            for first in range(0, len(y), size):
+                batch = self._test_batch(x, y, slice(first, first + size))
+                # All models get the same random numbers, whatever else is evaluated on this rank.
+                seed = streams.whole(self._seed, "evaluation", first)
+                for row, model in enumerate(models):
+                    self.staging.put(model)
+                    self.flat.reset_others()
+                    global_generators.seed_all(seed, self._device.type == "cuda", self._custom)
+                    yield row, self._outputs(batch.x), batch
+
+    def _test_batch(self, x: np.ndarray, y: np.ndarray, part: slice) -> Samples:
+        """A part of stored test samples, on the device."""
+        return self._tensors(x[part], y[part])
+
+    def _outputs(self, x: torch.Tensor) -> torch.Tensor:
+        if self._custom:
+            # The module may change its input, which the next model needs, too.
+            return self.flat.module(x.clone())
+        return torch.cat([self.flat.module(part) for part in x.split(FORWARD_BATCH)])
+
+
+def _evaluation(task: Task, means: Mapping[str, np.ndarray]) -> Evaluation:
+    with np.errstate(all="ignore"):
+        values = task.evaluate(means)
+    found = [(float(values[score.name]), score.worst) for score in task.scores]
+    # NaN would mean "not evaluated", so a model with NaN outputs gets the worst value.
+    scores = tuple(worst if np.isnan(value) else value for value, worst in found)
+    return Evaluation(float("nan"), float(means["loss"]), np.zeros(0, np.int64), scores)
+
+
+def _batches(
+    shard: Samples, key: np.ndarray, settings: LearnerSettings
+) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
+    """Return x and y of each step.
+
+    Each pass has a new random order. Its last batch can be smaller.
+
+    - key: key of the random order, see `streams.orders`
+    """
+    size, samples = settings.batch_size, len(shard.y)
+    batches = -(-samples // size)
+    steps = settings.local_steps or settings.local_epochs * batches
+    for turn in range(-(-steps // batches)):
+        (found,) = streams.orders(key, turn, np.array([samples]), samples)
+        order = torch.from_numpy(found).to(shard.y.device)
+        # Copy a few batches at a time and split them: fewer calls, and still little memory.
+        for index in order[: (steps - turn * batches) * size].split(GATHERED_BATCHES * size):
+            yield from zip(
+                shard.x.index_select(0, index).split(size),
+                shard.y.index_select(0, index).split(size),
+                strict=True,
+            )

@@ -1,0 +1,1 @@
+"""Pretrained Hugging Face language models. model.py is the model."""

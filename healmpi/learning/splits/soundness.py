@@ -1,0 +1,50 @@
+"""Checks that the test part of a user's data can show what a model has learnt."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import numpy as np
+
+from healmpi.learning.data import Dataset, as_written
+from healmpi.learning.datasets import uncorrected
+from healmpi.learning.splits import labels, windows
+from healmpi.learning.task import FLAGS, Task
+
+
+def checked(data: Dataset, task: Task) -> Dataset:
+    """The data without training samples that overlap test samples, and with notes for the user.
+
+    Raises ValueError if the parts overlap too much, or if their labels do not meet.
+    """
+    try:
+        return _checked(data, task)
+    except ValueError as error:
+        if uncorrected.tolerates(str(error)):
+            return data
+        raise
+
+
+def _checked(data: Dataset, task: Task) -> Dataset:
+    if not data.is_drawn:
+        rows = (as_written(x, data.letters) for x in (data.train_x, data.test_x))
+        parts = windows.check_parts(*rows)
+        if parts.train is not None and not uncorrected.tolerates(uncorrected.OVERLAPS):
+            data = _trained_on(data, parts.train)
+        data = data.noting(parts.note)
+    has_flags = task.targets == FLAGS and data.train_y.dtype == np.float32
+    # Other tasks with classes may test on new ones by design, as face recognition does.
+    if has_flags or (data.has_classes and task.is_classification):
+        data = data.noting(*labels.compare(data))
+    return data
+
+
+def _trained_on(data: Dataset, rows: np.ndarray) -> Dataset:
+    """A copy with only these training samples."""
+    extras = {name: one[rows] for name, one in data.train_extras.items()}
+    found = replace(
+        data, train_x=data.train_x[rows], train_y=data.train_y[rows], train_extras=extras
+    )
+    if data.owners is None:
+        return found
+    return found.owned_by(data.owner_names, data.owners[rows], data.test_owners)

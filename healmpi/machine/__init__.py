@@ -1,0 +1,1 @@
+"""The real machine of a process: its cores and its memory."""

@@ -1,0 +1,336 @@
+"""Simulates network links: when each message arrives, and whether it is lost.
+
+A message waits for the sender's uplink, then for its latency and jitter, and then for the
+receiver's downlink. Links are first in, first out: they transmit one message after another, each
+for as long as its size requires. A message that fits into a packet or two does not wait, since
+packets of different messages interleave. If a network has rates between regions, the uplink uses
+the rate of the pair, and there is no downlink.
+
+All random numbers are generated where a message is sent, from the stream of its sender.
+"""
+
+from __future__ import annotations
+
+import functools
+import itertools
+import math
+import random
+import statistics
+from collections import Counter
+from collections.abc import Sequence
+from typing import Any
+
+import numpy as np
+
+from healmpi import streams
+from healmpi.messages import HEADER_BYTES, LONGEST_WAY, LOST, Message
+from healmpi.network.profiles import Network, ticks
+
+UP, DOWN = 0, 1
+
+PACKET_BYTES = 1500
+"""Messages up to this size do not wait for others."""
+
+PACKET_IDS = PACKET_BYTES // 4
+
+BYTES_IN_MBIT = 0.125
+"""Bytes per microsecond at 1 Mbit/s."""
+
+FULL = LONGEST_WAY // 2
+"""Maximum number of ticks that a message waits for its uplink. Beyond that it is lost."""
+
+JITTER_BITS = 12
+"""Number of random bits for the jitter of a message."""
+
+PARETO_SHAPE = 3.0
+"""Shape of the Pareto distribution.
+
+It approximates netem's table: the distribution has a finite mean and standard deviation, and rare
+large values.
+"""
+
+RARE = {"uniform": 1.0, "normal": 4.0, "pareto": 9.0}
+"""Bound on the jitter, in multiples of its scale. Fewer than one message in 1000 exceeds it."""
+
+
+class Links:
+    """The links of the nodes of one rank.
+
+    - network: the network profile
+    - nodes: number of nodes in the run
+    - float_bytes: size of each float of a model on the network. More than 4 simulates larger models
+    - balanced: whether groups average as in `all_reduce`
+    """
+
+    def __init__(
+        self,
+        network: Network,
+        nodes: int,
+        seed: int,
+        float_bytes: float = 4,
+        balanced: bool = False,
+    ):
+        self._balanced = balanced
+        self._network, self._seed, self._float_bytes = network, seed, float_bytes
+        self.region = network.placed(nodes)
+        self._latency = [[ticks(value) for value in row] for row in network.latency_ms]
+        self._rate = [[value * BYTES_IN_MBIT for value in row] for row in network.rate_mbit]
+        self._up, self._down = self._rates("up", nodes), self._rates("down", nodes)
+        self._scale = 1000.0 * network.jitter_ms
+        # Equally likely values, in ticks.
+        self._jitter = jitters(network.jitter, self._scale) if network.jitter_ms else []
+        self.lossy = bool(network.loss or network.gemodel)
+        self._rngs: dict[int, random.Random] = {}
+        # (source, target) of the links in the bad state of the Gilbert-Elliott model.
+        self._bad: set[tuple[int, int]] = set()
+        # For uplinks and for downlinks: node -> tick in which the link becomes free.
+        self._free: tuple[dict[int, int], dict[int, int]] = ({}, {})
+        self._busy: tuple[dict[int, int], dict[int, int]] = ({}, {})
+
+    def _rates(self, way: str, nodes: int) -> list[float]:
+        """Bytes per tick of each node in this direction; empty if there is no limit."""
+        of_region, of_device = (
+            getattr(self._network, f"{kind}{way}_mbit") for kind in ("", "device_")
+        )
+        if of_device:
+            draws = streams.generator(self._seed, f"{way}link").random(nodes)
+            return [BYTES_IN_MBIT * _between(of_device, draw) for draw in draws.tolist()]
+        return [BYTES_IN_MBIT * of_region[region] for region in self.region] if of_region else []
+
+    @property
+    def has_downlinks(self) -> bool:
+        return bool(self._down)
+
+    def region_names(self) -> list[str]:
+        """The region of each node."""
+        return [self._network.regions[region] for region in self.region]
+
+    def placement(self) -> str:
+        """Which nodes are in which region, such as 'a 0-3, b 4-9'."""
+        first, found = 0, []
+        for name, nodes in itertools.groupby(self.region_names()):
+            last = first + sum(1 for _ in nodes) - 1
+            found.append(f"{name} {first}-{last}")
+            first = last + 1
+        return ", ".join(found)
+
+    # Bounds for deadlines and for the lookahead of ranks.
+
+    def longest(self) -> int:
+        """An upper bound, rarely exceeded, on the ticks that a message without a model takes."""
+        return max(map(max, self._latency)) + math.ceil(RARE[self._network.jitter] * self._scale)
+
+    def _bytes(self, payload: Any) -> int:
+        """Size of a message on a link; 0 if it does not wait for others.
+
+        payload: None, a tuple of ids, or a model
+        """
+        if type(payload) is tuple:
+            return _counted(4 * len(payload))
+        return self._of_model(len(payload)) if type(payload) is np.ndarray else 0
+
+    def _of_model(self, floats: int) -> int:
+        return _counted(round(self._float_bytes * floats))
+
+    def transfer(self, floats: int, out: int = 1, into: int = 1) -> int:
+        """Maximum ticks to transfer a model, without latency.
+
+        - floats: number of floats in a model
+        - out: number of models that a typical node sends at the same time
+        - into: number of models that it receives at the same time
+        """
+        size, ways = self._of_model(floats), self._ways()
+        slowest = sum(math.ceil(size / min(rates)) for rates in ways if rates)
+        return slowest + sum(
+            (count - 1) * _usual(size, rates)
+            for count, rates in zip((out, into), ways, strict=True)
+        )
+
+    def usual(self, floats: int) -> int:
+        """Ticks to transfer a model of this many floats on the slower link of a typical node."""
+        return max(_usual(self._of_model(floats), rates) for rates in self._ways())
+
+    def _ways(self) -> tuple[Sequence[float], Sequence[float]]:
+        """Rates of the uplinks and of the downlinks; empty if there is no limit."""
+        return self._up or [rate for row in self._rate for rate in row], self._down
+
+    def shortest(self, blocks: Sequence[range]) -> int:
+        """The smallest latency between nodes of different blocks, in ticks; 0 for one block."""
+        regions = [{self.region[node] for node in block} for block in blocks]
+        pairs = (
+            (one, other) for place, one in enumerate(regions) for other in regions[place + 1 :]
+        )
+        return min(
+            (self._latency[one][other] for here, there in pairs for one in here for other in there),
+            default=0,
+        )
+
+    def exchange(self, members: Sequence[int], floats: int) -> int:
+        """Ticks that the members of a group need to average vectors of this many floats.
+
+        Slices are sent to the members and averages are returned, each at the rate of the slowest
+        link.
+        """
+        if self._balanced:
+            return self.all_reduce(members, floats)
+        latency = max(
+            self._latency[self.region[one]][self.region[other]]
+            for one in members
+            for other in members
+        )
+        part = self._of_model(floats) * (len(members) - 1) // len(members)
+        rates = [rates[member] for rates in (self._up, self._down) if rates for member in members]
+        rates += [
+            self._rate[self.region[one]][self.region[other]]
+            for one in members
+            for other in members
+            if self._rate
+        ]
+        return 2 * (latency + (math.ceil(part / min(rates)) if rates else 0))
+
+    def all_reduce(self, members: Sequence[int], floats: int) -> int:
+        """Ticks that a large group needs to average, if it makes the best use of its links.
+
+        Each member averages a slice. It receives that slice from all others and returns the
+        average, so there are two latencies for any number of members. With equal links each member
+        sends and receives 2 (m - 1) / m of a vector.
+        """
+        regions = Counter(self.region[member] for member in members)
+        latency = max(self._latency[one][other] for one in regions for other in regions)
+        size, count = self._of_model(floats), len(members)
+        if self._rate:
+            # Equal slices, each at the rate of its pair of regions.
+            per_byte = max(
+                sum((regions[other] - (one == other)) / self._rate[one][other] for other in regions)
+                for one in regions
+            )
+            return 2 * (latency + math.ceil(size * per_byte / count))
+        ways = [rates for rates in (self._up, self._down) if rates]
+        if not ways:
+            return 2 * latency
+        slower = [min(rates[member] for rates in ways) for member in members]
+        # Slices in proportion to what the links can carry, as in hivemind. A member with the share
+        # f moves 1 + (m - 2) f vectors each way. Even with f = 0 that is one vector.
+        per_byte = max(1 / min(slower), 2 * (count - 1) / sum(slower))
+        return 2 * latency + math.ceil(size * per_byte)
+
+    # Sending and receiving.
+
+    def send(self, tick: int, message: Message) -> tuple[int, Message]:
+        """Send a message through the network.
+
+        Returns the tick in which it reaches the receiver's downlink, and the message. If the
+        network loses the message, its payload is replaced by LOST.
+        """
+        _, source, target, _, _, payload, _ = message
+        here, there = self.region[source], self.region[target]
+        due = tick + self._latency[here][there]
+        if (
+            payload is not None
+            and (type(payload) is not tuple or len(payload) > PACKET_IDS)
+            and (size := self._bytes(payload))
+        ):
+            rate = self._rate[here][there] if self._rate else self._up[source] if self._up else 0.0
+            due += self._through(UP, source, tick, size / rate) - tick if rate else 0
+            if due - tick > FULL:
+                # A queue of hours is treated as loss. The wire format could not encode longer
+                # delays.
+                return tick + FULL, message._replace(payload=LOST)
+        if self._jitter or self.lossy:
+            rng = self._rngs.get(source) or self._rngs.setdefault(
+                source, streams.picker(self._seed, "link", source)
+            )
+            if self._jitter:
+                due += self._jitter[rng.getrandbits(JITTER_BITS)]
+            if self.lossy and self._loses(source, target, rng):
+                return due, message._replace(payload=LOST)
+        return due, message
+
+    def _through(self, way: int, node: int, tick: int, takes: float) -> int:
+        """The tick in which a link has transmitted this message, after all earlier ones.
+
+        - way: UP or DOWN
+        - takes: ticks for this message alone
+        """
+        free, busy, took = self._free[way], self._busy[way], math.ceil(takes)
+        free[node] = max(tick, free.get(node, 0)) + took
+        busy[node] = busy.get(node, 0) + took
+        return free[node]
+
+    def _loses(self, source: int, target: int, rng: random.Random) -> bool:
+        network, link = self._network, (source, target)
+        share = network.loss
+        if network.gemodel:
+            to_bad, to_good, lost_in_bad, lost_in_good = network.gemodel
+            bad = link in self._bad
+            if rng.random() < (to_good if bad else to_bad):
+                bad = not bad
+                (self._bad.add if bad else self._bad.discard)(link)
+            share = 1.0 - (1.0 - share) * (1.0 - (lost_in_bad if bad else lost_in_good))
+        return rng.random() < share
+
+    def receive(self, tick: int, message: Message) -> int:
+        """The tick in which a message has passed the receiver's downlink.
+
+        Messages must be given in the order in which they reach it.
+        """
+        target, size = message[2], self._bytes(message[5]) if self._down else 0
+        return self._through(DOWN, target, tick, size / self._down[target]) if size else tick
+
+    def take_busy(self) -> tuple[dict[int, int], dict[int, int]]:
+        """Return for how many ticks each link was in use since the last call.
+
+        There is a dict for uplinks and one for downlinks: node -> ticks.
+        """
+        taken, self._busy = self._busy, ({}, {})
+        return taken
+
+    # Checkpoints.
+
+    def state(self) -> Any:
+        """The state for a checkpoint."""
+        return self._rngs, self._bad, self._free
+
+    def restore(self, state: Any) -> None:
+        """Restore what `state` returned."""
+        self._rngs, self._bad, self._free = state
+
+
+def _counted(size: int) -> int:
+    """Size of a payload with its header; 0 if it fits into a packet."""
+    return HEADER_BYTES + size if size > PACKET_BYTES else 0
+
+
+def _usual(size: int, rates: Sequence[float]) -> int:
+    """Ticks to transfer this many bytes at the median of these rates."""
+    return math.ceil(size / statistics.median(rates)) if rates else 0
+
+
+def _between(three: Sequence[float], draw: float) -> float:
+    """Sample a value from a distribution given by its minimum, median and maximum.
+
+    Half of the values are below the median. On either side the logarithm is uniform.
+
+    - three: minimum, median, maximum
+    - draw: a random number from 0 to 1
+    """
+    least, median, most = three
+    low, high, share = (least, median, 2 * draw) if draw < 0.5 else (median, most, 2 * draw - 1)
+    return float(low * (high / low) ** share)
+
+
+@functools.lru_cache
+def jitters(kind: str, scale: float) -> list[int]:
+    """A distribution as 2^JITTER_BITS equally likely values, in ticks. netem uses such tables too.
+
+    - kind: one of network.JITTERS
+    - scale: scale of the distribution, in ticks
+    """
+    shares = [(place + 0.5) / 2**JITTER_BITS for place in range(2**JITTER_BITS)]
+    normal = statistics.NormalDist()
+    value_at = {
+        "uniform": lambda share: share,
+        "normal": lambda share: normal.inv_cdf((1 + share) / 2),
+        "pareto": lambda share: (1 - share) ** (-1 / PARETO_SHAPE) - 1,
+    }[kind]
+    return [int(scale * value_at(share)) for share in shares]

@@ -1,0 +1,178 @@
+"""Simulates machines: how long the training of a node takes, and when a node is available.
+
+Source: FedScale (Lai et al. 2022). There a phone takes 5 ms for the forward pass of a sample, the
+    speed of phones is log-normal with a deviation of 0.6, and training takes three times as long as
+    the forward pass.
+"""
+
+from __future__ import annotations
+
+import math
+from bisect import bisect_right
+from collections.abc import Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from healmpi import streams
+from healmpi.learning.datasets.csv import dialect
+from healmpi.settings import UsageError
+
+NONE, STRAGGLERS = "none", "stragglers"
+
+
+class Profile(NamedTuple):
+    """How fast machines are.
+
+    - doc: description for the user
+    - sample_ms: training time of a sample on a typical node
+    - spread: standard deviation of the logarithm of that time across nodes
+    """
+
+    doc: str
+    sample_ms: float
+    spread: float
+
+
+PROFILES = {
+    NONE: Profile("training takes no time", 0.0, 0.0),
+    "uniform": Profile("1 ms per sample on all nodes", 1.0, 0.0),
+    "phones": Profile(
+        "like phones: 15 ms per sample on average, 5 to 45 ms on most nodes", 15.0, 0.6
+    ),
+    STRAGGLERS: Profile("as 'uniform', but some nodes are slower", 1.0, 0.0),
+}
+
+
+class Machines:
+    """The machines of all nodes of a run.
+
+    - profile: a key of PROFILES
+    - sample_ms: training time of a sample; 0 uses the value of the profile
+    - share: share of the nodes that are stragglers
+    - factor: how many times slower stragglers are
+    """
+
+    def __init__(
+        self, profile: str, sample_ms: float, share: float, factor: float, nodes: int, seed: int
+    ):
+        chosen = PROFILES[profile]
+        usual = 1000.0 * (sample_ms or chosen.sample_ms) if profile != NONE else 0.0
+        self._sample_us = [usual] * nodes
+        rng = streams.picker(seed, "machines")
+        if chosen.spread:
+            # The factor has a mean of 1, whatever the spread is.
+            self._sample_us = [
+                usual * rng.lognormvariate(-(chosen.spread**2) / 2, chosen.spread)
+                for _ in range(nodes)
+            ]
+        if profile == STRAGGLERS:
+            for node in rng.sample(range(nodes), round(share * nodes)):
+                self._sample_us[node] *= factor
+
+    def work(self, node: int, samples: int) -> int:
+        """Ticks that the node needs to train on this many samples."""
+        return math.ceil(samples * self._sample_us[node])
+
+    def waited_for(self, share: float, samples: int) -> int:
+        """Ticks after which this share of the nodes has trained on this many samples."""
+        ordered = sorted(self._sample_us)
+        return math.ceil(samples * ordered[max(0, math.ceil(share * len(ordered)) - 1)])
+
+
+# Availability.
+
+
+ALWAYS, MARKOV = ABSENCES = ("always", "markov")
+
+
+class Absences:
+    """When nodes are unavailable.
+
+    An unavailable node neither sends nor receives. It returns with its state unchanged.
+    """
+
+    def __init__(self, changes: Sequence[Sequence[int]]):
+        """changes: for each node, ascending ticks in which it alternately leaves and returns"""
+        self._changes = changes
+
+    def __call__(self, tick: int) -> list[int]:
+        """The nodes that are unavailable at this tick."""
+        return [node for node, times in enumerate(self._changes) if bisect_right(times, tick) % 2]
+
+
+def drawn_absences(
+    on_ticks: float, off_ticks: float, until: int, nodes: int, seed: int
+) -> Absences:
+    """Random absences: nodes leave and return after exponentially distributed times.
+
+    - on_ticks, off_ticks: mean time for which a node is available and unavailable
+    - until: end of the run
+
+    At the beginning a node is available with the probability on_ticks / (on_ticks + off_ticks).
+    """
+    found = []
+    for node in range(nodes):
+        rng = streams.picker(seed, "availability", node)
+        here, now, times = rng.random() < on_ticks / (on_ticks + off_ticks), 0.0, []
+        if not here:
+            times.append(0)
+        while now < until:
+            now += rng.expovariate(1.0 / (on_ticks if here else off_ticks))
+            here = not here
+            times.append(math.ceil(now))
+        found.append(times)
+    return Absences(found)
+
+
+def traced_absences(path: Path, nodes: int, ticks_in_s: int) -> Absences:
+    """Read absences from a table. A row has a node and the start and end of an absence in seconds.
+
+    The columns are called `node`, `from` and `to`, or are in this order without names. Raises
+    UsageError.
+    """
+    found: list[list[int]] = [[] for _ in range(nodes)]
+    try:
+        with dialect.opened(path) as table:
+            first, places = _absence_columns(table)
+            for line in table.lines:
+                if line.number < first:
+                    continue
+                try:
+                    node, begin, end = (table.number(line.cells[at]) for at in places)
+                except (ValueError, IndexError) as error:
+                    raise ValueError(
+                        f"line {line.number}: it must have three numbers ({error})"
+                    ) from None
+                times = found[int(node)] if node in range(nodes) else None
+                if (
+                    times is None
+                    or not (times[-1:] or [0])[0] <= begin * ticks_in_s < end * ticks_in_s < 2**62
+                ):
+                    raise ValueError(
+                        f"line {line.number}: the node id must be less than {nodes}, and its "
+                        "absences must be in ascending order without overlaps"
+                    )
+                times += [round(begin * ticks_in_s), round(end * ticks_in_s)]
+    except ValueError as error:
+        allowed = (
+            "expected 'always', 'markov', or a table with the columns `node`, `from` and `to`, "
+            f"times in seconds ({error})"
+        )
+        raise UsageError("compute.availability", str(path), allowed) from None
+    return Absences(found)
+
+
+def _absence_columns(table: dialect.Table) -> tuple[int, list[int]]:
+    """Return the number of the first data line, and the positions of `node`, `from` and `to`.
+
+    Raises ValueError.
+    """
+    if not table.head:
+        return 1, []
+    first, wanted = table.head[0], ("node", "from", "to")
+    names = [cell.strip().casefold() for cell in first.cells]
+    if all(names.count(name) == 1 for name in wanted):
+        return first.number + 1, [names.index(name) for name in wanted]
+    if len(names) != len(wanted):
+        raise ValueError(f"it needs these three columns, but its first line is {', '.join(names)}")
+    return first.number + (0 if dialect.is_number(names[0], table.decimal) else 1), [0, 1, 2]

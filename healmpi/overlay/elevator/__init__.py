@@ -1,0 +1,3 @@
+"""Elevator: random views in which hubs emerge. topology.py has an overview."""
+
+from healmpi.overlay.elevator.topology import Elevator as Elevator

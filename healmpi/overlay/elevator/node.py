@@ -1,0 +1,582 @@
+"""Elevator: its options, one node, and its random choices. elevator/topology.py has an overview.
+
+Once in a cycle a node asks the peers in its view for their views. The h ids that occur most often
+become its hubs, and it fills its view with nodes that have asked these hubs. In ticks after the
+start of the cycle:
+
+    0  ask all peers in the view for their views               (CACHE_REQUEST)
+    1  answer with the view of the previous cycle, and remember who has asked
+    2  ignore peers without an answer, count ids, select hubs, contact them (BACKWARD_REQUEST)
+    3  answer with random nodes that have asked
+    4  compute the new view
+
+A node never sends a message to itself. If its view contains its own id, its own view counts as an
+answer. With `counts_itself`, its own view also counts in its first cycle and when peers are silent.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from dataclasses import dataclass, fields
+from itertools import chain
+from typing import ClassVar
+
+import numpy as np
+
+from healmpi import streams
+from healmpi.messages import ASKERS, VIEW, Kind, Message, kind, message_of, to_each
+from healmpi.node import Overlay
+from healmpi.overlay.elevator.lift import GENERATORS, JAVA, successors
+from healmpi.overlay.topology import view_size_option
+from healmpi.settings import Section, option
+from healmpi.state import Configured
+
+CACHE_REQUEST = kind("cache_request")
+"""Request for the view of a peer."""
+
+CACHE_REPLY = kind("cache_reply", ids_mean=VIEW)
+"""Answer: the view (ids)."""
+
+BACKWARD_REQUEST = kind("backward_request")
+"""Request for the nodes that have recently asked a peer for its view."""
+
+BACKWARD_REPLY = kind("backward_reply", ids_mean=ASKERS)
+"""Answer to BACKWARD_REQUEST.
+
+- payload: some of the nodes that have asked (ids)
+- number: 1 if the sender considers itself a hub and `confirms_hubs` is set
+"""
+
+KINDS = (CACHE_REQUEST, CACHE_REPLY, BACKWARD_REQUEST, BACKWARD_REPLY)
+
+ASK_HUBS, ASK_VIEW, ASK_PEERS = "hubs", "view", "peers"
+"""Which peers are asked for the nodes that have contacted them (`elevator.backward_contacts`)."""
+
+
+@dataclass(frozen=True, slots=True)
+class ElevatorSettings(Section):
+    """The Elevator overlay."""
+
+    title: ClassVar[str] = "elevator"
+    view_size: int = view_size_option()
+    hub_count: int = option(
+        0,
+        "h: intended number of hubs. 0 selects 5, but at most a quarter of the nodes.",
+        low=0,
+        high=1_000_000,
+    )
+    backward_limit: int = option(
+        100, "Largest number of ids in an answer to a backward request.", low=1, high=1_000_000
+    )
+    backward_age: int = option(
+        5,
+        "Number of cycles after which a peer that has not sent a request is removed "
+        "from the backward list.",
+        low=1,
+        high=1_000_000,
+    )
+    backward_contacts: str = option(
+        ASK_HUBS,
+        "Which peers are asked for their backward lists: 'hubs', the h most frequent "
+        "ids; 'view', the c most frequent; 'peers', all in the view.",
+        choices=(ASK_HUBS, ASK_VIEW, ASK_PEERS),
+    )
+    counts_itself: bool = option(
+        False,
+        "Whether a node also counts its own view when it chooses hubs in its first cycle, or "
+        "when peers do not answer. If false (as published), all nodes of a small run consider "
+        "themselves hubs in the first cycle and after a hub crashes.",
+    )
+    confirms_hubs: bool = option(
+        False,
+        "Whether hubs confirm that they consider themselves hubs, so that clients send their "
+        "models only to confirmed hubs. If false (as published), clients choose among all hubs "
+        "in their view, even while the views disagree.",
+    )
+    lift_cycle: int = option(
+        0,
+        "Lift: cycle in which all nodes replace their hubs by pseudo-randomly chosen "
+        "ones. 0: never.",
+        low=0,
+    )
+    lift_every: int = option(0, "Lift: cycles between repetitions. 0: only once.", low=0)
+    lift_generator: str = option(
+        JAVA,
+        "Lift: 'java', java.util.Random as published; 'sha256', a cryptographic generator.",
+        choices=tuple(GENERATORS),
+    )
+    misses: int = option(
+        1,
+        "Number of consecutive cycles without an answer after which a peer counts as dead.",
+        low=1,
+        high=1000,
+    )
+
+    def lifts(self, cycle: int) -> bool:
+        """Whether all nodes replace their hubs in this cycle (Lift)."""
+        late = cycle - self.lift_cycle
+        return self.lift_cycle > 0 and (
+            late == 0 or (late > 0 and self.lift_every > 0 and late % self.lift_every == 0)
+        )
+
+
+class ElevatorNode(Overlay):
+    """One node of Elevator.
+
+    Arguments:
+
+    - node: id of the node
+    - view: first view, distinct ids without the node itself
+    - keys: random keys of the run
+    - nodes: number of nodes in the run
+
+    Attributes:
+
+    - backward: for each node that has asked this one, the last cycle in which it did
+    - answers: views received in this cycle, by sender
+    - pool: lists of nodes that have contacted the hubs, by hub
+    - confirmed: hubs that have confirmed that they consider themselves hubs
+    - lifts: whether the node takes part in Lift
+
+    If the node would have to ask itself, `answers` and `pool` contain its own answer.
+    """
+
+    offsets: ClassVar[Sequence[int]] = (0, 2, 4)
+    ticks: ClassVar[int] = 4
+    kinds: ClassVar[frozenset[Kind]] = frozenset(KINDS)
+
+    __slots__ = (
+        "_answered_before",
+        "_asked",
+        "_counted",
+        "_cycle",
+        "_expected",
+        "_is_new",
+        "_keys",
+        "_preferred",
+        "_shuffled_askers",
+        "_silent",
+        "_unanswered",
+        "answers",
+        "backward",
+        "confirmed",
+        "lifts",
+        "node",
+        "nodes",
+        "pool",
+        "settings",
+        "view",
+    )
+
+    fleeting: ClassVar[frozenset[str]] = frozenset(
+        (
+            "answers",
+            "_asked",
+            "confirmed",
+            "_counted",
+            "_expected",
+            "pool",
+            "_preferred",
+            "_shuffled_askers",
+            "_silent",
+        )
+    )
+
+    def __init__(
+        self,
+        node: int,
+        settings: ElevatorSettings,
+        view: Sequence[int],
+        keys: RandomKeys,
+        nodes: int = 0,
+    ):
+        if node in view or len(set(view)) != len(view):
+            raise ValueError(
+                f"view of node {node} must not contain duplicates or the node itself: {view}"
+            )
+        self.node, self.settings, self._keys, self.nodes = node, settings, keys, nodes
+        self.lifts = True
+        self.view: tuple[int, ...] = tuple(view)
+        self.backward: dict[int, int] = {}
+        # Peers that answered in the previous cycle.
+        self._answered_before: tuple[int, ...] = ()
+        # For each silent peer: consecutive unanswered requests, and the cycle of the last one.
+        self._unanswered: dict[int, tuple[int, int]] = {}
+        self._cycle = 0
+        self._is_new = True  # it has not sent a request yet
+        self._asked: tuple[int, ...] = ()
+        self.answers: dict[int, tuple[int, ...]] = {}
+        self._silent: frozenset[int] = frozenset()
+        self._preferred: tuple[int, ...] = ()
+        self._counted = False  # whether the views of this cycle have been counted
+        self._expected = 0  # number of answers that have not arrived yet
+        self.pool: dict[int, tuple[int, ...]] = {}
+        self._shuffled_askers: tuple[int, ...] = ()
+        self.confirmed: set[int] = set()
+
+    # Interface for the learning rule and the host.
+
+    def set_byzantine(self, byzantine: bool) -> None:
+        self.lifts = not byzantine
+        super().set_byzantine(byzantine)
+
+    def hubs(self) -> tuple[int, ...]:
+        """Return the ids that the node considers hubs, the most frequent first.
+
+        Its own id may be among them.
+        """
+        return self.view[: self.settings.hub_count]
+
+    def confirmed_hubs(self) -> tuple[int, ...]:
+        """Return the hubs that have confirmed their role, or all hubs if none has."""
+        hubs = self.hubs()
+        return tuple(hub for hub in hubs if hub in self.confirmed) or hubs
+
+    def is_hub(self) -> bool:
+        """Whether the node considers itself a hub."""
+        return self.node in self.hubs()
+
+    def considers_itself_hub(self) -> bool:
+        """Like `is_hub`, but during the overlay step it uses the newly selected hubs."""
+        return self.node in (self._preferred or self.hubs())
+
+    def peers(self) -> tuple[int, ...]:
+        """Return the ids in the view, without the node itself."""
+        return tuple(peer for peer in self.view if peer != self.node)
+
+    # The step of a cycle.
+
+    def advance(self, offset: int, tick: int, cycle: int) -> list[Message]:
+        """Perform the step of the tick that is `offset` ticks after the start of the cycle."""
+        if offset == 0:
+            return to_each(self.ask(cycle), CACHE_REQUEST, self.node, cycle, tick)
+        if offset == 2:
+            return to_each(self.select_hubs(), BACKWARD_REQUEST, self.node, self._cycle, tick)
+        self.renew()
+        return []
+
+    def has_all(self) -> bool:
+        """Whether all requests of this step have been answered."""
+        return not self._expected
+
+    def ask(self, cycle: int) -> tuple[int, ...]:
+        """Begin a cycle. Returns the peers to ask for their views."""
+        self._cycle, self._counted = cycle, False
+        self.answers, self.pool, self._shuffled_askers, self.confirmed = {}, {}, (), set()
+        self._asked = self.view
+        counts_itself, self._is_new = self.settings.counts_itself and self._is_new, False
+        if counts_itself or self.node in self.view:
+            self._asked = self.peers()
+            self.answers[self.node] = self.view
+        self._expected = len(self._asked)
+        return self._asked
+
+    def select_hubs(self) -> list[int]:
+        """Ignore silent peers, count ids and select the hubs.
+
+        Returns the nodes to send a BACKWARD_REQUEST to.
+        """
+        self._silent = self._silent_peers()
+        for peer in self._silent:
+            self.backward.pop(peer, None)
+        if self._silent and self.settings.counts_itself:
+            self.answers[self.node] = self.view
+        hub_count, asks = self.settings.hub_count, self.settings.backward_contacts
+        if asks == ASK_VIEW:
+            contacts = most_frequent(self._frequency(), self.settings.view_size)
+        else:
+            contacts = self._common_hubs() or most_frequent(self._frequency(), hub_count)
+        self._preferred = tuple(contacts[:hub_count])
+        if asks == ASK_PEERS:
+            contacts = [peer for peer in self.view if peer in self.answers]
+        if self.node in contacts:
+            self.pool[self.node] = self.some_askers(self._random_start(self.node, self._cycle))
+            contacts.remove(self.node)
+        self._counted, self._expected = True, len(contacts)
+        return contacts
+
+    def _silent_peers(self) -> frozenset[int]:
+        """Return the peers to ignore in this cycle.
+
+        These are peers without an answer. A peer that has not answered three times in a row, or has
+        never answered, is ignored for some further cycles. Otherwise nodes would alternate between
+        two dead hubs for ever: a node that ignores one of them finds the other in the views of
+        nodes that have just ignored that one.
+        """
+        silent = [peer for peer in self._asked if peer not in self.answers]
+        if not silent and not self._unanswered:
+            return frozenset()
+        cycle, settings = self._cycle, self.settings
+        # Forget peers that have answered or asked since, and entries that are too old.
+        unanswered = {
+            peer: (times, last)
+            for peer, (times, last) in self._unanswered.items()
+            if peer not in self.answers
+            and self.backward.get(peer, last) <= last
+            and cycle - last <= settings.backward_age
+        }
+        for peer in silent:
+            first = 0 if peer in self._answered_before else UNKNOWN_PEER
+            unanswered[peer] = unanswered.get(peer, (first, 0))[0] + 1, cycle
+        self._unanswered = unanswered
+        return frozenset(
+            peer
+            for peer, (times, last) in unanswered.items()
+            if times >= settings.misses and cycle - last <= max(0, times - settings.misses - 1)
+        )
+
+    def _frequency(self) -> Counter[int]:
+        """Return how often each id occurs in the received views, without ignored peers."""
+        frequency = Counter(chain.from_iterable(self.answers.values()))
+        for peer in self._silent:
+            frequency.pop(peer, None)
+        return frequency
+
+    def _common_hubs(self) -> list[int]:
+        """Return the hubs if all received views have the same ones and no other id in common.
+
+        Otherwise return an empty list. This is the usual case once hubs exist, and saves counting.
+        """
+        views, hub_count = list(self.answers.values()), self.settings.hub_count
+        preferred = {view[:hub_count] for view in views}
+        if len(preferred) != 1 or self._silent:
+            return []
+        others = set(views[0][hub_count:])
+        for view in views:
+            others.intersection_update(view)
+            if not others:
+                (hubs,) = preferred
+                return sorted(hubs) if len(hubs) == hub_count else []
+        return []
+
+    def renew(self, numbers: Iterable[int] | None = None) -> None:
+        """Compute the new view: the hubs, then random ids from SOURCES until it is full.
+
+        numbers: random numbers for the first source, if the caller has computed them for many
+        nodes.
+        """
+        self._answered_before = tuple(sorted(self.answers))
+        view = list(self._preferred)
+        excluded = {*view, self.node, *self._silent}
+        if not self._cycle % self.settings.backward_age:
+            self._recent_askers()  # most nodes are never asked for this list, so clean it up here
+        # If a node's whole view has crashed, the last source supplies nodes that have asked it.
+        for source, lists in SOURCES:
+            missing = self.settings.view_size - len(view)
+            if missing <= 0:
+                break
+            if numbers is None:
+                key = key_of(self._keys.picks, self._cycle, self.node, source)
+                numbers = random_numbers(key, sample_numbers(self.settings.view_size))
+            sampled, numbers = sample(numbers, lists(self), excluded, missing), None
+            view += sampled
+            excluded.update(sampled)
+        if self.lifts and self.settings.lifts(self._cycle):
+            hubs = successors(
+                view[: self.settings.hub_count], self.nodes, self.settings.lift_generator
+            )
+            view = [*hubs, *(peer for peer in view[len(hubs) :] if peer not in hubs)]
+        self.view, self._preferred = tuple(view), ()
+
+    def _pooled_ids(self) -> list[Sequence[int]]:
+        """Return the hubs' answers: lists of nodes that have contacted them."""
+        return [self.pool[peer] for peer in sorted(self.pool)]
+
+    def _counted_ids(self) -> list[Sequence[int]]:
+        """Return all ids in the received views."""
+        return [sorted(self._frequency())]
+
+    def _own_askers(self) -> list[Sequence[int]]:
+        return [sorted(self._recent_askers())]
+
+    # Answers.
+
+    def receive(self, tick: int, messages: Iterable[Message]) -> list[Message]:
+        """Answer requests, and store answers of this cycle. Answers of other cycles are ignored."""
+        replies = []
+        node, view, cycle = self.node, self.view, self._cycle
+        for number, source, _, asked_in, _, payload, is_hub in messages:
+            if number == CACHE_REQUEST:
+                self.backward[source] = asked_in
+                replies.append(message_of((CACHE_REPLY, node, source, asked_in, tick, view, 0)))
+            elif number == CACHE_REPLY:
+                if asked_in == cycle:
+                    self.answers[source] = payload
+                    self._expected -= not self._counted  # an answer after the count is too late
+            elif number == BACKWARD_REQUEST:
+                some = self.some_askers(self._random_start(source, asked_in))
+                confirms = int(self.settings.confirms_hubs and self.considers_itself_hub())
+                replies.append(
+                    message_of((BACKWARD_REPLY, node, source, asked_in, tick, some, confirms))
+                )
+            elif asked_in == cycle:
+                self.pool[source] = payload
+                self._expected -= 1
+                if is_hub:
+                    self.confirmed.add(source)
+        return replies
+
+    def _recent_askers(self) -> list[int]:
+        """Return the nodes that have asked recently; forget the others."""
+        oldest = self._cycle - self.settings.backward_age
+        if any(asked_in < oldest for asked_in in self.backward.values()):
+            self.backward = {
+                peer: asked_in for peer, asked_in in self.backward.items() if asked_in >= oldest
+            }
+        return list(self.backward)
+
+    def _random_start(self, asker: int, cycle: int) -> int:
+        """Return the random number that selects the answer to a node in a cycle."""
+        return key_of(self._keys.windows, cycle, self.node, asker) >> 32
+
+    def some_askers(self, number: int) -> tuple[int, ...]:
+        """Return up to `backward_limit` random nodes that have asked this one.
+
+        They are a window, at a random position, of a list that is shuffled once a cycle. For each
+        receiver this is as uniform as a new sample. A hub answers all nodes, so a new sample for
+        each would need n * limit random numbers.
+
+        number: a random number of 32 bits.
+        """
+        if not self._shuffled_askers:
+            self._shuffled_askers = shuffled(
+                key_of(self._keys.rings, self._cycle), self._recent_askers()
+            )
+        askers, limit = self._shuffled_askers, self.settings.backward_limit
+        if len(askers) <= limit:
+            return askers
+        start = number * len(askers) >> 32
+        some = askers[start : start + limit]
+        return some + askers[: limit - len(some)]
+
+
+UNKNOWN_PEER = 3
+"""Initial count of unanswered requests for a peer that is known only from other nodes' views."""
+
+
+def most_frequent(frequency: Counter[int], count: int) -> list[int]:
+    """Return the `count` most frequent ids.
+
+    Ties go to the smaller id, so that all nodes can agree on the same hubs.
+    """
+    if count < len(frequency):
+        # Sort only ids that are frequent enough.
+        least = sorted(frequency.values())[-count]
+        ranked = sorted([(-times, peer) for peer, times in frequency.items() if times >= least])
+    else:
+        ranked = sorted([(-times, peer) for peer, times in frequency.items()])
+    return [peer for _, peer in ranked[:count]]
+
+
+# Random choices. Each is computed from the seed, the cycle and the node that makes it, and not from
+# earlier choices. So the order in which nodes act does not matter, and the choices of a million
+# nodes can be computed in one step (elevator/arrays.py).
+
+
+LIVE, POOL, RECEIVED, ASKERS_OF_NODE = range(4)
+"""Where a node takes random ids from in a cycle.
+
+- LIVE: the live nodes, when it joins
+- POOL: the answers of the hubs
+- RECEIVED: all ids in the views that it has received
+- ASKERS_OF_NODE: the nodes that have asked it for its view
+"""
+
+SOURCES = (
+    (POOL, ElevatorNode._pooled_ids),
+    (RECEIVED, ElevatorNode._counted_ids),
+    (ASKERS_OF_NODE, ElevatorNode._own_askers),
+)
+"""Sources of random ids, in the order in which a view is filled from them."""
+
+
+@dataclass(frozen=True, slots=True)
+class RandomKeys(Configured):
+    """Random keys of a run, one for each use.
+
+    - picks: which ids nodes take into their views
+    - rings: the order of the nodes that have contacted a hub
+    - windows: where in that order an answer begins
+    """
+
+    picks: int
+    rings: int
+    windows: int
+
+    @classmethod
+    def of(cls, seed: int) -> RandomKeys:
+        return cls(*(streams.whole(seed, f"elevator {one.name}") for one in fields(cls)))
+
+
+def key_of(key: int, *numbers: int) -> int:
+    """Derive a new key from `key` and some numbers, such as a cycle and a node."""
+    for number in numbers:
+        key = streams.word(key, number)
+    return key
+
+
+def keys_of(key: int, cycle: int, nodes: np.ndarray, number: int) -> np.ndarray:
+    """Return `key_of(key, cycle, node, number)` for many nodes: uint64 [nodes]."""
+    return streams.words(streams.words(np.uint64(key_of(key, cycle)), nodes), np.array([number]))
+
+
+def random_numbers(key: int, count: int) -> Iterator[int]:
+    """Yield `count` random numbers of 32 bits."""
+    for place in range(count):
+        yield streams.word(key, place) >> 32
+
+
+def sample_numbers(view_size: int) -> int:
+    """Return how many random numbers `sample` gets for a view."""
+    return 2 * view_size + 10
+
+
+def sample(
+    numbers: Iterable[int], lists: Sequence[Sequence[int]], excluded: Collection[int], count: int
+) -> list[int]:
+    """Return up to `count` distinct ids from some lists, none of them in `excluded`.
+
+    numbers: random numbers of 32 bits. Each selects a position in the concatenated lists; ids that
+    are excluded or already chosen are skipped. If too few ids are found, the search scans the lists
+    once from the last position, wrapping around. If `count` is at least the total length, it scans
+    them from the start and uses no random numbers.
+    """
+    total, found = sum(map(len, lists)), dict[int, None]()
+    if count <= 0 or not total:
+        return []
+    last = -1
+    for number in numbers if count < total else ():
+        place = last = number * total >> 32
+        for one in lists:
+            if place < len(one):
+                peer = one[place]
+                break
+            place -= len(one)
+        if peer not in excluded and peer not in found:
+            found[peer] = None
+            if len(found) == count:
+                return [*found]
+    everything = [peer for one in lists for peer in one]
+    for peer in everything[last + 1 :] + everything[: last + 1]:
+        if peer not in excluded:
+            found[peer] = None
+            if len(found) == count:
+                break
+    return [*found]
+
+
+LOWER_HALF = np.uint64(2**32 - 1)
+
+
+def shuffled(key: int, ids: Iterable[int]) -> tuple[int, ...]:
+    """Return ids in a random order, which depends only on the key."""
+    return tuple(shuffled_ids(key, np.fromiter(ids, np.int64)).tolist())
+
+
+def shuffled_ids(key: int, ids: np.ndarray) -> np.ndarray:
+    """Return an array of ids in the order that `shuffled` gives them: uint64."""
+    # The lower half of each number is the id, and the upper half is random.
+    numbers = streams.words(np.uint64(key), ids) & ~LOWER_HALF | ids.astype(np.uint64)
+    numbers.sort()
+    return numbers & LOWER_HALF

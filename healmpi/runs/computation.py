@@ -1,0 +1,116 @@
+"""The version of the computation, and the corrections that have raised it.
+
+A run that resumes with the same version gives the bits of an uninterrupted run. So does one that no
+correction since its version concerns. Any other run continues, says what is different, and its
+results record from which cycle.
+
+Whoever changes what a run computes raises VERSION and adds a correction. The stored checkpoints of
+tests/test_stored_checkpoints.py notice such a change.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from healmpi.algorithms.adpsgd import AdPsgd
+from healmpi.algorithms.asynchronous_server import FedBuff
+from healmpi.algorithms.gasloc import GASLoC
+from healmpi.learning.learners.learner import Learner
+from healmpi.learning.models import modes
+from healmpi.learning.models.flat import FlatModel
+from healmpi.learning.models.huggingface.model import HuggingFace
+from healmpi.learning.tasks.regression import Regression
+from healmpi.runs.preparation import Prepared
+
+VERSION = 3
+
+UNRECORDED = 2
+"""The version to assume for results that record none: those of healmpi 0.1."""
+
+
+class Correction(NamedTuple):
+    """A change of what runs compute.
+
+    - since: the first version that has it
+    - text: what is different from then on
+    - concerns: whether it can change the results of a run that learns
+    """
+
+    since: int
+    text: str
+    concerns: Callable[[Prepared, Learner], bool]
+
+
+def _doubles_vectors(run: Prepared, learner: Learner) -> bool:
+    return run.config.network.model_mb > 0 and run.vector_size != run.model_size
+
+
+def _adds_to_buffers(run: Prepared, learner: Learner) -> bool:
+    rule, settings = run.config.chosen.rule, run.config.chosen.rule_settings
+    overshoots = issubclass(rule, GASLoC) and settings.outer_rate > 1
+    return learner.buffers > 0 and (overshoots or issubclass(rule, FedBuff | AdPsgd))
+
+
+def _flat(learner: Learner) -> FlatModel | None:
+    """The network of a learner; None if it trains perceptrons in batches."""
+    return getattr(learner, "flat", None)
+
+
+def _has_constants(run: Prepared, learner: Learner) -> bool:
+    return (flat := _flat(learner)) is not None and len(flat.constants) > 0
+
+
+def _keeps_parts(run: Prepared, learner: Learner) -> bool:
+    return (flat := _flat(learner)) is not None and modes.keeps_parts(flat.module)
+
+
+def _has_padding(run: Prepared, learner: Learner) -> bool:
+    data = learner.dataset
+    # A classifier took its end token for padding, even in texts without any.
+    guessed = isinstance(run.config.chosen.model, HuggingFace) and data.has_classes
+    return guessed or data.has_ignored or (data.has_tokens and data.train_x.ndim == 3)
+
+
+def _is_assembled(run: Prepared, learner: Learner) -> bool:
+    return isinstance(model := run.config.chosen.model, HuggingFace) and model.is_assembled
+
+
+def _is_rwkv(run: Prepared, learner: Learner) -> bool:
+    config = getattr(flat.module, "config", None) if (flat := _flat(learner)) else None
+    return getattr(config, "model_type", "") == "rwkv"
+
+
+def _has_own_scores(run: Prepared, learner: Learner) -> bool:
+    task = learner.task
+    may_pool = bool(task.factory) or isinstance(task, Regression)
+    return may_pool and learner.own_tests is not None
+
+
+def _attends_on_gpu(run: Prepared, learner: Learner) -> bool:
+    model = run.config.chosen.model
+    return run.config.learner.device == "cuda" and (model.reads_tokens or not model.name)
+
+
+CORRECTIONS = (
+    Correction(2, "control variates add to network.model_mb", _doubles_vectors),
+    Correction(3, "buffers are averaged instead of extrapolated", _adds_to_buffers),
+    Correction(3, "constant buffers stay exact", _has_constants),
+    Correction(3, "frozen parts stay in evaluation mode", _keeps_parts),
+    Correction(3, "the model gets masks and token types, and padding is not scored", _has_padding),
+    Correction(3, "the model has all weights of its folder", _is_assembled),
+    Correction(3, "an evaluation does not rescale the weights of RWKV", _is_rwkv),
+    Correction(3, "own scores use only a node's own test samples", _has_own_scores),
+    Correction(3, "attention on a GPU is not fused", _attends_on_gpu),
+)
+"""A change of how data are read needs no entry: conversion.py compares the samples."""
+
+
+def differences(prepared: Prepared, before: int) -> list[str]:
+    """What this version computes differently from version `before`, in this run."""
+    if before > VERSION:
+        return ["the checkpoint is of a later version of healmpi, whose corrections this one lacks"]
+    if prepared.learner is None:
+        return []
+    newer = [one for one in CORRECTIONS if one.since > before]
+    return [one.text for one in newer if one.concerns(prepared, prepared.learner)]

@@ -1,0 +1,240 @@
+"""The output of runs and suites when they have ended.
+
+For a suite it is a table with one row per set of runs that differ only in the seed.
+"""
+
+from __future__ import annotations
+
+import statistics
+import sys
+import textwrap
+from collections.abc import Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from healmpi import settings
+from healmpi.results import info
+from healmpi.results.schema import FigureOfMerit, ResultsError
+from healmpi.results.scores import ACCURACY, ACCURACY_TARGETS, all_goals
+from healmpi.runs.process import FAULT, INVALID, USAGE, VALID, say
+from healmpi.runs.run_suite import OPEN, Outcome, result_path, state
+from healmpi.runs.suite_file import Experiment, Suite
+
+
+def conclude(done: Path, new: bool = False) -> int:
+    """Print the summary of a results file, the verdict last, and return the exit code.
+
+    - new: whether this process has just written the file, which then needs no check
+    """
+    text, conclusion = info.ending(done, new=new)
+    print(text)
+    print(f"\nresults: {done}")
+    print(f"figures: healmpi-report {done} -o report")
+    return print_verdict(*conclusion)
+
+
+def print_verdict(reasons: list[str], figures: list[FigureOfMerit]) -> int:
+    """Print the verdict and figures of merit from `info.conclusion`; return the exit code."""
+    print("VALID" if not reasons else f"INVALID: {'; '.join(reasons)}")
+    for figure in figures:
+        print(f"FOM {figure.name} {figure.value:.6g} {figure.unit}")
+    sys.stdout.flush()
+    return VALID if not reasons else INVALID
+
+
+def conclude_suite(outcomes: Sequence[Outcome], folder: Path, verify: bool) -> int:
+    """Print the table and the reasons of failures; return the exit code."""
+    if outcomes and all(one.refused for one in outcomes):
+        # The reasons were printed when they occurred.
+        say(f"none of the {len(outcomes)} experiments could start")
+        return USAGE
+    rows = summarise(outcomes, folder, verify)
+    print(table(rows))
+    first: dict[str, str] = {}
+    for one in outcomes:
+        if one.failure is not None:
+            name = first.setdefault(one.failure, one.experiment.name)
+            reason = (
+                one.failure if name == one.experiment.name else f"for the same reason as {name}"
+            )
+            print(f"FAILED {one.experiment.name}: {reason}")
+    runs, failed, invalid, elsewhere = (
+        sum(getattr(row, name) for row in rows)
+        for name in ("runs", "failed", "invalid", "elsewhere")
+    )
+    running = f", {elsewhere} running elsewhere" if elsewhere else ""
+    print(f"results: {folder}\nfigures: healmpi-report {folder} -o report")
+    print(
+        f"{runs} experiments: {runs - failed - invalid - elsewhere} valid, {invalid} invalid, "
+        f"{failed} failed{running}"
+    )
+    sys.stdout.flush()
+    return FAULT if failed else INVALID if invalid else VALID
+
+
+class Row(NamedTuple):
+    """Runs that differ only in the seed.
+
+    - elsewhere: number of runs that other processes are running
+    - figures: for each figure of merit, its values in the runs that have it
+    - score: name of the main score
+    - goals: target values of the main score; the files record when each was reached
+    - timed: the runs end after a time, so that seconds are compared instead of cycles
+    """
+
+    name: str
+    runs: int
+    invalid: int
+    failed: int
+    elsewhere: int
+    figures: dict[str, list[float]]
+    score: str = ACCURACY.name
+    goals: tuple[str, ...] = ACCURACY_TARGETS
+    timed: bool = False
+
+
+def summarise(outcomes: Sequence[Outcome], folder: Path, verify: bool = True) -> list[Row]:
+    """Read the results files and return one row per set of runs that differ only in the seed.
+
+    If a file cannot be read, its experiment counts as failed, and its outcome gets the reason.
+
+    - verify: whether to check digests
+    """
+    groups: dict[str, list[Outcome]] = {}
+    for one in outcomes:
+        groups.setdefault(_without_seed(one.experiment), []).append(one)
+    rows = []
+    for name, members in groups.items():
+        figures: dict[str, list[float]] = {}
+        invalid = 0
+        for one in members:
+            # The other process may have completed it in the meantime.
+            one.elsewhere = one.elsewhere and not result_path(one.experiment, folder).exists()
+            if one.failure is not None or one.elsewhere:
+                continue
+            try:
+                reasons, found = info.conclusion(result_path(one.experiment, folder), verify=verify)
+            except ResultsError as error:
+                one.failure = str(error)
+                continue
+            invalid += bool(reasons)
+            for figure in found:
+                figures.setdefault(figure.name, []).append(figure.value)
+        failed, elsewhere = (
+            sum(one.failure is not None for one in members),
+            sum(one.elsewhere for one in members),
+        )
+        config = members[0].experiment.config
+        main = config.chosen.task.scores[0]
+        goals = all_goals(main, config.task.goals)
+        counts = len(members), invalid, failed, elsewhere
+        rows.append(Row(name, *counts, figures, main.name, goals, bool(config.run.seconds)))
+    return rows
+
+
+def _without_seed(experiment: Experiment) -> str:
+    seed = experiment.labels.get("seed")
+    return (
+        experiment.name.removesuffix(f"-{seed}")
+        if seed and len(experiment.labels) > 1
+        else "all"
+        if seed
+        else experiment.name
+    )
+
+
+COLUMNS = {
+    "model_messages_per_cycle": "models",
+    "live_nodes": "live",
+    "hubs": "hubs",
+    "wall_s": "s",
+}
+"""Column title for each figure of merit. These columns follow those of the goals."""
+
+
+def _legend(score: str, goals: Sequence[str], timed: bool) -> str:
+    """Explain the columns, in lines that fit a terminal."""
+    values = ", ".join(goals[:-1]) + " and " * (len(goals) > 1) + "".join(goals[-1:])
+    reached = f"an accuracy of {values}" if score == ACCURACY.name else f"{score} is {values}"
+    reached = f"{'seconds of the clock' if timed else 'cycles'} until {reached}, " if goals else ""
+    models = "of the last averaged models" if timed else "over live nodes in the last cycle"
+    medians = f"medians: {reached}models sent per cycle, final live nodes and hubs, seconds"
+    return "\n".join(
+        (
+            f"{score}: mean {models}; +-: deviation over seeds",
+            textwrap.fill(medians, settings.COLUMNS, break_on_hyphens=False),
+        )
+    )
+
+
+def table(rows: Sequence[Row]) -> str:
+    """Format the rows: the score as mean +- standard deviation, other figures as medians.
+
+    Medians cover only the runs that have the figure. Rows with different scores, goals or units are in
+    separate tables.
+    """
+    alike: dict[tuple[str, tuple[str, ...], bool], list[Row]] = {}
+    for row in rows:
+        alike.setdefault((row.score, row.goals, row.timed), []).append(row)
+    return "\n\n".join(_table(score, goals, mine) for (score, goals, _), mine in alike.items())
+
+
+def _table(score: str, goals: Sequence[str], rows: Sequence[Row]) -> str:
+    cells = [["runs", score, *goals, *COLUMNS.values()], *(_cells(row) for row in rows)]
+    widths = [max(map(len, column)) + 1 for column in zip(*cells, strict=True)]
+    texts = [
+        "".join(f"{cell:>{width}}" for cell, width in zip(line, widths, strict=True))
+        for line in cells
+    ]
+    longest = max(len(row.name) for row in rows)
+    alone = longest + sum(widths) > settings.COLUMNS  # put long names on separate lines
+    lines = [f"{'':{3 if alone else longest}}{texts[0]}"]
+    for row, text in zip(rows, texts[1:], strict=True):
+        trouble = "".join(f"  {count} {what}" for count, what in _troubles(row) if count)
+        lines += (
+            [row.name, f"   {text}{trouble}"] if alone else [f"{row.name:{longest}}{text}{trouble}"]
+        )
+    lines.append(_legend(score, goals, rows[0].timed))
+    if any("(" in cell for line in cells[1:] for cell in line):
+        lines.append("in brackets: number of runs that reached the target")
+    return "\n".join(lines)
+
+
+def _troubles(row: Row) -> Sequence[tuple[int, str]]:
+    return (row.failed, "FAILED"), (row.invalid, "INVALID"), (row.elsewhere, "running elsewhere")
+
+
+def _cells(row: Row) -> list[str]:
+    score, until = (
+        (f"averaged_{row.score}", "seconds_to") if row.timed else (row.score, "cycles_to")
+    )
+    found = [str(row.runs), _spread(row.figures.get(f"{score}_mean", []))]
+    for name in (*(f"{until}_{goal}" for goal in row.goals), *COLUMNS):
+        values = row.figures.get(name, [])
+        # Add the number of runs if some did not reach the goal.
+        short = (
+            f"({len(values)})"
+            if 0 < len(values) < row.runs - row.failed - row.elsewhere and name.startswith(until)
+            else ""
+        )
+        found.append(f"{statistics.median(values):.4g}{short}" if values else "-")
+    return found
+
+
+def _spread(values: Sequence[float]) -> str:
+    if not values:
+        return "-"
+    deviation = f" +- {statistics.stdev(values):.4f}" if len(values) > 1 else ""
+    return f"{statistics.mean(values):.4f}{deviation}"
+
+
+def listing(suite: Suite, folder: Path | None, verify: bool = True) -> str:
+    """Return a line per experiment: its name and, if there is a folder, its state.
+
+    - verify: whether to check digests
+    """
+    width = max(len(one.name) for one in suite.experiments)
+    return "\n".join(
+        f"{one.name:{width}}  {OPEN if folder is None else state(one, folder, verify)[0]}"
+        for one in suite.experiments
+    )

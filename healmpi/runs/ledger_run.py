@@ -1,0 +1,162 @@
+"""The ledger of a run: its keys and its folder before the first cycle, its root after the last."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+from typing import Any
+
+from healmpi.algorithms.heal.rule import Central
+from healmpi.algorithms.outer_optimizers import NONE
+from healmpi.config.configuration import Config
+from healmpi.config.sections import LOCKSTEP
+from healmpi.engine import budget
+from healmpi.ledger import blocks, records
+from healmpi.ledger.blocks import Damaged
+from healmpi.ledger.folder import LedgerFolder, read
+from healmpi.ledger.members import Members
+from healmpi.results.folder import PartsFolder, refusal, refusing, write_whole
+from healmpi.results.preflight import size_text
+from healmpi.runs.preparation import Prepared
+from healmpi.runs.process import Ranks
+from healmpi.runs.resume import Options
+from healmpi.settings import UsageError, table_of
+from healmpi.transport.interface import Facts
+from healmpi.transport.interface import blocks as nodes_of_ranks
+
+RECORD_BYTES, INPUT_BYTES = 370, 115
+"""Size of a record without inputs in its file, and of an input. Small numbers take a little less."""
+
+
+def estimate_bytes(config: Config, floats: int, cycles: int) -> tuple[int, int]:
+    """Estimate the bytes of all models of a ledger, and of all records. floats: size of a model."""
+    settings, hubs = config.chosen.rule_settings, config.hubs_wanted
+    clients, asked = config.run.nodes - hubs, min(settings.fanout, hubs)
+    trained, of_hubs = clients * config.chosen.participation, hubs * settings.hubs_train
+    # Each hub signs the average of its clients, and that of all hubs.
+    signed = trained + of_hubs + 2 * hubs
+    # Clients that sit out a round get the answers too, and name them in their next record.
+    inputs = (trained + clients) * asked + of_hubs + hubs * hubs
+    return (
+        round(cycles * signed * (blocks.CID_BYTES + 4 * floats)),
+        round(cycles * (signed * RECORD_BYTES + inputs * INPUT_BYTES)),
+    )
+
+
+class LedgerRun:
+    """All ranks create this object together, and call its methods together. Raises Refused."""
+
+    def __init__(self, prepared: Prepared, ranks: Ranks, out: Path, options: Options):
+        self._prepared, self._ranks, self._out = prepared, ranks, out
+        self._path, config = PartsFolder(out).ledger, prepared.config
+        with ranks.refuse_together():
+            self._keys = {
+                node: records.key_of_file(config.path_of(config.ledger.keys), node)
+                if config.ledger.keys
+                else records.key_of_seed(config.run.seed, node)
+                for node in prepared.nodes
+            }
+        ranks.of_first(lambda: self._check_place(options))
+
+    def _check_place(self, options: Options) -> None:
+        """Raise UsageError if the ledger of another run is in the way, or the disk is too small."""
+        path, config = self._path, self._prepared.config
+        with refusing(self._out):
+            if path.exists() and not path.is_dir():
+                raise refusal(self._out, f"{path} exists, and is not a folder")
+            files = LedgerFolder.files(path)
+            is_known = self._out.exists() or PartsFolder(self._out).path.exists()
+            if files and not (options.force or is_known):
+                raise refusal(
+                    self._out, f"{path} has the ledger of another run; --force replaces it"
+                )
+            free = shutil.disk_usage(path if files else path.parent).free
+            free += sum(file.lstat().st_size for file in files)
+        period = self._prepared.clock.period
+        cycles = 1 if config.run.megabytes else budget.last_cycle(config, period)
+        models, signed = estimate_bytes(config, self._prepared.vector_size, cycles)
+        if models + signed > free:
+            needs = f"its models need about {size_text(models)} and its records {size_text(signed)}"
+            why = f"{needs}, but only {size_text(free)} are free in {path.parent}"
+            raise UsageError("ledger.kind", config.ledger.kind, why)
+
+    def open(self, run_id: str, saved: dict[str, Any] | None) -> None:
+        """Create the files, or find those of a run that resumes. The parts must be locked.
+
+        saved: the state of this rank, if the run resumes
+        """
+        public = self._ranks.of_all([records.public_text(key) for key in self._keys.values()])
+        run = records.Run(self._description([key for some in public for key in some], run_id))
+        self._folder = LedgerFolder(self._path, run)
+        if saved is None:
+            self._ranks.of_first(self._create)
+            return
+        with self._ranks.refuse_together():
+            self._check_files(saved["host"].get("ledger", {}))
+        self._ranks.of_first(lambda: self._folder.root_path.unlink(missing_ok=True))
+
+    def _description(self, keys: list[str], run_id: str) -> bytes:
+        config = self._prepared.config
+        choices, settings = config.chosen.choices, config.chosen.rule_settings
+        averages: list[Any] = [
+            None if one.own else {"name": one.label, "options": table_of(one.settings)}
+            for one in (choices["average"], choices.get("hub_average", choices["average"]))
+        ]
+        return blocks.encode(
+            {
+                "format": records.FORMAT,
+                "title": config.title,
+                "keys": keys,
+                "seed": None if config.ledger.keys else config.run.seed,
+                # Otherwise records of two runs with the same keys would prove equivocation.
+                "nonce": run_id if config.ledger.keys else "",
+                "floats": self._prepared.vector_size,
+                "lockstep": config.clock.kind == LOCKSTEP,
+                "hubs_train": settings.hubs_train,
+                "largest_weight": Central.largest_weight(settings, config.run.nodes),
+                records.AVERAGED: averages[0] if settings.outer == NONE else None,
+                records.ANSWERED: averages[1],
+            }
+        )
+
+    def _create(self) -> None:
+        with refusing(self._out):
+            self._path.mkdir(exist_ok=True)
+            for file in LedgerFolder.files(self._path):
+                file.unlink()
+            write_whole(LedgerFolder.run_path(self._path), self._folder.run.data)
+            for node in range(self._folder.run.nodes):
+                self._folder.log(node).create()
+
+    def _check_files(self, state: dict[int, Any]) -> None:
+        """Raise UsageError unless the files are those of the checkpoint. state: see Members."""
+        try:
+            if read(LedgerFolder.run_path(self._path)) != self._folder.run.data:
+                raise Damaged("it belongs to another run, or to other keys")
+            for node, (lengths, _) in state.items():
+                self._folder.log(node).check_lengths(lengths)
+        except Damaged as error:
+            again = "--force without --resume starts the run again"
+            raise refusal(
+                self._out, f"{self._path} cannot be continued: {error}; {again}"
+            ) from None
+
+    def members(self, facts: Facts) -> Members:
+        return Members(self._prepared.config, self._folder, self._keys, facts)
+
+    def close(self) -> dict[str, str]:
+        """Write the root, after all ranks have ended their cycles.
+
+        Returns the facts of this rank for the results. Raises OSError.
+        """
+        if not self._ranks.leads:
+            return {}
+        hosted = nodes_of_ranks(self._folder.run.nodes, self._ranks.size)
+        try:
+            for node in (node for rank in self._ranks.dead for node in hosted[rank]):
+                self._folder.log(node).cut()
+            root = self._folder.current_root()
+        except Damaged as error:
+            raise OSError(f"{self._path} is damaged: {error}") from None
+        write_whole(self._folder.root_path, root)
+        return {"ledger_root": blocks.text_of(blocks.cid_of(root))}

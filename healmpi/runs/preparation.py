@@ -1,0 +1,464 @@
+"""Load and check everything that a run needs, on all ranks, before any of them starts."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import time
+import zlib
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+import numpy as np
+
+from healmpi import streams
+from healmpi.algorithms.averages.robust_base import unused_step
+from healmpi.algorithms.outer_optimizers import unused_options
+from healmpi.clocks.choose import Needs, clock_of, measured, with_network
+from healmpi.config.catalogue import Chosen
+from healmpi.config.configuration import Config
+from healmpi.config.identity import Identity
+from healmpi.config.sections import REALTIME
+from healmpi.engine import provenance
+from healmpi.engine.audit import Recomputed
+from healmpi.engine.end_of_cycle import wants_audit
+from healmpi.faults import plan
+from healmpi.learning.data import Data, Dataset
+from healmpi.learning.datasets.user_files import UserData
+from healmpi.learning.learners.learner import Learner
+from healmpi.learning.models.huggingface.pretrained import trains_embeddings
+from healmpi.learning.partition import checked, label_counts
+from healmpi.learning.splits import soundness
+from healmpi.machine import allocator
+from healmpi.messages import Kind
+from healmpi.node import Overlay
+from healmpi.overlay.static import Graph
+from healmpi.overlay.topology import Start
+from healmpi.runs import trackers
+from healmpi.runs.process import Ranks, note, say
+from healmpi.settings import UsageError
+from healmpi.transport.clock import Clock, Lockstep
+from healmpi.transport.interface import blocks
+
+_started: float | None = time.perf_counter()
+"""When this module was imported. For the first run of a process, start-up time counts from here."""
+
+LONGEST_ATTRIBUTE = 50_000
+"""Longest text of an attribute in characters. HDF5 allows 64 kB."""
+
+_printed = ""
+"""The last description of the data that was printed."""
+
+
+@dataclass(frozen=True, slots=True)
+class Prepared:
+    """A run that is ready to start.
+
+    - begun: time.perf_counter() when its preparation began
+    - nodes: the nodes that this rank hosts
+    - parts: int64 indices of the training samples of each node; empty if nothing is learnt
+    - label_counts: int64 [nodes, classes]
+    - clock: defines the length of ticks
+    - sources: digests of the user's files as the first rank read them, see Identity
+    - code: digest of healmpi's source code as the first rank read it, see provenance.code
+    - data: properties of the data for the results file
+    """
+
+    begun: float
+    config: Config
+    nodes: range
+    learner: Learner | None
+    parts: tuple[np.ndarray, ...]
+    label_counts: np.ndarray | None
+    clock: Clock
+    sources: Mapping[str, str] = field(default_factory=dict)
+    code: str = ""
+    data: Mapping[str, Any] = field(default_factory=dict)
+
+    @property
+    def identity(self) -> Identity:
+        """Identifies the run."""
+        return Identity(self.config.to_table(), self.sources)
+
+    @property
+    def model_size(self) -> int:
+        """Number of floats in a model; 0 if nothing is learnt."""
+        return self.learner.size if self.learner else 0
+
+    @property
+    def vector_size(self) -> int:
+        """Number of floats that are sent as a model; 0 if nothing is learnt."""
+        return self.config.chosen.vector_size(self.model_size)
+
+
+def prepare(config: Config, ranks: Ranks) -> Prepared:
+    """Load and check everything that the run needs.
+
+    Called on all ranks together. Raises Refused.
+    """
+    global _started
+    begun, _started = _started or time.perf_counter(), None
+    allocator.keep_freed_memory()
+    allocator.collect_rarely(not config.chosen.sources())
+    with ranks.refuse_together():
+        marks = _marks(config)
+    ranks.check_same(marks)
+    ranks.of_first(lambda: trackers.check(config))
+    if config.faults.real:
+        with ranks.refuse_together():
+            _check_tolerates_deaths(ranks)
+    nodes = blocks(config.run.nodes, ranks.size)[ranks.rank]
+    # Only one rank computes the digests of the data. The samples of all ranks are compared below.
+    sources, code = ranks.of_first(lambda: (config.identity().sources, provenance.code()))
+    if not config.learns:
+        prepared = Prepared(begun, config, nodes, None, (), None, Lockstep(), sources, code)
+        return _in_time(prepared, ranks)
+    if notice := config.chosen.model.notice():
+        note(notice)
+    gpu = ranks.local_rank() if config.learner.device == "cuda" else None
+    with ranks.refuse_together():
+        prepared, data_mark = _load_all(begun, config, nodes, gpu)
+    prepared = replace(prepared, sources=sources, code=code)
+    learner = prepared.learner
+    assert learner is not None
+    _check_same_start(config, ranks, learner, data_mark, prepared.parts)
+    start = config.chosen.model.start
+    for remark in (
+        learner.remark,
+        *config.chosen.model.remarks,
+        _erased_embeddings(config, learner),
+        start.remark if start else "",
+        unused_step(config.chosen.average),
+        unused_options(config.rule, config.chosen.rule_settings),
+    ):
+        if remark and ranks.rank == 0:
+            note(remark)
+    return _in_time(prepared, ranks)
+
+
+def _erased_embeddings(config: Config, learner: Learner) -> str:
+    """A sentence for the user if weight decay erases pretrained embeddings; else ''."""
+    settings, network = config.learner, getattr(getattr(learner, "flat", None), "module", None)
+    decays = settings.optimizer == "adam" and settings.weight_decay > 0
+    if not decays or config.chosen.task.has_optimizer or not trains_embeddings(network):
+        return ""
+    return (
+        f"with 'adam', learner.weight_decay = {settings.weight_decay} soon erases the pretrained "
+        "embeddings of tokens that a node does not see; 0 or learner.optimizer = 'adamw' keeps them"
+    )
+
+
+def say_data(prepared: Prepared) -> None:
+    """Print which data were read, unless the previous run of the suite used the same data."""
+    global _printed
+    data = prepared.data.get("data_read", _printed)
+    if data != _printed:
+        say(f"data: {data}")
+        for text in prepared.learner.dataset.notes if prepared.learner else ():
+            note(text)
+    _printed = data
+
+
+SURVIVES = (5, 0, 11)
+"""Oldest Open MPI with which runs complete after ranks are killed. With 5.0.10 they hang."""
+
+
+def _check_tolerates_deaths(ranks: Ranks) -> None:
+    """Raise UsageError if a killed rank would end the others."""
+    if ranks.job is None or not ranks.job.tolerates_deaths():
+        how = "a single process" if ranks.job is None else ranks.job.mpi_version()
+        ways = "--hosts, or Open MPI 5 with `mpirun --with-ft ulfm -n ...`"
+        allowed = f"expected false, or ranks that survive the death of others: {ways}"
+        raise UsageError("faults.real", True, f"{allowed}; this run uses {how}")
+    version = tuple(map(int, re.findall(r"\d+", ranks.job.mpi_version())[:3]))
+    if version and version < SURVIVES and ranks.rank == 0:
+        note("Open MPI older than 5.0.11 can hang after a rank is killed")
+
+
+def without_clock(config: Config) -> Prepared:
+    """Prepare all nodes of a resolved configuration in this process, without a clock.
+
+    Raises UsageError.
+    """
+    begun, nodes = time.perf_counter(), range(config.run.nodes)
+    if config.learns:
+        return _load_all(begun, config, nodes)[0]
+    return Prepared(begun, config, nodes, None, (), None, Lockstep())
+
+
+def _in_time(prepared: Prepared, ranks: Ranks) -> Prepared:
+    """Add the clock of the run. Raises Refused."""
+    config = prepared.config
+    needs = [Needs()]
+    if config.clock.kind == REALTIME:
+        with ranks.refuse_together():
+            mine = measured(prepared.learner, prepared.nodes)
+        if ranks.job is not None:
+            mine = with_network(mine, ranks.job, prepared.vector_size, config.limits.step_timeout_s)
+        needs = ranks.of_all(mine)
+    sizes = [len(part) for part in prepared.parts]
+    with ranks.refuse_together():
+        buffers = prepared.learner.buffers if prepared.learner else 0
+        clock = clock_of(config, prepared.model_size, sizes, ranks.size, needs, buffers)
+    audits_now = clock.pace.free or not config.chosen.rule.keeps_record
+    if prepared.learner and audits_now and wants_audit(config, prepared.vector_size):
+        config = config.with_average(Recomputed(config.chosen.average))
+    return replace(prepared, config=config, clock=clock)
+
+
+def _load_all(
+    begun: float, config: Config, nodes: range, gpu: int | None = None
+) -> tuple[Prepared, int]:
+    """Load data and model. Returns the run and a checksum of the data.
+
+    - gpu: which GPU of the machine to use; None: do not select one
+    """
+    chosen, seed = config.chosen, config.run.seed
+    data, parts = _distributed(config, load(chosen, seed))
+    counts = np.zeros((len(parts), 0), np.int64)
+    if data.has_classes and chosen.task.is_classification:
+        counts = label_counts(data.train_y, parts, data.classes)
+    # torch takes seconds to import, so everything that is cheap to check has been checked before.
+    if gpu is not None:
+        from healmpi.learning.learners.device import take_gpu
+
+        take_gpu(gpu)
+    shards, sizes = {node: parts[node] for node in nodes}, [len(part) for part in parts]
+    what = chosen.model, data, shards, sizes, chosen.task, config.run.cycles
+    learner = chosen.learner.make(seed, config.model.initial, *what)
+    if chosen.partition.needs_owners and data.owners is not None and data.test_owners is not None:
+        learner.own_tests = {
+            node: np.flatnonzero(np.isin(data.test_owners, data.owners[part]))
+            for node, part in shards.items()
+        }
+    read: dict[str, Any] = {"data_read": data.summary(), "class_names": class_names(data)}
+    if data.has_classes:
+        largest = data.class_sizes(data.test_y).max()
+        read["majority_accuracy"] = round(float(largest / len(data.test_y)), 4)
+    # Distinguishes data sets without reading all samples.
+    mark = 0
+    for array in (data.train_y, data.test_y, data.mean, data.std):
+        mark = zlib.crc32(array.tobytes(), mark)
+    return Prepared(begun, config, nodes, learner, parts, counts, Lockstep(), data=read), mark
+
+
+def _check_same_start(
+    config: Config, ranks: Ranks, learner: Learner, data_mark: int, parts: Sequence[np.ndarray]
+) -> None:
+    """Raise Refused on all ranks if data, model or CPU capability differ from rank 0."""
+    start, parameters = learner.newcomer(0, 0).data, repr(learner.model_hashes).encode()
+    mine = {
+        "data": data_mark,
+        "partition": zlib.crc32(np.concatenate(parts).data),
+        "capability": provenance.capability(),
+        "model": (learner.size, zlib.crc32(start), zlib.crc32(parameters)),
+        "learner": learner.kind,
+    }
+    all_ranks = ranks.allgather(mine)
+    # The hashes of single parameters are long, so they are sent only if a model differs.
+    differ = any(one["model"] != mine["model"] for one in all_ranks)
+    marks = ranks.allgather(learner.model_hashes)[0] if differ else {}
+    with ranks.refuse_together():
+        _refuse_difference(config, ranks.rank, mine, all_ranks[0], learner.model_hashes, marks)
+
+
+def _refuse_difference(
+    config: Config,
+    rank: int,
+    mine: dict[str, Any],
+    first: dict[str, Any],
+    marks: Mapping[str, str],
+    first_marks: Mapping[str, str],
+) -> None:
+    """Raise UsageError for the first difference.
+
+    - mine, first: checksums of this rank and of rank 0
+    - marks, first_marks: hashes of the model's parameters on this rank and on rank 0; used only if
+      the models differ
+    """
+    if mine["data"] != first["data"]:
+        allowed = "expected the same samples on every rank: those of rank"
+        label = config.chosen.choices["data"].label
+        raise UsageError("data.dataset", label, f"{allowed} {rank} differ from those of rank 0")
+    if mine["partition"] != first["partition"]:
+        what = f"rank {rank} differs from rank 0"
+        allowed = f"expected a partition that is the same on every rank: {what}"
+        how = "take all random numbers from `rng`"
+        raise config.chosen.choices["partition"].refusal(f"{allowed}; {how}")
+    if mine["capability"] != first["capability"]:
+        # Otherwise the last bits would depend on which rank hosts a node.
+        name = "ATEN_CPU_CAPABILITY"
+        allowed = (
+            f"expected the same on every rank: rank {rank} uses {mine['capability']} instructions, but "
+            f"rank 0 uses {first['capability']} (set it to the lowest of them: default, avx2 or avx512)"
+        )
+        raise UsageError(name, os.environ.get(name, "not set"), allowed)
+    if mine["learner"] != first["learner"]:
+        what = f"rank {rank} supports only {mine['learner']}, but rank 0 uses {first['learner']}"
+        allowed = f"expected 'serial', since all ranks must use the same learner: {what}"
+        raise UsageError("learner.kind", config.learner.kind, allowed)
+    if mine["model"] != first["model"]:
+        sizes = (
+            f"its size or values differ ({mine['model'][0]} floats; rank 0 has {first['model'][0]})"
+        )
+        names = dict.fromkeys([*marks, *first_marks])
+        changed = (name for name in names if marks.get(name) != first_marks.get(name))
+        what = next((f"{name} differs" for name in changed), sizes)
+        allowed = f"expected a model that is the same on every rank: on rank {rank} {what}"
+        raise config.chosen.choices["model"].refusal(allowed)
+
+
+# Custom classes.
+
+
+def _marks(config: Config) -> dict[str, Any]:
+    """Return the values that must be equal on all ranks, keyed by their name in error messages.
+
+    Raises UsageError if a custom class contradicts its declarations.
+    """
+    chosen = config.chosen
+    topology, rule = chosen.choices["topology"], chosen.choices["rule"]
+    # The path of a file may differ between machines.
+    found: dict[str, Any] = {
+        name: value for name, value in chosen.sources().items() if not name.endswith("_file")
+    }
+    shared = set(chosen.topology.kinds) & set(chosen.rule.kinds)
+    if shared:
+        choice, other = (rule, "topology") if rule.own else (topology, "rule")
+        allowed = f"its `kinds` must differ from those of the {other}; both have {_listed(shared)}"
+        raise choice.refusal(allowed)
+    if topology.own:
+        with topology.called("overlay(start) and links(node)"):
+            run = config.run
+            mark = _topology_mark(chosen, run.nodes, run.seed, 1 - run.warmup_cycles)
+            found["topology.factory: links"] = mark
+    kinds = [f"{kind.name} {int(kind)}" for kind in chosen.kinds]
+    return found | {"message kinds (in declaration order)": kinds}
+
+
+def _topology_mark(chosen: Chosen, nodes: int, seed: int, cycle: int) -> int:
+    """Check the overlay. Returns a checksum of all links, or 0 if they are not static."""
+    topology, choice = chosen.topology, chosen.choices["topology"]
+    overlay = topology.overlay(Start(0, range(nodes), cycle, streams.picker(seed, "overlay", 0, 0)))
+    if not isinstance(overlay, Overlay):
+        found = type(overlay).__name__
+        raise choice.refusal(f"its overlay(start) must return a healmpi.node.Overlay, not {found}")
+    ticks, kinds = (topology.ticks, overlay.ticks), map(_listed, (topology.kinds, overlay.kinds))
+    for name, (here, there) in {"ticks": ticks, "kinds": kinds}.items():
+        if here != there:
+            allowed = f"its `{name}` and those of its overlay must be the same"
+            raise choice.refusal(f"{allowed}; they are {here} and {there}")
+    offsets = list(overlay.offsets)
+    if offsets != sorted({*offsets}) or any(not 0 <= offset <= overlay.ticks for offset in offsets):
+        allowed = "the `offsets` of its overlay must be ascending and between 0 and its `ticks`"
+        raise choice.refusal(f"{allowed} ({overlay.ticks}); they are {offsets}")
+    if not isinstance(topology, Graph):
+        return 0
+    mark = 0
+    for node in range(nodes):
+        links = topology.links(node)
+        others = {peer for peer in links if 0 <= peer < nodes and peer != node}
+        if len(others) < len(links):
+            allowed = (
+                f"links({node}) must return distinct ids of other nodes, from 0 to {nodes - 1}"
+            )
+            raise choice.refusal(f"{allowed}; it returned {list(links)}")
+        mark = zlib.crc32(repr(tuple(links)).encode(), mark)
+    return mark
+
+
+def _listed(kinds: Any) -> str:
+    names = sorted({kind.name if isinstance(kind, Kind) else str(kind) for kind in kinds})
+    return ", ".join(names) or "none"
+
+
+# Data.
+
+
+def load(chosen: Chosen, seed: int) -> Dataset:
+    """Load the data set. Errors of custom classes become UsageError."""
+    choice = chosen.choices["data"]
+    with choice.called(f"load({seed})", OSError, MemoryError):
+        data = chosen.data.load(seed)
+    if not isinstance(data, Dataset):
+        found = type(data).__name__
+        allowed = "its load(seed) must return a healmpi.learning.data.Dataset"
+        raise choice.refusal(f"{allowed}, not {found}")
+    if choice.own or isinstance(chosen.data, UserData):
+        try:
+            data = soundness.checked(data, chosen.task)
+        except ValueError as error:
+            refusal = chosen.data.refused if isinstance(chosen.data, UserData) else choice.refusal
+            raise refusal(str(error)) from error
+    if type(chosen.data).augment is not Data.augment:
+        data = replace(data, augment=chosen.data.augment)
+    if chosen.model.start is not None:
+        data = chosen.model.start.adapt(data)
+    return data.without_scaling() if chosen.data.unscaled else data
+
+
+def _distributed(config: Config, data: Dataset) -> tuple[Dataset, tuple[np.ndarray, ...]]:
+    """The data as this run uses them, and the training samples of each node.
+
+    Raises UsageError if the data do not fit the configuration.
+    """
+    chosen, seed = config.chosen, config.run.seed
+    if config.data.validation_fraction:
+        if len(data.train_y) < 2:
+            raise config.data.refusal(
+                "validation_fraction", "expected 0 with a single training sample"
+            )
+        data = data.with_validation(config.data.validation_fraction, seed)
+    by_class = data.has_classes and chosen.task.is_classification
+    if not by_class and plan.poisonings(config.fault_events()):
+        allowed = "these attacks need class labels, but the samples of this task have none"
+        raise UsageError("faults: behaviour", "flipped labels or a backdoor", allowed)
+    chosen.rule.check_samples(chosen.rule_settings, len(data.train_y))
+    return data, _parts(chosen, data, config.run.nodes, seed)
+
+
+def _parts(chosen: Chosen, data: Dataset, nodes: int, seed: int) -> tuple[np.ndarray, ...]:
+    """The training samples of each node. Errors of a custom partition become UsageError."""
+    choice = chosen.choices["partition"]
+    with choice.called("assign(data, nodes, rng)", MemoryError):
+        parts = chosen.partition.parts(data, nodes, seed)
+    if not choice.own:
+        return parts
+    try:
+        return checked(parts, len(data.train_y), nodes)
+    except ValueError as error:
+        raise choice.refusal(f"its assign(data, nodes, rng) must {error}") from error
+
+
+def data_summary(config: Config) -> str:
+    """Describe the data set in one line, for `--dry-run`, and print its notes.
+
+    If its files are missing, or a custom data set fails to load, the line reports that instead.
+    Raises UsageError if the run cannot use the data.
+    """
+    if not config.learns:
+        return "none: this run trains no models"
+    chosen = config.chosen
+    if not chosen.partition.needs_owners and (known := chosen.data.summary()):
+        return known
+    own, missing = chosen.choices["data"].own, chosen.data_files() is None
+    try:
+        data = load(chosen, config.run.seed)
+    except (UsageError, OSError) as error:
+        if own or missing:
+            return f"not read: {error}"
+        raise
+    data = _distributed(config, data)[0]
+    for text in data.notes:
+        note(text)
+    return data.summary()
+
+
+def class_names(data: Dataset) -> str:
+    """Return the names of the classes as a JSON list that fits into an attribute."""
+    names = list(data.labels or map(str, range(data.classes)))
+    while len(text := json.dumps(names)) > LONGEST_ATTRIBUTE:
+        del names[len(names) // 2 :]
+    return text

@@ -1,0 +1,197 @@
+"""Progress bars of runs and suites: live on a terminal, otherwise a line every few seconds.
+
+Under mpirun, stderr is never a terminal, and Open MPI forwards only complete lines, so a live bar
+would be visible only at the end.
+"""
+
+from __future__ import annotations
+
+import math
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+from healmpi.config.configuration import Config
+from healmpi.engine import budget
+from healmpi.engine.end_of_cycle import Progress
+from healmpi.machine import cores
+from healmpi.results.folder import PartsFolder
+from healmpi.runs.preparation import Prepared
+from healmpi.runs.process import Ranks
+from healmpi.runs.suite_file import Experiment, Suite
+from healmpi.settings import wrapped
+
+LINES_EVERY_S = 2.0
+
+
+class _Lines:
+    """Passes the output of a tqdm bar to stderr line by line."""
+
+    def write(self, text: str) -> None:
+        shown = text.replace("\r", "").strip()
+        if shown:
+            sys.stderr.write(shown + "\n")
+
+    def flush(self) -> None:
+        sys.stderr.flush()
+
+
+def _bar(**options: Any):
+    """Return a tqdm bar on stderr. The options are passed to tqdm."""
+    from tqdm import tqdm
+
+    if sys.stderr.isatty():
+        return tqdm(file=sys.stderr, dynamic_ncols=True, mininterval=0.2, **options)
+    return tqdm(file=_Lines(), ncols=79, mininterval=LINES_EVERY_S, **options)
+
+
+class RunBar:
+    """Shows the opening line and a progress bar on rank 0. Prints nothing on other ranks."""
+
+    def __init__(self, prepared: Prepared, ranks: Ranks, out: Path):
+        config = prepared.config
+        self._config, self._ranks, self._out = config, ranks, out
+        self._total = budget.known_cycles(config, prepared.clock)
+        self._bar: Any = None
+        self._note = _crowded(config, ranks)
+
+    def start(self, done: int) -> None:
+        """Print the opening lines and start the bar at `done` completed cycles."""
+        if self._ranks.rank != 0:
+            return
+        print(wrapped(self._opening()), flush=True)
+        if self._note:
+            print(wrapped(self._note), flush=True)
+        until = (
+            f"results: {self._out} (during the run: {PartsFolder(self._out).path}; after a kill: "
+            f"healmpi merge {self._out})"
+        )
+        print(wrapped(until), flush=True)
+        total = self._total
+        if done:
+            print(f"continuing after {done}{f' of {total}' if total else ''} cycles", flush=True)
+        self._bar = _bar(total=total, initial=done, unit="cycle")
+
+    def _opening(self) -> str:
+        config, size, choices = self._config, self._ranks.size, self._config.chosen.choices
+        nodes = "1 node" if config.run.nodes == 1 else f"{config.run.nodes} nodes"
+        processes = "1 rank" if size == 1 else f"{size} ranks"
+        limits = (config.run.seconds, "s"), (config.run.megabytes, "MB")
+        length = " or ".join(f"{limit:g} {unit}" for limit, unit in limits if limit)
+        what = f"{config.title}: {nodes} on {processes}, {length or f'{config.run.cycles} cycles'}"
+        if config.learns:
+            data = f"{choices['data'].label} ({choices['partition'].label})"
+            what += f", {choices['model'].label} on {data}"
+        return f"{what}, {choices['topology'].label}{_sizes(config)}, seed {config.run.seed}"
+
+    def watch(self, state: Progress) -> None:
+        """Update the bar after a cycle."""
+        shown: dict[str, object] = {"live": state.live, "hubs": state.hubs}
+        if state.score == state.score:
+            shown[self._config.chosen.task.scores[0].name] = f"{state.score:.3f}"
+        self._bar.set_postfix(shown, refresh=False)
+        self._bar.update()
+
+    def close(self) -> None:
+        """Close the bar."""
+        if self._bar is not None:
+            self._bar.close()
+
+
+def _crowded(config: Config, ranks: Ranks) -> str:
+    """Return a warning if there are more threads than cores. Called on all ranks together."""
+    here, there = ranks.job.ranks_and_cores() if ranks.job else (1, len(cores.GIVEN))
+    threads = config.chosen.learner.threads()
+    if here * threads <= there:
+        lost = cores.lost()
+        return lost and f"note: {lost}"
+    each = "1 thread" if threads == 1 else f"{threads} threads"
+    what = f"{here} ranks with {each} each share {there} cores"
+    return f"note: {what}, so the times are not meaningful"
+
+
+def _sizes(config: Config) -> str:
+    """Describe the size of views and the intended number of hubs."""
+    topology = config.chosen.topology
+    views = "" if topology.static else f" with views of {topology.view_size}"
+    return views + (f", {topology.hubs_wanted} hubs" if topology.hubs_wanted else "")
+
+
+class SuiteBar:
+    """A progress bar for the whole suite, on the rank that prints."""
+
+    def __init__(self, suite: Suite, todo: Sequence[Experiment], prints: bool):
+        self._suite, self._todo, self._prints = suite, todo, prints
+        self._bar: Any = None
+        self._cost = self._step = self._shown = 0.0
+        self._number = 0
+        self._score = ""
+        self._reasons: set[str] = set()
+
+    def __enter__(self) -> SuiteBar:
+        if self._prints:
+            skipped = len(self._suite.experiments) - len(self._todo)
+            done = f", {skipped} of them done already" if skipped else ""
+            print(
+                f"{self._suite.title}\n{len(self._suite.experiments)} experiments{done}", flush=True
+            )
+            total = sum(cost(one.config) for one in self._todo)
+            # The unit is arbitrary, so only percentage and times are shown.
+            layout = "{percentage:3.0f}%|{bar}| {elapsed}<{remaining} {desc}{postfix}"
+            self._bar = _bar(total=total, bar_format=layout)
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        if self._bar is not None:
+            self._bar.close()
+
+    def begin(self, experiment: Experiment) -> None:
+        self._number += 1
+        if self._bar is not None:
+            config = experiment.config
+            self._score = config.chosen.task.scores[0].name
+            self._cost = cost(config)
+            self._step = self._cost / (config.run.cycles + config.run.warmup_cycles)
+            self._shown = 0.0
+            text = f"{self._number}/{len(self._todo)} {experiment.name}"
+            self._bar.set_description_str(text, refresh=False)
+
+    def skip(self, cycles: int) -> None:
+        """Skip cycles that are already completed."""
+        if self._bar is not None:
+            # If seconds or bytes end a run, it can have more cycles than were estimated.
+            self._advance(min(cycles * self._step, self._cost - self._shown))
+
+    def watch(self, state: Progress) -> None:
+        """Update the bar after a cycle."""
+        score = "" if math.isnan(state.score) else f", {self._score} {state.score:.3f}"
+        self._bar.set_postfix_str(f"cycle {state.cycle}{score}", refresh=False)
+        self.skip(1)
+
+    def _advance(self, amount: float) -> None:
+        # The sum of floats can be slightly larger than the total.
+        self._bar.update(min(amount, self._bar.total - self._bar.n))
+        self._shown += amount
+
+    def end(self, experiment: Experiment, failure: str | None) -> None:
+        if self._bar is None:
+            return
+        self._advance(cost(experiment.config) - self._shown)
+        self._shown = 0.0
+        # Many experiments can fail for the same reason, such as a data file that cannot be used.
+        if failure is not None and failure not in self._reasons:
+            self._reasons.add(failure)
+            self._bar.write(f"healmpi: {experiment.name} has failed: {failure}", file=sys.stderr)
+
+
+def cost(config: Config) -> float:
+    """Estimate the work of a run in arbitrary units, for the remaining time."""
+    chosen = config.chosen
+    samples = chosen.data.samples()
+    nodes = config.run.nodes
+    steps = nodes * chosen.learner.samples_of_job(max(1, samples // nodes))
+    evaluations = 1 / config.evaluation.every if config.evaluation.every else 0.0
+    evaluated = (config.evaluation.nodes or nodes) * samples / 6 * evaluations
+    work = (steps + 0.05 * evaluated) * chosen.model.cost if config.learns else 0.0
+    return (config.run.cycles + config.run.warmup_cycles) * (work + 40 * nodes)

@@ -1,0 +1,121 @@
+"""The part of a rank: what a prepared run writes into it before its cycles and after them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from healmpi.config.configuration import hash_of
+from healmpi.config.identity import text_of
+from healmpi.engine import provenance
+from healmpi.engine.end_of_cycle import RankResult
+from healmpi.faults import plan
+from healmpi.results.folder import PartsFolder
+from healmpi.results.writer import Partition, PartWriter
+from healmpi.runs import computation
+from healmpi.runs.preparation import Prepared
+from healmpi.runs.process import Ranks
+from healmpi.transport.clock import RealTimeClock
+
+Facts = Mapping[str, str | int | float]
+
+
+def created(
+    prepared: Prepared, ranks: Ranks, path: Path, run_id: str, history: Facts
+) -> PartWriter:
+    """Create the part. Raises OSError.
+
+    - history: facts about the cycles that were computed before, for the group `provenance`
+    """
+    config, texts = prepared.config, _texts(prepared)
+    return PartWriter(
+        path,
+        rank=ranks.rank,
+        ranks=ranks.size,
+        nodes=list(prepared.nodes),
+        total_nodes=config.run.nodes,
+        config_json=texts["json"],
+        config_toml=texts["toml"],
+        config_changed=texts["changed"],
+        config_hash=hash_of(texts["json"]),
+        title=config.title,
+        scenario=plan.scenario(config.fault_events()),
+        kinds=config.chosen.kinds,
+        view_size=config.chosen.topology.view_size,
+        hub_count=config.hubs_wanted,
+        flush_every=_flush_every(prepared, ranks),
+        provenance={**_facts(prepared, ranks), **history},
+        run_id=run_id,
+        partition=partition(prepared),
+        scores=prepared.learner.scores if prepared.learner else (),
+    )
+
+
+def opened(
+    prepared: Prepared, ranks: Ranks, out: Path, run_id: str, saved: dict[str, Any] | None
+) -> PartWriter:
+    """Create the part, or open it as it was when this state was saved. Raises OSError and Damage."""
+    path = PartsFolder(out).part(ranks.rank)
+    if saved is None:
+        return created(prepared, ranks, path, run_id, {})
+    every, texts = _flush_every(prepared, ranks), _texts(prepared)
+    return PartWriter.reopen(path, prepared.nodes, every, saved["rows"], saved["cycle"], texts)
+
+
+def finish(
+    prepared: Prepared, writer: PartWriter, ending: RankResult, facts: Facts, faults: list[str]
+) -> None:
+    """Write what is known after the last cycle, and close the part. Raises OSError."""
+    own = provenance.of_rank(prepared.config.chosen.learner.threads())
+    writer.finish(
+        model_digests=ending.digests,
+        models=ending.models,
+        rank_facts={**own, **facts, "tail_s": ending.tail_s},
+        audit=ending.complaints + faults,
+        audited=ending.audited,
+        survivors_finished=ending.all_finished,
+    )
+    writer.close()
+
+
+def partition(prepared: Prepared) -> Partition | None:
+    """Return which samples the nodes of this rank have."""
+    nodes = prepared.nodes
+    if prepared.label_counts is None or prepared.learner is None:
+        return None
+    counts = prepared.label_counts[nodes.start : nodes.stop]
+    return [prepared.parts[node] for node in nodes], counts, prepared.learner.tested
+
+
+def _texts(prepared: Prepared) -> dict[str, str]:
+    config = prepared.config
+    return {
+        "json": config.to_json(),
+        "toml": config.to_toml(),
+        "changed": text_of(config.to_table()),
+    }
+
+
+def _flush_every(prepared: Prepared, ranks: Ranks) -> int:
+    # A rank that dies cannot flush, and the survivors need its rows.
+    mortal = ranks.job is not None and ranks.job.tolerates_deaths()
+    in_real_time = isinstance(prepared.clock, RealTimeClock)
+    return 1 if mortal and in_real_time else prepared.config.results.flush_every
+
+
+def _facts(prepared: Prepared, ranks: Ranks) -> Facts:
+    config = prepared.config
+    facts = provenance.collect(
+        world="local" if ranks.job is None else ranks.job.WORLD,
+        ranks=ranks.size,
+        seed=config.run.seed,
+        threads=config.chosen.learner.threads(),
+        mpi_library="none" if ranks.job is None else ranks.job.mpi_version(),
+    )
+    if prepared.learner is not None:
+        facts["learner"] = prepared.learner.kind
+    if prepared.clock.links is not None:
+        facts["regions"] = prepared.clock.links.placement()
+    versions = {"code": prepared.code, "computation": computation.VERSION}
+    return {**facts, **prepared.data, **prepared.sources, **versions}

@@ -1,0 +1,279 @@
+"""Execute one run, from the configuration to the results file.
+
+    prepare     find all errors in the input before any rank starts to work (preparation.py)
+    execute     run the cycles; each rank writes a part; the first rank merges the parts and
+                evaluates the run
+
+The code is the same for one process and for many: `Ranks` hides MPI.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import secrets
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from healmpi.cli import ledger as ledger_command
+from healmpi.clocks.choose import host_of, transport_of
+from healmpi.clocks.realtime.host import RealTimeHost, clock_of_state
+from healmpi.clocks.realtime.transport import RealTimeTransport
+from healmpi.engine import budget, overlay_only, provenance
+from healmpi.engine.checkpoints import checkpoint
+from healmpi.engine.checkpoints.checkpoint import Index
+from healmpi.engine.end_of_cycle import Watch
+from healmpi.engine.guard import RunFailed
+from healmpi.engine.host import Host
+from healmpi.engine.recorder import Sink
+from healmpi.results import merge
+from healmpi.results.folder import PartsFolder
+from healmpi.results.writer import PartWriter
+from healmpi.runs import conversion, rank_part, trackers
+from healmpi.runs.preparation import Prepared, prepare, say_data
+from healmpi.runs.process import Ranks, Refused, note
+from healmpi.runs.real_time_run import RealTimeRun
+from healmpi.runs.resume import Options, State, StateSaver, earlier_run, lock_parts
+from healmpi.transport.clock import Lockstep, RealTimeClock
+from healmpi.transport.interface import Transport
+
+if TYPE_CHECKING:
+    from healmpi.runs.ledger_run import LedgerRun
+
+__all__ = ["Options", "Prepared", "Ranks", "Refused", "RunFailed", "execute", "prepare"]
+
+AnyHost = Host | overlay_only.OverlayOnlyHost
+
+
+class NotResumed(RunFailed):
+    """The nodes could not restore their state from a checkpoint."""
+
+
+def execute(
+    prepared: Prepared,
+    ranks: Ranks,
+    out: Path,
+    watch: Watch,
+    options: Options | None = None,
+    started: Callable[[int], None] = lambda done: None,
+) -> Path | None:
+    """Execute a prepared run. Returns the results file on the first live rank, None elsewhere.
+
+    - watch: called on rank 0 after each cycle
+    - started: called with the number of completed cycles once all checks have passed
+
+    Raises Refused, RunFailed, Stopped, Rejoining and StepTimeout. RunFailed and Stopped are raised
+    on all ranks, and another run can start afterwards.
+    """
+    options = options or Options()
+    try:
+        return _execute(prepared, ranks, out, watch, options, started)
+    except NotResumed as error:
+        if not options.force:
+            raise
+        note(f"{error}; the run starts again")
+        if prepared.learner is not None:
+            prepared.learner.restore({})
+        return _execute(prepared, ranks, out, watch, replace(options, resume=False), started)
+
+
+def _execute(
+    prepared: Prepared,
+    ranks: Ranks,
+    out: Path,
+    watch: Watch,
+    options: Options,
+    started: Callable[[int], None],
+) -> Path | None:
+    config = prepared.config
+    left, saved = earlier_run(prepared, ranks, out, options)
+    ledger = _ledger(prepared, ranks, out, options) if config.chosen.has_ledger else None
+    with contextlib.ExitStack() as stack:
+        with ranks.refuse_together():
+            if ranks.rank == 0:
+                stack.enter_context(lock_parts(prepared, ranks, out, options, left))
+        if left.ended:
+            started(budget.known_cycles(config, prepared.clock) or 0)
+            return _merge(ranks, out, left.replaces, options)
+        index = left.index
+        if isinstance(saved, conversion.Conversion):
+            assert index is not None
+            index, saved = _converted(prepared, ranks, out, index, saved)
+        capability = _capability(ranks, index)
+        run_id = index.run_id if index else ranks.of_all(secrets.token_hex(8))[0]
+        if ledger is not None:
+            ledger.open(run_id, saved)
+        elif ranks.rank == 0 and (left_over := PartsFolder(out).ledger).exists():
+            note(f"{left_over} belongs to an earlier run; this run keeps no ledger")
+        if ranks.rank == 0:
+            say_data(prepared)
+        started(index.step if index else 0)
+        if ranks.rank == 0:
+            watch = stack.enter_context(trackers.following(config, out, run_id, watch))
+        _run(prepared, ranks, out, run_id, watch, options, saved, capability, stack, ledger)
+        # From here on all parts are complete.
+        return _merge(ranks, out, left.replaces, options)
+
+
+def _converted(
+    prepared: Prepared, ranks: Ranks, out: Path, index: Index, taken: conversion.Conversion
+) -> tuple[Index, State]:
+    """Convert a checkpoint. Returns its new index and the state of this rank. Raises RunFailed."""
+    # Until the nodes have accepted their state, the files stay as their version can resume them.
+    trial = replace(prepared, clock=clock_of_state(prepared.clock, taken.saved["host"]))
+    transport = _transport(trial, ranks)
+    host = _host(trial, ranks, transport, lambda *rows: None, lambda now: None, None, taken.saved)
+    _restore(ranks, transport, host, taken.saved, out)
+    host.finish()
+    index = conversion.write(prepared, ranks, out, index, taken)
+    with ranks.refuse_together():
+        return index, checkpoint.read_state(out, index, ranks.rank)
+
+
+def _ledger(prepared: Prepared, ranks: Ranks, out: Path, options: Options) -> LedgerRun:
+    with ranks.refuse_together():
+        ledger_command.require("ledger", "ledger.kind", prepared.config.ledger.kind)
+    from healmpi.runs.ledger_run import LedgerRun
+
+    return LedgerRun(prepared, ranks, out, options)
+
+
+def _capability(ranks: Ranks, index: Index | None) -> str:
+    """Return the CPU capability that torch uses. Prints a note if the run began with another."""
+    here = provenance.capability()
+    if ranks.rank == 0 and index is not None and index.capability and index.capability != here:
+        before = f"the run began with CPU capability {index.capability} and continues with {here}"
+        note(f"{before}: the last bits may differ from those of an uninterrupted run")
+    return here
+
+
+def _merge(ranks: Ranks, out: Path, force: bool, options: Options) -> Path | None:
+    with ranks.fail_together():
+        if not ranks.leads:
+            return None
+        return merge.merge(out, remove_parts=not options.limits.keep, force=force, note=note)
+
+
+def _run(
+    prepared: Prepared,
+    ranks: Ranks,
+    out: Path,
+    run_id: str,
+    watch: Watch,
+    options: Options,
+    saved: dict[str, Any] | None,
+    capability: str,
+    until_merged: contextlib.ExitStack,
+    ledger: LedgerRun | None,
+) -> None:
+    """Run all remaining cycles, and complete the part of this rank."""
+    config = prepared.config
+    if saved is not None:
+        prepared = replace(prepared, clock=clock_of_state(prepared.clock, saved["host"]))
+    with ranks.fail_together():
+        writer = rank_part.opened(prepared, ranks, out, run_id, saved)
+    with _closing(writer):
+        transport = _transport(prepared, ranks)
+        real: RealTimeRun | None = None
+        if isinstance(prepared.clock, RealTimeClock):
+            assert isinstance(transport, RealTimeTransport)
+            with ranks.fail_together():
+                more = transport.observed, saved is not None, until_merged
+                real = RealTimeRun(prepared, ranks, out, run_id, writer, *more)
+        saver = StateSaver(ranks, out, writer, options.limits, prepared, run_id, saved, capability)
+        if real is not None:
+            saver.of_dead = real.states_of_dead
+        host = _host(prepared, ranks, transport, real or writer.append, watch, saver, saved)
+        if ledger is not None:
+            assert isinstance(host, Host)
+            host.keep_ledger(ledger.members(transport.facts))
+        if saved is not None:
+            _restore(ranks, transport, host, saved, out)
+            transport.facts.add("resumed")
+        host.run()
+        host.finish()
+        facts: dict[str, Any] = transport.facts.counts | saver.seconds()
+        faults = list(itertools.chain(*ranks.allgather(transport.facts.faults)))
+        if real is not None:
+            assert isinstance(host, RealTimeHost)
+            end = host.end_of_cycle
+            with ranks.fail_together():
+                facts = real.end(end) | facts
+        with ranks.fail_together():
+            facts |= {} if ledger is None else ledger.close()
+            ending = host.result(config.results.save_models)
+            rank_part.finish(prepared, writer, ending, facts, faults)
+        if real is not None:
+            with ranks.fail_together():
+                if ranks.leads:
+                    real.complete_dead(end, faults)
+
+
+def _transport(prepared: Prepared, ranks: Ranks) -> Transport:
+    config = prepared.config
+    return transport_of(
+        prepared.clock,
+        ranks.job,
+        config.run.nodes,
+        prepared.vector_size,
+        config.chosen.average.among_hubs,
+        config.limits.step_timeout_s,
+        config.results.wire_checks,
+    )
+
+
+def _restore(
+    ranks: Ranks, transport: Transport, host: AnyHost, saved: dict[str, Any], out: Path
+) -> None:
+    """Restore the state of the nodes.
+
+    Any exception, as from a custom restore(), becomes NotResumed.
+    """
+    try:
+        with ranks.fail_together((Exception,)):
+            host.resume(saved["cycle"], saved["host"])
+    except RunFailed as error:
+        transport.finish()
+        raise NotResumed(f"{PartsFolder(out).path} cannot be resumed: {error}") from None
+
+
+def _host(
+    prepared: Prepared,
+    ranks: Ranks,
+    transport: Transport,
+    sink: Sink | RealTimeRun,
+    watch: Watch,
+    saver: StateSaver | None,
+    saved: State | None,
+) -> AnyHost:
+    """Create the host and its nodes. Any exception, as from a custom class, becomes RunFailed."""
+    config, nodes, learner = prepared.config, prepared.nodes, prepared.learner
+    real_time = (sink.journal, sink.evaluate, sink.write) if isinstance(sink, RealTimeRun) else ()
+    in_arrays = isinstance(prepared.clock, Lockstep) and overlay_only.fits(config, ranks.size)
+    if saved is not None:  # the choice depends on the number of ranks, which may have changed
+        in_arrays = "overlay" in saved["host"]
+    try:
+        with ranks.fail_together((Exception,)):
+            if in_arrays:
+                return overlay_only.OverlayOnlyHost(config, transport, nodes, sink, watch, saver)
+            host = host_of(transport.clock)
+            return host(config, transport, nodes, learner, sink, watch, saver, *real_time)
+    except RunFailed:
+        transport.finish()
+        raise
+
+
+@contextlib.contextmanager
+def _closing(writer: PartWriter) -> Iterator[None]:
+    """Context manager: close the part even if the run fails.
+
+    Errors are ignored: after a successful run, the part is already closed and any errors have been
+    reported.
+    """
+    try:
+        yield
+    finally:
+        with contextlib.suppress(OSError):
+            writer.close()

@@ -1,0 +1,1 @@
+"""Ranks that are connected by plain TCP instead of MPI: `--hosts`."""
