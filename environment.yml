@@ -1,7 +1,7 @@
 # A conda environment for healmpi, for example on a cluster:
 #   conda env create -f environment.yml && conda activate healmpi && pip install --no-deps -e .
 # MPI is installed from conda-forge. To use the site's MPI instead, remove "mpi4py" and "openmpi"
-# and follow docs/clusters.md. tests/test_environment_yml.py checks that names and versions agree
+# and follow docs/clusters.md. tests/jobs/test_environment_yml.py checks that names and versions agree
 # with pyproject.toml.
 name: healmpi
 channels:

@@ -7,7 +7,7 @@
 #   bash jobs/test.sh documents [FILE ...]      the commands of the documentation: 5 minutes
 #   bash jobs/test.sh lowest [PYTEST-ARGUMENTS] lowest allowed versions; that of torch only with
 #                                               TORCH_INDEX=URL, since PyPI's has several GB
-#   bash jobs/test.sh PYTEST-ARGUMENTS          a selection, such as tests/test_central.py
+#   bash jobs/test.sh PYTEST-ARGUMENTS          a selection, such as tests/algorithms/heal/test_heal_round.py
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 if [ "${1:-}" = lowest ]; then what=lowest python=.venv-lowest/bin/python; else what=test python=.venv/bin/python; fi
@@ -22,9 +22,9 @@ together=(-n 2 --dist loadfile --no-loadscope-reorder --timeout 900)
 case "${1:-}" in
     soak)
         shift
-        if [ "${1:-}" = damage ]; then shift; exec "$python" tests/damage.py "$@"; fi
-        exec "$python" tests/soak.py "$@" ;;
-    documents) shift; exec "$python" tests/documents.py "$@" ;;
+        if [ "${1:-}" = damage ]; then shift; exec "$python" tests/support/damage.py "$@"; fi
+        exec "$python" tests/support/soak.py "$@" ;;
+    documents) shift; exec "$python" tests/support/documents.py "$@" ;;
     # Old packages use names that newer ones have deprecated.
     lowest) shift; exec "$python" -m pytest "${together[@]}" -W ignore::DeprecationWarning "$@" ;;
 esac

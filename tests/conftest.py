@@ -1,18 +1,13 @@
-"""Set-up for all tests: imports from this folder, signals, order of test files, hypothesis."""
+"""Set-up for all tests: signals, order of test files, hypothesis."""
 
 import contextlib
 import gc
 import os
 import signal
-import sys
-from pathlib import Path
-
-import pytest
-from hypothesis import settings
-
-sys.path.insert(0, str(Path(__file__).parent))
 
 import launch
+import pytest
+from hypothesis import settings
 
 for number in (signal.SIGINT, signal.SIGHUP):
     # A shell ignores these signals in background jobs, and processes started by tests would inherit
@@ -25,7 +20,7 @@ for number in (signal.SIGINT, signal.SIGHUP):
 LONGEST_FIRST = (
     *(
         "slurm",
-        "transport",
+        "bits_on_any_ranks",
         "hosts",
         "tcp",
         "checkpoint",

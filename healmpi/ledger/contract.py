@@ -1,7 +1,7 @@
 """The contract that stores when each root was first given to it. A root is the SHA-256 in its CID.
 
 Its code is kept compiled, since it identifies the contract on a chain, and another version of the
-compiler gives other code. tests/test_anchor.py compiles the source again.
+compiler gives other code. tests/ledger/test_anchor.py compiles the source again.
 """
 
 from __future__ import annotations

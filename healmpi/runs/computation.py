@@ -5,7 +5,7 @@ correction since its version concerns. Any other run continues, says what is dif
 results record from which cycle.
 
 Whoever changes what a run computes raises VERSION and adds a correction. The stored checkpoints of
-tests/test_stored_checkpoints.py notice such a change.
+tests/engine/checkpoints/test_stored_checkpoints.py notice such a change.
 """
 
 from __future__ import annotations

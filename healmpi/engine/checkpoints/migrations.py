@@ -4,7 +4,7 @@
     format 4 -> 5    only the index changed (checkpoint.py)
 
 A change of what a shipped class stores needs a new format and a step here. The stored checkpoints
-of tests/test_stored_checkpoints.py notice such a change.
+of tests/engine/checkpoints/test_stored_checkpoints.py notice such a change.
 """
 
 from __future__ import annotations

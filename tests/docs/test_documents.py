@@ -1,0 +1,106 @@
+"""The documents show valid commands and links. `python tests/support/documents.py` runs all commands."""
+
+import re
+import shlex
+
+import pytest
+from documents import DOCUMENTS, ROOT, WIDTH, blocks, commands, follow, reason_to_skip, shorter
+
+from healmpi.cli import dispatch
+
+COMMANDS = [
+    (f"{document}:{block.line}", command)
+    for document in DOCUMENTS
+    for block in blocks((ROOT / document).read_text(encoding="utf-8"))
+    for command in commands(block)
+]
+
+
+def test_the_documents_show_commands():
+    assert len(COMMANDS) > 40 and {where.split(":")[0] for where, _ in COMMANDS} >= {
+        "README.md",
+        "docs/analysis.md",
+        "docs/clusters.md",
+    }
+
+
+@pytest.mark.parametrize(("where", "command"), COMMANDS, ids=[where for where, _ in COMMANDS])
+def test_each_healmpi_command_in_the_documents_is_valid(where, command):
+    words = shlex.split(command)
+    if "healmpi" in words:
+        dispatch.parser().parse_args(words[words.index("healmpi") + 1 :])
+
+
+@pytest.mark.parametrize("document", [one for one in DOCUMENTS if one != "docs/transcripts.md"])
+def test_commands_and_output_in_the_documents_fit_into_80_columns(document):
+    """Programs are exempt, and error messages, which have one line each."""
+    shown = [
+        block
+        for block in blocks((ROOT / document).read_text(encoding="utf-8"))
+        if block.language not in ("python", "toml")
+    ]
+    lines = [
+        (block.line + number, line)
+        for block in shown
+        for number, line in enumerate(block.text.splitlines(), 1)
+    ]
+    lines = [(number, line) for number, line in lines if not line.startswith("healmpi: ")]
+    assert [
+        f"{document}:{number}: {len(line)}" for number, line in lines if len(line) > WIDTH
+    ] == []
+
+
+NAMED = re.findall(
+    r"`([a-z_/]+/|[\w/]+\.(?:py|toml|md))(?::([\w.]+))?`",
+    (ROOT / "docs/design.md").read_text(encoding="utf-8"),
+)
+
+
+@pytest.mark.parametrize(
+    ("path", "name"), [one for one in dict.fromkeys(NAMED) if one[0] != "file.py"]
+)
+def test_the_files_and_names_in_the_design_page_exist(path, name):
+    found = next(folder / path for folder in (ROOT / "healmpi", ROOT) if (folder / path).exists())
+    for part in filter(None, name.split(".")):
+        assert re.search(
+            rf"(def|class) {part}\b|^{part}\b.* = ", found.read_text(encoding="utf-8"), re.MULTILINE
+        ), f"{path} has no {part}"
+
+
+def headings(text: str) -> set[str]:
+    """Return the anchors that GitHub gives to the headings of a page."""
+    titles = re.findall(
+        r"^#+ (.*)$", re.sub(r"^```.*?^```", "", text, flags=re.DOTALL | re.MULTILINE), re.MULTILINE
+    )
+    return {re.sub(r"[^\w\- ]", "", title.strip().lower()).replace(" ", "-") for title in titles}
+
+
+@pytest.mark.parametrize("document", DOCUMENTS)
+def test_links_lead_to_files_and_headings_that_exist(document):
+    broken = []
+    for link in re.findall(
+        r"\]\((?!https?:)([^)\s]+)\)", (ROOT / document).read_text(encoding="utf-8")
+    ):
+        name, _, heading = link.partition("#")
+        page = (ROOT / document).parent / name if name else ROOT / document
+        if not page.exists() or (
+            heading and heading not in headings(page.read_text(encoding="utf-8"))
+        ):
+            broken.append(link)
+    assert broken == []
+
+
+def test_suites_that_take_hours_are_only_listed():
+    long = [one for _, one in COMMANDS if re.search(r"healmpi suite [AWB]\b", one)]
+    followed = [one for one in long if reason_to_skip(one) is None]
+    assert followed and [one for one in followed if "--list" not in shorter(one)] == []
+
+
+@pytest.mark.smoke
+@pytest.mark.slow
+@pytest.mark.parametrize("document", ["docs/results.md"])
+def test_the_commands_of_a_document_succeed(document, tmp_path):
+    steps = list(follow(document, tmp_path))
+    assert any(step.seconds for step in steps if not step.skipped), "no command was executed"
+    for step in steps:
+        assert step.done.code == 0, f"{step.where}: {step.what}\n{step.done.out}{step.done.err}"

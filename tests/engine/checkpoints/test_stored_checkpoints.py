@@ -1,0 +1,138 @@
+"""Checkpoints of every released format resume, with the numbers that their version would have given.
+
+If one of these tests fails after a change of healmpi, the change alters either what a checkpoint
+holds (engine/checkpoints/migrations.py) or what a run computes (runs/computation.py).
+"""
+
+import json
+import shutil
+import tarfile
+from dataclasses import replace
+from pathlib import Path
+
+import h5py
+import numpy as np
+import pytest
+from digests import LEARNT, probe
+from launch import SUPPORT
+from simulate import until
+from stored_checkpoints import RUNS, STOP, expected
+
+from healmpi.cli.replay import replay
+from healmpi.engine.checkpoints import checkpoint
+from healmpi.results import info
+from healmpi.results.folder import PartsFolder
+from healmpi.results.part_integrity import chain_again
+from healmpi.runs import computation
+
+pytestmark = pytest.mark.slow
+
+ARCHIVES = {path.name.partition(".")[0]: path for path in (SUPPORT / "checkpoints").iterdir()}
+
+CORRECTED = {"federated-scaffold": 2, "fedbuff-normed": 3}
+"""Runs that a correction concerns, with the first version of the computation that has it."""
+
+
+def contents(archive: Path) -> dict:
+    with tarfile.open(archive) as packed:
+        return json.load(packed.extractfile("expected.json"))
+
+
+STORED = {name: contents(path) for name, path in sorted(ARCHIVES.items())}
+
+
+def runs(wanted) -> list[tuple[str, str]]:
+    return [
+        (name, run)
+        for name, known in STORED.items()
+        for run in known["runs"]
+        if wanted(run, known["computation"] < CORRECTED.get(run, 0))
+    ]
+
+
+@pytest.fixture(scope="module")
+def resumed(tmp_path_factory):
+    """Return a function that resumes a stored run in one process, once, and returns its results."""
+    folder = tmp_path_factory.mktemp("stored")
+    for name, path in ARCHIVES.items():
+        with tarfile.open(path) as packed:
+            packed.extractall(folder / name, filter="data")
+
+    def results(name: str, run: str) -> Path:
+        out = folder / name / f"{run}.h5"
+        with pytest.MonkeyPatch.context() as patch:
+            patch.chdir(out.parent)
+            return out if out.exists() else until(STORED[name]["runs"][run]["set"], out, None)
+
+    yield results
+    shutil.rmtree(folder)
+
+
+@pytest.fixture(scope="module")
+def this_torch() -> str:
+    return probe()
+
+
+def test_there_are_checkpoints_of_all_formats_and_of_this_computation():
+    formats = {f"format-{one}" for one in range(checkpoint.OLDEST, checkpoint.VERSION + 1)}
+    assert formats <= STORED.keys()
+    newest = [one for one in STORED.values() if one["computation"] == computation.VERSION]
+    assert [one["runs"].keys() for one in newest][-1:] == [RUNS.keys()]
+
+
+SAME = runs(lambda run, is_corrected: run != "real-time" and not is_corrected)
+
+
+@pytest.mark.parametrize(("name", "run"), SAME)
+def test_a_stored_checkpoint_gives_the_numbers_of_an_uninterrupted_run(name, run, resumed):
+    out, stored = resumed(name, run), STORED[name]["runs"][run]
+    found = expected(out)
+    exact = {table: one for table, one in stored["tables"].items() if table not in LEARNT}
+    assert {table: found["tables"].get(table) for table in exact} == exact
+    np.testing.assert_allclose(found["loss"], stored["loss"], rtol=1e-4)
+    assert info.conclusion(out)[0] == []
+    with h5py.File(out) as file:
+        assert "computed_differently" not in file["provenance"].attrs
+
+
+@pytest.mark.parametrize(("name", "run"), SAME)
+def test_with_the_same_torch_its_models_have_the_same_bits(name, run, resumed, this_torch):
+    if this_torch != STORED[name]["probe"]:
+        pytest.skip("torch gives other last bits here than where the checkpoint was written")
+    found, stored = expected(resumed(name, run))["tables"], STORED[name]["runs"][run]["tables"]
+    assert [found[table] for table in LEARNT] == [stored[table] for table in LEARNT]
+
+
+@pytest.mark.parametrize(("name", "run"), runs(lambda run, is_corrected: is_corrected))
+def test_a_corrected_run_continues_says_so_and_records_the_cycle(name, run, resumed, capfd):
+    out = resumed(name, run)
+    assert f"from cycle {STOP + 1} on the run is computed differently: " in capfd.readouterr().err
+    assert expected(out)["loss"] != STORED[name]["runs"][run]["loss"]
+    with h5py.File(out) as file:
+        assert file["provenance"].attrs["computed_differently_from"] == STOP + 1
+        assert f"differently from cycle {STOP + 1} on: " in file["summary"].attrs["notes"][0]
+        assert file["summary"].attrs["verdict"] == "VALID"
+
+
+@pytest.mark.parametrize(("name", "run"), runs(lambda run, is_corrected: run == "real-time"))
+def test_a_stored_run_in_real_time_resumes_and_can_be_replayed(name, run, resumed, this_torch):
+    out = resumed(name, run)
+    assert info.identity(out)[0], "the run is complete"
+    report = replay(out)
+    assert "INCOMPLETE" not in report.text
+    if this_torch != STORED[name]["probe"]:
+        pytest.skip("torch gives other last bits here, so the first models cannot be recomputed")
+    assert report.good, report.text
+
+
+def test_a_run_whose_samples_were_split_differently_says_so(tmp_path, capfd):
+    """Its part is given the partition that a version with another split would have written."""
+    out = until(RUNS["epidemic"], tmp_path / "x.h5", STOP)
+    index, part = checkpoint.find(out), PartsFolder(out).part(0)
+    checkpoint.commit(out, replace(index, healmpi="0.1.0"))
+    with h5py.File(part, "r+") as file:
+        file["partition/sample_indices"][:] = file["partition/sample_indices"][:][::-1]
+        chain_again(file, int(file["flushes"][:].any(axis=1).sum()) - 1)
+    until(RUNS["epidemic"], out, None)
+    assert "differently: the samples are split or read differently" in capfd.readouterr().err
+    assert info.conclusion(out)[0] == []

@@ -1,0 +1,764 @@
+"""The shipped job scripts work on a real Slurm, which runs on this machine."""
+
+import contextlib
+import os
+import re
+import shutil
+import signal
+import subprocess
+from pathlib import Path
+
+import h5py
+import numpy as np
+import pytest
+from launch import PREFIXES, ROOT, finish, healmpi, python, sets, start
+from slurm_jobs import SCRIPT, Cluster, as_rank, checkout, interpreter, log
+
+pytestmark = pytest.mark.slow
+
+SCRIPTS = sorted(ROOT.glob("jobs/slurm/*.sh"))
+JOBS = [path for path in SCRIPTS if "\n#SBATCH " in path.read_text()]
+SHELL = [*SCRIPTS, *(ROOT / "jobs" / f"{name}.sh" for name in ("site", "launch", "main"))]
+SHELL.append(ROOT / "tests/slurm_cluster.sh")
+
+TINY = ["data.dataset=synthetic", "data.samples=200", "model.name=logistic"]
+QUICK = [*TINY, "faults.crash_cycle=4", "run.cycles=6"]
+
+SUITE = """
+[base.run]
+nodes = 4
+cycles = 6
+[base.data]
+dataset = "synthetic"
+samples = 200
+[base.model]
+{model}
+[axes]
+seed = [1, 2]
+"""
+
+WAITING = """
+import os, time
+from pathlib import Path
+
+import torch
+
+class Waiting(torch.nn.Linear):
+    def forward(self, x):
+        if "PAUSED" in os.environ and "SLURM_RESTART_COUNT" not in os.environ:
+            out = os.environ["PAUSED"]
+            while Path(f"{out}.parts/checkpoint.json").exists() and not Path(os.environ["UNTIL"]).exists():
+                if not Path(f"{out}.pid").exists():
+                    Path(f"{out}.{os.getpid()}").write_text(str(os.getpid()))
+                    Path(f"{out}.{os.getpid()}").rename(f"{out}.pid")
+                time.sleep(0.05)
+        return super().forward(x)
+
+def make(shape, classes):
+    return Waiting(shape[0], classes)
+"""
+"""A model with which tests need not be faster than a run. In the first attempt of a job, the run
+that writes the file $PAUSED waits after its first checkpoint until the file $UNTIL exists. Meanwhile
+$PAUSED.pid has the id of a waiting process.
+"""
+
+# Tables that must agree bit for bit. Durations may differ.
+RESULTS = {
+    "cycles": [
+        "accuracy",
+        "loss",
+        "train_loss",
+        "model_crc32",
+        "alive",
+        "is_hub",
+        "incarnation",
+        "trained",
+        "messages_out",
+        "bytes_in",
+    ],
+    "faults": ["cycle", "node", "tick"],
+    "groups": ["cycle", "epoch", "members", "outcome", "weight"],
+    "models": ["sha256"],
+}
+
+
+# The scripts themselves.
+
+
+def test_shellcheck_finds_nothing_in_the_scripts():
+    for path in SHELL:
+        subprocess.run(["bash", "-n", path], check=True, timeout=280)
+    checker = shutil.which("shellcheck", path=f"{PREFIXES['openmpi']}/bin:{os.environ['PATH']}")
+    if checker is None:
+        pytest.skip("bash -n passed; no shellcheck here")
+    done = subprocess.run(
+        [checker, "--external-sources", *(path.relative_to(ROOT) for path in SHELL)],
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
+        timeout=280,
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.mark.parametrize("path", JOBS, ids=lambda path: path.name)
+def test_a_job_script_says_what_it_does_how_long_it_takes_and_how_to_submit_it(path):
+    head, _, body = path.read_text().partition("\n#SBATCH ")
+    assert len(head.splitlines()) >= 4, "the script must say what it does"
+    assert re.search(r"^# .*[Tt]akes ", head, re.MULTILINE), "the script must say how long it takes"
+    assert f"sbatch jobs/slurm/{path.name}" in head, "the script must say how to submit it"
+    assert "Results: " in head
+    assert "set -euo pipefail" in body
+    assert "--hint=nomultithread" in body
+    assert "--time=" in body and "--requeue" in body
+    goes_on_later = re.search(r"^ *(stoppable|experiment|step) ", body, re.MULTILINE) is not None
+    assert ("--signal=B:USR1@" in body) == goes_on_later
+
+
+# Jobs.
+
+
+@pytest.fixture(scope="module")
+def owner(tmp_path_factory):
+    """Start a process with which the cluster ends. It ends with this one."""
+    process = start(
+        ["tail", f"--pid={os.getpid()}", "-f", "/dev/null"], tmp_path_factory.mktemp("owner")
+    )
+    yield process
+    finish(process, 0)
+
+
+@pytest.fixture(scope="module")
+def slurm(owner, tmp_path_factory):
+    """Start a cluster for all tests of this file."""
+    cluster = Cluster(tmp_path_factory.mktemp("slurm"))
+    try:
+        cluster.up(owner.pid)
+        yield cluster
+    finally:
+        cluster.down()
+
+
+on_slurm = pytest.mark.slurm
+
+
+def assert_same_bits(one: Path, other: Path) -> None:
+    with h5py.File(one) as first, h5py.File(other) as second:
+        for group, names in RESULTS.items():
+            for name in names:
+                ours, theirs = first[group][name][()], second[group][name][()]
+                assert np.array_equal(ours, theirs, equal_nan=ours.dtype.kind == "f"), (
+                    f"{group}/{name} of {one} and {other}"
+                )
+
+
+def only(folder: Path) -> Path:
+    """Return the only results file in a folder."""
+    (found,) = folder.glob("**/*.h5")
+    return found
+
+
+def ranks_of(path: Path) -> int:
+    with h5py.File(path) as file:
+        return int(file.attrs["ranks"])
+
+
+# Jobs that wait for Slurm. They start first, and the last tests of this file look at their ends.
+
+
+@pytest.fixture(scope="module")
+def limited(slurm, tmp_path_factory):
+    """Submit a job that Slurm warns of its time limit at its first check after 20 s. It checks
+    every 30 s. A run in real time with long cycles hardly needs the processor. No server forks it.
+    """
+    endless = [*TINY, "run.nodes=4", "run.cycles=100000", "results.views_every=0"]
+    endless += ["clock.kind=realtime", "clock.period_s=1", "clock.slack_ms=100"]
+    folder = checkout(tmp_path_factory.mktemp("limited"), "openmpi", f"python={python()}")
+    options = ("--ntasks=1", "--time=10", "--signal=B:USR1@550")
+    variables = {"OUT": "out/long.h5", "MAX_RESTARTS": "0"}
+    return folder, slurm.submit(
+        folder, "single-node.sh", *sets(*endless), options=options, **variables
+    )
+
+
+@pytest.fixture(scope="module")
+def stopped_array(slurm, tmp_path_factory):
+    """Submit an array. On its first attempt the last task, which has the job number of the array
+    itself, ends like a stopped healmpi.
+    """
+    folder = checkout(tmp_path_factory.mktemp("stopped"), "openmpi")
+    body = """
+    echo "task $SLURM_ARRAY_TASK_ID"
+    code=$((SLURM_ARRAY_TASK_ID == 1 && ${SLURM_RESTART_COUNT:-0} == 0 ? 75 : 0))
+    stoppable task.stop bash -c "exit $code"
+    """
+    return folder, slurm.script(folder, body, "--array=0-1", "--ntasks=1")
+
+
+@pytest.fixture(scope="module")
+def failed_array(slurm, tmp_path_factory):
+    """Submit a suite as an array. The node of task 0 fails while both tasks are running."""
+    paused = "export PAUSED=out/S/s$((SLURM_ARRAY_TASK_ID + 1)).h5 UNTIL=go-$SLURM_ARRAY_TASK_ID"
+    folder = checkout(tmp_path_factory.mktemp("failed"), "openmpi", paused)
+    (folder / "waiting.py").write_text(WAITING)
+    model = 'name = "custom"\nfactory = "waiting.py:make"'
+    (folder / "two.toml").write_text(SUITE.format(model=model))
+    options = ("--array=0-1", "--ntasks=1", "--exclusive")
+    variables = {"SUITE": "two.toml", "DIR": "out/S", "CHECKPOINT_EVERY": "2"}
+    number = slurm.submit(folder, "array.sh", options=options, **variables)
+    slurm.until("both tasks wait", lambda: len(list(folder.glob("out/S/*.pid"))) == 2, 280)
+    (node,) = (job.facts["NodeList"] for job in slurm.jobs(f"{number}_0"))
+    slurm.tool("scontrol", "update", f"nodename={node}", "state=down", "reason=test")
+    with contextlib.suppress(ProcessLookupError):  # Slurm was faster
+        os.kill(int((folder / "out/S/s1.h5.pid").read_text()), signal.SIGKILL)
+    # The node may have returned by itself.
+    slurm.tool("bash", "-c", f"scontrol update nodename={node} state=idle || true")
+    (folder / "go-1").touch()
+    return folder, number
+
+
+RESUMED = sets(*QUICK, "model.name=custom", "model.factory=waiting.py:make")
+
+
+@pytest.fixture(scope="module")
+def signalled(slurm, tmp_path_factory):
+    """Submit a job, and send it the signal USR1 after its first checkpoint."""
+    folder = checkout(tmp_path_factory.mktemp("signalled"), "openmpi")
+    (folder / "waiting.py").write_text(WAITING)
+    variables = {"OUT": "out/a.h5", "PAUSED": "out/a.h5", "UNTIL": "out/a.h5.stop"}
+    number = slurm.submit(
+        folder,
+        "single-node.sh",
+        *RESUMED,
+        options=("--ntasks=2",),
+        CHECKPOINT_EVERY="2",
+        **variables,
+    )
+    slurm.until("the run waits", (folder / "out/a.h5.pid").exists, 280)
+    slurm.tool("scancel", "--batch", "--signal=USR1", number)
+    return folder, number
+
+
+@on_slurm
+@pytest.mark.usefixtures("limited", "stopped_array", "failed_array")
+def test_a_job_signalled_before_its_limit_is_requeued(slurm, signalled):
+    folder, number = signalled
+    slurm.until("the queue again", lambda: slurm.jobs(number)[0].restarts == 1, 280)
+    assert "the job is requeued" in log(folder)
+
+
+# Where ranks run. These tests use the nodes that the jobs above leave free.
+
+PLACE = r"""#!/bin/sh
+case "$*" in *" info "*) printf 'figures of merit\n cycles_per_s 1\n'; exit ;; esac
+cpu=$(awk '/Cpus_allowed_list/ {print $2 + 0}' /proc/self/status)
+echo "${OMPI_COMM_WORLD_SIZE:-$PMI_SIZE} ${OMPI_COMM_WORLD_RANK:-$PMI_RANK} $SLURMD_NODENAME $cpu" >> places
+for exit_file; do :; done
+echo 0 > "$exit_file"
+"""
+"""Stands in for Python. Each rank notes the number of ranks, its own, its node and its first CPU."""
+
+TWO_THREADS = re.search(r"^TWO_THREADS=(.*)", SCRIPT.read_text(), re.MULTILINE)[1]
+
+
+def places(
+    slurm, folder: Path, site: str, script: str, *options: str, bound=False
+) -> list[list[str]]:
+    """Run a script on the nodes with two threads per core, and return what its ranks have noted."""
+    processor = f"export HWLOC_SYNTHETIC={TWO_THREADS} HWLOC_THISSYSTEM=1"
+    checkout(folder, site, "python=./place", processor, bound=bound)
+    (folder / "place").write_text(PLACE)
+    (folder / "place").chmod(0o755)
+    (job,) = slurm.ended(slurm.submit(folder, script, options=("--partition=threads", *options)))
+    assert job.code == 0 and "Warning" not in log(folder), log(folder)
+    return sorted(line.split() for line in (folder / "places").read_text().splitlines())
+
+
+@on_slurm
+@pytest.mark.parametrize("site", ["openmpi", "mpich"], ids=["mpirun", "srun"])
+def test_with_two_threads_per_core_each_rank_has_a_core_of_its_own(slurm, tmp_path, site):
+    """Slurm would otherwise put four ranks on two cores, and Open MPI would end with code 213."""
+    if (os.cpu_count() or 1) < 2:
+        pytest.skip("one core")
+    found = places(slurm, tmp_path, site, "single-node.sh", "--nodes=1-2", "--ntasks=4", bound=True)
+    assert [one[2:] for one in found] == [["t1", "0"], ["t1", "1"], ["t2", "0"], ["t2", "1"]]
+
+
+@on_slurm
+@pytest.mark.parametrize("site", ["openmpi", "mpich"], ids=["mpirun", "srun"])
+def test_scaling_fills_one_machine_after_another_with_every_launcher(slurm, tmp_path, site):
+    options = ("--nodes=2", "--ntasks-per-node=3", "--hint=multithread")
+    assert [one[:3] for one in places(slurm, tmp_path, site, "scaling.sh", *options)] == [
+        [str(ranks), str(rank), f"t{1 + rank // 3}"]
+        for ranks in (1, 2, 4, 6)
+        for rank in range(ranks)
+    ]
+
+
+# Other jobs.
+
+
+@pytest.fixture(scope="module")
+def local_run(tmp_path_factory) -> Path:
+    """Return the results of a quick main job in one process."""
+    path = tmp_path_factory.mktemp("local") / "local.h5"
+    done = healmpi("run", "jobs/main.toml", *sets(*QUICK), "-o", path, cwd=ROOT)
+    assert done.code == 0, done.err
+    return path
+
+
+@on_slurm
+@pytest.mark.parametrize(
+    ("site", "script", "options", "ranks", "library"),
+    [
+        ("openmpi", "single-node.sh", ["--ntasks=2"], 2, "Open MPI"),
+        ("mpich", "rank-per-node.sh", ["--nodes=2"], 2, "MPICH"),
+        ("pmix", "rank-per-node.sh", ["--nodes=2", "--ntasks-per-node=2"], 4, "Open MPI"),
+    ],
+    ids=["mpirun", "srun-pmi2", "srun-pmix"],
+)
+def test_each_launcher_gives_the_same_bits_as_a_local_run(
+    slurm, tmp_path, local_run, site, script, options, ranks, library
+):
+    if site == "pmix" and "can not load PMIx" in (slurm.folder / "slurmd.n1.log").read_text():
+        pytest.skip("Slurm cannot load libpmix.so: on Debian, libpmix-dev has it")
+    folder, quick = checkout(tmp_path, site), sets(*QUICK, "run.nodes=8")
+    (job,) = slurm.ended(slurm.submit(folder, script, *quick, options=options))
+    assert (job.state, job.code) == ("COMPLETED", 0), log(folder)
+    assert "\nVALID\n" in log(folder) and library in log(folder)
+    assert ranks_of(only(folder)) == ranks
+    assert_same_bits(only(folder), local_run)
+
+
+@on_slurm
+def test_a_launcher_that_does_not_match_the_mpi_is_rejected_with_advice(slurm, tmp_path):
+    folder = checkout(tmp_path, "mismatch")
+    (job,) = slurm.ended(
+        slurm.submit(folder, "single-node.sh", options=("--ntasks=2", "--time=20"))
+    )
+    assert (job.state, job.code) == ("FAILED", 2), log(folder)
+    assert "a launcher has started 2 processes" in log(folder)
+    assert "srun --mpi=list" in log(folder)
+    assert not list(folder.glob("**/*.h5"))
+
+
+@on_slurm
+def test_the_other_scripts_run_at_the_same_time(slurm, tmp_path):
+    quick = sets(*TINY, "run.cycles=3")
+    folder = checkout(tmp_path, "openmpi", *apptainer_site(tmp_path / "bin"))
+    stand_in_for_apptainer(tmp_path / "bin" / "apptainer", interpreter(tmp_path))
+    submitted = {
+        "ranks-per-node": slurm.submit(folder, "ranks-per-node.sh", *quick, NODES="8", options=("--nodes=2", "--ntasks-per-node=1")),
+        "scaling": slurm.submit(
+            folder, "scaling.sh", "strong", *quick, options=("--nodes=1", "--ntasks-per-node=2"), PER_RANK="2"
+        ),
+        "crashes": slurm.submit(
+            folder, "crashes.sh", *quick, *sets("run.nodes=10", "faults.crash_cycle=2"), options=("--ntasks=1",), FRACTIONS="0.3", SEEDS="1"
+        ),
+        "gpu": slurm.submit(
+            folder, "gpu.sh", *sets(*QUICK), DEVICE="cpu",
+            options=("--nodes=1", "--ntasks-per-node=2", "--gpus-per-node=2", "--cpus-per-task=1"),
+        ),
+        "apptainer": slurm.submit(folder, "apptainer.sh", *sets(*QUICK), options=("--nodes=2",)),
+    }  # fmt: skip
+    for name, number in submitted.items():
+        (job,) = slurm.ended(number)
+        assert (job.state, job.code) == ("COMPLETED", 0), (
+            folder / f"healmpi-{name}-{number}.log"
+        ).read_text()
+    assert ranks_of(folder / f"out/healmpi-ranks-per-node-{submitted['ranks-per-node']}.h5") == 2
+
+    scaling = (folder / f"healmpi-scaling-{submitted['scaling']}.log").read_text()
+    assert re.search(r"ranks +cycles/s.*\n +1 .* 1\.00 .*\n +2 ", scaling), scaling
+    crashes = (folder / f"healmpi-crashes-{submitted['crashes']}.log").read_text()
+    assert re.search(r"fraction +seed +accuracy.*\n +0\.3 +1 +0\.\d+ .* 7\n", crashes), crashes
+    # Both containers had to open the host's MPI.
+    containers = (tmp_path / "bin" / "apptainer.log").read_text().splitlines()
+    assert len(containers) == 2 and all(
+        f"MPI4PY_LIBMPI={PREFIXES['openmpi']}/lib/libmpi.so.40" in line for line in containers
+    )
+
+
+@on_slurm
+@pytest.mark.parametrize(("site", "shape"), [("openmpi", (2, 2)), ("mpich", (4, 1))])
+def test_messages_between_machines_are_measured_with_one_rank_or_more(slurm, tmp_path, site, shape):
+    folder = checkout(tmp_path, site)
+    nodes, each = shape
+    options = (f"--nodes={nodes}", f"--ntasks-per-node={each}")
+    (job,) = slurm.ended(
+        slurm.submit(
+            folder, "bench.sh", "latency", "--sizes", "8,1K", "--time", ".2", options=options
+        )
+    )
+    assert (job.state, job.code) == ("COMPLETED", 0), log(folder)
+    assert "\nVALID\n" in log(folder)
+    assert ranks_of(only(folder)) == nodes * each
+
+
+def apptainer_site(bin_folder: Path) -> list[str]:
+    mpi = PREFIXES["openmpi"]  # libmpi.so is a linker script
+    return [
+        f"PATH={bin_folder}:$PATH",
+        "image=healmpi.sif",
+        f"host_mpi={mpi}",
+        f"host_libmpi={mpi}/lib/libmpi.so.40",
+    ]
+
+
+def stand_in_for_apptainer(path: Path, inside: Path) -> None:
+    """Write a replacement for apptainer. It records its arguments and runs the command on the host,
+    with the variables for the container. inside: stands for the container's Python.
+    """
+    path.parent.mkdir()
+    path.write_text(
+        f"""#!/usr/bin/env bash
+set -euo pipefail
+echo "$*" >> "$0.log"
+[ "$1" = exec ]; shift
+while [ "${{1#--}}" != "$1" ]; do
+    if [ "$1" = --nv ]; then shift; continue; fi
+    if [ "$1" = --env ]; then IFS=, read -ra pairs <<< "$2"; export "${{pairs[@]}}"; fi
+    shift 2
+done
+[ "$1 $2" = "healmpi.sif /opt/healmpi/bin/python" ]; shift 2
+exec {inside} "$@"
+"""
+    )
+    path.chmod(0o755)
+
+
+def submit_launches(
+    slurm, folder: Path, launches: dict[str, str], show: str, *options: str
+) -> dict[str, str]:
+    """Submit a job for each launcher and return launcher -> number of the job. Its log is named by
+    the launcher.
+    """
+    return {
+        name: slurm.tool(
+            "sbatch",
+            "--parsable",
+            *options,
+            "--time=20",
+            f"--output={name}.log",
+            "--wrap",
+            f". jobs/mpi-env.sh; {launch} {show}",
+            cwd=folder,
+        ).out.strip()
+        for name, launch in launches.items()
+    }
+
+
+@on_slurm
+def test_each_rank_has_a_gpu_of_its_own(slurm, tmp_path):
+    folder = checkout(tmp_path, "openmpi")
+    launches = {
+        "mpirun": f"{PREFIXES['openmpi']}/bin/mpirun --bind-to none -n 4 {as_rank()}",
+        "srun": "srun",
+        "bound": "srun --gpu-bind=single:1",
+    }
+    show = "bash jobs/slurm/one-gpu.sh sh -c 'echo $CUDA_VISIBLE_DEVICES'"
+    options = ["--nodes=2", "--ntasks-per-node=2", "--gpus-per-node=2"]
+    for name, number in submit_launches(slurm, folder, launches, show, *options).items():
+        (job,) = slurm.ended(number)
+        text = (folder / f"{name}.log").read_text()
+        assert job.code == 0 and sorted(text.split()) == ["0", "0", "1", "1"], (name, text)
+
+
+@on_slurm
+def test_with_gpus_per_task_srun_and_hydra_work_and_open_mpi_is_rejected(slurm, tmp_path):
+    """With --gpus-per-task=1, Open MPI's daemon gets one GPU per machine and passes it to all ranks
+    there.
+    """
+    folder = checkout(tmp_path, "openmpi")
+    launches = {"srun": "srun"}
+    launches |= {name: f"{prefix}/bin/mpirun -n 2" for name, prefix in PREFIXES.items()}
+    launches["openmpi"] += f" {as_rank()}"
+    show = "bash jobs/slurm/one-gpu.sh sh -c 'echo GPU $CUDA_VISIBLE_DEVICES'"
+    options = ["--nodes=1", "--ntasks=2", "--gpus-per-task=1"]
+    for name, number in submit_launches(slurm, folder, launches, show, *options).items():
+        (job,) = slurm.ended(number)
+        text = (folder / f"{name}.log").read_text()
+        if name == "openmpi":
+            assert job.code == 2 and "local rank 1 has no GPU" in text, text
+            assert "mpirun needs sbatch --gpus-per-node=N" in text
+        else:
+            assert (job.code, sorted(re.findall(r"GPU (\d)", text))) == (0, ["0", "1"]), text
+
+
+@on_slurm
+def test_the_documented_command_starts_one_task_on_each_machine(slurm, tmp_path):
+    """The documented command unpacks an environment on all machines of a job with several tasks per
+    machine.
+    """
+    (line,) = re.findall(
+        r"^ +(srun .*) \\\n +tar xf", (ROOT / "docs/clusters.md").read_text(), re.MULTILINE
+    )
+    folder = checkout(tmp_path, "openmpi")
+    (job,) = slurm.ended(
+        slurm.script(folder, f"{line} printenv SLURMD_NODENAME", "--nodes=2", "--ntasks-per-node=2")
+    )
+    assert (job.code, len(log(folder).split()), len(set(log(folder).split()))) == (0, 2, 2), log(
+        folder
+    )
+
+
+def test_more_ranks_than_gpus_are_rejected(tmp_path):
+    command = ["bash", ROOT / "jobs/slurm/one-gpu.sh", "true"]
+    done = finish(
+        start(command, tmp_path, OMPI_COMM_WORLD_LOCAL_RANK="2", CUDA_VISIBLE_DEVICES="0,1"), 20
+    )
+    assert done.code == 2
+    assert "local rank 2 has no GPU" in done.err and "shows 2 (0,1)" in done.err
+
+
+@pytest.mark.parametrize(
+    ("share", "rank", "code", "text"),
+    [
+        ("2", "1", 0, "GPU 5"),
+        ("2", "2", 0, "GPU 7"),
+        ("2", "4", 2, "local rank 4 has no GPU"),
+        ("0", "0", 2, "RANKS_PER_GPU = '0' is not allowed: expected a whole number"),
+        ("two", "0", 2, "RANKS_PER_GPU = 'two' is not allowed: expected a whole number"),
+    ],
+)
+def test_consecutive_ranks_share_a_gpu_if_the_user_asks_for_it(tmp_path, share, rank, code, text):
+    show = "sh", "-c", "echo GPU $CUDA_VISIBLE_DEVICES"
+    given = {"RANKS_PER_GPU": share, "MPI_LOCALRANKID": rank, "CUDA_VISIBLE_DEVICES": "5,7"}
+    done = finish(start(["bash", ROOT / "jobs/slurm/one-gpu.sh", *show], tmp_path, **given), 20)
+    assert done.code == code and text in done.out + done.err, done
+
+
+@on_slurm
+@pytest.mark.parametrize("site", ["openmpi", "mpich"])
+def test_each_rank_is_bound_to_its_allocated_cores(slurm, tmp_path, site):
+    if (os.cpu_count() or 1) < 2:
+        pytest.skip("one core")
+    folder = checkout(tmp_path, site, bound=True)
+    mask = "grep -h Cpus_allowed_list /proc/self/status"
+    numbers = [
+        slurm.script(
+            folder,
+            f"launch {ranks} {as_rank(site)} {mask}",
+            f"--ntasks={ranks}",
+            f"--cpus-per-task={cores}",
+            "--nodes=1",
+        )
+        for ranks, cores in ((2, 1), (1, 2))
+    ]
+    assert [job.code for number in numbers for job in slurm.ended(number)] == [0, 0], log(folder)
+    assert sorted(log(folder).replace("Cpus_allowed_list:", "").split()) == ["0", "0-1", "1"]
+
+
+@on_slurm
+def test_each_rank_knows_the_end_of_the_job(slurm, tmp_path):
+    folder = checkout(tmp_path, "openmpi")
+    body = f"launch 1 {as_rank()} printenv SLURM_JOB_END_TIME"
+    body += "; date --date @$SLURM_JOB_END_TIME +%FT%T"
+    (job,) = slurm.ended(slurm.script(folder, body, "--ntasks=1", "--time=7"))
+    assert job.code == 0, log(folder)
+    start_s, end_s = (
+        np.datetime64(text).astype(int) for text in (job.facts["StartTime"], log(folder).split()[1])
+    )
+    assert end_s - start_s == 7 * 60
+
+
+@on_slurm
+def test_a_job_stays_stopped_after_a_stop_file_or_too_many_restarts(slurm, tmp_path):
+    submitted = []
+    for number, (stop, restarts, message) in enumerate(
+        [
+            ("run.h5.stop", 20, "stopped by out/run.h5.stop; remove it"),
+            ("STOP", 20, "stopped by out/STOP; remove it"),
+            (None, 0, "submit again with the same OUT"),
+        ]
+    ):
+        folder = checkout(tmp_path / str(number), "openmpi", f"MAX_RESTARTS={restarts}")
+        (folder / "out").mkdir()
+        if stop:
+            (folder / "out" / stop).touch()
+        script = "stoppable out/run.h5.stop bash -c 'exit 75'"
+        submitted.append((folder, slurm.script(folder, script, "--ntasks=1"), message))
+    for folder, number, message in submitted:
+        (job,) = slurm.ended(number)
+        assert (job.state, job.code, job.restarts) == ("FAILED", 75, 0)
+        assert message in log(folder)
+
+
+@on_slurm
+def test_an_array_task_beyond_the_suite_ends_with_a_message(slurm, tmp_path):
+    folder = checkout(tmp_path, "openmpi")
+    number = slurm.submit(folder, "array.sh", options=("--array=500", "--ntasks=1"), SUITE="S")
+    (job,) = slurm.ended(number)
+    assert job.code == 0
+    assert "nothing to do for task 500" in log(folder)
+
+
+# ReFrame.
+
+
+def reframe(folder: Path, system: str, *settings: str, run=start, test="HealmpiSuite"):
+    """Run a shipped ReFrame test with the shipped settings. Its exit code is 0 if the test
+    passed.
+    """
+    command = shutil.which(
+        "reframe", path=f"{PREFIXES['openmpi']}-reframe/bin:{os.environ['PATH']}"
+    )
+    if command is None:
+        pytest.skip(
+            "no ReFrame: python3 -m venv .venv-reframe && .venv-reframe/bin/pip install ReFrame-HPC"
+        )
+    options = ["-n", test, *(part for setting in settings for part in ("-S", f"{test}.{setting}"))]
+    shipped = [
+        "-C",
+        ROOT / "jobs/reframe/settings.py",
+        "-c",
+        ROOT / "jobs/reframe/healmpi_checks.py",
+    ]
+    environment = {
+        "HEALMPI_PYTHON": str(interpreter(folder)),
+        "HEALMPI_MPI_BIN": f"{PREFIXES['openmpi']}/bin",
+        "HOME": str(
+            folder.parent
+        ),  # ReFrame examines the processor once, and keeps the result here
+        "TMPDIR": str(folder),
+    }
+    arguments = [
+        command,
+        "--nocolor",
+        "--prefix",
+        folder,
+        *shipped,
+        f"--system={system}",
+        *options,
+        "--run",
+        "--performance-report",
+    ]
+    return finish(run(arguments, folder, **environment), 280)
+
+
+def small_suite(folder: Path) -> list[str]:
+    """Write a suite, and return the settings with which ReFrame runs one of its two experiments."""
+    (folder / "two.toml").write_text(SUITE.format(model='name = "logistic"'))
+    return [f"suite={folder / 'two.toml'}", "only=s1"]
+
+
+def assert_figures(done, system: str) -> None:
+    assert done.code == 0, f"{done.out}\n{done.err}"
+    assert "PASSED" in done.out and f"@{system}" in done.out
+    assert re.search(r"s1\.accuracy_mean .* 0\.7", done.out), done.out
+    assert re.search(r"s1\.wall_s +│ s ", done.out) and "s2.wall_s" not in done.out, done.out
+
+
+@on_slurm
+def test_reframe_passes_a_valid_suite_on_slurm_and_reads_its_figures(slurm, tmp_path):
+    done = reframe(tmp_path, "cluster", *small_suite(tmp_path), "ranks=2", run=slurm.start)
+    assert_figures(done, "cluster")
+
+
+def test_reframe_passes_a_valid_suite_without_a_scheduler_and_reads_its_figures(tmp_path):
+    assert_figures(reframe(tmp_path, "laptop", *small_suite(tmp_path), "ranks=1"), "laptop")
+
+
+def test_reframe_fails_a_suite_that_could_not_run(tmp_path):
+    done = reframe(tmp_path, "laptop", "suite=absent", "ranks=1")
+    assert done.code == 1, done.out
+    assert "FAILED" in done.out
+
+
+def test_reframe_fails_a_valid_suite_unless_it_agrees_with_its_reference(tmp_path):
+    one = ("only=spambase-heal-hubs-s1", "ranks=1")
+    done = reframe(tmp_path, "laptop", *one, test="HealmpiReference")
+    assert done.code == 0 and "runs_with_same_bits" in done.out, f"{done.out}\n{done.err}"
+    done = reframe(tmp_path, "laptop", *small_suite(tmp_path), "ranks=1", test="HealmpiReference")
+    assert done.code == 1 and "no reference" in " ".join(done.out.split()), done.out
+
+
+def test_reframe_compares_bench_with_the_figures_of_an_earlier_job(tmp_path):
+    quick = (
+        "names=latency",
+        "options=--time .2 --sizes 8,1K",
+        f"baseline={tmp_path / 'figures.txt'}",
+    )
+    baseline = "FOM cases 9 case\nFOM latency_host_8B_2r {} us\nVALID\n"
+    (tmp_path / "figures.txt").write_text(baseline.format(1e6))
+    done = reframe(tmp_path, "laptop", *quick, test="HealmpiBench")
+    assert done.code == 0 and "PASSED" in done.out, f"{done.out}\n{done.err}"
+    assert re.search(r"valid_cases +│ case +│ +2 ", done.out), done.out
+    (tmp_path / "figures.txt").write_text(baseline.format(1e-6))
+    done = reframe(tmp_path, "laptop", *quick, test="HealmpiBench")
+    assert done.code == 1 and re.search(r"latency_host_8B_2r.*expected 1e-06", done.out), done.out
+
+
+# The ends of the jobs that have waited for Slurm.
+
+
+@on_slurm
+def test_a_stopped_task_of_an_array_is_requeued_without_the_others(slurm, stopped_array):
+    folder, number = stopped_array
+    assert {(job.facts["ArrayTaskId"], job.state, job.restarts) for job in slurm.ended(number)} == {
+        ("0", "COMPLETED", 0),
+        ("1", "COMPLETED", 1),
+    }, log(folder)
+    assert (log(folder).count("task 0"), log(folder).count("task 1")) == (1, 2)
+
+
+@on_slurm
+def test_an_array_continues_after_a_node_fails(slurm, failed_array):
+    folder, number = failed_array
+    assert {
+        (job.facts["ArrayTaskId"], job.state, job.code, job.restarts) for job in slurm.ended(number)
+    } == {("0", "COMPLETED", 0, 1), ("1", "COMPLETED", 0, 0)}, log(folder)
+    assert sorted(path.stem for path in folder.glob("out/S/*.h5")) == ["s1", "s2"]
+    for path in folder.glob("out/S/*.h5"):
+        assert "verdict: VALID" in healmpi("info", path, cwd=ROOT).out
+
+
+@on_slurm
+def test_a_job_signalled_before_its_limit_resumes_with_the_same_bits(slurm, signalled):
+    folder, number = signalled
+    (job,) = slurm.ended(number)
+    assert (job.state, job.code, job.restarts) == ("COMPLETED", 0, 1), log(folder)
+    assert "continuing after 3 of 6 cycles" in log(folder) and "\nVALID\n" in log(folder)
+    home = healmpi("run", "jobs/main.toml", *RESUMED, "-o", "home.h5", cwd=folder)
+    assert home.code == 0, home.err
+    assert_same_bits(folder / "out" / "a.h5", folder / "home.h5")
+
+
+@on_slurm
+def test_slurms_time_limit_stops_a_run_cleanly(slurm, limited):
+    folder, number = limited
+    (job,) = slurm.ended(number)
+    assert (job.state, job.code) == ("FAILED", 75), log(folder)
+    assert "long.h5.stop exists" in log(folder), "Slurm's signal has not stopped the run"
+    assert "submit again with the same OUT to resume" in log(folder)
+    assert (folder / "out" / "long.h5.parts" / "checkpoint.json").exists()
+    assert not (folder / "out" / "long.h5.stop").exists()
+
+
+@on_slurm
+def test_a_local_slurm_ends_with_its_owner_process(owner, slurm, tmp_path):
+    """This test is the last one of the file, since it ends the cluster."""
+    job = slurm.start(["srun", "-N2", "sleep", "600"], tmp_path)
+    try:
+        slurm.until(
+            "a running job", lambda: "RUNNING" in slurm.tool("squeue", "-h", "-o", "%T").out, 280
+        )
+        owner.kill()
+        owner.wait(280)
+        slurm.until("the end", lambda: not (slurm.folder / "slurm.conf").exists(), 280)
+        slurm.until("no process left", lambda: not processes_of(slurm.folder), 280)
+    finally:
+        finish(job, 1)
+
+
+def processes_of(folder: Path) -> list[str]:
+    """Return the running daemons of the cluster in this folder."""
+    mark = f"HEALMPI_CLUSTER={folder}".encode()
+    found = []
+    for process in Path("/proc").glob("[0-9]*"):
+        try:
+            if mark in (process / "environ").read_bytes().split(b"\0"):
+                found.append((process / "comm").read_text())
+        except OSError:
+            continue
+    return found

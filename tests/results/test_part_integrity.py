@@ -1,0 +1,1264 @@
+"""Damaged parts of ranks never lead to wrong numbers; their intact cycles are used and reported."""
+
+from __future__ import annotations
+
+import dataclasses
+import hashlib
+import itertools
+import json
+import os
+import random
+import re
+import shutil
+import subprocess
+import sys
+import time
+import types
+from collections import Counter
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+import drawn
+import h5py
+import numpy as np
+import pytest
+from digests import fixed_length
+from launch import ROOT, SUPPORT, finish, healmpi, mpirun, sets, start, start_forked, wait_until
+
+from healmpi import messages
+from healmpi.config.configuration import Config, hash_of
+from healmpi.config.identity import text_of
+from healmpi.engine import stop_conditions
+from healmpi.results import info, merge
+from healmpi.results import writer as writer_module
+from healmpi.results.folder import PartsFolder
+from healmpi.results.integrity import FAULTS, Damage, digest
+from healmpi.results.part_integrity import (
+    END_DIGEST,
+    end_digest,
+    first_row,
+    growing,
+    heads,
+    next_row,
+)
+from healmpi.results.parts import check_part, read_parts
+from healmpi.results.schema import COMMITTED, GROWING, PHASES, ROBUST, SIMULATED, ResultsError
+from healmpi.results.writer import CycleRows, FaultRow, GroupRow, PartWriter
+from healmpi.runs import run_one
+from healmpi.runs import suite_file as suites
+
+pytestmark = pytest.mark.slow
+
+KINDS = (messages.kind("part_ask"), messages.MODEL)
+CYCLES, FLUSH_EVERY, COUNT = 7, 2, 2
+"""Sizes of the small run: two ranks of two nodes, flushes after cycles 2, 4, 6 and 7."""
+
+
+def rows(rank: int, cycle: int) -> CycleRows:
+    rng = np.random.default_rng(100 * rank + cycle)
+    sent = rng.integers(0, 50, (COUNT, len(KINDS)))
+    known = {
+        name: rng.random(COUNT, np.float32)
+        for name in ("accuracy", "loss", "own_accuracy", "train_loss")
+    }
+    known |= {
+        name: rng.integers(0, 9, COUNT) for name in ("incarnation", "staleness", "model_crc32")
+    }
+    known |= {
+        "trained": rng.random(COUNT) < 0.5,
+        "alive": np.ones(COUNT, bool),
+        "is_hub": rng.random(COUNT) < 0.3,
+    }
+    known |= {f"messages_{way}": sent for way in ("out", "in")} | {
+        f"bytes_{way}": sent * 2**33 for way in ("out", "in")
+    }
+    known |= {
+        "messages_dropped": 0 * sent,
+        "seconds": rng.random((COUNT, len(PHASES))),
+        "class_hits": rng.integers(0, 5, 2),
+    }
+    return CycleRows(cycle=cycle, ticks=3, views=rng.integers(-1, 4, (COUNT, 3), np.int32), **known)
+
+
+def append(writer: PartWriter, rank: int, cycle: int) -> None:
+    first = rank * COUNT
+    group = GroupRow(
+        cycle, 0, 10 * cycle + rank, first, first, 0, False, 1, 0.5, (first, first + 1)
+    )
+    writer.append(rows(rank, cycle), [group], [FaultRow(cycle, 1, first, "crash", "start")])
+
+
+def open_part(
+    out: Path, rank: int, ranks: int = 2, samples: Sequence[np.ndarray] = ()
+) -> PartWriter:
+    config = Config.from_table(
+        {"run": {"cycles": CYCLES, "nodes": ranks * COUNT, "algorithm": "ring"}}
+    ).resolve(1)
+    samples = samples or [np.arange(5) + 10 * rank, np.arange(3)]
+    return PartWriter(
+        PartsFolder(out).part(rank), rank=rank, ranks=ranks, nodes=range(rank * COUNT, rank * COUNT + COUNT), total_nodes=ranks * COUNT,
+        config_json=config.to_json(), config_toml=config.to_toml(), config_hash=hash_of(config.to_json()),
+        title="a ring", scenario="no faults",
+        kinds=KINDS, view_size=3, hub_count=2, flush_every=FLUSH_EVERY, provenance={"healmpi": "0", "seed": 1}, run_id="a",
+        partition=(samples, np.resize([[3, 2], [1, 2]], (COUNT, 2)), np.array([2, 2])),
+    )  # fmt: skip
+
+
+def end(writer: PartWriter) -> None:
+    writer.finish(
+        model_digests=["0f" * 32] * COUNT, models=np.ones((COUNT, 5), np.float32), rank_facts={"host": "h", "pid": 7, "wall_s": 2.0},
+        audit=[], audited=True, survivors_finished=True,
+    )  # fmt: skip
+    writer.close()
+
+
+def write_part(
+    out: Path, rank: int, cycles: int = CYCLES, ended: bool = True, ranks: int = 2
+) -> Path:
+    writer = open_part(out, rank, ranks)
+    for cycle in range(1, cycles + 1):
+        append(writer, rank, cycle)
+    if ended:
+        end(writer)
+    writer.close()
+    return PartsFolder(out).part(rank)
+
+
+@pytest.fixture(scope="module")
+def good(tmp_path_factory) -> Path:
+    """Write the results file of an undamaged run, and its parts.
+
+    Chunks are small: otherwise most of a part is unused space.
+    """
+    out = tmp_path_factory.mktemp("good") / "out.h5"
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(writer_module, "CHUNK_BYTES", 256)
+        patch.setattr(writer_module, "FLUSHES_CHUNK_ROWS", 4)
+        for rank in (0, 1):
+            write_part(out, rank)
+    return merge.merge(out, remove_parts=False)
+
+
+def copied(good: Path, folder: Path) -> tuple[Path, Path]:
+    """Copy the parts of the good run. Return the path of the results file and the part of
+    rank 1.
+    """
+    out = folder / "out.h5"
+    shutil.rmtree(PartsFolder(out).path, ignore_errors=True)
+    shutil.copytree(PartsFolder(good).path, PartsFolder(out).path)
+    return out, PartsFolder(out).part(1)
+
+
+def merged(out: Path) -> list[str]:
+    """Merge the parts and return the notes on them."""
+    notes: list[str] = []
+    merge.merge(out, remove_parts=False, force=True, note=notes.append)
+    return notes
+
+
+def assert_rows_are_those_of(good: Path, out: Path, lost: bool) -> int:
+    """Check that all cycles of a merged file equal those of the good one, and return their number.
+
+    lost: whether the values of rank 1 are missing.
+    """
+    nodes = slice(0, COUNT if lost else 2 * COUNT)
+    with h5py.File(good) as one, h5py.File(out) as other:
+        count = len(other["cycles/cycle"])
+        last = other["cycles/cycle"][-1] if count else 0
+        for name in (name for name in GROWING if name in one):
+            mine, theirs = fixed_length(one[name]), fixed_length(other[name])
+            if name.startswith(("cycles/", "overlay/")):
+                mine, theirs = mine[:count], theirs[:count]
+                mine, theirs = (
+                    (mine[:, nodes], theirs[:, nodes]) if mine.ndim > 1 else (mine, theirs)
+                )
+            else:
+                group = name.split("/")[0]
+                kept = (one[f"{group}/cycle"][:] <= last) & (one[f"{group}/node"][:] < nodes.stop)
+                mine = mine[kept]
+            assert theirs.tobytes() == mine.tobytes(), f"{name} of {count} cycles"
+        return count
+
+
+def contents(part: Path) -> dict[str, object]:
+    """Return everything that merging uses of a complete part, read with h5py alone."""
+    found: dict[str, object] = {}
+    with h5py.File(part) as file:
+        counts = file["committed"][:5].tolist()
+        for name, column in GROWING.items():
+            if name not in file:  # `scores`, since classification has none
+                continue
+            found[name] = fixed_length(file[name])[
+                : counts[COMMITTED.index(column.in_parts)]
+            ].tobytes()
+        for group in ("partition", "models"):
+            found |= {
+                f"{group}/{name}": fixed_length(table).tobytes()
+                for name, table in file[group].items()
+            }
+        for place in ("/", "config", "provenance", "facts"):
+            found |= {
+                f"{place} {name}": np.array(value).tolist()
+                for name, value in file[place].attrs.items()
+            }
+    return found
+
+
+def outcome(good: Path, out: Path, part: Path, expected: dict[str, object]) -> str:
+    """Merge the parts, and return how the part of rank 1 was used.
+
+    Fails if the file has a wrong number or an unexpected error occurs. expected: contents of the
+    undamaged part.
+    """
+    try:
+        said = check_part(part)
+    except ResultsError as error:
+        said = str(error)
+        assert str(part) in said and "\n" not in said
+    if said == f"good, finished, {CYCLES} cycles":
+        assert contents(part) == expected
+        return "unhurt"
+    try:
+        notes = merged(out)
+    except ResultsError as error:
+        assert "\n" not in str(error)
+        return "refused"
+    with h5py.File(out) as file:
+        state = file["ranks/state"][1]
+        assert not file.attrs["complete"]
+    count = assert_rows_are_those_of(good, out, lost=state == 3)
+    assert notes == [said], "verify and merge report the same damage"
+    assert "INVALID" in info.describe(out)
+    if state == 3:
+        return "unreadable"
+    assert state == 1 and (
+        f"good to cycle {count}" in said if count else "no cycle is good" in said
+    ), (said, count)
+    return "cut"
+
+
+def resident_mb() -> float:
+    """Return the resident memory of this process."""
+    return int(Path("/proc/self/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE") / 2**20
+
+
+def test_the_memory_of_a_writer_does_not_grow_with_its_part(tmp_path, monkeypatch):
+    """The part has 40 tables of up to 4 MB, which HDF5's cache would all keep."""
+    monkeypatch.setattr(sys.modules[__name__], "COUNT", 2000)
+    writer = open_part(tmp_path / "out.h5", 0, samples=[np.arange(1)] * 2000)
+    made = rows(0, 1)
+    writer.append(made, [], [])
+    writer.flush()
+    before = resident_mb()
+    for cycle in range(2, 250):
+        writer.append(dataclasses.replace(made, cycle=cycle), [], [])
+    assert resident_mb() - before < 20
+    writer.close()
+    assert PartsFolder(tmp_path / "out.h5").part(0).stat().st_size > 50 * 2**20
+
+
+# Parts of a running job.
+
+
+WRITING = """
+import sys, time
+from pathlib import Path
+sys.path[:0] = sys.argv[1:3]
+import test_part_integrity as parts
+out = Path("out.h5")
+parts.PartsFolder(out).path.mkdir()
+lock = parts.PartsFolder(out).hold()
+writers = [parts.open_part(out, rank) for rank in (0, 1)]
+for cycle in range(1, 100_000):
+    for rank, writer in enumerate(writers):
+        parts.append(writer, rank, cycle)
+    time.sleep(0.1)
+"""
+"""A run on two ranks that continues until it is killed."""
+
+
+def test_parts_can_be_verified_while_a_run_writes_them(
+    tmp_path,
+):
+    records = pytest.importorskip(
+        "healmpi_analysis.records", reason="the extra `analysis` is not installed"
+    )
+    folder, process = (
+        PartsFolder(tmp_path / "out.h5"),
+        start([sys.executable, "-c", WRITING, Path(__file__).parent, SUPPORT], tmp_path),
+    )
+    try:
+        wait_until(
+            lambda: (
+                len(folder.parts()) == 2
+                and all("good to cycle" in said_of(one) for one in folder.parts())
+            ),
+            280,
+            "both write",
+        )
+        good = 0
+        for _ in range(5):
+            last = good
+            good = wait_until(lambda last=last: common_cycle(folder, last), 280, "both write more")
+            record = records.read_record(folder.path)
+            assert record.facts.reasons == (
+                f"being written, complete up to cycle {record.cycles[-1]}",
+            )
+            assert len(record.cycles) == record.cycles[-1] >= good, "verified cycles can be read"
+            assert (record.series["live"] == 2 * COUNT).all(), (
+                "unwritten rows must not be read as zeros"
+            )
+        # After an old chunk is overwritten, the part can no longer be verified beyond it.
+        with h5py.File(folder.part(0), locking=False) as file:
+            place = file["cycles/alive"].id.get_chunk_info(0).byte_offset
+        with folder.part(0).open("r+b") as stream:
+            stream.seek(place)
+            stream.write(b"\7")
+        with pytest.raises(Damage, match="from the first cycle onward fail their SHA-256"):
+            check_part(folder.part(0))
+    finally:
+        finish(process, 0.1)
+    assert not folder.is_running()
+    with pytest.raises(Damage, match="from the first cycle onward fail their SHA-256"):
+        check_part(folder.part(0))
+
+
+def common_cycle(folder: PartsFolder, last: int) -> int:
+    """Return the cycle up to which all parts of a run are good, or 0 if that is not after `last`."""
+    found = []
+    for part in folder.parts():
+        said = re.fullmatch(r"being written, good to cycle (\d+)", check_part(part))
+        assert said
+        found.append(int(said[1]))
+    return min(found) if min(found) > last else 0
+
+
+def said_of(part: Path) -> str:
+    """Return the state of a part, or the message about its damage."""
+    try:
+        return check_part(part)
+    except ResultsError as error:
+        return str(error)
+
+
+# Parts of earlier versions.
+
+
+def as_schema_1_1(part: Path) -> None:
+    """Turn a part into one of schema 1.1: without digests and names of message kinds, and with
+    fewer tables.
+    """
+    younger = (
+        "own_accuracy",
+        "class_hits",
+        "time_s",
+        "common_hubs",
+        "backdoor_success",
+        *SIMULATED,
+        *ROBUST,
+    )
+    with h5py.File(part, "a") as file:
+        for name in ("kinds", "kinds_carrying_models", "title", "scenario", END_DIGEST):
+            del file.attrs[name]
+        file.attrs["schema_version"] = "1.1"
+        counts, sizes = (
+            file["committed"][: len(COMMITTED)],
+            np.diff(file["partition/node_offsets"][:]),
+        )
+        digests, models = file["models/sha256"][:], file["models/parameters"][:]
+        known = (
+            "committed",
+            "flushes",
+            "partition/node_offsets",
+            "partition/test_counts",
+            "models",
+        )
+        for name in (*known, *(f"cycles/{one}" for one in younger)):
+            del file[name]
+        file["committed"], file["partition/node_sizes"], file["sha256"], file["models"] = (
+            counts,
+            sizes,
+            digests,
+            models,
+        )
+
+
+def as_schema_1_0(part: Path) -> None:
+    """Turn a part into one of the first release, which did not identify its runs."""
+    as_schema_1_1(part)
+    with h5py.File(part, "a") as file:
+        file.attrs["schema_version"] = "1.0"
+        del file.attrs["run_id"]
+
+
+@pytest.mark.parametrize("convert", [as_schema_1_0, as_schema_1_1])
+def test_parts_of_an_earlier_version_are_merged(good, tmp_path, convert):
+    out, part = copied(good, tmp_path)
+    parts = PartsFolder(out).parts()
+    for one in parts:
+        convert(one)
+    before = [one.read_bytes() for one in parts]
+    assert merged(out) == []
+    assert [one.read_bytes() for one in parts] == before and sorted(tmp_path.iterdir()) == [
+        out,
+        PartsFolder(out).path,
+    ]
+    with h5py.File(good) as one, h5py.File(out) as other:
+        assert (
+            other.attrs["complete"] == 1
+            and other.attrs["title"] == "ring"
+            and len(other["cycles/cycle"]) == CYCLES
+        )
+        stored = other["config"].attrs
+        assert stored["changed"] == text_of(json.loads(stored["json"])) != "{}"
+        same = ("alive", "accuracy", "seconds", "messages_out", "bytes_in", "model_crc32")
+        tables = [
+            *(f"cycles/{name}" for name in same),
+            "overlay/views",
+            "groups/members",
+            "faults/node",
+            "partition/sample_indices",
+        ]
+        for name in [*tables, "partition/node_offsets", "models/sha256", "models/parameters"]:
+            assert fixed_length(one[name]).tobytes() == fixed_length(other[name]).tobytes(), name
+        assert (
+            np.isnan(other["cycles/own_accuracy"][:]).all()
+            and np.isnan(other["cycles/class_accuracy"][:]).all()
+        )
+    part.write_bytes(part.read_bytes()[:3000])
+    assert [note.startswith(f"{part} is ") for note in merged(out)] == [True]
+    with h5py.File(out) as file:
+        assert file["ranks/state"][:].tolist() == [0, 2]  # finished, missing
+
+
+@pytest.mark.parametrize("earlier", [False, True], ids=["this version", "an earlier version"])
+def test_parts_are_removed_only_if_the_merged_file_is_complete(good, tmp_path, earlier):
+    def is_removed(spoil: Callable[[PartsFolder], object]) -> bool:
+        out, _ = copied(good, tmp_path)
+        folder = PartsFolder(out)
+        for part in folder.parts() if earlier else ():
+            as_schema_1_1(part)
+        spoil(folder)
+        before = {path: path.read_bytes() for path in folder.leftovers()}
+        merge.merge(out, remove_parts=True, force=True)
+        assert (
+            not folder.path.exists()
+            or {path: path.read_bytes() for path in folder.leftovers()} == before
+        )
+        return not folder.path.exists()
+
+    assert is_removed(lambda folder: None)
+    assert not is_removed(
+        lambda folder: folder.part(1).write_bytes(folder.part(1).read_bytes()[:3000])
+    ), "a damaged part"
+    assert not is_removed(lambda folder: folder.part(7).write_bytes(b"something")), (
+        "a part of no rank"
+    )
+    assert not is_removed(lambda folder: folder.part(0).unlink()), (
+        "a missing part may be on another machine"
+    )
+
+
+def test_parts_of_a_killed_run_are_kept_since_it_can_be_resumed(tmp_path):
+    out = tmp_path / "out.h5"
+    stopped_at(out, 3)
+    before = PartsFolder(out).leftovers()
+    merge.merge(out, remove_parts=True)
+    assert PartsFolder(out).leftovers() == before
+    assert execute(out, resume=True) == out and info.conclusion(out)[0] == []
+
+
+# How digests are computed.
+
+
+def test_the_chain_of_digests_is_computed_as_documented(tmp_path):
+    def attributes(where: str, attrs: h5py.AttributeManager, names: list[str]) -> str:
+        return "".join(f"attribute {where} {name} {value(attrs[name])}\n" for name in names)
+
+    def value(one) -> str:
+        if isinstance(one, str):
+            return json.dumps(one)
+        if isinstance(one, np.ndarray) and one.dtype == object:
+            return "[" + ", ".join(json.dumps(text) for text in one) + "]"
+        return f"{one.dtype.str} scalar {one.tobytes().hex()}"
+
+    def of_dataset(name: str) -> str:
+        table = file[name][()]
+        head = f"{table.dtype.str} {'x'.join(map(str, table.shape))}\n"
+        return f"dataset {name} {hashlib.sha256(head.encode() + table.tobytes()).hexdigest()}\n"
+
+    def of_table(name: str) -> str:
+        return (
+            f"table {name} {file[name].dtype.str} "
+            f"{'x'.join(map(str, file[name].shape[1:])) or 'scalar'}"
+        )
+
+    cycle_tables = [
+        "cycle", "ticks", "time_s", "common_hubs", "accuracy", "loss", "own_accuracy", "backdoor_success", "train_loss", "trained", "alive",
+        "is_hub", "incarnation", "staleness", "model_crc32", "seconds", "messages_out", "messages_in", "messages_dropped", "bytes_out",
+        "bytes_in", *SIMULATED, *ROBUST, "averaged_accuracy", "averaged_loss", "averaged_s", "consensus_distance", "link_bytes",
+        "steps_trained", "steps_kept", "steps_open", "class_hits",
+    ]  # fmt: skip
+    group_tables = [
+        "cycle",
+        "attempt",
+        "epoch",
+        "node",
+        "coordinator",
+        "outcome",
+        "reused",
+        "weight",
+        "seconds",
+        "size",
+        "members",
+    ]
+    order = [(f"cycles/{name}", 0) for name in cycle_tables] + [
+        ("overlay/cycle", 1),
+        ("overlay/views", 1),
+    ]
+    order += [(f"groups/{name}", 3 if name == "members" else 2) for name in group_tables]
+    order += [(f"faults/{name}", 4) for name in ("cycle", "tick", "node", "kind", "detail")]
+    with h5py.File(write_part(tmp_path / "out.h5", 1)) as file:
+        late = ["audit", "audited", "survivors_finished"]
+        text = attributes(
+            "/", file.attrs, sorted({*file.attrs} - {*late, "finished", "end_sha256"})
+        )
+        text += "".join(
+            attributes(where, file[where].attrs, sorted(file[where].attrs))
+            for where in ("config", "provenance")
+        )
+        text += "".join(
+            of_dataset(f"partition/{name}")
+            for name in ("node_offsets", "sample_indices", "label_counts", "test_counts")
+        )
+        text += "".join(f"{of_table(name)}\n" for name, _ in order)
+        found = [hashlib.sha256(text.encode()).digest()]
+        counts = [
+            [0] * 5,
+            *([cycles, cycles, cycles, 2 * cycles, cycles] for cycles in (2, 4, 6, 7)),
+        ]
+        for before, after in itertools.pairwise(counts):
+            one = hashlib.sha256(found[-1])
+            for name, entry in order:
+                one.update(f"{of_table(name)} {before[entry]} {after[entry]}\n".encode())
+                one.update(file[name][before[entry] : after[entry]].tobytes())
+            found.append(one.digest())
+        expected = [
+            np.array(count, "<i8").tobytes() + one for count, one in zip(counts, found, strict=True)
+        ]
+        assert [row.tobytes() for row in file["flushes"][:5]] == expected and file["committed"][
+            :
+        ].tobytes() == expected[-1]
+        assert not file["flushes"][5:].any()
+        text = (
+            f"flush {expected[-1].hex()}\n"
+            + attributes("/", file.attrs, late)
+            + attributes("facts", file["facts"].attrs, ["host", "pid", "wall_s"])
+        )
+        text += of_dataset("models/sha256") + of_dataset("models/parameters")
+        assert (
+            file.attrs["end_sha256"] == hashlib.sha256(text.encode()).hexdigest().encode()
+            and file.attrs["finished"] == 1
+        )
+
+
+def test_verify_reports_how_many_cycles_a_part_has(tmp_path):
+    assert check_part(write_part(tmp_path / "a.h5", 0)) == "good, finished, 7 cycles"
+    assert (
+        check_part(write_part(tmp_path / "b.h5", 0, 5, ended=False))
+        == "good to cycle 5, unfinished"
+    )
+    assert (
+        check_part(write_part(tmp_path / "c.h5", 0, 0, ended=False))
+        == "good, unfinished, no cycle recorded"
+    )
+
+
+# Single errors.
+
+
+def seal(path: Path) -> None:
+    """Compute valid digests for the changed content, so that only its plausibility remains to be
+    checked.
+    """
+    with h5py.File(path, "r+") as file:
+        tables, flushes = growing(file), file["flushes"]
+        row = first_row(
+            file,
+            {
+                f"partition/{name}": digest(table)
+                for name, table in file.get("partition", {}).items()
+            },
+            tables,
+        )
+        counts = [one for one in flushes[:, : len(COMMITTED)].tolist() if any(one)]
+        flushes[0] = row
+        for number, one in enumerate(counts, 1):
+            row = next_row(
+                row, one, heads(tables), lambda name, start, stop: [tables[name][start:stop]]
+            )
+            flushes[number] = row
+        file["committed"][...] = row
+        file.attrs[END_DIGEST] = np.bytes_(
+            end_digest(
+                file, row, {f"models/{name}": digest(one) for name, one in file["models"].items()}
+            )
+        )
+
+
+def attribute(name: str, value) -> Callable[[h5py.File], None]:
+    return lambda file: file.attrs.__setitem__(name, value)
+
+
+def number(name: str, where: tuple, value) -> Callable[[h5py.File], None]:
+    return lambda file: file[name].__setitem__(where, value)
+
+
+def without(name: str) -> Callable[[h5py.File], None]:
+    return lambda file: file.__delitem__(name)
+
+
+def instead(name: str, **what) -> Callable[[h5py.File], None]:
+    def change(file: h5py.File) -> None:
+        del file[name]
+        file.create_dataset(name, **what)
+
+    return change
+
+
+def external(file: h5py.File) -> None:
+    del file["cycles/loss"]
+    file["cycles/loss"] = h5py.ExternalLink("elsewhere.h5", "/cycles/loss")
+
+
+def soft(file: h5py.File) -> None:
+    del file["cycles/loss"]
+    file["cycles/loss"] = h5py.SoftLink("/cycles/accuracy")
+
+
+def virtual(file: h5py.File) -> None:
+    del file["cycles/loss"]
+    layout = h5py.VirtualLayout((8, COUNT), "f4")
+    layout[:] = h5py.VirtualSource("elsewhere.h5", "loss", (8, COUNT))
+    file["cycles"].create_virtual_dataset("loss", layout)
+
+
+def hard_loop(file: h5py.File) -> None:
+    file["cycles/cycles"] = file["cycles"]
+
+
+# error -> (how it is made, pattern of the message)
+WRONG = {
+    "ranks of a billion": (attribute("ranks", 2**31), "'ranks' is 2147483648"),
+    "more ranks than nodes": (attribute("ranks", 5), "'ranks' is 5"),
+    "no ranks": (attribute("ranks", 0), "'ranks' is 0"),
+    "ranks as text": (attribute("ranks", "2"), "'ranks' is '2'"),
+    "ranks as fraction": (attribute("ranks", 2.0), "'ranks' is 2.0"),
+    "rank beyond": (attribute("rank", 2), "'rank' is 2"),
+    "hubs without end": (attribute("hub_count", 2**30), "'hub_count' is 1073741824"),
+    "views without end": (attribute("view_size", 2**30), "'view_size' is 1073741824"),
+    "views of another width": (attribute("view_size", 4), "overlay/views has rows of shape"),
+    "fewer nodes": (attribute("node_count", 1), "has the shape|has rows of shape"),
+    "more nodes": (attribute("node_count", 3), "'node_count' is 3"),
+    "nodes elsewhere": (attribute("first_node", -1), "'first_node' is -1"),
+    "kinds of nothing": (attribute("kinds", 7), "kinds"),
+    "kinds without ASCII": (attribute("kinds", np.array(["ä", "model"], h5py.string_dtype())), "kinds"),
+    "another configuration": (lambda file: file["config"].attrs.__setitem__("json", '{"run": {"cycles": 3}}'), "'json' has the hash"),
+    "another hash": (attribute("config_hash", "0" * 16), "'json' has the hash"),
+    "a title that is a number": (attribute("title", 3), "'title' is 3"),
+    "no configuration": (without("config"), "cannot be read|config"),
+    "no provenance": (without("provenance"), "cannot be read|provenance"),
+    "no hubs": (without("cycles/is_hub"), "cycles/is_hub is missing"),
+    "no overlay": (without("overlay"), "overlay/cycle is missing"),
+    "no flushes": (without("flushes"), "flushes is missing"),
+    "nothing committed": (without("committed"), "committed is missing"),
+    "half a partition": (without("partition/test_counts"), "partition/test_counts is missing"),
+    "a table as group": (lambda file: (file.__delitem__("cycles/loss"), file.create_group("cycles/loss")), "cycles/loss is missing"),
+    "another type": (instead("cycles/loss", data=np.zeros((8, COUNT))), "cycles/loss has type float64"),
+    "another width": (instead("cycles/loss", data=np.zeros((8, 3), "f4")), "cycles/loss has rows of shape"),
+    "too few rows": (instead("cycles/loss", shape=(3, COUNT), dtype="f4"), "flushes from"),
+    "a shape of nothing": (instead("cycles/loss", shape=(2**40, COUNT), dtype="f4", chunks=(4, COUNT)), "bytes declared"),
+    "compressed": (instead("cycles/loss", data=np.zeros((8, COUNT), "f4"), compression=1), "filter"),
+    "texts of any length": (instead("cycles/loss", shape=(8, COUNT), dtype=h5py.string_dtype()), "has type object"),
+    "references": (instead("cycles/loss", shape=(8, COUNT), dtype=h5py.ref_dtype), "which healmpi does not write"),
+    "a link to elsewhere": (external, "to another place"),
+    "a soft link": (soft, "to another place"),
+    "another file's numbers": (virtual, "in another file"),
+    "a group that holds itself": (hard_loop, "contains itself"),
+    "cycles with a gap": (number("cycles/cycle", (3,), 9), "cycles/cycle does not increase"),
+    "views of no cycle": (number("overlay/cycle", (6,), 9), "overlay/cycle does not ascend"),
+    "a size beyond": (number("groups/size", (5,), 2**27 + 2), "groups/size contains numbers from 2 to 134217730"),
+    "a size below": (number("groups/size", (5,), -1), "groups/size contains numbers from -1"),
+    "sizes of others": (number("groups/size", (5,), 3), "groups/size adds up to 15, but groups/members has 14"),
+    "a member that is no node": (number("groups/members", (0,), 4), "groups/members contains numbers from . to 4"),
+    "a reporter that is no node": (number("groups/node", (0,), 4), "groups/node contains numbers from . to 4"),
+    "a fault of no node": (number("faults/node", (2,), 4), "faults/node contains numbers from . to 4"),
+    "an outcome of nothing": (number("groups/outcome", (2,), 6), "groups/outcome contains numbers from 0 to 6"),
+    "a detail without UTF-8": (number("faults/detail", (2,), b"\xff"), "faults/detail has"),
+    "samples backwards": (number("partition/node_offsets", (1,), 9), "node_offsets does not ascend"),
+    "samples beyond": (number("partition/node_offsets", (2,), 2**40), "node_offsets does not ascend"),
+    "samples below": (number("partition/sample_indices", (0,), -1), "sample_indices contains numbers from -1"),
+    "a fact that is a path": (lambda file: file["facts"].attrs.__setitem__("../cycles/x", 1), "facts attribute"),
+    "a fact of many numbers": (lambda file: file["facts"].attrs.__setitem__("many", np.arange(3)), "facts attribute"),
+    "a time that is a text": (lambda file: file["facts"].attrs.__setitem__("wall_s", "long"), "facts attribute 'wall_s'"),
+    "an audit that is a number": (attribute("audit", 3), "audit"),
+    "models of other nodes": (instead("models/sha256", data=np.array([b"x"] * 3, "S64")), "models/sha256 has the shape"),
+    "committed without end": (number("committed", (0,), 2**62), "committed does not match"),
+    "committed below": (number("committed", (0,), -1), "committed does not match"),
+    "committed of an earlier flush": (number("committed", slice(0, 5), (2, 2, 2, 4, 2)), "committed does not match"),
+    "committed zeroed": (number("committed", slice(None), 0), "committed does not match"),
+}  # fmt: skip
+
+
+@pytest.mark.parametrize("what", WRONG)
+def test_implausible_values_are_reported_and_the_other_rank_is_used(good, tmp_path, what):
+    change, expected = WRONG[what]
+    sayings = []
+    for sealed in (False, True):
+        _, part = copied(good, tmp_path)
+        with h5py.File(part, "r+") as file:
+            change(file)
+        if sealed:
+            try:
+                seal(part)
+            except FAULTS:
+                # The error removes what the digests are computed from, or was repaired by computing
+                # them.
+                continue
+        if "committed" in what and sealed:
+            continue
+        with pytest.raises(Damage) as caught:
+            check_part(part)
+        sayings.append(str(caught.value))
+        last = part.read_bytes()
+    part.write_bytes(last)
+    parts, errors = read_parts([PartsFolder(good).part(0), part])
+    assert [one.rank for one in parts if one.damage is None] == [0], (
+        "only rank 0 has an undamaged part"
+    )
+    assert [str(error) for error in errors.values()] + [
+        str(one.damage) for one in parts if one.damage
+    ] == [sayings[-1]]
+    assert any(re.search(expected, saying) for saying in sayings), sayings
+
+
+# Random changes of bytes.
+
+
+def changed(content: bytes, rng: random.Random) -> bytes:
+    """Return the content after a block was zeroed, randomized, moved, inserted or removed."""
+    size, length = len(content), rng.choice([1, 8, 64, 512, 4096, 32768])
+    place, other = sorted(rng.sample(range(size - length), 2))
+    block = content[place : place + length]
+    how = rng.randrange(6)
+    if how == 0:
+        return content[:place] + bytes(length) + content[place + length :]
+    if how == 1:
+        return content[:place] + rng.randbytes(length) + content[place + length :]
+    if how == 2:
+        return content[:other] + block + content[other + length :]
+    if how == 3:
+        return content[:place] + rng.randbytes(length) + content[place:]
+    if how == 4:
+        return content[:place] + content[place + length :]
+    return content[:other]
+
+
+def test_after_any_flipped_bit_no_wrong_number_is_used(good, tmp_path):
+    out, part = copied(good, tmp_path)
+    content, expected, rng = part.read_bytes(), contents(part), random.Random(11)
+    found: Counter[str] = Counter()
+    # Continue until both kinds of damage have occurred. tests/support/damage.py tries many more bits.
+    while found.total() < (20 if found["cut"] and found["unreadable"] else 400):
+        place = rng.randrange(len(content))
+        part.write_bytes(
+            content[:place] + bytes([content[place] ^ 1 << rng.randrange(8)]) + content[place + 1 :]
+        )
+        found[outcome(good, out, part, expected)] += 1
+    print(dict(found))
+    assert found["cut"] and found["unreadable"], found
+
+
+def test_after_any_damaged_block_no_wrong_number_is_used(good, tmp_path):
+    out, part = copied(good, tmp_path)
+    content, expected, rng = part.read_bytes(), contents(part), random.Random(12)
+    found: Counter[str] = Counter()
+    for _ in range(6):  # tests/support/damage.py tries more
+        part.write_bytes(changed(content, rng))
+        found[outcome(good, out, part, expected)] += 1
+    print(dict(found))
+    # Most changes break the file's structure. The tests of single flushes below show that cycles
+    # before a damaged flush are kept.
+    assert found["unreadable"], found
+
+
+# Parts that do not fit together.
+
+
+def recoded(file: h5py.File, name: str) -> None:
+    """Store a string that is not UTF-8."""
+    file.attrs.create(name, b"x\xff", dtype=h5py.string_dtype())
+
+
+def with_one_class(file: h5py.File) -> None:
+    for name in ("partition/label_counts", "partition/test_counts", "cycles/class_hits"):
+        values = file[name][..., :1]
+        chunks, most = file[name].chunks, file[name].maxshape
+        del file[name]
+        file.create_dataset(
+            name,
+            data=values,
+            chunks=chunks and (*chunks[:-1], 1),
+            maxshape=(*most[:-1], 1) if chunks else None,
+        )
+
+
+def with_wider_models(file: h5py.File) -> None:
+    values = file["models/parameters"][:]
+    del file["models/parameters"]
+    file["models/parameters"] = np.concatenate([values, values], axis=1)
+
+
+def of_an_earlier_version(file: h5py.File) -> None:
+    file.attrs["schema_version"] = "1.3"
+    counts = file["committed"][: len(COMMITTED)]
+    del file["flushes"], file["committed"]
+    file["committed"] = counts
+
+
+@pytest.mark.parametrize(
+    ("change", "words"),
+    [
+        (lambda file: recoded(file, "title"), "is not UTF-8"),
+        (lambda file: recoded(file["provenance"], "healmpi"), "is not UTF-8"),
+        (lambda file: recoded(file["config"], "toml"), "is not UTF-8"),
+        (
+            lambda file: file.attrs.modify("title", "a chord"),
+            "does not match the other parts: title = 'a chord', not 'a ring'",
+        ),
+        (with_one_class, "does not match the other parts: test samples per class"),
+        (with_wider_models, "does not match the other parts: floats per model"),
+        (
+            of_an_earlier_version,
+            "has schema version 1.3, but this version of healmpi merges only parts of",
+        ),
+    ],
+    ids=["title", "provenance", "toml", "other title", "classes", "models", "version"],
+)
+def test_a_part_that_contradicts_the_others_is_left_out(tmp_path, change, words):
+    out = tmp_path / "out.h5"
+    for rank in range(3):
+        write_part(out, rank, ranks=3)
+    part = PartsFolder(out).part(2)
+    with h5py.File(part, "r+") as file:
+        change(file)
+    if "schema version" not in words and "UTF-8" not in words:
+        seal(part)
+    notes = merged(out)
+    assert len(notes) == 1 and words in notes[0] and str(part) in notes[0]
+    with h5py.File(out) as file:
+        assert file["ranks/state"][:].tolist() == [0, 0, 3]
+
+
+def test_a_part_without_digests_may_have_a_title_that_is_not_utf8(tmp_path):
+    part = write_part(tmp_path / "out.h5", 0, ranks=1)
+    with h5py.File(part, "r+") as file:
+        of_an_earlier_version(file)
+        recoded(file, "title")
+    assert merged(tmp_path / "out.h5") == []
+    with h5py.File(tmp_path / "out.h5") as file:
+        assert file.attrs["title"] == r"x\xff"
+
+
+def test_an_extra_file_with_the_name_of_a_part_is_reported(good, tmp_path):
+    out, part = copied(good, tmp_path)
+    stranger = part.with_name("rank-abc.h5")
+    stranger.write_text("no HDF5")
+    assert merged(out) == [f"{stranger} is not an HDF5 file"]
+
+
+@pytest.mark.parametrize("kind", ["fifo", "folder", "link"])
+def test_links_pipes_and_folders_in_place_of_a_part_are_not_read(good, tmp_path, kind):
+    out, part = copied(good, tmp_path)
+    aside = part.rename(tmp_path / "aside")
+    {"fifo": lambda: os.mkfifo(part), "folder": part.mkdir, "link": lambda: part.symlink_to(aside)}[
+        kind
+    ]()
+    (note,) = merged(out)
+    assert note.startswith(str(part)) and note.endswith(
+        {"link": "is a symbolic link; a part must be a regular file"}.get(
+            kind, "is not a regular file"
+        )
+    )
+
+
+def test_an_incomplete_part_of_another_version_is_damaged(good, tmp_path):
+    _, part = copied(good, tmp_path)
+    for spoil in (
+        lambda file: file.attrs.pop("run_id"),
+        lambda file: file.attrs.pop("config_hash"),
+    ):
+        with h5py.File(part, "r+") as file:
+            of_an_earlier_version(file) if "flushes" in file else None
+            spoil(file)
+        with pytest.raises(Damage):
+            check_part(part)
+
+
+# Which cycles are used.
+
+
+def test_a_flush_that_is_not_committed_is_ignored(tmp_path):
+    part = write_part(tmp_path / "out.h5", 0, 6, ended=False)
+    with h5py.File(part, "r+") as file:
+        file["committed"][...] = file["flushes"][2]  # as if killed between the two writes
+    assert check_part(part) == "good to cycle 4, unfinished"
+    with h5py.File(part, "r+") as file:
+        file["cycles/loss"][5] = 7  # after the committed cycles
+        file["flushes"][3, 6] += 1
+    assert check_part(part) == "good to cycle 4, unfinished"
+    with h5py.File(part, "r+") as file:
+        file["committed"][7] += 1
+    with pytest.raises(
+        Damage, match="committed does not match any row of the table 'flushes'; good to cycle 4"
+    ):
+        check_part(part)
+
+
+@pytest.mark.parametrize(("row", "cycle"), [(1, None), (2, 2), (3, 4)])
+def test_cycles_from_a_damaged_flush_on_are_ignored(good, tmp_path, row, cycle):
+    out, part = copied(good, tmp_path)
+    with h5py.File(part, "r+") as file:
+        file["flushes"][row, 8] ^= 1
+    said = (
+        "from the first cycle onward .*; no cycle is good"
+        if cycle is None
+        else f"from cycle {cycle + 1} onward .*; good to cycle {cycle}$"
+    )
+    with pytest.raises(Damage, match=said) as caught:
+        check_part(part)
+    assert (
+        caught.value.table == "flushes"
+        and outcome(good, out, part, contents(PartsFolder(good).part(1))) == "cut"
+    )
+    with h5py.File(out) as file:
+        assert file["ranks/damage"][:].tolist()[0] == b"" and file["ranks/damage"][1].startswith(
+            b"is damaged: flushes from"
+        )
+        assert file["ranks/state"][:].tolist() == [0, 1] and file["ranks/cycles"][:].tolist() == [
+            7,
+            cycle or 0,
+        ]
+        assert file["models/sha256"][:].tolist() == [b"0f" * 32] * 2 + [b""] * 2, (
+            "an unfinished rank has no final models"
+        )
+    assert any(
+        reason.startswith("the part of rank 1 is damaged: flushes from")
+        for reason in info.conclusion(out)[0]
+    )
+
+
+def test_a_part_with_a_damaged_end_keeps_its_cycles(good, tmp_path):
+    out, part = copied(good, tmp_path)
+    with h5py.File(part, "r+") as file:
+        file["models/parameters"][0, 0] = 2
+    assert outcome(good, out, part, contents(PartsFolder(good).part(1))) == "cut"
+    with h5py.File(out) as file:
+        assert (
+            len(file["cycles/cycle"]) == CYCLES
+            and np.isnan(file["models/parameters"][COUNT:]).all()
+        )
+        assert file["ranks/pid"][:].tolist() == [7, 0] and file["ranks/survivors_finished"][
+            :
+        ].tolist() == [1, 0]
+    assert merge.state_of_parts(out).finished is False
+
+
+def test_a_resumed_part_removes_the_cycles_after_the_checkpoint(tmp_path):
+    out = tmp_path / "out.h5"
+    writer = open_part(out, 0)
+    for cycle in (1, 2, 3):
+        append(writer, 0, cycle)
+    done = writer.progress()
+    for cycle in (4, 5, 6, 7):
+        append(writer, 0, cycle)
+    end(writer)
+    part = PartsFolder(out).part(0)
+    writer = PartWriter.reopen(part, range(COUNT), FLUSH_EVERY, done, 3)
+    writer.close()
+    assert check_part(part) == "good to cycle 3, unfinished"
+    with h5py.File(part) as file:
+        assert not file["flushes"][3:].any() and "end_sha256" not in file.attrs
+    writer = PartWriter.reopen(part, range(COUNT), FLUSH_EVERY, done, 3)
+    for cycle in (4, 5, 6, 7):
+        append(writer, 0, cycle)
+    end(writer)
+    assert check_part(part) == "good, finished, 7 cycles"
+    with pytest.raises(Damage, match="no flush after 5 cycles"):
+        PartWriter.reopen(part, range(COUNT), FLUSH_EVERY, dict.fromkeys(done, 5), 5)
+
+
+def test_a_writer_killed_at_any_time_leaves_a_part_that_is_valid_up_to_its_last_flush(tmp_path):
+    script = """
+import sys
+sys.path[:0] = sys.argv[1:4]
+from test_part_integrity import *
+writer = open_part(Path(sys.argv[4]), 0)
+for cycle in range(1, 100_000):
+    append(writer, 0, cycle)
+    if cycle == 2:
+        print("begun", flush=True)
+"""
+    rng = random.Random(13)
+    for number in range(5):
+        out = tmp_path / f"{number}.h5"
+        command = [
+            sys.executable,
+            "-c",
+            script,
+            str(Path(__file__).parent),
+            str(SUPPORT),
+            str(ROOT),
+            str(out),
+        ]
+        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+            try:
+                assert process.stdout.readline() == "begun\n"
+                time.sleep(rng.random() / 3)
+            finally:
+                process.kill()
+        said = re.fullmatch(
+            r"good to cycle (\d+), unfinished", check_part(PartsFolder(out).part(0))
+        )
+        assert said and int(said[1]) % FLUSH_EVERY == 0, said
+        with h5py.File(PartsFolder(out).part(0)) as file:
+            assert (
+                file["cycles/loss"][int(said[1]) - 1].tobytes()
+                == rows(0, int(said[1])).loss.tobytes()
+            )
+
+
+def test_declared_sizes_are_checked_before_memory_is_allocated(good, tmp_path, monkeypatch):
+    def claimed(**sizes: int) -> Path:
+        out, _ = copied(good, tmp_path)
+        for path in PartsFolder(out).parts():
+            with h5py.File(path, "r+") as file:
+                file.attrs.update(sizes)
+            seal(path)
+            assert check_part(path) == "good, finished, 7 cycles"
+        return out
+
+    with pytest.raises(Damage, match="'node_count' is 2, too small for 1048576 nodes on 2 ranks"):
+        claimed(total_nodes=2**20)
+    full, small = lambda path: types.SimpleNamespace(free=1000), lambda name: 9
+    for module, name, value in ((merge.shutil, "disk_usage", full), (merge.os, "sysconf", small)):
+        with monkeypatch.context() as patch:
+            patch.setattr(module, name, value)
+            with pytest.raises(
+                ResultsError, match="they claim 1000 nodes on 900 ranks, which need about"
+            ):
+                merged(claimed(total_nodes=1000, ranks=900))
+    before = time.process_time()
+    assert merged(claimed(total_nodes=1000, ranks=900)) == []
+    assert (
+        "996 of 1000 nodes have no readable part" in info.conclusion(tmp_path / "out.h5")[0]
+        and time.process_time() - before < 10
+    )
+
+
+# Parts in a run.
+
+TINY = [*drawn.TINY, "run.nodes=6", "run.cycles=6", "results.flush_every=1"]
+
+
+def execute(
+    out: Path, watch=lambda progress: None, config: Config | None = None, **options
+) -> Path | None:
+    config = config or Config.load(None, TINY).resolve()
+    return run_one.execute(
+        run_one.prepare(config, run_one.Ranks()),
+        run_one.Ranks(),
+        out,
+        watch,
+        run_one.Options(**options),
+    )
+
+
+def stopped_at(out: Path, cycle: int, config: Config | None = None) -> None:
+    """Run until the state after this cycle is saved, and stop during the next cycle."""
+    stop = out.with_name("stop")
+
+    def watch(progress) -> None:
+        if progress.cycle == cycle:
+            stop.touch()
+
+    with pytest.raises(stop_conditions.Stopped):
+        execute(out, watch, config, limits=stop_conditions.Limits(files=(stop,)))
+    stop.unlink()
+
+
+def flip(path: Path, name: str, where: tuple) -> None:
+    with h5py.File(path, "r+") as file:
+        file[name][where] += 1
+
+
+def remove(path: Path) -> None:
+    path.unlink()
+
+
+def replace(path: Path) -> None:
+    path.rename(path.with_suffix(".old"))
+    path.write_bytes(b"somebody's")
+
+
+@pytest.mark.parametrize("act", [remove, replace])
+def test_a_run_ends_at_the_next_flush_if_its_part_was_removed_or_replaced(tmp_path, act):
+    out, seen = tmp_path / "out.h5", []
+
+    def watch(progress) -> None:
+        seen.append(progress.cycle)
+        if progress.cycle == 2:
+            act(PartsFolder(out).part(0))
+
+    with pytest.raises(
+        run_one.RunFailed,
+        match=r"the file was removed or replaced during the run, .*rank-00000\.h5",
+    ):
+        execute(out, watch)
+    assert seen[-1] <= 3
+    if act is replace:
+        assert PartsFolder(out).part(0).read_bytes() == b"somebody's", (
+            "a file of another process is not changed"
+        )
+
+
+@pytest.mark.mpi
+def test_a_part_removed_under_mpirun_ends_the_run_on_all_ranks(tmp_path):
+    out = tmp_path / "out.h5"
+    endless = sets(
+        *drawn.TINY,
+        "run.nodes=8",
+        "run.cycles=1000000",
+        "results.flush_every=1",
+        "results.views_every=0",
+        "results.audit=off",
+    )
+    process = start_forked(
+        [*mpirun("openmpi", 2), "-m", "mpi4py", "-m", "healmpi", "run", *endless, "-o", out],
+        tmp_path,
+    )
+    try:
+        wait_until(
+            lambda: len(read_parts(PartsFolder(out).parts())[0]) == 2, 280, "both ranks have begun"
+        )
+        PartsFolder(out).part(1).unlink()
+    finally:
+        done = finish(process, 280)
+    assert done.code == 1 and "Traceback" not in done.err, (done.code, done.err)
+    assert (
+        "the run has failed: rank 1: FileNotFoundError" in done.err and "rank-00001.h5" in done.err
+    ), done.err
+
+
+def test_a_part_damaged_before_merging_makes_the_run_invalid(tmp_path, monkeypatch, capsys):
+    out, real = tmp_path / "out.h5", merge.merge
+
+    def damaging(path: Path, **how) -> Path:
+        flip(PartsFolder(path).part(0), "cycles/bytes_out", (3, 0, 0))
+        return real(path, **how)
+
+    monkeypatch.setattr(merge, "merge", damaging)
+    assert execute(out) == out
+    said = capsys.readouterr().err
+    assert (
+        said.count("rank-00000.h5 is damaged: flushes from cycle 4 onward") == 1
+        and len(said.splitlines()) == 1
+    )
+    reasons = info.conclusion(out)[0]
+    assert reasons[0].startswith("the part of rank 0 is damaged: flushes from cycle 4 onward")
+    assert "rank 0 did not finish despite having live nodes" in reasons
+    monkeypatch.undo()
+    assert PartsFolder(out).parts(), "parts and checkpoint are kept"
+    assert execute(out, resume=True) == out and info.conclusion(out)[0] == []
+    assert not PartsFolder(out).path.exists()
+
+
+@pytest.mark.parametrize(
+    "spoil",
+    [
+        remove,
+        lambda path: path.write_bytes(b"rubbish"),
+        lambda path: flip(path, "cycles/ticks", (1,)),
+    ],
+)
+def test_a_run_resumes_only_from_undamaged_parts(tmp_path, spoil):
+    out = tmp_path / "out.h5"
+    stopped_at(out, 3)
+    spoil(PartsFolder(out).part(0))
+    with pytest.raises(
+        run_one.Refused, match=r"cannot resume from .*rank-00000\.h5: it .*; --force starts again"
+    ):
+        execute(out, resume=True)
+    assert execute(out, resume=True, force=True) == out and info.conclusion(out)[0] == []
+
+
+def test_damage_after_the_checkpoint_is_overwritten(tmp_path):
+    out = tmp_path / "out.h5"
+    stopped_at(out, 3)
+    flip(PartsFolder(out).part(0), "committed", (0,))
+    with pytest.raises(
+        Damage, match="committed does not match any row of the table 'flushes'; good to cycle 3"
+    ):
+        check_part(PartsFolder(out).part(0))
+    assert execute(out, resume=True) == out and info.conclusion(out)[0] == []
+
+
+SUITE = """
+title = "Tiny"
+[base.run]
+nodes = 6
+cycles = 4
+[base.data]
+dataset = "synthetic"
+samples = 60
+[base.model]
+name = "logistic"
+[axes]
+algorithm = ["ring"]
+"""
+
+
+def test_a_suite_continues_despite_damaged_parts(tmp_path):
+    (tmp_path / "tiny.toml").write_text(SUITE)
+    out = tmp_path / "out" / "ring.h5"
+
+    def suite(*more: str):
+        return healmpi("suite", "tiny.toml", "-o", "out", *more, cwd=tmp_path)
+
+    out.parent.mkdir()
+    stopped_at(out, 1, suites.load(str(tmp_path / "tiny.toml")).experiments[0].config)
+    part = PartsFolder(out).part(0)
+    flip(part, "cycles/ticks", (0,))
+    refused = suite()
+    assert (
+        refused.code == 1
+        and "no cycle is good" in refused.err
+        and "--force starts again" in refused.err
+    )
+    assert "--resume" not in refused.err and "Traceback" not in refused.err
+    assert suite("--force").code == 0 and info.conclusion(out)[0] == []
+    out.unlink()
+    PartsFolder(out).path.mkdir()
+    part.write_bytes(b"rubbish")
+    assert suite().code == 0 and info.conclusion(out)[0] == [], (
+        "without a checkpoint the run starts again"
+    )
+    out.unlink()
+    write_part(out, 0)
+    refused = suite()
+    assert (
+        refused.code == 1
+        and "contains the parts of another run (run." in refused.err
+        and "--resume" not in refused.err
+    )
+    assert suite("--force").code == 0 and info.conclusion(out)[0] == []

@@ -1,0 +1,367 @@
+"""Ranks notice different inputs, stale variables of launchers, signals and time limits."""
+
+from __future__ import annotations
+
+import os
+import re
+import signal
+import time
+from pathlib import Path
+
+import h5py
+import pytest
+from launch import (
+    ROOT,
+    finish,
+    healmpi,
+    healmpi_mpi,
+    mpirun,
+    python,
+    run_command,
+    sets,
+    start,
+    start_forked,
+    wait_until,
+)
+
+from healmpi.cli import dispatch
+from healmpi.config.configuration import Config
+from healmpi.engine import stop_conditions
+from healmpi.engine.checkpoints import checkpoint
+from healmpi.machine import cores
+from healmpi.runs import preparation
+from healmpi.settings import UsageError
+
+OVERLAY = sets("run.algorithm=elevator", "run.nodes=4", "run.cycles=2")
+"""A run of the overlay alone, which does not load torch."""
+
+RUN = ["run", *OVERLAY, "-o", "a.h5"]
+
+
+def pair(flavour: str, first: list, second: list, cwd: Path):
+    """Run two ranks with different commands."""
+    launch, own = mpirun(flavour, 1), ["-m", "mpi4py", "-m", "healmpi"]
+    return run_command([*launch, *own, *first, ":", *launch[1:], *own, *second], cwd)
+
+
+def messages_of(done) -> list[str]:
+    return [line for line in (done.out + done.err).splitlines() if line.startswith("healmpi")]
+
+
+DIFFERENT = {
+    "results": (RUN, ["run", *OVERLAY, "-o", "b.h5"], "-o = "),
+    "a field": (
+        RUN,
+        [*RUN, "--set", "run.cycles=3"],
+        "run.cycles = 3 is not allowed: expected the same on every rank: rank 1 has 3, but rank 0 has 2",
+    ),
+    "seeds": (RUN, [*RUN, "--set", "run.seed=7"], "run.seed = 7"),
+    "resume alone": (RUN, [*RUN, "--resume"], "--resume = 'True'"),
+    "dry run alone": (RUN, [*RUN, "--dry-run"], "--dry-run = 'True'"),
+    "dry run on the first": ([*RUN, "--dry-run"], RUN, "--dry-run = 'False'"),
+    "time limit": (RUN, [*RUN, "--time-limit", "1h"], "--time-limit = '1h'"),
+    "another command": (RUN, ["suite", "S", "-o", "s"], "the command = 'suite'"),
+    "a list": (["suite", "S", "-o", "s"], ["suite", "S", "-o", "s", "--list"], "--list = 'True'"),
+    "a part of a suite": (
+        ["suite", "S", "-o", "s"],
+        ["suite", "S", "-o", "s", "--only", "*chord*"],
+        "--only = ",
+    ),
+    "an option that is none": (RUN, [*RUN, "--nonsense"], "unrecognized arguments: --nonsense"),
+    "on the first": (["run", "--set"], RUN, "argument --set: expected one argument"),
+    "a bad value": (RUN, [*RUN, "--set", "run.nodes=-1"], "run.nodes = -1"),
+    "a file that is not there": (RUN, ["run", "no.toml", *RUN[1:]], "FILE = 'no.toml'"),
+}
+
+
+@pytest.mark.mpi
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "flavour, names",
+    [("mpich", list(DIFFERENT)), ("openmpi", ["resume alone", "an option that is none"])],
+)
+def test_ranks_with_different_inputs_are_rejected_with_one_message(flavour, names, tmp_path):
+    for name in names:
+        first, second, sentence = DIFFERENT[name]
+        done = pair(flavour, first, second, tmp_path)
+        assert done.code == 2, (name, done)
+        assert len(messages_of(done)) == 1 and sentence in messages_of(done)[0], (name, done)
+        assert os.listdir(tmp_path) == [], name
+
+
+@pytest.mark.mpi
+@pytest.mark.slow
+@pytest.mark.parametrize("flavour", ["openmpi", "mpich"])
+def test_errors_and_output_of_several_ranks_are_printed_once(flavour, tmp_path):
+    done = healmpi_mpi(flavour, 3, *RUN, "--nonsense", cwd=tmp_path)
+    assert done.code == 2 and len(messages_of(done)) == 1, done
+    assert healmpi_mpi(flavour, 2, *RUN, cwd=tmp_path).code == 0
+    done = healmpi_mpi(flavour, 3, "info", "a.h5", cwd=tmp_path)
+    assert done.code == 0 and done.out.count("elevator: 4 nodes") == 1, done
+
+
+WITHOUT_AVX = "(DEFAULT|NO AVX)"
+"""How versions of torch call the capability of processors without AVX."""
+
+LEARNS = [
+    "run",
+    *sets("data.dataset=synthetic", "run.nodes=4", "run.cycles=1", "model.name=logistic"),
+    "-o",
+    "a.h5",
+]
+
+
+@pytest.mark.mpi
+@pytest.mark.slow
+def test_ranks_whose_processors_give_different_bits_are_rejected(tmp_path):
+    launch, own = mpirun("mpich", 1), ["-m", "mpi4py", "-m", "healmpi", *LEARNS]
+    parts = [
+        [*launch[1:3], "env", f"ATEN_CPU_CAPABILITY={one}", *launch[3:], *own]
+        for one in ("avx2", "default")
+    ]
+    done = finish(start([launch[0], *parts[0], ":", *parts[1]], tmp_path), 280)
+    assert done.code == 2 and len(messages_of(done)) == 1, done
+    message = messages_of(done)[0]
+    assert (
+        "ATEN_CPU_CAPABILITY = 'default' is not allowed: expected the same on every rank" in message
+    )
+    assert re.search(f"rank 1 uses {WITHOUT_AVX} ", message), message
+    assert os.listdir(tmp_path) == []
+
+
+def test_a_model_that_differs_between_ranks_is_rejected_with_the_difference():
+    own = ROOT / "docs/examples/small_net.py"
+    config = Config.load(None, [f"model.factory={own}:SmallNet"]).resolve()
+    mine, first = (
+        {"data": 1, "partition": 1, "capability": "", "learner": "serial", "model": (3, 7, mark)}
+        for mark in (1, 2)
+    )
+    with pytest.raises(
+        UsageError,
+        match=r"model\.factory = .* the same on every rank: on rank 2 layer\.seen differs",
+    ):
+        preparation._refuse_difference(
+            config,
+            2,
+            mine,
+            first,
+            {"layer.weight": "a", "layer.seen": "b"},
+            {"layer.weight": "a", "layer.seen": "c"},
+        )
+
+
+# Variables that launchers leave in the environment.
+
+LEFT_BEHIND = [
+    {"PMI_RANK": "1"},
+    {"PMI_RANK": "2", "PMI_SIZE": "4"},
+    {"PMIX_RANK": "3"},
+    {"OMPI_COMM_WORLD_RANK": "1", "OMPI_COMM_WORLD_SIZE": "2"},
+    {"SLURM_STEP_NUM_TASKS": "4", "SLURM_PROCID": "3"},
+    {"PMI_RANK": "not a number", "PMI_SIZE": ""},
+]
+
+
+def run_here(given: list[str], capsys) -> tuple[int, str, str]:
+    code = dispatch.main([str(word) for word in given])
+    shown = capsys.readouterr()
+    return code, shown.out, shown.err
+
+
+@pytest.fixture
+def own_signals():
+    """Restore signal handlers that commands replace."""
+    kept = {
+        number: signal.getsignal(number)
+        for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM)
+    }
+    yield
+    for number, handler in kept.items():
+        signal.signal(number, handler)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("own_signals")
+@pytest.mark.parametrize("variables", LEFT_BEHIND, ids=lambda one: " ".join(one))
+def test_commands_without_mpi_ignore_variables_of_launchers(
+    variables, tmp_path, monkeypatch, capsys
+):
+    monkeypatch.chdir(tmp_path)
+    for name, value in variables.items():
+        monkeypatch.setenv(name, value)
+    assert run_here(["run", *OVERLAY, "--dry-run"], capsys)[:2][0] == 0
+    assert "spambase-heal-none" in run_here(["suite", "S", "--list"], capsys)[1]
+    code, _, err = run_here([*RUN, "--world", "local"], capsys)
+    assert code == 0, err
+    assert "configuration" in run_here(["info", "a.h5"], capsys)[1]
+    assert "there are no parts" in run_here(["merge", "b.h5"], capsys)[2]
+
+
+@pytest.mark.usefixtures("own_signals")
+@pytest.mark.parametrize("name", ["PMI_SIZE", "OMPI_COMM_WORLD_SIZE", "SLURM_STEP_NUM_TASKS"])
+def test_a_single_process_with_variables_of_several_ranks_is_rejected(
+    name, tmp_path, monkeypatch, capsys
+):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv(name, "4")
+    code, _, err = run_here(RUN, capsys)
+    assert code == 2 and f"{name}=4" in err and "--world local" in err
+
+
+# Time.
+
+
+def test_a_job_end_in_the_past_is_ignored_with_a_note(tmp_path):
+    done = healmpi("run", *OVERLAY, "-o", "a.h5", cwd=tmp_path, SLURM_JOB_END_TIME="1000000000")
+    assert done.code == 0 and "note: SLURM_JOB_END_TIME=1000000000 is in the past" in done.err, done
+
+
+def test_a_jump_of_the_system_clock_does_not_end_a_run(monkeypatch):
+    limits = stop_conditions.Limits(
+        stop_conditions.deadline("100", {"SLURM_JOB_END_TIME": str(int(time.time()) + 3600)})
+    )
+    monkeypatch.setattr(time, "time", lambda: 4e9)
+    assert stop_conditions.why_stop(limits) == ""
+    assert stop_conditions.why_stop(limits, needed_s=96) == "the time limit is near"
+
+
+# Signals.
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("number", [signal.SIGHUP, signal.SIGINT, signal.SIGTERM])
+def test_after_a_signal_the_message_says_what_was_saved(number, tmp_path):
+    """The message mentions a checkpoint only if there is one."""
+    saving = {signal.SIGINT: ["--checkpoint-every", "1"]}.get(number, [])
+    long = [
+        *sets(
+            "run.algorithm=elevator", "run.nodes=50", "run.cycles=1000000", "results.flush_every=1"
+        ),
+        *saving,
+    ]
+    process = start_forked([python(), "-m", "healmpi", "run", *long, "-o", "a.h5"], tmp_path)
+    parts = tmp_path / "a.h5.parts"
+    wait_until(
+        lambda: checkpoint.find(tmp_path / "a.h5") if saving else any(parts.glob("rank-*.h5")),
+        60,
+        "something is written",
+    )
+    wait_until(
+        lambda: process.poll() is None and (parts / "rank-00000.h5").stat().st_size > 20_000,
+        60,
+        "cycles are written",
+    )
+    process.send_signal(number)
+    done = finish(process, 280)
+    assert done.code == 128 + number and f"ended by {number.name}" in done.err, done
+    assert ("--resume continues the run" if saving else "no checkpoint was saved") in done.err
+
+
+def test_ignored_signals_remain_ignored(tmp_path):
+    """As with nohup."""
+    endless = sets("run.algorithm=elevator", "run.nodes=20", "run.cycles=1000000")
+    script = f"trap '' HUP; exec {python()} -m healmpi run {' '.join(endless)} -o a.h5"
+    process = start(["bash", "-c", script], tmp_path)
+    wait_until(lambda: (tmp_path / "a.h5.parts").exists(), 280, "the run has begun")
+    process.send_signal(signal.SIGHUP)
+    (tmp_path / "a.h5.stop").touch()
+    assert finish(process, 280).code == 75, "it has run until the stop file existed"
+
+
+def test_a_run_that_ends_before_writing_says_so(tmp_path):
+    assert dispatch._left(tmp_path / "a.h5") == "nothing was written"
+    assert dispatch._left(None) == "nothing was written"
+
+
+# GPUs.
+
+
+GPUS = """
+import sys, torch
+from healmpi.cli import dispatch
+
+def take(number):
+    print(f"GPU {number}", flush=True)
+    raise MemoryError("there is no GPU to go on with")
+
+torch.cuda.is_available, torch.cuda.device_count, torch.cuda.set_device = lambda: True, lambda: 2, take
+sys.exit(dispatch.main(["run", "--set", "learner.device=cuda", "--set", "data.dataset=synthetic", "-o", "a.h5"]))
+"""
+"""A run on a machine on which torch reports two GPUs."""
+
+
+@pytest.mark.mpi
+@pytest.mark.slow
+@pytest.mark.parametrize("flavour", ["openmpi", "mpich"])
+def test_each_rank_gets_its_own_gpu_without_variables_of_the_launcher(flavour, tmp_path):
+    (tmp_path / "gpus.py").write_text(GPUS)
+    unset = [
+        part
+        for name in (
+            "OMPI_COMM_WORLD_LOCAL_RANK",
+            "MPI_LOCALRANKID",
+            "PMI_LOCAL_RANK",
+            "SLURM_LOCALID",
+        )
+        for part in ("-u", name)
+    ]
+    launcher, *ranks, interpreter = mpirun(flavour, 2)
+    program = ["env", *unset, interpreter, "-m", "mpi4py", "gpus.py"]
+    done = run_command([launcher, *ranks, *program], tmp_path)
+    assert sorted(re.findall(r"GPU \d", done.out)) == ["GPU 0", "GPU 1"], done
+    assert done.code == 2 and "there is no GPU to go on with" in done.err
+
+
+# Provenance.
+
+
+@pytest.mark.slow
+def test_provenance_contains_processor_binding_transport_and_commit_but_no_secrets(tmp_path):
+    environment = {
+        "OMPI_MCA_btl": "self,sm",
+        "UCX_TLS": "tcp",
+        "OMP_PROC_BIND": "close",
+        "AWS_SECRET": "hidden",
+        "ATEN_CPU_CAPABILITY": "default",
+    }
+    small = sets("data.dataset=synthetic", "run.nodes=3", "run.cycles=1", "model.name=logistic")
+    done = healmpi("run", *small, "-o", "a.h5", cwd=tmp_path, **environment)
+    assert done.code == 0, done
+    with h5py.File(tmp_path / "a.h5") as file:
+        facts, ranks = dict(file["provenance"].attrs), file["ranks"]
+        assert (
+            "OMPI_MCA_btl=self,sm" in facts["mpi_variables"]
+            and "UCX_TLS=tcp" in facts["mpi_variables"]
+        )
+        assert facts["omp_proc_bind"] == "close" and len(facts["git_commit"]) == 40
+        assert "hidden" not in str(facts)
+        assert (
+            re.fullmatch(WITHOUT_AVX, ranks["cpu_capability"][0].decode())
+            and ranks["cpu_model"][0]
+            and ranks["binding"][0].decode() == cores.as_text()
+        )
+        assert ranks["cores"][0] == len(cores.GIVEN)
+
+
+@pytest.mark.slow
+def test_resuming_with_other_processor_instructions_is_reported(tmp_path):
+    small = [
+        "run",
+        *sets("data.dataset=synthetic", "run.nodes=3", "run.cycles=3", "model.name=logistic"),
+        "-o",
+        "a.h5",
+        "--resume",
+    ]
+    (tmp_path / "a.h5.stop").touch()
+    assert healmpi(*small, cwd=tmp_path, ATEN_CPU_CAPABILITY="default").code == 75
+    (tmp_path / "a.h5.stop").unlink()
+    done = healmpi(*small, cwd=tmp_path, ATEN_CPU_CAPABILITY="avx2")
+    said = f"began with CPU capability {WITHOUT_AVX} and continues with AVX2"
+    assert done.code == 0 and re.search(said, done.err), done
+
+
+@pytest.mark.parametrize(
+    "numbers, text", [({0}, "0"), ({0, 1, 2, 5}, "0-2,5"), (set(), ""), ({3, 8, 9}, "3,8-9")]
+)
+def test_core_numbers_are_printed_as_ranges(numbers, text):
+    assert cores.as_text(frozenset(numbers)) == text

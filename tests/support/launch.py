@@ -1,0 +1,263 @@
+"""Starts healmpi as a user does, alone or under mpirun, in a new process group with a deadline.
+
+`start` starts new processes. `start_forked` has Python processes forked by a server that has imported
+torch (fork_server.py), which saves 2 s each. `run_command`, `healmpi`, `healmpi_mpi` and `run_many` do
+the same and wait for the end. A test with the mark `new_processes` uses no server, and with
+HEALMPI_NEW_PROCESSES=1 no test does.
+"""
+
+from __future__ import annotations
+
+import atexit
+import contextlib
+import functools
+import json
+import os
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+SUPPORT = Path(__file__).parent
+ROOT = SUPPORT.parents[1]
+PREFIXES = {"openmpi": Path(sys.prefix), "mpich": Path(sys.prefix + "-mpich")}
+ENVIRONMENT = {
+    "OMPI_ALLOW_RUN_AS_ROOT": "1",
+    "OMPI_ALLOW_RUN_AS_ROOT_CONFIRM": "1",
+    "OMPI_MCA_btl": "^ofi",
+    "PRTE_MCA_rmaps_default_mapping_policy": ":oversubscribe",
+    "MPIR_CVAR_CH4_PROGRESS_THROTTLE": "true",
+    "MPIR_CVAR_CH4_PROGRESS_THROTTLE_NO_PROGRESS_COUNT": "1",
+}
+
+
+@dataclass(frozen=True)
+class Done:
+    """The result of a process. code: exit code, or None if it was still running at the deadline."""
+
+    code: int | None
+    out: str
+    err: str
+
+
+def finish(process: subprocess.Popen, timeout_s: float) -> Done:
+    """Wait for a process until the deadline. Then kill all that is left of its process group."""
+    try:
+        out, err = process.communicate(timeout=timeout_s)
+        return Done(process.returncode, out, err)
+    except subprocess.TimeoutExpired:
+        _kill(process.pid)
+        out, err = process.communicate()
+        return Done(None, out, err)
+    finally:
+        _kill(process.pid)
+
+
+def _kill(group: int) -> None:
+    """Kill a process group, if it still exists."""
+    with contextlib.suppress(ProcessLookupError):
+        os.killpg(group, signal.SIGKILL)
+
+
+@functools.cache
+def _temporary() -> Path:
+    """Return a folder for the temporary files of all started processes."""
+    folder = Path(tempfile.mkdtemp(prefix="healmpi-"))
+    atexit.register(shutil.rmtree, folder, ignore_errors=True)
+    return folder
+
+
+def start(command: list[str | Path], cwd: Path, **environment: str) -> subprocess.Popen:
+    """Start a process with a temporary folder of its own.
+
+    A killed mpirun leaves a folder that is named by its process number. A later mpirun that gets the
+    same number would find it and refuse to start: "The PMIx server's listener thread failed".
+    """
+    environment = {"TMPDIR": tempfile.mkdtemp(dir=_temporary())} | environment
+    clean = {
+        name: value
+        for name, value in os.environ.items()
+        if not name.startswith(("OMPI_COMM", "PMIX", "PMI_"))
+    }
+    return subprocess.Popen(
+        [str(part) for part in command], cwd=cwd, env=clean | ENVIRONMENT | environment, start_new_session=True, text=True,
+        stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE,
+    )  # fmt: skip
+
+
+def python(flavour: str = "openmpi") -> Path:
+    return PREFIXES[flavour] / "bin" / "python"
+
+
+forked = True
+"""Whether `start_forked` uses the servers. conftest.py sets it for each test."""
+
+program = ["-m", "healmpi"]
+"""What `healmpi` and `healmpi_mpi` start. conftest.py replaces it for the stand-in for a GPU."""
+
+SERVER = str(SUPPORT / "fork_server.py")
+
+READ_WHEN_LOADED = ("PYTHON", "LD_", "OMP_", "ATEN_", "MKL_", "OPENBLAS_", "HF_")
+"""Variables that Python or a package reads only when it is loaded begin like this."""
+
+HUGGING_FACE = (
+    "peft transformers.models.auto.modeling_auto transformers.models.auto.tokenization_auto "
+    "transformers.models.distilbert.modeling_distilbert"
+)
+"""Value of FORK_SERVER_IMPORTS for tests that use these packages. Their import takes 5 s."""
+
+
+def start_forked(command: list[str | Path], cwd: Path, **environment: str) -> subprocess.Popen:
+    """Start a command. Its Python processes are forked, unless a variable forbids it."""
+    if forked and not any(name.startswith(READ_WHEN_LOADED) for name in environment):
+        interpreters = [python(flavour) for flavour in PREFIXES]
+        client = ["-I", "-S", SERVER, _server()]
+        command = [
+            word
+            for part in command
+            for word in ([part, *client] if part in interpreters else [part])
+        ]
+    return start(command, cwd, **environment)
+
+
+def run_command(
+    command: list[str | Path], cwd: Path, timeout_s: float = 280, **environment: str
+) -> Done:
+    """Run a command to its end, as `start_forked` does."""
+    return finish(start_forked(command, cwd, **environment), timeout_s)
+
+
+@functools.cache
+def _server() -> Path:
+    """Start the server and return its socket."""
+    folder = Path(tempfile.mkdtemp(prefix="healmpi-"))
+    with socket.socket(socket.AF_UNIX) as listener:
+        listener.bind(str(folder / "socket"))
+        listener.listen(64)
+        number = listener.fileno()
+        server = subprocess.Popen(
+            [python(), SERVER, "serve", str(number)],
+            pass_fds=[number],
+            start_new_session=True,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+        )
+    assert server.stdout.read(5) == b"ready"  # so that no deadline includes its imports
+
+    def end() -> None:
+        server.communicate()  # it ends when its standard input is closed
+        shutil.rmtree(folder)
+
+    atexit.register(end)
+    return folder / "socket"
+
+
+def mpirun(flavour: str, ranks: int) -> list[str | Path]:
+    """Return the first words of a command line under this MPI. Skip the test if it is not
+    installed.
+    """
+    launcher = PREFIXES[flavour] / "bin" / "mpirun"
+    if not launcher.exists():
+        pytest.skip(f"no {flavour} at {PREFIXES[flavour]}: bash jobs/setup.sh test installs it")
+    return [launcher, "-n", str(ranks), python(flavour)]
+
+
+def healmpi(*arguments: str | Path, cwd: Path, timeout_s: float = 280, **environment: str) -> Done:
+    """Run healmpi in one process."""
+    return run_command([python(), *program, *arguments], cwd, timeout_s, **environment)
+
+
+def healmpi_mpi(
+    flavour: str,
+    ranks: int,
+    *arguments: str | Path,
+    cwd: Path,
+    timeout_s: float = 280,
+    **environment: str,
+) -> Done:
+    """Run healmpi under mpirun."""
+    command = [*mpirun(flavour, ranks), "-m", "mpi4py", *program, *arguments]
+    return run_command(command, cwd, timeout_s, **environment)
+
+
+def run_many(
+    flavour: str, ranks: int, runs: list[list[str]], folder: Path, cwd: Path = ROOT, *more: str
+) -> None:
+    """Run all configurations in one mpirun. For the files and for `more` see tests/support/many.py."""
+    (folder / "jobs.json").write_text(json.dumps(runs))
+    many = [SUPPORT / "many.py", folder / "jobs.json", folder, *more]
+    done = run_command([*mpirun(flavour, ranks), "-m", "mpi4py", *many], cwd)
+    assert done.code == 0, f"exit code {done.code}\n{done.out}\n{done.err}"
+    assert done.out.count(f"has finished {len(runs)} runs") == ranks
+
+
+def without(folder: Path, *packages: str) -> dict[str, str]:
+    """Return environment variables with which these packages cannot be imported."""
+    place = folder / "absent"
+    place.mkdir()
+    for name in packages:
+        (place / f"{name}.py").write_text(
+            f'raise ModuleNotFoundError("No module named {name}", name="{name}")\n'
+        )
+    return {"PYTHONPATH": str(place)}
+
+
+def sets(*overrides: str) -> list[str]:
+    return [part for override in overrides for part in ("--set", override)]
+
+
+# Watching processes.
+
+
+def wait_until(holds: Callable[[], object], timeout_s: float, what: str) -> object:
+    """Return the first true value of `holds()`. Fail after `timeout_s` seconds."""
+    deadline = time.monotonic() + timeout_s
+    while not (value := holds()):
+        assert time.monotonic() < deadline, f"not within {timeout_s} s: {what}"
+        time.sleep(0.05)
+    return value
+
+
+def processes(process: subprocess.Popen, folder: Path) -> dict[int, list[str]]:
+    """Return process id -> command line of all processes of a run, except zombies.
+
+    A process belongs to the run if it is in the session that `start` created, or if its command
+    line contains the folder: MPICH's proxy creates a session of its own. So does a forked process,
+    which works in the folder.
+    """
+    found = {}
+    for place in Path("/proc").iterdir():
+        if not place.name.isdigit() or int(place.name) == os.getpid():
+            continue
+        try:
+            state, _, _, session = (place / "stat").read_text().rpartition(")")[2].split()[:4]
+            command = (place / "cmdline").read_text(errors="replace").split("\0")
+            works_there = os.readlink(place / "cwd") == str(folder)
+        except OSError:
+            continue  # the process has ended
+        if state != "Z" and (
+            int(session) == process.pid
+            or works_there
+            or any(str(folder) in part for part in command)
+        ):
+            found[int(place.name)] = command
+    return found
+
+
+def rank_processes(process: subprocess.Popen, folder: Path) -> list[int]:
+    """Return the ids of the MPI ranks among the processes of a run."""
+    return sorted(
+        pid
+        for pid, command in processes(process, folder).items()
+        if Path(command[0]).name.startswith("python")
+        # A forked process has the command line of its server.
+        and ("serve" if SERVER in command else "healmpi") in command
+    )

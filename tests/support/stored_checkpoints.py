@@ -1,0 +1,127 @@
+"""Stores checkpoints of this version, which every later one must resume (test_stored_checkpoints.py).
+
+    mpirun -n 2 python -m mpi4py tests/support/stored_checkpoints.py tests/support/checkpoints/format-5.tar.xz
+
+Run it when the format or the version of the computation is raised, and keep the earlier archives.
+An archive has the parts of runs that were stopped after cycle 4, and in `expected.json` what the
+same runs gave without a stop.
+"""
+
+import contextlib
+import json
+import os
+import shutil
+import sys
+import tarfile
+import tempfile
+from pathlib import Path
+
+import drawn
+import h5py
+import simulate
+from digests import digests, probe
+
+from healmpi.engine.provenance import TRANSPORT_PREFIXES
+from healmpi.runs import computation
+from healmpi.runs.process import Ranks
+
+STOP = 4
+
+BASE = [*drawn.TINY, "run.nodes=10", "run.cycles=8", "elevator.hub_count=3", "topology.view_size=5"]
+FAULTS = [
+    "faults.loss_fraction=0.1", "faults.churn_fraction=0.1", "faults.churn_first_cycle=2", "faults.churn_last_cycle=6",
+    "faults.crash_cycle=3", "faults.crash_fraction=0.2",
+]  # fmt: skip
+# Cycles are shorter than rounds, so that messages, trainings and hub groups are under way at the stop.
+BUSY = [
+    "clock.kind=virtual", "clock.phases=random", "clock.period_s=2", "network.profile=phones", "network.model_mb=0.3",
+    "network.gemodel=[0.05, 0.3, 0.9, 0.01]", "compute.profile=stragglers",
+]  # fmt: skip
+ATTACK = "faults.plan=[{{kind='byzantine', cycle=2, last_cycle=7, fraction=0.3, {}}}]"
+# At the stop, some nodes are down and others ask for a model.
+RESTARTS = (
+    "faults.plan=[{cycle=2, hubs='all', dose=3, restart_after=2, restart_from='ask'},"
+    " {cycle=3, fraction=0.3, point='after_send', restart_after=3}]"
+)
+OVERLAY = ["run.algorithm=elevator", "run.nodes=30", "run.cycles=8", *FAULTS[1:]]
+
+NETWORK = """from torch import nn
+
+
+def normed(shape, classes):
+    return nn.Sequential(nn.Linear(shape[0], 4), nn.BatchNorm1d(4), nn.Linear(4, classes))
+"""
+NORMED = ["data.samples=200", "model.name=custom", "model.factory=network:normed"]
+
+RUNS = {
+    "heal": [*BASE, *FAULTS],
+    "heal-busy": [*BASE, *FAULTS, *BUSY],
+    "heal-no-network": [*BASE, "clock.kind=virtual", "clock.phases=random", "compute.profile=phones"],
+    "heal-p2p-scaffold": [*BASE, *BUSY, *drawn.SCAFFOLD, "rule.hub_exchange=p2p", "network.model_mb=0"],
+    "federated-scaffold": [*BASE, *BUSY, *drawn.SCAFFOLD, "run.algorithm=federated"],
+    "heal-colluders": [*BASE, ATTACK.format("behaviour='bloc+sign_flip'")],
+    "heal-omniscient": [*BASE, *BUSY, ATTACK.format("behaviour='alie', knowledge='omniscient'")],
+    "federated-serial": [*BASE, "run.algorithm=federated", "learner.kind=serial"],
+    "federated-normed": [*BASE, *NORMED, "run.algorithm=federated"],
+    "fedbuff-normed": [*BASE, *NORMED, "run.algorithm=fedbuff", "learner.learning_rate=0.0001"],
+    "gossip-newscast": [*BASE, *BUSY, "run.algorithm=gossip", "topology.name=newscast"],
+    "epidemic": [*BASE, *FAULTS, "run.algorithm=epidemic"],
+    **{name: [*BASE, *BUSY, f"run.algorithm={name}"] for name in ("fedasync", "fedbuff", "adpsgd")},
+    "gossip-megabytes": [*BASE, "run.algorithm=gossip", "run.megabytes=0.014"],
+    "overlay": OVERLAY,
+    "overlay-alone": OVERLAY,
+    "real-time": [*BASE, "run.algorithm=federated", "run.cycles=12", "clock.kind=realtime", "clock.period_s=0.3"],
+    "heal+-ledger": [*BASE, *FAULTS, "run.algorithm=heal+", "ledger.kind=log"],
+    "heal-diloco-topk": [*BASE, *BUSY, "run.algorithm=heal-diloco", "rule.codec=topk"],
+    **{name: [*BASE, *BUSY, f"run.algorithm={name}"] for name in ("noloco", "gasloc", "sparta")},
+    "fedavg-yogi": [*BASE, "run.algorithm=fedavg", "rule.outer=yogi", "rule.outer_correction=adam"],
+    "allreduce": [*BASE, *FAULTS, *BUSY, "run.algorithm=allreduce", "rule.outer=nesterov"],
+    "diloco-standby": [*BASE, *FAULTS, *BUSY, "run.algorithm=diloco-standby", "faults.crash_hubs=all"],
+    **{name: [*BASE, *FAULTS, *BUSY, f"run.algorithm={name}"] for name in ("base-k", "relaysum", "sgp", "gradient-tracking")},
+    **{f"{name}-restarts": [*BASE, *BUSY, f"run.algorithm={name}", RESTARTS] for name in ("diloco", "sgp")},
+    "heal-bursts": [*BASE, *BUSY, "faults.plan=[{kind='bursts', mtbf_cycles=1.5}, {kind='loss', fraction=0.1, at_s=0.5}]"],
+}  # fmt: skip
+"""Every shipped rule and overlay with a state, on every clock. `-alone`: in one process."""
+
+
+def expected(path: Path) -> dict:
+    """What is compared of a results file: hashes of its tables, and its last losses."""
+    with h5py.File(path) as file:
+        return {"tables": digests(path), "loss": file["cycles/loss"][-1].tolist()}
+
+
+def store(archive: Path, runs: dict[str, list[str]], ranks: Ranks) -> None:
+    folder = Path(ranks.allgather(tempfile.mkdtemp() if ranks.rank == 0 else "")[0])
+    found = {}
+    for name in [*os.environ]:  # parts record these variables, which name local paths
+        if name.startswith(TRANSPORT_PREFIXES):
+            del os.environ[name]
+    if ranks.rank == 0:
+        (folder / "network.py").write_text(NETWORK)
+        (folder / "whole").mkdir()
+    with contextlib.chdir(folder):
+        for name, overrides in runs.items():
+            ranks.allgather(None)
+            those = Ranks() if name.endswith("-alone") else ranks
+            if those.rank != ranks.rank:
+                continue
+            simulate.until(overrides, Path(f"{name}.h5"), STOP, those)
+            found[name] = {"set": overrides}
+            if name != "real-time":
+                whole = simulate.until(overrides, Path("whole", f"{name}.h5"), None, those)
+                found[name] |= expected(whole) if ranks.rank == 0 else {}
+    if ranks.rank == 0:
+        known = {"probe": probe(), "computation": computation.VERSION, "runs": found}
+        (folder / "expected.json").write_text(json.dumps(known, indent=1))
+        with tarfile.open(archive, "w:xz") as packed:
+            for path in sorted(folder.iterdir(), key=lambda path: path.suffix):
+                if path.name not in ("whole", "__pycache__"):
+                    packed.add(path, path.name)
+        shutil.rmtree(folder)
+
+
+if __name__ == "__main__":
+    from healmpi.transport.mpi import transport as mpi
+
+    target, sys.argv = Path(sys.argv[1]).resolve(), ["healmpi"]
+    store(target, RUNS, Ranks(*mpi.place(), mpi))
