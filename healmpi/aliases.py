@@ -159,6 +159,12 @@ ATTRIBUTES: dict[str, Callable[[], Any]] = {
 }
 """Earlier functions and classes that have another name today, and how to get them."""
 
+PACE = {"haul": "model_hop", "apart": "lag", "spread": "start_lag", "free": "asynchronous"}
+"""Earlier fields of `pace.Pace`, and today's."""
+
+STATEFUL = {"fleeting": "unsaved", "borrowed": "not_owned"}
+"""Earlier class attributes of `state.Stateful`, and today's."""
+
 
 def _module(name: str) -> Any:
     return import_module(f"healmpi.{name}")
@@ -170,8 +176,35 @@ def _chosen(title: str, section: Any) -> Any:
     return getattr(type(config)(config.sections | {title: section}).resolve().chosen, title)
 
 
+def _extend_pace(module: Any) -> None:
+    def with_earlier_keywords(function: Callable[..., Any]) -> Callable[..., Any]:
+        return lambda *values, **named: function(
+            *values, **{PACE.get(name, name): value for name, value in named.items()}
+        )
+
+    pace = module.Pace
+    pace.__new__ = staticmethod(with_earlier_keywords(pace.__new__))
+    pace._replace = with_earlier_keywords(pace._replace)
+    for earlier, name in PACE.items():
+        setattr(pace, earlier, getattr(pace, name))
+
+
+def _extend_state(module: Any) -> None:
+    def declare_both(kind: type, **named: Any) -> None:
+        super(module.Stateful, kind).__init_subclass__(**named)
+        for earlier, name in STATEFUL.items():
+            declared = [vars(kind)[one] for one in (earlier, name) if one in vars(kind)]
+            for one in (earlier, name) if declared else ():
+                setattr(kind, one, frozenset().union(*declared))
+
+    module.Stateful.__init_subclass__ = classmethod(declare_both)
+    for earlier in STATEFUL:
+        setattr(module.Stateful, earlier, frozenset())
+
+
+_EXTENSIONS = {"pace": _extend_pace, "state": _extend_state}
 _WITH_ATTRIBUTES = {name.rpartition(".")[0] for name in ATTRIBUTES}
-_WITH_ALIASES = {*MODULES, *_WITH_ATTRIBUTES}
+_WITH_ALIASES = {*MODULES, *_EXTENSIONS, *_WITH_ATTRIBUTES}
 
 
 def _forward(module: ModuleType) -> None:
@@ -197,7 +230,7 @@ class _Present(SourceFileLoader):
 
     def exec_module(self, module: ModuleType) -> None:
         super().exec_module(module)
-        _forward(module)
+        _EXTENSIONS.get(module.__name__.removeprefix("healmpi."), _forward)(module)
 
 
 class _Gone:

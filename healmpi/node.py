@@ -324,8 +324,8 @@ class Rule(Stateful):
     keeps_record: ClassVar[bool] = True
     all_reduces: ClassVar[bool] = False
     direct: ClassVar[bool] = False
-    fleeting: ClassVar[frozenset[str]] = frozenset(("overlay", "pace", "record", "model_ages"))
-    borrowed: ClassVar[frozenset[str]] = fleeting
+    unsaved: ClassVar[frozenset[str]] = frozenset(("overlay", "pace", "record", "model_ages"))
+    not_owned: ClassVar[frozenset[str]] = unsaved
     model: np.ndarray
     wake: int = NEVER
     trains_as_hub: bool = False
@@ -445,7 +445,7 @@ class Rule(Stateful):
     def restart(self) -> None:
         """Drop what is out of date when the node restarts from its state after a crash.
 
-        The round that was under way has ended, and `fleeting` attributes have their initial values.
+        The round that was under way has ended, and `unsaved` attributes have their initial values.
         """
 
     def hand_over(self) -> tuple[np.ndarray, int]:
@@ -490,7 +490,7 @@ class Rule(Stateful):
 
     def is_current(self, message: Message) -> bool:
         """Whether a message counts in this cycle. Without common cycles all messages do."""
-        return self.pace.free or message[3] == self._cycle
+        return self.pace.asynchronous or message.cycle == self._cycle
 
     def end_training(self, event: Trained) -> list[Action]:
         """Record the end of a training, and call `trained`. Only the host calls this."""
@@ -520,7 +520,7 @@ class Rule(Stateful):
         self.updated_in, messages = cycle, tuple(messages)
         if self._lineage is not None:
             self._lineage.updated(tick, cycle, messages, model)
-        if self.pace.free:
+        if self.pace.asynchronous:
             self.model_ages += [(tick - one.tick, cycle - one.cycle) for one in messages]
 
 
@@ -545,10 +545,10 @@ class Node(Stateful):
         "wake",
     )
 
-    fleeting: ClassVar[frozenset[str]] = frozenset(
+    unsaved: ClassVar[frozenset[str]] = frozenset(
         ("_learns", "_offset", "_pace", "_round", "_step_at", "training")
     )
-    borrowed: ClassVar[frozenset[str]] = frozenset(("_pace",))
+    not_owned: ClassVar[frozenset[str]] = frozenset(("_pace",))
 
     def __init__(self, node: int, overlay: Overlay, rule: Rule | None, pace: Pace = LOCKSTEP):
         self.id, self.overlay, self.rule, self._pace = node, overlay, rule, pace
@@ -613,7 +613,7 @@ class Node(Stateful):
         The list is empty in lockstep.
         """
         ages: list[tuple[int, int]] = []
-        if self.rule is not None and self._pace.free:
+        if self.rule is not None and self._pace.asynchronous:
             ages, self.rule.model_ages = self.rule.model_ages, ages
         return ages
 
@@ -679,12 +679,12 @@ class Node(Stateful):
         # Deliver messages to the overlay and to the rule.
         if messages:
             kinds = overlay.kinds
-            mine = [message for message in messages if message[0] in kinds]
+            mine = [message for message in messages if message.kind in kinds]
             if mine:
                 actions += overlay.receive(tick, mine)
             if rule is not None and len(mine) < len(messages):
                 actions += rule.receive(
-                    tick, [message for message in messages if message[0] not in kinds]
+                    tick, [message for message in messages if message.kind not in kinds]
                 )
 
         # Then handle what is due: the overlay's next step, the start of the round,
@@ -692,7 +692,7 @@ class Node(Stateful):
         if tick >= self._step_at or (self._step_at != NEVER and self._can_continue()):
             actions += self._advance_overlay(tick)
         if rule is not None:
-            if self._pace.free:
+            if self._pace.asynchronous:
                 actions += self._run_rule(rule, tick)
             elif tick == self._round:
                 self._round = NEVER

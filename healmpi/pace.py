@@ -13,29 +13,34 @@ class Pace(NamedTuple):
     """Expected durations in ticks. The defaults are those of lockstep.
 
     - hop: time allowed for a message without a model
-    - haul: time allowed for a message with a model
+    - model_hop: time allowed for a message with a model
     - gather: time allowed for all models that a hub receives in a round
     - scatter: time allowed for all models that a hub sends in a round
     - work: time allowed for the training of other nodes
-    - apart: how much later other nodes may reach the same point of a round
-    - spread: how much later other nodes may begin the same round
-    - free: there are no common cycles; a message can arrive in a later cycle than it was sent in
+    - lag: how much later other nodes may reach the same point of a round
+    - start_lag: how much later other nodes may begin the same round
+    - asynchronous: there are no common cycles; a message can arrive in a later cycle than it was sent in
     """
 
     hop: int = 1
-    haul: int = 1
+    model_hop: int = 1
     gather: int = 1
     scatter: int = 1
     work: int = 0
-    apart: int = 0
-    free: bool = False
-    spread: int = 0
+    lag: int = 0
+    asynchronous: bool = False
+    start_lag: int = 0
+
+    @property
+    def in_step(self) -> bool:
+        """Whether all nodes reach each point of a round in the same tick, as in lockstep."""
+        return not self.lag
 
     def longer(self, each: int, models: int = 0) -> Pace:
         """This pace with more time for each message, and further time for those with a model."""
         return self._replace(
             hop=self.hop + each,
-            haul=self.haul + each + models,
+            model_hop=self.model_hop + each + models,
             gather=self.gather + each + models,
             scatter=self.scatter + each + models,
         )

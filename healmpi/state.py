@@ -69,13 +69,13 @@ class Configured:
 class Stateful:
     """Base class of objects with a state that lasts from cycle to cycle.
 
-    By default the state consists of all attributes, except those in `fleeting` and objects of the
+    By default the state consists of all attributes, except those in `unsaved` and objects of the
     configuration. An attribute that is itself stateful must be created in `__init__`, and is stored
     by its own methods.
 
-    - fleeting: attributes that need not be saved between cycles, because their initial values are
+    - unsaved: attributes that need not be saved between cycles, because their initial values are
       correct at the start of each cycle
-    - borrowed: attributes that belong to other objects. In the middle of a cycle (`in_motion`),
+    - not_owned: attributes that belong to other objects. In the middle of a cycle (`in_motion`),
       only these are left out.
 
     Both also apply to subclasses.
@@ -83,8 +83,8 @@ class Stateful:
 
     __slots__ = ()
 
-    fleeting: ClassVar[frozenset[str]] = frozenset()
-    borrowed: ClassVar[frozenset[str]] = frozenset()
+    unsaved: ClassVar[frozenset[str]] = frozenset()
+    not_owned: ClassVar[frozenset[str]] = frozenset()
 
     def state(self) -> dict[str, Any]:
         """Return the state as plain data.
@@ -134,7 +134,7 @@ _moving = False
 
 @contextmanager
 def in_motion(moving: bool = True) -> Iterator[None]:
-    """Context manager for states in the middle of a cycle, which include `fleeting` attributes."""
+    """Context manager for states in the middle of a cycle, which include `unsaved` attributes."""
     global _moving
     before, _moving = _moving, moving
     try:
@@ -147,14 +147,14 @@ def _attributes(one: Stateful) -> dict[str, Any]:
     """Return the attributes that belong to the state, from the object's dict and its slots."""
     found = object.__getstate__(one)
     tables = found if isinstance(found, tuple) else (found,)
-    left_out = "borrowed" if _moving else "fleeting"
-    fleeting: frozenset[str] = frozenset().union(
+    left_out = "not_owned" if _moving else "unsaved"
+    unsaved: frozenset[str] = frozenset().union(
         *(vars(kind).get(left_out, ()) for kind in type(one).__mro__)
     )
     return {
         name: value
         for name, value in chain.from_iterable((table or {}).items() for table in tables)
-        if name not in fleeting and not isinstance(value, Configured | Section)
+        if name not in unsaved and not isinstance(value, Configured | Section)
     }
 
 

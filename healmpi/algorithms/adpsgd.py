@@ -46,8 +46,8 @@ class AdPsgd(Rule):
     ticks: ClassVar[int] = 2
     asynchronous: ClassVar[bool] = True
     keeps_record: ClassVar[bool] = False
-    fleeting: ClassVar[frozenset[str]] = frozenset(("_tail",))
-    borrowed: ClassVar[frozenset[str]] = fleeting
+    unsaved: ClassVar[frozenset[str]] = frozenset(("_tail",))
+    not_owned: ClassVar[frozenset[str]] = unsaved
 
     @classmethod
     def most_averaged(cls, settings: Any, topology: Any, senders: int) -> dict[str, int]:
@@ -64,7 +64,7 @@ class AdPsgd(Rule):
         passive = [peer for peer in self.overlay.peers() if peer % 2] if self.node % 2 == 0 else []
         if not passive:
             return [Train(self.model)]
-        self.asked, self.wake = self.model, tick + 2 * self.pace.haul
+        self.asked, self.wake = self.model, tick + 2 * self.pace.model_hop
         return [
             Message(PAIR_MODEL, self.node, self.rng.choice(passive), cycle, tick, self.model),
             Train(self.model),

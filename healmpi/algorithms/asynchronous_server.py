@@ -196,8 +196,8 @@ class FedBuff(AsynchronousServer):
     name: ClassVar[str] = "fedbuff"
     Settings: ClassVar[type[Section]] = FedBuffSettings
     sends_updates: ClassVar[bool] = True
-    fleeting: ClassVar[frozenset[str]] = frozenset(("_tail",))
-    borrowed: ClassVar[frozenset[str]] = fleeting
+    unsaved: ClassVar[frozenset[str]] = frozenset(("_tail",))
+    not_owned: ClassVar[frozenset[str]] = unsaved
 
     _whole_from: int | None = None
     """First cycle whose updates hold buffers as values; set only if the model has buffers."""

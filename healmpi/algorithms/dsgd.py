@@ -21,7 +21,7 @@ class DecentralizedSGD(PeerRound):
     """Train, wait for the models of peers, and average with the weights of the topology."""
 
     name: ClassVar[str] = "dsgd"
-    fleeting: ClassVar[frozenset[str]] = frozenset(("_weights",))
+    unsaved: ClassVar[frozenset[str]] = frozenset(("_weights",))
 
     _weights: Mapping[int, int] | None = None
 

@@ -48,7 +48,7 @@ class Epidemic(Rule):
     asynchronous: ClassVar[bool] = True
     centres: ClassVar[bool] = True
     direct: ClassVar[bool] = True
-    fleeting: ClassVar[frozenset[str]] = frozenset(("_received",))
+    unsaved: ClassVar[frozenset[str]] = frozenset(("_received",))
 
     @classmethod
     def resolve(cls, settings: EpidemicSettings, topology: Any) -> EpidemicSettings:
@@ -89,7 +89,7 @@ class Epidemic(Rule):
 
     def receive(self, tick: int, messages: Sequence[Message]) -> list[Action]:
         """Store the models of this cycle until they are averaged."""
-        if self.pace.free or self.wake != NEVER:
+        if self.pace.asynchronous or self.wake != NEVER:
             for one in messages:
                 if one.kind == MODEL and self.is_current(one):
                     self._received[one.source] = one

@@ -41,7 +41,7 @@ class GASLoC(PeerRound):
 
     name: ClassVar[str] = "gasloc"
     Settings: ClassVar[type[Section]] = GASLoCSettings
-    fleeting: ClassVar[frozenset[str]] = frozenset(("_before",))
+    unsaved: ClassVar[frozenset[str]] = frozenset(("_before",))
 
     @classmethod
     def resolve(cls, settings: GASLoCSettings, topology: Any) -> GASLoCSettings:

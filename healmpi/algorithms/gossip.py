@@ -61,7 +61,7 @@ class Gossip(Rule):
     asynchronous: ClassVar[bool] = True
     centres: ClassVar[bool] = True
     direct: ClassVar[bool] = True
-    fleeting: ClassVar[frozenset[str]] = frozenset(("_received", "_rests"))
+    unsaved: ClassVar[frozenset[str]] = frozenset(("_received", "_rests"))
     _rests: bool = False
 
     @classmethod
@@ -115,11 +115,11 @@ class Gossip(Rule):
 
         Without common cycles, merge them immediately, or after the current training.
         """
-        if self.pace.free or self.wake != NEVER:
+        if self.pace.asynchronous or self.wake != NEVER:
             for one in messages:
                 if one.kind == MODEL and self.is_current(one):
                     self._received[one.source] = one
-        if self.pace.free and not self._trains:
+        if self.pace.asynchronous and not self._trains:
             self._merge(tick)
         return []
 

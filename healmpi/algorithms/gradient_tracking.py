@@ -41,7 +41,7 @@ class GradientTracking(PeerRound):
     message_vectors: ClassVar[tuple[str, ...]] = ("model", "flow")
     keeps_record: ClassVar[bool] = False
     direct: ClassVar[bool] = False
-    fleeting: ClassVar[frozenset[str]] = frozenset(("_offers", "_answers"))
+    unsaved: ClassVar[frozenset[str]] = frozenset(("_offers", "_answers"))
 
     @classmethod
     def resolve(cls, settings: Any, topology: Any) -> Any:

@@ -61,7 +61,7 @@ class NoLoCo(PeerRound):
 
     name: ClassVar[str] = "noloco"
     Settings: ClassVar[type[Section]] = NoLoCoSettings
-    fleeting: ClassVar[frozenset[str]] = frozenset(("_start",))
+    unsaved: ClassVar[frozenset[str]] = frozenset(("_start",))
 
     @classmethod
     def vector_size(cls, settings: NoLoCoSettings, model_size: int) -> int:

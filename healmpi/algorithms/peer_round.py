@@ -33,7 +33,7 @@ class PeerRound(Rule):
     asynchronous: ClassVar[bool] = True
     centres: ClassVar[bool] = True
     direct: ClassVar[bool] = True
-    fleeting: ClassVar[frozenset[str]] = frozenset(("_sent", "_received", "_peers"))
+    unsaved: ClassVar[frozenset[str]] = frozenset(("_sent", "_received", "_peers"))
 
     @classmethod
     def most_averaged(cls, settings: Any, topology: Any, senders: int) -> dict[str, int]:
@@ -45,7 +45,7 @@ class PeerRound(Rule):
 
         If nodes were in different rounds, they would wait for each other in vain.
         """
-        return pace.work + pace.hop + peers * (pace.haul - pace.hop)
+        return pace.work + pace.hop + peers * (pace.model_hop - pace.hop)
 
     def __init__(self, setup: Setup):
         super().__init__(setup)
@@ -96,7 +96,7 @@ class PeerRound(Rule):
         peers = self._peers = self.overlay.peers()
         self._enough = min(len(self._heard) or len(peers), len(peers))
         self._heard = {source for _, source in self._received}
-        self._latest = tick + self.pace.apart + self.least_period(self.pace, len(peers))
+        self._latest = tick + self.pace.lag + self.least_period(self.pace, len(peers))
         return [Train(self.model)]
 
     @np.errstate(over="ignore", invalid="ignore")

@@ -128,7 +128,7 @@ class PushSum(Rule):
 
     def _inquire(self, tick: int) -> list[Action]:
         """Ask for overdue receipts. A peer that is given up is still asked, in case it returns."""
-        wait = self._patience * (self.pace.hop + len(self._open) * (self.pace.haul - 1))
+        wait = self._patience * (self.pace.hop + len(self._open) * (self.pace.model_hop - 1))
         actions: list[Action] = []
         for peer, (parcel, asked) in sorted(self._open.items()):
             if tick > parcel.tick + wait:

@@ -87,7 +87,7 @@ class RelaySum(Rule):
 
     def begin(self, tick: int, cycle: int) -> list[Action]:
         self._cycle, self.wake, self._start = cycle, NEVER, self.model
-        self._latest = tick + self.pace.apart + self.least_period(self.pace, len(self._links))
+        self._latest = tick + self.pace.lag + self.least_period(self.pace, len(self._links))
         return [Train(self.model)]
 
     def trained(self, event: Trained) -> list[Action]:

@@ -237,7 +237,7 @@ def clock_of(
         usual = round_time(pace)
         apart, overlay = max(phases) + usual, chosen.overlay_ticks * pace.hop
         together = not any(phases) and 3 * overlay + usual <= period
-        pace = pace._replace(apart=apart, spread=overlay if together else 0)
+        pace = pace._replace(lag=apart, start_lag=overlay if together else 0)
     lookahead = 1 if links is None else links.shortest(blocks(nodes, ranks)) or period
     timing = pace, period, phases, links, lookahead, machines.work, _absences(config, period)
     if real:
@@ -319,13 +319,13 @@ def _pace(
     - packed_size: largest size of a model as it is sent; hub groups average full-size models
     """
     if links is None:
-        return Pace(free=True)
+        return Pace(asynchronous=True)
     hop, fanout = links.longest(), _fanout(chosen)
     at_once, whole = fanout, packed_size
     if chosen.rule.needs == HUBS:
         at_once = math.ceil(nodes * fanout / max(1, chosen.topology.hubs_wanted))
         whole = vector_size
-    haul = hop + links.transfer(whole, 1, 1)
+    model_hop = hop + links.transfer(whole, 1, 1)
     gather = hop + links.transfer(packed_size, 1, at_once)
     scatter = hop + links.transfer(packed_size, at_once, 1)
-    return Pace(hop, haul, gather, scatter, free=True)
+    return Pace(hop, model_hop, gather, scatter, asynchronous=True)

@@ -53,7 +53,7 @@ def run_rounds(
         if sent:
             traffic.passed(sent, rules)
             for message in sorted(sent, key=source_of):
-                inbox[message[2]].append(message)
+                inbox[message.target].append(message)
         tick = tick + 1 if sent else min((rule.wake for rule in rules.values()), default=NEVER)
         if tick == NEVER:
             return ticks

@@ -123,7 +123,7 @@ class EndOfCycle:
         self._counts_common = (
             learner is None
             and config.chosen.topology.hubs_wanted > 0
-            and not transport.clock.pace.free
+            and not transport.clock.pace.asynchronous
         )
         self._common_hubs = -1
         average = config.chosen.average
@@ -139,7 +139,9 @@ class EndOfCycle:
         # A custom rule may keep no records.
         kept = all(_record(node) is not None for node in self._population.nodes.values())
         return (
-            kept and not self._transport.clock.pace.free and wants_audit(self._config, vector_size)
+            kept
+            and not self._transport.clock.pace.asynchronous
+            and wants_audit(self._config, vector_size)
         )
 
     def count_bytes(self) -> int:
@@ -421,7 +423,7 @@ class EndOfCycle:
     def _simulated(self, nodes: list[Node], tick: int) -> dict[str, Any]:
         """Columns that exist only if time is not lockstep."""
         clock = self._transport.clock
-        if not clock.pace.free:
+        if not clock.pace.asynchronous:
             return {}
         times = self._recorder.times.columns(clock.links, [node.take_ages() for node in nodes])
         ticks = [one.averaged_at for one in self._population.lineages.values()]

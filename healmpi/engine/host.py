@@ -177,7 +177,7 @@ class Host:
         learner = (
             {"kind": self._learner.kind, "nodes": self._learner.state()} if self._learner else {}
         )
-        with in_motion(self._transport.clock.pace.free):
+        with in_motion(self._transport.clock.pace.asynchronous):
             parts = {"population": self.population.state(), "transport": self._transport.state()}
         return parts | {
             "learner": learner,
@@ -197,7 +197,7 @@ class Host:
         end = self.end_of_cycle
         # A run counts as audited only if every part of it was.
         end.complaints, end.audited = state["complaints"], state["audited"] and end.audited
-        with in_motion(self._transport.clock.pace.free):
+        with in_motion(self._transport.clock.pace.asynchronous):
             self.population.resume(state["population"])
             self._transport.resume(state["transport"])
         if self._learner:

@@ -212,7 +212,7 @@ class Population:
 
         If time is not lockstep, a run may end while nodes are in a round, so this is always True.
         """
-        return self._transport.clock.pace.free or all(
+        return self._transport.clock.pace.asynchronous or all(
             node.rule is None or node.rule.wake == NEVER for node in self.standing()
         )
 

@@ -115,7 +115,7 @@ class Traffic:
         """Count messages that a node received."""
         into, size, row = self._into, self._bytes_in, (node - self._first) * self._width
         for message in messages:
-            place, payload = row + message[0], message[5]
+            place, payload = row + message.kind, message.payload
             into[place] += 1
             size[place] += HEADER_BYTES if payload is None else HEADER_BYTES + 4 * len(payload)
 
@@ -155,7 +155,7 @@ class Traffic:
 
     def dropped(self, message: Message) -> None:
         """Count a message that did not reach its target."""
-        self._lost[(message[2] - self._first) * self._width + message[0]] += 1
+        self._lost[(message.target - self._first) * self._width + message.kind] += 1
 
     def reduction(self, node: int, members: int) -> None:
         """Count a completed reduction as its point-to-point equivalent.
@@ -376,7 +376,7 @@ class FaultBoundary:
         In simulated time nobody waits for the node, so there is nothing to do.
         """
         commitment = numbered(message.kind).commitment
-        if commitment is not None and not self.clock.pace.free:
+        if commitment is not None and not self.clock.pace.asynchronous:
             self.hub_groups.absent(node, commitment(message))
 
     def _crash_now(self, node: int, tick: int) -> None:
@@ -476,7 +476,7 @@ class FaultBoundary:
         return 0 if self._inside_group or self._open_commits else self._transport.quiet_until()
 
     def advance(self, tick: int, wake: int, end: int = NEVER) -> TickEnd:
-        free = self.clock.pace.free
+        free = self.clock.pace.asynchronous
         if free:
             self._crash_inside_groups(tick + 1)
         following, outcomes, inbox = self._transport.advance(tick, wake, end)

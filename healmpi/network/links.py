@@ -274,7 +274,7 @@ class Links:
 
         Messages must be given in the order in which they reach it.
         """
-        target, size = message[2], self._bytes(message[5]) if self._down else 0
+        target, size = message.target, self._bytes(message.payload) if self._down else 0
         return self._through(DOWN, target, tick, size / self._down[target]) if size else tick
 
     def take_busy(self) -> tuple[dict[int, int], dict[int, int]]:

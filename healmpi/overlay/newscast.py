@@ -113,7 +113,7 @@ class NewscastNode(Overlay):
         "view",
     )
 
-    fleeting: ClassVar[frozenset[str]] = frozenset(("_answered", "random_bits", "news", "received"))
+    unsaved: ClassVar[frozenset[str]] = frozenset(("_answered", "random_bits", "news", "received"))
 
     def __init__(self, node: int, size: int, view: Sequence[int], rng: random.Random):
         if node in view or len(set(view)) != len(view):

@@ -202,7 +202,7 @@ def _in_time(prepared: Prepared, ranks: Ranks) -> Prepared:
     with ranks.refuse_together():
         buffers = prepared.learner.buffers if prepared.learner else 0
         clock = clock_of(config, prepared.model_size, sizes, ranks.size, needs, buffers)
-    audits_now = clock.pace.free or not config.chosen.rule.keeps_record
+    audits_now = clock.pace.asynchronous or not config.chosen.rule.keeps_record
     if prepared.learner and audits_now and wants_audit(config, prepared.vector_size):
         config = config.with_average(Recomputed(config.chosen.average))
     return replace(prepared, config=config, clock=clock)

@@ -186,8 +186,8 @@ class RealTimeClock(SimulatedClock):
             return pace
         slower = pace.longer(more)
         return slower._replace(
-            apart=pace.apart + self.round_time(slower) - self.round_time(pace),
-            spread=pace.spread and self.overlay_ticks * slower.hop,
+            lag=pace.lag + self.round_time(slower) - self.round_time(pace),
+            start_lag=pace.start_lag and self.overlay_ticks * slower.hop,
         )
 
     def state(self) -> Any:

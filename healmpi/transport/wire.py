@@ -83,7 +83,7 @@ def announce(sent: Iterable[tuple[int, Message]]) -> bytes:
     """
     return b"".join(
         [
-            header(message, due, FOLLOWS) + len(message[5]).to_bytes(4, "little")
+            header(message, due, FOLLOWS) + len(message.payload).to_bytes(4, "little")
             for due, message in sent
         ]
     )
@@ -130,7 +130,7 @@ def encode(message: Message, due: int) -> bytes:
 
 def pieces(message: Message, due: int) -> tuple[Any, ...]:
     """The header and the payload of a message as bytes-like objects; a vector is not copied."""
-    payload = message[5]
+    payload = message.payload
     if payload is None:
         return (header(message, due, NONE),)
     if payload is LOST:

@@ -64,7 +64,7 @@ def message(kind, source: int, *values: float, number: int = 0, cycle: int = 1) 
 
 
 def test_a_hub_stops_collecting_when_as_many_models_have_arrived_as_in_the_previous_round():
-    pace = Pace(hop=10, haul=20, gather=100, scatter=200, work=50, apart=500, free=True)
+    pace = Pace(hop=10, model_hop=20, gather=100, scatter=200, work=50, lag=500, asynchronous=True)
     for quorum, share in ((1.0, 5), (0.6, 3)):
         hub = Central(
             Setup(
@@ -102,7 +102,9 @@ def test_a_hub_stops_collecting_when_as_many_models_have_arrived_as_in_the_previ
         assert 5 in answered
 
 
-TIMED = Pace(hop=10, haul=20, gather=100, scatter=200, work=50, apart=500, free=True, spread=40)
+TIMED = Pace(
+    hop=10, model_hop=20, gather=100, scatter=200, work=50, lag=500, asynchronous=True, start_lag=40
+)
 
 
 def client(*hubs: int, **more) -> Central:
@@ -219,7 +221,7 @@ def test_with_a_twentieth_of_the_messages_lost_nine_of_ten_trainings_count():
 
 def test_a_waiting_hub_does_not_mistake_an_old_average_for_the_new_one():
     overlay = type("Hubs", (Star,), {"hubs": lambda self: (0, 1)})(0)
-    exchange = HubExchange(0, 6, overlay, Mean(), Pace(scatter=10, apart=5, free=True))
+    exchange = HubExchange(0, 6, overlay, Mean(), Pace(scatter=10, lag=5, asynchronous=True))
     exchange.begin(0, 1, vector(2, 4), 1, 2)
     exchange.alarm(15)
     exchange.keep(16, [message(HUB_AVERAGE, 1, 8, 8, number=1)], True)

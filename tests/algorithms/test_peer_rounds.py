@@ -19,7 +19,7 @@ from healmpi.pace import LOCKSTEP, Pace
 from healmpi.settings import UsageError
 
 SIZE = 40
-TIMED = Pace(hop=10, haul=15, gather=15, scatter=15, work=100, apart=7, free=True)
+TIMED = Pace(hop=10, model_hop=15, gather=15, scatter=15, work=100, lag=7, asynchronous=True)
 
 
 class Peers:

@@ -78,7 +78,7 @@ def test_models_behind_a_lost_message_or_a_crashed_node_are_missing(missing):
 
 
 def test_a_node_waits_for_its_neighbours_and_uses_a_late_message_in_the_next_round():
-    node = nodes_of(2, "omitted", Pace(hop=10, haul=15, work=100, free=True))[0]
+    node = nodes_of(2, "omitted", Pace(hop=10, model_hop=15, work=100, asynchronous=True))[0]
 
     def train(cycle: int) -> None:
         node.handle(CycleStarted(1000 * cycle, cycle))

@@ -102,7 +102,7 @@ def test_the_weight_of_a_lost_model_stays_with_the_receiver():
 
 def test_a_node_waits_for_all_peers_of_its_round_and_keeps_its_weights():
     """Node 6 of 7 has no peer in the first two cycles, then nodes 0 and 3 with weights of 3/7."""
-    pace = Pace(hop=10, haul=15, work=100, free=True)
+    pace = Pace(hop=10, model_hop=15, work=100, asynchronous=True)
     node, models = nodes_of(base_k(7, 2), pace)[6], np.eye(7, dtype=np.float32)
     for cycle in (1, 2):
         assert start(node, 1000 * cycle, cycle) == [] and node.wake == NEVER

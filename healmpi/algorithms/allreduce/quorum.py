@@ -98,13 +98,13 @@ class Quorum(Stateful):
         """Set a deadline that holds even if no member of the last group is left."""
         if self._announced is None:
             self._announced = tick - pace.hop - 1  # a group may be under way
-        elif self._called is None and tick > self._announced + pace.hop + 2 * pace.haul:
+        elif self._called is None and tick > self._announced + pace.hop + 2 * pace.model_hop:
             self.wake = min(self.wake, tick + collecting_time(pace, slack))
 
     def add(self, tick: int, report: Message, pace: Pace, slack: int) -> None:
         """Store a READY. slack: see `collecting_time`."""
         source = report.source
-        if not pace.apart:
+        if not pace.lag:
             self._ready[source], self.wake = report, min(self.wake, max(tick, report.tick + 1))
             return
         expected = self._members is None or source in self._members
@@ -148,7 +148,7 @@ class Quorum(Stateful):
         """Return the `number` of a JOIN. For reused groups see `agreement.Agreement`."""
         (last_cycle, epoch, last_members), self._last = self._last, (-1, 0, ())
         reused = (last_cycle, last_members) == (cycle - 1, members)
-        if not reused or pace.free or epoch % self._nodes != self._node:
+        if not reused or pace.asynchronous or epoch % self._nodes != self._node:
             self._serial = max(self._serial + 1, cycle * EPOCHS_IN_CYCLE)
-            epoch, reused = self._serial * self._nodes + self._node, reused and pace.free
+            epoch, reused = self._serial * self._nodes + self._node, reused and pace.asynchronous
         return 2 * epoch + reused

@@ -101,7 +101,7 @@ class AllReduce(Rule):
     kinds: ClassVar[tuple[Kind, ...]] = (*quorum.KINDS, GROUP_REDUCTION, OUTER_MOMENTUM)
     asynchronous: ClassVar[bool] = True
     all_reduces: ClassVar[bool] = True
-    fleeting: ClassVar[frozenset[str]] = frozenset(
+    unsaved: ClassVar[frozenset[str]] = frozenset(
         ("phase", "_deadline", "_group", "_lacks", "_momentum")
     )
 
@@ -124,7 +124,7 @@ class AllReduce(Rule):
 
     @classmethod
     def round_time(cls, settings: AllReduceSettings, pace: Pace, hubs: int) -> int:
-        return pace.work + 2 * pace.hop + 2 * pace.haul
+        return pace.work + 2 * pace.hop + 2 * pace.model_hop
 
     def __init__(self, setup: Setup):
         super().__init__(setup)
@@ -164,7 +164,7 @@ class AllReduce(Rule):
         """Start a round. If the last one still waits for a group, report again."""
         self._cycle, self.record = cycle, GroupRecord()
         actions: list[Action] = []
-        if self.pace.apart:
+        if self.pace.lag:
             if self.overlay.is_hub():
                 self.quorum.begin_cycle(tick, self.pace, self._slack())
         else:
@@ -195,17 +195,17 @@ class AllReduce(Rule):
     def _slack(self) -> int:
         """Return how much later other nodes may begin a round: by their phases and overlays."""
         pace = self.pace
-        phases = pace.apart - self.round_time(self.settings, pace, 1)
-        return max(0, phases) + max(1, self.overlay.ticks) * pace.hop if pace.apart else 0
+        phases = pace.lag - self.round_time(self.settings, pace, 1)
+        return max(0, phases) + max(1, self.overlay.ticks) * pace.hop if pace.lag else 0
 
     # Forming a group.
 
     def _wait(self, tick: int) -> list[Action]:
         """Begin an attempt."""
         self.phase, self._reported = Phase.WAITING, tick
-        if self.pace.apart:
+        if self.pace.lag:
             # A late node waits for a group under way, perhaps a failed one, and the next training.
-            self._deadline = tick + 2 * (self.pace.apart + self._slack())
+            self._deadline = tick + 2 * (self.pace.lag + self._slack())
             self._gives_up = self._cycle + 2
         else:
             self._deadline = self._begun + ATTEMPT_TICKS * ATTEMPTS
@@ -273,7 +273,7 @@ class AllReduce(Rule):
         self.record = GroupRecord(group.vector)
         # An outcome arrives before this deadline, unless the node is absent then.
         self.phase = Phase.ENTERED
-        self._deadline = tick + 4 * self.pace.haul + 2 if self.pace.apart else NEVER
+        self._deadline = tick + 4 * self.pace.model_hop + 2 if self.pace.lag else NEVER
         return [group]
 
     # Deadlines.
@@ -283,8 +283,8 @@ class AllReduce(Rule):
         if self._deadline <= tick:
             if self.phase is Phase.JOINED:
                 actions = self._enter(tick)
-            elif self.phase is Phase.WAITING and self.pace.apart and self._cycle < self._gives_up:
-                self._deadline = tick + self.pace.apart
+            elif self.phase is Phase.WAITING and self.pace.lag and self._cycle < self._gives_up:
+                self._deadline = tick + self.pace.lag
             else:
                 self._end()
         if self.quorum.wake <= tick:
@@ -299,7 +299,7 @@ class AllReduce(Rule):
 
     def _settled(self, tick: int, actions: list[Action]) -> list[Action]:
         """Add the coordinator's messages if it need not wait any longer, and set `wake`."""
-        while self.pace.apart and self.quorum.is_complete():
+        while self.pace.lag and self.quorum.is_complete():
             actions = actions + self._close(tick)
         self.wake = min(self._deadline, self.quorum.wake)
         return actions

@@ -85,8 +85,8 @@ class Memory(Stateful):
     - group: the hubs that have the newest version, if this node made it as a hub
     """
 
-    fleeting: ClassVar[frozenset[str]] = frozenset(("asked",))
-    borrowed: ClassVar[frozenset[str]] = frozenset()
+    unsaved: ClassVar[frozenset[str]] = frozenset(("asked",))
+    not_owned: ClassVar[frozenset[str]] = frozenset()
 
     def __init__(self) -> None:
         self.versions: list[tuple[int, np.ndarray, np.ndarray | None]] = []

@@ -70,7 +70,7 @@ def attempt_time(pace: Pace) -> int:
 
     It includes extra time for hubs that are behind.
     """
-    return 3 * pace.hop + 2 * pace.haul + pace.apart
+    return 3 * pace.hop + 2 * pace.model_hop + pace.lag
 
 
 DIGEST_BITS, EPOCH_BITS = 26, 36
@@ -163,7 +163,7 @@ class HubAveraging(Stateful):
 
     latest: int = NEVER
 
-    borrowed: ClassVar[frozenset[str]] = frozenset(("_overlay", "_pace"))
+    not_owned: ClassVar[frozenset[str]] = frozenset(("_overlay", "_pace"))
 
     def __init__(self, node: int, nodes: int, overlay: Overlay, pace: Pace, most: int):
         self._node, self._nodes, self._overlay, self._pace = node, nodes, overlay, pace
@@ -176,7 +176,7 @@ class HubAveraging(Stateful):
 
     def _behind(self, tick: int) -> int:
         """Return how many more ticks other hubs may need until they are ready."""
-        return min(self._pace.apart, max(0, self.latest - tick))
+        return min(self._pace.lag, max(0, self.latest - tick))
 
     @property
     def ended(self) -> bool:
@@ -270,7 +270,7 @@ class Agreement(HubAveraging):
 
     def state(self) -> dict[str, Any]:
         """Return the state between cycles. In lockstep this is only the last successful group."""
-        if not self._pace.free:
+        if not self._pace.asynchronous:
             return {"last_group": self._last_group}
         group, self._group = self._group, None
         found = super().state() | {"group": None if group is None else tuple(group)}
@@ -278,7 +278,7 @@ class Agreement(HubAveraging):
         return found
 
     def restore(self, state: dict[str, Any]) -> None:
-        if not self._pace.free:
+        if not self._pace.asynchronous:
             self._last_group = state["last_group"]
             return
         super().restore(state)
@@ -370,7 +370,7 @@ class Agreement(HubAveraging):
                 rest.append(message)
         if offers:
             actions.append(self._promise(tick, min(offers, key=lambda one: one.source)))
-        return actions + self._answer(tick, rest) if self._pace.apart else actions
+        return actions + self._answer(tick, rest) if self._pace.lag else actions
 
     def _answer(self, tick: int, messages: Sequence[Message]) -> list[Action]:
         """Handle ASKED and REFUSED, which occur only if hubs can be ready at different times."""
@@ -416,7 +416,7 @@ class Agreement(HubAveraging):
     def _next_attempt(self, tick: int) -> list[Action]:
         if self._attempt >= self._attempts:
             return self._without_others("alone")
-        pace = self._pace._replace(apart=self._behind(tick))
+        pace = self._pace._replace(lag=self._behind(tick))
         self._end_of_attempt = tick + attempt_time(pace) + self._more
         hubs = [hub for hub in sorted(self._overlay.hubs()) if hub not in self._suspects]
         # If all hubs are suspected, there is nobody to wait for.
@@ -426,12 +426,12 @@ class Agreement(HubAveraging):
             asked = Message(
                 GROUP_PROMISE, self._node, self._coordinator, self._cycle, tick, None, ASKED
             )
-            return [asked] if self._pace.apart else []
+            return [asked] if self._pace.lag else []
         others = [hub for hub in sorted(self._overlay.hubs()) if hub != self._node]
         if not others:
             return self._without_others("solo")
         self._promises, self._asked = {}, len(others)
-        self.phase, self.wake = AttemptPhase.PROPOSED, tick + 2 * pace.hop + pace.apart
+        self.phase, self.wake = AttemptPhase.PROPOSED, tick + 2 * pace.hop + pace.lag
         return [
             Message(GROUP_PROPOSE, self._node, hub, self._cycle, tick, None, self._attempt)
             for hub in others
@@ -444,7 +444,7 @@ class Agreement(HubAveraging):
         """
         self._coordinator = offer.source
         self._end_of_attempt = (
-            tick + 2 * (self._pace.hop + self._pace.haul) + self._behind(tick) + self._more
+            tick + 2 * (self._pace.hop + self._pace.model_hop) + self._behind(tick) + self._more
         )
         self.phase, self.wake = AttemptPhase.PROMISED, self._end_of_attempt
         return Message(
@@ -463,7 +463,7 @@ class Agreement(HubAveraging):
         # transport then reuses their communicator.
         last_cycle, epoch, last_members = self._last_group
         reused = last_members == members and last_cycle == self._cycle - 1
-        if not reused or self._pace.free:
+        if not reused or self._pace.asynchronous:
             # Without common ticks each attempt has its own epoch, so that a late member of the
             # previous attempt is not mistaken for a member of this one.
             epoch = self._new_epoch()
@@ -507,7 +507,7 @@ class Agreement(HubAveraging):
         assert self._group is not None
         # An outcome always arrives, unless the node itself is absent then.
         self.phase = AttemptPhase.ENTERED
-        self.wake = tick + 2 * self._pace.haul + 2 if self._pace.free else NEVER
+        self.wake = tick + 2 * self._pace.model_hop + 2 if self._pace.asynchronous else NEVER
         return [self._group]
 
     # Outcomes.

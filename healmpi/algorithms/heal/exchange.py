@@ -33,7 +33,7 @@ EXCHANGE_TICKS = 1
 class HubExchange(HubAveraging):
     """One hub that sends its average to all others. average: how models are averaged."""
 
-    fleeting: ClassVar[frozenset[str]] = frozenset(
+    unsaved: ClassVar[frozenset[str]] = frozenset(
         (
             "_average",
             "_cycle",
@@ -49,7 +49,7 @@ class HubExchange(HubAveraging):
             "wake",
         )
     )
-    borrowed: ClassVar[frozenset[str]] = frozenset(("_average", "_used"))
+    not_owned: ClassVar[frozenset[str]] = frozenset(("_average", "_used"))
 
     def __init__(
         self,

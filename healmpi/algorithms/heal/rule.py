@@ -276,10 +276,10 @@ class Central(Rule):
     )
     asynchronous: ClassVar[bool] = True
     common_model: ClassVar[bool] = True
-    fleeting: ClassVar[frozenset[str]] = frozenset(
+    unsaved: ClassVar[frozenset[str]] = frozenset(
         ("phase", "_asked", "_answers", "_models", "_late", "_start", "_begun", "_has_sent")
     ) | {"averagings"}
-    borrowed: ClassVar[frozenset[str]] = frozenset(("averagings",))
+    not_owned: ClassVar[frozenset[str]] = frozenset(("averagings",))
 
     @classmethod
     def resolve(cls, settings: CentralSettings, topology: Any) -> CentralSettings:
@@ -386,7 +386,7 @@ class Central(Rule):
         self.phase = Phase.IDLE
         self.record = CentralRecord(most=self._most)
         self.trains_as_hub = setup.settings.hubs_train
-        self._trains_on = setup.settings.trains_on and setup.pace.apart > 0
+        self._trains_on = setup.settings.trains_on and setup.pace.lag > 0
         self._start = setup.model  # the model with which the last training began
         self._begun = 0  # the tick in which the round began
         self._buffers = setup.buffers
@@ -437,16 +437,16 @@ class Central(Rule):
         usual = self.collecting(self.settings, self.pace)
         # An overlay takes its steps early only if messages take longer than a tick.
         ahead = self.overlay.head_start * self.pace.hop if self.pace.hop > 1 else 0
-        return usual + max(ahead, self.pace.spread if self._trains_on else 0)
+        return usual + max(ahead, self.pace.start_lag if self._trains_on else 0)
 
     def answer_time(self, tick: int) -> int:
         """Return how long a client waits for the global models of its hubs."""
-        if not self.pace.apart:
+        if not self.pace.lag:
             return self.round_ticks(self.settings)
         if self._trains_on:
-            return max(1, self._begun + self.pace.apart + 2 * self.pace.spread - tick)
+            return max(1, self._begun + self.pace.lag + 2 * self.pace.start_lag - tick)
         # A late model counts in the next round, so the answer can take two rounds.
-        return 2 * self.pace.apart + self.round_time(self.settings, self.pace, 2)
+        return 2 * self.pace.lag + self.round_time(self.settings, self.pace, 2)
 
     # Start of a round.
 
@@ -479,7 +479,7 @@ class Central(Rule):
     def _call_clients(self, tick: int, arrived: Collection[int]) -> list[Action]:
         """Server after a restart: tell clients that they wait for an answer to a lost model."""
         self._is_back = False
-        if not (self.pace.apart and self.overlay.followers()):
+        if not (self.pace.lag and self.overlay.followers()):
             return []
         clients = sorted(set(self.overlay.view).difference(arrived, self.overlay.hubs()))
         return to_each(clients, GLOBAL_MODEL, self.node, self._cycle, tick, None, BACK)
@@ -572,7 +572,7 @@ class Central(Rule):
             self._take_over(tick)
         if rest and self.phase is Phase.AGREEING:
             return actions + self._agree(tick, self.agreement.receive(tick, rest))
-        if rest and self.pace.apart:
+        if rest and self.pace.lag:
             actions += self.agreement.keep(tick, rest, self.overlay.is_hub())
         return actions
 
@@ -584,9 +584,9 @@ class Central(Rule):
         """
         if self.phase is Phase.COLLECTING:
             self._models[message.source] = message
-        elif self.pace.apart and self.settings.late == NEXT and self.overlay.is_hub():
+        elif self.pace.lag and self.settings.late == NEXT and self.overlay.is_hub():
             self._late[message.source] = message
-        elif self.pace.apart:
+        elif self.pace.lag:
             return [Message(GLOBAL_MODEL, self.node, message.source, message.cycle, tick)]
         return []
 
@@ -594,7 +594,7 @@ class Central(Rule):
         """Hub: whether the usual number of models has arrived. In lockstep always False."""
         # The hub does not wait for its own model.
         own = self.node in self._models
-        quorum, turned = self.settings.quorum if self.pace.apart else 0.0, len(self._models) - own
+        quorum, turned = self.settings.quorum if self.pace.lag else 0.0, len(self._models) - own
         if not 0.0 < quorum * self._usual <= turned:
             return False
         # Clients that sent a request will send no model.
@@ -739,7 +739,7 @@ class Central(Rule):
         )
         self.phase = Phase.AGREEING
         if self._trains_on:
-            behind = self.pace.spread or self.pace.apart
+            behind = self.pace.start_lag or self.pace.lag
             self.agreement.latest = self._begun + behind + self.collecting_time()
         return self._agree(
             tick, self.agreement.begin(tick, self._cycle, average, weight, self._vector_size)
@@ -784,7 +784,7 @@ class Central(Rule):
         self.record = self.record._replace(result=result)
         if result is None:
             waiting = [
-                one for one in self._models.values() if one.payload is None and self.pace.apart
+                one for one in self._models.values() if one.payload is None and self.pace.lag
             ]
             return [
                 Message(GLOBAL_MODEL, self.node, one.source, one.cycle, tick) for one in waiting

@@ -181,11 +181,11 @@ class ChannelCarrier(Carrier):
         put(due, message)
         if self._is_running:
             pace, counts = self.pace, self.facts.counts
-            is_model = type(message[5]) is np.ndarray
-            allowed = max(pace.haul, pace.gather, pace.scatter) if is_model else pace.hop
+            is_model = type(message.payload) is np.ndarray
+            allowed = max(pace.model_hop, pace.gather, pace.scatter) if is_model else pace.hop
             counts["messages_crossed"] += 1
-            if self._now - message[4] > allowed:
-                is_held = message[4] < self._back_at[rank]
+            if self._now - message.tick > allowed:
+                is_held = message.tick < self._back_at[rank]
                 counts["messages_held" if is_held else "messages_late"] += 1
 
     def _heard(self, rank: int) -> None:

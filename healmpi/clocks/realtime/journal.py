@@ -114,7 +114,7 @@ class Journal:
             more = [
                 value
                 for one in event.messages
-                for value in (one[1], one[3], one[4], number_of(one[0]), one[6])
+                for value in (one.source, one.cycle, one.tick, number_of(one.kind), one.number)
             ]
             self.put(Code.RECEIVED, node, event.tick, more)
         elif isinstance(event, CycleStarted):
@@ -236,7 +236,7 @@ def kinds_in(folder: Path) -> dict[int, str]:
 
 def fits(message: Message, source: int, cycle: int, tick: int, kind: int, number: int) -> bool:
     """Whether a message matches these values from a journal entry."""
-    return (message[1], message[3], message[4], message[0], message[6]) == (
+    return (message.source, message.cycle, message.tick, message.kind, message.number) == (
         source,
         cycle,
         tick,

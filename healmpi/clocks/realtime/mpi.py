@@ -42,7 +42,7 @@ class MpiCarrier(ChannelCarrier):
         self._watched = -math.inf  # when the timer was last reset
 
     def _send(self, rank: int, due: int, message: Message) -> None:
-        vector = message[5]
+        vector = message.payload
         if type(vector) is not np.ndarray or vector.nbytes < APART_BYTES:
             super()._send(rank, due, message)
         elif rank not in self.all.dead:

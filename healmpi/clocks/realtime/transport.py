@@ -65,7 +65,7 @@ class RealTimeTransport(TransportBase):
             rank_of,
             self._average,
             cost=lambda members: 0 if links is None else links.exchange(members, model_size),
-            patience=2 * clock.pace.haul,
+            patience=2 * clock.pace.model_hop,
             send=carrier.send,
         )
         self._begun = False
@@ -80,7 +80,7 @@ class RealTimeTransport(TransportBase):
         for action in actions:
             if type(action) is Message:
                 due, message = (tick, action) if links is None else links.send(tick, action)
-                rank = self._rank_of(message[2])
+                rank = self._rank_of(message.target)
                 if rank == self.rank:
                     self._post.put(due, message)
                 else:
@@ -93,7 +93,7 @@ class RealTimeTransport(TransportBase):
 
     def _put(self, due: int, message: Message) -> None:
         """Take a message from another rank."""
-        if message[0] == NOTICE:
+        if message.kind == NOTICE:
             self.hub_groups.receive(message)
         else:
             self._post.put(due, message)
@@ -111,7 +111,7 @@ class RealTimeTransport(TransportBase):
     def adapt(self) -> Pace:
         """Return how long nodes should wait from now on, given the latest round trips."""
         pace = self._carrier.adapt()
-        self.hub_groups.patience = 2 * pace.haul
+        self.hub_groups.patience = 2 * pace.model_hop
         return pace
 
     def note_average(self, tick: int, report: GroupReport) -> None:

@@ -47,7 +47,7 @@ class TimedQueue:
         due: tick in which it reaches the receiver's downlink
         """
         self._count = count = self._count + 1
-        heappush(self._arriving, (due, message[2], message[1], count, message))
+        heappush(self._arriving, (due, message.target, message.source, count, message))
 
     def earliest(self) -> int:
         """The next tick in which a message reaches a downlink or a node."""
@@ -106,7 +106,7 @@ class TimedQueue:
         for heap, mail in zip((self._arriving, self._inside), state, strict=True):
             for due, message in mail:
                 self._count += 1
-                heappush(heap, (due, message[2], message[1], self._count, message))
+                heappush(heap, (due, message.target, message.source, self._count, message))
 
 
 class InTime(TransportBase):
@@ -127,7 +127,7 @@ class InTime(TransportBase):
             rank_of,
             backend,
             cost=lambda members: 2 if links is None else links.exchange(members, size),
-            patience=2 * self.clock.pace.haul,
+            patience=2 * self.clock.pace.model_hop,
         )
 
     def next_arrival(self, limit: int) -> Arrival | None:

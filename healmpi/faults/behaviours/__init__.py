@@ -92,8 +92,8 @@ class Behaviour(Stateful):
     whole_model: ClassVar[bool] = False
     poison: ClassVar[str] = ""
     needs: ClassVar[tuple[tuple[str, str], ...]] = ()
-    fleeting: ClassVar[frozenset[str]] = frozenset(("node", "group", "hubs", "topology"))
-    borrowed: ClassVar[frozenset[str]] = fleeting
+    unsaved: ClassVar[frozenset[str]] = frozenset(("node", "group", "hubs", "topology"))
+    not_owned: ClassVar[frozenset[str]] = unsaved
 
     def __init__(self, node: int, group: AttackGroup, rng: Picker):
         self.node, self.group, self.rng = node, group, rng

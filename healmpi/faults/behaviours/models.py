@@ -159,8 +159,8 @@ class ModelAttack(Behaviour):
     alters_only_views: ClassVar[bool] = False
     options: ClassVar[frozenset[str]] = frozenset((STRENGTH, WHOLE_MODEL))
     same_for_all: ClassVar[bool] = True
-    fleeting: ClassVar[frozenset[str]] = frozenset(("known", "_last"))
-    borrowed: ClassVar[frozenset[str]] = fleeting
+    unsaved: ClassVar[frozenset[str]] = frozenset(("known", "_last"))
+    not_owned: ClassVar[frozenset[str]] = unsaved
 
     def __init__(self, node: int, group: AttackGroup, rng: Picker):
         super().__init__(node, group, rng)

@@ -169,7 +169,7 @@ class ElevatorNode(Overlay):
         "view",
     )
 
-    fleeting: ClassVar[frozenset[str]] = frozenset(
+    unsaved: ClassVar[frozenset[str]] = frozenset(
         (
             "answers",
             "_asked",

@@ -123,7 +123,7 @@ class Steps:
         A message with a large vector is held back until the step ends or a smaller message to the
         same rank follows, so that several vectors are sent one right after the other.
         """
-        payload = message[5]
+        payload = message.payload
         if type(payload) is NDARRAY:
             assert payload.dtype == FLOAT32, "a model is float32"
             if payload.nbytes >= self._apart:
@@ -194,7 +194,7 @@ class Steps:
                 self._take_vectors(buffer)
                 continue
             due, message = decode(buffer)
-            if message[0] == NOTICE:
+            if message.kind == NOTICE:
                 self.notices.append(message)
             else:
                 put(due, message)
@@ -351,16 +351,16 @@ class LargeVectors:
 
         They must be contiguous float32, and nobody may change them.
         """
-        return [self._comm.Isend([message[5], MPI.FLOAT], rank) for _, message in sent]
+        return [self._comm.Isend([message.payload, MPI.FLOAT], rank) for _, message in sent]
 
     def receive(self, found: Sequence[tuple[int, Message]], rank: int) -> list[MPI.Request]:
         """Start to receive the vectors that `rank` has announced.
 
         They go into the arrays that wire.announced has created, which become read-only.
         """
-        requests = [self._comm.Irecv([message[5], MPI.FLOAT], rank) for _, message in found]
+        requests = [self._comm.Irecv([message.payload, MPI.FLOAT], rank) for _, message in found]
         for _, message in found:
-            message[5].setflags(write=False)
+            message.payload.setflags(write=False)
         self._counts[RECEIVED] += len(found)
         return requests
 

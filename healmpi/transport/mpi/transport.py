@@ -203,7 +203,7 @@ class MpiTransport(MpiRank):
         return rest
 
     def _put(self, due: int, message: Message) -> None:
-        self._inbox[message[2]].append(message)
+        self._inbox[message.target].append(message)
 
     def advance(self, tick: int, wake: int, end: int = NEVER) -> TickEnd:
         groups = self.hub_groups

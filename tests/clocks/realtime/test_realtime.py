@@ -296,11 +296,13 @@ def test_training_in_pieces_gives_the_same_bits(kind):
 
 
 def test_the_pace_slows_down_with_the_network_until_the_overlay_step_fills_the_period():
-    pace = Pace(100, 200, 300, 400, apart=500, free=True, spread=400)
+    pace = Pace(100, 200, 300, 400, lag=500, asynchronous=True, start_lag=400)
     options = {"round_trip": 40, "overlay_ticks": 4, "round_time": lambda pace: pace.gather}
     clock = RealTimeClock(pace, 2001, [0], **options)
     assert clock.pace_for(0) == clock.pace_for(60) == pace
-    assert clock.pace_for(440) == Pace(400, 500, 600, 700, apart=800, free=True, spread=1600)
+    assert clock.pace_for(440) == Pace(
+        400, 500, 600, 700, lag=800, asynchronous=True, start_lag=1600
+    )
     assert clock.pace_for(10**6).hop == 500
 
 

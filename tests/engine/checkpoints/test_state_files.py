@@ -527,7 +527,7 @@ class Inner(Stateful):
 
 class Base(Stateful):
     __slots__ = ("__dict__", "__hidden", "rng")
-    fleeting = frozenset(("open",))
+    unsaved = frozenset(("open",))
 
     def __init__(self):
         self.__hidden, self.rng, self.inner, self.state_of_mind, self.open, self.gone = (
@@ -562,7 +562,7 @@ class Base(Stateful):
 
 
 class Derived(Base):
-    fleeting = frozenset(("late",))
+    unsaved = frozenset(("late",))
 
 
 def test_all_attributes_are_saved_except_those_declared_as_fleeting(path):
