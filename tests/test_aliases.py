@@ -38,7 +38,7 @@ for name, successors in MODULES.items():
     for one in (import_module(f"healmpi.{one}") for one in successors.split()):
         own = [k for k, v in vars(one).items() if getattr(v, "__module__", "") == one.__name__]
         assert all(hasattr(earlier, attribute) for attribute in own), name
-    assert not hasattr(earlier, "nothing"), name
+    assert not hasattr(earlier, "no_such_name"), name
 print(len(MODULES))
 """
     done = finish(start([python(), "-c", program], tmp_path), 280)
@@ -67,7 +67,7 @@ assert (data.train_x == config.chosen.data.load(3).train_x).all()
 flat = models.FlatModel(models.build(config.model, data.input_shape, data.classes))
 assert len(flat.vector) == 57 * 7 + 7 + 7 * 2 + 2
 for module in (datasets, models, healmpi.config):
-    assert not hasattr(module, "nothing")
+    assert not hasattr(module, "no_such_name")
 """
     done = finish(start([python(), "-c", program], tmp_path), 280)
     assert (done.code, done.err) == (0, "")
