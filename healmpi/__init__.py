@@ -3,8 +3,7 @@
 import os
 
 from healmpi import aliases as aliases
-
-__version__ = "0.2.0"
+from healmpi.version import __version__ as __version__
 
 # By default, numpy's BLAS starts one thread per core when it is loaded. With one rank per core
 # these threads add up to thousands on a large machine and compete with training. healmpi hardly

@@ -15,9 +15,9 @@ import sys
 from importlib import metadata
 from pathlib import Path
 
-import healmpi
 from healmpi.machine import cores
-from healmpi.results.commit import commit
+from healmpi.results.commit import PACKAGE, commit
+from healmpi.version import __version__
 
 PACKAGES = ("mpi4py", "torch", "numpy", "h5py", "tqdm")
 JOB_VARIABLES = (
@@ -47,7 +47,7 @@ def collect(
 ) -> dict[str, str | int | float]:
     """Facts about this run that are the same on all ranks."""
     facts: dict[str, str | int | float] = {
-        "healmpi": healmpi.__version__,
+        "healmpi": __version__,
         "python": platform.python_version(),
         "platform": platform.platform(),
         "started": datetime.datetime.now(datetime.UTC).isoformat(timespec="seconds"),
@@ -81,7 +81,7 @@ def code() -> str:
 
     This is all of healmpi except the command line, the benchmarks and the suites.
     """
-    found, place = hashlib.sha256(), Path(healmpi.__file__).parent
+    found, place = hashlib.sha256(), PACKAGE
     for path in sorted(path for pattern in ("*.py", "*.toml") for path in place.rglob(pattern)):
         name = path.relative_to(place)
         if name.parts[0] not in _WITHOUT_EFFECT or name.name == "preparation.py":

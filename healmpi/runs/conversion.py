@@ -21,7 +21,6 @@ from typing import Any
 
 import numpy as np
 
-import healmpi
 from healmpi.clocks.realtime import journal
 from healmpi.engine.checkpoints import checkpoint, migrations, redistribution
 from healmpi.engine.checkpoints.checkpoint import Index, Unusable
@@ -36,6 +35,7 @@ from healmpi.runs.preparation import Prepared
 from healmpi.runs.process import Ranks, note
 from healmpi.settings import plural
 from healmpi.transport.interface import blocks
+from healmpi.version import __version__
 
 State = dict[str, Any]
 
@@ -45,7 +45,7 @@ DATA_DIFFER = "the samples are split or read differently"
 def is_needed(index: Index, schema: str, ranks: int) -> bool:
     """Whether this run can use a checkpoint only after a conversion. schema: that of its parts."""
     there = index.ranks, index.version, index.computation, index.healmpi, schema
-    here = ranks, checkpoint.VERSION, computation.VERSION, healmpi.__version__, SCHEMA_VERSION
+    here = ranks, checkpoint.VERSION, computation.VERSION, __version__, SCHEMA_VERSION
     return there != here
 
 
@@ -153,7 +153,7 @@ def write(prepared: Prepared, ranks: Ranks, out: Path, index: Index, taken: Conv
         states=tuple(ranks.of_all(digest)),
         version=checkpoint.VERSION,
         computation=computation.VERSION,
-        healmpi=healmpi.__version__,
+        healmpi=__version__,
     )
     with ranks.fail_together():
         if ranks.rank == 0:

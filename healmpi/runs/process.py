@@ -27,11 +27,11 @@ from importlib import metadata
 from pathlib import Path
 from typing import Any, TypeVar
 
-import healmpi
 from healmpi.engine.guard import RunFailed
 from healmpi.results.schema import ResultsError
 from healmpi.settings import Misuse, UsageError, installing
 from healmpi.transport.interface import FOLDER_S, Job, StepTimeout, WireFault, is_of_mpi
+from healmpi.version import __version__
 
 Value = TypeVar("Value")
 
@@ -441,7 +441,7 @@ def _facts(options: argparse.Namespace) -> dict[str, str]:
             title = {"command": "the command", "out": "-o"}.get(name, f"--{name.replace('_', '-')}")
             # Ranks can start in different folders.
             found[title] = os.path.abspath(value) if isinstance(value, Path) else str(value)
-    found["version of healmpi"] = healmpi.__version__
+    found["version of healmpi"] = __version__
     found["version of Python"] = platform.python_version()
     for package in ("torch", "numpy", "mpi4py", "h5py"):
         try:

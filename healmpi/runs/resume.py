@@ -12,7 +12,6 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import IO, Any
 
-import healmpi
 from healmpi.config.configuration import Config
 from healmpi.config.identity import MAY_CHANGE, Identity
 from healmpi.config.sections import REALTIME
@@ -29,6 +28,7 @@ from healmpi.runs.preparation import Prepared
 from healmpi.runs.process import Ranks, Refused, note
 from healmpi.settings import UsageError
 from healmpi.transport.clock import RealTimeClock
+from healmpi.version import __version__
 
 State = dict[str, Any]
 
@@ -338,7 +338,7 @@ class StateSaver:
             self._ranks.size,
             prepared.config.to_json(),
             self._run_id,
-            healmpi.__version__,
+            __version__,
             computation.VERSION,
             sources=dict(prepared.sources),
             capability=self._capability,

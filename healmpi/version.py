@@ -1,0 +1,3 @@
+"""The version of healmpi."""
+
+__version__ = "0.2.0"
