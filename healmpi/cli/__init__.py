@@ -1,1 +1,6 @@
-"""The command line: one file for each command. dispatch.py chooses among them."""
+"""The command line: one file for each command, and one line in COMMANDS of dispatch.py.
+
+The file has two functions. `add_parser(commands)` adds the command and its arguments.
+`execute(options)` returns the exit code, or raises UsageError. It imports what is slow to load
+only when it runs, so that `--help` needs neither torch, MPI nor h5py.
+"""

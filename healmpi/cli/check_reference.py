@@ -19,6 +19,10 @@ from typing import Any, NamedTuple
 import numpy as np
 
 import healmpi
+from healmpi.cli.arguments import (
+    AS_WRITTEN,
+)
+from healmpi.cli.first_rank import by_first_rank
 from healmpi.config.catalogue import DIGEST
 from healmpi.config.configuration import hash_of
 from healmpi.config.identity import Identity, changed, decides
@@ -104,12 +108,11 @@ class Unusable(Exception):
 
 
 def add_parser(commands: argparse._SubParsersAction) -> None:
-    """Add the command."""
     check = commands.add_parser(
         "check-reference",
         help="compare results with reference results",
         description=HELP,
-        formatter_class=argparse.RawDescriptionHelpFormatter,
+        formatter_class=AS_WRITTEN,
     )
     text = "a results file, or a folder with results files"
     check.add_argument("paths", type=path_of, nargs="+", metavar="RESULTS", help=text)
@@ -125,6 +128,7 @@ def add_parser(commands: argparse._SubParsersAction) -> None:
     check.add_argument("--margin", type=float, metavar="SHARE", help=text)
 
 
+@by_first_rank
 def execute(options: argparse.Namespace) -> int:
     """Run the command and return its exit code. Raises UsageError."""
     files = _files(options.paths)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import importlib
 import itertools
 import re
 import sys
@@ -13,11 +12,13 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from healmpi.cli.first_rank import by_first_rank
+from healmpi.ledger.extras import require
 from healmpi.network import urls
 from healmpi.plugins.finding import path_of
 from healmpi.runs import process
 from healmpi.runs.process import FAULT, INVALID, VALID
-from healmpi.settings import UsageError, installing, plural, wrapped
+from healmpi.settings import UsageError, plural, wrapped
 
 if TYPE_CHECKING:
     from healmpi.ledger.folder import LedgerFolder
@@ -25,19 +26,6 @@ if TYPE_CHECKING:
 
 SHOWN = 10
 """Largest number of lines about one subject."""
-
-PACKAGES = {"ledger": ("cryptography", "libipld"), "anchor": ("web3",)}
-"""The packages of each extra."""
-
-
-def require(extra: str, name: str, value: Any) -> None:
-    """Raise UsageError about an option if the packages of an extra are missing."""
-    for package in PACKAGES[extra]:
-        try:
-            importlib.import_module(package)
-        except ImportError:
-            allowed = f"this needs the package {package}; {installing(extra)}"
-            raise UsageError(name, value, allowed) from None
 
 
 def add_parser(commands: argparse._SubParsersAction) -> None:
@@ -76,6 +64,7 @@ def add_parser(commands: argparse._SubParsersAction) -> None:
     anchor.add_argument("--contract", metavar="ADDRESS", help=f"{contract} (default: a new one)")
 
 
+@by_first_rank
 def execute(options: argparse.Namespace) -> int:
     """Execute one of the commands. Raises UsageError."""
     require("ledger", "COMMAND", "ledger")

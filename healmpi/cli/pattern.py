@@ -13,6 +13,10 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
+from healmpi.cli.arguments import (
+    AS_WRITTEN,
+    add_exit_file,
+)
 from healmpi.config.configuration import Config
 from healmpi.config.identity import Identity
 from healmpi.config.sections import LOCKSTEP
@@ -46,13 +50,12 @@ was lost or damaged, or the repeated run sent other messages than OUT.h5 counts
 """
 
 
-def add_parser(commands: argparse._SubParsersAction) -> argparse.ArgumentParser:
-    """Add the command, and return its parser."""
-    parser: argparse.ArgumentParser = commands.add_parser(
+def add_parser(commands: argparse._SubParsersAction) -> None:
+    parser = commands.add_parser(
         "pattern",
         help="replay the communication of a run without training",
         description=HELP,
-        formatter_class=argparse.RawDescriptionHelpFormatter,
+        formatter_class=AS_WRITTEN,
     )
     text = "FILE.csv, the pattern to replay; or: record OUT.h5"
     parser.add_argument("names", nargs="+", metavar="FILE", help=text)
@@ -63,7 +66,7 @@ def add_parser(commands: argparse._SubParsersAction) -> argparse.ArgumentParser:
     parser.add_argument("--repeat", type=int, default=5, metavar="TIMES", help=text)
     text = "longest wait for the other ranks in a tick of a replay (default: 60)"
     parser.add_argument("--timeout", type=float, default=60.0, metavar="SECONDS", help=text)
-    return parser
+    add_exit_file(parser)
 
 
 def execute(options: argparse.Namespace) -> int:

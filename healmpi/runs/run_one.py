@@ -17,7 +17,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from healmpi.cli import ledger as ledger_command
 from healmpi.clocks.choose import host_of, transport_of
 from healmpi.clocks.realtime.host import RealTimeHost, clock_of_state
 from healmpi.clocks.realtime.transport import RealTimeTransport
@@ -28,6 +27,7 @@ from healmpi.engine.end_of_cycle import Watch
 from healmpi.engine.guard import RunFailed
 from healmpi.engine.host import Host
 from healmpi.engine.recorder import Sink
+from healmpi.ledger import extras
 from healmpi.results import merge
 from healmpi.results.folder import PartsFolder
 from healmpi.results.writer import PartWriter
@@ -134,7 +134,7 @@ def _converted(
 
 def _ledger(prepared: Prepared, ranks: Ranks, out: Path, options: Options) -> LedgerRun:
     with ranks.refuse_together():
-        ledger_command.require("ledger", "ledger.kind", prepared.config.ledger.kind)
+        extras.require("ledger", "ledger.kind", prepared.config.ledger.kind)
     from healmpi.runs.ledger_run import LedgerRun
 
     return LedgerRun(prepared, ranks, out, options)

@@ -12,11 +12,11 @@ from simulate import Interruption, execute, simulate, simulate_config
 from torch import nn
 
 from healmpi.cli.dispatch import main
-from healmpi.cli.export_model import export
 from healmpi.config.catalogue import AVERAGES, PRESETS, RULES
 from healmpi.config.configuration import Config
 from healmpi.engine.guard import RunFailed
 from healmpi.learning.model import CustomModel
+from healmpi.runs.model_export import export
 
 pytestmark = pytest.mark.filterwarnings("error::RuntimeWarning")
 

@@ -26,7 +26,6 @@ from ledgers import LEDGER, byzantine, complaints, figures, verified
 from simulate import execute, in_pieces
 
 from healmpi.cli.dispatch import main
-from healmpi.cli.replay import replay
 from healmpi.config.configuration import Config
 from healmpi.ledger import blocks, proofs, records
 from healmpi.ledger.blocks import LEAF_FLOATS, Damaged
@@ -37,6 +36,7 @@ from healmpi.ledger.verify import verify
 from healmpi.messages import MODEL
 from healmpi.node import EnterGroup
 from healmpi.runs.ledger_run import estimate_bytes
+from healmpi.runs.replay_run import replay
 
 HEAL = [*TINY, "run.nodes=12", "elevator.hub_count=3", "run.warmup_cycles=6", "run.cycles=8"]
 

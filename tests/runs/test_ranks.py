@@ -25,6 +25,7 @@ from launch import (
 )
 
 from healmpi.cli import dispatch
+from healmpi.cli.run import _left
 from healmpi.config.configuration import Config
 from healmpi.engine import stop_conditions
 from healmpi.engine.checkpoints import checkpoint
@@ -269,8 +270,8 @@ def test_ignored_signals_remain_ignored(tmp_path):
 
 
 def test_a_run_that_ends_before_writing_says_so(tmp_path):
-    assert dispatch._left(tmp_path / "a.h5") == "nothing was written"
-    assert dispatch._left(None) == "nothing was written"
+    assert _left(tmp_path / "a.h5") == "nothing was written"
+    assert _left(None) == "nothing was written"
 
 
 # GPUs.

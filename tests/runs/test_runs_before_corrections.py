@@ -10,8 +10,6 @@ import pytest
 import torch
 from simulate import until
 
-from healmpi.cli.export_model import export
-from healmpi.cli.replay import replay
 from healmpi.clocks.realtime import journal
 from healmpi.engine.checkpoints import checkpoint
 from healmpi.engine.stop_conditions import Limits
@@ -20,6 +18,8 @@ from healmpi.results import info
 from healmpi.results.folder import PartsFolder
 from healmpi.results.integrity import seal
 from healmpi.runs import computation, run_one, run_suite, suite_file
+from healmpi.runs.model_export import export
+from healmpi.runs.replay_run import replay
 from healmpi.settings import UsageError
 
 pytestmark = pytest.mark.slow

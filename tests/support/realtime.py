@@ -28,10 +28,10 @@ import numpy as np
 from launch import finish, mpirun, python, run_command, run_many, sets, start_forked, wait_until
 from simulate import execute
 
-from healmpi.cli.replay import replay
 from healmpi.config.catalogue import PRESETS
 from healmpi.results.folder import PartsFolder
 from healmpi.results.info import conclusion
+from healmpi.runs.replay_run import replay
 
 PATIENT = ("clock.kind=realtime", "clock.period_s=0.05", "clock.slack_ms=600000")
 """Options with which no machine is too busy: a deadline may be missed by a minute.

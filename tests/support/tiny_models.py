@@ -9,10 +9,9 @@ import numpy as np
 import pytest
 import torch
 
-from healmpi.cli import export_model
 from healmpi.config.configuration import Config
 from healmpi.results import info
-from healmpi.runs import run_one
+from healmpi.runs import model_export, run_one
 
 transformers = pytest.importorskip("transformers", reason="an extra package")
 peft = pytest.importorskip("peft", reason="an extra package")
@@ -129,5 +128,5 @@ def run_and_export(prepared: run_one.Prepared) -> float:
     run_one.execute(prepared, run_one.Ranks(), Path("run.h5"), lambda progress: None)
     reasons, figures = info.conclusion(Path("run.h5"), verify=False)
     assert not reasons
-    export_model.export(Path("run.h5"), Path("exported"), None, False)
+    model_export.export(Path("run.h5"), Path("exported"), None, False)
     return next(one.value for one in figures if one.name == "loss_mean")

@@ -24,7 +24,6 @@ from launch import (
 from simulate import execute
 
 from healmpi.algorithms.averages.mean import Mean
-from healmpi.cli.replay import replay
 from healmpi.clocks.realtime import incidents, journal
 from healmpi.clocks.realtime.hub_groups import RealTimeGroups
 from healmpi.clocks.realtime.incidents import Observations
@@ -35,6 +34,7 @@ from healmpi.learning.learners.learner import TrainJob, run_to_end
 from healmpi.messages import Message
 from healmpi.node import NEVER, EnterGroup, GroupAbandoned, GroupAveraged
 from healmpi.pace import Pace
+from healmpi.runs.replay_run import replay
 from healmpi.runs.run_one import Ranks, prepare
 from healmpi.transport.clock import Lateness, RealTimeClock, WallClock
 from healmpi.transport.hub_groups import GuardedAverage

@@ -18,12 +18,12 @@ from launch import SUPPORT
 from simulate import until
 from stored_checkpoints import RUNS, STOP, expected
 
-from healmpi.cli.replay import replay
 from healmpi.engine.checkpoints import checkpoint
 from healmpi.results import info
 from healmpi.results.folder import PartsFolder
 from healmpi.results.part_integrity import chain_again
 from healmpi.runs import computation
+from healmpi.runs.replay_run import replay
 
 pytestmark = pytest.mark.slow
 

@@ -19,7 +19,6 @@ from launch import ROOT, healmpi_mpi, sets
 from simulate import bits, execute, simulate
 from torch import nn
 
-from healmpi.cli.export_model import export
 from healmpi.learning.data import dataset
 from healmpi.learning.learners.device import Resident
 from healmpi.learning.learners.kinds import Serial, Vmap
@@ -33,6 +32,7 @@ from healmpi.learning.tasks.classification import Classification
 from healmpi.learning.tasks.multi_label import MultiLabel
 from healmpi.learning.tasks.next_token import NextToken
 from healmpi.learning.tasks.regression import Regression
+from healmpi.runs.model_export import export
 from healmpi.settings import UsageError
 
 SIZES = (14, 11, 16, 14, 5, 14, 20)

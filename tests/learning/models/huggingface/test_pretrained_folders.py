@@ -13,9 +13,8 @@ import tiny_models as tiny
 import torch
 from tiny_models import CAUSAL, CLASSIFIER, peft
 
-from healmpi.cli import export_model
 from healmpi.config.configuration import Config
-from healmpi.runs import run_one
+from healmpi.runs import model_export, run_one
 from healmpi.runs.process import Refused
 from healmpi.settings import UsageError
 
@@ -263,7 +262,7 @@ def test_the_rank_is_that_of_the_adapter_and_0_trains_everything(notes):
     assert starts_as(network, prepared, CAUSAL) and "all weights are trained" in notes()
     assert exports_its_loss(prepared, CAUSAL)
     with pytest.raises(UsageError, match="a folder without an adapter"):
-        export_model.export(Path("run.h5"), ADAPTER, None, True)
+        model_export.export(Path("run.h5"), ADAPTER, None, True)
 
 
 def test_the_head_of_an_adapter_for_other_classes_is_new(notes):

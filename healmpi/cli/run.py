@@ -1,0 +1,222 @@
+"""The command `healmpi run`: run one experiment."""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+from pathlib import Path
+
+from healmpi.cli.arguments import (
+    AS_WRITTEN,
+    add_exit_file,
+    add_limits,
+    add_overrides,
+    add_world,
+    key_file_of,
+    limits_of,
+)
+from healmpi.config.configuration import Config
+from healmpi.config.sections import REALTIME
+from healmpi.engine.stop_conditions import Limits, Stopped, stop_path
+from healmpi.plugins.finding import path_of
+from healmpi.runs import job_scripts, process, unused_options
+from healmpi.runs.process import FAULT, STOPPED, VALID
+from healmpi.settings import UsageError
+
+EXAMPLES = """examples:
+  healmpi run -o out.h5                8 nodes in one process, no MPI needed
+  mpirun -n 8 python -m mpi4py -m healmpi run -o out.h5
+  mpirun -n 2 python -m mpi4py -m healmpi run --set run.nodes=100 \\
+      --set data.dataset=spambase -o out.h5
+  healmpi run --hosts a,b,c --set clock.kind=realtime -o out.h5
+                                       on each of these hosts, without MPI
+  healmpi run experiment.toml --set faults.crash_fraction=0.2 -o out.h5
+  healmpi run --dry-run                all options with descriptions, as TOML
+  healmpi info out.h5
+  healmpi verify out/*.h5              check files for damage
+
+faults from the command line:
+  --set faults.crash_hubs=all --set faults.crash_cycle=10 \\
+      --set faults.crash_point=in_reduction
+  --set 'faults.plan=[{cycle=5, nodes=[1, 2]},
+      {kind="churn", cycle=8, last_cycle=12, fraction=0.1}]'
+
+exit codes: 0 valid, 1 healmpi or the machine failed, 2 wrong usage, 3 the run
+is complete but not valid, 75 stopped with its state saved: the same command
+with --resume continues it
+"""
+
+
+def add_parser(commands: argparse._SubParsersAction) -> None:
+    run = commands.add_parser(
+        "run", help="run one experiment", epilog=EXAMPLES, formatter_class=AS_WRITTEN
+    )
+    text = "configuration; default: all options at their defaults"
+    either = run.add_mutually_exclusive_group()
+    either.add_argument("file", nargs="?", metavar="FILE.toml", help=text)
+    text = "an included configuration instead of FILE.toml; main: all hubs crash in cycle 10"
+    either.add_argument("--preset", type=_preset, metavar="NAME", help=text)
+    add_overrides(run, "set an option (repeatable)")
+    text = "results file; required except with --dry-run"
+    run.add_argument("-o", "--out", type=path_of, metavar="OUT.h5", help=text)
+    text = (
+        "replace an existing file and the parts of a killed run; with --resume, replace them "
+        "even if they belong to another configuration"
+    )
+    run.add_argument("--force", action="store_true", help=text)
+    text = (
+        "continue a stopped run from its checkpoint, or start again if there is none. run.cycles "
+        "may be increased, even for a complete run. learner.threads and the options in [limits], "
+        "[results] and [evaluation] may also differ, since they do not affect the results"
+    )
+    run.add_argument("--resume", action="store_true", help=text)
+    add_limits(run, "OUT.h5.stop")
+    text = (
+        "keep the state in OUT.h5.parts, so that --resume with more run.cycles continues from it "
+        "instead of repeating the run"
+    )
+    run.add_argument("--keep-state", action="store_true", help=text)
+    text = "print the complete configuration and its hash without running it"
+    run.add_argument("--dry-run", action="store_true", help=text)
+    add_world(run)
+    add_exit_file(run)
+
+
+def _preset(name: str) -> str:
+    """The path of the configuration that `--preset` selects."""
+    if name not in job_scripts.PRESET_NAMES:
+        names = ", ".join(job_scripts.PRESET_NAMES)
+        allowed = f"expected {names}; --set run.algorithm=... selects an algorithm"
+        raise argparse.ArgumentTypeError(f"{name!r} is not allowed: {allowed}")
+    try:
+        return str(job_scripts.source() / f"{name}.toml")
+    except UsageError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+
+
+def execute(options: argparse.Namespace) -> int:
+    options.file = options.preset or options.file
+    if options.dry_run and options.world == "auto" and not process.launched():
+        from healmpi.runs.preparation import data_summary
+
+        config = Config.load(options.file, options.overrides).resolve()
+        unused_options.check_all(config)
+        return _show(config, data_summary(config))
+    key_file = key_file_of(options, lambda out: out.with_name(f".{out.name}.key"))
+    ranks = process.join(options, lambda: _left(options.out), key_file=key_file)
+    from healmpi.runs import earlier_defaults, preparation, run_one
+    from healmpi.runs.final_lines import conclude
+    from healmpi.runs.progress import RunBar
+
+    usual_nodes = ranks.of_first(lambda: _usual_nodes(options, ranks.size))
+    with ranks.refuse_together():
+        config, limits = _resolved_run(options, usual_nodes)
+    table = config.to_table()
+    ranks.check_same(
+        {f"{title}.{name}": table[title][name] for title in table for name in table[title]}
+    )
+    if options.dry_run:
+        data = ranks.of_first(lambda: preparation.data_summary(config))
+        return _show(config, data) if ranks.rank == 0 else VALID
+    ranks.of_first(lambda: _check_out(options))
+    ranks.check_shared(options.out.parent)
+    if options.resume:
+        config = earlier_defaults.continued(config, options.out, ranks)
+    if (
+        options.resume
+        and not options.rejoins
+        and ranks.of_first(lambda: _is_done(options.out, config))
+    ):
+        return ranks.exit_code(conclude(options.out) if ranks.rank == 0 else None)
+    limits = limits.with_files(stop_path(options.out))
+    how = run_one.Options(options.force, options.resume, limits=limits)
+    try:
+        prepared = run_one.prepare(config, ranks)
+        with contextlib.closing(RunBar(prepared, ranks, options.out)) as bar:
+            done = run_one.execute(prepared, ranks, options.out, bar.watch, how, bar.start)
+    except run_one.RunFailed as error:
+        if ranks.leads:
+            process.say(f"the run has failed: {error}")
+        return FAULT
+    except Stopped as stop:
+        if ranks.leads:
+            again = "the same command with --resume continues the run"
+            process.say(f"stopped {stop}. The state is saved; {again}")
+        return STOPPED
+    return ranks.exit_code(None if done is None else conclude(done, new=True))
+
+
+def _usual_nodes(options: argparse.Namespace, ranks: int) -> int:
+    """The number of ranks from which run.nodes = 0 takes its value. Raises UsageError."""
+    from healmpi.runs.resume import nodes_to_resume
+
+    if not options.resume or options.out is None:
+        return ranks
+    return nodes_to_resume(Config.load(options.file, options.overrides), ranks, options.out)
+
+
+def _resolved_run(options: argparse.Namespace, ranks: int) -> tuple[Config, Limits]:
+    """Check the options. Raises UsageError."""
+    limits = limits_of(options)
+    config = Config.load(options.file, options.overrides).resolve(ranks)
+    # A run that has begun with such options can be completed.
+    if not (options.resume and options.out and _has_begun(options.out)):
+        unused_options.check_all(config)
+    if options.keep_state and config.clock.kind == REALTIME:
+        why = "because its ranks never pause together to save their state"
+        allowed = f"not possible with clock.kind = {REALTIME!r}, {why}"
+        raise UsageError("--keep-state", True, allowed)
+    if options.hosts is not None and config.clock.kind != REALTIME:
+        allowed = f"expected {REALTIME!r} with --hosts; the other clocks need MPI or one process"
+        raise config.clock.refusal("kind", allowed)
+    return config, limits
+
+
+def _has_begun(out: Path) -> bool:
+    from healmpi.results.folder import PartsFolder
+
+    return out.exists() or PartsFolder(out).path.exists()
+
+
+def _check_out(options: argparse.Namespace) -> None:
+    from healmpi.results import preflight
+
+    if options.out is None:
+        raise UsageError("-o", "", "name a results file, for example -o out.h5")
+    # Create only the last folder, so that a misspelt path is still reported below.
+    with contextlib.suppress(OSError):
+        options.out.parent.mkdir()
+    # With --resume, existing files are checked again later.
+    preflight.check_output(options.out, options.force or options.resume, 0)
+
+
+def _is_done(out: Path, config: Config) -> bool:
+    """Whether OUT contains the complete results of this run."""
+    from healmpi.results import info
+    from healmpi.results.schema import ResultsError
+
+    try:
+        complete, there = info.identity(out) if out.exists() else (False, None)
+    except ResultsError:
+        return False
+    return complete and there is not None and not config.identity().difference(there)
+
+
+def _left(out: Path | None) -> str:
+    """Describe the files that a run leaves behind if a signal ends it now."""
+    from healmpi.results.folder import PartsFolder
+
+    if out is None or not PartsFolder(out).path.exists():
+        return "nothing was written"
+    where = f"the data written so far are in {PartsFolder(out).path}"
+    saved = PartsFolder(out).index.exists()
+    then = "--resume continues the run" if saved else "no checkpoint was saved"
+    return f"{where}; `healmpi merge {out}` makes a file from them; {then}"
+
+
+def _show(config: Config, data: str) -> int:
+    """Print the resolved configuration, the data summary `data` and the configuration's hash."""
+    print(config.to_toml())
+    print(f"# data: {data}")
+    print(f"# configuration hash: {config.hash()}")
+    return VALID

@@ -1,0 +1,116 @@
+"""The command `healmpi suite`: run a set of experiments."""
+
+from __future__ import annotations
+
+import argparse
+
+from healmpi.cli.arguments import (
+    AS_WRITTEN,
+    add_exit_file,
+    add_limits,
+    add_no_verify,
+    add_overrides,
+    add_world,
+    key_file_of,
+    limits_of,
+)
+from healmpi.engine.stop_conditions import Limits, Stopped
+from healmpi.plugins.finding import path_of
+from healmpi.runs import process
+from healmpi.runs import suite_file as suites
+from healmpi.runs.process import STOPPED, VALID, Ranks
+from healmpi.settings import UsageError
+
+HELP = """Runs a set of experiments and writes FOLDER/NAME.h5 for each. Experiments that
+are done are skipped, so the same command continues a suite that was stopped. If
+it is started several times, the processes share the work. If an experiment
+fails, the others still run.
+
+  healmpi suite S -o out/S
+  mpirun -n 2 python -m mpi4py -m healmpi suite W -o out/W
+  healmpi suite A --list
+  healmpi suite A --only 'spambase-heal-*' -o out/A
+
+exit codes: 0 all valid, 1 an experiment failed, 2 wrong usage, 3 an experiment
+is complete but not valid, 75 stopped: the same command continues the suite
+"""
+
+
+def add_parser(commands: argparse._SubParsersAction) -> None:
+    suite = commands.add_parser(
+        "suite", help="run a set of experiments", description=HELP, formatter_class=AS_WRITTEN
+    )
+    text = "a suite file, or one of the included suites: " + ", ".join(suites.shipped())
+    suite.add_argument("file", metavar="SUITE", help=text)
+    text = "folder for the results, one file per experiment"
+    suite.add_argument("-o", "--out", type=path_of, metavar="FOLDER", help=text)
+    text = "print the experiments and their states without running them"
+    suite.add_argument("--list", action="store_true", help=text)
+    text = "run only these experiments; * and ? are wildcards"
+    suite.add_argument("--only", nargs="+", action="extend", default=[], metavar="NAME", help=text)
+    text = "run the trials of the suite's table `tuning`, and keep the best values in FOLDER"
+    suite.add_argument("--tune", action="store_true", help=text)
+    add_overrides(suite, "set an option in all experiments (repeatable)")
+    text = "replace files and parts that are damaged or belong to another configuration"
+    suite.add_argument("--force", action="store_true", help=text)
+    add_no_verify(suite)
+    add_world(suite)
+    add_limits(suite, "FOLDER/STOP")
+    add_exit_file(suite)
+
+
+def execute(options: argparse.Namespace) -> int:
+    if options.list and not process.launched():
+        return _list(options)
+    ranks = process.join(
+        options,
+        lambda: "the same command continues with the remaining experiments",
+        key_file=key_file_of(options, lambda out: out / ".key"),
+    )
+    with ranks.refuse_together():
+        limits = limits_of(options)
+        if options.out is None and not options.list:
+            raise UsageError("-o", "", "name a folder for the results, for example -o out/S")
+    try:
+        run = _tune if options.tune and not options.list else _experiments
+        return run(options, ranks, limits)
+    except Stopped as stop:
+        if ranks.leads:
+            process.say(f"stopped {stop}. The same command continues the suite")
+        return STOPPED
+
+
+def _tune(options: argparse.Namespace, ranks: Ranks, limits: Limits) -> int:
+    with ranks.refuse_together():
+        trials = suites.Trials(
+            options.file, options.overrides, ranks.size, options.only, options.out
+        )
+    first = (trials.experiment(key, {}) for key in trials.steps)
+    ranks.check_same({f"trial {one.name}": one.config.hash() for one in first})
+    from healmpi.runs.run_tuning import tune
+
+    return ranks.exit_code(tune(trials, ranks, options.out, options.force, limits, options.verify))
+
+
+def _experiments(options: argparse.Namespace, ranks: Ranks, limits: Limits) -> int:
+    with ranks.refuse_together():
+        suite = suites.load(options.file, options.overrides, ranks.size, options.only, options.out)
+    ranks.check_same({f"experiment {one.name}": one.config.hash() for one in suite.experiments})
+    if options.list:
+        return _list(options) if ranks.rank == 0 else VALID
+    from healmpi.runs import run_suite
+    from healmpi.runs.final_lines import conclude_suite
+
+    outcomes = run_suite.run(suite, ranks, options.out, options.force, limits, options.verify)
+    code = conclude_suite(outcomes, options.out, options.verify) if ranks.leads else None
+    return ranks.exit_code(code)
+
+
+def _list(options: argparse.Namespace) -> int:
+    from healmpi.runs.final_lines import listing
+
+    if options.tune:
+        raise UsageError("--tune", True, "it cannot be combined with --list")
+    suite = suites.load(options.file, options.overrides, only=options.only, out=options.out)
+    print(listing(suite, options.out, options.verify))
+    return VALID

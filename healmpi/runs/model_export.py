@@ -1,0 +1,92 @@
+"""Writes the network of a finished run for use without healmpi."""
+
+from __future__ import annotations
+
+import copy
+from dataclasses import fields
+from pathlib import Path
+from typing import Any
+
+from healmpi.config.configuration import Config
+from healmpi.config.identity import Identity
+from healmpi.learning.datasets import uncorrected
+from healmpi.learning.learners.kinds import LearnerSettings
+from healmpi.learning.models import files
+from healmpi.learning.models.huggingface.folders import Folder
+from healmpi.learning.models.huggingface.model import HuggingFace
+from healmpi.results import final_models
+from healmpi.runs.preparation import without_clock
+from healmpi.runs.process import note
+from healmpi.settings import UsageError
+
+PROBLEMS = {"regression": "regression", "multi-label": "multi_label_classification"}
+"""Tasks for which transformers needs a `problem_type` to choose its loss and activation."""
+
+
+def export(results: Path, out: Path, node: int | None, force: bool) -> str:
+    """Write the network of a run. Returns a sentence about it.
+
+    - node: the node whose model is exported; None: the average over the live nodes that are not
+      Byzantine
+    - force: replace an existing file
+
+    Raises UsageError, ResultsError and OSError.
+    """
+    if out.suffix:
+        files.check_format("-o", out)
+    if out.exists() and not force:
+        raise UsageError("-o", str(out), "the file exists already; --force replaces it")
+    model = final_models.read(results, node)
+    with uncorrected.reading(model.computation is None) as doubts:
+        config = _config(results, model)
+        if isinstance(config.chosen.model, HuggingFace):
+            # Version 0.1 ran with folders that lack weights. The seed gives them the same values.
+            config.chosen.model.is_strict = False
+        if notice := config.chosen.model.notice():
+            note(notice)
+        learner: Any = without_clock(config).learner
+    for doubt in doubts:
+        note(f"the score can mislead, since the data are read as in version 0.1: {doubt}")
+    if len(model.vector) != learner.size:
+        numbers = f"{len(model.vector)} values, but this version builds one with {learner.size}"
+        allowed = f"expected results from this version of healmpi; the saved model has {numbers}"
+        raise UsageError("OUT.h5", str(results), allowed)
+    learner.flat.constants.adopt(model.vector)
+    learner.staging.put(model.vector)
+    learner.flat.reset_others()
+    (found,) = learner.evaluate([model.vector])
+    main = learner.task.scores[0]
+    score = found.scores[0] if found.scores else found.accuracy
+    facts = files.facts_of(learner.dataset) | learner.task.facts() | {main.name: score}
+    is_pretrained = isinstance(config.chosen.model, HuggingFace) and not out.suffix
+    if is_pretrained:
+        learner.flat.module.config.problem_type = PROBLEMS.get(config.task.name)
+    files.write(out, learner.flat.module, facts)
+    if is_pretrained:
+        for path in Folder.named(config.chosen.model.settings.pretrained).tokenizer_files():
+            (out / path.name).write_bytes(path.read_bytes())
+    part = "validation" if config.data.validation_fraction else "test"
+    return f"wrote {out}: {model.origin}, {main.name} {score:.4g} on the {part} samples"
+
+
+def _config(results: Path, model: final_models.FinalModel) -> Config:
+    """The configuration of the run, for this machine. Raises UsageError if a file has changed."""
+    table = copy.deepcopy(dict(model.identity.config))
+    config = Config.from_table(table, model.folder).resolve()
+    sources = config.identity().sources
+    changed = Identity(model.identity.config, sources).difference(model.identity)
+    if changed:
+        raise UsageError(
+            "OUT.h5", str(results), f"the run's input files must be unchanged, but {changed}"
+        )
+    if "base_sha256" in {*sources} - {*model.identity.sources} and config.model.lora_rank:
+        allowed = (
+            "version 0.1 replaced the adapter in model.pretrained by a new one; export this run "
+            "with that version, or repeat it"
+        )
+        raise UsageError("OUT.h5", str(results), allowed)
+    # Use the serial learner, which holds a torch module, and the CPU, which every machine has.
+    common = {one.name for one in fields(LearnerSettings)}
+    options = {name: one for name, one in table["learner"].items() if name in common}
+    table["learner"] = {**options, "kind": "serial", "device": "cpu"}
+    return Config.from_table(table, model.folder).resolve()

@@ -1,0 +1,98 @@
+"""Recomputes a real-time run from its journals, and compares the models with its results."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from healmpi.clocks.realtime.journal import entries
+from healmpi.clocks.realtime.replay import Findings, Replay, differences
+from healmpi.config.configuration import Config
+from healmpi.faults.kinds import Byzantine
+from healmpi.learning.datasets import uncorrected
+from healmpi.messages import KIND_OF, named
+from healmpi.pace import Pace
+from healmpi.results.folder import PartsFolder
+from healmpi.results.info import open_run
+from healmpi.results.schema import COMPUTED_DIFFERENTLY
+from healmpi.runs import computation
+from healmpi.runs.preparation import Prepared, without_clock
+from healmpi.settings import UsageError
+
+
+class Report(NamedTuple):
+    """The result of a replay.
+
+    - good: whether the replay is complete and all models equal those of the run
+    - text: the lines to print
+    """
+
+    good: bool
+    text: str
+
+
+def replay(out: Path) -> Report:
+    """Recompute a run.
+
+    Raises UsageError if that is impossible, and ResultsError if the results are unreadable.
+    """
+    folder = PartsFolder(out)
+    head = _head(folder)
+    with open_run(out, False) as file:
+        if file.attrs["run_id"] != head["run_id"]:
+            allowed = f"the journals in {folder.journals} belong to a different run"
+            raise UsageError("OUT.h5", str(out), allowed)
+        crc, cycles = file["cycles/model_crc32"][:], file["cycles/cycle"][:].tolist()
+        facts = dict(file["provenance"].attrs)
+    with uncorrected.reading("computation" not in facts):
+        prepared = _prepared(out, head)
+    config = prepared.config
+    names = {kind.name for kind in KIND_OF.values()}
+    kinds = {
+        int(number): int(named(name)) for number, name in head["kinds"].items() if name in names
+    }
+    played = Replay(config, prepared.learner, Pace(*head["pace"]), kinds)
+    findings = played.play(entries(path) for path in folder.journals_there())
+    wrong = differences(findings, crc, cycles)
+    corrected = computation.differences(prepared, facts.get("computation", computation.UNRECORDED))
+    if wrong and (why := "; ".join(corrected) or facts.get(COMPUTED_DIFFERENTLY)):
+        allowed = (
+            "it cannot be replayed, since another version of healmpi computed the run or a part of "
+            f"it, and this version computes it differently ({why})"
+        )
+        raise UsageError("OUT.h5", str(out), allowed)
+    return _report(findings, wrong)
+
+
+def _prepared(out: Path, head: dict[str, Any]) -> Prepared:
+    config = Config.from_table(head["config"]).resolve()
+    if any(event.kind == Byzantine.name for event in config.fault_events()):
+        allowed = "a run with Byzantine nodes cannot be replayed, because their changes to models are not recorded"
+        raise UsageError("OUT.h5", str(out), allowed)
+    return without_clock(config)
+
+
+def _head(folder: PartsFolder) -> dict[str, Any]:
+    try:
+        return json.loads((folder.journals / "head.json").read_text(encoding="utf-8"))
+    except (OSError, ValueError):
+        allowed = "expected the results of a run with clock.kind = 'realtime', with its journals in"
+        raise UsageError("OUT.h5", str(folder.out), f"{allowed} {folder.journals}") from None
+
+
+def _report(findings: Findings, wrong: list[tuple[int, int]]) -> Report:
+    lines = [f"{findings.events} events played, {len(findings.models)} models compared"]
+    if wrong:
+        cycle, node = wrong[0]
+        first = f"the first is the model of node {node} in cycle {cycle}"
+        lines.append(f"WRONG: {len(wrong)} models differ from those of the run; {first}")
+    if findings.left:
+        why = "because earlier events were not recorded"
+        lines.append(f"INCOMPLETE: {findings.left} events cannot be replayed, {why}")
+    if not findings.models:
+        lines.append("INCOMPLETE: no model was evaluated, so there is nothing to compare")
+    good = len(lines) == 1
+    if good:
+        lines.append("RIGHT: all models are the same bit by bit")
+    return Report(good, "\n".join(lines))
