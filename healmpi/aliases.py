@@ -38,6 +38,7 @@ MODULES = {
     "config": "config.configuration",
     "cores": "machine.cores",
     "extension": "plugins.finding",
+    "faults.behaviours": "faults.behaviours.behaviour",
     "hosting": "",
     "hosting.action_checks": "engine.action_checks",
     "hosting.allocator": "machine.allocator",

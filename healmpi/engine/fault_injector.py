@@ -14,7 +14,7 @@ from healmpi.engine.guard import Guard
 from healmpi.engine.population import Population
 from healmpi.engine.recorder import Recorder
 from healmpi.faults import behaviours, plan
-from healmpi.faults.behaviours import AttackGroup
+from healmpi.faults.behaviours.behaviour import AttackGroup
 from healmpi.faults.behaviours.models import SentModel
 from healmpi.faults.boundary import START, FaultBoundary
 from healmpi.faults.kinds import ATTACK_ENDED, RESTART, STATE, Byzantine

@@ -14,15 +14,8 @@ from typing import Any
 import numpy as np
 
 from healmpi import streams
-from healmpi.faults.behaviours import (
-    AND,
-    KNOWLEDGE,
-    OMNISCIENT,
-    AttackGroup,
-    Behaviour,
-    alters_views,
-    kinds_of,
-)
+from healmpi.faults.behaviours import alters_views, kinds_of
+from healmpi.faults.behaviours.behaviour import AND, KNOWLEDGE, OMNISCIENT, AttackGroup, Behaviour
 from healmpi.faults.behaviours.models import Knowledge, ModelAttack, SentModel, Trace, split
 from healmpi.node import Action
 from healmpi.overlay.topology import AlterIds

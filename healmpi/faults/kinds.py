@@ -12,11 +12,11 @@ from pathlib import PurePath
 from typing import Any, ClassVar, Protocol
 
 from healmpi.faults import behaviours
-from healmpi.faults.behaviours import (
+from healmpi.faults.behaviours import BEHAVIOURS
+from healmpi.faults.behaviours.behaviour import (
     ALWAYS,
     AND,
     AS_HUB,
-    BEHAVIOURS,
     COLLUDERS,
     OMNISCIENT,
     ONCE_HUB,

@@ -23,7 +23,8 @@ from healmpi.algorithms.heal.exchange import HUB_AVERAGE
 from healmpi.algorithms.heal.rule import GLOBAL_MODEL
 from healmpi.config.catalogue import PRESETS, RULES
 from healmpi.config.configuration import Config
-from healmpi.faults.behaviours import BEHAVIOURS, AttackGroup
+from healmpi.faults.behaviours import BEHAVIOURS
+from healmpi.faults.behaviours.behaviour import AttackGroup
 from healmpi.faults.behaviours.hubs import HUGE
 from healmpi.faults.behaviours.models import ModelAttack
 from healmpi.messages import MODEL, Message

@@ -14,7 +14,8 @@ from simulate import bits, execute, simulate_config
 
 from healmpi.config.configuration import Config
 from healmpi.faults.attackers import Attackers
-from healmpi.faults.behaviours import BEHAVIOURS, ONCE_HUB, AttackGroup
+from healmpi.faults.behaviours import BEHAVIOURS
+from healmpi.faults.behaviours.behaviour import ONCE_HUB, AttackGroup
 from healmpi.messages import ASKERS, VIEW, Message
 from healmpi.overlay.elevator.lift import GENERATORS, successors
 from healmpi.overlay.elevator.node import ElevatorNode

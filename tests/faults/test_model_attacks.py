@@ -14,7 +14,8 @@ from simulate import bits, execute, simulate
 
 from healmpi.config.catalogue import PRESETS, RULES
 from healmpi.config.configuration import Config
-from healmpi.faults.behaviours import ALWAYS, AS_HUB, BEHAVIOURS, ONCE_HUB, AttackGroup
+from healmpi.faults.behaviours import BEHAVIOURS
+from healmpi.faults.behaviours.behaviour import ALWAYS, AS_HUB, ONCE_HUB, AttackGroup
 from healmpi.faults.behaviours.models import Knowledge, ModelAttack, SentModel, largest_z
 from healmpi.learning.data import Dataset, dataset
 from healmpi.learning.learners.kinds import Batched, Serial

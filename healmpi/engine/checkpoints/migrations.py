@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
-from healmpi.faults.behaviours import AND
+from healmpi.faults.behaviours.behaviour import AND
 from healmpi.state import KEEPS_OTHERS
 
 State = dict[str, Any]

@@ -20,7 +20,7 @@ from typing import Any, ClassVar
 
 import numpy as np
 
-from healmpi.faults.behaviours import STRENGTH, AttackGroup, Behaviour
+from healmpi.faults.behaviours.behaviour import STRENGTH, AttackGroup, Behaviour
 from healmpi.messages import CLIENTS, HUBS, MODEL, Message, numbered
 from healmpi.node import Action, EnterGroup
 from healmpi.streams import Picker

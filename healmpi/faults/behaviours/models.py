@@ -19,7 +19,7 @@ from typing import Any, ClassVar, NamedTuple
 import numpy as np
 
 from healmpi.algorithms.averages.robust_base import Robust
-from healmpi.faults.behaviours import (
+from healmpi.faults.behaviours.behaviour import (
     KNOWLEDGE,
     OMNISCIENT,
     STRENGTH,

@@ -15,7 +15,7 @@ import functools
 import zlib
 from typing import Any, ClassVar
 
-from healmpi.faults.behaviours import AttackGroup, Behaviour
+from healmpi.faults.behaviours.behaviour import AttackGroup, Behaviour
 from healmpi.messages import VIEW
 from healmpi.streams import Picker
 
