@@ -83,7 +83,7 @@ apt_install() {
 # Some tests need Slurm, Chromium or programs for test hosts, which only the system's package
 # manager can install.
 install_system_packages() {
-    bash tests/slurm_cluster.sh install || true
+    bash jobs/slurm/local-cluster.sh install || true
     command -v chromedriver > /dev/null || apt_install chromium chromium-driver
     { command -v ip && command -v wirefilter; } > /dev/null || apt_install iproute2 vde-switch vde-wirefilter
 }

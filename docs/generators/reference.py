@@ -1,7 +1,7 @@
 """Generates docs/reference.md from the code that declares options, suites, figures and datasets.
 
-python tests/support/reference.py write     update the page
-python tests/support/reference.py show      print it
+python docs/generators/reference.py write     update the page
+python docs/generators/reference.py show      print it
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from healmpi.results.schema import FIGURES, MEANINGS, TABLES, Column
 from healmpi.runs import suite_file
 from healmpi.settings import Section, full_name, hints_of, toml_value
 
-DOCUMENT = Path(__file__).parents[2] / "docs" / "reference.md"
+DOCUMENT = Path(__file__).resolve().parents[1] / "reference.md"
 
 INTRODUCTION = """# Reference
 

@@ -1,10 +1,10 @@
 """Writes transcripts: what each node of a small run receives and does, as a page of text.
 
-    python tests/support/transcript.py write [NAME ...]     update tests/support/transcripts/ and docs/transcripts.md
-    python tests/support/transcript.py show [NAME ...]      print transcripts
+    python docs/generators/transcript.py write [NAME ...]     update the files and transcripts.md
+    python docs/generators/transcript.py show [NAME ...]      print transcripts
 
-transcripts/scenes.toml defines the runs. transcripts/watching.py records them; wording.py and
-page.py write the text.
+docs/transcripts has the files, and scenes.toml there defines the runs. Beside this script,
+transcripts/watching.py records them; wording.py and page.py write the text.
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ from healmpi.config.configuration import Config
 from healmpi.results.rows import FaultRow
 from healmpi.runs.run_one import Ranks, prepare
 
-FOLDER = Path(__file__).parent / "transcripts"
-DOCUMENT = Path(__file__).parents[2] / "docs" / "transcripts.md"
+FOLDER = Path(__file__).resolve().parents[1] / "transcripts"
+DOCUMENT = FOLDER.with_suffix(".md")
 
 TINY = (
     "data.dataset=synthetic",

@@ -1,11 +1,11 @@
-"""Compares simulated time with real time on four test hosts (hosts.py), for docs/findings.md.
+"""Compares simulated time with real time on four test hosts, for docs/findings.md.
 
-    python tests/support/on_hosts.py out/hosts [SCENARIO ...]
+    python jobs/benchmarks/on_hosts.py out/hosts [SCENARIO ...]
 
 It runs the experiments of the suite `realtime` that have no faults, with a real network and real
 faults in place of the emulated ones, and simulates the same. Then it prints a table. A scenario
 takes eight minutes, and the given ones run at the same time. Results that exist are kept. It needs
-root.
+root, and the packages of `bash jobs/setup.sh test`: the hosts are those of tests/support/hosts.py.
 """
 
 from __future__ import annotations
@@ -20,11 +20,13 @@ from typing import NamedTuple
 
 import h5py
 import numpy as np
+
+from healmpi.results.info import conclusion
+
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests" / "support"))
 import realtime
 from hosts import Hosts
 from launch import finish, healmpi, sets
-
-from healmpi.results.info import conclusion
 
 ALGORITHMS, SEEDS = ("heal", "heal+", "federated", "gossip", "epidemic"), (1, 2, 3)
 

@@ -3,11 +3,11 @@
 # two cores. The partition `threads` has two nodes of two cores with two threads each.
 # Needs root, but neither systemd nor cgroups. Starts in a few seconds and writes only to DIR.
 #
-#   tests/slurm_cluster.sh install          installs Debian's packages if they are missing
-#   tests/slurm_cluster.sh start DIR [PID]  returns when all nodes are idle. The cluster ends when
-#                                           process PID ends
-#   export SLURM_CONF=DIR/slurm.conf        makes sinfo, sbatch, srun and squeue use this cluster
-#   tests/slurm_cluster.sh stop DIR         ends all daemons, jobs and their processes
+#   jobs/slurm/local-cluster.sh install          installs Debian's packages if they are missing
+#   jobs/slurm/local-cluster.sh start DIR [PID]  returns when all nodes are idle. The cluster ends
+#                                                when process PID ends
+#   export SLURM_CONF=DIR/slurm.conf             makes sinfo, sbatch, srun and squeue use it
+#   jobs/slurm/local-cluster.sh stop DIR         ends all daemons, jobs and their processes
 #
 # Exit code 77: Slurm cannot run on this machine; the reason is on stderr.
 # All sockets are on the loopback interface and use free ports. A new key excludes other users.
@@ -43,7 +43,7 @@ install_slurm() {
 
 start() {
     [ "$(id -u)" = 0 ] || impossible "the daemons must be started by root"
-    installed || impossible "not installed: bash tests/slurm_cluster.sh install"
+    installed || impossible "not installed: bash jobs/slurm/local-cluster.sh install"
     mkdir -p "$1"
     dir=$(cd "$1" && pwd)
     [ ! -e "$dir/slurm.conf" ] || { echo "$dir has a cluster already" >&2; exit 2; }

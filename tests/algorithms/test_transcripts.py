@@ -1,7 +1,7 @@
-"""Small runs give the transcripts in tests/support/transcripts (docs/transcripts.md).
+"""Small runs give the transcripts in docs/transcripts (docs/transcripts.md).
 
 A difference is either an error or a change of the protocol. After an intended change run `python
-tests/support/transcript.py write`.
+docs/generators/transcript.py write`.
 """
 
 import difflib
@@ -29,7 +29,7 @@ def test_a_run_gives_the_stored_transcript(name):
     difference = difflib.unified_diff(
         kept.splitlines(),
         found.splitlines(),
-        f"tests/support/transcripts/{name}.txt",
+        f"docs/transcripts/{name}.txt",
         "this run",
         lineterm="",
         n=4,
@@ -38,7 +38,7 @@ def test_a_run_gives_the_stored_transcript(name):
         pytest.fail(
             "\n".join(
                 [
-                    "this run differs from its transcript; python tests/support/transcript.py write updates it",
+                    "this run differs from its transcript; python docs/generators/transcript.py write updates it",
                     *difference,
                 ]
             ),
@@ -82,7 +82,7 @@ def test_the_document_contains_the_current_transcripts():
     assert len(quoted) >= 2
     for found in quoted:
         assert found["page"] == path_of(found["name"]).read_text(encoding="utf-8"), (
-            f"{found['name']} (python tests/support/transcript.py write)"
+            f"{found['name']} (python docs/generators/transcript.py write)"
         )
-    missing = [name for name in SCENES if f"(../tests/support/transcripts/{name}.txt)" not in text]
+    missing = [name for name in SCENES if f"(transcripts/{name}.txt)" not in text]
     assert not missing, f"not in the table: {missing}"

@@ -19,7 +19,6 @@ pytestmark = pytest.mark.slow
 SCRIPTS = sorted(ROOT.glob("jobs/slurm/*.sh"))
 JOBS = [path for path in SCRIPTS if "\n#SBATCH " in path.read_text()]
 SHELL = [*SCRIPTS, *(ROOT / "jobs" / f"{name}.sh" for name in ("site", "launch", "main"))]
-SHELL.append(ROOT / "tests/slurm_cluster.sh")
 
 TINY = ["data.dataset=synthetic", "data.samples=200", "model.name=logistic"]
 QUICK = [*TINY, "faults.crash_cycle=4", "run.cycles=6"]

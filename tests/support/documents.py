@@ -51,7 +51,7 @@ ELSEWHERE = {
     r"bash jobs/pitch\.sh|healmpi suite (cost|heal-options)": "takes minutes; checked by test_suite.py",
     r"sbatch|srun|sbcast|venv\.tar": "tested by test_slurm.py on a local Slurm",
     r"--hosts? alpha": "needs several machines; tested by test_hosts.py",
-    r"tests/on_hosts\.py": "takes minutes and needs root",
+    r"jobs/benchmarks/on_hosts\.py": "takes minutes and needs root",
     r"python jobs/differences\.py": "by test_jobs.py",
     r"python jobs/(benchmark|federated_rate|healing|peers)\.py": "takes minutes and needs idle cores",
     r"--with-ft ulfm": "tested by test_realtime.py",

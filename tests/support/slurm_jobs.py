@@ -1,4 +1,4 @@
-"""Controls a local Slurm cluster (slurm_cluster.sh) and prepares copies of jobs/ for it."""
+"""Controls a local Slurm cluster (local-cluster.sh) and prepares copies of jobs/ for it."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import launch
 import pytest
 from launch import PREFIXES, ROOT, Done, finish, python, start
 
-SCRIPT = ROOT / "tests/slurm_cluster.sh"
+SCRIPT = ROOT / "jobs/slurm/local-cluster.sh"
 IMPOSSIBLE = 77
 ENDED = ("COMPLETED", "FAILED", "TIMEOUT", "CANCELLED", "NODE_FAIL", "OUT_OF_MEMORY", "BOOT_FAIL")
 POLL_S = 0.3

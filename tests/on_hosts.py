@@ -1,0 +1,1 @@
+../jobs/benchmarks/on_hosts.py

@@ -1,0 +1,1 @@
+../jobs/slurm/local-cluster.sh

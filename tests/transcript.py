@@ -1,0 +1,1 @@
+../docs/generators/transcript.py
