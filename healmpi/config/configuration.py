@@ -53,7 +53,7 @@ from healmpi.config.sections import (
     UNSCALED,
 )
 from healmpi.faults import outages, plan, restarts
-from healmpi.learning.data import Data, located, path_of
+from healmpi.learning.data import Data, located
 from healmpi.learning.datasets.csv.file import Csv
 from healmpi.learning.datasets.npz_file import Npz
 from healmpi.learning.datasets.text import Text
@@ -61,14 +61,15 @@ from healmpi.learning.datasets.user_files import user_files
 from healmpi.learning.model import CustomModel, Model
 from healmpi.learning.models.files import Start
 from healmpi.learning.partition import Partition
-from healmpi.learning.task import KINDS, TOKENS, Task
+from healmpi.learning.targets import KINDS, TOKENS
+from healmpi.learning.task import Task
 from healmpi.learning.task import check as check_task
 from healmpi.messages import GROUP_REDUCTION, Kind
 from healmpi.network import profiles
 from healmpi.network.machines import ABSENCES
 from healmpi.node import Rule
 from healmpi.overlay.topology import Topology
-from healmpi.plugins.finding import beside, file_source
+from healmpi.plugins.finding import beside, file_source, path_of
 from healmpi.settings import (
     NoSettings,
     Section,

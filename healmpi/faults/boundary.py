@@ -15,7 +15,7 @@ import math
 import random
 from array import array
 from collections.abc import Callable, Container, Iterable, Sequence, Set
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 import numpy as np
 
@@ -36,9 +36,6 @@ from healmpi.node import NEVER, Action, EnterGroup, GroupAveraged
 from healmpi.overlay.topology import AlterIds
 from healmpi.settings import Misuse
 from healmpi.transport.interface import FAILED, Arrival, TickEnd, Transport
-
-if TYPE_CHECKING:
-    from healmpi.ledger.members import Members
 
 CRASH = "crash"
 """The kind of the faults that the boundary itself records."""
@@ -74,6 +71,21 @@ MARKS: dict[str, Callable[[Kind], bool]] = {
 
 TABLES = ("messages_out", "messages_in", "messages_dropped", "bytes_out", "bytes_in")
 """The tables of traffic, by their names in the results."""
+
+
+class Ledger(Protocol):
+    """What the boundary needs of a ledger (ledger/members.py).
+
+    - has_dropped: whether any node of this rank has dropped another
+    """
+
+    has_dropped: bool
+
+    def sign(self, node: int, tick: int, actions: Sequence[Action]) -> None:
+        """Publish a record for each model that these actions send."""
+
+    def ignores(self, message: Message) -> bool:
+        """Whether the receiver of a message has dropped its sender."""
 
 
 class Traffic:
@@ -229,7 +241,7 @@ class FaultBoundary:
         self.byzantine_actions: dict[int, list[Action]] | None = None
         self.packed_actions: dict[int, list[Action]] = {}
         self.codec: Codec | None = None
-        self.ledger: Members | None = None
+        self.ledger: Ledger | None = None
         self.kill_rank: Callable[[], None] | None = None
         # Whether this rank is killed as soon as pending messages have left.
         self._is_dying = False

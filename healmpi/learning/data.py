@@ -18,8 +18,8 @@ import numpy as np
 from healmpi import streams
 from healmpi.learning.datasets import uncorrected
 from healmpi.learning.splits.windows import Parts, split_windows
-from healmpi.learning.task import CLASSES, IGNORED
-from healmpi.plugins.finding import path_of as path_of
+from healmpi.learning.targets import CLASSES, IGNORED
+from healmpi.plugins.finding import path_of
 from healmpi.settings import NoSettings, Section, SectionType, UsageError, option, plural
 
 if TYPE_CHECKING:
@@ -63,7 +63,7 @@ class Data:
     - images: whether its samples can be images of 28 x 28 pixels, which lenet5 needs
     - model: model that `model.name = "auto"` selects
     - task: task that `task.name = "auto"` selects
-    - wanted: the kind of targets that the task needs, one of `task.KINDS`; set before `load`
+    - wanted: the kind of targets that the task needs, one of `targets.KINDS`; set before `load`
     - unscaled: whether `data.scaling` is 'none', so that values must not change; set before `load`
     - keeps_tokens: whether whole numbers are tokens, which stay int64; set before `load`
     - suffixes: if only `data.file` is set, files with these suffixes are read as this data set; ''
@@ -129,7 +129,7 @@ class Dataset:
     - train_x, test_x: images, uint8 or float32 [samples, rows, columns] or [samples, channels,
       rows, columns]; tokens, int64 [samples, positions], which are never scaled; else float32
       [samples, features]
-    - train_y, test_y: targets, as the task needs them (task.py): classes, int64 [samples] with
+    - train_y, test_y: targets, as the task needs them (targets.py): classes, int64 [samples] with
       0 <= y < classes; tokens, int64 [samples, positions], with IGNORED where none counts; or
       numbers, float32 [samples, ...]
     - classes: number of classes, or of different tokens; 0: the targets are numbers
@@ -146,7 +146,7 @@ class Dataset:
     - features: name of each feature; empty: unknown
     - origin: float64, offsets that were subtracted from the features in the file, see `origins`
     - train_extras, test_extras: for tokens, any of EXTRAS by name: whole numbers or booleans in the
-      shape of train_x and test_x. Learners stack them behind the tokens (text_inputs.py)
+      shape of train_x and test_x. Learners stack them behind the tokens (learners/text_inputs.py)
     - is_running_text: whether the tokens are cut from running texts, so that none is padding
     - notes: sentences about the data that the user must see; each is printed on its own line
     - is_drawn: whether `split` chose the test part; if not, it is compared with the training part
@@ -405,7 +405,7 @@ def split(
 ) -> Dataset:
     """Create a data set with a random test part. Neither part is ever empty.
 
-    Overlapping windows of a text never lie in both parts (windows.py).
+    Overlapping windows of a text never lie in both parts (splits/windows.py).
 
     - x, y, labels, source: as in Dataset; at least two samples
     - test_fraction: share of the samples in the test part; with owners, it applies to each owner

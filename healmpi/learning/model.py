@@ -6,6 +6,7 @@ This module does not import torch, which takes seconds, so options can be read q
 from __future__ import annotations
 
 import inspect
+import math
 from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar
@@ -255,3 +256,14 @@ def shape_of(out: object) -> tuple[int, ...] | str:
     import torch
 
     return tuple(out.shape) if isinstance(out, torch.Tensor) else type(out).__name__
+
+
+def widths_of(model: Model, dataset: Dataset) -> tuple[int, ...] | None:
+    """Widths of a perceptron's layers, the input first.
+
+    None if the model cannot be trained in batches with others.
+    """
+    if model.hidden_widths is None:
+        return None
+    widths = (math.prod(dataset.input_shape), *model.hidden_widths, dataset.classes)
+    return widths if min(widths[1:]) > 1 else None

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import numpy as np
 
-from healmpi.learning.task import IGNORED
+from healmpi.learning.targets import IGNORED
 
 LEFT, RIGHT = "left", "right"
 

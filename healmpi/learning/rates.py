@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 import statistics
 
-from healmpi.learning.learners.kinds import LearnerSettings
+from healmpi.learning.learners.options import LearnerSettings
 from healmpi.state import Configured
 
 

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
 
 import numpy as np
 
+from healmpi.learning.targets import KINDS
 from healmpi.settings import NoSettings, Section, UsageError
 
 if TYPE_CHECKING:
@@ -20,21 +21,6 @@ if TYPE_CHECKING:
     from healmpi.learning.data import Dataset
 
 LONGEST_SCORE_NAME = 32
-
-KINDS = CLASSES, NUMBERS, FLAGS, TOKENS = "classes", "numbers", "flags", "tokens"
-"""Kinds of targets.
-
-- CLASSES: one class for each sample, int64 [samples]
-- NUMBERS: one or several numbers, float32 [samples, ...] with at least two axes
-- FLAGS: whether each of several labels applies, float32 [samples, labels], 0 or 1
-- TOKENS: a token for each position, int64 [samples, positions]
-"""
-
-IGNORED = -100
-"""The target of a position that counts in neither loss nor score, as in torch and transformers.
-
-`Task.loss` and `Task.measure` do not get these positions (ignored_targets.py).
-"""
 
 
 class Score(NamedTuple):

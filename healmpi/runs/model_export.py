@@ -10,7 +10,7 @@ from typing import Any
 from healmpi.config.configuration import Config
 from healmpi.config.identity import Identity
 from healmpi.learning.datasets import uncorrected
-from healmpi.learning.learners.kinds import LearnerSettings
+from healmpi.learning.learners.options import LearnerSettings
 from healmpi.learning.models import files
 from healmpi.learning.models.huggingface.folders import Folder
 from healmpi.learning.models.huggingface.model import HuggingFace

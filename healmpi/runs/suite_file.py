@@ -42,7 +42,7 @@ from typing import Any, NamedTuple
 from healmpi.config import earlier_names
 from healmpi.config.catalogue import PRESETS
 from healmpi.config.configuration import Config, overridden
-from healmpi.learning.data import path_of
+from healmpi.plugins.finding import path_of
 from healmpi.runs import tuning_file, unused_options
 from healmpi.settings import UsageError, read_toml, toml_value
 

@@ -11,7 +11,7 @@ import pytest
 from launch import finish, healmpi, healmpi_mpi, mpirun, python, sets, start
 
 from healmpi.config.configuration import Config
-from healmpi.learning.data import path_of
+from healmpi.plugins.finding import path_of
 from healmpi.settings import UsageError
 
 pytestmark = pytest.mark.slow

@@ -19,8 +19,9 @@ from healmpi.config.configuration import Config
 from healmpi.learning import poisoning
 from healmpi.learning.data import dataset
 from healmpi.learning.datasets.npz_file import Npz
-from healmpi.learning.learners.kinds import LEARNERS, LearnerSettings
+from healmpi.learning.learners.kinds import LEARNERS
 from healmpi.learning.learners.learner import TrainJob
+from healmpi.learning.learners.options import LearnerSettings
 from healmpi.learning.models import files
 from healmpi.learning.models.gpt import Gpt
 from healmpi.learning.task import Score, Task

@@ -22,7 +22,7 @@ from healmpi.learning.data import (
     test_fraction_option,
 )
 from healmpi.learning.datasets.user_files import UserData, file_option, folder_option, in_order
-from healmpi.learning.task import FLAGS, NUMBERS, TOKENS
+from healmpi.learning.targets import FLAGS, NUMBERS, TOKENS
 from healmpi.settings import Section, UsageError
 
 _IMAGE = (28, 28)  # FEMNIST's images are lists of 784 numbers

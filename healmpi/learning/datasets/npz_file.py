@@ -50,7 +50,7 @@ from healmpi.learning.datasets.user_files import (
     in_order,
     owner_option,
 )
-from healmpi.learning.task import FLAGS, IGNORED, NUMBERS, TOKENS
+from healmpi.learning.targets import FLAGS, IGNORED, NUMBERS, TOKENS
 from healmpi.settings import Section, UsageError, option, plural
 
 SAMPLES = (

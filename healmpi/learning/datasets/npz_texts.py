@@ -13,7 +13,7 @@ import numpy as np
 
 from healmpi.learning import padding
 from healmpi.learning.data import EXTRAS, MASK
-from healmpi.learning.task import IGNORED
+from healmpi.learning.targets import IGNORED
 
 
 class Part(NamedTuple):

@@ -11,7 +11,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, ClassVar, NamedTuple
 
-from healmpi.learning.data import Data, existing_file, path_of
+from healmpi.learning.data import Data, existing_file
+from healmpi.plugins.finding import path_of
 from healmpi.settings import UsageError, option
 
 TRAINING = frozenset({"train", "training", "trn"})

@@ -20,9 +20,9 @@ import torch
 from torch.nn.functional import pad
 
 from healmpi import streams
+from healmpi.learning import cross_entropy
 from healmpi.learning.data import Dataset
-from healmpi.learning.learners import cross_entropy, device, optimizers
-from healmpi.learning.learners.kinds import widths_of
+from healmpi.learning.learners import device, optimizers
 from healmpi.learning.learners.learner import (
     EVALUATION_BATCH,
     Assignment,
@@ -40,6 +40,7 @@ from healmpi.learning.learners.perceptrons import (
     independent_of_batch,
 )
 from healmpi.learning.learners.serial import SerialLearner
+from healmpi.learning.model import widths_of
 from healmpi.learning.poisoning import poisoned
 
 CACHE_BYTES, GPU_BYTES = 2**23, 2**30

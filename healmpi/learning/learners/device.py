@@ -16,7 +16,7 @@ import numpy as np
 import torch
 from torch.nn.attention import SDPBackend, sdpa_kernel
 
-from healmpi.learning.learners.kinds import LearnerSettings
+from healmpi.learning.learners.options import LearnerSettings
 
 TF32 = "TORCH_ALLOW_TF32_CUBLAS_OVERRIDE"
 """The environment variable with which torch enables TF32.

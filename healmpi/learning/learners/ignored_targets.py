@@ -1,4 +1,4 @@
-"""Loss and means of a batch in which some positions have no target (`task.IGNORED`).
+"""Loss and means of a batch in which some positions have no target (`targets.IGNORED`).
 
 A task never sees these positions, so any task leaves them out. Means are over the other positions.
 """
@@ -11,7 +11,8 @@ from typing import Any
 import torch
 from torch.func import vmap
 
-from healmpi.learning.task import IGNORED, Task
+from healmpi.learning.targets import IGNORED
+from healmpi.learning.task import Task
 
 
 def pieces(task: Task, outputs: Any, targets: torch.Tensor) -> Iterator[tuple[Any, torch.Tensor]]:

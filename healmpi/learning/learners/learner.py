@@ -15,11 +15,12 @@ import numpy as np
 
 from healmpi.learning.data import Dataset
 from healmpi.learning.poisoning import backdoor_test_set
-from healmpi.learning.task import IGNORED, LONGEST_SCORE_NAME, Score, Task
+from healmpi.learning.targets import IGNORED
+from healmpi.learning.task import LONGEST_SCORE_NAME, Score, Task
 from healmpi.plugins import global_generators
 
 if TYPE_CHECKING:
-    from healmpi.learning.learners.kinds import LearnerSettings
+    from healmpi.learning.learners.options import LearnerSettings
     from healmpi.learning.model import Model
 
 EVALUATION_BATCH = 1000

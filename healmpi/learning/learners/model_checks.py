@@ -38,11 +38,12 @@ from torch import nn
 from torch.utils.hooks import RemovableHandle
 
 from healmpi.learning.data import Dataset
-from healmpi.learning.learners import ignored_targets as counted
+from healmpi.learning.learners import ignored_targets
 from healmpi.learning.learners.learner import evaluation_batch
 from healmpi.learning.model import CustomModel, shape_of
 from healmpi.learning.models.flat import FlatModel
-from healmpi.learning.task import IGNORED, Task
+from healmpi.learning.targets import IGNORED
+from healmpi.learning.task import Task
 from healmpi.plugins import global_generators
 from healmpi.settings import UsageError, error_text, plural
 
@@ -299,7 +300,7 @@ class _Trial:
             self._model.require(out.requires_grad, f"{allowed}; it is detached from them")
         out = self._task.predictions(out)
         has_ignored = y.dtype == torch.int64 and (y == IGNORED).any()
-        loss = counted.loss(self._task, out, y) if has_ignored else self._task.loss(out, y)
+        loss = ignored_targets.loss(self._task, out, y) if has_ignored else self._task.loss(out, y)
         try:
             loss.backward()
         except (Exception, SystemExit) as error:

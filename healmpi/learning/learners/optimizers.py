@@ -11,7 +11,7 @@ from typing import Any
 import numpy as np
 import torch
 
-from healmpi.learning.learners.kinds import LearnerSettings
+from healmpi.learning.learners.options import LearnerSettings
 from healmpi.learning.models.flat import FlatModel
 from healmpi.learning.task import Task
 from healmpi.plugins import global_generators

@@ -27,8 +27,10 @@ from typing import Any, NamedTuple
 import numpy as np
 import torch
 
-from healmpi.learning.learners import cross_entropy, optimizers
-from healmpi.learning.learners.kinds import LearnerSettings
+from healmpi.learning import cross_entropy
+from healmpi.learning.learners import optimizers
+from healmpi.learning.learners.options import LearnerSettings
+from healmpi.learning.models.convolutions import through_relu
 
 ALIGNED = 16
 """Number of floats in 64 bytes."""
@@ -189,11 +191,6 @@ class Perceptrons:
             if number:
                 delta = back
         return loss
-
-
-def through_relu(gradient: torch.Tensor, out: torch.Tensor) -> torch.Tensor:
-    """The gradient of ReLU: passed on where its output `out` is above 0."""
-    return torch.ops.aten.threshold_backward(gradient, out, 0)
 
 
 # The optimizer.

@@ -23,15 +23,14 @@ import numpy as np
 import torch
 
 from healmpi import streams
+from healmpi.learning import cross_entropy
 from healmpi.learning.learners import (
-    cross_entropy,
     device,
     ignored_targets,
     model_checks,
     optimizers,
     task_checks,
 )
-from healmpi.learning.learners.kinds import LearnerKind, LearnerSettings
 from healmpi.learning.learners.learner import (
     Assignment,
     Evaluation,
@@ -42,12 +41,14 @@ from healmpi.learning.learners.learner import (
     evaluation_batch,
     run_to_end,
 )
+from healmpi.learning.learners.options import LearnerSettings
 from healmpi.learning.learners.text_inputs import Inputs
 from healmpi.learning.model import CustomModel
 from healmpi.learning.models.convolutions import WithoutAutograd
 from healmpi.learning.models.flat import FlatModel
 from healmpi.learning.poisoning import poisoned
-from healmpi.learning.task import IGNORED, Task, means_of
+from healmpi.learning.targets import IGNORED
+from healmpi.learning.task import Task, means_of
 from healmpi.plugins import global_generators
 from healmpi.settings import UsageError, error_text
 
@@ -89,7 +90,7 @@ class SerialLearner(Learner):
         fit the data.
         """
         settings, dataset, model = given.settings, given.dataset, given.model
-        torch.set_num_threads(LearnerKind(settings).threads())
+        torch.set_num_threads(settings.thread_count)
         super().__init__(given, device.find(settings))
         self.task.prepare(dataset)
         if model.start is not None and model.start.has_same_targets(dataset):
@@ -341,7 +342,7 @@ class SerialLearner(Learner):
             trainable, most = self.flat.trainable, self._settings.clip_norm
             terms.append(lambda: torch.nn.utils.clip_grad_norm_(trainable, most))
         if self._settings.is_scheduled:
-            steps = LearnerKind(self._settings).steps_of_job(self.samples_of(job.node))
+            steps = self._settings.steps_of_job(self.samples_of(job.node))
             factors = optimizers.factors(self._settings, job.cycle, self._cycles, steps)
             terms.append(lambda: self._optimizer.scale_rate(next(factors)))
 

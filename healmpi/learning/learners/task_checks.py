@@ -13,7 +13,8 @@ from healmpi.learning import padding
 from healmpi.learning.data import Dataset
 from healmpi.learning.learners import ignored_targets
 from healmpi.learning.model import shape_of
-from healmpi.learning.task import IGNORED, Task, means_of
+from healmpi.learning.targets import IGNORED
+from healmpi.learning.task import Task, means_of
 from healmpi.plugins import global_generators
 from healmpi.settings import UsageError, error_text
 

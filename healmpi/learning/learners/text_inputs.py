@@ -20,7 +20,7 @@ from healmpi.learning.data import MASK, POSITIONS, TYPES, Dataset
 from healmpi.learning.datasets import uncorrected
 from healmpi.learning.model import Model, arguments_of
 from healmpi.learning.models.huggingface import pad_tokens
-from healmpi.learning.task import IGNORED
+from healmpi.learning.targets import IGNORED
 from healmpi.plugins.finding import path_of
 
 

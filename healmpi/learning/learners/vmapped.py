@@ -28,7 +28,6 @@ from torch.nn.attention import SDPBackend, sdpa_kernel
 
 from healmpi import streams
 from healmpi.learning.learners import device, ignored_targets, optimizers
-from healmpi.learning.learners.kinds import LearnerKind, LearnerSettings, Vmap
 from healmpi.learning.learners.learner import (
     Assignment,
     TrainingSteps,
@@ -36,8 +35,9 @@ from healmpi.learning.learners.learner import (
     TrainResult,
     run_to_end,
 )
+from healmpi.learning.learners.options import LearnerSettings, VmapSettings
 from healmpi.learning.learners.serial import Samples, SerialLearner
-from healmpi.learning.task import IGNORED
+from healmpi.learning.targets import IGNORED
 from healmpi.plugins import global_generators
 from healmpi.settings import UsageError, error_text
 
@@ -66,11 +66,11 @@ def batch_sizes(samples: int, settings: LearnerSettings) -> tuple[int, ...]:
     """Number of samples in each step of a node whose shard has this many."""
     size = settings.batch_size
     one_pass = [min(size, samples - first) for first in range(0, samples, size)]
-    steps = LearnerKind(settings).steps_of_job(samples)
+    steps = settings.steps_of_job(samples)
     return tuple(itertools.islice(itertools.cycle(one_pass), steps))
 
 
-def slots(sizes: Mapping[int, int], settings: Vmap.Settings, pads: bool) -> dict[int, Slot]:
+def slots(sizes: Mapping[int, int], settings: VmapSettings, pads: bool) -> dict[int, Slot]:
     """The slot of each node.
 
     - sizes: number of samples of every node of the run
@@ -118,7 +118,7 @@ class VmapLearner(SerialLearner):
         """Create the learner of a rank. Raises UsageError if vmap cannot train the network."""
         super().__init__(given)
         settings, vector, trained = given.settings, self.flat.vector, len(self.flat.gradient)
-        assert isinstance(settings, Vmap.Settings)
+        assert isinstance(settings, VmapSettings)
         self.staging = device.Resident(vector, int(1e6 * settings.resident_mb))
         self._tests: dict[int, Samples] = {}
         module, memory = self.flat.module, vector.untyped_storage().data_ptr()
@@ -177,7 +177,7 @@ class VmapLearner(SerialLearner):
             found.append(torch.cat([first.flatten(), self.flat.vector[len(self.flat.gradient) :]]))
         return torch.allclose(found[0], found[1], rtol=1e-5, atol=1e-7)
 
-    def _try_step(self, start: torch.Tensor, batch: Samples, settings: Vmap.Settings) -> None:
+    def _try_step(self, start: torch.Tensor, batch: Samples, settings: VmapSettings) -> None:
         """Allocate the widest chunk and compute its gradients. Raises UsageError.
 
         Unless the network uses random numbers, they must be those of the serial learner.
@@ -280,8 +280,8 @@ class VmapLearner(SerialLearner):
             self.staging.arrays(self._models[places]),
             (total / (targets.clamp(min=1) if self._has_ignored else steps)).tolist(),
         )
-        seconds, kind = (time.perf_counter() - started) / len(jobs), LearnerKind(settings)
-        samples = [kind.samples_of_job(self.samples_of(job.node)) for job in jobs]
+        seconds = (time.perf_counter() - started) / len(jobs)
+        samples = [settings.samples_of_job(self.samples_of(job.node)) for job in jobs]
         return [
             TrainResult(job.node, model, losses[place], count, seconds, steps)
             for job, model, place, count in zip(jobs, models, places, samples, strict=True)

@@ -14,8 +14,7 @@ import torch
 from torch import nn
 from torch.nn.functional import avg_pool2d, conv2d, pad
 
-from healmpi.learning.learners import cross_entropy
-from healmpi.learning.learners.perceptrons import through_relu
+from healmpi.learning import cross_entropy
 
 
 class PooledConv2d(nn.Conv2d):
@@ -33,6 +32,11 @@ class PooledConv2d(nn.Conv2d):
 def merged(weight: torch.Tensor) -> torch.Tensor:
     """Kernels combined with 2 x 2 averaging: [..., side, side] -> [..., side + 1, side + 1]."""
     return avg_pool2d(pad(weight, (1, 1, 1, 1)), 2, stride=1)
+
+
+def through_relu(gradient: torch.Tensor, out: torch.Tensor) -> torch.Tensor:
+    """The gradient of ReLU: passed on where its output `out` is above 0."""
+    return torch.ops.aten.threshold_backward(gradient, out, 0)
 
 
 Kept = tuple[torch.Tensor, ...]

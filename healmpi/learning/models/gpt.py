@@ -11,7 +11,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, ClassVar
 
 from healmpi.learning.model import Model
-from healmpi.learning.task import TOKENS, Task
+from healmpi.learning.targets import TOKENS
+from healmpi.learning.task import Task
 from healmpi.settings import Section, UsageError, option
 
 if TYPE_CHECKING:

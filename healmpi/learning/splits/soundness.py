@@ -9,7 +9,8 @@ import numpy as np
 from healmpi.learning.data import Dataset, as_written
 from healmpi.learning.datasets import uncorrected
 from healmpi.learning.splits import labels, windows
-from healmpi.learning.task import FLAGS, Task
+from healmpi.learning.targets import FLAGS
+from healmpi.learning.task import Task
 
 
 def checked(data: Dataset, task: Task) -> Dataset:

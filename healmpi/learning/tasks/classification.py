@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, ClassVar
 
-from healmpi.learning.task import CLASSES, Score, Task, refuse_data
+from healmpi.learning.targets import CLASSES
+from healmpi.learning.task import Score, Task, refuse_data
 
 if TYPE_CHECKING:
     import torch

@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 import numpy as np
 
-from healmpi.learning.task import FLAGS, Score, Task, refuse_data
+from healmpi.learning.targets import FLAGS
+from healmpi.learning.task import Score, Task, refuse_data
 
 if TYPE_CHECKING:
     import torch

@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 import numpy as np
 
-from healmpi.learning.task import TOKENS, Score, Task, refuse_data
+from healmpi.learning.targets import TOKENS
+from healmpi.learning.task import Score, Task, refuse_data
 
 if TYPE_CHECKING:
     import torch

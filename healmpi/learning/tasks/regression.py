@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 import numpy as np
 
-from healmpi.learning.task import NUMBERS, Score, Task, refuse_data
+from healmpi.learning.targets import NUMBERS
+from healmpi.learning.task import Score, Task, refuse_data
 from healmpi.settings import Section, option
 
 if TYPE_CHECKING:

@@ -16,9 +16,10 @@ from torch import nn
 from healmpi import streams
 from healmpi.config.configuration import Config
 from healmpi.learning.data import dataset
-from healmpi.learning.learners.kinds import LEARNERS, LearnerSettings
+from healmpi.learning.learners.kinds import LEARNERS
 from healmpi.learning.learners.learner import TrainJob
 from healmpi.learning.learners.optimizers import factors
+from healmpi.learning.learners.options import LearnerSettings
 from healmpi.learning.models.mlp import Mlp
 from healmpi.learning.tasks.classification import Classification
 from healmpi.state import decode, encode

@@ -13,8 +13,9 @@ from launch import HUGGING_FACE, healmpi, healmpi_mpi, sets
 from healmpi import streams
 from healmpi.config.configuration import Config
 from healmpi.learning.data import dataset
-from healmpi.learning.learners.kinds import LEARNERS, LearnerSettings
+from healmpi.learning.learners.kinds import LEARNERS
 from healmpi.learning.learners.learner import TrainJob
+from healmpi.learning.learners.options import LearnerSettings
 from healmpi.learning.models.gpt import Gpt
 from healmpi.learning.models.huggingface.model import HuggingFace
 from healmpi.learning.tasks.next_token import NextToken

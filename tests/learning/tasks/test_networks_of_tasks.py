@@ -10,8 +10,9 @@ import torch
 from torch import nn
 
 from healmpi.learning.data import dataset
-from healmpi.learning.learners.kinds import LEARNERS, LearnerSettings
+from healmpi.learning.learners.kinds import LEARNERS
 from healmpi.learning.learners.learner import TrainJob
+from healmpi.learning.learners.options import LearnerSettings
 from healmpi.learning.model import CustomModel
 from healmpi.learning.tasks.classification import Classification
 from healmpi.learning.tasks.multi_label import MultiLabel

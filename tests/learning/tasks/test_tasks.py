@@ -12,8 +12,9 @@ from launch import healmpi, healmpi_mpi, sets
 
 from healmpi.config.configuration import Config
 from healmpi.learning.data import dataset
-from healmpi.learning.learners.kinds import LEARNERS, LearnerSettings
+from healmpi.learning.learners.kinds import LEARNERS
 from healmpi.learning.learners.learner import TrainJob
+from healmpi.learning.learners.options import LearnerSettings
 from healmpi.learning.model import CustomModel
 from healmpi.learning.models.logistic import Logistic
 from healmpi.learning.task import Score, Task

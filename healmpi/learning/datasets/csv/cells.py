@@ -13,7 +13,7 @@ import numpy as np
 from healmpi.learning.datasets.csv import dialect
 from healmpi.learning.datasets.csv.columns import Columns, CsvSettings, other_width
 from healmpi.learning.datasets.csv.dialect import MISSING, Line, Table
-from healmpi.learning.task import CLASSES, FLAGS, NUMBERS
+from healmpi.learning.targets import CLASSES, FLAGS, NUMBERS
 from healmpi.settings import UsageError
 
 MOST_TEXTS = 100
@@ -73,7 +73,7 @@ class Texts:
 class CellReader:
     """Reads all samples of a table.
 
-    - wanted: the kind of targets, one of `task.KINDS`
+    - wanted: the kind of targets, one of `targets.KINDS`
     """
 
     def __init__(

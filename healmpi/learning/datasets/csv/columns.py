@@ -15,8 +15,7 @@ from dataclasses import dataclass
 from typing import ClassVar, NamedTuple
 
 from healmpi.learning.data import test_fraction_option
-from healmpi.learning.datasets.csv import dialect
-from healmpi.learning.datasets.csv import roles as csv_roles
+from healmpi.learning.datasets.csv import dialect, roles
 from healmpi.learning.datasets.csv.dialect import MISSING, Line, Table
 from healmpi.learning.datasets.user_files import (
     drop_option,
@@ -24,7 +23,7 @@ from healmpi.learning.datasets.user_files import (
     folder_option,
     owner_option,
 )
-from healmpi.learning.task import CLASSES, FLAGS, NUMBERS
+from healmpi.learning.targets import CLASSES, FLAGS, NUMBERS
 from healmpi.settings import Section, UsageError, option
 
 MANY_CLASSES, FEWEST_OF_A_CLASS = 20, 5
@@ -106,7 +105,7 @@ class Columns(NamedTuple):
     - kept: columns that `data.keep` declares to be features
     - left: columns that are left out, with the reason
     - guess: why the label column is only a guess; empty if it is not
-    - has_known_label: whether `data.label` or a name in `csv_roles.LABEL_NAMES` identifies the
+    - has_known_label: whether `data.label` or a name in `roles.LABEL_NAMES` identifies the
       label column, as opposed to a guess such as the last column
     """
 
@@ -138,7 +137,7 @@ class Columns(NamedTuple):
 class ColumnFinder:
     """Assigns a role to each column of a table.
 
-    - wanted: the kind of targets, one of `task.KINDS`
+    - wanted: the kind of targets, one of `targets.KINDS`
     """
 
     def __init__(self, settings: CsvSettings, table: Table, wanted: str = CLASSES):
@@ -192,7 +191,7 @@ class ColumnFinder:
             if _names_samples(names[place], _column(self.table, place), self.table):
                 left.append(f"{title_of(names, place)} with sample names")
                 features.remove(place)
-        is_named = bool(names) and names[labels[0]].casefold() in csv_roles.LABEL_NAMES
+        is_named = bool(names) and names[labels[0]].casefold() in roles.LABEL_NAMES
         known = is_named or self.settings.label not in ("", ())
         return Columns(width, names, labels, features, kept, left, guess, known, owner)
 
@@ -200,8 +199,8 @@ class ColumnFinder:
         """Owner and part columns, as far as the first lines show. They cannot be the labels."""
         found = set() if owner is None else {owner}
         for place, name in enumerate(names):
-            is_label = name.casefold() in csv_roles.LABEL_NAMES
-            if not is_label and csv_roles.parts(name, {*_column(self.table, place)}):
+            is_label = name.casefold() in roles.LABEL_NAMES
+            if not is_label and roles.parts(name, {*_column(self.table, place)}):
                 found.add(place)
         return found
 
@@ -244,7 +243,7 @@ class ColumnFinder:
             len(there) > 1,
             f"at least two columns are needed, not counting empty columns and those in data.drop; found {len(there)}",
         )
-        called = [at for at in there if names and names[at].casefold() in csv_roles.LABEL_NAMES]
+        called = [at for at in there if names and names[at].casefold() in roles.LABEL_NAMES]
         if "x" in (name.casefold() for name in names) and len(there) > 2:
             # In this case y is a coordinate.
             called = [at for at in called if names[at].casefold() != "y"]
@@ -270,7 +269,7 @@ class ColumnFinder:
         return label, guess
 
     def _likely_label(self, names: Sequence[str], there: Sequence[int]) -> tuple[int, str]:
-        """Like `_label`, for a table in which no column has one of `csv_roles.LABEL_NAMES`.
+        """Like `_label`, for a table in which no column has one of `roles.LABEL_NAMES`.
 
         The label column is the last one, unless the names clearly indicate another. Raises
         UsageError if several columns are plausible.
@@ -282,7 +281,7 @@ class ColumnFinder:
             at
             for at in there
             if self.wanted != NUMBERS
-            and csv_roles.like_label(names[at])
+            and roles.like_label(names[at])
             and _may_be_classes(self.table, at)
         ]
         others = [at for at in like if at != last]
@@ -293,11 +292,11 @@ class ColumnFinder:
         if not others:
             return last, ""
         known = last not in like and (
-            csv_roles.like_attribute(names[last])
-            or csv_roles.like_id(names[last])
-            or csv_roles.is_id(names[last])
+            roles.like_attribute(names[last])
+            or roles.like_id(names[last])
+            or roles.is_id(names[last])
             or not _may_be_classes(self.table, last)
-            or all(csv_roles.like_result(names[at]) for at in others)
+            or all(roles.like_result(names[at]) for at in others)
         )
         if known and len(others) == 1:
             return others[0], ""
@@ -398,7 +397,7 @@ def _has_only_numbers(table: Table, width: int) -> bool:
 def _names_samples(name: str, cells: Sequence[str], table: Table) -> bool:
     """Whether a column is named like an id and contains a different text in each line."""
     return (
-        (csv_roles.is_id(name) or csv_roles.like_id(name))
+        (roles.is_id(name) or roles.like_id(name))
         and len(set(cells)) == len(cells) > 1
         and not dialect.is_number(cells[0], table.decimal)
     )
@@ -416,7 +415,7 @@ def is_header(table: Table, names: Sequence[str]) -> bool:
     new = all(names[at] not in below[at] for at in texts)
     if len(texts) == len(filled):
         return new
-    if texts and new and any(names[at].casefold() in csv_roles.LABEL_NAMES for at in texts):
+    if texts and new and any(names[at].casefold() in roles.LABEL_NAMES for at in texts):
         return True
     if _count_up(names[:-1]) and len(names) > 3 and names[-1] not in below[-1]:
         return True

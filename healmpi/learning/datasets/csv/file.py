@@ -33,9 +33,7 @@ from healmpi.learning.data import (
     split,
 )
 from healmpi.learning.datasets import uncorrected
-from healmpi.learning.datasets.csv import dialect
-from healmpi.learning.datasets.csv import losses as csv_losses
-from healmpi.learning.datasets.csv import roles as csv_roles
+from healmpi.learning.datasets.csv import dialect, losses, roles
 from healmpi.learning.datasets.csv.cells import CellReader, Texts
 from healmpi.learning.datasets.csv.columns import (
     FEWEST_COUNTED,
@@ -48,7 +46,7 @@ from healmpi.learning.datasets.csv.columns import (
 from healmpi.learning.datasets.csv.dialect import Table
 from healmpi.learning.datasets.csv.folder import JoinedTables
 from healmpi.learning.datasets.user_files import UserData, UserFiles, in_order
-from healmpi.learning.task import FLAGS, NUMBERS
+from healmpi.learning.targets import FLAGS, NUMBERS
 from healmpi.settings import Section, UsageError, plural
 
 _HEAD_BYTES = 2**20  # read to estimate the number of lines
@@ -138,11 +136,11 @@ class _Samples:
 
         - rows: number of lines of each file
         """
-        header = csv_losses.further_header(self.columns, self.values, self.texts, rows)
+        header = losses.further_header(self.columns, self.values, self.texts, rows)
         if header and not uncorrected.tolerates(header):
             way = self.settings.extended("keep", [self.columns.label])
             raise self.settings.unusable(f"{header}; remove the line, or set {way} to use it")
-        if (file := csv_losses.totals(self.columns, self.values, self.texts, rows)) is not None:
+        if (file := losses.totals(self.columns, self.values, self.texts, rows)) is not None:
             total = (
                 f"the last line of {found.files[file].path.name} has the sums of the other lines"
             )
@@ -237,15 +235,15 @@ class _Samples:
             if why == _ALL_DIFFERENT
         ]
         doubts = (
-            csv_losses.misspelled(columns.title(place), self.texts[place])
+            losses.misspelled(columns.title(place), self.texts[place])
             for at, place in enumerate(columns.features)
             if place in self.texts and place not in columns.kept and at not in useless
         )
         notes += [*filter(None, doubts)][:_SHOWN_TEXTS]
         if self.wanted not in (NUMBERS, FLAGS):
             labels = self.texts[columns.label].names
-            notes.append(csv_losses.lost("class", labels, self.values[:, -1], whole))
-        return notes if owners is None else [*notes, csv_losses.lost("owner", names, owners, whole)]
+            notes.append(losses.lost("class", labels, self.values[:, -1], whole))
+        return notes if owners is None else [*notes, losses.lost("owner", names, owners, whole)]
 
     def _title(self, at: int) -> str:
         """The name of a feature for messages, by its index in `values`."""
@@ -277,11 +275,11 @@ class _Samples:
                 continue
             if place in self.texts:
                 known = dict(enumerate(self.texts[place].names))
-            elif csv_roles.may_have_role(name):
+            elif roles.may_have_role(name):
                 known = {int(one): one for one in _samples_by_value(column, None)}
             else:
                 continue
-            if parts := csv_roles.parts(name, known.values()):
+            if parts := roles.parts(name, known.values()):
                 test = "test" if "test" in parts.values() else "val"
                 found = np.full(len(column), -1)
                 for code, value in known.items():
@@ -306,9 +304,9 @@ class _Samples:
                 continue
             texts = self.texts.get(place)
             counts = dict.fromkeys(texts.names, 1) if texts else {}
-            if csv_roles.may_have_role(name):
+            if roles.may_have_role(name):
                 counts = _samples_by_value(column, texts)
-            if what := csv_roles.role(name, counts):
+            if what := roles.role(name, counts):
                 found[place] = what
         if not found:
             return
@@ -318,7 +316,7 @@ class _Samples:
         if features := [place for place in found if place != columns.label]:
             use = "to use them as features" if len(features) > 1 else "to use it as a feature"
             ways.append(f"{self.settings.extended('keep', features)} {use}")
-        parts = csv_roles.PART, csv_roles.FOLD
+        parts = roles.PART, roles.FOLD
         clients = [place for place, what in found.items() if what not in parts]
         if columns.owner is None and len(clients) == 1:
             way = f"data.owner = {clients[0] + 1} with data.partition = 'natural'"
@@ -635,7 +633,7 @@ def _is_own_id(column: np.ndarray, name: str) -> bool:
     The numbers can also be indices of texts.
     """
     there = column[~np.isnan(column)]
-    return csv_roles.like_id(name) and len(there) > 1 and _share_of_different(there) == 1
+    return roles.like_id(name) and len(there) > 1 and _share_of_different(there) == 1
 
 
 def _are_all_different(column: np.ndarray, texts: Texts) -> bool:
@@ -661,7 +659,7 @@ def _counts(column: np.ndarray, place: int, columns: Columns) -> bool:
         return False
     if column[0] in (0, 1) and (np.diff(column) == 1).all():
         return True
-    if columns.names and csv_roles.is_id(columns.names[place]):
+    if columns.names and roles.is_id(columns.names[place]):
         return _share_of_different(column) > 0.9
     if columns.names or place or column.min() not in (0, 1):
         return False
