@@ -150,7 +150,10 @@ An earlier name may still be in use, as that of a package or of a module that ha
 """
 
 ATTRIBUTES: dict[str, Callable[[], Any]] = {
+    "catalogue.PRESETS": lambda: _module("config.catalogue").ALGORITHMS,
+    "catalogue.Preset": lambda: _module("config.catalogue").Algorithm,
     "config.ConfigError": lambda: _module("settings").UsageError,
+    "config.PRESETS": lambda: _module("config.catalogue").ALGORITHMS,
     "config.to_toml": lambda: _module("config").Config.to_toml,
     "learning.datasets.load": lambda: lambda section, seed: _chosen("data", section).load(seed),
     "learning.models.build": lambda: (

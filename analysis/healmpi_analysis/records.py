@@ -138,7 +138,7 @@ class Record:
 
     @property
     def algorithm(self) -> str:
-        """Title of the run in the file, or the name of its preset."""
+        """Title of the run in the file, or the name of its algorithm."""
         return self.facts.title or str(self.config.get("run.algorithm", "?"))
 
     @functools.cached_property

@@ -84,8 +84,8 @@ def add_parser(commands: argparse._SubParsersAction) -> None:
 
 def _preset(name: str) -> str:
     """The path of the configuration that `--preset` selects."""
-    if name not in job_scripts.PRESET_NAMES:
-        names = ", ".join(job_scripts.PRESET_NAMES)
+    if name not in job_scripts.PRESETS:
+        names = ", ".join(job_scripts.PRESETS)
         allowed = f"expected {names}; --set run.algorithm=... selects an algorithm"
         raise argparse.ArgumentTypeError(f"{name!r} is not allowed: {allowed}")
     try:

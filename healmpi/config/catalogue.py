@@ -1,4 +1,4 @@
-"""Finds everything that an option can name: shipped classes, presets and custom classes.
+"""Finds everything that an option can name: shipped classes, algorithms and custom classes.
 
 Shipped classes are collected from the files that declare them:
 
@@ -10,7 +10,7 @@ Shipped classes are collected from the files that declare them:
     TASKS       healmpi/learning/tasks/*.py
     LEARNERS    healmpi/learning/learners/kinds.py
     PARTITIONS  healmpi/learning/partition.py
-    PRESETS     healmpi/algorithms/algorithms.toml: named algorithms, each a topology and a rule
+    ALGORITHMS  healmpi/algorithms/algorithms.toml: named algorithms, each a topology and a rule
 
 A custom class is named as "module:Name". Nothing here imports torch or MPI.
 """
@@ -52,7 +52,7 @@ from healmpi.plugins.finding import (
 from healmpi.settings import NoSettings, Section, UsageError, as_text, from_table, full_name
 
 CUSTOM = "custom"
-"""Name of a custom class in `name` options, and of an algorithm without a preset."""
+"""Name of a custom class in `name` options, and of an algorithm that is not in ALGORITHMS."""
 
 AUTO = "auto"
 """Value of an option that is derived from other options."""
@@ -68,7 +68,7 @@ MODELS = discover(models, Model)
 TASKS = discover(tasks, Task)
 
 
-class Preset(NamedTuple):
+class Algorithm(NamedTuple):
     """A named algorithm.
 
     - options: section -> field -> value; fields that the user sets take precedence
@@ -82,14 +82,14 @@ class Preset(NamedTuple):
 
 _FILE = resources.files("healmpi") / "algorithms" / "algorithms.toml"
 
-PRESETS = {
-    name: Preset(**table) for name, table in tomllib.loads(as_text(_FILE.read_bytes())).items()
+ALGORITHMS = {
+    name: Algorithm(**table) for name, table in tomllib.loads(as_text(_FILE.read_bytes())).items()
 }
 
 
 def name_of(topology: str, rule: str) -> str:
-    """The name of the preset with this topology and rule, else 'topology+rule'."""
-    names = {(one.topology, one.rule): name for name, one in reversed(PRESETS.items())}
+    """The name of the algorithm with this topology and rule, else 'topology+rule'."""
+    names = {(one.topology, one.rule): name for name, one in reversed(ALGORITHMS.items())}
     return names.get((topology, rule), f"{topology}+{rule}")
 
 

@@ -24,6 +24,7 @@ from healmpi.algorithms.heal.rule import Central
 from healmpi.algorithms.participation import OPTION as PARTICIPATION
 from healmpi.config import earlier_names
 from healmpi.config.catalogue import (
+    ALGORITHMS,
     AUTO,
     AVERAGES,
     CUSTOM,
@@ -31,7 +32,6 @@ from healmpi.config.catalogue import (
     LEARNERS,
     MODELS,
     PARTITIONS,
-    PRESETS,
     RULES,
     TASKS,
     TOPOLOGIES,
@@ -150,7 +150,7 @@ class Config:
         Raises UsageError.
         """
         sections = {title: kind() for title, kind in SECTIONS.items()}
-        for key, value in _with_preset(earlier_names.renamed(table)).items():
+        for key, value in _with_options_of_algorithm(earlier_names.renamed(table)).items():
             if key not in SECTIONS:
                 raise UsageError(
                     key, value, f"unknown section; known sections are {', '.join(SECTIONS)}"
@@ -315,13 +315,13 @@ def _kind_of(file: str) -> str:
     return ends[max((suffix for suffix in ends if file.lower().endswith(suffix)), key=len)]
 
 
-def _with_preset(table: Mapping[str, Any]) -> Mapping[str, Any]:
-    """The table with the options of its preset added. Options in the table take precedence."""
+def _with_options_of_algorithm(table: Mapping[str, Any]) -> Mapping[str, Any]:
+    """The table with the options of its algorithm added. Options in the table take precedence."""
     run = table.get("run")
     algorithm = run.get("algorithm") if isinstance(run, dict) else None
-    preset = PRESETS.get(algorithm) if isinstance(algorithm, str) else None
+    named = ALGORITHMS.get(algorithm) if isinstance(algorithm, str) else None
     found = dict(table)
-    for title, options in preset.options.items() if preset else ():
+    for title, options in named.options.items() if named else ():
         given = found.get(title, {})
         if isinstance(given, dict):
             found[title] = {**options, **given}
@@ -415,20 +415,20 @@ class _Resolution:
         section = self._sections[title]
         named = functools.partial(own, f"{title}.factory", section.factory, base)
         choice = named(section.options, f"{title}.options")
-        if inherited := self._take_from_preset(type(choice.settings)):
+        if inherited := self._take_from_algorithm(type(choice.settings)):
             choice = named(inherited | section.options, f"{title}.options")
         self._check_place(title, choice)
         return choice
 
-    def _take_from_preset(self, kind: type[Section]) -> dict[str, Any]:
-        """Remove the options that a custom class has inherited and the preset has set.
+    def _take_from_algorithm(self, kind: type[Section]) -> dict[str, Any]:
+        """Remove the options that a custom class has inherited and the algorithm has set.
 
         Returns their values.
         """
-        preset, found = PRESETS.get(self._sections["run"].algorithm), {}
+        algorithm, found = ALGORITHMS.get(self._sections["run"].algorithm), {}
         for item in dataclasses.fields(kind):
             title = title_of(kind, item)
-            value = preset.options.get(title, {}).get(item.name) if preset else None
+            value = algorithm.options.get(title, {}).get(item.name) if algorithm else None
             if value is not None and getattr(self._sections[title], item.name) == value:
                 found[item.name] = value
                 self._set(title, **{item.name: getattr(SECTIONS[title](), item.name)})
@@ -508,13 +508,13 @@ class _Resolution:
                 allowed = f"expected one of {', '.join(names)} with run.algorithm = {CUSTOM!r}"
                 raise UsageError(f"{title}.name", section.name, allowed)
             return section.name
-        preset = getattr(PRESETS[algorithm], title)
-        if section.name in (AUTO, preset):
-            return preset
-        # If one half is custom, the preset no longer applies, and the other half can be any.
+        implied = getattr(ALGORITHMS[algorithm], title)
+        if section.name in (AUTO, implied):
+            return implied
+        # If one half is custom, run.algorithm no longer applies, and the other half can be any.
         if self._sections["rule" if title == "topology" else "topology"].factory:
             return section.name
-        allowed = f"expected {preset!r} or 'auto' with run.algorithm = {algorithm!r}"
+        allowed = f"expected {implied!r} or 'auto' with run.algorithm = {algorithm!r}"
         other = (
             f"for another combination, set run.algorithm = {CUSTOM!r}, topology.name and rule.name"
         )
@@ -900,7 +900,7 @@ class _Resolution:
         """Raise UsageError if the run has no hubs to check, or nobody can recompute their work."""
         ledger, rule = self._sections["ledger"], self._sections["rule"]
         if chosen.rule is not Central:
-            names = ", ".join(name for name, one in PRESETS.items() if one.rule == Central.name)
+            names = ", ".join(name for name, one in ALGORITHMS.items() if one.rule == Central.name)
             why = f"the ledger is for hubs and servers that average in rounds, as in {names}"
             label = self._choices["rule"].label
             raise ledger.refusal(

@@ -14,13 +14,13 @@ from typing import Any, ClassVar
 
 from healmpi.algorithms.codecs.codec import TOPK, codec_option, share_option
 from healmpi.config.catalogue import (
+    ALGORITHMS,
     AUTO,
     AVERAGES,
     DATASETS,
     LEARNERS,
     MODELS,
     PARTITIONS,
-    PRESETS,
     RULES,
     TASKS,
     TOPOLOGIES,
@@ -69,7 +69,7 @@ class RunSection(Section):
     algorithm: str = option(
         "heal",
         "The algorithm: a combination of a topology and a rule.",
-        **_choices(PRESETS, custom="the combination of topology.name and rule.name"),
+        **_choices(ALGORITHMS, custom="the combination of topology.name and rule.name"),
     )
     nodes: int = option(
         0,

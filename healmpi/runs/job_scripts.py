@@ -20,7 +20,7 @@ SHIPPED = (
 )
 """The files of jobs/ that work without a checkout."""
 
-PRESET_NAMES = ("main",)
+PRESETS = ("main",)
 """The values of `--preset`: configurations in jobs/."""
 
 

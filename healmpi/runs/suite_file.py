@@ -40,7 +40,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from healmpi.config import earlier_names
-from healmpi.config.catalogue import PRESETS
+from healmpi.config.catalogue import ALGORITHMS
 from healmpi.config.configuration import Config, overridden
 from healmpi.plugins.finding import path_of
 from healmpi.runs import tuning_file, unused_options
@@ -297,8 +297,8 @@ def _sections(axis: str, label: str, sections: Any) -> dict[str, dict[str, Any]]
         allowed = "expected a table of sections, each a table of options"
         how = "to use an option as an axis, write 'section.option' in quotes"
         raise UsageError(f"axes.{axis}.{label}", sections, f"{allowed} ({how})")
-    # A value of the axis `algorithm` with the name of a preset selects that preset.
-    if axis == "algorithm" and label in PRESETS and "algorithm" not in sections.get("run", {}):
+    # A value of the axis `algorithm` that names an algorithm selects it.
+    if axis == "algorithm" and label in ALGORITHMS and "algorithm" not in sections.get("run", {}):
         return {**sections, "run": {**sections.get("run", {}), "algorithm": label}}
     return sections
 

@@ -15,7 +15,7 @@ from types import CellType, CodeType, FunctionType, ModuleType
 from typing import Any
 
 from healmpi.algorithms.participation import OPTION as PARTICIPATION
-from healmpi.config.catalogue import PRESETS, RULES
+from healmpi.config.catalogue import ALGORITHMS, RULES
 from healmpi.config.configuration import Config
 from healmpi.node import Rule
 from healmpi.settings import UsageError, field_names
@@ -47,9 +47,9 @@ def check_all(config: Config) -> None:
     if not choice.own:
         return
     shipped = {name for rule in RULES.values() for name in field_names(rule.Settings)}
-    # The user has not set the options of a preset.
-    for preset in PRESETS.values():
-        options = preset.options.get("rule", {})
+    # The user has not set the options of an algorithm.
+    for algorithm in ALGORITHMS.values():
+        options = algorithm.options.get("rule", {})
         if all(getattr(section, name) == value for name, value in options.items()):
             shipped -= options.keys()
     for item in fields(section):

@@ -358,7 +358,7 @@ def test_the_audit_finds_a_wrong_combination_of_models(monkeypatch):
 # Partitions.
 
 
-@pytest.mark.parametrize("name", drawn.PRESET_NAMES)
+@pytest.mark.parametrize("name", drawn.ALGORITHM_NAMES)
 def test_no_message_crosses_a_partition_until_it_ends(name):
     run = simulate(
         *drawn.TINY, "run.nodes=12", "run.cycles=9", f"run.algorithm={name}", "model.initial=independent", "faults.partition_cut=halves",

@@ -12,7 +12,7 @@ from simulate import Interruption, execute, simulate, simulate_config
 from torch import nn
 
 from healmpi.cli.dispatch import main
-from healmpi.config.catalogue import AVERAGES, PRESETS, RULES
+from healmpi.config.catalogue import ALGORITHMS, AVERAGES, RULES
 from healmpi.config.configuration import Config
 from healmpi.engine.guard import RunFailed
 from healmpi.learning.model import CustomModel
@@ -48,7 +48,7 @@ class Watchful(nn.Module):
 
 def options(network: str, algorithm: str, *more: str) -> list[str]:
     nodes = () if algorithm == "central" else ("run.nodes=7",)
-    hubs = ("elevator.hub_count=3",) if PRESETS[algorithm].topology == "elevator" else ()
+    hubs = ("elevator.hub_count=3",) if ALGORITHMS[algorithm].topology == "elevator" else ()
     size = ("rule.buffer_size=3",) if algorithm == "fedbuff" else ()
     chosen = f"model.factory=test_buffers:{network}", f"run.algorithm={algorithm}"
     return [*SMALL, *chosen, *nodes, *hubs, *size, *more]
@@ -61,12 +61,12 @@ def assert_sound(models: np.ndarray) -> None:
 
 
 def codecs_of(algorithm: str) -> tuple[str, ...]:
-    rule = RULES[PRESETS[algorithm].rule]
+    rule = RULES[ALGORITHMS[algorithm].rule]
     packed = ("bf16", "int8") if rule.kinds and not rule.all_reduces else ()
     return ("none", *packed, *(("topk",) if rule.common_model else ()))
 
 
-LEARNING = [name for name, one in PRESETS.items() if RULES[one.rule].learns]
+LEARNING = [name for name, one in ALGORITHMS.items() if RULES[one.rule].learns]
 SLOW = "clock.kind=virtual network.profile=phones compute.profile=phones run.cycles=8"
 SCAFFOLD = "rule.control_variates=true learner.optimizer=sgd"
 TABLE = [

@@ -1,4 +1,4 @@
-"""Gossip and epidemic learning follow their steps, and all presets equal a serial computation."""
+"""Gossip and epidemic learning follow their steps, and all algorithms equal a serial computation."""
 
 import random
 from dataclasses import replace

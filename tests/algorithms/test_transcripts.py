@@ -9,7 +9,7 @@ import difflib
 import pytest
 from transcript import DOCUMENT, FOLDER, QUOTED, path_of, scenes, transcript
 
-from healmpi.config.catalogue import PRESETS
+from healmpi.config.catalogue import ALGORITHMS
 
 SCENES = scenes()
 
@@ -69,7 +69,7 @@ def test_every_algorithm_has_a_transcript():
         if text.startswith("run.algorithm=")
     }
     covered = {name for one in shown for name in STANDS_FOR.get(one, {one})}
-    assert covered == set(PRESETS), f"without a transcript: {sorted(set(PRESETS) - covered)}"
+    assert covered == set(ALGORITHMS), f"without a transcript: {sorted(set(ALGORITHMS) - covered)}"
 
 
 def test_every_transcript_has_a_scene():

@@ -14,7 +14,7 @@ from healmpi_analysis.groups import known_algorithms, split_tasks
 from healmpi_analysis.records import read_record
 from matplotlib.colors import to_hex, to_rgb
 
-from healmpi.config.catalogue import PRESETS
+from healmpi.config.catalogue import ALGORITHMS
 
 
 def written(folder, algorithm: str, **changes):
@@ -39,12 +39,12 @@ def colours_of(paths) -> dict[str, set[str]]:
     return found
 
 
-def test_every_preset_has_a_fixed_look():
-    assert known_algorithms().keys() == PRESETS.keys()
+def test_every_algorithm_has_a_fixed_look():
+    assert known_algorithms().keys() == ALGORITHMS.keys()
 
 
-def test_all_presets_and_twenty_custom_algorithms_have_different_colours():
-    names = [*PRESETS, *(f"ring+mine:Rule{number}" for number in range(20))]
+def test_all_algorithms_and_twenty_custom_algorithms_have_different_colours():
+    names = [*ALGORITHMS, *(f"ring+mine:Rule{number}" for number in range(20))]
     palette = palette_of({name: [name] for name in names}, ())
     assert smallest_gap({name: {palette[name].colour} for name in names}) > 25
 

@@ -46,7 +46,7 @@ def test_a_table_with_the_earlier_names_is_read_and_left_as_it_is():
     assert table == before
 
 
-def test_an_earlier_name_takes_precedence_over_the_preset():
+def test_an_earlier_name_takes_precedence_over_the_algorithm():
     assert Config.load(None, ["run.algorithm=heal+"]).rule.weighting != "hubs"
     config = Config.load(None, ["run.algorithm=heal+", "heal.weighting=hubs"])
     assert config.rule.weighting == "hubs"

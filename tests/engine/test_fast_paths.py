@@ -52,7 +52,7 @@ def direct_cycles(run: Simulated) -> list[int]:
 @pytest.mark.parametrize("number", range(12))
 def test_random_runs_are_equal_with_and_without_messages(number):
     name = ("heal+", "gossip", "epidemic", "")[number % 4]
-    run_both_ways(drawn.preset(number, name) if name else drawn.overrides(number))
+    run_both_ways(drawn.of_algorithm(number, name) if name else drawn.overrides(number))
 
 
 @pytest.mark.parametrize("clock", ["lockstep", "virtual"])

@@ -21,7 +21,7 @@ from healmpi.algorithms.heal.agreement import (
 )
 from healmpi.algorithms.heal.exchange import HUB_AVERAGE
 from healmpi.algorithms.heal.rule import GLOBAL_MODEL
-from healmpi.config.catalogue import PRESETS, RULES
+from healmpi.config.catalogue import ALGORITHMS, RULES
 from healmpi.config.configuration import Config
 from healmpi.faults.behaviours import BEHAVIOURS
 from healmpi.faults.behaviours.behaviour import AttackGroup
@@ -306,9 +306,13 @@ def random_attack(number: int) -> list[str]:
     """Return a random configuration with crashes and one or two Byzantine behaviours."""
     rng = random.Random(f"lying {number}")
     algorithm = rng.choice(["heal", "heal", "heal", "gaia", "federated", "fedasync", "gossip"])
-    overrides = drawn.overrides(number) if algorithm == "heal" else drawn.preset(number, algorithm)
+    overrides = (
+        drawn.overrides(number) if algorithm == "heal" else drawn.of_algorithm(number, algorithm)
+    )
     fitting = [
-        name for name, one in BEHAVIOURS.items() if not one.refusal(RULES[PRESETS[algorithm].rule])
+        name
+        for name, one in BEHAVIOURS.items()
+        if not one.refusal(RULES[ALGORITHMS[algorithm].rule])
     ]
     if algorithm == "heal":
         overrides.append("elevator.lift_cycle=4")  # the behaviour `adaptive` requires Lift

@@ -12,7 +12,7 @@ import pytest
 from compare import assert_same, assert_same_on_ranks
 from simulate import bits, execute, simulate
 
-from healmpi.config.catalogue import PRESETS, RULES
+from healmpi.config.catalogue import ALGORITHMS, RULES
 from healmpi.config.configuration import Config
 from healmpi.faults.behaviours import BEHAVIOURS
 from healmpi.faults.behaviours.behaviour import ALWAYS, AS_HUB, ONCE_HUB, AttackGroup
@@ -318,15 +318,17 @@ def test_options_without_effect_are_rejected(overrides, field):
 
 
 def attacked(number: int) -> list[str]:
-    """Return a random preset with an attack and other faults.
+    """Return a random algorithm with an attack and other faults.
 
     Each attack runs alternately in lockstep and in simulated time.
     """
     rng = random.Random(number)
     turn, place = divmod(number, len(ATTACKS))
     name, simulated = ATTACKS[place], (turn + place) % 2
-    presets = [
-        one for one in drawn.PRESET_NAMES if not BEHAVIOURS[name].refusal(RULES[PRESETS[one].rule])
+    algorithms = [
+        one
+        for one in drawn.ALGORITHM_NAMES
+        if not BEHAVIOURS[name].refusal(RULES[ALGORITHMS[one].rule])
     ]
     options = BEHAVIOURS[name].options
     own = {
@@ -335,7 +337,7 @@ def attacked(number: int) -> list[str]:
         "strength": [0.0, 2.0],
     }
     return [
-        *drawn.preset(number, rng.choice(presets)), *(drawn.simulated(rng) if simulated else []),
+        *drawn.of_algorithm(number, rng.choice(algorithms)), *(drawn.simulated(rng) if simulated else []),
         f"faults.byzantine_behaviour={name}", "faults.byzantine_fraction=0.3", f"faults.byzantine_first_cycle={rng.randint(1, 3)}",
         f"faults.byzantine_last_cycle={rng.choice([0, 6])}", f"faults.byzantine_when={rng.choice([ALWAYS, ALWAYS, AS_HUB, ONCE_HUB])}",
         *(f"faults.byzantine_{option}={rng.choice(values)}" for option, values in own.items() if option in options),

@@ -153,7 +153,7 @@ def test_an_attacker_remains_one():
 # Algorithms.
 
 
-@pytest.mark.parametrize("name", drawn.PRESET_NAMES)
+@pytest.mark.parametrize("name", drawn.ALGORITHM_NAMES)
 def test_after_the_hubs_and_others_have_restarted_all_nodes_average_again(name):
     def restart(cycle: int, source: str) -> dict:
         return {

@@ -13,7 +13,7 @@ from healmpi.messages import MODEL
 from healmpi.overlay.standby import KINDS
 
 SMALL = [*drawn.TINY, "data.samples=300", "run.algorithm=federated-standby"]
-PRESETS = ["federated-standby", "diloco-standby"]
+ALGORITHMS = ["federated-standby", "diloco-standby"]
 NETWORKS = ["lan", "aws", "phones"]
 
 
@@ -52,7 +52,7 @@ def simulated(network: str) -> list[str]:
 
 
 @pytest.mark.parametrize("more", ["rule.participation=1.0", "rule.participation=0.5"])
-@pytest.mark.parametrize("name", PRESETS)
+@pytest.mark.parametrize("name", ALGORITHMS)
 def test_without_faults_the_models_are_those_of_a_fixed_server(name, more):
     common = [*SMALL, "run.nodes=9", "run.cycles=5", "data.partition=dirichlet", more]
     fixed = simulate(
@@ -135,7 +135,7 @@ def test_a_false_suspicion_does_not_depose_the_server():
     assert found[-1] == [0]
 
 
-@pytest.mark.parametrize("name", PRESETS)
+@pytest.mark.parametrize("name", ALGORITHMS)
 def test_newcomers_that_replace_the_server_and_its_successor_get_the_global_model(name):
     """Steps are too small to change a model, so the global model must stay the initial one."""
     still = [*SMALL, f"run.algorithm={name}", "run.nodes=6", "learner.learning_rate=1e-12"]

@@ -1,4 +1,4 @@
-"""Subclasses work with presets; options without effect and a second training are refused."""
+"""Subclasses work with algorithms; options without effect and a second training are refused."""
 
 import tomllib
 from dataclasses import dataclass
@@ -12,7 +12,7 @@ from healmpi.algorithms.epidemic import Epidemic
 from healmpi.algorithms.heal.rule import Central
 from healmpi.algorithms.participation import participation_option
 from healmpi.cli.dispatch import main
-from healmpi.config.catalogue import PRESETS, RULES, TOPOLOGIES
+from healmpi.config.catalogue import ALGORITHMS, RULES, TOPOLOGIES
 from healmpi.config.configuration import Config
 from healmpi.engine.guard import RunFailed
 from healmpi.node import NEVER, Rule, Train
@@ -22,9 +22,9 @@ TINY = ("data.dataset=synthetic", "data.samples=200", "model.name=logistic", "ru
 
 
 def subclasses(algorithm: str, folder) -> list[str]:
-    """Write unchanged subclasses of a preset's topology and rule. Returns the options for them."""
-    preset, path = PRESETS[algorithm], folder / "same.py"
-    kinds = {"Links": TOPOLOGIES[preset.topology], "Round": RULES[preset.rule]}
+    """Write unchanged subclasses of an algorithm's topology and rule. Returns the options for them."""
+    named, path = ALGORITHMS[algorithm], folder / "same.py"
+    kinds = {"Links": TOPOLOGIES[named.topology], "Round": RULES[named.rule]}
     path.write_text(
         "".join(
             f"from {kind.__module__} import {kind.__name__}\nclass {name}({kind.__name__}): ...\n"
@@ -34,8 +34,8 @@ def subclasses(algorithm: str, folder) -> list[str]:
     return [f"topology.factory={path}:Links", f"rule.factory={path}:Round"]
 
 
-@pytest.mark.parametrize("algorithm", PRESETS)
-def test_unchanged_subclasses_give_the_bits_of_each_preset(algorithm, tmp_path):
+@pytest.mark.parametrize("algorithm", ALGORITHMS)
+def test_unchanged_subclasses_give_the_bits_of_each_algorithm(algorithm, tmp_path):
     shipped = [*TINY, f"run.algorithm={algorithm}"]
     custom = [*shipped, *subclasses(algorithm, tmp_path)]
     assert_same(bits(custom), bits(shipped), algorithm)
@@ -51,7 +51,7 @@ def test_subclasses_train_once_a_cycle_on_slow_and_absent_machines(algorithm, tm
     assert_same(bits([*shipped, *subclasses(algorithm, tmp_path)]), bits(shipped), algorithm)
 
 
-def test_the_options_of_a_subclass_take_precedence_over_its_preset(tmp_path):
+def test_the_options_of_a_subclass_take_precedence_over_its_algorithm(tmp_path):
     options = ["run.algorithm=heal+", "rule.options.weighting=samples"]
     chosen = Config.load(None, [*options, *subclasses("heal+", tmp_path)]).resolve().chosen
     assert (chosen.rule_settings.weighting, chosen.rule_settings.hubs_train) == ("samples", True)
@@ -155,7 +155,7 @@ def test_an_option_that_a_rule_never_uses_is_refused(rule, option, capsys):
         ("Alone", "run.algorithm=heal+"),
     ],
 )
-def test_options_that_a_rule_uses_or_a_preset_sets_are_accepted(rule, option):
+def test_options_that_a_rule_uses_or_an_algorithm_sets_are_accepted(rule, option):
     assert dry_run(rule, option) == 0
 
 

@@ -332,7 +332,7 @@ def test_suite_s_has_every_published_algorithm_and_fits_the_job_array():
         (one.config.run.algorithm, bool(one.config.fault_events())) for one in suite.experiments
     }
     # the suite `networks` has these
-    published = set(drawn.PRESET_NAMES) - {
+    published = set(drawn.ALGORITHM_NAMES) - {
         "fedasync",
         "fedavg",
         "fedbuff",

@@ -157,12 +157,12 @@ def run_all(jobs: list[list[str]], folder: Path) -> list[dict[str, str]]:
 
 
 def _make() -> dict:
-    from drawn import overrides, pair, preset
+    from drawn import of_algorithm, overrides, pair
 
     # Most topologies, each rule and each kind of fault.
     jobs = [overrides(101), *(pair(100 + number) for number in (2, 4, 6, 9, 11, 15))]
     jobs += [
-        preset(7, "gaia"),
+        of_algorithm(7, "gaia"),
         ["run.algorithm=elevator", "run.nodes=40", "run.cycles=10", "faults.crash_fraction=0.5", "faults.crash_cycle=5"],
         ["data.dataset=synthetic", "data.partition=shards", "run.nodes=12", "run.cycles=6", "learner.local_steps=3", "evaluation.nodes=4"],
     ]  # fmt: skip

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 
 from healmpi.algorithms.participation import OPTION as PARTICIPATION
-from healmpi.config.catalogue import PRESETS, RULES, TOPOLOGIES
+from healmpi.config.catalogue import ALGORITHMS, RULES, TOPOLOGIES
 from healmpi.faults.boundary import POINTS
 from healmpi.settings import field_names
 
@@ -50,16 +50,16 @@ def overrides(number: int) -> list[str]:
     ]  # fmt: skip
 
 
-def preset(number: int, name: str) -> list[str]:
-    """Return a configuration of this preset with 6 to 16 nodes, 8 cycles and up to three fault
+def of_algorithm(number: int, name: str) -> list[str]:
+    """Return a configuration of this algorithm with 6 to 16 nodes, 8 cycles and up to three fault
     events.
     """
     rng = random.Random(f"{name} {number}")
     return [
         *_common(rng, rng.randint(6, 16)),
         f"run.algorithm={name}",
-        *participation(rng, PRESETS[name].rule),
-        *codec(rng, PRESETS[name].rule),
+        *participation(rng, ALGORITHMS[name].rule),
+        *codec(rng, ALGORITHMS[name].rule),
         *(adaptive(rng) if name == "fedavg" else []),
         *([f"rule.outer={rng.choice(['none', 'nesterov'])}"] if name == "allreduce" else []),
     ]
@@ -80,7 +80,7 @@ def pair(number: int) -> list[str]:
 
 
 def restarting(number: int, name: str) -> list[str]:
-    """Return a configuration of `preset` in which nodes crash and restart, some repeatedly.
+    """Return a configuration of `of_algorithm` in which nodes crash and restart, some repeatedly.
 
     Odd numbers are in simulated time.
     """
@@ -93,7 +93,7 @@ def restarting(number: int, name: str) -> list[str]:
     ]
     events = [*with_restarts(crashes, rng), *(_event(rng) for _ in range(rng.randint(0, 1)))]
     clock = simulated(rng) if number % 2 else []
-    return [*preset(number, name), *clock, f"faults.plan={toml_list(events)}"]
+    return [*of_algorithm(number, name), *clock, f"faults.plan={toml_list(events)}"]
 
 
 def with_restarts(events: list[dict], rng: random.Random, share: float = 1.0) -> list[dict]:
@@ -149,8 +149,8 @@ def simulated(rng: random.Random) -> list[str]:
     ]  # fmt: skip
 
 
-PRESET_NAMES = [
-    name for name, one in PRESETS.items() if one.rule in LEARNING and one.topology in SIZABLE
+ALGORITHM_NAMES = [
+    name for name, one in ALGORITHMS.items() if one.rule in LEARNING and one.topology in SIZABLE
 ]
 
 

@@ -28,7 +28,7 @@ def job(number: int, attacked: bool) -> list[str]:
     found = drawn.overrides(number)
     if rng.random() < 0.5:
         named = rng.choice(["heal", "heal+", "federated", "gaia"])
-        found = [*drawn.preset(number, named), "rule.codec=none"]
+        found = [*drawn.of_algorithm(number, named), "rule.codec=none"]
         found += [f"rule.hub_exchange={rng.choice(['group', 'p2p'])}"]
     robust = ["rule.tolerated=0", f"rule.average={rng.choice(['median', 'multi_krum'])}"]
     found += rng.choice([[], [], robust]) + rng.choice([[], drawn.simulated(rng)])

@@ -28,7 +28,7 @@ import numpy as np
 from launch import finish, mpirun, python, run_command, run_many, sets, start_forked, wait_until
 from simulate import execute
 
-from healmpi.config.catalogue import PRESETS
+from healmpi.config.catalogue import ALGORITHMS
 from healmpi.results.folder import PartsFolder
 from healmpi.results.info import conclusion
 from healmpi.runs.replay_run import replay
@@ -44,7 +44,7 @@ AT_ONCE = 10
 
 
 def job(number: int, least_nodes: int = 3) -> list[str]:
-    """Return a configuration in real time: a random preset with a short period, network and faults."""
+    """Return a configuration in real time: a random algorithm with a short period, network and faults."""
     rng = random.Random(f"realtime {number}")
     plan = [one for one in (_fault(rng) for _ in range(rng.randint(0, 2))) if one]
     plan = drawn.with_restarts(plan, random.Random(f"restarts {number}"), 0.5)
@@ -60,14 +60,14 @@ def job(number: int, least_nodes: int = 3) -> list[str]:
         ]
     )
     machine = rng.choice([[], [], ["compute.profile=stragglers", "compute.sample_ms=0.5"]])
-    period_s, algorithm = rng.choice([0.08, 0.15]), rng.choice(drawn.PRESET_NAMES)
+    period_s, algorithm = rng.choice([0.08, 0.15]), rng.choice(drawn.ALGORITHM_NAMES)
     return [
         *drawn.TINY, "clock.kind=realtime", "clock.slack_ms=4", f"clock.period_s={period_s}", "run.cycles=6",
         f"run.algorithm={algorithm}", f"run.nodes={rng.randint(max(6, least_nodes), 14)}", f"run.seed={number}",
         f"clock.phases={rng.choice(['common', 'random'])}", f"rule.hub_exchange={rng.choice(['group', 'p2p'])}",
         f"learner.kind={rng.choice(['auto', 'serial'])}", f"faults.plan={drawn.toml_list(plan)}", *network, *machine,
-        *drawn.participation(rng, PRESETS[algorithm].rule),
-        *drawn.codec(rng, PRESETS[algorithm].rule),
+        *drawn.participation(rng, ALGORITHMS[algorithm].rule),
+        *drawn.codec(rng, ALGORITHMS[algorithm].rule),
     ]  # fmt: skip
 
 

@@ -4,7 +4,7 @@
     python tests/support/soak.py --seed 123456 --rounds 1         repeat this round
 
 Every run must be VALID and give the same bits on any number of ranks, under Open MPI and MPICH.
-Each seed is a round: 24 configurations (presets, pairs of a topology and a rule, fault plans), a
+Each seed is a round: 24 configurations (algorithms, pairs of a topology and a rule, fault plans), a
 number of ranks and an MPI. Failures are printed with their seed, configuration and the tables that
 differ. Ledgers must be whole, and `healmpi ledger verify` must notice random damage to them.
 """
@@ -104,17 +104,17 @@ def _round(seed: int) -> list[str]:
 
 def _job(rng: random.Random) -> list[str]:
     number = rng.randrange(10**9)
-    kind = rng.choice(("heal", "pair", "preset", "ledger", "restarts"))
+    kind = rng.choice(("heal", "pair", "algorithm", "ledger", "restarts"))
     if kind == "ledger":
         return [*ledgers.job(number, attacked=rng.random() < 0.7), *ledgers.LEDGER]
     if kind == "restarts":
-        return drawn.restarting(number, rng.choice(drawn.PRESET_NAMES))
+        return drawn.restarting(number, rng.choice(drawn.ALGORITHM_NAMES))
     if kind == "heal":
         return drawn.overrides(number)
     return (
         drawn.pair(number)
         if kind == "pair"
-        else drawn.preset(number, rng.choice(drawn.PRESET_NAMES))
+        else drawn.of_algorithm(number, rng.choice(drawn.ALGORITHM_NAMES))
     )
 
 

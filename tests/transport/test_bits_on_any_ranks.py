@@ -33,7 +33,7 @@ IDENTITY = [  # one configuration each for the learners, weightings, partitions 
     ["run.algorithm=elevator", "run.nodes=40", "run.cycles=10", "faults.crash_fraction=0.5", "faults.crash_cycle=5"],
 ]  # fmt: skip
 
-# All presets, and pairs of topology and rule that no preset has, with crashes, churn and message
+# All algorithms, and pairs of topology and rule that no algorithm has, with crashes, churn and message
 # loss.
 HARD = [
     *TEN,
@@ -44,7 +44,7 @@ HARD = [
     "evaluation.every=3",
     "evaluation.nodes=4",
 ]
-IDENTITY += [[*HARD, f"run.algorithm={name}"] for name in drawn.PRESET_NAMES]
+IDENTITY += [[*HARD, f"run.algorithm={name}"] for name in drawn.ALGORITHM_NAMES]
 IDENTITY += [
     [*HARD, "run.algorithm=heal+", "rule.outer=yogi", "rule.outer_correction=flower"],
     [

@@ -161,7 +161,7 @@ def _settings(contest: Contest) -> Callable[[Entry], dict]:
     """Return a function that gives the tuned options of an entry.
 
     First come the options of clock and learner that differ, and those that it changes from race to
-    race. Its other options follow if they are not at their default, even those of its preset.
+    race. Its other options follow if they are not at their default, even those of its algorithm.
     """
     varied = _varied(contest)
     differing = differences([_own_options(entry) for entry in _entries(contest)])

@@ -50,7 +50,7 @@ SHORT = [
 
 @pytest.mark.slow
 def test_random_runs_end_and_can_be_replayed(tmp_path):
-    """Any preset, network and faults."""
+    """Any algorithm, network and faults."""
     numbers = range(7)
     assert {
         number: realtime.complaints(execute(realtime.job(number), tmp_path / f"{number}.h5"))

@@ -37,7 +37,7 @@ BURSTS = ["network.loss=0.05", "network.gemodel=[0.1, 0.5, 0.8, 0.0]"]
 
 RUNS = [
     *([*TWELVE, f"network.profile={profile}", f"run.algorithm={name}", "compute.profile=phones", CRASHES]
-      for profile, names in (("aws", drawn.PRESET_NAMES), ("phones", ("heal", "epidemic")), ("lan", ("heal", "gossip")), ("none",
+      for profile, names in (("aws", drawn.ALGORITHM_NAMES), ("phones", ("heal", "epidemic")), ("lan", ("heal", "gossip")), ("none",
       ("heal",))) for name in names),
     *([*TWELVE, "network.profile=aws", "clock.phases=random", *BURSTS, f"run.algorithm={name}", "compute.profile=stragglers",
        "faults.loss_fraction=0.1", CRASHES] for name in ("heal", "gossip", "federated")),
@@ -61,12 +61,12 @@ def digests(overrides, *more: str, direct: bool = True) -> list[str]:
     ).host.population.digests()
 
 
-@pytest.mark.parametrize("name", drawn.PRESET_NAMES)
+@pytest.mark.parametrize("name", drawn.ALGORITHM_NAMES)
 def test_without_a_network_every_algorithm_learns_what_it_learns_in_lockstep(name):
     """The latency is one tick, training takes no time, and all nodes start their cycles
     together.
     """
-    overrides = drawn.preset(3, name)
+    overrides = drawn.of_algorithm(3, name)
     expected = digests(overrides)
     # One process computes such a run in lockstep. On several ranks each message has its own time.
     for direct in (True, False):
@@ -82,7 +82,7 @@ def test_without_a_network_every_algorithm_gives_the_same_results_under_faults(n
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", drawn.PRESET_NAMES)
+@pytest.mark.parametrize("name", drawn.ALGORITHM_NAMES)
 def test_periods_without_durations_give_the_same_tables_when_computed_in_lockstep(name):
     overrides = [
         *drawn.TINY,
@@ -348,7 +348,7 @@ def test_random_runs_in_simulated_time_are_valid(number, tmp_path):
     overrides = [
         drawn.overrides,
         drawn.pair,
-        lambda one: drawn.preset(one, rng.choice(drawn.PRESET_NAMES)),
+        lambda one: drawn.of_algorithm(one, rng.choice(drawn.ALGORITHM_NAMES)),
     ][number % 3](number)
     path = execute([*overrides, *drawn.simulated(rng)], tmp_path / "out.h5")
     assert dispatch.main(["verify", str(path)]) == 0
