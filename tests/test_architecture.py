@@ -68,7 +68,7 @@ ALLOWED_IMPORTERS = {
         "learning/learners/cross_entropy.py",
         "learning/learners/text_inputs.py",
         "learning/learners/optimizers.py",
-        "learning/models/convolutions.py",
+        "learning/learners/convolutions.py",
         "learning/learners/device.py",
         "learning/model.py",
         "learning/tasks/",

@@ -18,7 +18,6 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-import healmpi
 from healmpi.cli.arguments import (
     AS_WRITTEN,
 )
@@ -28,10 +27,12 @@ from healmpi.config.configuration import hash_of
 from healmpi.config.identity import Identity, changed, decides
 from healmpi.config.sections import REALTIME
 from healmpi.plugins.finding import path_of
+from healmpi.results.commit import PACKAGE
 from healmpi.runs.process import INVALID, VALID, say
 from healmpi.settings import NOTHING, UsageError, plural, wrapped
+from healmpi.version import __version__
 
-SHIPPED = Path(healmpi.__file__).parent / "suites" / "references.jsonl"
+SHIPPED = PACKAGE / "suites" / "references.jsonl"
 
 FORMAT = "healmpi-references 1"
 
@@ -229,7 +230,7 @@ def encoded(references: Sequence[Reference]) -> bytes:
     for one in references:
         if one.platform not in platforms:
             platforms.append(one.platform)
-    head = {"format": FORMAT, "healmpi": healmpi.__version__, "platforms": platforms}
+    head = {"format": FORMAT, "healmpi": __version__, "platforms": platforms}
     runs = [one._asdict() | {"platform": platforms.index(one.platform)} for one in references]
     body = "".join(json.dumps(one, separators=(",", ":")) + "\n" for one in [head, *runs]).encode()
     return body + _last_line(body)

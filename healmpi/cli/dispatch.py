@@ -17,7 +17,6 @@ from collections.abc import Sequence
 from importlib import import_module
 from types import ModuleType
 
-import healmpi
 from healmpi.cli.arguments import AS_WRITTEN
 from healmpi.cli.run import EXAMPLES
 from healmpi.engine.stop_conditions import Rejoining
@@ -27,6 +26,7 @@ from healmpi.results.commit import with_commit
 from healmpi.runs import process
 from healmpi.runs.process import STOPPED, VALID, Refused, complain
 from healmpi.settings import UsageError
+from healmpi.version import __version__
 
 COMMANDS = (
     "run",
@@ -122,7 +122,7 @@ def parser() -> argparse.ArgumentParser:
         epilog=EXAMPLES,
         formatter_class=AS_WRITTEN,
     )
-    version = f"healmpi {with_commit(healmpi.__version__)}"
+    version = f"healmpi {with_commit(__version__)}"
     made.add_argument("--version", action="version", version=version)
     commands = made.add_subparsers(required=True, metavar="COMMAND", dest="command")
     for name in COMMANDS:

@@ -20,7 +20,6 @@ from importlib import metadata
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-import healmpi
 from healmpi.bench import benchmarks, machine
 from healmpi.machine import allocator, cores
 from healmpi.results import bench_file, preflight
@@ -28,6 +27,7 @@ from healmpi.results.schema import ResultsError
 from healmpi.runs import process
 from healmpi.runs.process import FAULT, INVALID, USAGE, VALID, Ranks, complain, join
 from healmpi.settings import UsageError, plural, wrapped
+from healmpi.version import __version__
 
 if TYPE_CHECKING:
     from healmpi.bench.case import Case
@@ -157,7 +157,7 @@ class _Session:
             for rank, place in enumerate(self._places)
         ]
         return {
-            "healmpi_version": healmpi.__version__,
+            "healmpi_version": __version__,
             "started": datetime.datetime.now(datetime.UTC).isoformat(timespec="seconds"),
             "mpi": self._library,
             "ranks": self._ranks.size,

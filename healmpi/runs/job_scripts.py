@@ -11,7 +11,7 @@ import shutil
 import sys
 from pathlib import Path
 
-import healmpi
+from healmpi.results.commit import PACKAGE
 from healmpi.settings import UsageError
 
 SHIPPED = (
@@ -26,7 +26,7 @@ PRESETS = ("main",)
 
 def source() -> Path:
     """The folder with the job scripts. Raises UsageError if the installation lacks it."""
-    package = Path(healmpi.__file__).resolve().parent
+    package = PACKAGE
     if (package.parent / "pyproject.toml").exists() and (package.parent / "jobs").is_dir():
         return package.parent / "jobs"
     for prefix in package.parents:

@@ -29,8 +29,8 @@ import torch
 
 from healmpi.learning import cross_entropy
 from healmpi.learning.learners import optimizers
+from healmpi.learning.learners.convolutions import through_relu
 from healmpi.learning.learners.options import LearnerSettings
-from healmpi.learning.models.convolutions import through_relu
 
 ALIGNED = 16
 """Number of floats in 64 bytes."""

@@ -31,6 +31,7 @@ from healmpi.learning.learners import (
     optimizers,
     task_checks,
 )
+from healmpi.learning.learners.convolutions import WithoutAutograd
 from healmpi.learning.learners.learner import (
     Assignment,
     Evaluation,
@@ -44,7 +45,6 @@ from healmpi.learning.learners.learner import (
 from healmpi.learning.learners.options import LearnerSettings
 from healmpi.learning.learners.text_inputs import Inputs
 from healmpi.learning.model import CustomModel
-from healmpi.learning.models.convolutions import WithoutAutograd
 from healmpi.learning.models.flat import FlatModel
 from healmpi.learning.poisoning import poisoned
 from healmpi.learning.targets import IGNORED
