@@ -4,10 +4,13 @@ import contextlib
 import gc
 import os
 import signal
+import sys
 
 import launch
 import pytest
 from hypothesis import settings
+
+from healmpi.plugins.finding import PREFIX
 
 for number in (signal.SIGINT, signal.SIGHUP):
     # A shell ignores these signals in background jobs, and processes started by tests would inherit
@@ -63,6 +66,21 @@ def _gpu(request):
                 patch.setattr(launch, "program", [gpu_stand_in.__file__])
                 undo.enter_context(gpu_stand_in.active())
         yield
+
+
+@pytest.fixture
+def here(tmp_path, monkeypatch):
+    """Create an empty folder that is both the current and the home folder. Unload custom modules
+    after the test.
+    """
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setattr(sys, "path", list(sys.path))
+    known = set(sys.modules)
+    yield tmp_path
+    for name in set(sys.modules) - known:
+        if name.startswith(PREFIX):
+            del sys.modules[name]
 
 
 def pytest_collection_modifyitems(items):

@@ -170,6 +170,12 @@ def mpirun(flavour: str, ranks: int) -> list[str | Path]:
     return [launcher, "-n", str(ranks), python(flavour)]
 
 
+def shell(script: str, folder: Path, timeout_s: float = 280, **environment: str):
+    """Run a script of bash, in which `healmpi` and `python` are those of the tests."""
+    path = f"{python().parent}{os.pathsep}{os.environ['PATH']}"
+    return finish(start(["bash", "-c", script], folder, PATH=path, **environment), timeout_s)
+
+
 def healmpi(*arguments: str | Path, cwd: Path, timeout_s: float = 280, **environment: str) -> Done:
     """Run healmpi in one process."""
     return run_command([python(), *program, *arguments], cwd, timeout_s, **environment)

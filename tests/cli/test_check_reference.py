@@ -1,4 +1,4 @@
-"""Results are compared with references, and an installation works outside the checkout."""
+"""`healmpi check-reference` compares results with references, which an installation includes."""
 
 from __future__ import annotations
 
@@ -163,14 +163,6 @@ def test_wrong_usage_is_named(folder, capsys, monkeypatch, words, reason):
 
 def files_in(folder: Path) -> set[str]:
     return {str(path.relative_to(folder)) for path in folder.rglob("*") if path.is_file()}
-
-
-def test_job_scripts_that_exist_are_not_replaced(tmp_path, capsys):
-    assert dispatch.main(["jobs", str(tmp_path)]) == 0
-    (tmp_path / "jobs" / "site.sh").write_text("mine")
-    assert dispatch.main(["jobs", str(tmp_path)]) == 2
-    assert "exists already" in capsys.readouterr().err
-    assert (tmp_path / "jobs" / "site.sh").read_text() == "mine"
 
 
 @pytest.mark.slow

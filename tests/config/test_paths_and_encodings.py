@@ -1,40 +1,91 @@
-"""Paths and text files work in any encoding and with '~', and custom modules may have any name."""
+"""Files may be named with '~', in any encoding or beside the configuration, and have a byte order mark."""
 
 from __future__ import annotations
 
 import os
-import sys
+import shlex
 from pathlib import Path
 
 import h5py
 import pytest
-from launch import finish, healmpi, python, sets, start
+from launch import healmpi, sets, shell
 
 from healmpi.cli import dispatch
 from healmpi.config.configuration import Config
-from healmpi.plugins.finding import PREFIX, find
+from healmpi.plugins.finding import PREFIX, find, path_of
 from healmpi.results.integrity import storable
 from healmpi.runs import suite_file as suites
 from healmpi.settings import UsageError
 
+RUN = "healmpi run --set run.algorithm=elevator --set run.nodes=4 --set run.cycles=2"
+"""A run of the overlay alone, which does not load torch."""
+
+
+# Names that are not UTF-8.
+
+
+@pytest.mark.slow
+def test_a_results_file_may_have_a_name_that_is_not_utf8(tmp_path):
+    done = shell(
+        rf"{RUN} -o $'r\xe9s.h5' && healmpi info $'r\xe9s.h5' && healmpi run --resume {RUN[12:]} -o $'r\xe9s.h5'",
+        tmp_path,
+    )
+    assert done.code == 0, done
+    with h5py.File(os.path.join(os.fsencode(tmp_path), b"r\xe9s.h5")) as file:
+        assert r"r\xe9s.h5" in file["provenance"].attrs["command"]
+
+
+@pytest.mark.slow
+def test_a_tilde_means_the_home_folder_in_every_path(tmp_path):
+    home, here = tmp_path / "home", tmp_path / "here"
+    home.mkdir()
+    here.mkdir()
+    (home / "c.toml").write_text('[run]\nalgorithm = "elevator"\ncycles = 1\n')
+    (home / "s.toml").write_text(
+        '[base.run]\nalgorithm = "elevator"\nnodes = 4\ncycles = 1\n[axes]\nseed = [1]\n'
+    )
+    commands = [
+        "run '~/c.toml' --out='~/a.h5'",
+        "info '~/a.h5'",
+        "suite '~/s.toml' --out='~/s'",
+        "run '~/c.toml' --dry-run",
+    ]
+    for command in commands:
+        done = healmpi(*shlex.split(command), cwd=here, HOME=str(home))
+        assert done.code == 0, done
+    assert sorted(os.listdir(home)) == ["a.h5", "c.toml", "s", "s.toml"] and os.listdir(here) == []
+    done = healmpi("info", "~nobody-of-this-name/a.h5", cwd=here)
+    assert done.code == 2 and "~nobody-of-this-name" in done.err and "Traceback" not in done.err
+
+
+def test_a_path_in_the_configuration_is_stored_as_given(monkeypatch):
+    monkeypatch.setenv("HOME", "/one")
+    config = Config.load(None, ["data.dataset=csv", "data.file=~/a.csv"])
+    assert "~/a.csv" in config.to_json() and str(path_of("~/a.csv")) == "/one/a.csv"
+    before = config.hash()
+    monkeypatch.setenv("HOME", "/other")
+    assert Config.load(None, ["data.dataset=csv", "data.file=~/a.csv"]).hash() == before
+
+
+# Files of other text editors.
+
+
+@pytest.mark.parametrize("ending", ["\n", "\r\n"])
+def test_a_byte_order_mark_is_accepted(ending, tmp_path):
+    path = tmp_path / "bom.toml"
+    path.write_bytes(b"\xef\xbb\xbf" + f"[run]{ending}cycles = 7{ending}".encode())
+    assert Config.load(str(path)).run.cycles == 7
+
+
+def test_a_file_that_is_not_utf8_is_named(tmp_path):
+    (tmp_path / "latin.toml").write_bytes("[run] # é\n".encode("latin-1"))
+    with pytest.raises(UsageError, match="the file is not valid TOML"):
+        Config.load(str(tmp_path / "latin.toml"))
+
+
 SMALL = sets("data.dataset=synthetic", "data.samples=200", "run.nodes=8", "run.cycles=2")
 NET = "import torch\n\n\ndef f(shape, classes):\n    return torch.nn.Linear(shape[0], classes)\n"
 BYTES = os.fsdecode(b"r\xe9s")
-
-
-@pytest.fixture
-def here(tmp_path, monkeypatch):
-    """Create an empty folder that is both the current and the home folder. Unload custom modules
-    after the test.
-    """
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv("HOME", str(tmp_path))
-    monkeypatch.setattr(sys, "path", list(sys.path))
-    known = set(sys.modules)
-    yield tmp_path
-    for name in set(sys.modules) - known:
-        if name.startswith(PREFIX):
-            del sys.modules[name]
 
 
 # Names that are not UTF-8.
@@ -70,10 +121,20 @@ def test_strings_are_stored_unchanged_or_with_escapes_for_invalid_bytes():
 
 
 @pytest.mark.parametrize(
-    "field", ["data.file", "data.folder", "model.factory", "data.factory", "topology.factory"]
+    "field",
+    [
+        "data.file",
+        "data.folder",
+        "data.dataset",
+        "data.factory",
+        "model.factory",
+        "topology.factory",
+    ],
 )
 def test_a_configuration_must_be_utf_8(field):
-    with pytest.raises(UsageError, match=r"--set = .*udce9.*UTF-8"):
+    with pytest.raises(
+        UsageError, match=f"--set = .*{field}=.*udce9.* is not allowed: expected text in UTF-8"
+    ):
         Config.load(None, [f"{field}={BYTES}"])
 
 
@@ -130,64 +191,8 @@ def test_a_configuration_in_utf_16_is_rejected_with_a_message(order, here):
     text = b"\xff\xfe" if order == "le" else b"\xfe\xff"
     (here / "f.toml").write_bytes(text + "[run]\nseed = 5\n".encode(f"utf-16-{order}"))
     for load in (Config.load, suites.load):
-        with pytest.raises(UsageError, match="UTF-16; save it as UTF-8"):
+        with pytest.raises(UsageError, match="the file is in UTF-16; save it as UTF-8"):
             load("f.toml")
-
-
-# Modules with the name of an installed one.
-
-
-@pytest.mark.parametrize("name", ["test", "random", "statistics", "types"])
-def test_a_custom_file_has_precedence_over_a_standard_module_of_the_same_name(name, here):
-    standard = __import__(name)
-    (here / f"{name}.py").write_text("def f():\n    return 'own'\n")
-    assert find("model.factory", f"{name}:f")() == "own"
-    assert __import__(name) is standard, "other code still imports the standard module"
-    (here / f"{name}.py").write_text("")
-    sys.modules.pop(PREFIX + name)
-    with pytest.raises(UsageError, match=str(here / f"{name}.py")):
-        find("model.factory", f"{name}:g")
-
-
-def test_a_custom_package_has_precedence_over_a_standard_one_of_the_same_name(here):
-    for folder in ("json", "email"):
-        (here / folder).mkdir()
-        (here / folder / "nets.py").write_text("def f():\n    return 'own'\n")
-    (here / "json" / "__init__.py").write_text("from .nets import f\n")
-    found = [find("model.factory", text)() for text in ("json:f", "json.nets:f", "email.nets:f")]
-    assert found == ["own"] * 3
-    assert find("model.factory", "json.decoder:JSONDecoder").__module__ == "json.decoder", (
-        "modules that the folder lacks come from the library"
-    )
-
-
-def test_a_named_file_must_exist(here):
-    with pytest.raises(UsageError, match=rf"the file {here / 'absent.py'} does not exist"):
-        find("model.factory", "absent.py:f")
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("way", ["script", "-m healmpi", "-m mpi4py -m healmpi"])
-def test_custom_files_do_not_replace_standard_modules_for_other_code(way, tmp_path):
-    for name in ("random", "statistics", "fractions"):
-        (tmp_path / f"{name}.py").write_text("raise ImportError('not for everybody')\n")
-    (tmp_path / "late.py").write_text("")
-    # Imports inside the function also work when it is called.
-    (tmp_path / "test.py").write_text(
-        "def f(shape, classes):\n    import late\n    return ['no module']\n"
-    )
-    begin = [python().parent / "healmpi"] if way == "script" else [python(), *way.split()]
-    command = [
-        *begin,
-        "run",
-        *SMALL,
-        *sets("model.name=custom", "model.factory=test:f"),
-        "-o",
-        "a.h5",
-    ]
-    done = finish(start(command, tmp_path), 280)
-    assert done.code == 2 and "it must return a torch.nn.Module, not list" in done.err, done.err
-    assert not Path(tmp_path / "a.h5.parts").exists()
 
 
 # Files beside the configuration.
@@ -221,23 +226,3 @@ def test_files_can_be_beside_the_configuration_that_names_them(here):
     # The current folder has precedence.
     (here / "samples.csv").write_text("a,kind\n" + "1.5,x\n2.5,y\n" * 10)
     assert len(Config.load("study/run.toml").resolve().chosen.data.load(1).train_y) == 18
-
-
-@pytest.mark.parametrize(
-    ("given", "reason"),
-    [
-        ("file=a.csv", "'' unless data.dataset is 'csv' or 'leaf' or 'npz' or 'text'"),
-        ("label=a", "'' unless .* 'csv'"),
-    ],
-)
-def test_an_option_of_data_files_without_effect_is_rejected(given, reason):
-    with pytest.raises(UsageError, match=reason):
-        Config.load(None, ["data.dataset=spambase", f"data.{given}"]).resolve()
-
-
-@pytest.mark.parametrize(
-    ("name", "kind"),
-    [("a.csv", "csv"), ("a.data", "csv"), ("A.NPZ", "npz"), ("a.npy", "npz"), ("a", "csv")],
-)
-def test_the_data_set_follows_from_the_name_of_its_file(name, kind):
-    assert Config.load(None, [f"data.file={name}"]).resolve().data.dataset == kind

@@ -1,4 +1,4 @@
-"""Reports of real runs work in a real browser, are replaced safely, and install from a wheel."""
+"""Reports of real runs have their figures, work in a real browser, and install from a wheel."""
 
 from __future__ import annotations
 
@@ -22,15 +22,14 @@ from packaging.version import Version
 pytest.importorskip("matplotlib", reason="the extra `analysis` is not installed")
 
 from analysis_browser import browser, look
-from analysis_sample import CYCLES, NODES, config, tables, write, write_parts
+from analysis_sample import CYCLES, NODES, config, tables, write
 from healmpi_analysis.cli import main
-from healmpi_analysis.export import export
 from healmpi_analysis.figures import learning, time_until
 from healmpi_analysis.figures.catalogue import all_pictures
 from healmpi_analysis.figures.style import Palette, house_style
 from healmpi_analysis.groups import group_records
 from healmpi_analysis.records import read_record, read_records
-from healmpi_analysis.report import MANIFEST, PAGE, make_report
+from healmpi_analysis.report import make_report
 from healmpi_analysis.scenario import FAULT_FREE
 from healmpi_analysis.sections import QUESTIONS
 from healmpi_analysis.source import find_sources
@@ -304,140 +303,6 @@ def test_unreadable_and_invalid_files_are_named_and_left_out(tmp_path, capsys):
     assert "and are included in figures and tables" in (tmp_path / "out" / "index.html").read_text()
 
 
-def test_a_second_report_removes_only_the_files_of_the_first(tmp_path):
-    out, path = tmp_path / "out", write(tmp_path / "a.h5")
-    make_report([path], out, detailed=1)
-    (out / "figures" / "mine.png").write_bytes(b"")
-    assert (out / "figures" / "overlay.png").exists() and "figures/overlay.png" in (
-        out / MANIFEST
-    ).read_text()
-    make_report([path], out, figures=False)
-    assert (
-        not (out / "figures" / "overlay.png").exists() and (out / "figures" / "mine.png").exists()
-    )
-
-
-# The folder of a report.
-
-
-def everything_in(folder: Path) -> dict[str, bytes]:
-    """Return name -> content of all files and folders, including hidden ones."""
-    return {
-        str(path.relative_to(folder)): path.read_bytes() if path.is_file() else b""
-        for path in sorted(folder.rglob("*"))
-    }
-
-
-STOPPED = """
-import os, resource, signal, sys
-from pathlib import Path
-from healmpi_analysis import cli, report
-how = sys.argv[1]
-def stop(*_):
-    if how == "signal":
-        os.kill(os.getpid(), signal.SIGINT)
-    else:
-        resource.setrlimit(resource.RLIMIT_FSIZE, (9000, 9000))
-    return "Tables are next."
-report.run_table = lambda made, *rest, last=report.run_table: (stop(), last(made, *rest))[1]
-try:
-    sys.exit(cli.main(sys.argv[2:]))
-except KeyboardInterrupt:
-    sys.exit(130)
-"""
-"""A report that is interrupted, or that cannot write files larger than 9 kB from some point on."""
-
-
-@pytest.mark.parametrize(("how", "code"), [("signal", 130), ("full", 2)])
-@pytest.mark.parametrize(
-    "before", [True, False], ids=["over a finished report", "where nothing was"]
-)
-def test_an_interrupted_report_leaves_the_old_one_unchanged_and_no_other_files(
-    tmp_path, how, code, before
-):
-    path, out = write(tmp_path / "a.h5"), tmp_path / "deep" / "out"
-    if before:
-        make_report([path], out, figures=False, title="old")
-        (out / "mine.txt").write_text("mine")
-    was = everything_in(tmp_path)
-    command = [sys.executable, "-c", STOPPED, how, str(path), "-o", str(out), "-q", "--no-figures"]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=280)
-    assert done.returncode == code, done.stderr
-    assert everything_in(tmp_path) == was
-    assert how == "signal" or (done.stderr.count("\n") == 1 and "cannot be written" in done.stderr)
-
-
-def test_a_signal_does_not_interrupt_the_replacement_of_files(tmp_path, monkeypatch):
-    write(tmp_path / "a.h5")
-    real, renamed = os.replace, []
-
-    def rename(*names):
-        renamed.append(names)
-        if len(renamed) == 3:
-            os.kill(os.getpid(), signal.SIGINT)
-        real(*names)
-
-    monkeypatch.setattr("healmpi_analysis.folder.os.replace", rename)
-    with pytest.raises(KeyboardInterrupt):
-        make_report([tmp_path / "a.h5"], tmp_path / "out", figures=False)
-    manifest = (tmp_path / "out" / MANIFEST).read_text().splitlines()
-    assert PAGE in manifest and all((tmp_path / "out" / name).is_file() for name in manifest)
-    assert not list((tmp_path / "out").glob(f"{MANIFEST}?*"))
-
-
-def test_a_report_can_replace_files_behind_a_link_and_in_the_current_folder(tmp_path, monkeypatch):
-    path = write(tmp_path / "a.h5")
-    (tmp_path / "real").mkdir()
-    (tmp_path / "link").symlink_to("real")
-    make_report([path], tmp_path / "link", figures=False)
-    assert (tmp_path / "link").is_symlink() and (tmp_path / "real" / PAGE).is_file()
-    monkeypatch.chdir(tmp_path / "real")
-    (tmp_path / "real" / "mine.txt").write_text("mine")
-    for title in ("one", "two"):
-        make_report([path], Path("."), figures=False, title=title)
-    assert (
-        "<h1>two</h1>" in (tmp_path / "real" / PAGE).read_text()
-        and Path("mine.txt").read_text() == "mine"
-    )
-
-
-def in_the_way(out: Path, what: str) -> None:
-    if what == "page":
-        (out / PAGE).write_text("mine")
-    elif what == "table":
-        (out / "tables").mkdir()
-        (out / "tables" / "runs.csv").write_text("mine")
-    elif what == "link":
-        (out.parent / "elsewhere").mkdir()
-        (out / "tables").symlink_to(out.parent / "elsewhere")
-    else:
-        (out / "tables").write_text("mine")
-
-
-@pytest.mark.parametrize("what", ["page", "table", "link", "file"])
-def test_only_files_of_an_earlier_report_are_replaced(tmp_path, capsys, what):
-    path, out = write(tmp_path / "a.h5"), tmp_path / "out"
-    out.mkdir()
-    in_the_way(out, what)
-    was = everything_in(tmp_path)
-    assert main([str(path), "-o", str(out), "-q", "--no-figures"]) == 2
-    assert "will not be overwritten; choose another folder with -o" in capsys.readouterr().err
-    assert everything_in(tmp_path) == was
-
-
-def test_a_dangling_link_is_rejected(tmp_path, capsys):
-    path = write(tmp_path / "a.h5")
-    (tmp_path / "out").symlink_to("gone")
-    assert main([str(path), "-o", str(tmp_path / "out"), "-q"]) == 2
-    assert "is a dangling link" in capsys.readouterr().err
-
-
-def test_no_folder_is_created_if_there_is_nothing_to_read(tmp_path):
-    (tmp_path / "a.h5").write_bytes(b"")
-    assert main([str(tmp_path / "a.h5"), "-o", str(tmp_path / "out"), "-q"]) == 2
-    assert not (tmp_path / "out").exists()
-
-
 # The user's settings of matplotlib.
 
 
@@ -661,115 +526,6 @@ def test_different_data_sets_have_separate_figures(tmp_path):
         "mnist10k: crash_hubs=all, crash_cycle=3",
         "spambase: crash_hubs=all, crash_cycle=3",
     ]
-
-
-# Export.
-
-
-def test_a_run_is_exported_with_one_row_per_cycle(tmp_path, capsys):
-    write(tmp_path / "a.h5")
-    assert main(["export", str(tmp_path / "a.h5"), "-o", str(tmp_path / "out"), "-q"]) == 0
-    assert capsys.readouterr().out == f"{tmp_path / 'out'}: 1 runs\n"
-    rows = (tmp_path / "out" / "a.csv").read_text().splitlines()
-    heads = rows[0].split(",")
-    assert len(rows) == 1 + CYCLES and {
-        "cycle",
-        "accuracy",
-        "sent_bytes",
-        "kind_messages_model",
-        "phase_seconds_wait",
-    } <= set(heads)
-    assert dict(zip(heads, rows[2].split(","), strict=True))["sent_bytes"] == "10600.0"
-    assert "own_accuracy" not in heads, "a column without numbers"
-
-
-def test_runs_with_equal_names_in_two_folders_are_exported_to_two_files(tmp_path):
-    for name in ("x", "y"):
-        (tmp_path / name).mkdir()
-        write(tmp_path / name / "a.h5")
-    write_parts(tmp_path / "b.h5")
-    written, refused = export([tmp_path], tmp_path / "out")
-    assert (
-        sorted(path.name for path in written)
-        == sorted(path.name for path in (tmp_path / "out").glob("*.csv"))
-        and refused == []
-    )
-    assert {path.name for path in written} == {"x-a.csv", "y-a.csv", f"{tmp_path.name}-b.csv"}
-
-
-def test_without_tensorboard_its_format_is_rejected(tmp_path, monkeypatch, capsys):
-    monkeypatch.setitem(sys.modules, "tensorboard", None)
-    monkeypatch.setitem(sys.modules, "tensorboardX", None)
-    path = write(tmp_path / "a.h5")
-    assert (
-        main(["export", str(path), "-o", str(tmp_path / "out"), "--format", "tensorboard", "-q"])
-        == 2
-    )
-    printed = capsys.readouterr().err
-    assert (
-        "needs the package tensorboard" in printed
-        and printed.count("\n") == 1
-        and not (tmp_path / "out").exists()
-    )
-
-
-def test_tensorboard_reads_the_exported_files(tmp_path):
-    reader = pytest.importorskip(
-        "tensorboard.backend.event_processing.event_accumulator",
-        reason="tensorboard is not installed",
-    )
-    export([write(tmp_path / "a.h5")], tmp_path / "out", kind="tensorboard")
-    events = reader.EventAccumulator(str(tmp_path / "out" / "a"))
-    events.Reload()
-    assert [(one.step, one.value) for one in events.Scalars("accuracy/accuracy")][1] == (
-        2,
-        pytest.approx(0.9),
-    )
-    assert [one.value for one in events.Scalars("traffic/sent_bytes")][:2] == [5300, 10600]
-
-
-@pytest.mark.parametrize(
-    "given, message",
-    [
-        ([], "the following arguments are required: DIR"),
-        (["none"], "none does not exist"),
-        (["."], "found no healmpi results file in ."),
-        ([".", "--detailed", "-1"], "'-1' is not allowed: expected a whole number, 0 or more"),
-        (["compare", "a"], "the following arguments are required: B"),
-        (
-            ["compare", "a", "b", "--tolerance", "x"],
-            "'x' is not allowed: expected a number, 0 or more",
-        ),
-        (["compare", "a", "b"], "a does not exist"),
-        (["published"], "the following arguments are required: DIR"),
-        (["published", "none"], "none does not exist"),
-        (["export", "none", "-o", "out"], "none does not exist"),
-        (["export", "a.h5"], "the following arguments are required: -o/--out"),
-        (["export", "a.h5", "-o", "out", "--format", "xml"], "invalid choice: 'xml'"),
-    ],
-)
-def test_bad_input_gives_one_line_and_exit_code_2(given, message, tmp_path, monkeypatch, capsys):
-    monkeypatch.chdir(tmp_path)
-    try:
-        code = main(given)
-    except SystemExit as stop:
-        code = stop.code
-    printed = capsys.readouterr().err
-    assert code == 2 and message in printed and printed.count("\n") == 1
-
-
-def test_a_file_as_the_output_folder_is_rejected(tmp_path, capsys):
-    path = write(tmp_path / "a.h5")
-    assert main([str(path), "-o", str(path)]) == 2
-    assert "is a file; -o must name a folder" in capsys.readouterr().err
-
-
-def test_progress_is_shown_unless_quiet(tmp_path, capsys):
-    path = write(tmp_path / "a.h5")
-    main([str(path), "-o", str(tmp_path / "out"), "--no-figures"])
-    assert "reading: 1 of 1 runs" in capsys.readouterr().err
-    main([str(path), "-o", str(tmp_path / "out"), "--no-figures", "-q"])
-    assert capsys.readouterr().err == ""
 
 
 # Installation.
