@@ -31,9 +31,9 @@ LONGEST_FIRST = (
         "suite",
         "ledger",
         "part_integrity",
-        "analysis_report",
+        "report_page",
     ),
-    *("extending", "results", "integrity", "simulated_time", "cli", "analysis_integrity"),
+    *("extending", "integrity", "simulated_time", "cli", "reading_damaged_files"),
     *("paper_elevator", "byzantine_hubs", "model_attacks", "participation", "robust"),
 )
 """Test files that take more than 20 s. They start first: with two pytest processes, none of

@@ -1,1 +1,152 @@
-../jobs/benchmarks/on_hosts.py
+"""Compares simulated time with real time on four test hosts, for docs/findings.md.
+
+    python jobs/benchmarks/on_hosts.py out/hosts [SCENARIO ...]
+
+It runs the experiments of the suite `realtime` that have no faults, with a real network and real
+faults in place of the emulated ones, and simulates the same. Then it prints a table. A scenario
+takes eight minutes, and the given ones run at the same time. Results that exist are kept. It needs
+root, and the packages of `bash jobs/setup.sh test`: the hosts are those of tests/support/hosts.py.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import statistics
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import NamedTuple
+
+import h5py
+import numpy as np
+
+from healmpi.results.info import conclusion
+
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests" / "support"))
+import realtime_runs
+from hosts import Hosts
+from launch import finish, healmpi, sets
+
+ALGORITHMS, SEEDS = ("heal", "heal+", "federated", "gossip", "epidemic"), (1, 2, 3)
+
+FAULT_CYCLE, PARTITION_S = 12, 8
+"""A cycle lasts a second."""
+
+SLACK_MS = 150
+"""Four hosts share the cores of this machine, so they need more slack than the suite allows."""
+
+
+class Scenario(NamedTuple):
+    """A state of the hosts.
+
+    - delays_ms: delay of the link of each host, each way
+    - plan: the simulated fault
+    - order: the host of each rank. Rank 0 has the nodes 0 to 4: the server, or all hubs.
+    """
+
+    delays_ms: tuple[int, ...] = (0, 0, 0, 0)
+    plan: str = ""
+    order: tuple[str, ...] = ("h1", "h2", "h3", "h4")
+
+
+SCENARIOS = {
+    "no-delay": Scenario(),
+    "20ms": Scenario((10, 10, 10, 10)),
+    "slow-host": Scenario((0, 0, 50, 0)),
+    "partition": Scenario(
+        plan=f'kind="partition", cut="region", region="h3", last_cycle={FAULT_CYCLE + PARTITION_S - 1}'
+    ),
+    "killed-host": Scenario(plan="nodes=[0, 1, 2, 3, 4]", order=("h3", "h1", "h2", "h4")),
+}
+
+
+def simulate(name: str, folder: Path) -> None:
+    scenario = SCENARIOS[name]
+    delays = list(enumerate(scenario.delays_ms))
+    latency = [[(a != b) * (one + other) + 0.05 for b, other in delays] for a, one in delays]
+    profile = f"regions = {list(scenario.order)}\nlatency_ms = {latency}\n"
+    (folder / "hosts.toml").write_text(profile)
+    plan = f"[{{cycle={FAULT_CYCLE}, {scenario.plan}}}]" if scenario.plan else "[]"
+    settings = sets("network.profile=hosts.toml", f"faults.plan={plan}")
+    only = ["--only", "*-virtual-none-*"]
+    done = healmpi("suite", "realtime", *only, *settings, "-o", ".", cwd=folder)
+    assert done.code == 0, done.err
+
+
+def measure(name: str, folder: Path) -> None:
+    scenario = SCENARIOS[name]
+    settings = sets("network.profile=none", f"clock.slack_ms={SLACK_MS}")
+    with Hosts(4) as hosts:
+        for host, ms in zip(hosts.names, scenario.delays_ms, strict=True):
+            if ms:
+                hosts.delay(host, ms)
+        for run in (f"{one}-realtime-none-s{seed}" for seed in SEEDS for one in ALGORITHMS):
+            if (folder / f"{run}.h5").exists():
+                continue
+            arguments = ["suite", "realtime", "--only", run, *settings, "-o", "."]
+            ranks = hosts.start(arguments, folder, scenario.order)
+            realtime_runs.wait_for_start(folder / f"{run}.h5")
+            time.sleep(FAULT_CYCLE - 1 + 0.1)
+            if name == "killed-host":
+                hosts.crash("h3")
+            with hosts.cut_off("h3") if name == "partition" else contextlib.nullcontext():
+                time.sleep(PARTITION_S)
+            ended = [finish(one, 120) for one in ranks]
+            assert ended[1].code in (0, 3), ended
+
+
+def numbers(path: Path) -> dict[str, float]:
+    """Return the figures of merit, whether the run is valid, and how often nodes used models.
+
+    `updated` is the share of the cycles from FAULT_CYCLE on in which a live node used models of
+    others.
+    """
+    reasons, figures = conclusion(path)
+    with h5py.File(path) as file:
+        alive, age_s = (file["cycles"][one][FAULT_CYCLE - 1 :] for one in ("alive", "age_s"))
+    found = {"valid": float(not reasons), "updated": float(np.isfinite(age_s[alive != 0]).mean())}
+    return found | {one.name: one.value for one in figures}
+
+
+def row(folder: Path, algorithm: str) -> list[str]:
+    both = [
+        [numbers(folder / f"{algorithm}-{clock}-none-s{seed}.h5") for seed in SEEDS]
+        for clock in ("virtual", "realtime")
+    ]
+
+    def spread(runs: list[dict[str, float]], name: str, digits: int) -> str:
+        values = [one[name] for one in runs if name in one]
+        if len(values) < 2:
+            return "-"
+        return f"{statistics.mean(values):.{digits}f} +- {statistics.stdev(values):.{digits}f}"
+
+    return [
+        "; ".join(
+            ", ".join(f"{one.get('seconds_to_0.85', np.nan):.0f}" for one in runs) for runs in both
+        ),
+        "; ".join(spread(runs, "accuracy_mean", 3) for runs in both),
+        "; ".join(spread(runs, "updated", 2) for runs in both),
+        f"{max(one['late_share'] for one in both[1]):.3f}",
+        spread(both[1], "noticed_ms", 0),
+        spread(both[1], "healed_ms", 0),
+        f"{sum(one['valid'] for one in both[1]):.0f}",
+    ]
+
+
+def main() -> None:
+    out, names = Path(sys.argv[1]).absolute(), sys.argv[2:] or list(SCENARIOS)
+    for name in names:
+        (out / name).mkdir(parents=True, exist_ok=True)
+        simulate(name, out / name)
+    with ThreadPoolExecutor(len(names)) as pool:
+        list(pool.map(lambda name: measure(name, out / name), names))
+    print("Each pair is simulated; measured. +- is the standard deviation over the seeds.")
+    print("scenario | algorithm | s to 0.85 | accuracy | updated | late | noticed | healed | valid")
+    for name in names:
+        for algorithm in ALGORITHMS:
+            print(" | ".join([name, algorithm, *row(out / name, algorithm)]))
+
+
+if __name__ == "__main__":
+    main()

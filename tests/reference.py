@@ -1,1 +1,270 @@
-../docs/generators/reference.py
+"""Generates docs/reference.md from the code that declares options, suites, figures and datasets.
+
+python docs/generators/reference.py write     update the page
+python docs/generators/reference.py show      print it
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import sys
+import tomllib
+import types
+import typing
+from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from healmpi.config.catalogue import (
+    AVERAGES,
+    DATASETS,
+    LEARNERS,
+    MODELS,
+    PARTITIONS,
+    RULES,
+    TOPOLOGIES,
+)
+from healmpi.config.sections import EFFECT, SECTIONS
+from healmpi.faults.plan import FAULTS, FaultEvent
+from healmpi.network import profiles
+from healmpi.results.schema import FIGURES, MEANINGS, TABLES, Column
+from healmpi.runs import suite_file
+from healmpi.settings import Section, full_name, hints_of, toml_value
+
+DOCUMENT = Path(__file__).resolve().parents[1] / "reference.md"
+
+INTRODUCTION = """# Reference
+
+All options, suites, figures of merit and datasets. This page is generated from the code that declares them.
+
+- [Options](#options): {options}
+- [Suites](#suites)
+- [Figures of merit](#figures-of-merit)
+- [Datasets of a results file](#datasets-of-a-results-file): {groups}
+"""
+
+OPTIONS = """An option is set in a TOML file (`[section]`, `option = value`) or by `--set section.option=value`. `healmpi run --dry-run`
+prints all options with the values that a run would use. An option has an effect only with the choices in the column *applies to*.
+"""
+
+DATASETS_TEXT = """[The results file](results.md) explains units, missing values, booleans and strings. Each dimension is also a dataset of
+its group.
+"""
+
+CATALOGUES: dict[str, Mapping[str, Any]] = {
+    "data.dataset": DATASETS,
+    "data.partition": PARTITIONS,
+    "model.name": MODELS,
+    "learner.kind": LEARNERS,
+    "topology.name": TOPOLOGIES,
+    "rule.name": RULES,
+    "rule.average": AVERAGES,
+    "faults.plan.kind": FAULTS,
+}
+"""Option -> its choices. Each choice declares options of its own."""
+
+
+def page() -> str:
+    """Return the whole page."""
+    sections: dict[str, type[Section]] = {}
+    for title, kind in SECTIONS.items():
+        sections |= {title: kind} | ({"faults.plan": FaultEvent} if title == "faults" else {})
+    options = ", ".join(f"[{title}](#section-{title.replace('.', '')})" for title in sections)
+    groups = ", ".join(f"[/{name}](#group-{name})" for name in TABLES if name != "summary")
+    lines = [INTRODUCTION.format(options=options, groups=groups), "## Options", "", OPTIONS]
+    for title, kind in sections.items():
+        lines += _section(title, kind)
+    lines += [
+        "## Suites",
+        "",
+        "`healmpi suite NAME -o FOLDER` runs a suite, `healmpi suite NAME --list` names its experiments.",
+        "",
+    ]
+    lines += _table(
+        ("suite", "content"), ((f"`{name}`", _title(name)) for name in suite_file.shipped())
+    )
+    lines += [
+        "## Figures of merit",
+        "",
+        "Printed at the end of a run as `FOM name value unit`, and stored in the group `/summary`.",
+        "",
+    ]
+    lines += _table(
+        ("figure", "unit", "meaning"),
+        ((f"`{one.name}`", one.unit, one.doc) for one in FIGURES.values()),
+    )
+    lines += ["## Datasets of a results file", "", DATASETS_TEXT]
+    for name, columns in TABLES.items():
+        lines += _group(name, columns) if name != "summary" else []
+    return "\n".join(lines).rstrip() + "\n"
+
+
+def _table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> list[str]:
+    lines = [head, ["---"] * len(head), *rows]
+    return [
+        *("| " + " | ".join(cell.replace("|", "\\|") for cell in line) + " |" for line in lines),
+        "",
+    ]
+
+
+def _title(name: str) -> str:
+    return tomllib.loads((suite_file.SHIPPED / f"{name}.toml").read_text(encoding="utf-8"))["title"]
+
+
+# Options.
+
+
+def _section(title: str, kind: type[Section]) -> list[str]:
+    items, hints = dataclasses.fields(kind), hints_of(kind)
+    only = {item.name: _only_with(title, item) for item in items}
+    head = (
+        "option",
+        "type",
+        "default",
+        "allowed",
+        *(["applies to"] if any(only.values()) else []),
+        "meaning",
+    )
+    rows = []
+    for item in items:
+        cells = [
+            f"`{item.name}`",
+            _type(hints[item.name]),
+            f"`{_default(item)}`",
+            _allowed(item.metadata),
+        ]
+        rows.append([*cells, *([only[item.name]] if len(head) > 5 else []), item.metadata["doc"]])
+    lines = [
+        f"### Section `{title}`",
+        "",
+        (kind.__doc__ or "").strip().splitlines()[0],
+        "",
+        *_table(head, rows),
+    ]
+    for item in items:
+        if values := item.metadata.get("meanings") or _values(f"{title}.{item.name}"):
+            lines += _table(
+                (f"`{title}.{item.name}`", "meaning"),
+                ((f"`{name}`", text) for name, text in values.items()),
+            )
+    return lines
+
+
+def _values(name: str) -> dict[str, str]:
+    """Return choice -> meaning for an option whose choices are not declared with it."""
+    if name == "network.profile":
+        return {
+            one: tomllib.loads((profiles.SHIPPED / f"{one}.toml").read_text(encoding="utf-8"))[
+                "title"
+            ]
+            for one in profiles.shipped()
+        }
+    return {
+        one: getattr(kind, "doc", None) or (kind.__doc__ or "").splitlines()[0].rstrip(".")
+        for one, kind in CATALOGUES.get(name, {}).items()
+    }
+
+
+def _default(item: dataclasses.Field) -> str:
+    return "{}" if item.default is dataclasses.MISSING else toml_value(item.default)
+
+
+def _type(hint: Any) -> str:
+    if typing.get_origin(hint) is tuple:
+        return f"list of {_type(typing.get_args(hint)[0]).replace(' or ', 's or ')}s"
+    if isinstance(hint, types.UnionType):
+        return " or ".join(map(_type, typing.get_args(hint)))
+    plain = {int: "integer", float: "number", str: "string", bool: "boolean"}
+    return plain.get(hint, "table")
+
+
+def _allowed(limits: Mapping[str, Any]) -> str:
+    if "choices" in limits:
+        return (
+            "see below"
+            if "meanings" in limits
+            else ", ".join(f"`{one}`" if one else '`""`' for one in limits["choices"])
+        )
+    low, high, above = (limits.get(name) for name in ("low", "high", "above"))
+    if low is not None and high is not None:
+        return f"{_number(low)} to {_number(high)}"
+    ends = (("> ", above), ("≥ ", low), ("≤ ", high))
+    return ", ".join(f"{sign}{_number(end)}" for sign, end in ends if end is not None)
+
+
+def _number(value: float) -> str:
+    return (
+        "2^63 - 1"
+        if value == 2**63 - 1
+        else f"{value:g}"
+        if value != int(value)
+        else f"{int(value):,}"
+    )
+
+
+def _only_with(title: str, item: dataclasses.Field) -> str:
+    """Return the choices with which an option has an effect, or "" for all."""
+    if (title, item.name) in EFFECT:
+        name, values = EFFECT[title, item.name]
+        return f"`{name}`: {', '.join(values)}"
+    for choice, catalogue in CATALOGUES.items():
+        takers = [
+            name
+            for name, one in catalogue.items()
+            if f"{title}.{item.name}" in _declared(choice, one)
+        ]
+        if takers and len(takers) < len(catalogue):
+            return f"`{choice.removeprefix(f'{title}.')}`: {', '.join(takers)}"
+    return ""
+
+
+def _declared(choice: str, one: Any) -> set[str]:
+    """Return the full names of the options that a choice declares."""
+    kind = one.Event if choice == "faults.plan.kind" else one.Settings
+    return {full_name(kind, item) for item in dataclasses.fields(kind)}
+
+
+# Datasets.
+
+
+def _group(name: str, columns: Sequence[Column]) -> list[str]:
+    scales = [one for one in columns if one.is_scale]
+    others = [one for one in columns if not one.is_scale]
+    lines = [
+        f"### Group `/{name}`",
+        "",
+        *_table(
+            ("dimension", "type", "meaning"),
+            ((f"`{one.name}`", _stored(one), one.doc) for one in scales),
+        ),
+    ]
+    cells = (
+        (f"`{one.name}`", _stored(one), ", ".join(one.dims), one.unit, one.doc) for one in others
+    )
+    lines += _table(("dataset", "type", "dimensions", "unit", "meaning"), cells)
+    for values, where in (("phase", "cycles"), ("outcomes", "groups"), ("states", "ranks")):
+        if where == name:
+            lines += _table(
+                (f"`{values}`", "meaning"),
+                ((f"`{one}`", text) for one, text in MEANINGS[values].items()),
+            )
+    return lines
+
+
+def _stored(column: Column) -> str:
+    return (
+        f"string, ≤ {column.dtype[1:]} bytes"
+        if column.dtype.startswith("S")
+        else np.dtype(column.dtype).name
+    )
+
+
+if __name__ == "__main__":
+    if sys.argv[1:] == ["write"]:
+        DOCUMENT.write_text(page(), encoding="utf-8")
+    elif sys.argv[1:] == ["show"]:
+        print(page(), end="")
+    else:
+        sys.exit(__doc__)

@@ -24,7 +24,7 @@ import numpy as np
 from healmpi.results.info import conclusion
 
 sys.path.append(str(Path(__file__).resolve().parents[2] / "tests" / "support"))
-import realtime
+import realtime_runs
 from hosts import Hosts
 from launch import finish, healmpi, sets
 
@@ -86,7 +86,7 @@ def measure(name: str, folder: Path) -> None:
                 continue
             arguments = ["suite", "realtime", "--only", run, *settings, "-o", "."]
             ranks = hosts.start(arguments, folder, scenario.order)
-            realtime.wait_for_start(folder / f"{run}.h5")
+            realtime_runs.wait_for_start(folder / f"{run}.h5")
             time.sleep(FAULT_CYCLE - 1 + 0.1)
             if name == "killed-host":
                 hosts.crash("h3")

@@ -5,7 +5,7 @@ from collections import Counter
 
 import numpy as np
 import pytest
-import realtime
+import realtime_runs
 from compare import assert_same, assert_same_on_ranks
 from simulate import bits, execute, simulate, simulate_config
 
@@ -343,7 +343,7 @@ def test_a_run_in_real_time_can_be_replayed(tmp_path):
     given = [*SMALL, "run.nodes=8", "run.cycles=6", "clock.kind=realtime", "clock.period_s=0.15"]
     churn = "faults.plan=[{kind = 'churn', cycle = 3, fraction = 0.3}, {cycle = 4, fraction = 0.2}]"
     run = [*given, "rule.participation=0.4", "clock.slack_ms=4", churn]
-    assert realtime.complaints(execute(run, tmp_path / "run.h5")) == []
+    assert realtime_runs.complaints(execute(run, tmp_path / "run.h5")) == []
 
 
 # Rejected options.

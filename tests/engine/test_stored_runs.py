@@ -4,7 +4,7 @@ import json
 from pathlib import Path
 
 import pytest
-import realtime
+import realtime_runs
 from digests import SERIAL, digests, probe, split
 from launch import SUPPORT
 from simulate import execute
@@ -39,7 +39,7 @@ def test_a_stored_run_gives_the_same_models_and_scores(repeated):
 
 def test_in_real_time_a_stored_run_is_valid_and_has_the_same_views_and_data(tmp_path):
     stored = STORED["runs"][3]  # on a static graph, whose views do not depend on timing
-    path = execute([*SERIAL, *stored["set"], *realtime.PATIENT], tmp_path / "run.h5")
+    path = execute([*SERIAL, *stored["set"], *realtime_runs.PATIENT], tmp_path / "run.h5")
     assert conclusion(path)[0] == []
     found = digests(path)
     for name in ("overlay/views", "partition/sample_indices", "partition/label_counts"):

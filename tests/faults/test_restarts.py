@@ -7,7 +7,7 @@ import drawn
 import h5py
 import numpy as np
 import pytest
-import realtime
+import realtime_runs
 from compare import assert_same, tables
 from launch import run_many
 from simulate import bits, check_valid, execute, simulate, simulate_config, until
@@ -259,6 +259,6 @@ def test_a_run_in_real_time_is_replayed(name, tmp_path):
     path = execute(
         [*SMALL, f"run.algorithm={name}", "run.cycles=8", *real, events], tmp_path / "x.h5"
     )
-    assert realtime.complaints(path) == []
+    assert realtime_runs.complaints(path) == []
     with h5py.File(path) as file:
         assert file["faults/kind"][:].tolist().count(b"restart") == 4

@@ -12,7 +12,7 @@ import urllib.request
 import pytest
 from drawn import TINY
 from launch import SUPPORT, finish, start
-from realtime import free_ports
+from realtime_runs import free_ports
 from simulate import execute
 
 from healmpi.cli.dispatch import main
@@ -97,7 +97,7 @@ def ask(url: str, method: str, *params: object):
 
 
 def test_a_contract_with_other_code_is_refused_and_an_earlier_one_is_not(folder, compiled):
-    server = start([sys.executable, SUPPORT / "chain.py"], folder)
+    server = start([sys.executable, SUPPORT / "ethereum_chain.py"], folder)
     try:
         url, key = server.stdout.readline().split()
         (folder / "key").write_text(key)

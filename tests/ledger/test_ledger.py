@@ -11,10 +11,10 @@ import sys
 from pathlib import Path
 
 import h5py
-import ledgers
+import ledger_runs
 import numpy as np
 import pytest
-import realtime
+import realtime_runs
 from compare import tables
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519
@@ -22,7 +22,7 @@ from drawn import TINY
 from hypothesis import given
 from hypothesis import strategies as st
 from launch import ROOT, SUPPORT, finish, healmpi, run_many, sets, start, wait_until, without
-from ledgers import LEDGER, byzantine, complaints, figures, verified
+from ledger_runs import LEDGER, byzantine, complaints, figures, verified
 from simulate import execute, in_pieces
 
 from healmpi.cli.dispatch import main
@@ -244,7 +244,7 @@ def test_a_ledger_selects_no_custom_code():
 @pytest.mark.slow
 @pytest.mark.parametrize("number", range(8))
 def test_random_runs_have_the_same_models_with_and_without_a_ledger(number, tmp_path):
-    job = ledgers.job(number, attacked=False)
+    job = ledger_runs.job(number, attacked=False)
     kept = execute([*job, *LEDGER], tmp_path / "with.h5")
     assert same_models(kept, execute(job, tmp_path / "without.h5"))
     assert complaints(kept) == [] and not ledger_of(tmp_path / "without.h5").exists()
@@ -253,7 +253,7 @@ def test_random_runs_have_the_same_models_with_and_without_a_ledger(number, tmp_
 @pytest.mark.slow
 @pytest.mark.parametrize("number", range(100, 108))
 def test_in_random_attacks_no_correct_node_is_proven_false(number, tmp_path):
-    assert complaints(execute([*ledgers.job(number, True), *LEDGER], tmp_path / "a.h5")) == []
+    assert complaints(execute([*ledger_runs.job(number, True), *LEDGER], tmp_path / "a.h5")) == []
 
 
 SIMULATED = ["clock.kind=virtual", "network.profile=aws", "clock.period_s=5.0", "run.cycles=12"]
@@ -456,7 +456,9 @@ def test_on_the_wall_clock_the_models_are_those_of_a_replay_without_a_ledger(tmp
 @pytest.mark.slow
 def test_the_ledger_stays_whole_if_a_rank_is_killed(tmp_path):
     kill = "faults.real=true", 'faults.plan=[{cycle=3, nodes=[0], point="after_send"}]'
-    started = realtime.on_loopback(["run", *sets(*REAL_TIME, *kill), "-o", "a.h5"], 3, tmp_path)
+    started = realtime_runs.on_loopback(
+        ["run", *sets(*REAL_TIME, *kill), "-o", "a.h5"], 3, tmp_path
+    )
     ended = [finish(one, 180) for one in started]
     assert sorted(one.code for one in ended) in ([-9, 0, 0], [-9, 3, 3]), ended
     assert complaints(tmp_path / "a.h5") == []
@@ -465,7 +467,7 @@ def test_the_ledger_stays_whole_if_a_rank_is_killed(tmp_path):
 @pytest.mark.slow
 def test_a_dead_rank_that_is_started_again_continues_its_logs(tmp_path):
     run = ["run", *sets(*REAL_TIME, "run.warmup_cycles=0", "run.cycles=24"), "-o", "a.h5"]
-    started = realtime.on_loopback(run, 3, tmp_path)
+    started = realtime_runs.on_loopback(run, 3, tmp_path)
     log = ledger_of(tmp_path / "a.h5") / "node-00005.models"
     wait_until(lambda: log.exists() and log.stat().st_size, 120, "node 5 has published a model")
     victim = next(one for one in started if "rank 1 of 3" in one.stderr.readline())
@@ -474,7 +476,7 @@ def test_a_dead_rank_that_is_started_again_continues_its_logs(tmp_path):
     (tmp_path / "a.h5.stop").touch()
     assert [finish(one, 120).code for one in started if one is not victim] == [75, 75]
     (tmp_path / "a.h5.stop").unlink()
-    ended = [finish(one, 120) for one in realtime.on_loopback([*run, "--resume"], 3, tmp_path)]
+    ended = [finish(one, 120) for one in realtime_runs.on_loopback([*run, "--resume"], 3, tmp_path)]
     assert {one.code for one in ended} in ({0}, {3}), ended
     records = LedgerFolder(ledger_of(tmp_path / "a.h5")).log(5).records()
     assert {one.incarnation for one, _ in records} <= {0, 1} and not verified(
@@ -541,8 +543,8 @@ def test_a_missing_replayed_reordered_or_changed_leaf_is_found(honest, node, dat
 
 @pytest.mark.slow
 def test_random_damage_to_any_file_is_found(poisoned):
-    assert ledgers.is_whole(ledger_of(poisoned))
-    assert ledgers.unnoticed_damage(poisoned, random.Random(1), 40) == []
+    assert ledger_runs.is_whole(ledger_of(poisoned))
+    assert ledger_runs.unnoticed_damage(poisoned, random.Random(1), 40) == []
 
 
 def test_a_run_that_has_not_ended_has_no_root_and_may_end_in_half_a_record(
@@ -756,7 +758,7 @@ def test_only_force_replaces_the_ledger_of_another_run(honest, tmp_path, capsys)
 @pytest.fixture
 def chain(tmp_path):
     """The URL of the oldest chain that the manual names, and the key of an account with money."""
-    server = start([sys.executable, SUPPORT / "chain.py", "London"], tmp_path)
+    server = start([sys.executable, SUPPORT / "ethereum_chain.py", "London"], tmp_path)
     yield server.stdout.readline().split()
     server.kill()
     finish(server, 60)

@@ -367,7 +367,7 @@ def test_runs_with_custom_classes_are_valid_and_audited(results):
 def test_each_run_gives_the_same_bits_on_any_number_of_ranks(
     flavour, ranks, alone, inside, tmp_path
 ):
-    # In a program such as many.py, Python does not search the current folder. healmpi finds the
+    # In a program such as run_many.py, Python does not search the current folder. healmpi finds the
     # examples there nevertheless.
     for number, found in assert_same_on_ranks(
         flavour, ranks, JOBS, alone, tmp_path, inside

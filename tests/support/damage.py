@@ -46,10 +46,10 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
+import csv_variants
 import drawn
 import h5py
 import numpy as np
-import written
 from digests import digests
 
 from healmpi.cli import dispatch
@@ -551,10 +551,10 @@ class Tables(Kind):
     def case(self, place: Path, rng: random.Random) -> tuple[str, Callable[[], Outcome]]:
         seed = rng.randrange(10**9)
         if rng.random() < 0.5:
-            made = written.Written(seed, plain=rng.random() < 0.5)
+            made = csv_variants.Written(seed, plain=rng.random() < 0.5)
             return f"table {seed}", lambda: self._outcome(made.complaint(place))
         return f"arbitrary table {seed}", lambda: self._outcome(
-            written.complaint_about(place, written.arbitrary(random.Random(seed)))
+            csv_variants.complaint_about(place, csv_variants.arbitrary(random.Random(seed)))
         )
 
     @staticmethod

@@ -197,9 +197,9 @@ def healmpi_mpi(
 def run_many(
     flavour: str, ranks: int, runs: list[list[str]], folder: Path, cwd: Path = ROOT, *more: str
 ) -> None:
-    """Run all configurations in one mpirun. For the files and for `more` see tests/support/many.py."""
+    """Run all configurations in one mpirun. For the files and for `more` see tests/support/run_many.py."""
     (folder / "jobs.json").write_text(json.dumps(runs))
-    many = [SUPPORT / "many.py", folder / "jobs.json", folder, *more]
+    many = [SUPPORT / "run_many.py", folder / "jobs.json", folder, *more]
     done = run_command([*mpirun(flavour, ranks), "-m", "mpi4py", *many], cwd)
     assert done.code == 0, f"exit code {done.code}\n{done.out}\n{done.err}"
     assert done.out.count(f"has finished {len(runs)} runs") == ranks

@@ -21,7 +21,7 @@ from pathlib import Path
 
 import drawn
 import h5py
-import ledgers
+import ledger_runs
 from digests import digests
 from launch import ROOT, SUPPORT, finish, mpirun, start
 from simulate import execute
@@ -85,7 +85,7 @@ def _round(seed: int) -> list[str]:
             *mpirun(flavour, ranks),
             "-m",
             "mpi4py",
-            SUPPORT / "many.py",
+            SUPPORT / "run_many.py",
             folder / "jobs.json",
             folder,
         ]
@@ -98,7 +98,7 @@ def _round(seed: int) -> list[str]:
             for place, number in enumerate(many)
         ]
         for path in (path for path in alone if Path(f"{path}.ledger").exists()):
-            complaints += ledgers.complaints(path) + ledgers.unnoticed_damage(path, rng, 20)
+            complaints += ledger_runs.complaints(path) + ledger_runs.unnoticed_damage(path, rng, 20)
     return [f"{flavour} with {ranks} ranks: {complaint}" for complaint in complaints if complaint]
 
 
@@ -106,7 +106,7 @@ def _job(rng: random.Random) -> list[str]:
     number = rng.randrange(10**9)
     kind = rng.choice(("heal", "pair", "algorithm", "ledger", "restarts"))
     if kind == "ledger":
-        return [*ledgers.job(number, attacked=rng.random() < 0.7), *ledgers.LEDGER]
+        return [*ledger_runs.job(number, attacked=rng.random() < 0.7), *ledger_runs.LEDGER]
     if kind == "restarts":
         return drawn.restarting(number, rng.choice(drawn.ALGORITHM_NAMES))
     if kind == "heal":

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import h5py
 import numpy as np
 import pytest
-import realtime
+import realtime_runs
 from launch import (
     finish,
     healmpi,
@@ -44,7 +44,7 @@ SHORT = [
     "clock.slack_ms=10",
     "clock.period_s=0.2",
     "run.nodes=8",
-    *realtime.drawn.TINY,
+    *realtime_runs.drawn.TINY,
 ]
 
 
@@ -53,7 +53,9 @@ def test_random_runs_end_and_can_be_replayed(tmp_path):
     """Any algorithm, network and faults."""
     numbers = range(7)
     assert {
-        number: realtime.complaints(execute(realtime.job(number), tmp_path / f"{number}.h5"))
+        number: realtime_runs.complaints(
+            execute(realtime_runs.job(number), tmp_path / f"{number}.h5")
+        )
         for number in numbers
     } == {number: [] for number in numbers}
 
@@ -62,9 +64,9 @@ def test_random_runs_end_and_can_be_replayed(tmp_path):
 @pytest.mark.parametrize(("flavour", "ranks"), [("openmpi", 2), ("mpich", 4)])
 def test_random_runs_end_and_can_be_replayed_on_several_ranks(flavour, ranks, tmp_path):
     numbers = range(100 * ranks, 100 * ranks + 4)
-    run_many(flavour, ranks, [realtime.job(number, ranks) for number in numbers], tmp_path)
+    run_many(flavour, ranks, [realtime_runs.job(number, ranks) for number in numbers], tmp_path)
     assert {
-        number: realtime.complaints(tmp_path / f"{place}.h5")
+        number: realtime_runs.complaints(tmp_path / f"{place}.h5")
         for place, number in enumerate(numbers)
     } == {one: [] for one in numbers}
 
@@ -81,7 +83,7 @@ def test_large_models_are_sent_as_separate_messages(tmp_path):
         "run.cycles=2",
     ]
     run_many("openmpi", 2, [[*SHORT, *more], [*SHORT, *more, "results.wire_checks=true"]], tmp_path)
-    assert [realtime.complaints(tmp_path / f"{place}.h5") for place in range(2)] == [[], []]
+    assert [realtime_runs.complaints(tmp_path / f"{place}.h5") for place in range(2)] == [[], []]
 
 
 @pytest.mark.parametrize(
@@ -90,10 +92,10 @@ def test_large_models_are_sent_as_separate_messages(tmp_path):
     ids=["a minute may be missed", "a microsecond may not"],
 )
 def test_a_run_is_valid_unless_it_misses_its_deadlines(slack, code, verdict, tmp_path):
-    ring = [*realtime.drawn.TINY, "run.algorithm=ring", "run.nodes=4", "run.cycles=4"]
-    done = healmpi("run", *sets(*ring, *realtime.PATIENT, *slack), "-o", "x.h5", cwd=tmp_path)
+    ring = [*realtime_runs.drawn.TINY, "run.algorithm=ring", "run.nodes=4", "run.cycles=4"]
+    done = healmpi("run", *sets(*ring, *realtime_runs.PATIENT, *slack), "-o", "x.h5", cwd=tmp_path)
     assert done.code == code and f"\n{verdict}" in done.out, done
-    assert realtime.complaints(tmp_path / "x.h5") == []
+    assert realtime_runs.complaints(tmp_path / "x.h5") == []
     with h5py.File(tmp_path / "x.h5") as file:
         late = [file[f"ranks/late_{name}_us"][0] for name in ("p50", "p99", "most")]
         assert 0 < late[0] <= late[1] <= late[2] < 1e6 * file["ranks/wall_s"][0]
@@ -106,7 +108,7 @@ def test_a_run_is_valid_unless_it_misses_its_deadlines(slack, code, verdict, tmp
 @pytest.mark.parametrize("number", [1, 6])
 def test_survivors_finish_when_ranks_are_killed(number, tmp_path):
     """Any ranks can be killed at any point, including rank 0."""
-    assert realtime.run_killed(number, tmp_path, ranks=4) == []
+    assert realtime_runs.run_killed(number, tmp_path, ranks=4) == []
 
 
 @pytest.mark.mpi
@@ -146,7 +148,7 @@ def test_a_run_continues_if_a_rank_is_killed_from_outside(tmp_path):
     finally:
         done = finish(process, 280)
     assert done.code in (0, 3), done.err
-    assert realtime.complaints(tmp_path / "x.h5") == []
+    assert realtime_runs.complaints(tmp_path / "x.h5") == []
     assert " died in cycle " in done.out and "crash of 1 node (rank died)" in done.out
 
 
@@ -187,7 +189,7 @@ def test_a_run_that_another_program_resumes_can_be_replayed(tmp_path):
     (tmp_path / "x.h5.stop").unlink()
     done = healmpi(*command, "--resume", cwd=tmp_path)
     assert done.code in (0, 3), done.err
-    assert realtime.complaints(tmp_path / "x.h5") == []
+    assert realtime_runs.complaints(tmp_path / "x.h5") == []
     assert len(replay(tmp_path / "x.h5").text.splitlines()) == 2
 
 
@@ -204,7 +206,7 @@ def test_a_new_run_does_not_delete_the_journal_of_a_results_file_that_was_moved(
 
 
 def test_runs_that_cannot_be_replayed_are_rejected_with_a_message(tmp_path):
-    execute([*realtime.drawn.TINY, "run.cycles=2"], tmp_path / "x.h5")
+    execute([*realtime_runs.drawn.TINY, "run.cycles=2"], tmp_path / "x.h5")
     done = healmpi("replay", "x.h5", cwd=tmp_path)
     assert done.code == 2 and "clock.kind = 'realtime'" in done.err and "Traceback" not in done.err
 

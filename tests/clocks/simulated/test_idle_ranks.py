@@ -11,7 +11,7 @@ from launch import SUPPORT, mpirun, run_command
 @pytest.mark.mpi
 @pytest.mark.parametrize(("flavour", "ranks"), [("openmpi", 2), ("openmpi", 5), ("mpich", 3)])
 def test_trainings_by_other_ranks_give_the_same_bits(flavour, ranks, tmp_path):
-    program = SUPPORT / "share_work.py"
+    program = SUPPORT / "train_for_rank_0.py"
     done = run_command([*mpirun(flavour, ranks), "-m", "mpi4py", program], tmp_path)
     assert done.code == 0 and "rank 0 has the right bits" in done.out, done
     taken = {

@@ -2,7 +2,7 @@
 
 import graph_measures
 import pytest
-from fleet import Fleet
+from elevator_fleet import Fleet
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from simulate import simulate

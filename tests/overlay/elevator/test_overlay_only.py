@@ -190,7 +190,7 @@ def test_ranks_share_the_arrays(flavour, ranks, tmp_path):
     command = [
         "-m",
         "mpi4py",
-        "tests/support/overlay_only.py",
+        "tests/support/elevator_with_arrays.py",
         "run",
         *sets,
         "-o",

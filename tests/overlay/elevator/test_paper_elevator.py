@@ -14,7 +14,7 @@ from statistics import mean, median
 import graph_measures
 import numpy as np
 import pytest
-from fleet import Fleet
+from elevator_fleet import Fleet
 
 from healmpi.overlay.elevator.arrays import VectorizedElevator
 from healmpi.overlay.elevator.topology import ElevatorSettings

@@ -7,7 +7,7 @@ import time
 
 import h5py
 import pytest
-import realtime
+import realtime_runs
 from compare import assert_same, tables
 from healmpi_analysis.cli import main as report
 from hosts import Hosts
@@ -68,7 +68,7 @@ def test_nodes_wait_as_long_as_the_real_network_needs(hosts, tmp_path):
     arguments = real("x.h5", "clock.slack_ms=20", "run.cycles=8")
     done = run_command([*hosts.mpirun("openmpi", 3), *HEALMPI, *arguments], tmp_path)
     path = tmp_path / "x.h5"
-    assert done.code in (0, 3) and realtime.complaints(path) == [], done.err
+    assert done.code in (0, 3) and realtime_runs.complaints(path) == [], done.err
     assert (
         of_ranks(path, "round_trip_us")[0] >= 80_000 and of_ranks(path, "timeout_us")[0] >= 80_000
     )
@@ -84,13 +84,13 @@ def test_timeouts_follow_a_network_that_slows_down_as_far_as_the_period_allows(h
         )
     }
     for name in started:
-        realtime.wait_for_start(tmp_path / name)
+        realtime_runs.wait_for_start(tmp_path / name)
     hosts.delay("h3", 60)
     ended = {name: [finish(one, 120) for one in ranks] for name, ranks in started.items()}
 
     path = tmp_path / "long.h5"
     hops = [one.more[0] for one in entries(PartsFolder(path).journal(0)) if one.code is Code.PACED]
-    assert hops[0] < 60_000 < hops[-1] and realtime.complaints(path) == []
+    assert hops[0] < 60_000 < hops[-1] and realtime_runs.complaints(path) == []
     assert figures(path)["late_share"] < figures(tmp_path / "short.h5")["late_share"]
 
     assert [one.code for one in ended["short.h5"]] == [3, 3, 3]
@@ -104,12 +104,12 @@ def test_learning_continues_when_the_host_with_all_hubs_dies(hosts, tmp_path):
     """It also has rank 0, which would have written the results."""
     arguments = real("x.h5", "clock.slack_ms=30", "clock.period_s=0.25", "run.cycles=24")
     ranks, path = hosts.start(arguments, tmp_path, ["h3", "h1", "h2"]), tmp_path / "x.h5"
-    realtime.wait_for_start(path)
+    realtime_runs.wait_for_start(path)
     time.sleep(1.5)
     hosts.crash("h3")
     dead, first, other = (finish(one, 120) for one in ranks)
     assert dead.code == -9 and first.code == other.code in (0, 3), first.err
-    assert realtime.complaints(path) == []
+    assert realtime_runs.complaints(path) == []
 
     with h5py.File(path) as file:
         alive, faults = file["cycles/alive"][:], file["faults"]
@@ -136,14 +136,14 @@ def test_a_host_that_is_cut_off_returns_or_counts_as_dead_after_the_timeout(host
         for name, port, timeout in (("back.h5", 7001, "60"), ("gone.h5", 7002, "3"))
     }
     for name in started:
-        realtime.wait_for_start(tmp_path / name)
+        realtime_runs.wait_for_start(tmp_path / name)
     time.sleep(0.5)
     with hosts.cut_off("h3"):
         cut_off = finish(started["gone.h5"].pop(), 120)
     ended = {name: [finish(one, 120) for one in ranks] for name, ranks in started.items()}
     for name, ranks in ended.items():
         assert {one.code for one in ranks} in ({0}, {3}), ranks
-        assert realtime.complaints(tmp_path / name) == []
+        assert realtime_runs.complaints(tmp_path / name) == []
 
     assert "rank 2 on h3 was silent for" in ended["back.h5"][0].out
     assert of_ranks(tmp_path / "back.h5", "messages_held").all()

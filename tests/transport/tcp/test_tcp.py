@@ -11,7 +11,7 @@ from unittest.mock import Mock
 
 import h5py
 import pytest
-import realtime
+import realtime_runs
 from hypothesis import given, strategies
 from launch import finish, healmpi, sets, start, wait_until
 
@@ -20,7 +20,12 @@ from healmpi.transport.tcp import connect as tcp_start
 from healmpi.transport.tcp.connect import PORT, addresses
 from healmpi.transport.tcp.job import ENDED, LEFT, SILENT, CutOff
 
-SHORT = ["clock.kind=realtime", "clock.slack_ms=10", "clock.period_s=0.1", *realtime.drawn.TINY]
+SHORT = [
+    "clock.kind=realtime",
+    "clock.slack_ms=10",
+    "clock.period_s=0.1",
+    *realtime_runs.drawn.TINY,
+]
 
 # The list of hosts.
 
@@ -68,7 +73,7 @@ def connect(lists, keys, wait_s=20.0, meanwhile=lambda: None):
 
 
 def listed(ranks):
-    return ",".join(f"127.0.0.1:{port}" for port in realtime.free_ports(ranks))
+    return ",".join(f"127.0.0.1:{port}" for port in realtime_runs.free_ports(ranks))
 
 
 @pytest.fixture
@@ -246,7 +251,7 @@ def test_of_two_equal_sides_only_that_of_the_lowest_rank_continues(ranks, rank, 
 @pytest.mark.slow
 @pytest.mark.parametrize("number", [2, 3, 5])
 def test_random_runs_end_and_can_be_replayed(number, tmp_path):
-    assert realtime.run_over_tcp(number, tmp_path) == []
+    assert realtime_runs.run_over_tcp(number, tmp_path) == []
 
 
 @pytest.mark.slow
@@ -254,12 +259,17 @@ def test_a_run_with_large_models_stops_and_resumes(tmp_path):
     large = ["model.name=mlp", "model.hidden=[200, 200]", "learner.local_steps=1", "run.cycles=16"]
     command = ["run", *sets(*SHORT, *large), "-o", "x.h5", "--exit-file", "code"]
     (tmp_path / "x.h5.stop").touch()
-    assert [finish(one, 120).code for one in realtime.on_loopback(command, 2, tmp_path)] == [75, 75]
+    assert [finish(one, 120).code for one in realtime_runs.on_loopback(command, 2, tmp_path)] == [
+        75,
+        75,
+    ]
     assert (tmp_path / "code").read_text() == "75\n"
     (tmp_path / "x.h5.stop").unlink()
-    ended = [finish(one, 120) for one in realtime.on_loopback([*command, "--resume"], 2, tmp_path)]
+    ended = [
+        finish(one, 120) for one in realtime_runs.on_loopback([*command, "--resume"], 2, tmp_path)
+    ]
     assert {one.code for one in ended} in ({0}, {3}), ended
-    assert realtime.complaints(tmp_path / "x.h5") == []
+    assert realtime_runs.complaints(tmp_path / "x.h5") == []
 
 
 @pytest.mark.slow
@@ -272,8 +282,8 @@ def test_newcomers_replace_the_nodes_of_a_dead_rank_that_is_started_again(how, t
     faults = '[{cycle=2, nodes=[5]}, {kind="churn", cycle=3, last_cycle=50, nodes=[4]}]'
     plan = "run.nodes=9", "run.cycles=50", f"faults.plan={faults}"
     command, path = ["run", *sets(*SHORT, *plan), "-o", "x.h5"], tmp_path / "x.h5"
-    started = realtime.on_loopback(command, 3, tmp_path)
-    realtime.wait_for_start(path)
+    started = realtime_runs.on_loopback(command, 3, tmp_path)
+    realtime_runs.wait_for_start(path)
     time.sleep(0.5)
     # Those that are not rank 0 say their rank first.
     victim = next(one for one in started if "rank 1 of 3" in one.stderr.readline())
@@ -286,12 +296,12 @@ def test_newcomers_replace_the_nodes_of_a_dead_rank_that_is_started_again(how, t
         (tmp_path / "x.h5.stop").touch()
         assert [finish(one, 120).code for one in others] == [75, 75]
         (tmp_path / "x.h5.stop").unlink()
-        others = realtime.on_loopback(
+        others = realtime_runs.on_loopback(
             [*command, "--resume"], 3 if how == "resumes" else 2, tmp_path
         )
     ended = [finish(one, 120) for one in others]
     assert {one.code for one in ended} in ({0}, {3}), ended
-    assert realtime.complaints(path) == []
+    assert realtime_runs.complaints(path) == []
     with h5py.File(path) as file:
         alive, lives = file["cycles/alive"][:], file["cycles/incarnation"][-1]
         back = file["faults/cycle"][file["faults/node"][:] == 3][-1]
@@ -305,8 +315,8 @@ def test_newcomers_replace_the_nodes_of_a_dead_rank_that_is_started_again(how, t
 @pytest.mark.slow
 def test_if_a_rank_returns_with_another_command_the_run_stops_with_its_state_saved(tmp_path):
     command = ["run", *sets(*SHORT, "run.cycles=1000"), "-o", "x.h5"]
-    survivor, victim = realtime.on_loopback(command, 2, tmp_path)
-    realtime.wait_for_start(tmp_path / "x.h5")
+    survivor, victim = realtime_runs.on_loopback(command, 2, tmp_path)
+    realtime_runs.wait_for_start(tmp_path / "x.h5")
     victim.kill()
     finish(victim, 120)
     other = start([*victim.args, *sets("run.seed=9")], tmp_path)
@@ -321,8 +331,8 @@ def test_in_a_suite_the_first_rank_runs_the_other_clocks_alone(tmp_path):
     (tmp_path / "s.toml").write_text(
         '[base.run]\nnodes = 4\ncycles = 3\n[axes.clock.steps]\n[axes.clock.real.clock]\nkind = "realtime"\n'
     )
-    command = ["suite", "s.toml", *sets(*realtime.drawn.TINY), "-o", "new/s"]
-    ended = [finish(one, 120) for one in realtime.on_loopback(command, 2, tmp_path)]
+    command = ["suite", "s.toml", *sets(*realtime_runs.drawn.TINY), "-o", "new/s"]
+    ended = [finish(one, 120) for one in realtime_runs.on_loopback(command, 2, tmp_path)]
     assert {one.code for one in ended} in ({0}, {3}), ended
     found = {}
     for path in (tmp_path / "new" / "s").glob("*.h5"):

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 
 import numpy as np
 import pytest
+from csv_variants import rows_of
 from data_files import AGES, ILL, SEXES, csv, npz, table
-from written import rows_of
 
 from healmpi.learning.data import Dataset
 from healmpi.settings import UsageError

@@ -1,6 +1,6 @@
 """Lets other ranks train for rank 0 and verifies that the result has the same bits.
 
-    mpirun ... python -m mpi4py tests/support/share_work.py
+    mpirun ... python -m mpi4py tests/support/train_for_rank_0.py
 
 Rank 0 trains twice, each time after the helping ranks are ready, and compares the models and the
 state of the optimizer with those of serial training. Prints how many jobs each rank has taken over.

@@ -1,6 +1,6 @@
 """Runs healmpi, with the array implementation of Elevator for any number of nodes.
 
-mpirun ... python -m mpi4py tests/support/overlay_only.py COMMAND...
+mpirun ... python -m mpi4py tests/support/elevator_with_arrays.py COMMAND...
 """
 
 import sys

@@ -1,6 +1,6 @@
 """Runs many configurations in one mpirun.
 
-    mpirun -n 4 python -m mpi4py tests/support/many.py JOBS.json FOLDER [bits | until CYCLE]
+    mpirun -n 4 python -m mpi4py tests/support/run_many.py JOBS.json FOLDER [bits | until CYCLE]
 
 JOBS.json is a list of lists of `section.field=value`. Job k writes its results to FOLDER/k.h5, or
 with `bits` what simulate.bits returns to FOLDER/k.pickle, which takes a quarter of the time. With

@@ -1,9 +1,9 @@
 """Executes random runs in real time: none may hang, and each must be reproduced by its journal.
 
-    python tests/support/realtime.py local 200          in this process
-    python tests/support/realtime.py mpirun 60          on 2 to 6 ranks, Open MPI and MPICH alternately
-    python tests/support/realtime.py killed 40          under Open MPI with ULFM; some ranks are killed
-    python tests/support/realtime.py tcp 40             with --hosts; in every other run ranks are killed
+    python tests/support/realtime_runs.py local 200          in this process
+    python tests/support/realtime_runs.py mpirun 60          on 2 to 6 ranks, Open MPI and MPICH alternately
+    python tests/support/realtime_runs.py killed 40          under Open MPI with ULFM; some ranks are killed
+    python tests/support/realtime_runs.py tcp 40             with --hosts; in every other run ranks are killed
 
 All surviving ranks must finish. Failures are printed with the number of the run; `--first N` starts
 with run N. test_realtime.py uses the same functions.

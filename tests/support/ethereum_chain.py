@@ -1,6 +1,6 @@
 """An Ethereum chain in one process (eth-tester), which answers on loopback until it is killed.
 
-    python tests/support/chain.py [RULES]
+    python tests/support/ethereum_chain.py [RULES]
 
 RULES is a version of the EVM, such as London; the default is the newest. Prints its URL and the key
 of an account with money. Tests do not import these packages, which change the recursion limit of
