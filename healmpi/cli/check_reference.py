@@ -1,65 +1,22 @@
-"""The command `healmpi check-reference`: compare results with reference results (docs/rules.md).
-
-A file of references has one JSON value in each line: a head with the platforms, the runs, and the
-SHA-256 of all lines before it.
-"""
+"""The command `healmpi check-reference`: compare results with reference results."""
 
 from __future__ import annotations
 
 import argparse
-import hashlib
-import json
 import math
-import os
-from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, NamedTuple
-
-import numpy as np
 
 from healmpi.cli.arguments import (
     AS_WRITTEN,
 )
 from healmpi.cli.first_rank import by_first_rank
-from healmpi.config.catalogue import DIGEST
-from healmpi.config.configuration import hash_of
-from healmpi.config.identity import Identity, changed, decides
-from healmpi.config.sections import REALTIME
 from healmpi.plugins.finding import path_of
-from healmpi.results.commit import PACKAGE
 from healmpi.runs.process import INVALID, VALID, say
-from healmpi.settings import NOTHING, UsageError, plural, wrapped
-from healmpi.version import __version__
-
-SHIPPED = PACKAGE / "suites" / "references.jsonl"
-
-FORMAT = "healmpi-references 1"
+from healmpi.runs.reference_file import SHIPPED, Unusable, read
+from healmpi.settings import UsageError, plural
 
 MARGIN = 0.02
-
-FREE = ("learner.kind", "learner.device", "data.file", "data.folder")
-"""Options that may differ from the reference although they affect bits.
-
-The first two count as platform. Data files are compared by their content instead of their path.
-"""
-
-BITS = {
-    "protocol": (
-        *("cycles/alive", "cycles/is_hub", "cycles/trained", "cycles/messages_out"),
-        *("cycles/messages_in", "cycles/bytes_out", "faults/cycle", "faults/node"),
-        *("groups/members", "groups/outcome", "partition/sample_indices"),
-    ),
-    "models": ("cycles/model_crc32", "models/sha256"),
-    "scores": ("cycles/accuracy", "cycles/scores", "cycles/loss", "cycles/train_loss"),
-}
-"""The tables that are compared bit by bit. Each entry has one digest."""
-
-COUNTS = ("live_nodes", "hubs", "messages_per_cycle", "bytes_per_cycle")
-"""The figures of merit that have an interval, besides the mean of the main score."""
-
-OF_PROVENANCE = ("torch", "numpy", "learner", "threads_per_rank", "mkl_cbwr")
-"""The attributes of /provenance that can affect bits."""
 
 HELP = """Compares results with the reference results of the same configuration. healmpi
 includes those of the suite S and of the main job. If a run has the platform of
@@ -73,39 +30,6 @@ the same. Otherwise its figures of merit must lie in the reference's intervals.
 exit codes: 0 all runs agree, 2 wrong usage, 3 a run differs, is not valid or
 has no reference, or the file of references is damaged
 """
-
-
-class Run(NamedTuple):
-    """What is compared of a run.
-
-    - configuration: hash of the options and files that must be the same
-    - platform: everything else that can affect bits
-    - bits: a digest for each entry of BITS; empty for a run on the wall clock
-    - figures: the figures of merit that have an interval
-    """
-
-    configuration: str
-    platform: dict[str, str]
-    bits: dict[str, str]
-    figures: dict[str, float]
-
-
-class Reference(NamedTuple):
-    """A reference result. The other fields are those of Run.
-
-    - name: FOLDER/EXPERIMENT, as its results file was called
-    - figures: for each figure of merit its value, and the two ends of its interval
-    """
-
-    name: str
-    configuration: str
-    platform: dict[str, str]
-    bits: dict[str, str]
-    figures: dict[str, list[float]]
-
-
-class Unusable(Exception):
-    """A run is not valid, or a file is damaged. The text says why."""
 
 
 def add_parser(commands: argparse._SubParsersAction) -> None:
@@ -131,17 +55,21 @@ def add_parser(commands: argparse._SubParsersAction) -> None:
 
 @by_first_rank
 def execute(options: argparse.Namespace) -> int:
-    """Run the command and return its exit code. Raises UsageError."""
+    from healmpi.runs import reference_check
+
     files = _files(options.paths)
     if options.margin is not None and not (options.write and 0 <= options.margin < math.inf):
         raise UsageError("--margin", options.margin, "expected 0 or more, together with --write")
     try:
         if options.write is None:
-            return _check(files, read(options.reference))
-        return _record(files, options.write, MARGIN if options.margin is None else options.margin)
+            return reference_check.check(files, read(options.reference))
+        margin = MARGIN if options.margin is None else options.margin
+        reference_check.write(files, options.write, margin)
     except Unusable as error:
         say(str(error))
         return INVALID
+    print(f"wrote {options.write}: {plural(len(files), 'reference')}")
+    return VALID
 
 
 def _files(paths: Sequence[Path]) -> list[Path]:
@@ -154,206 +82,3 @@ def _files(paths: Sequence[Path]) -> list[Path]:
             raise UsageError("RESULTS", str(path), allowed)
         found |= {one.resolve(): one for one in files}
     return list(found.values())
-
-
-# Results files.
-
-
-def run_of(path: Path) -> Run:
-    """Read a results file. Raises Unusable."""
-    from healmpi.results import info
-    from healmpi.results.integrity import damage_of
-    from healmpi.results.schema import ResultsError
-    from healmpi.results.scores import scores_of
-
-    try:
-        with info.open_run(path) as file, damage_of(path):
-            summary, identity = file["summary"], info.identity_of(file)
-            if len(reasons := summary.attrs["reasons"]):
-                raise Unusable(f"{path} is not valid: {reasons[0]}")
-            names = [f"{scores_of(file['cycles'])[0].name}_mean", *COUNTS]
-            on_wall_clock = identity.config.get("clock", {}).get("kind") == REALTIME
-            return Run(
-                configuration_of(identity),
-                _platform(file, identity),
-                {} if on_wall_clock else {name: _digest(file, BITS[name]) for name in BITS},
-                {name: float(summary[name][()]) for name in names if name in summary},
-            )
-    except ResultsError as error:
-        raise Unusable(str(error)) from None
-
-
-def configuration_of(identity: Identity) -> str:
-    """Hash of the options and files that a run and its reference must share."""
-    fixed = {
-        f"{title}.{name}": value
-        for title, values in changed(identity.config).items()
-        for name, value in values.items()
-        if title != "results" and decides(title, name) != NOTHING and f"{title}.{name}" not in FREE
-    }
-    files = {name: one for name, one in identity.sources.items() if name.endswith(DIGEST) and one}
-    return hash_of(json.dumps([fixed, files], sort_keys=True))
-
-
-def _platform(file: Any, identity: Identity) -> dict[str, str]:
-    facts, ranks = file["provenance"].attrs, file["ranks"]
-    found = {name: str(facts[name]) for name in OF_PROVENANCE if name in facts}
-    found["python"] = str(facts.get("python", "")).rpartition(".")[0]
-    found["libc"] = str(facts.get("platform", "")).partition("-with-")[2]
-    found["device"] = str(identity.config["learner"].get("device", "cpu"))
-    for name in ("cpu_model", "cpu_capability"):
-        found[name] = ", ".join(sorted(set(ranks[name].asstr()[:]))) if name in ranks else ""
-    return found
-
-
-def _digest(file: Any, names: Sequence[str]) -> str:
-    found = hashlib.sha256()
-    for name in names:
-        values: Any = file[name][...] if name in file else np.empty(0)
-        if values.dtype.kind in "OS":
-            found.update(b"\n".join(values.tolist()))
-        elif values.dtype.kind == "f":
-            # NaN has many bit patterns.
-            found.update(np.where(np.isnan(values), np.float32("nan"), values).tobytes())
-        else:
-            # Traffic is summed over the kinds of messages, since a later version may list more.
-            found.update((values.sum(2) if values.ndim == 3 else values).astype("<i8").tobytes())
-    return found.hexdigest()[:16]
-
-
-# Files of references.
-
-
-def encoded(references: Sequence[Reference]) -> bytes:
-    """The content of a file with these references."""
-    platforms: list[dict[str, str]] = []
-    for one in references:
-        if one.platform not in platforms:
-            platforms.append(one.platform)
-    head = {"format": FORMAT, "healmpi": __version__, "platforms": platforms}
-    runs = [one._asdict() | {"platform": platforms.index(one.platform)} for one in references]
-    body = "".join(json.dumps(one, separators=(",", ":")) + "\n" for one in [head, *runs]).encode()
-    return body + _last_line(body)
-
-
-def _last_line(body: bytes) -> bytes:
-    return f'{{"sha256":"{hashlib.sha256(body).hexdigest()}"}}\n'.encode()
-
-
-def read(path: Path) -> list[Reference]:
-    """Read a file of references. Raises UsageError and Unusable."""
-    if not path.is_file() or not os.access(path, os.R_OK):
-        raise UsageError("--reference", str(path), "expected a readable file that --write has made")
-    content = path.read_bytes()
-    body = content[: -len(_last_line(b""))]
-    if content != body + _last_line(body):
-        raise Unusable(f"{path} is damaged or has no references: its last line is not its SHA-256")
-    try:
-        head, *runs = map(json.loads, body.splitlines())
-        if head["format"] == FORMAT:
-            platforms = head["platforms"]
-            return [Reference(**one | {"platform": platforms[one["platform"]]}) for one in runs]
-    except (ValueError, TypeError, LookupError):
-        pass
-    raise UsageError("--reference", str(path), f"expected the format {FORMAT!r}")
-
-
-def _record(files: Sequence[Path], out: Path, margin: float) -> int:
-    """Write the runs as references. Raises UsageError and Unusable."""
-    from healmpi.results.folder import write_whole
-
-    if os.path.lexists(out) or not out.parent.is_dir() or not os.access(out.parent, os.W_OK):
-        raise UsageError("--write", str(out), "expected a new file in a folder that can be written")
-    references: dict[str, Reference] = {}
-    for path in files:
-        run, name = run_of(path), f"{path.absolute().parent.name}/{path.stem}"
-        if run.configuration in references:
-            other = references[run.configuration].name
-            raise UsageError("RESULTS", str(path), f"{other} has the same configuration")
-        figures = {
-            figure: _with_interval(value, margin)
-            for figure, value in run.figures.items()
-            if math.isfinite(value)
-        }
-        references[run.configuration] = Reference(name, *run[:3], figures)
-    write_whole(out, encoded(list(references.values())))
-    print(f"wrote {out}: {plural(len(references), 'reference')}")
-    return VALID
-
-
-def _with_interval(value: float, margin: float) -> list[float]:
-    width = margin * max(1.0, abs(value))
-    return [_rounded(one) for one in (value, value - width, value + width)]
-
-
-def _rounded(value: float) -> float:
-    """The value with the digits that a line `FOM name value unit` shows."""
-    return float(f"{value:.6g}")
-
-
-# The comparison.
-
-
-def differences(run: Run, reference: Reference) -> list[str]:
-    """Why a run does not agree with its reference; empty if it does."""
-    found = []
-    other = [name for name, digest in reference.bits.items() if run.bits.get(name) != digest]
-    if other and run.platform == reference.platform:
-        found.append(f"the bits of its {' and '.join(other)} differ on the reference's platform")
-    for name, (_, low, high) in reference.figures.items():
-        value = _rounded(run.figures.get(name, math.nan))
-        if not low <= value <= high:
-            found.append(f"{name} is {value:g}, outside of {low:g} to {high:g}")
-    return found
-
-
-def _why_no_bits(run: Run, reference: Reference) -> str:
-    if not reference.bits:
-        return "the wall clock gives other bits in each run"
-    here, there = run.platform, reference.platform
-    return "; ".join(
-        f"{name} is {here.get(name, '')!r} instead of {there.get(name, '')!r}"
-        for name in here | there
-        if here.get(name) != there.get(name)
-    )
-
-
-def _check(files: Sequence[Path], references: Sequence[Reference]) -> int:
-    """Compare the runs, print the outcome and return the exit code."""
-    known = {one.configuration: one for one in references}
-    same, failed, agreeing = 0, 0, dict[str, str]()
-    by_intervals = Counter[str]()
-    for path in files:
-        try:
-            run, reference = _agreeing(path, known)
-        except Unusable as error:
-            print(wrapped(f"FAILED: {error}"))
-            failed += 1
-            continue
-        agreeing[run.configuration] = reference.name.partition("/")[0]
-        if reference.bits and run.bits == reference.bits:
-            same += 1
-        else:
-            by_intervals[_why_no_bits(run, reference)] += 1
-    print(f"same bits as the reference: {plural(same, 'run')}")
-    for why, count in by_intervals.items():
-        what = f"other bits, so only intervals were checked: {plural(count, 'run')}"
-        print(wrapped(f"{what}, because {why}"))
-    sets = Counter(one.name.partition("/")[0] for one in references)
-    for name, count in Counter(agreeing.values()).items():
-        print(f"{name}: {count} of its {plural(sets[name], 'reference')} matched")
-    print(f"INVALID: {failed} of {plural(len(files), 'run')} failed" if failed else "VALID")
-    print(f"FOM runs_with_same_bits {same} run")
-    print(f"FOM runs_within_intervals {by_intervals.total()} run")
-    return INVALID if failed else VALID
-
-
-def _agreeing(path: Path, known: Mapping[str, Reference]) -> tuple[Run, Reference]:
-    """A run and its reference. Raises Unusable unless they agree."""
-    run = run_of(path)
-    reference = known.get(run.configuration)
-    if reference is None:
-        raise Unusable(f"{path} has a configuration for which there is no reference")
-    if found := differences(run, reference):
-        raise Unusable(f"{path} differs from {reference.name}: {'; '.join(found)}")
-    return run, reference

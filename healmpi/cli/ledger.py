@@ -3,12 +3,8 @@
 from __future__ import annotations
 
 import argparse
-import itertools
 import re
 import sys
-import time
-from collections import Counter
-from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -23,9 +19,6 @@ from healmpi.settings import UsageError, plural, wrapped
 if TYPE_CHECKING:
     from healmpi.ledger.folder import LedgerFolder
     from healmpi.ledger.verify import Verified
-
-SHOWN = 10
-"""Largest number of lines about one subject."""
 
 
 def add_parser(commands: argparse._SubParsersAction) -> None:
@@ -66,7 +59,6 @@ def add_parser(commands: argparse._SubParsersAction) -> None:
 
 @by_first_rank
 def execute(options: argparse.Namespace) -> int:
-    """Execute one of the commands. Raises UsageError."""
     require("ledger", "COMMAND", "ledger")
     from healmpi.ledger.blocks import Damaged
 
@@ -105,14 +97,11 @@ def _chain(url: str) -> Any:
     return Chain(url)
 
 
-def _date(seconds: int) -> str:
-    return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(min(seconds, 2**37)))
-
-
 # healmpi ledger verify
 
 
 def _verify(options: argparse.Namespace) -> int:
+    from healmpi.ledger import report
     from healmpi.ledger.blocks import text_of
     from healmpi.ledger.verify import verify
 
@@ -121,81 +110,19 @@ def _verify(options: argparse.Namespace) -> int:
         raise UsageError(missing, "", "--rpc and --contract are needed together")
     if options.root is not None and not re.fullmatch("bafyrei[a-z2-7]{52}", options.root):
         raise UsageError("--root", options.root, "expected a CID of 59 characters: bafyrei...")
-    folder, anchor = _opened(options.folder), []
+    folder = _opened(options.folder)
     root = folder.stored_root() if options.rpc else None
     anchored = _chain(options.rpc).anchored_at(options.contract, root[0]) if root else 0
     found = verify(folder)
     if options.root is not None and options.root != (found.root and text_of(found.root)):
         found.problems.append(f"the root is not {options.root}")
-    if anchored:
-        anchor = [f"anchor: {_date(anchored)}"]
-    elif options.rpc:
+    if options.rpc and not anchored:
         found.problems.append(
             f"the root is not anchored in {urls.without_secrets(options.contract)}"
         )
-    verdict = _verdict(found)
-    lines = [*_heading(folder, found), *anchor, *_findings(folder, found), verdict]
+    lines = report.lines(folder, found, anchored)
     print("\n".join(map(wrapped, lines)))
-    return VALID if verdict == "RIGHT" else INVALID
-
-
-def _heading(folder: LedgerFolder, found: Verified) -> Iterator[str]:
-    from healmpi.ledger.blocks import text_of
-
-    run = folder.run
-    yield f"{run.title}: {plural(run.nodes, 'node')}, models of {run.floats} floats"
-    yield f"run: {text_of(run.cid)}"
-    if found.root is not None:
-        yield f"root: {text_of(found.root)}"
-    else:
-        yield "root: none, so missing last records of a log cannot be noticed"
-    if run.seed is not None:
-        yield f"keys: derived from the seed {run.seed}, so anybody can sign for any node"
-
-
-def _findings(folder: LedgerFolder, found: Verified) -> Iterator[str]:
-    from healmpi.ledger.records import TRAINED
-
-    nodes, records = folder.run.nodes, plural(found.records, "record")
-    yield f"logs: {nodes - len(found.damaged)} of {nodes} are whole, {records}"
-    yield from _some(f"node {node}: {text}" for node, text in found.damaged.items())
-    yield from _some(found.problems)
-    false = {one.cid for pairs in found.false.values() for _, one in pairs if one.step != TRAINED}
-    counts = {
-        "false": len(false),
-        "with missing inputs": found.incomplete,
-        "not recomputed (outer optimizer or custom average)": found.unchecked,
-    }
-    others = "".join(f", {count} {what}" for what, count in counts.items() if count)
-    yield f"averages: {found.right} right{others}"
-    yield f"proven false: {plural(len(found.false), 'node')}"
-    yield from _some(_accusation(node, found) for node in sorted(found.false))
-    if silent := (+found.unanswered).most_common():
-        yield "models that a hub has averaged and not answered (no proof: answers can be lost):"
-        yield from _some(f"node {hub}: {count} of {found.averaged[hub]}" for hub, count in silent)
-
-
-def _accusation(node: int, found: Verified) -> str:
-    claims = Counter(claim for claim, _ in found.false[node])
-    first = min(record.cycle for _, record in found.false[node])
-    what = ", ".join(f"{claim} ({plural(count, 'record')})" for claim, count in claims.items())
-    sizes = [len(proof.data) for proof in found.stored if proof.record.node == node]
-    stored = f"{plural(len(sizes), 'proof')} found in the run"
-    return f"node {node}, first in cycle {first}: {what}; {stored}" + (
-        f", the smallest of {min(sizes)} bytes" if sizes else ""
-    )
-
-
-def _some(lines: Iterable[str]) -> Iterator[str]:
-    rest = iter(lines)
-    yield from (f"  {line}" for line in itertools.islice(rest, SHOWN))
-    if more := sum(1 for _ in rest):
-        yield f"  ... and {more} more"
-
-
-def _verdict(found: Verified) -> str:
-    wrong = ["DAMAGED"] * (not found.is_whole) + ["FALSE"] * bool(found.false)
-    return " and ".join(wrong) or ("RIGHT" if found.root else "UNFINISHED")
+    return VALID if lines[-1] == "RIGHT" else INVALID
 
 
 # healmpi ledger export, healmpi ledger anchor
@@ -237,6 +164,7 @@ def _export(options: argparse.Namespace) -> int:
 
 
 def _anchor(options: argparse.Namespace) -> int:
+    from healmpi.ledger import report
     from healmpi.ledger.blocks import text_of
 
     chain, (_, found) = _chain(options.rpc), _whole(options.folder)
@@ -245,6 +173,6 @@ def _anchor(options: argparse.Namespace) -> int:
             "FOLDER", str(options.folder), "it has no root, since its run has not ended"
         )
     address = chain.anchor(options.key, options.contract, found.root)
-    when = _date(chain.anchored_at(address, found.root))
+    when = report.date(chain.anchored_at(address, found.root))
     print(f"root: {text_of(found.root)}\ncontract: {address}\nanchor: {when}")
     return VALID

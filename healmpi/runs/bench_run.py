@@ -6,49 +6,44 @@ exits with the code for invalid results. The launcher then ends the other ranks.
 
 from __future__ import annotations
 
-import argparse
 import datetime
-import math
 import os
 import platform
-import re
 import sys
 import threading
 import time
 import traceback
 from importlib import metadata
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any, NamedTuple
 
-from healmpi.bench import benchmarks, machine
+from healmpi.bench import machine, summary
+from healmpi.bench.case import Case, with_needs
+from healmpi.bench.measuring import GRACE_S, Measurement, Watchdog
 from healmpi.machine import allocator, cores
-from healmpi.results import bench_file, preflight
-from healmpi.results.schema import ResultsError
+from healmpi.results import bench_file
 from healmpi.runs import process
-from healmpi.runs.process import FAULT, INVALID, USAGE, VALID, Ranks, complain, join
-from healmpi.settings import UsageError, plural, wrapped
+from healmpi.runs.process import FAULT, INVALID, VALID, Ranks
+from healmpi.settings import plural, wrapped
 from healmpi.version import __version__
 
-if TYPE_CHECKING:
-    from healmpi.bench.case import Case
 
-COMPARE = "compare"
+class Options(NamedTuple):
+    """The options of `healmpi bench` that a measurement uses."""
 
-LARGEST = 2**30
-UNITS = {"": 1, "K": 2**10, "M": 2**20, "G": 2**30}
+    time: float
+    precision: float
+    timeout: float
+    memory: str
+    out: Path | None
+    exit_file: Path | None
 
 
-def bench(options: argparse.Namespace) -> int:
-    """Run the command and return its exit code. Raises UsageError."""
-    if options.names[:1] == [COMPARE]:
-        return VALID if process.launched_rank() else _compare(options)
-    if options.list:
-        if process.launched_rank() == 0:
-            print("\n".join(f"{name:14}{about}" for name, about in benchmarks.BENCHMARKS.items()))
-        return VALID
-    ranks = join(options, lambda: "nothing was written")
-    with ranks.refuse_together():
-        cases, warning = _cases(options, ranks)
+def measure(ranks: Ranks, cases: list[Case], options: Options, warning: str) -> int:
+    """Measure the cases on all ranks, and return the exit code.
+
+    - warning: printed and saved with the results, unless it is ''
+    """
     allocator.keep_freed_memory()
     allocator.collect_rarely(True)
     if options.memory == "cuda":
@@ -58,75 +53,10 @@ def bench(options: argparse.Namespace) -> int:
     return ranks.allgather(_Session(ranks, options, cases, warning).run())[0]
 
 
-def _compare(options: argparse.Namespace) -> int:
-    from healmpi.bench.comparing import compare
-
-    if len(options.names) < 3:
-        allowed = "expected two files or more: healmpi bench compare OLD.h5 [OLD.h5 ...] NEW.h5"
-        raise UsageError(COMPARE, " ".join(options.names[1:]), allowed)
-    if not 0 <= options.margin < math.inf:
-        raise UsageError("--margin", options.margin, "expected a fraction, 0 or more, such as 0.1")
-    try:
-        *old, new = files = [bench_file.read(Path(name)) for name in options.names[1:]]
-    except ResultsError as error:
-        return complain(error)
-    found = compare(old, new, options.margin)
-    print(found.text(options.margin))
-    good = True
-    for name, file in zip(options.names[1:], files, strict=True):
-        if file.facts.get("verdict") != "VALID":
-            print(f"INVALID: {name}")
-            good = False
-    return INVALID if found.slower or not good else USAGE if found.undecided else VALID
-
-
-# Measurement. Runs on all ranks.
-
-
-def _cases(options: argparse.Namespace, ranks: Ranks) -> tuple[list[Case], str]:
-    """Check the options. Returns the cases, and a warning about sizes or ''. Raises UsageError."""
-    if ranks.size < 2:
-        allowed = "at least 2 are needed; try mpirun -n 2 python -m mpi4py -m healmpi bench"
-        raise UsageError("ranks", ranks.size, allowed)
-    from healmpi.bench.buffers import memory  # needs mpi4py
-    from healmpi.bench.case import Setting
-
-    benchmarks.check_names(options.names)
-    for name, low, high in (("time", 0, 86_400), ("timeout", 0, 86_400), ("precision", 0, 1)):
-        value = getattr(options, name)
-        if not low < value <= high:
-            raise UsageError(f"--{name}", value, f"more than {low}, and at most {high}")
-    if options.out is not None:
-        preflight.check_output(options.out, options.force, 0)
-    chosen = () if options.sizes is None else sizes(options.sizes)
-    found = benchmarks.cases(options.names, Setting(ranks.size, chosen, memory(options.memory)))
-    if not found:
-        allowed = f"too small for {', '.join(options.names)}; {benchmarks.SMALLEST}"
-        raise UsageError("--sizes", options.sizes, allowed)
-    return found, benchmarks.too_small(options.names, chosen, found)
-
-
-def sizes(text: str) -> tuple[int, ...]:
-    """Parse a text such as '8,1024,1M' into ascending sizes. Raises UsageError."""
-    found = set()
-    for one in text.split(","):
-        match = re.fullmatch(r"([0-9]{1,10})([KMG]?)", one.strip(), re.ASCII)
-        size = int(match[1]) * UNITS[match[2]] if match else -1
-        if not 0 <= size <= LARGEST or (size % 8 and size not in (1, 2, 4)):
-            units = "K, M and G mean 2^10, 2^20 and 2^30"
-            allowed = "expected 0, 1, 2, 4 or multiples of 8 bytes up to 1G, such as 8,1024,1M"
-            raise UsageError("--sizes", one, f"{allowed} ({units})")
-        found.add(size)
-    return tuple(sorted(found))
-
-
 class _Session:
     """One execution of the command on one rank."""
 
-    def __init__(self, ranks: Ranks, options: argparse.Namespace, cases: list[Case], warning: str):
-        from healmpi.bench.case import with_needs
-        from healmpi.bench.measuring import GRACE_S, Measurement, Watchdog
-
+    def __init__(self, ranks: Ranks, options: Options, cases: list[Case], warning: str):
         self._ranks, self._options, self._begun = ranks, options, time.monotonic()
         self._places = ranks.allgather(machine.here())
         names = list(dict.fromkeys(place.host for place in self._places))
@@ -194,8 +124,6 @@ class _Session:
 
         - reason: why the results are not valid, or ''
         """
-        from healmpi.bench import summary
-
         measuring = self._measurement
         rows = summary.rows(measuring.records, self._hosts)
         self._warnings += summary.warnings(rows, measuring.records)

@@ -26,14 +26,13 @@ PRESETS = ("main",)
 
 def source() -> Path:
     """The folder with the job scripts. Raises UsageError if the installation lacks it."""
-    package = PACKAGE
-    if (package.parent / "pyproject.toml").exists() and (package.parent / "jobs").is_dir():
-        return package.parent / "jobs"
-    for prefix in package.parents:
+    if (PACKAGE.parent / "pyproject.toml").exists() and (PACKAGE.parent / "jobs").is_dir():
+        return PACKAGE.parent / "jobs"
+    for prefix in PACKAGE.parents:
         if (found := prefix / "share" / "healmpi" / "jobs").is_dir():
             return found
     allowed = "expected share/healmpi/jobs in a folder above it; install healmpi again"
-    raise UsageError("the installation", str(package), allowed)
+    raise UsageError("the installation", str(PACKAGE), allowed)
 
 
 def write(folder: Path) -> Path:

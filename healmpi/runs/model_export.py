@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import copy
 from dataclasses import fields
 from pathlib import Path
 from typing import Any
 
 from healmpi.config.configuration import Config
-from healmpi.config.identity import Identity
 from healmpi.learning.datasets import uncorrected
 from healmpi.learning.learners.options import LearnerSettings
 from healmpi.learning.models import files
@@ -17,6 +15,7 @@ from healmpi.learning.models.huggingface.model import HuggingFace
 from healmpi.results import final_models
 from healmpi.runs.preparation import without_clock
 from healmpi.runs.process import note
+from healmpi.runs.stored_config import rebuilt
 from healmpi.settings import UsageError
 
 PROBLEMS = {"regression": "regression", "multi-label": "multi_label_classification"}
@@ -71,21 +70,16 @@ def export(results: Path, out: Path, node: int | None, force: bool) -> str:
 
 def _config(results: Path, model: final_models.FinalModel) -> Config:
     """The configuration of the run, for this machine. Raises UsageError if a file has changed."""
-    table = copy.deepcopy(dict(model.identity.config))
-    config = Config.from_table(table, model.folder).resolve()
-    sources = config.identity().sources
-    changed = Identity(model.identity.config, sources).difference(model.identity)
-    if changed:
-        raise UsageError(
-            "OUT.h5", str(results), f"the run's input files must be unchanged, but {changed}"
-        )
-    if "base_sha256" in {*sources} - {*model.identity.sources} and config.model.lora_rank:
+    config = rebuilt(results, model.identity, model.folder)
+    lacks_base = config.model.lora_rank and "base_sha256" not in model.identity.sources
+    if lacks_base and "base_sha256" in config.identity().sources:
         allowed = (
             "version 0.1 replaced the adapter in model.pretrained by a new one; export this run "
             "with that version, or repeat it"
         )
         raise UsageError("OUT.h5", str(results), allowed)
     # Use the serial learner, which holds a torch module, and the CPU, which every machine has.
+    table = dict(model.identity.config)
     common = {one.name for one in fields(LearnerSettings)}
     options = {name: one for name, one in table["learner"].items() if name in common}
     table["learner"] = {**options, "kind": "serial", "device": "cpu"}

@@ -21,9 +21,9 @@ from healmpi.bench.comparing import compare
 from healmpi.bench.machine import Location, cores_of_ranks
 from healmpi.bench.measuring import CaseRecord
 from healmpi.bench.network import Network, RoundTrip
+from healmpi.cli.bench import sizes
 from healmpi.results.bench_file import BenchFile, read, write
 from healmpi.results.schema import ResultsError
-from healmpi.runs.bench_run import sizes
 from healmpi.settings import UsageError
 
 SMALL = ["--sizes", "0,1,4,4096", "--time", "0.3", "--timeout", "30"]

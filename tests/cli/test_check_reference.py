@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 from launch import ROOT, finish, healmpi, healmpi_mpi, sets, start
 
-from healmpi.cli import check_reference, dispatch
+from healmpi.cli import dispatch
 from healmpi.config.configuration import Config
-from healmpi.runs import suite_file
+from healmpi.runs import reference_check, reference_file, suite_file
 
 SMALL = sets("data.dataset=synthetic", "data.samples=200", "model.name=logistic", "run.cycles=4")
 CRASH = sets("faults.crash_cycle=2", "faults.crash_hubs=all")
@@ -43,9 +43,9 @@ def check(folder, capsys):
 
 def edited(folder: Path, path: Path, **fields) -> Path:
     """Write the reference with other entries in some fields, and with the right SHA-256."""
-    (one,) = check_reference.read(folder / "mine.jsonl")
+    (one,) = reference_file.read(folder / "mine.jsonl")
     changed = {name: getattr(one, name) | entries for name, entries in fields.items()}
-    path.write_bytes(check_reference.encoded([one._replace(**changed)]))
+    path.write_bytes(reference_file.encoded([one._replace(**changed)]))
     return path
 
 
@@ -57,10 +57,8 @@ def test_the_included_references_cover_the_suite_s_and_the_main_job():
     for name in ("heal", "heal+"):
         main = Config.load(str(ROOT / "jobs" / "main.toml"), [f"run.algorithm={name}"])
         configs[f"main/{name}"] = main.resolve(8)
-    assert {
-        one.name: one.configuration for one in check_reference.read(check_reference.SHIPPED)
-    } == {
-        name: check_reference.configuration_of(config.identity())
+    assert {one.name: one.configuration for one in reference_file.read(reference_file.SHIPPED)} == {
+        name: reference_check.configuration_of(config.identity())
         for name, config in configs.items()
     }
 
@@ -88,7 +86,7 @@ def test_a_data_file_counts_by_its_content_and_not_by_its_path(tmp_path):
     def configuration(name: str, last: int) -> str:
         (tmp_path / name).write_text("".join(f"{n},{n % 2}\n" for n in (*range(99), last)))
         config = Config.load(None, [f"data.file={tmp_path / name}"]).resolve()
-        return check_reference.configuration_of(config.identity())
+        return reference_check.configuration_of(config.identity())
 
     assert configuration("a.csv", 1) == configuration("b.csv", 1) != configuration("c.csv", 2)
 
@@ -100,15 +98,15 @@ def test_a_file_of_references_fails_if_any_bit_is_changed(folder, check, tmp_pat
         changed[bit // 8] ^= 1 << bit % 8
         with path.open("r+b" if bit else "wb") as file:
             file.write(changed)
-        with pytest.raises(check_reference.Unusable):
-            check_reference.read(path)
+        with pytest.raises(reference_file.Unusable):
+            reference_file.read(path)
     code, text = check(against=path)
     assert code == 3 and "is damaged" in text
 
 
-@pytest.mark.parametrize("name", check_reference.BITS)
+@pytest.mark.parametrize("name", reference_check.BITS)
 def test_a_digest_that_differs_by_one_bit_fails_on_the_same_platform(folder, check, tmp_path, name):
-    (one,) = check_reference.read(folder / "mine.jsonl")
+    (one,) = reference_file.read(folder / "mine.jsonl")
     bits = {name: f"{int(one.bits[name], 16) ^ 1:016x}"}
     code, text = check(against=edited(folder, tmp_path / "a", bits=bits))
     assert code == 3 and f"the bits of its {name} differ" in text and "INVALID: 1 of 1" in text
@@ -202,4 +200,4 @@ def test_an_installed_source_distribution_has_the_main_job_scripts_and_reference
     no_torch = sets("run.algorithm=elevator", "run.cycles=10")
     printed = command("bash", "jobs/slurm/single-node.sh", *no_torch, cwd=site, **job)
     assert "\nVALID\n" in printed
-    assert (packages / "healmpi" / "suites" / check_reference.SHIPPED.name).exists()
+    assert (packages / "healmpi" / "suites" / reference_file.SHIPPED.name).exists()

@@ -120,7 +120,8 @@ def test_byzantine_runs_are_equal_with_and_without_real_messages(number):
     name = VIEW_BEHAVIOURS[number % len(VIEW_BEHAVIOURS)]
     short = [*ELEVATOR, "run.cycles=13"]  # until Lift has taken place twice
     overrides = [
-        *(short if number < 8 else drawn.of_algorithm(number, "heal")), f"run.seed={number}", "elevator.lift_cycle=5", "elevator.lift_every=7",
+        *(short if number < 8 else drawn.of_algorithm(number, "heal")), f"run.seed={number}",
+        "elevator.lift_cycle=5", "elevator.lift_every=7",
         f"elevator.backward_contacts={('hubs', 'peers', 'view')[number % 3]}",
         f"rule.confirm_commits={str(name == 'split').lower()}",
         f'faults.plan=[{{kind = "byzantine", behaviour = "{name}", fraction = 0.2, cycle = 2, last_cycle = 6}}, '

@@ -1,0 +1,65 @@
+"""Sends the messages of a recorded pattern over MPI, and times them. Needs no torch."""
+
+from __future__ import annotations
+
+import statistics
+from collections.abc import Sequence
+from pathlib import Path
+
+from healmpi.algorithms.averages.mean import Mean
+from healmpi.bench import pattern
+from healmpi.bench.pattern import Player
+from healmpi.clocks.choose import transport_of
+from healmpi.machine import allocator
+from healmpi.runs.process import INVALID, VALID, Ranks
+from healmpi.settings import UsageError, plural
+from healmpi.transport.clock import Lockstep
+
+
+def replay(ranks: Ranks, path: Path, repeat: int, timeout_s: float) -> int:
+    """Replay the pattern, print the outcome and return the exit code. Raises Refused."""
+    with ranks.refuse_together():
+        nodes, rows = pattern.read(path)
+        player = pattern.Player(nodes, rows, ranks.rank, ranks.size)
+        if not player.counts:
+            raise UsageError("FILE.csv", str(path), "expected at least one message or group")
+        if not 2 <= ranks.size <= nodes:
+            how = f"try mpirun -n 2 python -m mpi4py -m healmpi pattern {path}"
+            raise UsageError(
+                "ranks", ranks.size, f"at least 2, and at most one per node ({nodes}); {how}"
+            )
+    ranks.check_same({"FILE.csv": pattern.digest(path)})
+    allocator.keep_freed_memory()
+    allocator.collect_rarely(True)
+    times, wrong = [], 0
+    for number in range(1 + repeat):
+        size = player.vector_size
+        transport = transport_of(Lockstep(), ranks.job, nodes, size, Mean(), timeout_s)
+        seconds, errors = zip(*ranks.allgather(player.play(transport, number == 0)), strict=True)
+        times.append(max(seconds))
+        wrong += sum(errors)
+    if ranks.leads:
+        assert ranks.job is not None
+        library = " ".join(ranks.job.mpi_version().split())
+        print(f"{path}: {nodes} nodes on {ranks.size} ranks, {library}\n")
+        print(_report(player, times[1:], wrong))
+    return INVALID if wrong else VALID
+
+
+def _report(player: Player, times: Sequence[float], wrong: int) -> str:
+    """The table of the traffic, the verdict and the figures of merit."""
+    lines = [f"{'kind':<18}{'count':>10}{'between ranks':>15}{'their bytes':>16}"]
+    lines += [
+        f"{kind:<18}{count:>10}{player.crossing[kind]:>15}{player.moved[kind]:>16}"
+        for kind, count in sorted(player.counts.items())
+    ]
+    cycles, median_s = len(set(player.cycles.values())), statistics.median(times)
+    lines += [
+        f"\n{plural(cycles, 'cycle')}, {plural(len(player.groups), 'hub group')}; "
+        f"{plural(len(times), 'replay')} of {min(times):.4g} to {max(times):.4g} s",
+        f"INVALID: {wrong} messages or averages were wrong or missing" if wrong else "VALID",
+        f"FOM replay_s {median_s:.6g} s",
+        f"FOM cycles_per_s {cycles / median_s:.6g} 1/s",
+        f"FOM bytes_per_s {player.moved.total() / median_s:.6g} B/s",
+    ]
+    return "\n".join(lines)
