@@ -1,1 +1,1 @@
-support/realtime.py
+support/realtime_runs.py
