@@ -1,6 +1,6 @@
 """Prints a Markdown table of the differences in accuracy between the algorithms of a suite.
 
-    python jobs/differences.py FOLDER BASE [FIRST_CYCLE]
+    python jobs/benchmarks/differences.py FOLDER BASE [FIRST_CYCLE]
 
 - FOLDER: results of `healmpi suite`.
 - BASE: the algorithm to compare with, as in the names of the runs, for example `federated`.

@@ -1,7 +1,7 @@
 """Compares the speed of healmpi with the federated learning frameworks pfl-research and BlazeFL.
 
     pip install pfl blazefl
-    python jobs/federated_rate.py [--rounds 5] [--device cuda]
+    python jobs/benchmarks/federated_rate.py [--rounds 5] [--device cuda]
 
 BlazeFL needs Python 3.12 or newer. A framework that is not installed is left out.
 
@@ -24,11 +24,9 @@ import time
 from collections.abc import Callable
 from types import SimpleNamespace
 
-import benchmark
 import torch
-
-from healmpi.config.configuration import Config
-from healmpi.runs import run_one
+from costs.common import machine, spread
+from costs.in_process import TorchLoop, host_rate, plain, prepared_run
 
 CYCLES, RATE, BATCH = 3, 0.1, 32
 
@@ -48,29 +46,28 @@ def main() -> None:
         parser.error(f"--rounds = {options.rounds} is not allowed: expected 1 or more")
     if options.device == "cuda" and not torch.cuda.is_available():
         parser.error("--device = 'cuda' is not allowed: torch finds no GPU; use 'cpu'")
-    print(f"Machine: {benchmark._machine(options.device)}. Median and range of the turns.\n")
+    print(f"Machine: {machine(options.device)}. Median and range of the turns.\n")
     print("| model | program | trainings/s | divided by the torch loop | accuracy |")
     print("|---|---|---:|---|---:|")
     for model in ("mlp", "lenet5"):
         rates, accuracies = measured(model, options.device, options.rounds)
         for name, mine in rates.items():
             ratios = [one / loop for one, loop in zip(mine, rates["torch loop"], strict=True)]
-            cells = f"{statistics.median(mine):.0f} | {benchmark._spread(ratios)}"
+            cells = f"{statistics.median(mine):.0f} | {spread(ratios)}"
             print(f"| {model} | {name} | {cells} | {accuracies.get(name, '')} |", flush=True)
 
 
 def measured(model: str, device: str, rounds: int) -> tuple[dict[str, list[float]], dict[str, str]]:
     """Return the trainings per second of each program in each turn, and the peers' accuracies."""
 
-    def prepare(kind: str) -> tuple[Config, run_one.Prepared]:
+    def prepare(kind: str) -> tuple:
         own = ["run.algorithm=federated", f"run.cycles={CYCLES}", f"model.name={model}"]
         own += ["learner.optimizer=sgd", f"learner.learning_rate={RATE}"]
         own += [f"learner.batch_size={BATCH}", f"learner.device={device}", f"learner.kind={kind}"]
-        config = Config.load(None, [*benchmark.COMMON, *own]).resolve()
-        return config, run_one.prepare(config, run_one.Ranks())
+        return prepared_run(own)
 
     usual, vmapped = prepare("auto"), prepare("vmap")
-    config, bare = usual[0], benchmark._BareLoop(*usual)
+    config, bare = usual[0], TorchLoop(*usual)
     data = config.chosen.data.load(config.run.seed)
 
     def tensors(x, y) -> tuple[torch.Tensor, torch.Tensor]:
@@ -79,14 +76,14 @@ def measured(model: str, device: str, rounds: int) -> tuple[dict[str, list[float
     shards = [tensors(data.train_x[part], data.train_y[part]) for part in usual[1].parts]
     programs = {
         "torch loop": lambda: bare.rate(CYCLES),
-        "healmpi": lambda: benchmark._host_rate(*usual, True),
-        "healmpi, vmap": lambda: benchmark._host_rate(*vmapped, True),
+        "healmpi": lambda: host_rate(*usual, True),
+        "healmpi, vmap": lambda: host_rate(*vmapped, True),
     }
     networks = {}
     for name, package, create in (("pfl-research", "pfl", _pfl), ("BlazeFL", "blazefl", _blazefl)):
         if importlib.util.find_spec(package) is not None:
             built = config.chosen.model.build(data.input_shape, data.classes)
-            networks[name] = benchmark._plain(built).to(device)
+            networks[name] = plain(built).to(device)
             cycles = create(networks[name], shards, device)
             programs[name] = lambda cycles=cycles: len(shards) / _fastest_s(cycles)
     turns = [{name: rate() for name, rate in programs.items()} for _ in range(rounds + 1)]

@@ -1,7 +1,7 @@
 """Compares the speed of healmpi with gossipy, a simulator of gossip learning.
 
     git clone https://github.com/makgyver/gossipy
-    python jobs/gossipy_rate.py gossipy [--rounds 9]
+    python jobs/benchmarks/gossipy_rate.py gossipy [--rounds 9]
 
 Needs the packages of gossipy's requirements.txt, and torchvision. gossipy is by M. Polato.
 
@@ -22,8 +22,9 @@ import sys
 import time
 from collections.abc import Callable
 
-import benchmark
 import numpy as np
+from costs.common import MODELS, machine
+from costs.in_process import host_rate, prepared_run
 
 ALGORITHMS = {
     "gossip": ["topology.name=random_regular", "random_regular.degree=20"],
@@ -42,9 +43,7 @@ def main() -> None:
     import torch
 
     torch.set_num_threads(1)
-    print(
-        f"| {benchmark._machine()} | healmpi | gossipy | ratio | ratio by turn |\n|---|---|---|---|---|"
-    )
+    print(f"| {machine()} | healmpi | gossipy | ratio | ratio by turn |\n|---|---|---|---|---|")
     for name in ALGORITHMS:
         ours, theirs = measured(name, options.rounds)
         ratios = [one / other for one, other in zip(ours, theirs, strict=True)]
@@ -55,21 +54,12 @@ def main() -> None:
 
 def measured(name: str, rounds: int) -> tuple[list[float], list[float]]:
     """Return the trainings per second of healmpi and of gossipy in each turn."""
-    from healmpi.config.configuration import Config
-    from healmpi.runs import run_one
-
-    overrides = [
-        *benchmark.COMMON,
-        *benchmark.MODELS["logistic"][0],
-        f"run.algorithm={name}",
-        "run.cycles=60",
-    ]
-    config = Config.load(None, overrides).resolve()
-    prepared = run_one.prepare(config, run_one.Ranks())
+    own = [*MODELS["logistic"][0], f"run.algorithm={name}", "run.cycles=60"]
+    config, prepared = prepared_run(own)
     simulated = _simulator(name, config, prepared)
     ours, theirs = [], []
     for _ in range(rounds + 1):
-        ours.append(benchmark._host_rate(config, prepared, True))
+        ours.append(host_rate(config, prepared, True))
         theirs.append(max(_rate(simulated, len(prepared.parts)) for _ in range(8)))
     return ours[1:], theirs[1:]  # the first turn is a warm-up
 

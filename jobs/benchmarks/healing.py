@@ -1,6 +1,6 @@
 """Measures how long hubs need to average again after all of them were killed.
 
-    . jobs/mpi-env.sh && python jobs/healing.py [RUNS]
+    . jobs/mpi-env.sh && python jobs/benchmarks/healing.py [RUNS]
 
 Six ranks host one node each, two of them hubs, under Open MPI with ULFM. Nodes wait for answers
 until a deadline (clock.slack_ms), and several deadlines pass one after another until new hubs
@@ -73,6 +73,8 @@ def healed_ms(slack_ms: float, seed: int, folder: Path) -> tuple[float, float] |
 
 
 def main() -> None:
+    if not all(word.isdecimal() for word in sys.argv[1:]):
+        sys.exit(__doc__)
     runs = int(sys.argv[1]) if len(sys.argv) > 1 else 20
     medians = []
     with tempfile.TemporaryDirectory() as name:

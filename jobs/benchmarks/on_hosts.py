@@ -135,6 +135,8 @@ def row(folder: Path, algorithm: str) -> list[str]:
 
 
 def main() -> None:
+    if len(sys.argv) < 2 or sys.argv[1].startswith("-"):
+        sys.exit(__doc__)
     out, names = Path(sys.argv[1]).absolute(), sys.argv[2:] or list(SCENARIOS)
     for name in names:
         (out / name).mkdir(parents=True, exist_ok=True)

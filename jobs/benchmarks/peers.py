@@ -1,17 +1,18 @@
 """Compares `healmpi bench` with a benchmark in C under the same MPI, to show what Python costs.
 
     . jobs/mpi-env.sh
-    python jobs/peers.py [--osu FOLDER | --imb FILE] [--rounds 5] [--sizes 8,1K] [--time 4]
+    python jobs/benchmarks/peers.py [--osu FOLDER | --imb FILE]
+                                    [--rounds 5] [--sizes 8,1K] [--time 4]
 
 - --osu FOLDER: with osu_latency and osu_bw of the OSU micro-benchmarks.
 - --imb FILE: IMB-MPI1 of the Intel MPI Benchmarks, whose PingPong and Uniband are used.
-- neither: jobs/pingpong.c, compiled with the mpicc beside mpirun.
+- neither: jobs/benchmarks/pingpong.c, compiled with the mpicc beside mpirun.
 
 The benchmark must have been compiled with the MPI that mpi4py uses. `pip install impi-rt` in an
 environment PLACE installs Intel MPI with IMB-MPI1, which mpi4py's wheel can use:
 
     export LD_LIBRARY_PATH=PLACE/lib MPI4PY_LIBMPI=PLACE/lib/libmpi.so.12
-    python jobs/peers.py --mpirun PLACE/bin/mpiexec.hydra --imb PLACE/bin/IMB-MPI1
+    python jobs/benchmarks/peers.py --mpirun PLACE/bin/mpiexec.hydra --imb PLACE/bin/IMB-MPI1
 
 The result is a ratio of times: 1.2 means that Python takes 1.2 times as long, for bandwidths, too.
 OSU's and Intel's benchmarks report means and always send the same memory. healmpi and pingpong.c
@@ -128,7 +129,7 @@ def _peer(options: argparse.Namespace, folder: Path) -> Peer:
         [
             options.mpirun.with_name("mpicc"),
             "-O2",
-            Path(__file__).with_name("pingpong.c"),
+            Path(__file__).resolve().with_name("pingpong.c"),
             "-o",
             program,
         ]
@@ -137,7 +138,7 @@ def _peer(options: argparse.Namespace, folder: Path) -> Peer:
     def commands(name: str, bursts: dict[int, int]) -> list[list[str]]:
         return [[str(program), *(f"{size}:{count}" for size, count in bursts.items())]]
 
-    return Peer("jobs/pingpong.c", commands, 1)
+    return Peer("jobs/benchmarks/pingpong.c", commands, 1)
 
 
 def _osu(folder: Path, name: str, bursts: dict[int, int]) -> list[list[str]]:

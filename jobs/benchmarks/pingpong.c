@@ -1,7 +1,8 @@
 /* Sends messages between two ranks like `healmpi bench latency bandwidth`, but in C. Used by
- * jobs/peers.py.
+ * jobs/benchmarks/peers.py.
  *
- *     mpicc -O2 jobs/pingpong.c -o pingpong && mpirun -n 2 ./pingpong 8:0 1024:0 1024:64
+ *     mpicc -O2 jobs/benchmarks/pingpong.c -o pingpong
+ *     mpirun -n 2 ./pingpong 8:0 1024:0 1024:64
  *
  * Prints a line with the size in bytes and a median for each argument:
  * SIZE:0  half of a round trip, in microseconds

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # HEAL in an Apptainer container with the host's MPI: 8 nodes on 4 machines, one rank on each. All
 # hubs crash in cycle 10. Takes about two minutes.
-# Build the image once (jobs/apptainer.def), adapt jobs/site.sh, then from the top folder:
+# Build the image once (jobs/packaging/apptainer.def), adapt jobs/site.sh, then from the top
+# folder:
 #   sbatch jobs/slurm/apptainer.sh [--set section.field=value ...]
 #   sbatch --gpus-per-node=1 jobs/slurm/apptainer.sh --set learner.device=cuda
 # Results: out/healmpi-apptainer-JOBID.h5, or OUT=FILE.h5. The verdict is at the end of the log.

@@ -357,7 +357,7 @@ def test_torch_is_installed_from_the_given_index_or_its_size_is_announced(
 
 
 def test_differences_are_computed_between_runs_with_equal_seeds_and_options():
-    table = runpy.run_path(str(ROOT / "jobs" / "differences.py"))["table"]
+    table = runpy.run_path(str(ROOT / "jobs/benchmarks/differences.py"))["table"]
     found = {
         **{f"iid-federated-n20-s{seed}": (0.8, 0.7, 100) for seed in (1, 2, 3)},
         **{f"iid-heal+-n20-s{seed}": (0.8 + seed / 100, 0.7, 150) for seed in (1, 2, 3)},

@@ -1,4 +1,4 @@
-"""jobs/peers.py reads the output of other benchmarks and compares healmpi with messages in C."""
+"""jobs/benchmarks/peers.py reads the output of other benchmarks and compares healmpi with messages in C."""
 
 from __future__ import annotations
 
@@ -30,12 +30,15 @@ INTEL = """
 
 def peers(folder, *arguments: str):
     return finish(
-        start([python(), ROOT / "jobs" / "peers.py", *arguments], folder, PYTHONPATH=str(ROOT)), 280
+        start(
+            [python(), ROOT / "jobs/benchmarks/peers.py", *arguments], folder, PYTHONPATH=str(ROOT)
+        ),
+        280,
     )
 
 
 def test_the_output_of_osu_and_intel_benchmarks_is_read():
-    figures = runpy.run_path(str(ROOT / "jobs" / "peers.py"))["figures"]
+    figures = runpy.run_path(str(ROOT / "jobs/benchmarks/peers.py"))["figures"]
     assert figures(OSU, 1) == {1: 0.23, 1048576: 151.07}
     assert figures(INTEL, 2) == {0: 0.23, 1048576: 151.07}
 
@@ -47,7 +50,7 @@ def test_messages_in_c_and_in_python_are_compared(tmp_path):
         pytest.skip("no C compiler, or no Open MPI: bash jobs/setup.sh test installs it")
     done = peers(tmp_path, "--rounds", "1", "--sizes", "8,1K", "--time", ".2")
     assert done.code == 0, done.err
-    assert "jobs/pingpong.c" in done.out
+    assert "jobs/benchmarks/pingpong.c" in done.out
     rows = re.findall(r"^\| (\d+) \| (\S+) \| (\S+) \| (\S+) \[", done.out, re.MULTILINE)
     assert [int(row[0]) for row in rows] == [8, 1024, 8, 1024], "latency comes before bandwidth"
     for place, (_, theirs, ours, ratio) in enumerate(rows):

@@ -2,8 +2,8 @@
 
 The hubs agree on a group, create its communicator, and average. They use healmpi's protocol
 (algorithms/heal/agreement.py) and transport. The variant "agreement" ends when the group is agreed on.
-The time until a death is noticed depends on timeouts and is not included; jobs/healing.py measures
-it by killing ranks.
+The time until a death is noticed depends on timeouts and is not included;
+jobs/benchmarks/healing.py measures it by killing ranks.
 """
 
 from __future__ import annotations

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 import re
-import runpy
 from dataclasses import replace
 
 import h5py
@@ -15,7 +14,8 @@ import numpy as np
 import pytest
 import torch
 from compare import assert_same, tables
-from launch import ROOT, healmpi_mpi, sets
+from costs.device import compared, table
+from launch import healmpi_mpi, sets
 from simulate import bits, execute, simulate
 from torch import nn
 
@@ -412,11 +412,10 @@ def test_what_vmap_cannot_train_is_rejected_before_the_run(network, reason):
 
 
 def test_the_benchmark_compares_both_learners_with_a_torch_loop(device):
-    benchmark = runpy.run_path(str(ROOT / "jobs/benchmark.py"))
     small = ["data.dataset=synthetic", "data.samples=200", "model.name=mlp", "run.nodes=5"]
-    found = benchmark["_on_device"](small, device, 2)
+    found = compared(small, device, 2)
     assert all(len(found[one]) == 2 and min(found[one]) > 0 for one in ("loop", "serial", "vmap"))
     assert found["uploads"] == 1 / 4, "four workers share the server's model"
     assert (found["bytes"] is None) == (device == "cpu")
-    row = benchmark["_device_table"]({"small": found})[-1]
+    row = table({"small": found})[-1]
     assert re.fullmatch(r"\| small \| \d+ (\| [\d.]+ \[[\d., ]+\] ){2}\| 0.25 \| \S+ \|", row)

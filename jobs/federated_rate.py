@@ -1,0 +1,1 @@
+benchmarks/federated_rate.py

@@ -1,0 +1,1 @@
+benchmarks/gossipy_rate.py
