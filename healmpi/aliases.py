@@ -35,7 +35,7 @@ MODULES = {
     "algorithms.robust": "algorithms.averages.robust_base",
     "catalogue": "config.catalogue",
     "cli": "cli.dispatch",
-    "config": "config.configuration",
+    "config": "config.configuration config.catalogue config.sections config.resolution.steps config.resolution.averages",
     "cores": "machine.cores",
     "extension": "plugins.finding",
     "faults.behaviours": "faults.behaviours.behaviour",

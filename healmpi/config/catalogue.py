@@ -18,6 +18,7 @@ A custom class is named as "module:Name". Nothing here imports torch or MPI.
 from __future__ import annotations
 
 import contextlib
+import functools
 import tomllib
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, fields
@@ -93,6 +94,18 @@ def name_of(topology: str, rule: str) -> str:
     return names.get((topology, rule), f"{topology}+{rule}")
 
 
+class NamedFile:
+    """A file that an option names, and that affects the results. It is hashed on first use."""
+
+    def __init__(self, path: Path):
+        self._path = path
+
+    @functools.cached_property
+    def source(self) -> Source:
+        """Its path and hash."""
+        return file_source(self._path)
+
+
 @dataclass(frozen=True, slots=True)
 class Choice:
     """A class or function that an option names.
@@ -110,7 +123,7 @@ class Choice:
     chosen: Any
     settings: Any
     own: bool = False
-    source: Source = NO_SOURCE
+    source: Source | NamedFile = NO_SOURCE
 
     def refusal(self, allowed: str) -> UsageError:
         """The exception to raise if the class cannot be used."""
@@ -235,7 +248,8 @@ class Chosen:
         found: dict[str, str] = {}
         for what, choice in self.choices.items():
             if choice.own:
-                file, sha256 = choice.source
+                source = choice.source
+                file, sha256 = source.source if isinstance(source, NamedFile) else source
                 found |= {what: choice.label, f"{what}_file": file, f"{what}{DIGEST}": sha256}
         return found
 

@@ -101,9 +101,10 @@ def prepare(config: Config, ranks: Ranks) -> Prepared:
     global _started
     begun, _started = _started or time.perf_counter(), None
     allocator.keep_freed_memory()
-    allocator.collect_rarely(not config.chosen.sources())
     with ranks.refuse_together():
+        config = config.with_owners()
         marks = _marks(config)
+    allocator.collect_rarely(not config.chosen.sources())
     ranks.check_same(marks)
     ranks.of_first(lambda: trackers.check(config))
     if config.faults.real:
@@ -182,7 +183,8 @@ def without_clock(config: Config) -> Prepared:
 
     Raises UsageError.
     """
-    begun, nodes = time.perf_counter(), range(config.run.nodes)
+    begun, config = time.perf_counter(), config.with_owners()
+    nodes = range(config.run.nodes)
     if config.learns:
         return _load_all(begun, config, nodes)[0]
     return Prepared(begun, config, nodes, None, (), None, Lockstep())

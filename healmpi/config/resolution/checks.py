@@ -1,0 +1,162 @@
+"""Refuses options that do not fit together, after each section has been resolved."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Sequence
+from types import SimpleNamespace
+from typing import Any
+
+from healmpi.algorithms.codecs.codec import NONE
+from healmpi.algorithms.heal.rule import Central
+from healmpi.config.catalogue import ALGORITHMS, Choice, Chosen, NamedFile
+from healmpi.config.resolution.averages import AVERAGED
+from healmpi.config.resolution.draft import Draft, refuse_changed
+from healmpi.config.sections import (
+    EFFECT,
+    LOCKSTEP,
+    MOST_CYCLES,
+    NO_LEDGER,
+    REALTIME,
+    SECTIONS,
+    TIMED,
+)
+from healmpi.faults import outages, plan, restarts
+from healmpi.network import profiles
+from healmpi.network.machines import ABSENCES
+from healmpi.plugins.finding import path_of
+from healmpi.settings import NoSettings, field_names, table_of, title_of
+
+
+def check_combination(draft: Draft, nodes: int, chosen: Chosen) -> None:
+    """Raise UsageError for the first options that do not fit together.
+
+    The files of traces, network and machines are added to the choices.
+    """
+    run, evaluation = draft.sections["run"], draft.sections["evaluation"]
+    _check_clock(draft)
+    if draft.has_budget:
+        _check_budget(draft)
+    if chosen.has_ledger:
+        _check_ledger(draft, chosen)
+    regions = _check_network(draft)
+    most, rule = (plan.ANY_NUMBER, None) if chosen.topology.spared else (nodes, chosen.rule)
+    cycles = MOST_CYCLES if draft.has_budget else run.cycles
+    plan.check(draft.sections["faults"], most, rule, cycles, regions)
+    plan.check_needs(draft.sections["faults"], _in_effect(draft))
+    if traces := outages.checked_traces(draft.sections["faults"].plan, path_of):
+        draft.choices["trace"] = Choice("faults.plan", "file", None, NoSettings(), True, traces)
+    ticks = chosen.overlay_ticks + 1 + chosen.round_ticks
+    if (run.cycles + run.warmup_cycles) * ticks >= 2**31:
+        allowed = (
+            "too many cycles; a run must have fewer than 2^31 ticks, and each cycle takes up to"
+        )
+        raise run.refusal("cycles", f"{allowed} {ticks}")
+    if evaluation.nodes > nodes:
+        raise evaluation.refusal(
+            "nodes", f"expected at most run.nodes ({nodes}), or 0 for all nodes"
+        )
+
+
+def _in_effect(draft: Draft) -> dict[str, Any]:
+    """The sections, with the values of the options that custom classes have inherited."""
+    found = {title: SimpleNamespace(**table_of(one)) for title, one in draft.sections.items()}
+    for settings in (draft.choices[what].settings for what in ("topology", "rule")):
+        for item in dataclasses.fields(settings):
+            section = found.get(title_of(type(settings), item))
+            if hasattr(section, item.name):
+                setattr(section, item.name, getattr(settings, item.name))
+    return found
+
+
+def _check_clock(draft: Draft) -> None:
+    """Raise UsageError for options without effect, or classes that need another clock."""
+    kind, timed = draft.sections["clock"].kind, f"clock.kind is {' or '.join(map(repr, TIMED))}"
+    no_time = f" unless {timed}; lockstep does not simulate time"
+    if kind == LOCKSTEP:
+        for title in ("clock", "network", "compute"):
+            for name in field_names(SECTIONS[title]):
+                if name != "kind":
+                    refuse_changed(draft.sections[title], name, no_time)
+    for (title, name), (by, values) in EFFECT.items():
+        section = draft.sections[title]
+        if getattr(section, by) not in values:
+            unless = f" unless {title}.{by} is {' or '.join(map(repr, values))}"
+            refuse_changed(section, name, unless)
+    faults = draft.sections["faults"]
+    if faults.real and kind != REALTIME:
+        why = "with other clocks all ranks wait for each other"
+        raise faults.refusal("real", f"expected false unless clock.kind is {REALTIME!r}; {why}")
+    if faults.real and restarts.are_planned(plan.events_of(faults)):
+        why = "the plan cannot start a killed rank again"
+        raise faults.refusal("real", f"expected false if crashed nodes restart; {why}")
+    if kind == LOCKSTEP:
+        plan.check_without_time(faults, no_time)
+    if draft.sections["evaluation"].every_s and kind == LOCKSTEP:
+        raise draft.sections["evaluation"].refusal("every_s", f"expected 0{no_time}")
+    for title in ("topology", "rule"):
+        if kind in TIMED and not draft.choices[title].chosen.asynchronous:
+            allowed = (
+                "expected a class with `asynchronous = True` (docs/extending.md) if clock.kind is"
+            )
+            raise draft.choices[title].refusal(f"{allowed} {kind!r}")
+
+
+def _check_budget(draft: Draft) -> None:
+    """Raise UsageError if seconds or bytes cannot end the run."""
+    run, learner, compute = (draft.sections[title] for title in ("run", "learner", "compute"))
+    kind = draft.sections["clock"].kind
+    if run.seconds and kind == LOCKSTEP:
+        timed = " or ".join(map(repr, TIMED))
+        allowed = f"expected 0 unless clock.kind is {timed}; lockstep does not simulate time"
+        raise run.refusal("seconds", allowed)
+    if run.megabytes and kind == REALTIME:
+        why = "ranks do not meet after a cycle to add up their bytes"
+        raise run.refusal("megabytes", f"expected 0 if clock.kind is {REALTIME!r}: {why}")
+    if not run.seconds and compute.availability == "markov":
+        why = "absences are drawn in advance, up to the end of the run"
+        allowed = f"expected more than 0 with run.megabytes and 'markov' availability: {why}"
+        raise run.refusal("seconds", allowed)
+    why = " with run.seconds or run.megabytes, since the number of cycles is not given"
+    refuse_changed(learner, "schedule", why)
+    if 0 < learner.warmup < 1:
+        raise learner.refusal("warmup", f"expected 0 or a number of steps{why}")
+
+
+def _check_ledger(draft: Draft, chosen: Chosen) -> None:
+    """Raise UsageError if the run has no hubs to check, or nobody can recompute their work."""
+    ledger, rule = draft.sections["ledger"], draft.sections["rule"]
+    if chosen.rule is not Central:
+        names = ", ".join(name for name, one in ALGORITHMS.items() if one.rule == Central.name)
+        why = f"the ledger is for hubs and servers that average in rounds, as in {names}"
+        label = draft.choices["rule"].label
+        raise ledger.refusal("kind", f"expected {NO_LEDGER!r} with rule.name = {label!r}; {why}")
+    if restarts.are_planned(plan.events_of(draft.sections["faults"])):
+        why = "a restart loses the round whose records the node would have to prove"
+        raise ledger.refusal("kind", f"expected {NO_LEDGER!r} if crashed nodes restart; {why}")
+    if rule.codec != NONE:
+        why = "a packed model is not the average that its hub has signed"
+        raise rule.refusal("codec", f"expected {NONE!r} with ledger.kind = {ledger.kind!r}; {why}")
+    if rule.outer != NONE:
+        why = "a hub's step depends on its momentum, so other nodes cannot recompute it"
+        refuse_changed(ledger, "check_rate", f" with rule.outer = {rule.outer!r}; {why}")
+    for place in AVERAGED[:2]:
+        if place in draft.choices and draft.choices[place].own:
+            why = "proofs are verified without custom code"
+            refuse_changed(ledger, "check_rate", f" with a custom rule.{place}; {why}")
+
+
+def _check_network(draft: Draft) -> Sequence[str]:
+    """Check the files of network and machines. Returns the regions of the network."""
+    profile = draft.sections["network"].profile
+    availability = draft.sections["compute"].availability
+    found = profiles.chosen(draft.sections["network"], path_of(profile))
+    for name, option, text, known in (
+        ("network", "network.profile", profile, profiles.NAMES),
+        ("absences", "compute.availability", availability, ABSENCES),
+    ):
+        if text not in known and path_of(text).is_file():
+            # The contents of this file affect the results, like those of a custom class.
+            source = NamedFile(path_of(text))
+            draft.choices[name] = Choice(option, text, None, NoSettings(), True, source)
+    return () if found is None else found.regions

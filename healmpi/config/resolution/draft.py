@@ -1,0 +1,149 @@
+"""A configuration while it is resolved, and how it finds the classes that its options name."""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+from collections.abc import Mapping
+from typing import Any
+
+from healmpi.config.catalogue import ALGORITHMS, AUTO, CUSTOM, Choice, own
+from healmpi.config.sections import SECTIONS
+from healmpi.settings import Section, UsageError, full_name, pick, put_back, table_of, title_of
+
+
+class Draft:
+    """A configuration that is being resolved. The given sections are not changed.
+
+    - sections: the sections by title, with the values that have been filled in so far
+    - choices: what the options name, as far as it is known
+    """
+
+    def __init__(self, sections: Mapping[str, Any]):
+        self.sections = dict(sections)
+        self.choices: dict[str, Choice] = {}
+
+    @property
+    def has_budget(self) -> bool:
+        """Whether seconds or bytes end the run, instead of `run.cycles`."""
+        return bool(self.sections["run"].seconds or self.sections["run"].megabytes)
+
+    def set(self, title: str, **values: Any) -> None:
+        """Replace values in a section."""
+        self.sections[title] = dataclasses.replace(self.sections[title], **values)
+
+    def settle(self, title: str, choice: Choice, settings: Any, named_by: str = "name") -> None:
+        """Store a choice and write its resolved options back to the sections."""
+        if type(settings) is not type(choice.settings):
+            found = type(settings).__name__
+            raise choice.refusal(f"resolve() must return the class's Settings, not {found}")
+        self.choices[title] = dataclasses.replace(choice, settings=settings)
+        if choice.own:
+            self.set(title, options=table_of(settings))
+        else:
+            put_back(settings, self.sections)
+        self.set(title, **{named_by: CUSTOM if choice.own else choice.label})
+
+    def choose(
+        self,
+        title: str,
+        catalogue: Mapping[str, Any],
+        base: type | None,
+        name: str,
+        named_by: str = "name",
+    ) -> Choice:
+        """The class that a section names: custom, or the shipped one called `name`.
+
+        - named_by: the option that names shipped classes
+        """
+        section, option = self.sections[title], f"{title}.{named_by}"
+        if not section.factory:
+            return self.shipped(title, catalogue, name, option)
+        if getattr(section, named_by) not in (AUTO, CUSTOM):
+            raise section.refusal(
+                "factory", f"leave it empty, or set {option} to 'auto' or 'custom'"
+            )
+        return self.custom(title, base)
+
+    def custom(self, title: str, base: type | None) -> Choice:
+        """The class that the `factory` of a section names."""
+        section = self.sections[title]
+        named = functools.partial(own, f"{title}.factory", section.factory, base)
+        choice = named(section.options, f"{title}.options")
+        if inherited := self._take_from_algorithm(type(choice.settings)):
+            choice = named(inherited | section.options, f"{title}.options")
+        self._check_place(title, choice)
+        return choice
+
+    def shipped(self, title: str, catalogue: Mapping[str, Any], name: str, option: str) -> Choice:
+        """The shipped class that `option` names, for a section without a `factory`."""
+        section = self.sections[title]
+        if name == CUSTOM:
+            raise section.refusal("factory", f"expected 'module:Name' when {option} is 'custom'")
+        if section.options:
+            allowed = f"these options are for a custom class; remove them, or set {title}.factory"
+            raise section.refusal("options", allowed)
+        return self.named(option, name, {}, catalogue)
+
+    def named(
+        self,
+        option: str,
+        name: str,
+        table: dict[str, Any],
+        catalogue: Mapping[str, Any],
+        base: type | None = None,
+    ) -> Choice:
+        """The shipped class with this name, or the custom one with the name "module:Class".
+
+        - option: the option that names it
+        - table: the value of the option with the options of custom classes
+        """
+        if ":" in name:
+            return own(option, name, base, table, f"{option}_options")
+        if name not in catalogue:
+            allowed = f"expected one of {', '.join(catalogue)}, or a custom class as 'module:Class'"
+            raise UsageError(option, name, allowed)
+        if table:
+            allowed = (
+                "these options are for a custom class; remove them, or name such a class in "
+                f"{option}"
+            )
+            raise UsageError(f"{option}_options", table, allowed)
+        kind = catalogue[name]
+        return Choice(option, name, kind, pick(kind.Settings, self.sections))
+
+    def _take_from_algorithm(self, kind: type[Section]) -> dict[str, Any]:
+        """Remove the options that a custom class has inherited and the algorithm has set.
+
+        Returns their values.
+        """
+        algorithm, found = ALGORITHMS.get(self.sections["run"].algorithm), {}
+        for item in dataclasses.fields(kind):
+            title = title_of(kind, item)
+            value = algorithm.options.get(title, {}).get(item.name) if algorithm else None
+            if value is not None and getattr(self.sections[title], item.name) == value:
+                found[item.name] = value
+                self.set(title, **{item.name: getattr(SECTIONS[title](), item.name)})
+        return found
+
+    def _check_place(self, title: str, choice: Choice) -> None:
+        """Raise UsageError if an option of a custom class is set in a section of the configuration.
+
+        This can happen if a shipped class has an option with the same name.
+        """
+        kind = type(choice.settings)
+        for item in dataclasses.fields(kind):
+            section = self.sections.get(full_name(kind, item).rpartition(".")[0])
+            if hasattr(section, item.name):
+                why = f"since {choice.label} is custom and its options belong in {title}.options"
+                refuse_changed(section, item.name, f", {why}")
+
+
+def refuse_changed(section: Any, name: str, why: str) -> None:
+    """Raise UsageError if an option is not at its default.
+
+    - why: end of the message, after the default
+    """
+    default = next(item.default for item in dataclasses.fields(section) if item.name == name)
+    if getattr(section, name) != default:
+        raise section.refusal(name, f"expected {default!r}{why}")

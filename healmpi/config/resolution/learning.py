@@ -1,0 +1,160 @@
+"""Resolves what is learnt: data set, task, model, partition and learner.
+
+The objects are created, but no file with samples or weights is opened.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from healmpi.config.catalogue import (
+    AUTO,
+    CUSTOM,
+    DATASETS,
+    LEARNERS,
+    MODELS,
+    PARTITIONS,
+    TASKS,
+    Choice,
+    NamedFile,
+)
+from healmpi.config.resolution.draft import Draft, refuse_changed
+from healmpi.config.sections import DEFAULT_DATASET, UNSCALED
+from healmpi.learning.data import Data, located
+from healmpi.learning.datasets.csv.file import Csv
+from healmpi.learning.datasets.npz_file import Npz
+from healmpi.learning.datasets.text import Text
+from healmpi.learning.datasets.user_files import user_files
+from healmpi.learning.model import CustomModel, Model
+from healmpi.learning.models.files import Start
+from healmpi.learning.partition import Partition
+from healmpi.learning.targets import KINDS, TOKENS
+from healmpi.learning.task import Task, check
+from healmpi.plugins.finding import path_of
+from healmpi.settings import NoSettings, UsageError, pick, put_back, table_of
+
+
+def resolve_data(draft: Draft) -> Data:
+    """The data set, not yet loaded."""
+    section = draft.sections["data"]
+    name = section.dataset
+    if name == AUTO:
+        name = _usual_data(draft)
+    choice = draft.choose("data", DATASETS, Data, name, "dataset")
+    draft.settle("data", choice, choice.settings, "dataset")
+    with choice.called(f"{choice.chosen.__name__}(settings)"):
+        data: Data = choice.chosen(located(choice.settings))
+    data.unscaled = section.scaling == UNSCALED
+    return data
+
+
+def _usual_data(draft: Draft) -> str:
+    """The data set that reads `data.file` or `data.folder`, else the default one."""
+    section, task = draft.sections["data"], TASKS.get(draft.sections["task"].name)
+    file, is_text = section.file, task is not None and task.targets == TOKENS
+    if section.folder and not file:
+        try:
+            found = user_files(section, (".npz", ".csv", ".tsv", ".txt", ".json"))
+        except UsageError:
+            return DEFAULT_DATASET
+        file = found.files[0].path.name
+        is_text |= not found.left and ".txt" in file.lower()
+    if not file:
+        return DEFAULT_DATASET
+    kind = _kind_of(file)
+    return Text.name if is_text and kind == Csv.name else kind
+
+
+def _kind_of(file: str) -> str:
+    """The data set that reads files with this name."""
+    ends = {suffix: name for name, kind in DATASETS.items() for suffix in kind.suffixes}
+    return ends[max((suffix for suffix in ends if file.lower().endswith(suffix)), key=len)]
+
+
+def resolve_task(draft: Draft, data: Data) -> Task:
+    """The task. It tells the data set which targets it wants."""
+    name = draft.sections["task"].name
+    choice = draft.choose("task", TASKS, Task, data.task if name == AUTO else name)
+    if choice.own:
+        check(choice.chosen, choice.refusal)
+    draft.settle("task", choice, choice.settings)
+    with choice.called(f"{choice.chosen.__name__}(settings)"):
+        task = choice.chosen(choice.settings)
+    if not task.targets and isinstance(data, (Csv, Npz)):
+        how = (
+            "how to read the targets in the data file; expected one of "
+            f"{', '.join(map(repr, KINDS))}"
+        )
+        raise choice.refusal(f"its `targets` must say {how}")
+    data.wanted, task.factory = task.targets, choice.label if choice.own else ""
+    return task
+
+
+def resolve_model(draft: Draft, data: Data) -> Model:
+    """The model, not yet built."""
+    name, dataset = draft.sections["model"].name, draft.choices["data"]
+    if name == AUTO and not draft.sections["model"].factory and data.model not in MODELS:
+        raise dataset.refusal(
+            f"its `model` attribute is {data.model!r}; expected one of {', '.join(MODELS)}"
+        )
+    choice = draft.choose("model", MODELS, None, data.model if name == AUTO else name)
+    draft.settle("model", choice, choice.settings)
+    if choice.own:
+        has_settings = not isinstance(choice.settings, NoSettings)
+        return CustomModel(choice.label, choice.chosen, choice.settings if has_settings else None)
+    # The shape of a custom data set's samples is not known before it is loaded.
+    if choice.chosen.needs_images and not data.images and not dataset.own:
+        others = ", ".join(repr(one) for one, kind in MODELS.items() if not kind.needs_images)
+        raise choice.refusal(
+            f"expected {others} or 'custom' with data.dataset = {dataset.label!r}, since "
+            f"{choice.label} needs images of 28 x 28 pixels"
+        )
+    return choice.chosen(located(choice.settings))
+
+
+def resolve_start(draft: Draft) -> Start | None:
+    """The file from which the models start. It decides about the results, like custom files."""
+    section = draft.sections["model"]
+    if not section.start:
+        return None
+    path = path_of(section.start)
+    if not path.is_file():
+        hint = "; model.pretrained takes a folder" if path.is_dir() else ""
+        raise section.refusal("start", f"expected an existing file{hint}")
+    if section.initial != "common":
+        raise section.refusal("initial", "expected 'common' if model.start names a file")
+    source = NamedFile(path)
+    draft.choices["start"] = Choice(Start.OPTION, section.start, None, NoSettings(), True, source)
+    return Start(path)
+
+
+def partition_choice(draft: Draft) -> Choice:
+    """The class of the partition. Its name is in the section `data`, its factory is not."""
+    data, section = draft.sections["data"], draft.sections["partition"]
+    if section.factory:
+        if data.partition != CUSTOM:
+            refuse_changed(data, "partition", " or 'custom' if partition.factory is set")
+        return draft.custom("partition", Partition)
+    return draft.shipped("partition", PARTITIONS, data.partition, "data.partition")
+
+
+def resolve_partition(draft: Draft) -> Partition:
+    """The way in which samples are distributed to nodes."""
+    choice = partition_choice(draft)
+    if choice.own:
+        draft.set("data", partition=CUSTOM)
+        draft.set("partition", options=table_of(choice.settings))
+    draft.choices["partition"] = choice
+    with choice.called(f"{choice.chosen.__name__}(settings)"):
+        partition: Partition = choice.chosen(choice.settings)
+    return partition
+
+
+def resolve_learner(draft: Draft, task: Task, model: Model) -> tuple[Any, bool]:
+    """The kind of learner, and `Chosen.spares_embeddings`."""
+    kind = LEARNERS[draft.sections["learner"].kind]
+    settings: Any = pick(kind.Settings, draft.sections)
+    kind.check(settings)
+    filled = settings.of_task(task, model)
+    put_back(filled, draft.sections)
+    return kind(filled), settings.spares_embeddings(task, model)
