@@ -8,10 +8,7 @@ import re
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from healmpi.cli.arguments import (
-    AS_WRITTEN,
-    add_exit_file,
-)
+from healmpi.cli.arguments import AS_WRITTEN, add_exit_file
 from healmpi.plugins.finding import path_of
 from healmpi.runs import process
 from healmpi.runs.process import INVALID, USAGE, VALID, Ranks, complain

@@ -7,9 +7,7 @@ import math
 from collections.abc import Sequence
 from pathlib import Path
 
-from healmpi.cli.arguments import (
-    AS_WRITTEN,
-)
+from healmpi.cli.arguments import AS_WRITTEN
 from healmpi.cli.first_rank import by_first_rank
 from healmpi.plugins.finding import path_of
 from healmpi.runs.process import INVALID, VALID, say

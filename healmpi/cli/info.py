@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import argparse
 
-from healmpi.cli.arguments import (
-    add_no_verify,
-)
+from healmpi.cli.arguments import add_no_verify
 from healmpi.cli.first_rank import by_first_rank
 from healmpi.plugins.finding import path_of
 from healmpi.runs.process import VALID

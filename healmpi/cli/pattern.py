@@ -4,10 +4,7 @@ from __future__ import annotations
 
 import argparse
 
-from healmpi.cli.arguments import (
-    AS_WRITTEN,
-    add_exit_file,
-)
+from healmpi.cli.arguments import AS_WRITTEN, add_exit_file
 from healmpi.plugins.finding import path_of
 from healmpi.runs import process
 from healmpi.settings import UsageError

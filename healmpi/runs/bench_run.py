@@ -146,8 +146,8 @@ class _Session:
             print(summary.about_network(network))
         for warning in self._warnings:
             print(wrapped(f"warning: {warning}"))
-        is_kept = self._options.out is None or self._save(
-            summary.as_file(rows, measuring.records, measuring.log, facts)
+        is_kept = self._options.out is None or _save(
+            self._options.out, summary.as_file(rows, measuring.records, measuring.log, facts)
         )
         for one in reasons[1:]:
             print(wrapped(f"also: {one}"))
@@ -155,16 +155,6 @@ class _Session:
         print(f"INVALID: {reasons[0]}{more}" if reasons else "VALID")
         print("\n".join(summary.figures(rows, network)), flush=True)
         return FAULT if not is_kept else INVALID if reasons else VALID
-
-    def _save(self, found: bench_file.BenchFile) -> bool:
-        """Write the file. Returns whether that succeeded."""
-        try:
-            bench_file.write(self._options.out, found)
-        except (OSError, MemoryError) as error:
-            process.say(f"{self._options.out} was not written: {type(error).__name__}: {error}")
-            return False
-        print(f"results: {self._options.out}")
-        return True
 
     def _stuck(self, reason: str, error: Exception) -> None:
         """Handle a failure of this rank while others are waiting for it. Does not return."""
@@ -191,3 +181,14 @@ class _Session:
             sys.stdout.flush()
             sys.stderr.flush()
             os._exit(code)
+
+
+def _save(out: Path, found: bench_file.BenchFile) -> bool:
+    """Write the file. Returns whether that succeeded."""
+    try:
+        bench_file.write(out, found)
+    except (OSError, MemoryError) as error:
+        process.say(f"{out} was not written: {type(error).__name__}: {error}")
+        return False
+    print(f"results: {out}")
+    return True
