@@ -120,7 +120,8 @@ def option(default: Any, doc: str, **limits: Any) -> Any:
 
     - meanings: choice -> short explanation
     - section: title of another section that the option belongs to
-    - usual: a value that means the same as the default: it does not count as a change (config/identity.py)
+    - usual: a value that means the same as the default: it does not count as a change
+      (config/identity.py)
     - decides: RECORD, LENGTH or NOTHING if the results do not depend on the option; it may then
       differ when a run is resumed (config/identity.py)
     """

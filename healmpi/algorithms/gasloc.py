@@ -7,9 +7,9 @@ trained one. eta is the learning rate and mu the momentum of the outer step. Eac
     y   <- phi + eta (theta - phi)
     phi <- mean of y over the node and its peers + mu (y - the previous y)
 
-Averaged over all nodes, these are the steps of DiLoCo (outer_optimizers.py, `nesterov`), except that the
-first one has no momentum. The momentum also drives models apart: with new random peers in each
-cycle they diverge for mu >= 0.71 if each node has one peer, and for mu >= 0.80 with two. On a
+Averaged over all nodes, these are the steps of DiLoCo (outer_optimizers.py, `nesterov`), except
+that the first one has no momentum. The momentum also drives models apart: with new random peers in
+each cycle they diverge for mu >= 0.71 if each node has one peer, and for mu >= 0.80 with two. On a
 fixed graph with links in both directions they do not.
 """
 

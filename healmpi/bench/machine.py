@@ -1,4 +1,4 @@
-"""Properties of the machine: the clock, the cores of each rank, and load by other processes."""
+"""The machine of a benchmark: the clock, the cores of each rank, and load by other processes."""
 
 from __future__ import annotations
 

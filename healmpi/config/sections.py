@@ -1,7 +1,7 @@
 """The sections of the configuration.
 
 Each consists of the general options below and of those that topologies, rules and so on declare
-(config/catalogue.py). In `nodes`, `view_size`, `hub_count` and others, 0 means "choose for me", since TOML
+(catalogue.py). In `nodes`, `view_size`, `hub_count` and others, 0 means "choose for me", since TOML
 has no null.
 """
 

@@ -177,7 +177,7 @@ def _what_to_do(path: Path) -> str:
 def _saved_cycle(folder: PartsFolder) -> str | None:
     """The cycle of the checkpoint, such as '3' or '3 of 8'; None without a checkpoint.
 
-    Only for messages: engine/checkpoints/checkpoint.py checks the index before a run resumes from it.
+    Only for messages: engine/checkpoints/checkpoint.py checks the index before a run resumes.
     """
     try:
         if not stat.S_ISREG(folder.index.lstat().st_mode):

@@ -1,4 +1,4 @@
-"""Load and check everything that a run needs, on all ranks, before any of them starts."""
+"""Loads and checks everything that a run needs, on all ranks, before any of them starts."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Read suite files: sets of experiments, with one results file each.
+"""Reads suite files: sets of experiments, with one results file each.
 
 A suite file is TOML. `base` has the common options, `axes` those that vary, and `exclude` the
 combinations to leave out:
@@ -22,7 +22,7 @@ of `base` and `axes`.
 An experiment is named after its values on all axes: heal-crash20-s1. Seeds vary slowest, so a suite
 that is stopped early has all algorithms with fewer seeds.
 
-The tables `tuning` and `tuned` are described in runs/tuning_file.py.
+The tables `tuning` and `tuned` are described in tuning_file.py.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Read what a suite file says about tuning: what is tried, and what has been chosen.
+"""Reads what a suite file says about tuning: what is tried, and what has been chosen.
 
     [tuning]
     for_each = ["algorithm", "network"]     # one choice for each combination of these axes

@@ -1,4 +1,4 @@
-"""The documents show valid commands and links. `python tests/support/documents.py` runs all commands."""
+"""The documents show valid commands and links. tests/support/documents.py runs all commands."""
 
 import re
 import shlex

@@ -1,6 +1,6 @@
 """The robust averaging rules. m is the number of models, f of which may be Byzantine.
 
-The base classes are in algorithms/averages/robust_base.py. The subclasses of `Centred` start from the model of
+The base classes are in robust_base.py. The subclasses of `Centred` start from the model of
 the node that averages, so only peers can use them.
 """
 

@@ -1,7 +1,7 @@
 """The base classes of robust averaging rules, which tolerate some Byzantine models.
 
 They ignore weights, because a weight is what its sender claims. The bits of a result depend neither
-on the number of ranks nor on slices. The rules are in averages/robust.py, with their sources.
+on the number of ranks nor on slices. The rules are in robust.py, with their sources.
 """
 
 from __future__ import annotations

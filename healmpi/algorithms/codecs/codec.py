@@ -1,4 +1,4 @@
-"""Codecs: how models are packed while they travel between nodes (`rule.codec`).
+"""The base class of codecs, and those that pack each model by itself.
 
 A model is packed when it leaves a node, after Byzantine behaviours have altered it, and unpacked
 when another node handles the message. So rules see only whole float32 models, and everything
@@ -6,7 +6,7 @@ between two nodes, such as links, counters and MPI, sees only what is sent. An a
 communicator of hubs is not a message and stays float32.
 
 `Rounding` packs each number into fewer bits. `LargestChanges` sends only the largest changes since
-the last global model (algorithms/codecs/topk.py).
+the last global model (topk.py).
 
 With 'int8' and 'topk', buffers such as BatchNorm's statistics travel as float32. A large variance
 would round the weights beside it to zero, and a rounded change could make a variance negative.

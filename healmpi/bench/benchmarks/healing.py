@@ -1,8 +1,8 @@
 """Benchmark `healing`: the time that new hubs need after the death of the old ones.
 
 The hubs agree on a group, create its communicator, and average. They use healmpi's protocol
-(algorithms/heal/agreement.py) and transport. The variant "agreement" ends when the group is agreed on.
-The time until a death is noticed depends on timeouts and is not included;
+(algorithms/heal/agreement.py) and transport. The variant "agreement" ends when the group is agreed
+on. The time until a death is noticed depends on timeouts and is not included;
 jobs/benchmarks/healing.py measures it by killing ranks.
 """
 

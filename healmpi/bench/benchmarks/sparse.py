@@ -3,8 +3,8 @@
 - consensus: NBX (Hoefler, Siebert and Lumsdaine, PPoPP 2010). Sends are synchronous; a rank enters
   a non-blocking barrier when its messages have been received.
 - alltoallv: exchange the sizes with MPI_Alltoall, then the data with MPI_Alltoallv.
-- healmpi: close a tick (transport/mpi/transport.py). Messages are sent immediately, and then all ranks
-  exchange the numbers of sent messages.
+- healmpi: close a tick (transport/mpi/transport.py). Messages are sent immediately, and then all
+  ranks exchange the numbers of sent messages.
 """
 
 from __future__ import annotations

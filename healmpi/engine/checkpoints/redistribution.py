@@ -26,7 +26,7 @@ class Source(NamedTuple):
 
 
 def has_died(state: State) -> bool:
-    """Whether another rank has saved this state in place of a dead one (clocks/realtime/host.py)."""
+    """Whether another rank has saved this state for a dead one (clocks/realtime/host.py)."""
     return "facts_of_death" in state
 
 

@@ -1,4 +1,4 @@
-"""Wrong answers about views. Lift (overlay/elevator/lift.py) is the defence against colluding nodes.
+"""Wrong answers about views. Lift (overlay/elevator/lift.py) defends against colluding nodes.
 
 Source: M. A. Legheraba's PhD thesis, chapter 4. Its text about nodes that recommend each other can
 be read in two ways: each answer names random accomplices (`collude`), or always the same ones, so

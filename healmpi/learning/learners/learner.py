@@ -62,7 +62,7 @@ class TrainJob(NamedTuple):
     - node, incarnation: id of the node, and how often it was replaced
     - model: float32 [size], the model to start from; it is not modified
     - correction: float32 [size], added to each gradient; None: no correction
-    - poison: how the samples are altered (poisoning.py); '': not at all
+    - poison: how the samples are altered (learning/poisoning.py); '': not at all
     """
 
     node: int

@@ -1,4 +1,4 @@
-"""Elevator: its options, one node, and its random choices. elevator/topology.py has an overview.
+"""Elevator: its options, one node, and its random choices. topology.py has an overview.
 
 Once in a cycle a node asks the peers in its view for their views. The h ids that occur most often
 become its hubs, and it fills its view with nodes that have asked these hubs. In ticks after the
@@ -471,7 +471,7 @@ def most_frequent(frequency: Counter[int], count: int) -> list[int]:
 
 # Random choices. Each is computed from the seed, the cycle and the node that makes it, and not from
 # earlier choices. So the order in which nodes act does not matter, and the choices of a million
-# nodes can be computed in one step (elevator/arrays.py).
+# nodes can be computed in one step (arrays.py).
 
 
 LIVE, POOL, RECEIVED, ASKERS_OF_NODE = range(4)

@@ -3,10 +3,10 @@
 Source: arXiv 2406.07946, and M. A. Legheraba's PhD thesis, chapter 4. docs/algorithms.md explains
 the algorithm. Its step is computed in three ways, which give the same bits:
 
-- by messages: elevator/node.py
+- by messages: node.py in this folder
 - for all nodes of one process, without messages: `Elevator.advance_all`. With 100 nodes and a
   logistic regression, a cycle of HEAL then takes half the time.
-- as arrays, if no model is trained: elevator/arrays.py. With 1000 nodes it is more than ten
+- as arrays, if no model is trained: arrays.py. With 1000 nodes it is more than ten
   times as fast, and a million nodes are possible.
 """
 

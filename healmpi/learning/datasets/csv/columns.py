@@ -3,7 +3,7 @@
 One column contains the labels: the one that `data.label` names, else the one with a name such as
 "label", else the last one. Tasks with several targets have several such columns. If something is
 ambiguous, the file is rejected and the error names the option that resolves the ambiguity.
-`csv/roles.py` interprets the column names.
+roles.py interprets the column names.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Reads a data set from a text file with one line per sample.
 
-`healmpi/learning/datasets/csv/dialect.py` detects separators and number formats, `csv/columns.py` decides which column
-contains the labels, and `csv/cells.py` reads the cells. All other columns are features: numbers,
+dialect.py detects separators and number formats, columns.py decides which column
+contains the labels, and cells.py reads the cells. All other columns are features: numbers,
 booleans, or texts, which become one feature for each different text (one-hot). A unit is removed if
 all cells of a column have it.
 
@@ -9,7 +9,7 @@ Columns that only number or name the samples or repeat the labels are left out, 
 with empty cells. If something is ambiguous, the file is rejected and the error names the option
 that resolves the ambiguity. A column that clearly assigns samples to the training or test part
 determines the split. Any other column that seems to give a sample's part, fold or client
-(`csv/roles.py`) counts as ambiguous, unless `data.owner` names it.
+(roles.py) counts as ambiguous, unless `data.owner` names it.
 """
 
 from __future__ import annotations
