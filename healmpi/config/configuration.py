@@ -254,8 +254,8 @@ class _AwaitingOwners(Config):
     def with_owners(self) -> Config:
         return self._complete
 
-    sections = property(lambda self: self._complete.sections)  # type: ignore[assignment]
-    _chosen = property(lambda self: self._complete.chosen)  # type: ignore[assignment]
+    sections = property(lambda self: self._complete.sections)
+    _chosen = property(lambda self: self._complete.chosen)
 
     def __eq__(self, other: object) -> bool:
         return self._complete == other

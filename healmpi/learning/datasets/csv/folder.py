@@ -26,7 +26,7 @@ class JoinedTables:
 
     @contextlib.contextmanager
     def opened(self, decimal: str = "") -> Iterator[Table]:
-        """Context manager: like `tables.opened`. The order of columns may differ between files.
+        """Context manager: like `dialect.opened`. The order of columns may differ between files.
 
         Raises TableError, also while lines are read.
         """
