@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import argparse
-import contextlib
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from healmpi.cli.arguments import (
     AS_WRITTEN,
@@ -17,11 +17,16 @@ from healmpi.cli.arguments import (
 )
 from healmpi.config.configuration import Config
 from healmpi.config.sections import REALTIME
-from healmpi.engine.stop_conditions import Limits, Stopped, stop_path
+from healmpi.engine.guard import RunFailed
+from healmpi.engine.stop_conditions import Limits, Stopped
 from healmpi.plugins.finding import path_of
 from healmpi.runs import job_scripts, process, unused_options
-from healmpi.runs.process import FAULT, STOPPED, VALID
+from healmpi.runs.options import Options
+from healmpi.runs.process import FAULT, STOPPED, VALID, Refused
 from healmpi.settings import UsageError
+
+if TYPE_CHECKING:
+    from healmpi.runs.output_path.owner import OutputPath
 
 EXAMPLES = """examples:
   healmpi run -o out.h5                8 nodes in one process, no MPI needed
@@ -104,13 +109,16 @@ def execute(options: argparse.Namespace) -> int:
         return _show(config, data_summary(config))
     key_file = key_file_of(options, lambda out: out.with_name(f".{out.name}.key"))
     ranks = process.join(options, lambda: _left(options.out), key_file=key_file)
-    from healmpi.runs import earlier_defaults, preparation, run_one
+    from healmpi.runs import preparation, run_one
     from healmpi.runs.final_lines import conclude
+    from healmpi.runs.output_path.owner import OutputPath
     from healmpi.runs.progress import RunBar
 
-    usual_nodes = ranks.of_first(lambda: _usual_nodes(options, ranks.size))
+    out = None if options.out is None else OutputPath(options.out)
+    resumed = out if options.resume else None
+    usual_nodes = ranks.of_first(lambda: _usual_nodes(options, ranks.size, resumed))
     with ranks.refuse_together():
-        config, limits = _resolved_run(options, usual_nodes)
+        config, limits = _resolved_run(options, usual_nodes, resumed)
     table = config.to_table()
     ranks.check_same(
         {f"{title}.{name}": table[title][name] for title in table for name in table[title]}
@@ -118,23 +126,12 @@ def execute(options: argparse.Namespace) -> int:
     if options.dry_run:
         data = ranks.of_first(lambda: preparation.data_summary(config))
         return _show(config, data) if ranks.rank == 0 else VALID
-    ranks.of_first(lambda: _check_out(options))
-    ranks.check_shared(options.out.parent)
-    if options.resume:
-        config = earlier_defaults.continued(config, options.out, ranks)
-    if (
-        options.resume
-        and not options.rejoins
-        and ranks.of_first(lambda: _is_done(options.out, config))
-    ):
-        return ranks.exit_code(conclude(options.out) if ranks.rank == 0 else None)
-    limits = limits.with_files(stop_path(options.out))
-    how = run_one.Options(options.force, options.resume, limits=limits)
+    if out is None:
+        raise Refused(str(UsageError("-o", "", "name a results file, for example -o out.h5")))
+    how = Options(options.force, options.resume, limits=limits, rejoins=options.rejoins)
     try:
-        prepared = run_one.prepare(config, ranks)
-        with contextlib.closing(RunBar(prepared, ranks, options.out)) as bar:
-            done = run_one.execute(prepared, ranks, options.out, bar.watch, how, bar.start)
-    except run_one.RunFailed as error:
+        results, is_new = run_one.run(config, ranks, out, how, RunBar)
+    except RunFailed as error:
         if ranks.leads:
             process.say(f"the run has failed: {error}")
         return FAULT
@@ -143,24 +140,24 @@ def execute(options: argparse.Namespace) -> int:
             again = "the same command with --resume continues the run"
             process.say(f"stopped {stop}. The state is saved; {again}")
         return STOPPED
-    return ranks.exit_code(None if done is None else conclude(done, new=True))
+    return ranks.exit_code(None if results is None else conclude(results, new=is_new))
 
 
-def _usual_nodes(options: argparse.Namespace, ranks: int) -> int:
+def _usual_nodes(options: argparse.Namespace, ranks: int, resumed: OutputPath | None) -> int:
     """The number of ranks from which run.nodes = 0 takes its value. Raises UsageError."""
-    from healmpi.runs.resume import nodes_to_resume
-
-    if not options.resume or options.out is None:
+    if resumed is None:
         return ranks
-    return nodes_to_resume(Config.load(options.file, options.overrides), ranks, options.out)
+    return resumed.nodes(Config.load(options.file, options.overrides), ranks)
 
 
-def _resolved_run(options: argparse.Namespace, ranks: int) -> tuple[Config, Limits]:
+def _resolved_run(
+    options: argparse.Namespace, ranks: int, resumed: OutputPath | None
+) -> tuple[Config, Limits]:
     """Check the options. Raises UsageError."""
     limits = limits_of(options)
     config = Config.load(options.file, options.overrides).resolve(ranks)
     # A run that has begun with such options can be completed.
-    if not (options.resume and options.out and _has_begun(options.out)):
+    if resumed is None or not resumed.folder.has_begun():
         unused_options.check_all(config)
     if options.keep_state and config.clock.kind == REALTIME:
         why = "because its ranks never pause together to save their state"
@@ -172,46 +169,11 @@ def _resolved_run(options: argparse.Namespace, ranks: int) -> tuple[Config, Limi
     return config, limits
 
 
-def _has_begun(out: Path) -> bool:
-    from healmpi.results.folder import PartsFolder
-
-    return out.exists() or PartsFolder(out).path.exists()
-
-
-def _check_out(options: argparse.Namespace) -> None:
-    from healmpi.results import preflight
-
-    if options.out is None:
-        raise UsageError("-o", "", "name a results file, for example -o out.h5")
-    # Create only the last folder, so that a misspelt path is still reported below.
-    with contextlib.suppress(OSError):
-        options.out.parent.mkdir()
-    # With --resume, existing files are checked again later.
-    preflight.check_output(options.out, options.force or options.resume, 0)
-
-
-def _is_done(out: Path, config: Config) -> bool:
-    """Whether OUT contains the complete results of this run."""
-    from healmpi.results import info
-    from healmpi.results.schema import ResultsError
-
-    try:
-        complete, there = info.identity(out) if out.exists() else (False, None)
-    except ResultsError:
-        return False
-    return complete and there is not None and not config.identity().difference(there)
-
-
 def _left(out: Path | None) -> str:
     """Describe the files that a run leaves behind if a signal ends it now."""
     from healmpi.results.folder import PartsFolder
 
-    if out is None or not PartsFolder(out).path.exists():
-        return "nothing was written"
-    where = f"the data written so far are in {PartsFolder(out).path}"
-    saved = PartsFolder(out).index.exists()
-    then = "--resume continues the run" if saved else "no checkpoint was saved"
-    return f"{where}; `healmpi merge {out}` makes a file from them; {then}"
+    return "nothing was written" if out is None else PartsFolder(out).left_behind()
 
 
 def _show(config: Config, data: str) -> int:

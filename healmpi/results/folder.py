@@ -131,6 +131,18 @@ class PartsFolder:
             else []
         )
 
+    def has_begun(self) -> bool:
+        """Whether a run has left a results file or this folder. Raises OSError."""
+        return self.out.exists() or self.path.exists()
+
+    def left_behind(self) -> str:
+        """Describe the files that a run leaves behind if a signal ends it now."""
+        if not self.path.exists():
+            return "nothing was written"
+        where = f"the data written so far are in {self.path}"
+        then = "--resume continues the run" if self.index.exists() else "no checkpoint was saved"
+        return f"{where}; `healmpi merge {self.out}` makes a file from them; {then}"
+
     def prepare(self, discard: bool) -> None:
         """Create the folder. Only one rank calls this.
 
@@ -198,31 +210,9 @@ class PartsFolder:
 
     # Locks.
 
-    @contextlib.contextmanager
-    def alone(self) -> Iterator[None]:
-        """Context manager: keep other runs from creating or deleting the folder of OUT.
-
-        Raises UsageError if another process holds the lock for longer than LONGEST_WAIT_S.
-        """
-        with contextlib.ExitStack() as undo:
-            with contextlib.suppress(OSError):  # a file system without locks
-                place = os.open(self.out.parent, os.O_RDONLY | os.O_DIRECTORY)
-                undo.callback(os.close, place)
-                self._wait_for(place)
-            yield
-
-    def _wait_for(self, place: int) -> None:
-        """Wait for the lock on the open folder `place`. Raises OSError if locks are unsupported."""
-        deadline = time.monotonic() + LONGEST_WAIT_S
-        while True:
-            try:
-                return fcntl.flock(place, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except BlockingIOError:
-                if time.monotonic() > deadline:
-                    raise refusal(
-                        self.out, f"{self.out.parent} is locked by another process"
-                    ) from None
-            time.sleep(0.01)
+    def alone(self) -> contextlib.AbstractContextManager[None]:
+        """Context manager: keep other runs from creating or deleting the folder of OUT."""
+        return alone_in(self.out.parent, self.out)
 
     def is_running(self) -> bool:
         """Whether a run is writing to the folder. On file systems without locks: False."""
@@ -277,6 +267,38 @@ class PartsFolder:
                         "OUT.h5", str(self.out), f"a run is writing there ({lock.read()})"
                     ) from None
             time.sleep(0.05)  # the holder may only be checking whether a run is active
+
+
+@contextlib.contextmanager
+def alone_in(folder: Path, out: Path) -> Iterator[None]:
+    """Context manager: hold the lock on a folder, for a short change in it.
+
+    Raises UsageError about OUT if another process holds it for longer than LONGEST_WAIT_S.
+    """
+    with contextlib.ExitStack() as undo:
+        with contextlib.suppress(OSError):  # a file system without locks
+            place = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+            undo.callback(os.close, place)
+            if not _wait_for(place):
+                raise refusal(out, f"{folder} is locked by another process")
+        yield
+
+
+def _wait_for(place: int) -> bool:
+    """Whether the open folder `place` could be locked in time. Raises OSError without locks."""
+    deadline = time.monotonic() + LONGEST_WAIT_S
+    while time.monotonic() <= deadline:
+        with contextlib.suppress(BlockingIOError):
+            fcntl.flock(place, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            return True
+        time.sleep(0.01)
+    return False
+
+
+def refresh(folder: Path) -> None:
+    """Renew NFS's cache of a folder that another host has changed."""
+    with contextlib.suppress(OSError):
+        os.listdir(folder)
 
 
 def _is_own_file(found: os.stat_result) -> bool:

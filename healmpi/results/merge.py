@@ -12,8 +12,8 @@ import contextlib
 import json
 import os
 import shutil
-from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
 
@@ -145,12 +145,14 @@ class PartsState:
     - finished: whether all ranks have finished and their parts are undamaged
     - ended: whether all parts that still exist are complete; some may have been removed
     - schema: their schema version
+    - examined: the readable parts
     """
 
     identity: Identity
     finished: bool
     ended: bool
     schema: str
+    examined: Mapping[Path, Part] = field(default_factory=dict, compare=False)
 
 
 def state_of_parts(out: Path) -> PartsState | None:
@@ -161,7 +163,9 @@ def state_of_parts(out: Path) -> PartsState | None:
     ended = not errors and all(part.state == FINISHED for part in parts)
     whole = ended and len(parts) == int(parts[0].attrs["ranks"])
     with open_part(parts[0].path) as file:
-        return PartsState(identity_of(file), whole, ended, parts[0].attrs["schema_version"])
+        identity = identity_of(file)
+    examined = {part.path: part for part in parts}
+    return PartsState(identity, whole, ended, parts[0].attrs["schema_version"], examined)
 
 
 # Convert the parts of a killed run that an earlier version of healmpi wrote.

@@ -81,7 +81,7 @@ def _check_leftovers(parts: PartsFolder, force: bool, leftovers: bool, other: st
             out,
             f"{parts.path} exists and is not a folder; the run needs this name for its parts folder",
         )
-    if parts.journals_there() and not force and not out.exists() and not parts.path.exists():
+    if parts.journals_there() and not force and not parts.has_begun():
         raise refusal(
             out,
             f"{parts.journals} belongs to a results file that was moved or removed; move it "

@@ -7,6 +7,7 @@ has the first node of the old one.
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
@@ -72,6 +73,16 @@ def partition_of(file: h5py.File) -> Partition | None:
         group["test_counts"][:] if "test_counts" in group else np.zeros(counts.shape[1], np.int64)
     )
     return np.split(group["sample_indices"][:], ends[:-1]), counts, tested
+
+
+def features_of(file: h5py.File) -> int | None:
+    """The number of features of a part's samples; None if they are not rows of numbers.
+
+    Parts of all versions have it only in their description of the data.
+    """
+    summary = str(file["provenance"].attrs.get("data_read", ""))
+    named = re.search(r"samples of ([\d,]+) features", summary)
+    return int(named[1].replace(",", "")) if named else None
 
 
 class _Block(NamedTuple):

@@ -12,8 +12,6 @@ the next command completes the move.
 from __future__ import annotations
 
 import contextlib
-import os
-import re
 import sys
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -26,7 +24,7 @@ from healmpi.engine.checkpoints import checkpoint, migrations, redistribution
 from healmpi.engine.checkpoints.checkpoint import Index, Unusable
 from healmpi.engine.checkpoints.redistribution import Source, has_died
 from healmpi.results import rewriting
-from healmpi.results.folder import PartsFolder
+from healmpi.results.folder import PartsFolder, refresh
 from healmpi.results.integrity import FAULTS, first_line
 from healmpi.results.parts import Part, open_part, plain_attributes
 from healmpi.results.schema import COMPUTED_DIFFERENTLY, DIFFERENT_FROM, EARLIER, SCHEMA_VERSION
@@ -67,20 +65,20 @@ class Conversion:
     data_differ: bool
 
 
-def read(prepared: Prepared, out: Path, index: Index) -> Conversion:
+def read(prepared: Prepared, folder: PartsFolder, index: Index) -> Conversion:
     """Build the state of this rank. Nothing is written. Raises Unusable."""
-    folder, nodes = PartsFolder(out), prepared.nodes
+    nodes = prepared.nodes
     before = blocks(prepared.config.run.nodes, index.ranks)
     mine = [
         rank for rank, one in enumerate(before) if one.start < nodes.stop and nodes.start < one.stop
     ]
     # A rank may need a thousandth of a state, so only what it uses is read into memory.
-    states = {rank: checkpoint.read_state(out, index, rank, mapped=True) for rank in mine}
-    parts = [checkpoint.part_of(out, index, rank, states[rank]["rows"]) for rank in mine]
+    states = {rank: checkpoint.read_state(folder, index, rank, mapped=True) for rank in mine}
+    parts = [checkpoint.part_of(folder, index, rank, states[rank]["rows"]) for rank in mine]
     hosts = {rank: state["host"] for rank, state in states.items()}
     for rank in range(index.ranks):  # what all ranks share is only in the state of a survivor
         if all(map(has_died, hosts.values())):
-            hosts.setdefault(rank, checkpoint.read_state(out, index, rank, mapped=True)["host"])
+            hosts.setdefault(rank, checkpoint.read_state(folder, index, rank, mapped=True)["host"])
     try:
         hosts = {rank: migrations.migrated(host, index.version) for rank, host in hosts.items()}
         host = redistribution.state_for(
@@ -106,12 +104,11 @@ def _data_differ(prepared: Prepared, parts: list[Part]) -> bool:
     for part in parts:
         with open_part(part.path) as file:
             indices, _, tested = rewriting.partition_of(file) or ((), None, np.zeros(0))
-            summary = str(file["provenance"].attrs.get("data_read", ""))
+            features_before = rewriting.features_of(file)
         scores = tuple(name for name, _, _ in prepared.learner.scores)
         features = prepared.learner.dataset.input_shape[0]
-        named = re.search(r"samples of ([\d,]+) features", summary)
         for what, there, here in (
-            ("number of features", int(named[1].replace(",", "")) if named else features, features),
+            ("number of features", features_before or features, features),
             ("number of classes", len(tested), len(now[2])),
             ("list of scores", part.attrs["scores"], scores),
         ):
@@ -123,12 +120,13 @@ def _data_differ(prepared: Prepared, parts: list[Part]) -> bool:
     return differ
 
 
-def write(prepared: Prepared, ranks: Ranks, out: Path, index: Index, taken: Conversion) -> Index:
+def write(
+    prepared: Prepared, ranks: Ranks, folder: PartsFolder, index: Index, taken: Conversion
+) -> Index:
     """Replace the files of the checkpoint, on all ranks together. Returns its new index.
 
     The parts must be locked. Raises RunFailed.
     """
-    folder = PartsFolder(out)
     new = folder.converted
     differences = computation.differences(prepared, index.computation)
     if any(ranks.of_all(taken.data_differ)):
@@ -139,14 +137,14 @@ def write(prepared: Prepared, ranks: Ranks, out: Path, index: Index, taken: Conv
             folder.drop_converted()
             new.path.mkdir(parents=True)
     with ranks.fail_together():
-        _look_again(folder.path)
+        refresh(folder.path)
         saved: State = taken.saved | {
             "rows": _write_part(prepared, ranks, new, index, taken, history)
         }
         if "real_time" in saved["host"]:
             length = _write_journal(prepared, folder, new.journal(ranks.rank), taken)
             saved["host"]["real_time"] = saved["host"]["real_time"][0], length
-        digest = checkpoint.write_state(new.out, index.step, ranks.rank, saved)
+        digest = checkpoint.write_state(new, index.step, ranks.rank, saved)
     converted = replace(
         index,
         ranks=ranks.size,
@@ -157,17 +155,11 @@ def write(prepared: Prepared, ranks: Ranks, out: Path, index: Index, taken: Conv
     )
     with ranks.fail_together():
         if ranks.rank == 0:
-            checkpoint.commit(new.out, converted)
+            checkpoint.commit(new, converted)
             folder.adopt_converted()
             _announce(index, ranks, differences)
-    _look_again(folder.path)
+    refresh(folder.path)
     return converted
-
-
-def _look_again(folder: Path) -> None:
-    """Renew NFS's cache of a folder that the first rank has changed."""
-    with contextlib.suppress(OSError):
-        os.listdir(folder)
 
 
 def _history(

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shutil
-from pathlib import Path
 from typing import Any
 
 from healmpi.algorithms.heal.rule import Central
@@ -19,7 +18,6 @@ from healmpi.results.folder import PartsFolder, refusal, refusing, write_whole
 from healmpi.results.preflight import size_text
 from healmpi.runs.preparation import Prepared
 from healmpi.runs.process import Ranks
-from healmpi.runs.resume import Options
 from healmpi.settings import UsageError, table_of
 from healmpi.transport.interface import Facts
 from healmpi.transport.interface import blocks as nodes_of_ranks
@@ -46,9 +44,9 @@ def estimate_bytes(config: Config, floats: int, cycles: int) -> tuple[int, int]:
 class LedgerRun:
     """All ranks create this object together, and call its methods together. Raises Refused."""
 
-    def __init__(self, prepared: Prepared, ranks: Ranks, out: Path, options: Options):
-        self._prepared, self._ranks, self._out = prepared, ranks, out
-        self._path, config = PartsFolder(out).ledger, prepared.config
+    def __init__(self, prepared: Prepared, ranks: Ranks, place: PartsFolder, force: bool):
+        self._prepared, self._ranks, self._place = prepared, ranks, place
+        self._path, config = place.ledger, prepared.config
         with ranks.refuse_together():
             self._keys = {
                 node: records.key_of_file(config.path_of(config.ledger.keys), node)
@@ -56,19 +54,18 @@ class LedgerRun:
                 else records.key_of_seed(config.run.seed, node)
                 for node in prepared.nodes
             }
-        ranks.of_first(lambda: self._check_place(options))
+        ranks.of_first(lambda: self._check_place(force))
 
-    def _check_place(self, options: Options) -> None:
+    def _check_place(self, force: bool) -> None:
         """Raise UsageError if the ledger of another run is in the way, or the disk is too small."""
         path, config = self._path, self._prepared.config
-        with refusing(self._out):
+        with refusing(self._place.out):
             if path.exists() and not path.is_dir():
-                raise refusal(self._out, f"{path} exists, and is not a folder")
+                raise refusal(self._place.out, f"{path} exists, and is not a folder")
             files = LedgerFolder.files(path)
-            is_known = self._out.exists() or PartsFolder(self._out).path.exists()
-            if files and not (options.force or is_known):
+            if files and not (force or self._place.has_begun()):
                 raise refusal(
-                    self._out, f"{path} has the ledger of another run; --force replaces it"
+                    self._place.out, f"{path} has the ledger of another run; --force replaces it"
                 )
             free = shutil.disk_usage(path if files else path.parent).free
             free += sum(file.lstat().st_size for file in files)
@@ -120,7 +117,7 @@ class LedgerRun:
         )
 
     def _create(self) -> None:
-        with refusing(self._out):
+        with refusing(self._place.out):
             self._path.mkdir(exist_ok=True)
             for file in LedgerFolder.files(self._path):
                 file.unlink()
@@ -138,7 +135,7 @@ class LedgerRun:
         except Damaged as error:
             again = "--force without --resume starts the run again"
             raise refusal(
-                self._out, f"{self._path} cannot be continued: {error}; {again}"
+                self._place.out, f"{self._path} cannot be continued: {error}; {again}"
             ) from None
 
     def members(self, facts: Facts) -> Members:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import math
 import sys
 from collections.abc import Sequence
-from pathlib import Path
 from typing import Any
 
 from healmpi.config.configuration import Config
@@ -49,9 +48,9 @@ def _bar(**options: Any):
 class RunBar:
     """Shows the opening line and a progress bar on rank 0. Prints nothing on other ranks."""
 
-    def __init__(self, prepared: Prepared, ranks: Ranks, out: Path):
+    def __init__(self, prepared: Prepared, ranks: Ranks, parts: PartsFolder):
         config = prepared.config
-        self._config, self._ranks, self._out = config, ranks, out
+        self._config, self._ranks, self._parts = config, ranks, parts
         self._total = budget.known_cycles(config, prepared.clock)
         self._bar: Any = None
         self._note = _crowded(config, ranks)
@@ -64,8 +63,8 @@ class RunBar:
         if self._note:
             print(wrapped(self._note), flush=True)
         until = (
-            f"results: {self._out} (during the run: {PartsFolder(self._out).path}; after a kill: "
-            f"healmpi merge {self._out})"
+            f"results: {self._parts.out} (during the run: {self._parts.path}; after a kill: "
+            f"healmpi merge {self._parts.out})"
         )
         print(wrapped(until), flush=True)
         total = self._total

@@ -53,10 +53,10 @@ def created(
 
 
 def opened(
-    prepared: Prepared, ranks: Ranks, out: Path, run_id: str, saved: dict[str, Any] | None
+    prepared: Prepared, ranks: Ranks, folder: PartsFolder, run_id: str, saved: dict[str, Any] | None
 ) -> PartWriter:
     """Create the part, or open it as it was when this state was saved. Raises OSError and Damage."""
-    path = PartsFolder(out).part(ranks.rank)
+    path = folder.part(ranks.rank)
     if saved is None:
         return created(prepared, ranks, path, run_id, {})
     every, texts = _flush_every(prepared, ranks), _texts(prepared)

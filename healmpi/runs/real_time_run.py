@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import socket
-from collections.abc import Sequence
-from pathlib import Path
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from healmpi.clocks.realtime import incidents
@@ -21,7 +20,6 @@ from healmpi.results.schema import ResultsError
 from healmpi.results.writer import DeadPart, PartWriter
 from healmpi.runs.preparation import Prepared
 from healmpi.runs.process import Ranks, say
-from healmpi.settings import UsageError
 from healmpi.transport.clock import TICKS_IN_S
 
 RankFacts = dict[str, int | float | str]
@@ -36,28 +34,28 @@ class RealTimeRun:
     - journal: records the events of the nodes; None if they are not recorded
     - observed: what this rank observes of the others
     - resumed: whether the run continues from a checkpoint
-    - until_merged: holds the lock on the parts, if this rank takes it over, until they are merged
+    - inherit_lock: takes the lock on the parts, if the rank that held it has died
     """
 
     def __init__(
         self,
         prepared: Prepared,
         ranks: Ranks,
-        out: Path,
+        folder: PartsFolder,
         run_id: str,
         writer: PartWriter,
         observed: Observations,
         resumed: bool,
-        until_merged: contextlib.ExitStack,
+        inherit_lock: Callable[[], None],
     ):
         self._hosts = ranks.of_all(socket.gethostname())
         self._prepared, self._ranks, self._writer = prepared, ranks, writer
-        self._folder = PartsFolder(out)
+        self._folder = folder
         self._rows: list[tuple[CycleRows, list[GroupRow], list[FaultRow]]] = []
         self._position, self._evaluated = writer.mark(), 0  # where the unevaluated rows begin
         self._written = 0  # number of cycles that were passed to the writer
         self._reported: list[int] = []  # ranks whose deaths were printed
-        self._until_merged, self._has_lock = until_merged, False
+        self._inherit_lock = inherit_lock
         self._own_observations = observed
         self._observed: dict[int, Observations] = {}  # of each survivor, see `_share`
         self.journal: Journal | None = None
@@ -67,7 +65,6 @@ class RealTimeRun:
                 write_head(self._folder.journals, config.to_json(), run_id, prepared.clock.pace)
             size = round(1e6 * config.results.journal_mb)
             self.journal = Journal(self._folder.journal(ranks.rank), size, resumed)
-            until_merged.callback(self.journal.close)  # also if the run is stopped
 
     def __call__(self, rows: CycleRows, groups: list[GroupRow], faults: list[FaultRow]) -> None:
         """Take the rows of a cycle. They are written once the rank is idle.
@@ -87,9 +84,7 @@ class RealTimeRun:
             if rank not in self._reported:
                 say(f"{self._named(rank)} has died; the run continues without its nodes")
         self._reported = self._ranks.dead
-        if self._ranks.rank and not self._has_lock and not self._folder.is_running():
-            with contextlib.suppress(UsageError):
-                self._has_lock = bool(self._until_merged.enter_context(self._folder.hold()))
+        self._inherit_lock()
 
     def write(self) -> bool:
         """Write the rows of the last cycle. Returns False if that is done already."""

@@ -1,5 +1,6 @@
 """Execute one run, from the configuration to the results file.
 
+    run         all of it, as `healmpi run` does: ask the output path (output_path/), and then
     prepare     find all errors in the input before any rank starts to work (preparation.py)
     execute     run the cycles; each rank writes a part; the first rank merges the parts and
                 evaluates the run
@@ -15,34 +16,34 @@ import secrets
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from healmpi.clocks.choose import host_of, transport_of
 from healmpi.clocks.realtime.host import RealTimeHost, clock_of_state
 from healmpi.clocks.realtime.transport import RealTimeTransport
+from healmpi.config.configuration import Config
 from healmpi.engine import budget, overlay_only, provenance
 from healmpi.engine.checkpoints import checkpoint
 from healmpi.engine.checkpoints.checkpoint import Index
-from healmpi.engine.end_of_cycle import Watch
+from healmpi.engine.end_of_cycle import Progress, Watch
 from healmpi.engine.guard import RunFailed
 from healmpi.engine.host import Host
 from healmpi.engine.recorder import Sink
 from healmpi.ledger import extras
-from healmpi.results import merge
 from healmpi.results.folder import PartsFolder
 from healmpi.results.writer import PartWriter
 from healmpi.runs import conversion, rank_part, trackers
+from healmpi.runs.options import Options
+from healmpi.runs.output_path.owner import OutputPath
 from healmpi.runs.preparation import Prepared, prepare, say_data
-from healmpi.runs.process import Ranks, Refused, note
+from healmpi.runs.process import Ranks, note
 from healmpi.runs.real_time_run import RealTimeRun
-from healmpi.runs.resume import Options, State, StateSaver, earlier_run, lock_parts
+from healmpi.runs.state_saver import State, StateSaver
 from healmpi.transport.clock import Lockstep, RealTimeClock
 from healmpi.transport.interface import Transport
 
 if TYPE_CHECKING:
     from healmpi.runs.ledger_run import LedgerRun
-
-__all__ = ["Options", "Prepared", "Ranks", "Refused", "RunFailed", "execute", "prepare"]
 
 AnyHost = Host | overlay_only.OverlayOnlyHost
 
@@ -51,10 +52,57 @@ class NotResumed(RunFailed):
     """The nodes could not restore their state from a checkpoint."""
 
 
+class Display(Protocol):
+    """Shows how a run proceeds. `start` and `watch` are `started` and `watch` of `execute`."""
+
+    def start(self, done: int) -> None: ...
+
+    def watch(self, state: Progress) -> None: ...
+
+    def close(self) -> None: ...
+
+
+class Finished(NamedTuple):
+    """The end of a run.
+
+    - results: the results file on the first live rank, None on the others
+    - is_new: False if the file was complete already, so that nothing was run
+    """
+
+    results: Path | None
+    is_new: bool
+
+
+def run(
+    config: Config,
+    ranks: Ranks,
+    out: OutputPath,
+    options: Options,
+    display: Callable[[Prepared, Ranks, PartsFolder], Display] | None = None,
+) -> Finished:
+    """Take a resolved configuration to its results file, on all ranks together.
+
+    - display: creates what shows the progress; None: nothing does
+
+    Raises what `execute` raises.
+    """
+    out.check(ranks, options)
+    if options.resume:
+        config = out.continued(config, ranks)
+        if not options.rejoins and ranks.of_first(lambda: out.look().is_done(config)):
+            return Finished(out.path if ranks.rank == 0 else None, False)
+    options = replace(options, limits=options.limits.with_files(out.stop_file))
+    prepared = prepare(config, ranks)
+    if display is None:
+        return Finished(execute(prepared, ranks, out, lambda state: None, options), True)
+    with contextlib.closing(display(prepared, ranks, out.folder)) as shown:
+        return Finished(execute(prepared, ranks, out, shown.watch, options, shown.start), True)
+
+
 def execute(
     prepared: Prepared,
     ranks: Ranks,
-    out: Path,
+    out: Path | OutputPath,
     watch: Watch,
     options: Options | None = None,
     started: Callable[[int], None] = lambda done: None,
@@ -68,6 +116,7 @@ def execute(
     on all ranks, and another run can start afterwards.
     """
     options = options or Options()
+    out = out if isinstance(out, OutputPath) else OutputPath(out)
     try:
         return _execute(prepared, ranks, out, watch, options, started)
     except NotResumed as error:
@@ -82,62 +131,63 @@ def execute(
 def _execute(
     prepared: Prepared,
     ranks: Ranks,
-    out: Path,
+    out: OutputPath,
     watch: Watch,
     options: Options,
     started: Callable[[int], None],
 ) -> Path | None:
-    config = prepared.config
-    left, saved = earlier_run(prepared, ranks, out, options)
-    ledger = _ledger(prepared, ranks, out, options) if config.chosen.has_ledger else None
-    with contextlib.ExitStack() as stack:
-        with ranks.refuse_together():
-            if ranks.rank == 0:
-                stack.enter_context(lock_parts(prepared, ranks, out, options, left))
-        if left.ended:
+    config, folder = prepared.config, out.folder
+    plan, saved = out.plan(prepared, ranks, options)
+    ledger = _ledger(prepared, ranks, folder, options) if config.chosen.has_ledger else None
+    with out.locked(prepared, ranks, options, plan), contextlib.ExitStack() as stack:
+        if plan.only_merges:
             started(budget.known_cycles(config, prepared.clock) or 0)
-            return _merge(ranks, out, left.replaces, options)
-        index = left.index
+            return out.finish(ranks, options, plan)
+        index = plan.index
         if isinstance(saved, conversion.Conversion):
             assert index is not None
-            index, saved = _converted(prepared, ranks, out, index, saved)
+            index, saved = _converted(prepared, ranks, folder, index, saved)
         capability = _capability(ranks, index)
         run_id = index.run_id if index else ranks.of_all(secrets.token_hex(8))[0]
         if ledger is not None:
             ledger.open(run_id, saved)
-        elif ranks.rank == 0 and (left_over := PartsFolder(out).ledger).exists():
-            note(f"{left_over} belongs to an earlier run; this run keeps no ledger")
+        elif ranks.rank == 0 and folder.ledger.exists():
+            note(f"{folder.ledger} belongs to an earlier run; this run keeps no ledger")
         if ranks.rank == 0:
             say_data(prepared)
         started(index.step if index else 0)
         if ranks.rank == 0:
-            watch = stack.enter_context(trackers.following(config, out, run_id, watch))
+            watch = stack.enter_context(trackers.following(config, folder, run_id, watch))
         _run(prepared, ranks, out, run_id, watch, options, saved, capability, stack, ledger)
         # From here on all parts are complete.
-        return _merge(ranks, out, left.replaces, options)
+        return out.finish(ranks, options, plan)
 
 
 def _converted(
-    prepared: Prepared, ranks: Ranks, out: Path, index: Index, taken: conversion.Conversion
+    prepared: Prepared,
+    ranks: Ranks,
+    folder: PartsFolder,
+    index: Index,
+    taken: conversion.Conversion,
 ) -> tuple[Index, State]:
     """Convert a checkpoint. Returns its new index and the state of this rank. Raises RunFailed."""
     # Until the nodes have accepted their state, the files stay as their version can resume them.
     trial = replace(prepared, clock=clock_of_state(prepared.clock, taken.saved["host"]))
     transport = _transport(trial, ranks)
     host = _host(trial, ranks, transport, lambda *rows: None, lambda now: None, None, taken.saved)
-    _restore(ranks, transport, host, taken.saved, out)
+    _restore(ranks, transport, host, taken.saved, folder)
     host.finish()
-    index = conversion.write(prepared, ranks, out, index, taken)
+    index = conversion.write(prepared, ranks, folder, index, taken)
     with ranks.refuse_together():
-        return index, checkpoint.read_state(out, index, ranks.rank)
+        return index, checkpoint.read_state(folder, index, ranks.rank)
 
 
-def _ledger(prepared: Prepared, ranks: Ranks, out: Path, options: Options) -> LedgerRun:
+def _ledger(prepared: Prepared, ranks: Ranks, folder: PartsFolder, options: Options) -> LedgerRun:
     with ranks.refuse_together():
         extras.require("ledger", "ledger.kind", prepared.config.ledger.kind)
     from healmpi.runs.ledger_run import LedgerRun
 
-    return LedgerRun(prepared, ranks, out, options)
+    return LedgerRun(prepared, ranks, folder, options.force)
 
 
 def _capability(ranks: Ranks, index: Index | None) -> str:
@@ -149,17 +199,10 @@ def _capability(ranks: Ranks, index: Index | None) -> str:
     return here
 
 
-def _merge(ranks: Ranks, out: Path, force: bool, options: Options) -> Path | None:
-    with ranks.fail_together():
-        if not ranks.leads:
-            return None
-        return merge.merge(out, remove_parts=not options.limits.keep, force=force, note=note)
-
-
 def _run(
     prepared: Prepared,
     ranks: Ranks,
-    out: Path,
+    out: OutputPath,
     run_id: str,
     watch: Watch,
     options: Options,
@@ -169,20 +212,24 @@ def _run(
     ledger: LedgerRun | None,
 ) -> None:
     """Run all remaining cycles, and complete the part of this rank."""
-    config = prepared.config
+    config, folder = prepared.config, out.folder
     if saved is not None:
         prepared = replace(prepared, clock=clock_of_state(prepared.clock, saved["host"]))
     with ranks.fail_together():
-        writer = rank_part.opened(prepared, ranks, out, run_id, saved)
+        writer = rank_part.opened(prepared, ranks, folder, run_id, saved)
     with _closing(writer):
         transport = _transport(prepared, ranks)
         real: RealTimeRun | None = None
         if isinstance(prepared.clock, RealTimeClock):
             assert isinstance(transport, RealTimeTransport)
             with ranks.fail_together():
-                more = transport.observed, saved is not None, until_merged
-                real = RealTimeRun(prepared, ranks, out, run_id, writer, *more)
-        saver = StateSaver(ranks, out, writer, options.limits, prepared, run_id, saved, capability)
+                more = transport.observed, saved is not None, out.inherit_lock
+                real = RealTimeRun(prepared, ranks, folder, run_id, writer, *more)
+                if real.journal is not None:
+                    until_merged.callback(real.journal.close)  # also if the run is stopped
+        saver = StateSaver(
+            ranks, folder, writer, options.limits, prepared, run_id, saved, capability
+        )
         if real is not None:
             saver.of_dead = real.states_of_dead
         host = _host(prepared, ranks, transport, real or writer.append, watch, saver, saved)
@@ -190,7 +237,7 @@ def _run(
             assert isinstance(host, Host)
             host.keep_ledger(ledger.members(transport.facts))
         if saved is not None:
-            _restore(ranks, transport, host, saved, out)
+            _restore(ranks, transport, host, saved, folder)
             transport.facts.add("resumed")
         host.run()
         host.finish()
@@ -225,7 +272,7 @@ def _transport(prepared: Prepared, ranks: Ranks) -> Transport:
 
 
 def _restore(
-    ranks: Ranks, transport: Transport, host: AnyHost, saved: dict[str, Any], out: Path
+    ranks: Ranks, transport: Transport, host: AnyHost, saved: dict[str, Any], folder: PartsFolder
 ) -> None:
     """Restore the state of the nodes.
 
@@ -236,7 +283,7 @@ def _restore(
             host.resume(saved["cycle"], saved["host"])
     except RunFailed as error:
         transport.finish()
-        raise NotResumed(f"{PartsFolder(out).path} cannot be resumed: {error}") from None
+        raise NotResumed(f"{folder.path} cannot be resumed: {error}") from None
 
 
 def _host(

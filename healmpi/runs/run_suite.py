@@ -5,18 +5,24 @@ from __future__ import annotations
 import contextlib
 import gc
 import time
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 
 from healmpi.config.sections import REALTIME
 from healmpi.engine.end_of_cycle import Progress, Watch
-from healmpi.engine.stop_conditions import STOP_FILE, Limits, Stopped, stop_path, why_stop
+from healmpi.engine.guard import RunFailed
+from healmpi.engine.stop_conditions import STOP_FILE, Limits, Stopped, why_stop
 from healmpi.results.folder import PartsFolder
-from healmpi.results.info import identity, open_run
-from healmpi.results.merge import state_of_parts
+from healmpi.results.info import open_run
 from healmpi.results.schema import ResultsError
-from healmpi.runs import computation, earlier_defaults, run_one
-from healmpi.runs.process import Ranks, note
+from healmpi.runs import computation, run_one
+from healmpi.runs.options import Options
+from healmpi.runs.output_path import contents
+from healmpi.runs.output_path.contents import Contents
+from healmpi.runs.output_path.owner import OutputPath
+from healmpi.runs.preparation import prepare
+from healmpi.runs.process import Ranks, Refused, note
 from healmpi.runs.progress import SuiteBar
 from healmpi.runs.suite_file import Experiment, Suite
 from healmpi.settings import UsageError, plural
@@ -35,18 +41,17 @@ def state(experiment: Experiment, folder: Path, verify: bool = True) -> tuple[st
 
     - verify: whether to check digests
     """
-    path = result_path(experiment, folder)
-    if not path.exists():
-        return OPEN, ""
-    try:
-        complete, found = identity(path, verify=verify)
-    except ResultsError as error:
-        return OTHER, str(error)
-    why = experiment.config.identity().difference(found)
-    if why and not earlier_defaults.is_stored_as(experiment.config, found):
-        return OTHER, f"{path.name} belongs to another run: {why}"
+    parts = PartsFolder(result_path(experiment, folder))
+    return _state(experiment, contents.read_results(parts, verify))
+
+
+def _state(experiment: Experiment, found: Contents) -> tuple[str, str]:
+    if found.results is None:
+        return (OTHER if found.unreadable else OPEN), found.unreadable
+    if why := found.difference(experiment.config):
+        return OTHER, f"{result_path(experiment, Path()).name} belongs to another run: {why}"
     # A file that was merged from an unfinished run does not count as done.
-    return (DONE if complete else OPEN), ""
+    return (DONE if found.results.complete else OPEN), ""
 
 
 def result_path(experiment: Experiment, folder: Path) -> Path:
@@ -83,17 +88,18 @@ def run(
     Raises Refused if an existing file is in the way or the folder cannot be created. Also raises
     Stopped and StepTimeout.
     """
+    paths = {one.name: OutputPath(result_path(one, folder)) for one in suite.experiments}
     experiments = (
-        replace(one, config=earlier_defaults.continued(one.config, result_path(one, folder), ranks))
+        replace(one, config=paths[one.name].continued(one.config, ranks, verify))
         for one in suite.experiments
     )
     suite = replace(suite, experiments=tuple(experiments))
-    states = ranks.of_first(lambda: _states(suite, folder, force, verify))
+    states = ranks.of_first(lambda: _states(suite, folder, paths, force, verify))
     ranks.check_shared(folder)
     outcomes = [Outcome(one) for one in suite.experiments]
     todo = [one for one, state in zip(outcomes, states, strict=True) if state != DONE]
     with SuiteBar(suite, [one.experiment for one in todo], ranks.rank == 0) as bar:
-        runner = _Runner(ranks, folder, force, limits, bar)
+        runner = _Runner(ranks, folder, paths, force, limits, bar)
         for outcome in todo:
             runner.take(outcome)
         # Retry experiments that were running elsewhere: those processes may have ended early.
@@ -102,17 +108,19 @@ def run(
     return outcomes
 
 
-def _states(suite: Suite, folder: Path, force: bool, verify: bool) -> list[str]:
+def _states(
+    suite: Suite, folder: Path, paths: Mapping[str, OutputPath], force: bool, verify: bool
+) -> list[str]:
     """On rank 0, create the folder and return the state of each experiment. Raises UsageError."""
     try:
         folder.mkdir(parents=True, exist_ok=True)
     except OSError as error:
         allowed = f"expected a folder that exists or can be created ({error.strerror})"
         raise UsageError("-o", str(folder), allowed) from None
-    found = [state(one, folder, verify) for one in suite.experiments]
+    found = [_state(one, paths[one.name].look(verify)) for one in suite.experiments]
     for one, (known, _) in zip(suite.experiments, found, strict=True):
         if known == DONE:
-            _remove_merged_parts(one, folder)
+            paths[one.name].remove_merged_parts(one.config, verify)
     others = [why for known, why in found if known == OTHER]
     if others and not force:
         more = f"; and {len(others) - 3} more" if len(others) > 3 else ""
@@ -120,7 +128,7 @@ def _states(suite: Suite, folder: Path, force: bool, verify: bool) -> list[str]:
     states = [known for known, _ in found]
     done = [one for one, known in zip(suite.experiments, states, strict=True) if known == DONE]
     if len(done) < len(states):
-        _note_earlier([result_path(one, folder) for one in done])
+        _note_earlier([paths[one.name].path for one in done])
     return states
 
 
@@ -137,24 +145,6 @@ def _note_earlier(done: list[Path]) -> None:
             f"{earlier[0]}; if a corrected result in CHANGELOG.md concerns them, they are not "
             "comparable with the new ones; remove their files to repeat them"
         )
-
-
-def _remove_merged_parts(experiment: Experiment, folder: Path) -> None:
-    """Remove parts that are already merged into the complete results file.
-
-    They are left if a suite is killed after merging them. Parts of another run, for example of a
-    longer one that was killed, are kept.
-    """
-    parts = PartsFolder(result_path(experiment, folder))
-    if parts.is_running():
-        return
-    if parts.leftovers():
-        known = state_of_parts(parts.out)
-        if known is None or not known.ended:
-            return
-        if experiment.config.identity().difference(known.identity):
-            return
-    parts.remove()
 
 
 def _fits(experiment: Experiment, ranks: Ranks) -> bool:
@@ -174,6 +164,7 @@ class _Runner:
 
     ranks: Ranks
     folder: Path
+    paths: Mapping[str, OutputPath]
     force: bool
     limits: Limits
     bar: SuiteBar
@@ -185,7 +176,7 @@ class _Runner:
         """
         experiment, ranks = outcome.experiment, self.ranks
         limits = self.limits.with_files(
-            self.folder / STOP_FILE, stop_path(result_path(experiment, self.folder))
+            self.folder / STOP_FILE, self.paths[experiment.name].stop_file
         )
         reasons = ranks.allgather(why_stop(limits))
         reason = reasons[0]
@@ -214,9 +205,10 @@ class _Runner:
         """Return RUNNING or DONE if another process has taken the experiment, else ''."""
 
         def look() -> str:
-            if PartsFolder(result_path(experiment, self.folder)).is_running():
+            out = self.paths[experiment.name]
+            if out.folder.is_running():
                 return RUNNING
-            return DONE if state(experiment, self.folder)[0] == DONE else ""
+            return DONE if out.look().is_done(experiment.config) else ""
 
         return self.ranks.of_first(look)
 
@@ -224,15 +216,15 @@ class _Runner:
         self, experiment: Experiment, limits: Limits, ranks: Ranks, watch: Watch
     ) -> Failure | None:
         """Run an experiment on these ranks. Returns why it failed, or None. Raises Stopped."""
-        prepared, out = None, result_path(experiment, self.folder)
+        prepared, out = None, self.paths[experiment.name]
         # Continue from the checkpoint that a stopped suite has left, or start again.
-        options = run_one.Options(self.force, resume=True, renew=True, limits=limits)
+        options = Options(self.force, resume=True, renew=True, limits=limits)
         try:
-            prepared = run_one.prepare(experiment.config, ranks)
+            prepared = prepare(experiment.config, ranks)
             run_one.execute(prepared, ranks, out, watch, options, self.bar.skip)
-        except (run_one.Refused, run_one.RunFailed) as error:
+        except (Refused, RunFailed) as error:
             # Damaged or foreign files of an earlier run are a failure, not wrong usage.
-            return str(error), isinstance(error, run_one.Refused) and prepared is None
+            return str(error), isinstance(error, Refused) and prepared is None
         return None
 
     def _run_on_first(self, experiment: Experiment, limits: Limits) -> Failure | None:

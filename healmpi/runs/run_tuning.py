@@ -11,6 +11,7 @@ from pathlib import Path
 from healmpi.config.sections import LOCKSTEP
 from healmpi.engine.stop_conditions import STOP_FILE, Limits
 from healmpi.results import info
+from healmpi.results.folder import alone_in
 from healmpi.results.schema import ResultsError
 from healmpi.results.scores import StoredScore, all_goals
 from healmpi.runs import run_suite, tuning_file
@@ -79,8 +80,10 @@ def _standing(outcome: Outcome, folder: Path, verify: bool) -> Standing:
     """Raises UsageError if the results cannot be read, since the trial might have been the best."""
     if outcome.failure is not None:
         return FAILED
+    # The suite has verified or written all other files.
+    path, verify = result_path(outcome.experiment, folder), verify and outcome.elsewhere
     try:
-        reasons, found = info.conclusion(result_path(outcome.experiment, folder), verify=verify)
+        reasons, found = info.conclusion(path, verify=verify)
     except ResultsError as error:
         raise UsageError("-o", str(folder), f"{error}; --force replaces it") from None
     config, figures = outcome.experiment.config, {one.name: one.value for one in found}
@@ -102,10 +105,10 @@ def _store(best: Mapping[str, Choice], out: Path) -> None:
     """Add choices to those in the folder. Raises UsageError."""
     draft = out / f".{tuning_file.FILE}.{os.getpid()}"
     try:
-        draft.write_text(
-            tuning_file.as_toml(tuning_file.stored(out) | dict(best)), encoding="utf-8"
-        )
-        draft.replace(out / tuning_file.FILE)
+        with alone_in(out, out):  # other processes add their choices too
+            choices = tuning_file.stored(out) | dict(best)
+            draft.write_text(tuning_file.as_toml(choices), encoding="utf-8")
+            draft.replace(out / tuning_file.FILE)
     except OSError as error:
         raise UsageError("-o", str(out), f"it cannot be written ({error.strerror})") from None
 

@@ -32,6 +32,7 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from healmpi.config.configuration import Config
     from healmpi.engine.end_of_cycle import Progress, Watch
+    from healmpi.results.folder import PartsFolder
 
 DEFAULTS = {
     "WANDB_ERROR_REPORTING": "false",
@@ -64,18 +65,16 @@ def check(config: Config) -> None:
 
 
 @contextlib.contextmanager
-def following(config: Config, out: Path, run_id: str, watch: Watch) -> Iterator[Watch]:
+def following(config: Config, parts: PartsFolder, run_id: str, watch: Watch) -> Iterator[Watch]:
     """Context manager: yields a function that calls `watch` and informs the trackers."""
     if not config.results.trackers:
         yield watch
         return
-    from healmpi.results.folder import PartsFolder
     from healmpi.runs.process import note
 
     environment = DEFAULTS | os.environ
     if not SERVERS_OF_WANDB & environment.keys():
         environment["WANDB_MODE"] = "offline"
-    parts = PartsFolder(out)
     parts.path.mkdir(exist_ok=True)
     history = os.open(parts.tracked(run_id), os.O_RDWR | os.O_CREAT | os.O_APPEND, 0o666)
     program = subprocess.Popen(
@@ -104,8 +103,8 @@ def following(config: Config, out: Path, run_id: str, watch: Watch) -> Iterator[
                 os.write(history, b"\n" + json.dumps(message).encode())
             send(message)
 
-    head = {"trackers": config.results.trackers, "folder": str(out.parent.absolute())}
-    send(head | {"name": out.stem, "run_id": run_id, "history": history} | _options(config))
+    head = {"trackers": config.results.trackers, "folder": str(parts.out.parent.absolute())}
+    send(head | {"name": parts.out.stem, "run_id": run_id, "history": history} | _options(config))
     os.set_blocking(pipe, False)
     try:
         yield inform

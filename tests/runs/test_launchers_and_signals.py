@@ -23,6 +23,7 @@ from healmpi.cli import dispatch
 from healmpi.cli.run import _left
 from healmpi.engine import stop_conditions
 from healmpi.engine.checkpoints import checkpoint
+from healmpi.results.folder import PartsFolder
 
 OVERLAY = sets("run.algorithm=elevator", "run.nodes=4", "run.cycles=2")
 """A run of the overlay alone, which does not load torch."""
@@ -122,7 +123,11 @@ def test_after_a_signal_the_message_says_what_was_saved(number, tmp_path):
     process = start_forked([python(), "-m", "healmpi", "run", *long, "-o", "a.h5"], tmp_path)
     parts = tmp_path / "a.h5.parts"
     wait_until(
-        lambda: checkpoint.find(tmp_path / "a.h5") if saving else any(parts.glob("rank-*.h5")),
+        lambda: (
+            checkpoint.find(PartsFolder(tmp_path / "a.h5"))
+            if saving
+            else any(parts.glob("rank-*.h5"))
+        ),
         60,
         "something is written",
     )

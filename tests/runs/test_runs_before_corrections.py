@@ -152,7 +152,7 @@ def test_a_suite_says_that_it_adds_to_results_of_an_earlier_version(tmp_path, ca
 def stopped_by_first_version(overrides: list[str], out: Path) -> Path:
     with uncorrected.reading(True):
         until(overrides, out, 1)
-    checkpoint.commit(out, replace(checkpoint.find(out), healmpi="0.1.0"))
+    checkpoint.commit(PartsFolder(out), replace(checkpoint.find(PartsFolder(out)), healmpi="0.1.0"))
     return out
 
 

@@ -17,6 +17,7 @@ from offline_wandb import wandb_history
 
 from healmpi.config.configuration import Config
 from healmpi.engine.end_of_cycle import Progress
+from healmpi.results.folder import PartsFolder
 from healmpi.runs import trackers
 from healmpi.settings import UsageError
 
@@ -62,7 +63,7 @@ def follow(folder, cycles: int = 3) -> list[int]:
     """Follow a run without nodes. Returns the cycles of which the progress bar has heard."""
     config, heard = Config.load(None, ["results.trackers=wandb"]).resolve(), []
     with trackers.following(
-        config, folder / "a.h5", "0123456789", lambda state: heard.append(state.cycle)
+        config, PartsFolder(folder / "a.h5"), "0123456789", lambda state: heard.append(state.cycle)
     ) as watch:
         for cycle in range(cycles + 1):  # cycle 0 is one of warm-up
             watch(Progress(cycle, 8, 2, 0.5 if cycle != 2 else float("nan")))
@@ -195,7 +196,9 @@ def offline(tmp_path, monkeypatch):
 def follow_start(folder, names: list[str], cycles: range, *overrides: str) -> None:
     """One start of a run, whose score is a thousandth of the cycle."""
     config = Config.load(None, [f"results.trackers={json.dumps(names)}", *overrides]).resolve()
-    with trackers.following(config, folder / "a.h5", "0123456789", lambda state: None) as watch:
+    with trackers.following(
+        config, PartsFolder(folder / "a.h5"), "0123456789", lambda state: None
+    ) as watch:
         for cycle in cycles:
             watch(Progress(cycle, 8, 2, cycle / 1000))
 

@@ -30,7 +30,7 @@ from healmpi.engine.checkpoints import state_file
 from healmpi.engine.checkpoints.state_file import Damaged
 from healmpi.results.folder import PartsFolder, write_whole
 from healmpi.results.integrity import table_of
-from healmpi.results.merge import state_of_parts
+from healmpi.results.merge import PartsState, state_of_parts
 from healmpi.results.parts import Part, examine
 from healmpi.results.schema import COMMITTED, ResultsError
 from healmpi.settings import Misuse, UsageError
@@ -125,13 +125,13 @@ class TooOld(Unusable):
     """A checkpoint in a format before OLDEST."""
 
 
-def write_state(out: Path, step: int, rank: int, state: dict[str, Any]) -> str:
+def write_state(folder: PartsFolder, step: int, rank: int, state: dict[str, Any]) -> str:
     """Write the state of a rank. Returns its digest.
 
     Raises OSError, or Misuse if the state is not plain data.
     """
     try:
-        return state_file.write(PartsFolder(out).state(step, rank), state)
+        return state_file.write(folder.state(step, rank), state)
     except (NotPlain, RecursionError) as error:  # custom classes can hold anything
         what = str(error) if isinstance(error, NotPlain) else "it is nested too deeply"
         plain = (
@@ -141,12 +141,11 @@ def write_state(out: Path, step: int, rank: int, state: dict[str, Any]) -> str:
         raise Misuse(f"the state of nodes cannot be saved: {what}; {plain}") from None
 
 
-def commit(out: Path, index: Index) -> None:
+def commit(folder: PartsFolder, index: Index) -> None:
     """Make this checkpoint the current one, and remove older ones.
 
     Called on the first rank when all states have been written. Raises OSError.
     """
-    folder = PartsFolder(out)
     write_whole(folder.index, _text(asdict(index)))
     for state in folder.states():
         if state.step < index.step:
@@ -162,12 +161,14 @@ def _text(table: dict[str, Any]) -> bytes:
     return json.dumps(table | {"sha256": digest}, indent=1).encode()
 
 
-def find(out: Path) -> Index | None:
+def find(folder: PartsFolder, parts: PartsState | None = None) -> Index | None:
     """The index of the current checkpoint, or None if there is none.
+
+    - parts: the state of the parts, if it is known; format 3 needs it
 
     Raises Unusable if it cannot be read.
     """
-    path = PartsFolder(out).index
+    path = folder.index
     try:
         if not os.path.lexists(path):
             return None
@@ -176,14 +177,14 @@ def find(out: Path) -> Index | None:
             raise Damaged("it is not a regular file")
         if found.st_size > LARGEST_INDEX_BYTES:
             raise Damaged("it is too large to be a checkpoint index")
-        return _index(out, path.read_bytes())
+        return _index(folder, path.read_bytes(), parts)
     except OSError as error:
         raise Unusable(path, f"it cannot be read ({error.strerror or error})") from None
     except Damaged as error:
         raise Unusable(path, f"it is damaged ({error})") from None
 
 
-def _index(out: Path, content: bytes) -> Index:
+def _index(folder: PartsFolder, content: bytes, parts: PartsState | None) -> Index:
     """Parse an index file. Raises Damaged, Unusable and OSError."""
     try:
         table = json.loads(content)
@@ -193,17 +194,15 @@ def _index(out: Path, content: bytes) -> Index:
     if type(version) is int and not OLDEST <= version <= VERSION:
         which, kind = ("an earlier", TooOld) if version < OLDEST else ("a later", Unusable)
         known = f"its format is {version}, and this version reads {OLDEST} to {VERSION}"
-        raise kind(
-            PartsFolder(out).index, f"it is a checkpoint of {which} version of healmpi: {known}"
-        )
+        raise kind(folder.index, f"it is a checkpoint of {which} version of healmpi: {known}")
     table.pop("sha256", None)
     if _text(table) != content:
         raise Damaged("its SHA-256 does not match its content")
     if version == 3:
         # It has only a hash of the configuration, and no digests of data files. The parts have both.
-        known_run = state_of_parts(out)
+        known_run = parts or state_of_parts(folder.out)
         if known_run is None:
-            raise Unusable(PartsFolder(out).part(0), "it cannot be read")
+            raise Unusable(folder.part(0), "it cannot be read")
         table.pop("config_hash", None)
         identity = known_run.identity
         table |= {"config": json.dumps(identity.config), "sources": dict(identity.sources)}
@@ -215,9 +214,9 @@ def _index(out: Path, content: bytes) -> Index:
     return Index(**table | {"states": tuple(table["states"])})
 
 
-def check(index: Index, out: Path, identity: Identity) -> None:
+def check(index: Index, folder: PartsFolder, identity: Identity) -> None:
     """Raise Unusable unless the run with this identity can resume from the checkpoint."""
-    path = PartsFolder(out).path
+    path = folder.path
     why = identity.difference(index.identity, MAY_CHANGE)
     if why:
         raise Unusable(path, why)
@@ -227,14 +226,17 @@ def check(index: Index, out: Path, identity: Identity) -> None:
         )
 
 
-def part_of(out: Path, index: Index, rank: int, rows: dict[str, int]) -> Part:
-    """The part of a rank, up to the checkpoint. rows: the numbers of rows in the rank's state.
+def part_of(
+    folder: PartsFolder, index: Index, rank: int, rows: dict[str, int], examined: Part | None = None
+) -> Part:
+    """The part of a rank, up to the checkpoint. Raises Unusable if it lacks rows.
 
-    Raises Unusable if it does not have them.
+    - rows: the numbers of rows in the rank's state
+    - examined: the whole part, if it has been examined already
     """
-    path = PartsFolder(out).part(rank)
+    path = folder.part(rank)
     try:
-        part = examine(path)
+        part = examined or examine(path)
     except ResultsError as error:
         raise Unusable(path, str(error).replace(str(path), "it", 1)) from None
     if (part.attrs["run_id"], part.attrs["ranks"], part.rank) != (index.run_id, index.ranks, rank):
@@ -245,12 +247,14 @@ def part_of(out: Path, index: Index, rank: int, rows: dict[str, int]) -> Part:
     return replace(part, committed=rows)
 
 
-def read_state(out: Path, index: Index, rank: int, mapped: bool = False) -> dict[str, Any]:
+def read_state(
+    folder: PartsFolder, index: Index, rank: int, mapped: bool = False
+) -> dict[str, Any]:
     """Read the state of a rank. mapped: see state_file.read.
 
     Raises Unusable if the file is missing, damaged, or not the one that belongs to the index.
     """
-    path = PartsFolder(out).state(index.step, rank)
+    path = folder.state(index.step, rank)
     try:
         state = state_file.read(path, index.states[rank], mapped)
         _check_state(state, index)
@@ -262,7 +266,7 @@ def read_state(out: Path, index: Index, rank: int, mapped: bool = False) -> dict
 
 
 def _check_state(state: Any, index: Index) -> None:
-    """Check the outer fields of a rank's state, which runs/resume.py writes.
+    """Check the outer fields of a rank's state, which runs/state_saver.py writes.
 
     The state of the nodes itself is checked where it is restored. Raises Damaged.
     """

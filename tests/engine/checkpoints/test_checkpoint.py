@@ -478,10 +478,10 @@ def test_damaged_checkpoints_are_rejected_and_force_starts_again(what, damage, t
 
 def prepared_state(folder: PartsFolder, host: dict) -> None:
     """Replace the host's state, and update the digest in the index."""
-    index = checkpoint.find(folder.out)
-    state = checkpoint.read_state(folder.out, index, 0) | {"host": host}
-    digest = checkpoint.write_state(folder.out, index.step, 0, state)
-    checkpoint.commit(folder.out, replace(index, states=(digest,)))
+    index = checkpoint.find(folder)
+    state = checkpoint.read_state(folder, index, 0) | {"host": host}
+    digest = checkpoint.write_state(folder, index.step, 0, state)
+    checkpoint.commit(folder, replace(index, states=(digest,)))
 
 
 def test_force_starts_again_if_the_state_does_not_fit_the_nodes(tmp_path):

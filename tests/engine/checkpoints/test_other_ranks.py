@@ -34,7 +34,7 @@ def test_runs_that_change_their_ranks_at_each_stop_give_the_same_tables(tmp_path
     run_many("mpich", 2, runs, tmp_path, tmp_path, "until", "6")
     for number, overrides in enumerate(runs):
         out, whole = tmp_path / f"{number}.h5", tmp_path / f"whole-{number}.h5"
-        assert checkpoint.find(out).ranks == 2
+        assert checkpoint.find(PartsFolder(out)).ranks == 2
         assert_same(
             tables(execute(overrides, whole)), tables(until(overrides, out, None)), str(overrides)
         )
@@ -104,7 +104,7 @@ def test_a_conversion_that_is_killed_at_any_step_loses_nothing(calls, of_three, 
     if calls % 2:
         merge.merge(out, remove_parts=False)
         assert tables(out)["cycles/loss"].tobytes() == of_three[1]["cycles/loss"][:4].tobytes()
-    assert checkpoint.find(out) or PartsFolder(out).converted.index.exists()
+    assert checkpoint.find(PartsFolder(out)) or PartsFolder(out).converted.index.exists()
     assert_same(of_three[1], tables(until(RUN, out, None)), f"killed at call {calls}")
     with h5py.File(out) as file:
         assert "up to cycle 4" in file["provenance"].attrs["earlier_jobs"], "it did not start again"
@@ -112,11 +112,15 @@ def test_a_conversion_that_is_killed_at_any_step_loses_nothing(calls, of_three, 
 
 
 def test_a_state_that_the_nodes_reject_is_not_converted(out):
-    index = checkpoint.find(out)
-    state = checkpoint.read_state(out, index, 1)
+    index = checkpoint.find(PartsFolder(out))
+    state = checkpoint.read_state(PartsFolder(out), index, 1)
     state["host"]["population"]["nodes"][4]["parts"]["rule"]["own"]["model"] = [0.0] * 3
-    digests = index.states[0], checkpoint.write_state(out, index.step, 1, state), index.states[2]
-    checkpoint.commit(out, replace(index, states=digests))
+    digests = (
+        index.states[0],
+        checkpoint.write_state(PartsFolder(out), index.step, 1, state),
+        index.states[2],
+    )
+    checkpoint.commit(PartsFolder(out), replace(index, states=digests))
     before = files(out)
     with pytest.raises(run_one.RunFailed, match="its models have 3 values, but they now have 8"):
         until(RUN, out, None)

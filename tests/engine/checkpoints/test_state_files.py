@@ -294,7 +294,10 @@ CONFIG = '{"run":{"cycles":9}}'
 def saved(out: Path, step: int, ranks: int = 2) -> Index:
     """Save a checkpoint of this many ranks after this many cycles."""
     PartsFolder(out).path.mkdir(exist_ok=True)
-    states = [checkpoint.write_state(out, step, rank, held(rank, step)) for rank in range(ranks)]
+    states = [
+        checkpoint.write_state(PartsFolder(out), step, rank, held(rank, step))
+        for rank in range(ranks)
+    ]
     index = Index(
         step,
         step,
@@ -306,16 +309,18 @@ def saved(out: Path, step: int, ranks: int = 2) -> Index:
         sources={"rule_sha256": "é"},
         states=tuple(states),
     )
-    checkpoint.commit(out, index)
+    checkpoint.commit(PartsFolder(out), index)
     return index
 
 
 def test_a_checkpoint_is_found_and_replaces_the_previous_one(tmp_path):
     out = tmp_path / "x.h5"
-    assert checkpoint.find(out) is None
+    assert checkpoint.find(PartsFolder(out)) is None
     saved(out, 3)
     index = saved(out, 5)
-    assert checkpoint.find(out) == index and checkpoint.read_state(out, index, 1) == held(1, 5)
+    assert checkpoint.find(PartsFolder(out)) == index and checkpoint.read_state(
+        PartsFolder(out), index, 1
+    ) == held(1, 5)
     assert [state[:2] for state in PartsFolder(out).states()] == [(5, 0), (5, 1)]
 
 
@@ -340,7 +345,7 @@ def test_a_change_of_any_byte_of_an_index_is_noticed(tmp_path):
             Unusable,
             match=r"cannot resume from .*checkpoint.json: it is .*; --force starts again",
         ):
-            checkpoint.find(tmp_path / "x.h5")
+            checkpoint.find(PartsFolder(tmp_path / "x.h5"))
 
 
 @pytest.mark.parametrize(
@@ -359,7 +364,7 @@ def test_an_impossible_index_with_a_valid_digest_is_rejected(change, tmp_path):
     digest = hashlib.sha256(json.dumps(table).encode()).hexdigest()
     path.write_text(json.dumps(table | {"sha256": digest}, indent=1))
     with pytest.raises(Unusable):
-        checkpoint.find(tmp_path / "x.h5")
+        checkpoint.find(PartsFolder(tmp_path / "x.h5"))
 
 
 @pytest.mark.parametrize(
@@ -391,10 +396,10 @@ def test_the_difference_between_a_run_and_its_checkpoint_is_named(here, why, tmp
     index = saved(out, 4)
     mine = Identity(here.get("config", json.loads(CONFIG)), here.get("sources", {}))
     if why is None:
-        checkpoint.check(index, out, mine)
+        checkpoint.check(index, PartsFolder(out), mine)
         return
     with pytest.raises(Unusable) as refusal:
-        checkpoint.check(index, out, mine)
+        checkpoint.check(index, PartsFolder(out), mine)
     assert (
         str(refusal.value)
         == f"cannot resume from {PartsFolder(out).path}: {why}; --force starts again"
@@ -411,7 +416,7 @@ def test_a_checkpoint_of_an_earlier_version_is_rejected_as_such(tmp_path):
         Unusable,
         match=r"of an earlier version of healmpi: its format is 2, and this version reads 3 to 5; --force starts again",
     ):
-        checkpoint.find(tmp_path / "x.h5")
+        checkpoint.find(PartsFolder(tmp_path / "x.h5"))
 
 
 def test_states_of_other_ranks_other_cycles_and_other_runs_are_not_mixed(tmp_path):
@@ -421,7 +426,7 @@ def test_states_of_other_ranks_other_cycles_and_other_runs_are_not_mixed(tmp_pat
     saved(out, 4)
     earlier = folder.state(4, 0).read_bytes()
     index = saved(out, 5)
-    checkpoint.write_state(other, 5, 0, held(0, 5, wall_s=2.0))
+    checkpoint.write_state(PartsFolder(other), 5, 0, held(0, 5, wall_s=2.0))
     mine = folder.state(5, 0).read_bytes()
     for content in (folder.state(5, 1).read_bytes(), earlier, foreign.state(5, 0).read_bytes()):
         folder.state(5, 0).write_bytes(content)
@@ -429,14 +434,14 @@ def test_states_of_other_ranks_other_cycles_and_other_runs_are_not_mixed(tmp_pat
             Unusable,
             match=r"cannot resume from .*state-5-rank-00000: .*does not match its digest in checkpoint.json",
         ):
-            checkpoint.read_state(out, index, 0)
+            checkpoint.read_state(PartsFolder(out), index, 0)
     folder.state(5, 0).unlink()
     with pytest.raises(
         Unusable, match=r"state-5-rank-00000: it cannot be read \(No such file or directory"
     ):
-        checkpoint.read_state(out, index, 0)
+        checkpoint.read_state(PartsFolder(out), index, 0)
     folder.state(5, 0).write_bytes(mine)
-    assert checkpoint.read_state(out, index, 0)["cycle"] == 5
+    assert checkpoint.read_state(PartsFolder(out), index, 0)["cycle"] == 5
 
 
 @pytest.mark.parametrize(
@@ -451,11 +456,11 @@ def test_an_impossible_state_with_a_valid_digest_is_rejected(change, tmp_path):
     out = tmp_path / "x.h5"
     index = saved(out, 4, 1)
     for one in (held(0, 4) | change, [], "x"):
-        digest = checkpoint.write_state(out, 4, 0, one)
+        digest = checkpoint.write_state(PartsFolder(out), 4, 0, one)
         with pytest.raises(
             Unusable, match=r"cannot resume from .*state-4-rank-00000: it is damaged \("
         ):
-            checkpoint.read_state(out, dataclasses.replace(index, states=(digest,)), 0)
+            checkpoint.read_state(PartsFolder(out), dataclasses.replace(index, states=(digest,)), 0)
 
 
 @pytest.mark.parametrize("kind", ["fifo", "folder", "link"])
@@ -470,7 +475,9 @@ def test_pipes_and_folders_in_place_of_a_file_are_rejected_immediately(name, kin
     with pytest.raises(
         Unusable, match=rf"cannot resume from .*{name}: it (is damaged|cannot be read) \("
     ):
-        checkpoint.find(out) if name == "checkpoint.json" else checkpoint.read_state(out, index, 0)
+        checkpoint.find(PartsFolder(out)) if name == "checkpoint.json" else checkpoint.read_state(
+            PartsFolder(out), index, 0
+        )
 
 
 def test_links_in_place_of_temporary_files_are_not_followed(tmp_path):
@@ -483,8 +490,8 @@ def test_links_in_place_of_temporary_files_are_not_followed(tmp_path):
     index = saved(out, 4, 1)
     assert (
         precious.read_text() == "dear"
-        and checkpoint.find(out) == index
-        and checkpoint.read_state(out, index, 0) == held(0, 4)
+        and checkpoint.find(PartsFolder(out)) == index
+        and checkpoint.read_state(PartsFolder(out), index, 0) == held(0, 4)
     )
 
 
@@ -593,9 +600,9 @@ def test_an_attribute_that_cannot_be_saved_is_named_with_its_class(tmp_path):
         Misuse,
         match=r"the state of nodes cannot be saved: Inner\.count\.0 is of type function; .*define state\(\) and restore\(\)",
     ):
-        checkpoint.write_state(tmp_path / "x.h5", 1, 0, {"nodes": {3: one.state()}})
+        checkpoint.write_state(PartsFolder(tmp_path / "x.h5"), 1, 0, {"nodes": {3: one.state()}})
     deep: list = []
     for _ in range(100_000):
         deep = [deep]
     with pytest.raises(Misuse, match="nested too deeply"):
-        checkpoint.write_state(tmp_path / "x.h5", 1, 0, {"nodes": deep})
+        checkpoint.write_state(PartsFolder(tmp_path / "x.h5"), 1, 0, {"nodes": deep})

@@ -128,8 +128,8 @@ def test_a_stored_run_in_real_time_resumes_and_can_be_replayed(name, run, resume
 def test_a_run_whose_samples_were_split_differently_says_so(tmp_path, capfd):
     """Its part is given the partition that a version with another split would have written."""
     out = until(RUNS["epidemic"], tmp_path / "x.h5", STOP)
-    index, part = checkpoint.find(out), PartsFolder(out).part(0)
-    checkpoint.commit(out, replace(index, healmpi="0.1.0"))
+    index, part = checkpoint.find(PartsFolder(out)), PartsFolder(out).part(0)
+    checkpoint.commit(PartsFolder(out), replace(index, healmpi="0.1.0"))
     with h5py.File(part, "r+") as file:
         file["partition/sample_indices"][:] = file["partition/sample_indices"][:][::-1]
         chain_again(file, int(file["flushes"][:].any(axis=1).sum()) - 1)

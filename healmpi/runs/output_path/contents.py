@@ -1,0 +1,97 @@
+"""Reads what lies at an output path. Nothing is changed, and a damaged file is no error yet."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from dataclasses import dataclass, replace
+from typing import NamedTuple
+
+from healmpi.config.configuration import Config
+from healmpi.config.identity import MAY_CHANGE, Identity
+from healmpi.engine.checkpoints import checkpoint
+from healmpi.engine.checkpoints.checkpoint import Index, Unusable
+from healmpi.results import info
+from healmpi.results.folder import PartsFolder
+from healmpi.results.merge import PartsState, state_of_parts
+from healmpi.results.schema import ResultsError
+
+
+class Results(NamedTuple):
+    """A readable results file. complete: False if it was merged from an unfinished run."""
+
+    complete: bool
+    identity: Identity
+
+
+@dataclass(frozen=True, slots=True)
+class Contents:
+    """What lies at an output path. None: there is no such thing that can be read.
+
+    - running: a live run holds the lock; its parts are not read
+    - results, parts, index: the results file, the parts, and the index of their checkpoint
+    - unreadable: why an existing results file cannot be read
+    - unusable: why an existing checkpoint, or the folder of the parts, cannot be read
+    """
+
+    running: bool
+    results: Results | None = None
+    parts: PartsState | None = None
+    index: Index | None = None
+    unreadable: str = ""
+    unusable: Unusable | OSError | None = None
+
+    def has(self, config: Config) -> bool:
+        """Whether the last run that wrote here is this one, apart from what may change."""
+        last = self.parts or (self.index if self.running else None) or self.results
+        return last is not None and not config.identity().difference(last.identity, MAY_CHANGE)
+
+    def difference(self, config: Config) -> str:
+        """How the run of the results file differs from this one; '' if it does not.
+
+        Results hold a value, not whether the user chose it. So a run that has a default of an
+        earlier version counts as the same.
+        """
+        assert self.results is not None
+        there, earlier = self.results.identity, config.with_decay_of_task()
+        why = config.identity().difference(there)
+        return "" if why and earlier and not earlier.identity().difference(there) else why
+
+    def is_done(self, config: Config) -> bool:
+        """Whether the complete results of this run are there."""
+        return self.results is not None and self.results.complete and not self.difference(config)
+
+
+def read(folder: PartsFolder, verify: bool) -> Contents:
+    """Read the results file, the parts and the index. verify: check the digests of the results."""
+    found = read_results(folder, verify)
+    try:
+        if not found.running:
+            found = replace(found, parts=state_of_parts(folder.out))
+        return replace(found, index=checkpoint.find(folder, found.parts))
+    except (Unusable, OSError) as error:
+        return replace(found, unusable=error)
+
+
+def read_results(folder: PartsFolder, verify: bool) -> Contents:
+    """Like `read`, but only the results file."""
+    found = Contents(folder.is_running())
+    if not os.path.exists(folder.out):
+        return found
+    try:
+        return replace(found, results=Results(*info.identity(folder.out, verify=verify)))
+    except ResultsError as error:
+        return replace(found, unreadable=str(error))
+
+
+def stamp(folder: PartsFolder) -> list[object]:
+    """A value that changes whenever `read` would find something else. Opens only the lock."""
+    found: list[object] = [folder.is_running()]
+    paths = [folder.out]
+    with contextlib.suppress(OSError):
+        paths += folder.leftovers()
+    for path in paths:
+        with contextlib.suppress(OSError):
+            one = path.lstat()
+            found.append((path.name, one.st_ino, one.st_size, one.st_mtime_ns, one.st_ctime_ns))
+    return found

@@ -1,0 +1,216 @@
+"""The owner of an output path. A run uses it in this order:
+
+    check       refuse a path that cannot be written, before the data are loaded
+    look        what is there; also `nodes`, `continued`
+    plan        what the run does, and the state from which this rank continues
+    locked      take the lock, and clear what the plan does not need
+    finish      merge the parts into the results file
+
+Only the first rank reads the files, once. It reads them again only if they have changed.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from healmpi.config.configuration import Config
+from healmpi.config.identity import MAY_CHANGE
+from healmpi.engine import budget
+from healmpi.engine.checkpoints import checkpoint
+from healmpi.engine.checkpoints.checkpoint import Index
+from healmpi.engine.stop_conditions import stop_path
+from healmpi.results import merge, preflight
+from healmpi.results.folder import PartsFolder, refusal, refusing
+from healmpi.runs import conversion
+from healmpi.runs.conversion import Conversion
+from healmpi.runs.options import Options
+from healmpi.runs.output_path import contents
+from healmpi.runs.output_path.contents import Contents
+from healmpi.runs.output_path.plan import Plan, to_resume
+from healmpi.runs.preparation import Prepared
+from healmpi.runs.process import Ranks, Refused, note
+from healmpi.settings import UsageError
+
+State = dict[str, Any]
+
+
+class OutputPath:
+    """A results file and everything that a run keeps beside it.
+
+    Creating this object does not access the file system. Methods that take `ranks` are called on
+    all ranks together, and raise Refused instead of UsageError.
+    """
+
+    def __init__(self, path: Path):
+        self.path = path
+        self.folder = PartsFolder(path)
+        self.stop_file = stop_path(path)
+        self._found: Contents | None = None
+        self._stamp: list[object] = []
+        self._is_verified = False
+        self._lock = contextlib.ExitStack()
+        self._has_lock = False
+
+    # What is there.
+
+    def check(self, ranks: Ranks, options: Options) -> None:
+        """Refuse a path that cannot be written, or that not all ranks see."""
+
+        def on_first() -> None:
+            # Create only the last folder, so that a misspelt path is still reported.
+            with contextlib.suppress(OSError):
+                self.path.parent.mkdir()
+            # With `resume`, the plan decides about existing files.
+            preflight.check_output(self.path, options.force or options.resume, 0)
+
+        ranks.of_first(on_first)
+        ranks.check_shared(self.path.parent)
+
+    def look(self, verify: bool = True) -> Contents:
+        """What is there now. verify: whether to check the digests of the results file."""
+        stamp = contents.stamp(self.folder)
+        if self._found is None or stamp != self._stamp or (verify and not self._is_verified):
+            self._found, self._stamp = contents.read(self.folder, verify), stamp
+            self._is_verified = verify or self._found.results is None
+        return self._found
+
+    def nodes(self, config: Config, ranks: int) -> int:
+        """The number of nodes that a checkpoint of this run has, if run.nodes = 0; else `ranks`.
+
+        Such a run took the number from the ranks of its first job, and keeps it on any others.
+
+        - config: not resolved
+        """
+        # What is wrong with the configuration is reported later.
+        with contextlib.suppress(UsageError):
+            if not config.run.nodes and (index := self.look().index) is not None:
+                there = index.identity
+                nodes = max(ranks, int(there.config["run"]["nodes"]))
+                if not config.resolve(nodes).identity().difference(there, MAY_CHANGE):
+                    return nodes
+        return ranks
+
+    def continued(self, config: Config, ranks: Ranks, verify: bool = True) -> Config:
+        """The configuration with which the run continues: it keeps a default that has changed."""
+        earlier = config.with_decay_of_task()
+        if earlier is None or not ranks.of_first(lambda: self.look(verify).has(earlier)):
+            return config
+        note(
+            f"{self.path} keeps the learner.weight_decay = {earlier.learner.weight_decay} that it "
+            f"started with; a new run has {config.learner.weight_decay}"
+        )
+        return earlier
+
+    # What the run does.
+
+    def plan(
+        self, prepared: Prepared, ranks: Ranks, options: Options
+    ) -> tuple[Plan, State | Conversion | None]:
+        """Decide what the run does, and read this rank's state. All ranks continue, or none."""
+        if not options.resume:
+            return Plan(replaces=options.force, discards=options.force), None
+        plan = ranks.of_first(lambda: self._to_resume(prepared, ranks.size, options))
+        if plan.index is None:
+            return plan, None
+        try:
+            if not plan.converts:
+                return plan, self._state(plan.index, ranks)
+            with ranks.refuse_together():
+                return plan, conversion.read(prepared, self.folder, plan.index)
+        except Refused:
+            if options.force:
+                return replace(plan, index=None, converts=False), None
+            raise
+
+    def _to_resume(self, prepared: Prepared, size: int, options: Options) -> Plan:
+        self.folder.refuse_running()
+        with self.folder.alone(), refusing(self.path):
+            self.folder.adopt_converted()
+        return to_resume(self.look(), self.folder, prepared.identity, size, options)
+
+    def _state(self, index: Index, ranks: Ranks) -> State:
+        """Read the state of this rank, and check that all parts have the rows of their states."""
+        with ranks.refuse_together():
+            saved = checkpoint.read_state(self.folder, index, ranks.rank)
+        rows = ranks.of_all(saved["rows"])
+        with ranks.refuse_together():
+            if self._found is not None and ranks.rank == 0:
+                examined = self._found.parts.examined if self._found.parts else {}
+                for rank, needed in enumerate(rows):
+                    known = examined.get(self.folder.part(rank))
+                    checkpoint.part_of(self.folder, index, rank, needed, known)
+        return saved
+
+    # Changes.
+
+    @contextlib.contextmanager
+    def locked(
+        self, prepared: Prepared, ranks: Ranks, options: Options, plan: Plan
+    ) -> Iterator[None]:
+        """Context manager: keep other runs out, and clear the parts that the plan does not need."""
+        self._has_lock = ranks.rank == 0
+        with self._lock:
+            with ranks.refuse_together():
+                if ranks.rank == 0:
+                    with self.folder.alone():
+                        self._clear(plan, _needed_bytes(prepared, ranks))
+                        self._lock.enter_context(self.folder.hold(options.force))
+            yield
+
+    def _clear(self, plan: Plan, size: int) -> None:
+        """Check that the plan is still possible, and only then delete. Raises UsageError."""
+        may_have_parts = plan.discards or plan.index is not None
+        preflight.check_output(self.path, plan.replaces, size, may_have_parts, plan.other)
+        if plan.index is None and not plan.only_merges:
+            self.folder.prepare(plan.discards)
+        elif plan.index is not None and plan.index != self.look().index:
+            raise refusal(self.path, "another process has continued the run in the meantime")
+
+    def inherit_lock(self) -> None:
+        """Inside `locked`, on the first live rank: take the lock that a dead rank has held."""
+        if not self._has_lock and not self.folder.is_running():
+            with contextlib.suppress(UsageError):
+                self._has_lock = bool(self._lock.enter_context(self.folder.hold()))
+
+    def finish(self, ranks: Ranks, options: Options, plan: Plan) -> Path | None:
+        """Merge the parts. Returns the results file on the first live rank. Raises RunFailed."""
+        with ranks.fail_together():
+            if not ranks.leads:
+                return None
+            keep = options.limits.keep
+            return merge.merge(self.path, remove_parts=not keep, force=plan.replaces, note=note)
+
+    def remove_merged_parts(self, config: Config, verify: bool) -> None:
+        """Remove the parts of a run that is done. Raises OSError.
+
+        They are left if it is killed after merging them. Parts of another run, for example of a
+        longer one that was killed, are kept.
+        """
+        found = self.look(verify)
+        if found.running:
+            return
+        parts = found.parts
+        if not self.folder.leftovers() or (
+            parts is not None and parts.ended and not config.identity().difference(parts.identity)
+        ):
+            self.folder.remove()
+
+
+def _needed_bytes(prepared: Prepared, ranks: Ranks) -> int:
+    config, chosen = prepared.config, prepared.config.chosen
+    return preflight.estimate_bytes(
+        nodes=config.run.nodes,
+        cycles=budget.known_cycles(config, prepared.clock) or 1 + config.run.warmup_cycles,
+        kinds=len(chosen.kinds),
+        ranks=ranks.size,
+        model_size=prepared.model_size,
+        view_width=chosen.topology.view_size,
+        static=chosen.topology.static,
+        views_every=config.results.views_every,
+        save_models=config.results.save_models,
+        classes=len(prepared.learner.tested) if prepared.learner else 0,
+    )

@@ -1,0 +1,133 @@
+"""Saves the state of a run as a checkpoint, on all ranks together.
+
+The file formats are those of engine/checkpoints/checkpoint.py.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+from healmpi.engine import budget
+from healmpi.engine.checkpoints import checkpoint
+from healmpi.engine.guard import RunFailed
+from healmpi.engine.stop_conditions import Limits, Stopper
+from healmpi.results.folder import PartsFolder
+from healmpi.results.writer import PartWriter
+from healmpi.runs import computation
+from healmpi.runs.preparation import Prepared
+from healmpi.runs.process import Ranks
+from healmpi.version import __version__
+
+State = dict[str, Any]
+
+
+class StateSaver:
+    """Saves the state of one rank.
+
+    - saved: the state from which the run continues, with its wall times; None for a new run
+    - capability: see checkpoint.Index
+
+    - of_dead: each rank calls it with its own state and the list of dead ranks. On the first live
+      rank it returns a state for each dead rank.
+    """
+
+    def __init__(
+        self,
+        ranks: Ranks,
+        folder: PartsFolder,
+        writer: PartWriter,
+        limits: Limits,
+        prepared: Prepared,
+        run_id: str,
+        saved: dict[str, Any] | None,
+        capability: str,
+    ):
+        self._ranks, self._folder, self._writer = ranks, folder, writer
+        self._prepared, self._run_id = prepared, run_id
+        self._begun = time.perf_counter()
+        self._startup_s = self._begun - prepared.begun
+        self._wall_s: float = saved["wall_s"] if saved else 0.0
+        self._saving_s: float = saved["saving_s"] if saved else 0.0
+        self._capability = capability
+        self._kept: int | None = saved["cycle"] if saved else None
+        self.stopper = Stopper(limits, budget.last_cycle(prepared.config, prepared.clock.period))
+        if ranks.job is not None:
+            self.stopper.are_back = ranks.job.are_back
+        self.of_dead: Callable[[State, list[int]], dict[int, State]] = lambda state, dead: {}
+
+    def seconds(self) -> dict[str, float]:
+        """Return the wall times for the results file."""
+        return {
+            "startup_s": self._startup_s,
+            "wall_s": self._wall_s + time.perf_counter() - self._begun,
+            "checkpoint_s": self._saving_s,
+        }
+
+    def save(self, step: int, cycle: int, state: Callable[[], dict[str, Any]]) -> None:
+        """Write the state of all ranks, then the index that makes it valid. Raises RunFailed."""
+        started = time.perf_counter()
+        ranks = self._ranks
+        # A custom state() can raise any exception.
+        with ranks.fail_together((Exception,)):
+            whole = self._whole(cycle, state())
+            digest = self._write(step, ranks.rank, whole)
+        digests = dict(ranks.allgather((ranks.rank, digest)))
+        with ranks.fail_together():
+            dead = [rank for rank in range(ranks.size) if rank not in digests]
+            for rank, one in self.of_dead(whole, dead).items():
+                digests[rank] = self._write(step, rank, one)
+            if commits := ranks.leads and len(digests) == ranks.size:
+                self._commit(step, cycle, [digest for _, digest in sorted(digests.items())])
+        if not any(ranks.allgather(commits or None)):
+            raise RunFailed(f"a rank has died while the state after cycle {cycle} was being saved")
+        self._kept = cycle
+        took_s = time.perf_counter() - started
+        self._saving_s += took_s
+        self.stopper.saved(took_s)
+
+    def _whole(self, cycle: int, host: State) -> State:
+        """Add what this rank has written so far to the state of its host. Raises OSError."""
+        # Flush the rows first: a state must not refer to rows that are not on disk.
+        with self._telling(self._folder.part(self._ranks.rank)):
+            rows = self._writer.progress()
+        known = self.seconds()
+        times = {"wall_s": known["wall_s"], "saving_s": known["checkpoint_s"]}
+        return {"cycle": cycle, "host": host, "rows": rows} | times
+
+    def _write(self, step: int, rank: int, whole: State) -> str:
+        """Write the state of a rank and return its digest. Raises OSError, Misuse."""
+        with self._telling(self._folder.state(step, rank)):
+            return checkpoint.write_state(self._folder, step, rank, whole)
+
+    def _commit(self, step: int, cycle: int, states: Sequence[str]) -> None:
+        prepared = self._prepared
+        index = checkpoint.Index(
+            step,
+            cycle,
+            self._ranks.size,
+            prepared.config.to_json(),
+            self._run_id,
+            __version__,
+            computation.VERSION,
+            sources=dict(prepared.sources),
+            capability=self._capability,
+            states=tuple(states),
+        )
+        with self._telling(self._folder.index):
+            checkpoint.commit(self._folder, index)
+
+    @contextlib.contextmanager
+    def _telling(self, path: Path) -> Iterator[None]:
+        """Context manager: add the file's name and the last saved checkpoint to an OSError."""
+        try:
+            yield
+        except OSError as error:
+            again = "--resume (or rerunning the suite)"
+            left = f"the checkpoint after cycle {self._kept} is kept, and {again} continues from it"
+            if self._kept is None:
+                left = f"no checkpoint was saved before, so {again} starts from the beginning"
+            raise OSError(error.errno, f"{error.strerror or error}; {left}", str(path)) from None
