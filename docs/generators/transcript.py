@@ -22,7 +22,8 @@ from transcripts.watching import Named, Notes, Tap, Watched
 from healmpi.clocks.choose import host_of, transport_of
 from healmpi.config.configuration import Config
 from healmpi.results.rows import FaultRow
-from healmpi.runs.run_one import Ranks, prepare
+from healmpi.runs.preparation import prepare
+from healmpi.runs.ranks import Ranks
 
 FOLDER = Path(__file__).resolve().parents[1] / "transcripts"
 DOCUMENT = FOLDER.with_suffix(".md")

@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING
 from healmpi.cli.arguments import AS_WRITTEN, add_exit_file
 from healmpi.plugins.finding import path_of
 from healmpi.runs import process
-from healmpi.runs.process import INVALID, USAGE, VALID, Ranks, complain
+from healmpi.runs.process import INVALID, USAGE, VALID, complain
+from healmpi.runs.ranks import Ranks
 from healmpi.settings import UsageError
 
 if TYPE_CHECKING:

@@ -24,7 +24,9 @@ from healmpi.network.urls import without_secrets
 from healmpi.plugins.finding import search_here
 from healmpi.results.commit import with_commit
 from healmpi.runs import process
-from healmpi.runs.process import STOPPED, VALID, Refused, complain
+from healmpi.runs.process import STOPPED, VALID, complain
+from healmpi.runs.ranks import Refused
+from healmpi.runs.standard_streams import guard_output
 from healmpi.settings import UsageError
 from healmpi.version import __version__
 
@@ -51,7 +53,7 @@ def main(given: Sequence[str] | None = None) -> int:
     - given: the arguments; None: those of sys.argv
     """
     if given is None:
-        process.guard_output()
+        guard_output()
         # Otherwise Python searches torch's objects for garbage when it ends: almost half a second.
         atexit.register(gc.freeze)
     search_here()

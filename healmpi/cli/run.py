@@ -22,7 +22,8 @@ from healmpi.engine.stop_conditions import Limits, Stopped
 from healmpi.plugins.finding import path_of
 from healmpi.runs import job_scripts, process, unused_options
 from healmpi.runs.options import Options
-from healmpi.runs.process import FAULT, STOPPED, VALID, Refused
+from healmpi.runs.process import FAULT, STOPPED, VALID
+from healmpi.runs.ranks import Refused
 from healmpi.settings import UsageError
 
 if TYPE_CHECKING:
@@ -104,7 +105,7 @@ def execute(options: argparse.Namespace) -> int:
     if options.dry_run and options.world == "auto" and not process.launched():
         from healmpi.runs.preparation import data_summary
 
-        config = Config.load(options.file, options.overrides).resolve()
+        config = Config.load(options.file, options.overrides).resolve().with_owners()
         unused_options.check_all(config)
         return _show(config, data_summary(config))
     key_file = key_file_of(options, lambda out: out.with_name(f".{out.name}.key"))
@@ -140,7 +141,7 @@ def execute(options: argparse.Namespace) -> int:
             again = "the same command with --resume continues the run"
             process.say(f"stopped {stop}. The state is saved; {again}")
         return STOPPED
-    return ranks.exit_code(None if results is None else conclude(results, new=is_new))
+    return process.exit_code_of(ranks, None if results is None else conclude(results, new=is_new))
 
 
 def _usual_nodes(options: argparse.Namespace, ranks: int, resumed: OutputPath | None) -> int:
@@ -155,7 +156,7 @@ def _resolved_run(
 ) -> tuple[Config, Limits]:
     """Check the options. Raises UsageError."""
     limits = limits_of(options)
-    config = Config.load(options.file, options.overrides).resolve(ranks)
+    config = Config.load(options.file, options.overrides).resolve(ranks).with_owners()
     # A run that has begun with such options can be completed.
     if resumed is None or not resumed.folder.has_begun():
         unused_options.check_all(config)

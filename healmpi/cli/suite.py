@@ -18,7 +18,8 @@ from healmpi.engine.stop_conditions import Limits, Stopped
 from healmpi.plugins.finding import path_of
 from healmpi.runs import process
 from healmpi.runs import suite_file as suites
-from healmpi.runs.process import STOPPED, VALID, Ranks
+from healmpi.runs.process import STOPPED, VALID
+from healmpi.runs.ranks import Ranks
 from healmpi.settings import UsageError
 
 HELP = """Runs a set of experiments and writes FOLDER/NAME.h5 for each. Experiments that
@@ -89,7 +90,9 @@ def _tune(options: argparse.Namespace, ranks: Ranks, limits: Limits) -> int:
     ranks.check_same({f"trial {one.name}": one.config.hash() for one in first})
     from healmpi.runs.run_tuning import tune
 
-    return ranks.exit_code(tune(trials, ranks, options.out, options.force, limits, options.verify))
+    return process.exit_code_of(
+        ranks, tune(trials, ranks, options.out, options.force, limits, options.verify)
+    )
 
 
 def _experiments(options: argparse.Namespace, ranks: Ranks, limits: Limits) -> int:
@@ -103,7 +106,7 @@ def _experiments(options: argparse.Namespace, ranks: Ranks, limits: Limits) -> i
 
     outcomes = run_suite.run(suite, ranks, options.out, options.force, limits, options.verify)
     code = conclude_suite(outcomes, options.out, options.verify) if ranks.leads else None
-    return ranks.exit_code(code)
+    return process.exit_code_of(ranks, code)
 
 
 def _list(options: argparse.Namespace) -> int:

@@ -295,12 +295,6 @@ def _wait_for(place: int) -> bool:
     return False
 
 
-def refresh(folder: Path) -> None:
-    """Renew NFS's cache of a folder that another host has changed."""
-    with contextlib.suppress(OSError):
-        os.listdir(folder)
-
-
 def _is_own_file(found: os.stat_result) -> bool:
     """Whether the file is a regular file without further hard links."""
     return stat.S_ISREG(found.st_mode) and found.st_nlink <= 1

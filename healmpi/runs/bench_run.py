@@ -23,7 +23,8 @@ from healmpi.bench.measuring import GRACE_S, Measurement, Watchdog
 from healmpi.machine import allocator, cores
 from healmpi.results import bench_file
 from healmpi.runs import process
-from healmpi.runs.process import FAULT, INVALID, VALID, Ranks
+from healmpi.runs.process import FAULT, INVALID, VALID
+from healmpi.runs.ranks import Ranks
 from healmpi.settings import plural, wrapped
 from healmpi.version import __version__
 

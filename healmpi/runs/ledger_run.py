@@ -17,7 +17,7 @@ from healmpi.ledger.members import Members
 from healmpi.results.folder import PartsFolder, refusal, refusing, write_whole
 from healmpi.results.preflight import size_text
 from healmpi.runs.preparation import Prepared
-from healmpi.runs.process import Ranks
+from healmpi.runs.ranks import Ranks
 from healmpi.settings import UsageError, table_of
 from healmpi.transport.interface import Facts
 from healmpi.transport.interface import blocks as nodes_of_ranks

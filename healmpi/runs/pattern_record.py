@@ -23,7 +23,8 @@ from healmpi.results.folder import write_whole
 from healmpi.results.schema import ResultsError
 from healmpi.runs import process
 from healmpi.runs.preparation import prepare
-from healmpi.runs.process import FAULT, INVALID, VALID, Ranks
+from healmpi.runs.process import FAULT, INVALID, VALID
+from healmpi.runs.ranks import Ranks
 from healmpi.runs.stored_config import rebuilt
 from healmpi.settings import UsageError, plural
 from healmpi.transport.clock import Lockstep
@@ -47,7 +48,7 @@ def record(ranks: Ranks, results: Path, out: Path, force: bool) -> int:
             process.say(f"the run has failed: {error}")
         return FAULT
     if of_ranks is None:
-        return ranks.exit_code(None)
+        return process.exit_code_of(ranks, None)
     rows, sent = pattern.merged(of_ranks), Counter[tuple[int, str]]()
     for row in rows:
         if not row.members:
@@ -55,11 +56,11 @@ def record(ranks: Ranks, results: Path, out: Path, force: bool) -> int:
     if sent != counted:
         why = "its version of healmpi or its platform may differ. Run it again here"
         process.say(f"the repeated run has sent other messages than {results} counts; {why}")
-        return ranks.exit_code(INVALID)
+        return process.exit_code_of(ranks, INVALID)
     write_whole(out, pattern.lines(config.run.nodes, rows))
     groups = sum(bool(row.members) for row in rows)
     print(f"wrote {out}: {plural(len(rows) - groups, 'message')}, {plural(groups, 'reduction')}")
-    return ranks.exit_code(VALID)
+    return process.exit_code_of(ranks, VALID)
 
 
 def _finished_run(results: Path, ranks: int) -> tuple[Config, Counter[tuple[int, str]]]:

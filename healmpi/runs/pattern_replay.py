@@ -11,7 +11,8 @@ from healmpi.bench import pattern
 from healmpi.bench.pattern import Player
 from healmpi.clocks.choose import transport_of
 from healmpi.machine import allocator
-from healmpi.runs.process import INVALID, VALID, Ranks
+from healmpi.runs.process import INVALID, VALID
+from healmpi.runs.ranks import Ranks
 from healmpi.settings import UsageError, plural
 from healmpi.transport.clock import Lockstep
 

@@ -37,7 +37,8 @@ from healmpi.node import Overlay
 from healmpi.overlay.static import Graph
 from healmpi.overlay.topology import Start
 from healmpi.runs import trackers
-from healmpi.runs.process import Ranks, note, say
+from healmpi.runs.process import note, say
+from healmpi.runs.ranks import Ranks
 from healmpi.settings import UsageError
 from healmpi.transport.clock import Clock, Lockstep
 from healmpi.transport.interface import blocks

@@ -17,7 +17,7 @@ from healmpi.engine.end_of_cycle import Progress
 from healmpi.machine import cores
 from healmpi.results.folder import PartsFolder
 from healmpi.runs.preparation import Prepared
-from healmpi.runs.process import Ranks
+from healmpi.runs.ranks import Ranks
 from healmpi.runs.suite_file import Experiment, Suite
 from healmpi.settings import wrapped
 

@@ -15,7 +15,7 @@ from healmpi.results.folder import PartsFolder
 from healmpi.results.writer import Partition, PartWriter
 from healmpi.runs import computation
 from healmpi.runs.preparation import Prepared
-from healmpi.runs.process import Ranks
+from healmpi.runs.ranks import Ranks
 from healmpi.transport.clock import RealTimeClock
 
 Facts = Mapping[str, str | int | float]

@@ -19,7 +19,8 @@ from healmpi.results.rows import CycleRows, FaultRow, GroupRow
 from healmpi.results.schema import ResultsError
 from healmpi.results.writer import DeadPart, PartWriter
 from healmpi.runs.preparation import Prepared
-from healmpi.runs.process import Ranks, say
+from healmpi.runs.process import say
+from healmpi.runs.ranks import Ranks
 from healmpi.transport.clock import TICKS_IN_S
 
 RankFacts = dict[str, int | float | str]

@@ -36,7 +36,8 @@ from healmpi.runs import conversion, rank_part, trackers
 from healmpi.runs.options import Options
 from healmpi.runs.output_path.owner import OutputPath
 from healmpi.runs.preparation import Prepared, prepare, say_data
-from healmpi.runs.process import Ranks, note
+from healmpi.runs.process import note
+from healmpi.runs.ranks import Ranks
 from healmpi.runs.real_time_run import RealTimeRun
 from healmpi.runs.state_saver import State, StateSaver
 from healmpi.transport.clock import Lockstep, RealTimeClock

@@ -22,8 +22,9 @@ from healmpi.runs.output_path import contents
 from healmpi.runs.output_path.contents import Contents
 from healmpi.runs.output_path.owner import OutputPath
 from healmpi.runs.preparation import prepare
-from healmpi.runs.process import Ranks, Refused, note
+from healmpi.runs.process import note
 from healmpi.runs.progress import SuiteBar
+from healmpi.runs.ranks import Ranks, Refused
 from healmpi.runs.suite_file import Experiment, Suite
 from healmpi.settings import UsageError, plural
 

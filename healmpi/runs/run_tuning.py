@@ -15,7 +15,8 @@ from healmpi.results.folder import alone_in
 from healmpi.results.schema import ResultsError
 from healmpi.results.scores import StoredScore, all_goals
 from healmpi.runs import run_suite, tuning_file
-from healmpi.runs.process import FAULT, VALID, Ranks, say
+from healmpi.runs.process import FAULT, VALID, say
+from healmpi.runs.ranks import Ranks
 from healmpi.runs.run_suite import Outcome, result_path
 from healmpi.runs.suite_file import Suite, Trials
 from healmpi.runs.tuning_file import Choice

@@ -19,7 +19,7 @@ from healmpi.results.folder import PartsFolder
 from healmpi.results.writer import PartWriter
 from healmpi.runs import computation
 from healmpi.runs.preparation import Prepared
-from healmpi.runs.process import Ranks
+from healmpi.runs.ranks import Ranks
 from healmpi.version import __version__
 
 State = dict[str, Any]

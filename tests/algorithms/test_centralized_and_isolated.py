@@ -13,9 +13,11 @@ from simulate import execute, simulate
 
 from healmpi.config.configuration import Config
 from healmpi.engine.stop_conditions import Limits, Stopped
-from healmpi.runs import run_one as launch
+from healmpi.runs import run_one
 from healmpi.runs import suite_file as suites
-from healmpi.runs.run_one import Ranks, prepare
+from healmpi.runs.options import Options
+from healmpi.runs.preparation import prepare
+from healmpi.runs.ranks import Ranks
 from healmpi.settings import UsageError
 
 
@@ -190,12 +192,12 @@ def test_the_analysis_reads_files_and_parts_of_centralized_training(tmp_path):
         Config.load(None, [*SMALL, "run.algorithm=central", "run.cycles=3"]).resolve(), ranks
     )
     with pytest.raises(Stopped):
-        launch.execute(
+        run_one.execute(
             prepared,
             ranks,
             out,
             lambda progress: None,
-            launch.Options(limits=Limits().with_files(tmp_path / "STOP")),
+            Options(limits=Limits().with_files(tmp_path / "STOP")),
         )
     with open_source(out.with_name("c.h5.parts")) as parts:
         assert (
@@ -204,7 +206,7 @@ def test_the_analysis_reads_files_and_parts_of_centralized_training(tmp_path):
             and parts.read("messages_out", 0, 1).shape == (1, 1, 0)
         )
         assert np.isfinite(parts.read("own_accuracy", 0, 1)).all() and not parts.has("class_hits")
-    launch.execute(prepared, ranks, out, lambda progress: None, launch.Options(resume=True))
+    run_one.execute(prepared, ranks, out, lambda progress: None, Options(resume=True))
     with open_source(out) as whole:
         assert whole.facts.kinds == () and np.isfinite(whole.read("own_accuracy", 0, 3)).all()
         assert not whole.has("class_accuracy"), "a row without nodes"

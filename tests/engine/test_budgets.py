@@ -12,8 +12,8 @@ from healmpi.config.configuration import Config
 from healmpi.engine.end_of_cycle import Progress
 from healmpi.results import info
 from healmpi.results.schema import ResultsError
-from healmpi.runs.process import Refused
 from healmpi.runs.progress import SuiteBar
+from healmpi.runs.ranks import Refused
 from healmpi.runs.suite_file import Suite
 from healmpi.settings import UsageError
 

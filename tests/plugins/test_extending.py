@@ -24,10 +24,12 @@ from launch import (
 from simulate import bits, execute, in_pieces, simulate
 
 from healmpi.config.configuration import Config
+from healmpi.engine.guard import RunFailed
 from healmpi.plugins.finding import find, source_of
 from healmpi.results import info
 from healmpi.runs import run_one, suite_file
-from healmpi.runs.run_one import Ranks, Refused, RunFailed
+from healmpi.runs.preparation import prepare
+from healmpi.runs.ranks import Ranks, Refused
 from healmpi.settings import UsageError
 
 FLAVOURS = ["openmpi", "mpich"]
@@ -235,7 +237,7 @@ def run_file(path: Path, folder: Path, *overrides: str) -> Path:
     ranks = Ranks()
     config = Config.load(str(path), [*overrides, "results.audit=on"])
     out = run_one.execute(
-        run_one.prepare(config.resolve(), ranks), ranks, folder / "out.h5", lambda progress: None
+        prepare(config.resolve(), ranks), ranks, folder / "out.h5", lambda progress: None
     )
     assert info.conclusion(out)[0] == []
     return out

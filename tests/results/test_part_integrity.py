@@ -29,6 +29,7 @@ from healmpi import messages
 from healmpi.config.configuration import Config, hash_of
 from healmpi.config.identity import text_of
 from healmpi.engine import stop_conditions
+from healmpi.engine.guard import RunFailed
 from healmpi.results import info, merge
 from healmpi.results import writer as writer_module
 from healmpi.results.folder import PartsFolder
@@ -46,6 +47,9 @@ from healmpi.results.schema import COMMITTED, GROWING, PHASES, ROBUST, SIMULATED
 from healmpi.results.writer import CycleRows, FaultRow, GroupRow, PartWriter
 from healmpi.runs import run_one
 from healmpi.runs import suite_file as suites
+from healmpi.runs.options import Options
+from healmpi.runs.preparation import prepare
+from healmpi.runs.ranks import Ranks, Refused
 
 pytestmark = pytest.mark.slow
 
@@ -1076,11 +1080,11 @@ def execute(
 ) -> Path | None:
     config = config or Config.load(None, TINY).resolve()
     return run_one.execute(
-        run_one.prepare(config, run_one.Ranks()),
-        run_one.Ranks(),
+        prepare(config, Ranks()),
+        Ranks(),
         out,
         watch,
-        run_one.Options(**options),
+        Options(**options),
     )
 
 
@@ -1121,7 +1125,7 @@ def test_a_run_ends_at_the_next_flush_if_its_part_was_removed_or_replaced(tmp_pa
             act(PartsFolder(out).part(0))
 
     with pytest.raises(
-        run_one.RunFailed,
+        RunFailed,
         match=r"the file was removed or replaced during the run, .*rank-00000\.h5",
     ):
         execute(out, watch)
@@ -1196,7 +1200,7 @@ def test_a_run_resumes_only_from_undamaged_parts(tmp_path, spoil):
     stopped_at(out, 3)
     spoil(PartsFolder(out).part(0))
     with pytest.raises(
-        run_one.Refused, match=r"cannot resume from .*rank-00000\.h5: it .*; --force starts again"
+        Refused, match=r"cannot resume from .*rank-00000\.h5: it .*; --force starts again"
     ):
         execute(out, resume=True)
     assert execute(out, resume=True, force=True) == out and info.conclusion(out)[0] == []

@@ -21,7 +21,7 @@ from healmpi.runs import run_one
 from healmpi.runs.options import Options
 from healmpi.runs.output_path.owner import OutputPath
 from healmpi.runs.preparation import prepare
-from healmpi.runs.process import Ranks, Refused
+from healmpi.runs.ranks import Ranks, Refused
 
 RUN = ["run.algorithm=elevator", "run.cycles=6"]
 """Without run.nodes, so that the command also asks the checkpoint for the number of nodes."""

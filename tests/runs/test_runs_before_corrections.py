@@ -12,13 +12,15 @@ from simulate import until
 
 from healmpi.clocks.realtime import journal
 from healmpi.engine.checkpoints import checkpoint
+from healmpi.engine.guard import RunFailed
 from healmpi.engine.stop_conditions import Limits
 from healmpi.learning.datasets import uncorrected
 from healmpi.results import info
 from healmpi.results.folder import PartsFolder
 from healmpi.results.integrity import seal
-from healmpi.runs import computation, run_one, run_suite, suite_file
+from healmpi.runs import computation, run_suite, suite_file
 from healmpi.runs.model_export import export
+from healmpi.runs.ranks import Ranks, Refused
 from healmpi.runs.replay_run import replay
 from healmpi.settings import UsageError
 
@@ -139,7 +141,7 @@ def test_a_suite_says_that_it_adds_to_results_of_an_earlier_version(tmp_path, ca
         base = '[base.run]\nnodes = 4\ncycles = 1\nalgorithm = "federated"'
         (tmp_path / "s.toml").write_text(f'title = "t"\n{base}\n[axes]\nseed = {seeds}')
         experiments = suite_file.load(str(tmp_path / "s.toml"), [])
-        run_suite.run(experiments, run_one.Ranks(), tmp_path, False, Limits())
+        run_suite.run(experiments, Ranks(), tmp_path, False, Limits())
         return " ".join(capfd.readouterr().err.split())
 
     assert "earlier version" not in notes([1]) + notes([1, 2])
@@ -159,7 +161,7 @@ def stopped_by_first_version(overrides: list[str], out: Path) -> Path:
 def test_a_stopped_run_that_loses_a_column_is_refused(tmp_path):
     overrides = [*RUN, *names(tmp_path)]
     out = stopped_by_first_version(overrides, tmp_path / "x.h5")
-    with pytest.raises(run_one.Refused, match="the number of features was 81 but is now 1"):
+    with pytest.raises(Refused, match="the number of features was 81 but is now 1"):
         until(overrides, out, None)
 
 
@@ -170,7 +172,7 @@ def test_a_damaged_journal_is_named_and_the_run_continues_without_it(tmp_path):
     folder = PartsFolder(out)
     with folder.journal(0).open("r+b") as file:
         file.write(np.array([journal.HEAD, 99], np.int64).tobytes())
-    with pytest.raises(run_one.RunFailed, match="rank-00000 is damaged; remove it to continue"):
+    with pytest.raises(RunFailed, match="rank-00000 is damaged; remove it to continue"):
         until(overrides, out, None)
     shutil.rmtree(folder.journals)
     assert info.identity(until(overrides, out, None))[0], "the run is complete"

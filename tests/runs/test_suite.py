@@ -28,7 +28,7 @@ from healmpi.results.folder import PartsFolder
 from healmpi.runs import run_suite
 from healmpi.runs import suite_file as suites
 from healmpi.runs.final_lines import Row, summarise, table
-from healmpi.runs.process import Ranks
+from healmpi.runs.ranks import Ranks
 from healmpi.runs.run_suite import Outcome, result_path
 from healmpi.settings import UsageError
 

@@ -18,12 +18,14 @@ import simulate
 
 from healmpi.config.configuration import Config
 from healmpi.runs import run_one
+from healmpi.runs.preparation import prepare
+from healmpi.runs.ranks import Ranks
 from healmpi.transport.mpi import transport as mpi
 
 
 def main() -> None:
     jobs, folder = json.loads(Path(sys.argv[1]).read_text()), Path(sys.argv[2])
-    ranks = run_one.Ranks(*mpi.place(), mpi)
+    ranks = Ranks(*mpi.place(), mpi)
     for number, overrides in enumerate(jobs):
         if sys.argv[3:] == ["bits"]:
             found = simulate.bits(overrides, ranks)
@@ -33,7 +35,7 @@ def main() -> None:
         if sys.argv[3:4] == ["until"]:
             simulate.until(overrides, folder / f"{number}.h5", int(sys.argv[4]), ranks)
             continue
-        prepared = run_one.prepare(Config.load(None, overrides).resolve(ranks.size), ranks)
+        prepared = prepare(Config.load(None, overrides).resolve(ranks.size), ranks)
         run_one.execute(prepared, ranks, folder / f"{number}.h5", lambda progress: None)
     print(f"rank {ranks.rank} has finished {len(jobs)} runs", flush=True)
 

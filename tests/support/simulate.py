@@ -25,7 +25,9 @@ from healmpi.learning.learners.learner import Learner
 from healmpi.results.rows import CycleRows, FaultRow, GroupRow
 from healmpi.results.schema import SIMULATED
 from healmpi.runs import run_one
-from healmpi.runs.run_one import Ranks, prepare
+from healmpi.runs.options import Options
+from healmpi.runs.preparation import prepare
+from healmpi.runs.ranks import Ranks
 
 
 @dataclass
@@ -244,7 +246,7 @@ def until(
     """
     ranks, stop = ranks or Ranks(), stop_conditions.stop_path(out)
     prepared = prepare(Config.load(None, overrides).resolve(ranks.size), ranks)
-    options = run_one.Options(resume=True, limits=stop_conditions.Limits(files=(stop,)))
+    options = Options(resume=True, limits=stop_conditions.Limits(files=(stop,)))
     try:
         run_one.execute(
             prepared, ranks, out, lambda now: now.cycle == last and stop.touch(), options

@@ -23,7 +23,7 @@ from digests import digests, probe
 
 from healmpi.engine.provenance import TRANSPORT_PREFIXES
 from healmpi.runs import computation
-from healmpi.runs.process import Ranks
+from healmpi.runs.ranks import Ranks
 
 STOP = 4
 

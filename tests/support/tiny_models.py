@@ -11,7 +11,9 @@ import torch
 
 from healmpi.config.configuration import Config
 from healmpi.results import info
-from healmpi.runs import model_export, run_one
+from healmpi.runs import model_export, preparation, run_one
+from healmpi.runs.preparation import Prepared
+from healmpi.runs.ranks import Ranks
 
 transformers = pytest.importorskip("transformers", reason="an extra package")
 peft = pytest.importorskip("peft", reason="an extra package")
@@ -113,19 +115,19 @@ def options_for(model: Path | str, kind: str, padded: bool = False, names=(0, 1,
     ]
 
 
-def prepare(*options: str) -> run_one.Prepared:
+def prepare(*options: str) -> Prepared:
     """Raises Refused."""
-    return run_one.prepare(Config.load(None, options).resolve(), run_one.Ranks())
+    return preparation.prepare(Config.load(None, options).resolve(), Ranks())
 
 
-def first_loss(prepared: run_one.Prepared) -> float:
+def first_loss(prepared: Prepared) -> float:
     """The loss of the model with which a run starts."""
     return prepared.learner.evaluate([prepared.learner.initial(0)])[0].loss
 
 
-def run_and_export(prepared: run_one.Prepared) -> float:
+def run_and_export(prepared: Prepared) -> float:
     """Write run.h5 and the folder `exported`. Returns the loss that the run reports."""
-    run_one.execute(prepared, run_one.Ranks(), Path("run.h5"), lambda progress: None)
+    run_one.execute(prepared, Ranks(), Path("run.h5"), lambda progress: None)
     reasons, figures = info.conclusion(Path("run.h5"), verify=False)
     assert not reasons
     model_export.export(Path("run.h5"), Path("exported"), None, False)

@@ -14,7 +14,8 @@ from healmpi.config.configuration import Config
 from healmpi.engine.guard import Guard
 from healmpi.engine.recorder import Recorder
 from healmpi.learning.learners.learner import TrainJob
-from healmpi.runs import run_one
+from healmpi.runs.preparation import prepare
+from healmpi.runs.ranks import Ranks
 from healmpi.transport.mpi import transport as mpi
 
 OVERRIDES = [
@@ -26,7 +27,7 @@ WANTED, LATER = 4, 2
 
 def main() -> None:
     config = Config.load(None, OVERRIDES).resolve()
-    prepared = run_one.prepare(config, run_one.Ranks(*mpi.place(), mpi))
+    prepared = prepare(config, Ranks(*mpi.place(), mpi))
     learner = prepared.learner
     world = SimulatedMpiTransport(
         prepared.clock, config.run.nodes, learner.size, config.chosen.average, 60.0

@@ -32,7 +32,8 @@ from healmpi.runs.output_path import contents
 from healmpi.runs.output_path.contents import Contents
 from healmpi.runs.output_path.plan import Plan, to_resume
 from healmpi.runs.preparation import Prepared
-from healmpi.runs.process import Ranks, Refused, note
+from healmpi.runs.process import note
+from healmpi.runs.ranks import Ranks, Refused
 from healmpi.settings import UsageError
 
 State = dict[str, Any]
@@ -90,7 +91,7 @@ class OutputPath:
             if not config.run.nodes and (index := self.look().index) is not None:
                 there = index.identity
                 nodes = max(ranks, int(there.config["run"]["nodes"]))
-                if not config.resolve(nodes).identity().difference(there, MAY_CHANGE):
+                if not config.resolve(nodes).with_owners().identity().difference(there, MAY_CHANGE):
                     return nodes
         return ranks
 

@@ -14,7 +14,8 @@ import numpy as np
 from healmpi.config.configuration import Config
 from healmpi.engine.host import Host
 from healmpi.engine.overlay_only import OverlayOnlyHost
-from healmpi.runs import run_one
+from healmpi.runs.preparation import prepare
+from healmpi.runs.ranks import Ranks
 from healmpi.transport.local import LocalTransport
 
 from .common import spread
@@ -50,7 +51,7 @@ def _cycles_of(nodes: int, cycles: int, together: bool) -> dict:
         "results.views_every=0",
     ]
     config = Config.load(None, overrides).resolve()
-    prepared = run_one.prepare(config, run_one.Ranks())
+    prepared = prepare(config, Ranks())
     world = LocalTransport(prepared.vector_size, config.chosen.average, False)
     ended = []
 

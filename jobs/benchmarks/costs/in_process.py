@@ -11,18 +11,19 @@ from torch import nn
 from healmpi.clocks.choose import host_of, transport_of
 from healmpi.config.configuration import Config
 from healmpi.learning.learners.convolutions import PooledConv2d
-from healmpi.runs import run_one
+from healmpi.runs.preparation import Prepared, prepare
+from healmpi.runs.ranks import Ranks
 
 from .common import COMMON
 
 
-def prepared_run(overrides: Sequence[str]) -> tuple[Config, run_one.Prepared]:
+def prepared_run(overrides: Sequence[str]) -> tuple[Config, Prepared]:
     """Prepare a run on one rank, with these options after the common ones."""
     config = Config.load(None, [*COMMON, *overrides]).resolve()
-    return config, run_one.prepare(config, run_one.Ranks())
+    return config, prepare(config, Ranks())
 
 
-def host_rate(config: Config, prepared: run_one.Prepared, direct: bool) -> float:
+def host_rate(config: Config, prepared: Prepared, direct: bool) -> float:
     """Return the trainings per second in the fastest cycle of a run.
 
     direct: whether overlay steps and rounds may be computed without messages.
@@ -52,7 +53,7 @@ class TorchLoop:
     messages.
     """
 
-    def __init__(self, config: Config, prepared: run_one.Prepared):
+    def __init__(self, config: Config, prepared: Prepared):
         data = config.chosen.data.load(config.run.seed)
         self._batch, self._device = config.learner.batch_size, config.learner.device
         self._steps, self._loss = config.learner.local_steps or None, config.chosen.task.loss

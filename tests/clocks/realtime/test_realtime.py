@@ -34,8 +34,9 @@ from healmpi.learning.learners.learner import TrainJob, run_to_end
 from healmpi.messages import Message
 from healmpi.node import NEVER, EnterGroup, GroupAbandoned, GroupAveraged
 from healmpi.pace import Pace
+from healmpi.runs.preparation import prepare
+from healmpi.runs.ranks import Ranks
 from healmpi.runs.replay_run import replay
-from healmpi.runs.run_one import Ranks, prepare
 from healmpi.transport.clock import Lateness, RealTimeClock, WallClock
 from healmpi.transport.hub_groups import GuardedAverage
 

@@ -27,11 +27,15 @@ from simulate import bits, execute, in_pieces
 from healmpi.config.configuration import Config
 from healmpi.engine import stop_conditions
 from healmpi.engine.checkpoints import checkpoint
+from healmpi.engine.guard import RunFailed
 from healmpi.learning.learners.batched import BatchedLearner
 from healmpi.results import info, merge, merged_file
 from healmpi.results.folder import PartsFolder
 from healmpi.runs import run_one
 from healmpi.runs import suite_file as suites
+from healmpi.runs.options import Options
+from healmpi.runs.preparation import prepare
+from healmpi.runs.ranks import Ranks, Refused
 from healmpi.settings import UsageError
 
 pytestmark = pytest.mark.slow
@@ -205,13 +209,13 @@ def test_resume_rejects_a_checkpoint_of_another_run(tmp_path):
 
 def rejection_of(config, out) -> str:
     """Return the message with which a run refuses to resume. It must suggest --force."""
-    with pytest.raises(run_one.Refused) as refusal:
+    with pytest.raises(Refused) as refusal:
         run_one.execute(
-            run_one.prepare(config, run_one.Ranks()),
-            run_one.Ranks(),
+            prepare(config, Ranks()),
+            Ranks(),
             out,
             lambda progress: None,
-            run_one.Options(resume=True),
+            Options(resume=True),
         )
     assert str(refusal.value).endswith("; --force starts again")
     return str(refusal.value)
@@ -229,11 +233,11 @@ def stopped(config, out) -> PartsFolder:
         for name, content in STOPPED[config.hash()].items():
             (folder.path / name).write_bytes(content)
         return folder
-    options = run_one.Options(resume=True, limits=stop_conditions.Limits(files=(stop,)))
+    options = Options(resume=True, limits=stop_conditions.Limits(files=(stop,)))
     with pytest.raises(stop_conditions.Stopped):
         run_one.execute(
-            run_one.prepare(config, run_one.Ranks()),
-            run_one.Ranks(),
+            prepare(config, Ranks()),
+            Ranks(),
             out,
             lambda now: stop.touch() if now.cycle == 3 else None,
             options,
@@ -257,11 +261,11 @@ def test_a_stopped_run_can_continue_with_more_cycles_and_other_recording_options
     ).resolve()
     seen: list = []
     run_one.execute(
-        run_one.prepare(longer, run_one.Ranks()),
-        run_one.Ranks(),
+        prepare(longer, Ranks()),
+        Ranks(),
         out,
         seen.append,
-        run_one.Options(resume=True),
+        Options(resume=True),
     )
     assert [one.cycle for one in seen] == [4, 5, 6, 7, 8, 9]
     assert_same(
@@ -290,11 +294,11 @@ def whole_run(out, *overrides, **options) -> list[int]:
     """Run to the end with these options and return the executed cycles."""
     config, seen = Config.load(None, overrides).resolve(), list[int]()
     run_one.execute(
-        run_one.prepare(config, run_one.Ranks()),
-        run_one.Ranks(),
+        prepare(config, Ranks()),
+        Ranks(),
         out,
         lambda now: seen.append(now.cycle),
-        run_one.Options(**options),
+        Options(**options),
     )
     return seen
 
@@ -336,7 +340,7 @@ def test_without_a_checkpoint_a_longer_run_is_repeated_and_a_shorter_one_rejecte
         ),
         ("run.seed=9", "run.seed was 1 but is now 9"),
     ):
-        with pytest.raises(run_one.Refused, match=why):
+        with pytest.raises(Refused, match=why):
             whole_run(out, *base, "run.cycles=6", fewer, resume=True)
     assert info.identity(out)[1].cycles == 6 and not PartsFolder(out).path.exists()
     assert whole_run(out, *base, "run.cycles=8", resume=True) == list(range(1, 9))
@@ -356,11 +360,11 @@ def killed(out, *overrides) -> None:
     config = Config.load(None, [*overrides, "results.flush_every=1"]).resolve()
     with pytest.raises(KeyboardInterrupt):
         run_one.execute(
-            run_one.prepare(config, run_one.Ranks()),
-            run_one.Ranks(),
+            prepare(config, Ranks()),
+            Ranks(),
             out,
             kill,
-            run_one.Options(force=True),
+            Options(force=True),
         )
 
 
@@ -370,7 +374,7 @@ def test_an_extension_replaces_neither_another_run_nor_a_longer_file(tmp_path):
     killed(out, *drawn.TINY, "run.cycles=9", "run.seed=2")
     before = [one.read_bytes() for one in parts.parts()]
     with pytest.raises(
-        run_one.Refused,
+        Refused,
         match=r"contains the parts of another run \(run\.seed was 2 but is now 1\): `healmpi merge",
     ):
         whole_run(out, *drawn.TINY, "run.cycles=4", resume=True)
@@ -379,7 +383,7 @@ def test_an_extension_replaces_neither_another_run_nor_a_longer_file(tmp_path):
     merge.merge(out, remove_parts=False, force=True)
     parts.remove()
     with pytest.raises(
-        run_one.Refused,
+        Refused,
         match=r"run\.cycles = 2 is not allowed: .* was configured for 9 cycles; use at least that many",
     ):
         whole_run(
@@ -420,7 +424,7 @@ def test_a_suite_repeats_a_run_only_if_its_checkpoint_is_too_old(version, which,
     index.write_text(json.dumps(json.loads(index.read_text()) | {"version": version}))
     assert f"a checkpoint of {which} version of healmpi" in rejection_of(config, out)
     if which == "a later":
-        with pytest.raises(run_one.Refused, match="its format is 99"):
+        with pytest.raises(Refused, match="its format is 99"):
             whole_run(out, *overrides, resume=True, renew=True)
         assert index.exists()
     else:
@@ -464,15 +468,13 @@ def test_damaged_checkpoints_are_rejected_and_force_starts_again(what, damage, t
     path = {"state": folder.state(3, 0), "index": folder.index, "part": folder.part(0)}[what]
     DAMAGES[damage](path)
     seen: list = []
-    forced = run_one.Options(force=True, resume=True)
+    forced = Options(force=True, resume=True)
     if what == "index" and not path.exists():
         # There is no checkpoint, so that the run starts again without --force.
-        forced = run_one.Options(resume=True)
+        forced = Options(resume=True)
     else:
         assert rejection_of(config, out).startswith(f"cannot resume from {path}: ")
-    run_one.execute(
-        run_one.prepare(config, run_one.Ranks()), run_one.Ranks(), out, seen.append, forced
-    )
+    run_one.execute(prepare(config, Ranks()), Ranks(), out, seen.append, forced)
     assert [one.cycle for one in seen] == [1, 2, 3, 4, 5] and not folder.path.exists()
 
 
@@ -488,21 +490,21 @@ def test_force_starts_again_if_the_state_does_not_fit_the_nodes(tmp_path):
     config, out = Config.load(None, [*drawn.TINY, "run.cycles=4"]).resolve(), tmp_path / "x.h5"
     folder = stopped(config, out)
     prepared_state(folder, {"tick": 5})
-    with pytest.raises(run_one.RunFailed, match=r"x.h5.parts cannot be resumed: rank 0: KeyError"):
+    with pytest.raises(RunFailed, match=r"x.h5.parts cannot be resumed: rank 0: KeyError"):
         run_one.execute(
-            run_one.prepare(config, run_one.Ranks()),
-            run_one.Ranks(),
+            prepare(config, Ranks()),
+            Ranks(),
             out,
             lambda progress: None,
-            run_one.Options(resume=True),
+            Options(resume=True),
         )
     seen: list = []
     run_one.execute(
-        run_one.prepare(config, run_one.Ranks()),
-        run_one.Ranks(),
+        prepare(config, Ranks()),
+        Ranks(),
         out,
         seen.append,
-        run_one.Options(force=True, resume=True),
+        Options(force=True, resume=True),
     )
     assert [one.cycle for one in seen] == [1, 2, 3, 4] and not folder.path.exists()
 
@@ -528,20 +530,20 @@ def test_force_replaces_pipes_folders_and_links_in_place_of_its_files(name, kind
     if kind == "folder":
         (path / "inside").write_text("x")
     if name == "lock":
-        with pytest.raises(run_one.Refused, match="it cannot be written"):
+        with pytest.raises(Refused, match="it cannot be written"):
             run_one.execute(
-                run_one.prepare(config, run_one.Ranks()),
-                run_one.Ranks(),
+                prepare(config, Ranks()),
+                Ranks(),
                 out,
                 lambda progress: None,
-                run_one.Options(resume=True),
+                Options(resume=True),
             )
     else:
         assert str(path) in rejection_of(config, out)
-    options = run_one.Options(force=True, resume=True)
+    options = Options(force=True, resume=True)
     run_one.execute(
-        run_one.prepare(config, run_one.Ranks()),
-        run_one.Ranks(),
+        prepare(config, Ranks()),
+        Ranks(),
         out,
         lambda progress: None,
         options,
@@ -553,21 +555,21 @@ def test_a_link_in_place_of_the_folder_is_rejected_and_force_removes_only_the_li
     config, out = Config.load(None, [*drawn.TINY, "run.cycles=4"]).resolve(), tmp_path / "x.h5"
     other = stopped(config, tmp_path / "y.h5")
     PartsFolder(out).path.symlink_to(other.path)
-    with pytest.raises(run_one.Refused, match="is a symbolic link, but must be a folder"):
+    with pytest.raises(Refused, match="is a symbolic link, but must be a folder"):
         run_one.execute(
-            run_one.prepare(config, run_one.Ranks()),
-            run_one.Ranks(),
+            prepare(config, Ranks()),
+            Ranks(),
             out,
             lambda progress: None,
-            run_one.Options(resume=True),
+            Options(resume=True),
         )
     before = sorted(path.name for path in other.path.iterdir())
     run_one.execute(
-        run_one.prepare(config, run_one.Ranks()),
-        run_one.Ranks(),
+        prepare(config, Ranks()),
+        Ranks(),
         out,
         lambda progress: None,
-        run_one.Options(force=True),
+        Options(force=True),
     )
     assert (
         sorted(path.name for path in other.path.iterdir()) == before
@@ -631,7 +633,7 @@ def test_a_run_that_was_merged_before_its_end_can_still_resume(tmp_path):
 
 def test_after_a_failed_merge_the_parts_are_merged_without_repeating_the_run(tmp_path, monkeypatch):
     ranks, config, out = (
-        run_one.Ranks(),
+        Ranks(),
         Config.load(None, [*drawn.TINY, "run.cycles=4"]).resolve(),
         tmp_path / "x.h5",
     )
@@ -641,12 +643,10 @@ def test_after_a_failed_merge_the_parts_are_merged_without_repeating_the_run(tmp
             "write",
             lambda *_: (_ for _ in ()).throw(OSError(28, "No space left on device")),
         )
-        with pytest.raises(run_one.RunFailed, match="No space left"):
-            run_one.execute(run_one.prepare(config, ranks), ranks, out, lambda progress: None)
+        with pytest.raises(RunFailed, match="No space left"):
+            run_one.execute(prepare(config, ranks), ranks, out, lambda progress: None)
     seen = []
-    run_one.execute(
-        run_one.prepare(config, ranks), ranks, out, seen.append, run_one.Options(resume=True)
-    )
+    run_one.execute(prepare(config, ranks), ranks, out, seen.append, Options(resume=True))
     assert out.exists() and seen == [], "no cycle was repeated"
 
 
@@ -682,23 +682,23 @@ def test_resume_starts_from_the_beginning_if_there_is_no_checkpoint(tmp_path):
 
 def test_a_run_does_not_resume_with_another_learner(tmp_path, monkeypatch):
     """Simulates a machine on which nodes cannot be trained in batches."""
-    ranks, out, stop = run_one.Ranks(), tmp_path / "a.h5", tmp_path / "stop"
+    ranks, out, stop = Ranks(), tmp_path / "a.h5", tmp_path / "stop"
     config = Config.load(None, [*drawn.TINY, "run.cycles=4"]).resolve()
     stop.touch()
     with pytest.raises(stop_conditions.Stopped):
-        options = run_one.Options(limits=stop_conditions.Limits(files=(stop,)))
-        run_one.execute(run_one.prepare(config, ranks), ranks, out, lambda progress: None, options)
+        options = Options(limits=stop_conditions.Limits(files=(stop,)))
+        run_one.execute(prepare(config, ranks), ranks, out, lambda progress: None, options)
     monkeypatch.setattr(BatchedLearner, "is_independent_of_batch", lambda self: False)
     with pytest.raises(
-        run_one.RunFailed,
+        RunFailed,
         match="trained by the batched learner, but only the serial learner is available here",
     ):
         run_one.execute(
-            run_one.prepare(config, ranks),
+            prepare(config, ranks),
             ranks,
             out,
             lambda progress: None,
-            run_one.Options(resume=True),
+            Options(resume=True),
         )
 
 

@@ -14,9 +14,9 @@ from simulate import execute, until
 from stored_checkpoints import BASE, FAULTS, RUNS
 
 from healmpi.engine.checkpoints import checkpoint
+from healmpi.engine.guard import RunFailed
 from healmpi.results import info, merge
 from healmpi.results.folder import PartsFolder
-from healmpi.runs import run_one
 
 pytestmark = [pytest.mark.slow, pytest.mark.mpi]
 
@@ -122,7 +122,7 @@ def test_a_state_that_the_nodes_reject_is_not_converted(out):
     )
     checkpoint.commit(PartsFolder(out), replace(index, states=digests))
     before = files(out)
-    with pytest.raises(run_one.RunFailed, match="its models have 3 values, but they now have 8"):
+    with pytest.raises(RunFailed, match="its models have 3 values, but they now have 8"):
         until(RUN, out, None)
     assert files(out) == before
 

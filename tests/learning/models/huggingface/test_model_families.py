@@ -7,7 +7,7 @@ import pytest
 import tiny_models as tiny
 from tiny_models import CAUSAL, CLASSIFIER
 
-from healmpi.runs.process import Refused
+from healmpi.runs.ranks import Refused
 
 pytestmark = pytest.mark.slow
 

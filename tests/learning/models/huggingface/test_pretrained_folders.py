@@ -14,8 +14,8 @@ import torch
 from tiny_models import CAUSAL, CLASSIFIER, peft
 
 from healmpi.config.configuration import Config
-from healmpi.runs import model_export, run_one
-from healmpi.runs.process import Refused
+from healmpi.runs import model_export, preparation
+from healmpi.runs.ranks import Ranks, Refused
 from healmpi.settings import UsageError
 
 safetensors = pytest.importorskip("safetensors.torch", reason="an extra package")
@@ -357,7 +357,7 @@ def test_a_stored_run_with_a_folder_that_is_now_refused_can_be_exported():
         None, [*tiny.options_for(MODEL, CLASSIFIER), "model.lora_rank=2"]
     ).resolve()
     config.chosen.model.is_strict = False
-    assert exports_its_loss(run_one.prepare(config, run_one.Ranks()), CLASSIFIER)
+    assert exports_its_loss(preparation.prepare(config, Ranks()), CLASSIFIER)
 
 
 def test_a_stored_run_that_did_not_use_its_adapter_is_not_exported_with_it():

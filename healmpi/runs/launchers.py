@@ -1,0 +1,42 @@
+"""Finds out from the environment whether mpirun, mpiexec or srun has started this process."""
+
+from __future__ import annotations
+
+import os
+
+LAUNCHERS = (
+    ("OMPI_COMM_WORLD_RANK", "OMPI_COMM_WORLD_SIZE", "PMIX_SERVER_URI"),
+    ("PMI_RANK", "PMI_SIZE", "PMI_FD"),
+    ("PMI_RANK", "PMI_SIZE", "PMI_PORT"),
+    ("PMIX_RANK", "SLURM_STEP_NUM_TASKS", "PMIX_SERVER_URI"),
+    ("PMI_RANK", "PMI_SIZE", "PMI_CONTROL"),
+)
+"""Environment variables that mpirun, mpiexec and srun set.
+
+Each entry names the variables for the rank and the size, and the prefix of the variable with the
+launcher's address. If the address is missing, the other two are leftovers from something else.
+"""
+
+SIZES = tuple(dict.fromkeys(size for _, size, _ in LAUNCHERS))
+
+
+def _number(name: str) -> int | None:
+    text = os.environ.get(name, "")
+    return int(text) if text.isascii() and text.isdigit() else None
+
+
+def given_rank() -> int | None:
+    """Return the rank of this process, or None if no launcher has started it."""
+    for rank, _, channel in LAUNCHERS:
+        if _number(rank) is not None and any(name.startswith(channel) for name in os.environ):
+            return _number(rank)
+    return None
+
+
+def launched_size() -> tuple[str, int] | None:
+    """Return the variable with the number of launched processes, and that number.
+
+    Returns None if the number is 1 or unknown.
+    """
+    found = [(name, _number(name)) for name in SIZES]
+    return next(((name, size) for name, size in found if size not in (None, 1)), None)

@@ -1,0 +1,163 @@
+"""The ranks of a job, and how they agree on values and on errors. One process is a job of one."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import secrets
+import socket
+import time
+import traceback
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, TypeVar
+
+from healmpi.engine.guard import RunFailed
+from healmpi.results.schema import ResultsError
+from healmpi.settings import Misuse, UsageError
+from healmpi.transport.interface import FOLDER_S, Job, is_of_mpi
+
+Value = TypeVar("Value")
+
+
+FAULTS = (OSError, MemoryError, ResultsError, Misuse)
+"""Errors of the machine or of custom classes. Their message suffices, without a traceback."""
+
+
+class Refused(Exception):
+    """The input cannot be used. Raised on all ranks."""
+
+
+@dataclass(frozen=True, slots=True)
+class Ranks:
+    """The ranks of this job.
+
+    - job: None for a single process
+    """
+
+    rank: int = 0
+    size: int = 1
+    job: Job | None = None
+
+    @property
+    def leads(self) -> bool:
+        """Whether this process prints and merges the results: the first rank that is alive."""
+        return self.rank == (0 if self.job is None else self.job.first())
+
+    @property
+    def dead(self) -> list[int]:
+        """The ranks that have died."""
+        return [] if self.job is None else sorted(self.job.dead())
+
+    def local_rank(self) -> int:
+        """Return the rank of this process among those of its machine.
+
+        Called on all ranks together.
+        """
+        return 0 if self.job is None else self.job.local_rank()
+
+    def allgather(self, value: Value) -> list[Value]:
+        """Return the values of all live ranks, in rank order."""
+        return [value] if self.job is None else self.job.allgather(value)
+
+    def of_all(self, value: Value) -> list[Value]:
+        """Like `allgather`, before a run: raises ConnectionError if a rank has died."""
+        found = self.allgather(value)
+        if len(found) < self.size:
+            raise ConnectionError(f"rank {self.dead[0]} has ended before the run began")
+        return found
+
+    def check_shared(self, folder: Path) -> None:
+        """Raise Refused on all ranks if one of them does not see rank 0's files in the folder."""
+        if self.size == 1:
+            return
+        with contextlib.ExitStack() as undo:
+            name = ""
+            # If the folder cannot be written, later checks report that.
+            with contextlib.suppress(OSError):
+                if self.rank == 0:
+                    path = folder / f".healmpi-{secrets.token_hex(8)}"
+                    path.touch()
+                    undo.callback(path.unlink, missing_ok=True)
+                    name = path.name
+            name = self.of_all(name)[0]
+            found = self.of_all((socket.gethostname(), not name or _appears(folder, name)))
+        if blind := [*dict.fromkeys(host for host, sees in found if not sees)]:
+            what = f"the files that {found[0][0]} writes there cannot be seen on {', '.join(blind[:10])}"
+            allowed = f"expected a folder that all hosts share, with the same path: {what}"
+            raise Refused(str(UsageError("-o", str(folder), allowed)))
+
+    def of_first(self, attempt: Callable[[], Value]) -> Value:
+        """Call `attempt` on the first rank, and return its result on all.
+
+        A UsageError becomes Refused on all ranks.
+        """
+        found: Any = None
+        with self.refuse_together():
+            if self.rank == 0:
+                found = attempt()
+        return self.of_all(found)[0]
+
+    def check_same(self, values: Mapping[str, Any], error: str | None = None) -> None:
+        """Raise Refused on all ranks if a value differs from rank 0, or a rank has an error."""
+        found = self.of_all((error, values))
+        for error, _ in found:
+            if error is not None:
+                raise Refused(error)
+        first = found[0][1]
+        for rank, (_, mine) in enumerate(found[1:], 1):
+            for name in dict.fromkeys([*first, *mine]):
+                here, there = mine.get(name, "nothing"), first.get(name, "nothing")
+                if here != there:
+                    allowed = f"expected the same on every rank: rank {rank} has {here!r}, but rank 0 has {there!r}"
+                    raise Refused(str(UsageError(name, here, allowed)))
+
+    def refuse_together(self) -> contextlib.AbstractContextManager[None]:
+        """Context manager: if its body raises UsageError on a rank, all ranks raise Refused."""
+        return self._together(UsageError, (OSError, MemoryError), Refused)
+
+    def fail_together(
+        self, faults: tuple[type[Exception], ...] = FAULTS
+    ) -> contextlib.AbstractContextManager[None]:
+        """Context manager: if its body raises one of `faults` on a rank, all raise RunFailed."""
+        return self._together((), faults, RunFailed)
+
+    @contextlib.contextmanager
+    def _together(self, plain: Any, faults: Any, outcome: type[Exception]) -> Iterator[None]:
+        """Context manager: raise `outcome` on all ranks if its body fails on one.
+
+        - plain: errors that are reported by their message alone
+        - faults: errors that are reported with rank and type
+        """
+        sentence = None
+        try:
+            yield
+        except plain as error:
+            sentence = str(error)
+        except faults as error:
+            if is_of_mpi(error):
+                raise
+            if not isinstance(error, FAULTS):  # FAULTS need no traceback
+                traceback.print_exc()
+            sentence = f"rank {self.rank}: {type(error).__name__}: {error}"
+        first = next((one for one in self.allgather(sentence) if one is not None), None)
+        if first is not None:
+            raise outcome(first)
+
+
+def refresh(folder: Path) -> None:
+    """Renew NFS's cache of a folder that another host has changed."""
+    with contextlib.suppress(OSError):
+        os.listdir(folder)
+
+
+def _appears(folder: Path, name: str) -> bool:
+    """Whether a file that another host has written is in the folder within FOLDER_S."""
+    deadline = time.monotonic() + FOLDER_S
+    while not (folder / name).exists():
+        if time.monotonic() > deadline:
+            return False
+        time.sleep(0.05)
+        refresh(folder)
+    return True
