@@ -22,9 +22,11 @@ ROBUST_AVERAGES = (
     "centred_clipping clipped_gossip cs_plus geometric_median krum mda median nna trimmed_mean"
 )
 
+HEAL_FILES = "rule settings roles client hub scaffold recording"
+
 MODULES = {
-    "algorithms.agreement": "algorithms.heal.agreement",
-    "algorithms.central": "algorithms.heal.rule",
+    "algorithms.agreement": "algorithms.heal.agreement algorithms.heal.hub_averaging",
+    "algorithms.central": " ".join(f"algorithms.heal.{name}" for name in HEAL_FILES.split()),
     "algorithms.codecs": "algorithms.codecs.codec",
     "algorithms.exchange": "algorithms.heal.exchange",
     "algorithms.fedasync": "algorithms.asynchronous_server",
@@ -150,6 +152,8 @@ An earlier name may still be in use, as that of a package or of a module that ha
 """
 
 ATTRIBUTES: dict[str, Callable[[], Any]] = {
+    "algorithms.central.Central": lambda: _module("algorithms.heal.rule").Heal,
+    "algorithms.central.CentralSettings": lambda: _module("algorithms.heal.settings").HealSettings,
     "catalogue.PRESETS": lambda: _module("config.catalogue").ALGORITHMS,
     "catalogue.Preset": lambda: _module("config.catalogue").Algorithm,
     "config.ConfigError": lambda: _module("settings").UsageError,
@@ -170,6 +174,11 @@ PACE = {"haul": "model_hop", "apart": "lag", "spread": "start_lag", "free": "asy
 
 STATEFUL = {"fleeting": "unsaved", "borrowed": "not_owned"}
 """Earlier class attributes of `state.Stateful`, and today's."""
+
+HEAL_METHODS = """_add_own _agree _averaged _call_clients _catch_up _close_collection _collect
+_contributors _finish _has_quorum _hold _hold_answer _new_round _receive_overdue _send_again
+_take_over _train _turn_to_hubs"""
+"""Private methods of `Central` whose work is now done by its client and its hub."""
 
 
 def _module(name: str) -> Any:
@@ -208,7 +217,28 @@ def _extend_state(module: Any) -> None:
         setattr(module.Stateful, earlier, frozenset())
 
 
-_EXTENSIONS = {"pace": _extend_pace, "state": _extend_state}
+def _extend_heal(module: Any) -> None:
+    def part(name: str) -> property:
+        owner = "_as_hub" if name == "agreement" else "_variant"
+        return property(lambda rule: getattr(getattr(rule, owner), name, None))
+
+    def refuse_dead_methods(kind: type, **named: Any) -> None:
+        super(module.Heal, kind).__init_subclass__(**named)
+        # A class that does not call such a method itself relies on the rule to call it.
+        codes = [one.__code__ for one in vars(kind).values() if hasattr(one, "__code__")]
+        for name in sorted(vars(kind).keys() & HEAL_METHODS.split()):
+            if not any(name in code.co_names for code in codes if code.co_name != name):
+                raise _module("settings").Misuse(
+                    f"{kind.__name__}.{name} would never be called; override a method of Client or "
+                    "Hub (healmpi.algorithms.heal), and set client_class or hub_class"
+                )
+
+    module.Heal.__init_subclass__ = classmethod(refuse_dead_methods)
+    for name in ("agreement", "variates", "outer"):
+        setattr(module.Heal, name, part(name))
+
+
+_EXTENSIONS = {"algorithms.heal.rule": _extend_heal, "pace": _extend_pace, "state": _extend_state}
 _WITH_ATTRIBUTES = {name.rpartition(".")[0] for name in ATTRIBUTES}
 _WITH_ALIASES = {*MODULES, *_EXTENSIONS, *_WITH_ATTRIBUTES}
 

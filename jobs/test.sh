@@ -7,7 +7,7 @@
 #   bash jobs/test.sh documents [FILE ...]      the commands of the documentation: 5 minutes
 #   bash jobs/test.sh lowest [PYTEST-ARGUMENTS] lowest allowed versions; that of torch only with
 #                                               TORCH_INDEX=URL, since PyPI's has several GB
-#   bash jobs/test.sh PYTEST-ARGUMENTS          a selection, such as tests/algorithms/heal/test_heal_round.py
+#   bash jobs/test.sh PYTEST-ARGUMENTS          a selection, such as tests/algorithms/heal/test_client.py
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 if [ "${1:-}" = lowest ]; then what=lowest python=.venv-lowest/bin/python; else what=test python=.venv/bin/python; fi

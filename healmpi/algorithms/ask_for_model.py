@@ -59,6 +59,11 @@ class Asker(Rule):
         self._offers: dict[int, int] = {}
         self._has_fetched = False
 
+    def restore(self, state: dict[str, Any]) -> None:
+        super().restore(state)
+        # The version that saved the state may have given the kinds other numbers.
+        self.held = {(one.source, int(one.kind)): one for one in self.held.values()}
+
     def begin(self, tick: int, cycle: int) -> list[Action]:
         peers = sorted(set(self.overlay.view) - {self.node})
         self._cycle, self.wake, self.rounds = cycle, tick + 2 * self.pace.hop, self.rounds + 1

@@ -21,7 +21,7 @@ from typing import Any, ClassVar
 import numpy as np
 
 from healmpi.algorithms.averaging import mean_of_buffers, with_buffers
-from healmpi.algorithms.heal.rule import GLOBAL_MODEL
+from healmpi.algorithms.heal.roles import GLOBAL_MODEL
 from healmpi.algorithms.participation import MODEL_REQUEST, participation_option
 from healmpi.messages import MODEL, Kind, Message
 from healmpi.node import HUBS, NEVER, Action, Rule, Setup, Train, Trained

@@ -12,6 +12,9 @@ SECTIONS = {"heal": "rule"}
 OPTIONS = {"elevator.view_size": "topology.view_size"}
 """Earlier names in a configuration, and today's."""
 
+HEAL, STORED_HEAL = "heal", "central"
+"""Both are names of HEAL's rule. Results and hashes of configurations contain the earlier one."""
+
 EXPERIMENTS = {
     "S": (r"(spambase-\w+-\w+)-s1", r"\1"),
     "elevator": (r"(\w+-\w+)-lockstep-(n\d+-s[123])", r"\1-\2"),
@@ -69,6 +72,8 @@ def renamed(table: Mapping[str, Any]) -> dict[str, Any]:
             del found[title][name]
         if title in SECTIONS:
             del found[title]
+    if isinstance(rule := found.get("rule"), dict) and rule.get("name") == HEAL:
+        rule["name"] = STORED_HEAL
     return found
 
 

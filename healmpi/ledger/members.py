@@ -28,9 +28,12 @@ import numpy as np
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from healmpi import streams
-from healmpi.algorithms.heal.agreement import Used
 from healmpi.algorithms.heal.exchange import HUB_AVERAGE
-from healmpi.algorithms.heal.rule import GLOBAL_MODEL, HEAVIEST, Averaging, Central
+from healmpi.algorithms.heal.hub_averaging import Used
+from healmpi.algorithms.heal.recording import Averaging
+from healmpi.algorithms.heal.roles import GLOBAL_MODEL
+from healmpi.algorithms.heal.rule import Heal
+from healmpi.algorithms.heal.settings import HEAVIEST
 from healmpi.algorithms.records import same
 from healmpi.config.configuration import Config
 from healmpi.ledger import blocks, proofs
@@ -336,7 +339,7 @@ class Members:
 
     def before(self, node: Node, event: Event) -> Event:
         """Return the event as the node may see it."""
-        rule = cast(Central, node.rule)
+        rule = cast(Heal, node.rule)
         rule.averagings, self._combined = [], None
         if type(event) is GroupAveraged:
             with self._timed():
@@ -443,7 +446,7 @@ class Members:
 
         last_tick: messages must arrive before this tick
         """
-        averagings = cast(Central, node.rule).averagings or ()
+        averagings = cast(Heal, node.rule).averagings or ()
         for one in averagings:
             if one.among == CLIENTS:
                 with self._timed():

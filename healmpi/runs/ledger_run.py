@@ -5,7 +5,7 @@ from __future__ import annotations
 import shutil
 from typing import Any
 
-from healmpi.algorithms.heal.rule import Central
+from healmpi.algorithms.heal.rule import Heal
 from healmpi.algorithms.outer_optimizers import NONE
 from healmpi.config.configuration import Config
 from healmpi.config.sections import LOCKSTEP
@@ -110,7 +110,7 @@ class LedgerRun:
                 "floats": self._prepared.vector_size,
                 "lockstep": config.clock.kind == LOCKSTEP,
                 "hubs_train": settings.hubs_train,
-                "largest_weight": Central.largest_weight(settings, config.run.nodes),
+                "largest_weight": Heal.largest_weight(settings, config.run.nodes),
                 records.AVERAGED: averages[0] if settings.outer == NONE else None,
                 records.ANSWERED: averages[1],
             }

@@ -14,6 +14,7 @@ from dataclasses import fields
 from types import CellType, CodeType, FunctionType, ModuleType
 from typing import Any
 
+from healmpi.algorithms.heal.roles import Part
 from healmpi.algorithms.participation import OPTION as PARTICIPATION
 from healmpi.config.catalogue import ALGORITHMS, RULES
 from healmpi.config.configuration import Config
@@ -91,12 +92,20 @@ def _names_of(rule: type[Rule]) -> set[str]:
     return names
 
 
-def _members(rule: type[Rule]) -> Iterator[Any]:
-    """The methods and class attributes of a rule, without those that a subclass has replaced."""
+def _members(rule: type) -> Iterator[Any]:
+    """The methods and class attributes of a rule, without those that a subclass has replaced.
+
+    Those of HEAL's client and hub are among them.
+    """
     replaced = {"most_averaged", "Settings"}
     for kind in rule.__mro__:
         for name, member in vars(kind).items() if kind not in Rule.__mro__ else ():
-            if name not in replaced:
+            if name in replaced:
+                continue
+            if isinstance(member, type) and issubclass(member, Part):
+                replaced.add(name)
+                yield from _members(member)
+            else:
                 yield member
                 code = getattr(inspect.unwrap(member), "__code__", None)
                 if code is not None and {name, "super"}.isdisjoint(_mentioned(code)):

@@ -8,7 +8,7 @@ from simulate import simulate
 
 from healmpi import streams
 from healmpi.algorithms.gossip import GossipSettings
-from healmpi.algorithms.heal.rule import GLOBAL_MODEL
+from healmpi.algorithms.heal.roles import GLOBAL_MODEL
 from healmpi.learning.learners.learner import TrainJob
 from healmpi.messages import GROUP_REDUCTION, MODEL
 

@@ -16,7 +16,7 @@ from healmpi.algorithms.asynchronous_server import (
     FedBuffSettings,
 )
 from healmpi.algorithms.averages.mean import Mean
-from healmpi.algorithms.heal.rule import GLOBAL_MODEL
+from healmpi.algorithms.heal.roles import GLOBAL_MODEL
 from healmpi.messages import MODEL
 from healmpi.node import NEVER, Setup, Train, Trained
 from healmpi.settings import NoSettings

@@ -126,7 +126,7 @@ def test_scaffold_with_all_clients_is_the_published_algorithm(algorithm, servers
     run = simulate(*given, "rule.control_variates=true")
     clients = [node for node in range(6) if node not in servers]
     x, c, own = scaffold(run, clients, sizes(run)[clients] if weighting == "samples" else None)
-    held = {node: run.nodes[node].rule.variates for node in range(6)}
+    held = {node: run.nodes[node].rule._variant.variates for node in range(6)}
     assert (
         np.allclose(run.host.population.models(), [x] * 6, atol=1e-5)
         and run.complaints == []
@@ -160,7 +160,7 @@ def test_scaffold_with_some_clients_is_the_published_algorithm():
         "two of five clients train, and they change"
     )
     x, c, own = scaffold(run, range(1, 6), None, parts)
-    held = {node: run.nodes[node].rule.variates for node in range(6)}
+    held = {node: run.nodes[node].rule._variant.variates for node in range(6)}
     assert (
         np.allclose(run.host.population.models(), [x] * 6, atol=1e-5)
         and run.complaints == []
@@ -183,7 +183,7 @@ def test_the_common_control_variate_is_the_mean_of_the_clients_variates():
         "run.algorithm=federated",
         "rule.control_variates=true",
     )
-    held = [run.nodes[node].rule.variates for node in range(8)]
+    held = [run.nodes[node].rule._variant.variates for node in range(8)]
     mean = np.mean([one.own for one in held[1:]], axis=0)
     assert np.allclose(held[0].common, mean, atol=1e-6) and all(
         one.common.tobytes() == held[0].common.tobytes() for one in held
@@ -196,7 +196,7 @@ def test_clients_without_a_hub_and_newcomers_train_without_correction():
         *SKEWED, "run.nodes=6", "run.cycles=5", "run.algorithm=federated", "rule.control_variates=true", "results.audit=on",
         "faults.plan=[{cycle = 3, nodes = [0]}, {kind = 'churn', cycle = 5, nodes = [2]}]",
     )  # fmt: skip
-    held = {node: run.nodes[node].rule.variates for node in range(6)}
+    held = {node: run.nodes[node].rule._variant.variates for node in range(6)}
     assert all(held[node].correction() is None for node in range(1, 6)) and run.complaints == [], (
         "without a server there is no correction"
     )

@@ -7,7 +7,9 @@ from star_of_nodes import SPAMBASE, Star, message, vector
 
 from healmpi.algorithms.averages.mean import Mean
 from healmpi.algorithms.heal.exchange import HUB_AVERAGE, HubExchange
-from healmpi.algorithms.heal.rule import GLOBAL_MODEL, Central, CentralSettings
+from healmpi.algorithms.heal.roles import GLOBAL_MODEL
+from healmpi.algorithms.heal.rule import Heal
+from healmpi.algorithms.heal.settings import HealSettings
 from healmpi.messages import MODEL, Message
 from healmpi.node import NEVER, Setup, Train, Trained
 from healmpi.pace import Pace
@@ -18,11 +20,11 @@ from healmpi.state import in_motion
 def test_a_hub_stops_collecting_when_as_many_models_have_arrived_as_in_the_previous_round():
     pace = Pace(hop=10, model_hop=20, gather=100, scatter=200, work=50, lag=500, asynchronous=True)
     for quorum, share in ((1.0, 5), (0.6, 3)):
-        hub = Central(
+        hub = Heal(
             Setup(
                 0,
                 6,
-                CentralSettings(1, group_attempts=1, quorum=quorum),
+                HealSettings(1, group_attempts=1, quorum=quorum),
                 Star(0),
                 vector(2, 4),
                 random.Random(1),
@@ -59,11 +61,11 @@ TIMED = Pace(
 )
 
 
-def client(*hubs: int, **more) -> Central:
+def client(*hubs: int, **more) -> Heal:
     """A client that trains on, in its first round, after it has trained."""
     overlay = type("Hubs", (Star,), {"hubs": lambda self: hubs})(5)
-    settings = CentralSettings(1, group_attempts=1, trains_on=True, **more)
-    found = Central(
+    settings = HealSettings(1, group_attempts=1, trains_on=True, **more)
+    found = Heal(
         Setup(5, 6, settings, overlay, vector(2, 4), random.Random(1), Mean(), 1, 0.5, TIMED)
     )
     found.begin(0, 1)
@@ -113,20 +115,20 @@ def test_scaffold_resumes_while_a_client_waits_for_an_answer():
     with in_motion():
         resumed.restore(one.state())
     resumed.alarm(580)
-    assert resumed.variates.correction() is None, "it has sent a model and got no answer"
+    assert resumed._variant.variates.correction() is None, "it has sent a model and got no answer"
 
 
 def test_a_client_forgets_the_outer_momentum_with_a_late_answer_too():
     one = client(0, outer="momentum", outer_memory="hubs", outer_rate=1.0)
-    one.outer.take(vector(2, 4))
+    one._variant.outer.take(vector(2, 4))
     one.alarm(580)
     one.receive(600, [message(GLOBAL_MODEL, 0, 7, 8)])
-    assert one.outer.step(vector(7, 8)).tolist() == [7, 8]
+    assert one._variant.outer.step(vector(7, 8)).tolist() == [7, 8]
 
 
 def test_the_buffers_of_a_model_are_not_added_to_a_late_answer():
     one = client(0)
-    one._buffers = 1
+    one._as_client._buffers = 1
     one.alarm(580)
     one.begin(1000, 2)
     one.receive(1010, [message(GLOBAL_MODEL, 0, 7, 8)])
@@ -141,14 +143,14 @@ def test_scaffold_corrects_gradients_again_after_a_late_answer():
     assert train.correction is None
     one.receive(1010, [message(GLOBAL_MODEL, 0, 7, 8, 1, 1)])
     one.trained(Trained(1050, vector(4, 1), 1))
-    assert one.model.tolist() == [8, 6] and one.variates.common.tolist() == [1, 1]
+    assert one.model.tolist() == [8, 6] and one._variant.variates.common.tolist() == [1, 1]
 
 
 def test_a_hub_does_not_wait_for_others_that_must_have_been_ready_before():
     for trains_on, waits in ((False, 3 * 10 + 2 * 20 + 500), (True, 3 * 10 + 2 * 20 + 0)):
         overlay = type("Hubs", (Star,), {"hubs": lambda self: (0, 1), "is_hub": lambda self: True})
-        settings = CentralSettings(1, group_attempts=2, trains_on=trains_on)
-        hub = Central(
+        settings = HealSettings(1, group_attempts=2, trains_on=trains_on)
+        hub = Heal(
             Setup(1, 6, settings, overlay(1), vector(2, 4), random.Random(1), Mean(), pace=TIMED)
         )
         hub.begin(0, 1)

@@ -8,7 +8,7 @@ import torch
 from compare import assert_same
 from simulate import bits, simulate
 
-from healmpi.algorithms.heal.rule import CentralSettings
+from healmpi.algorithms.heal.settings import HealSettings
 from healmpi.algorithms.outer_optimizers import (
     ADAM,
     MOMENTUM,
@@ -34,7 +34,7 @@ SMALL = (
 
 
 def outer(kind: str, rate: float = 0.0, momentum: float = 0.9, **more):
-    return outer_of(CentralSettings(outer=kind, outer_rate=rate, outer_momentum=momentum, **more))
+    return outer_of(HealSettings(outer=kind, outer_rate=rate, outer_momentum=momentum, **more))
 
 
 def models(count: int) -> list[np.ndarray]:

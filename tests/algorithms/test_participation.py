@@ -13,7 +13,7 @@ from healmpi.algorithms.averages.mean import Mean
 from healmpi.algorithms.epidemic import Epidemic, EpidemicSettings
 from healmpi.algorithms.gossip import Gossip, GossipSettings
 from healmpi.algorithms.heal.exchange import HUB_AVERAGE
-from healmpi.algorithms.heal.rule import GLOBAL_MODEL
+from healmpi.algorithms.heal.roles import GLOBAL_MODEL
 from healmpi.algorithms.participation import MODEL_REQUEST, Draw
 from healmpi.config.configuration import Config
 from healmpi.learning.learners.learner import TrainJob

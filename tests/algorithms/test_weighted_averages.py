@@ -5,7 +5,8 @@ import pytest
 from serial_training import SKEWED, sizes, trained
 from simulate import simulate
 
-from healmpi.algorithms.heal.rule import Central, CentralSettings
+from healmpi.algorithms.heal.rule import Heal
+from healmpi.algorithms.heal.settings import HealSettings
 from healmpi.engine.audit import recompute
 from healmpi.settings import UsageError
 
@@ -64,9 +65,7 @@ def test_by_default_averages_are_unweighted_as_in_the_publication_of_heal():
     plain = weighted(
         [trained(run, 1, node, run.learner.initial(0)).model for node in range(1, 6)], [1] * 5
     )
-    assert (
-        np.allclose(run.nodes[0].model, plain, atol=1e-6) and CentralSettings().weighting == "hubs"
-    )
+    assert np.allclose(run.nodes[0].model, plain, atol=1e-6) and HealSettings().weighting == "hubs"
 
 
 @pytest.mark.parametrize(
@@ -93,10 +92,10 @@ def test_the_audit_finds_a_wrong_weight(what, sentence):
 
 
 def test_more_samples_than_a_weight_can_hold_are_rejected_before_the_start():
-    Central.check_samples(CentralSettings(weighting="samples"), 2**31 - 1)
-    Central.check_samples(CentralSettings(weighting="models"), 2**31)
+    Heal.check_samples(HealSettings(weighting="samples"), 2**31 - 1)
+    Heal.check_samples(HealSettings(weighting="models"), 2**31)
     with pytest.raises(
         UsageError,
         match=r"rule.weighting = 'samples' is not allowed: .* with 2147483648 training samples",
     ):
-        Central.check_samples(CentralSettings(weighting="samples"), 2**31)
+        Heal.check_samples(HealSettings(weighting="samples"), 2**31)

@@ -20,7 +20,7 @@ from healmpi.algorithms.heal.agreement import (
     read_commit,
 )
 from healmpi.algorithms.heal.exchange import HUB_AVERAGE
-from healmpi.algorithms.heal.rule import GLOBAL_MODEL
+from healmpi.algorithms.heal.roles import GLOBAL_MODEL
 from healmpi.config.catalogue import ALGORITHMS, RULES
 from healmpi.config.configuration import Config
 from healmpi.faults.behaviours import BEHAVIOURS

@@ -9,7 +9,8 @@ from compare import assert_same
 from simulate import bits, simulate
 
 from healmpi.algorithms.epidemic import Epidemic
-from healmpi.algorithms.heal.rule import Central
+from healmpi.algorithms.heal.client import Client
+from healmpi.algorithms.heal.rule import Heal
 from healmpi.algorithms.participation import participation_option
 from healmpi.cli.dispatch import main
 from healmpi.config.catalogue import ALGORITHMS, RULES, TOPOLOGIES
@@ -95,9 +96,17 @@ class Extended(Epidemic):
         return super().alarm(tick)
 
 
-class Trusting(Central):
+class TrustingClient(Client):
     def _averaged(self, vectors):
         return vectors[0], (0,)
+
+
+class Trusting(Heal):
+    client_class = TrustingClient
+
+
+class SameHeal(Heal):
+    pass
 
 
 def merge(rule, models):
@@ -151,6 +160,8 @@ def test_an_option_that_a_rule_never_uses_is_refused(rule, option, capsys):
         ("WithHelper", "rule.average=median"),
         ("Extended", "rule.average=median"),
         ("Trusting", "rule.hub_average=healmpi.algorithms.averages.mean:Mean"),
+        ("SameHeal", "rule.client_average=healmpi.algorithms.averages.mean:Mean"),
+        ("SameHeal", "rule.options.participation=0.5"),
         ("Some", "rule.options.participation=0.5"),
         ("Alone", "run.algorithm=heal+"),
     ],

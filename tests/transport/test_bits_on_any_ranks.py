@@ -8,7 +8,7 @@ from launch import run_many
 from simulate import bits, execute, simulate
 
 from healmpi.algorithms.heal.exchange import HUB_AVERAGE
-from healmpi.algorithms.heal.rule import GLOBAL_MODEL
+from healmpi.algorithms.heal.roles import GLOBAL_MODEL
 from healmpi.messages import GROUP_REDUCTION, MODEL
 from healmpi.results.info import conclusion
 

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from healmpi.algorithms.heal import rule as central
+from healmpi.algorithms.heal.rule import Heal
 from healmpi.messages import (
     HEADER_BYTES,
     LONGEST_WAY,
@@ -29,7 +29,7 @@ payloads = st.one_of(
     st.lists(int32, max_size=50).map(tuple),
     st.lists(st.floats(width=32), max_size=50).map(lambda values: np.array(values, np.float32)),
 )
-kinds = st.sampled_from((*elevator.KINDS, *central.Central.kinds))
+kinds = st.sampled_from((*elevator.KINDS, *Heal.kinds))
 ticks, ways = (
     st.integers(0, 2**48 - 1),
     st.one_of(st.integers(0, 100), st.integers(0, LONGEST_WAY - 1)),

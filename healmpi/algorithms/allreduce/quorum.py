@@ -104,7 +104,7 @@ class Quorum(Stateful):
     def add(self, tick: int, report: Message, pace: Pace, slack: int) -> None:
         """Store a READY. slack: see `collecting_time`."""
         source = report.source
-        if not pace.lag:
+        if pace.in_step:
             self._ready[source], self.wake = report, min(self.wake, max(tick, report.tick + 1))
             return
         expected = self._members is None or source in self._members

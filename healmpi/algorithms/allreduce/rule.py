@@ -164,7 +164,7 @@ class AllReduce(Rule):
         """Start a round. If the last one still waits for a group, report again."""
         self._cycle, self.record = cycle, GroupRecord()
         actions: list[Action] = []
-        if self.pace.lag:
+        if not self.pace.in_step:
             if self.overlay.is_hub():
                 self.quorum.begin_cycle(tick, self.pace, self._slack())
         else:
@@ -196,14 +196,14 @@ class AllReduce(Rule):
         """Return how much later other nodes may begin a round: by their phases and overlays."""
         pace = self.pace
         phases = pace.lag - self.round_time(self.settings, pace, 1)
-        return max(0, phases) + max(1, self.overlay.ticks) * pace.hop if pace.lag else 0
+        return 0 if pace.in_step else max(0, phases) + max(1, self.overlay.ticks) * pace.hop
 
     # Forming a group.
 
     def _wait(self, tick: int) -> list[Action]:
         """Begin an attempt."""
         self.phase, self._reported = Phase.WAITING, tick
-        if self.pace.lag:
+        if not self.pace.in_step:
             # A late node waits for a group under way, perhaps a failed one, and the next training.
             self._deadline = tick + 2 * (self.pace.lag + self._slack())
             self._gives_up = self._cycle + 2
@@ -273,7 +273,7 @@ class AllReduce(Rule):
         self.record = GroupRecord(group.vector)
         # An outcome arrives before this deadline, unless the node is absent then.
         self.phase = Phase.ENTERED
-        self._deadline = tick + 4 * self.pace.model_hop + 2 if self.pace.lag else NEVER
+        self._deadline = NEVER if self.pace.in_step else tick + 4 * self.pace.model_hop + 2
         return [group]
 
     # Deadlines.
@@ -283,7 +283,11 @@ class AllReduce(Rule):
         if self._deadline <= tick:
             if self.phase is Phase.JOINED:
                 actions = self._enter(tick)
-            elif self.phase is Phase.WAITING and self.pace.lag and self._cycle < self._gives_up:
+            elif (
+                self.phase is Phase.WAITING
+                and not self.pace.in_step
+                and self._cycle < self._gives_up
+            ):
                 self._deadline = tick + self.pace.lag
             else:
                 self._end()
@@ -299,7 +303,7 @@ class AllReduce(Rule):
 
     def _settled(self, tick: int, actions: list[Action]) -> list[Action]:
         """Add the coordinator's messages if it need not wait any longer, and set `wake`."""
-        while self.pace.lag and self.quorum.is_complete():
+        while not self.pace.in_step and self.quorum.is_complete():
             actions = actions + self._close(tick)
         self.wake = min(self._deadline, self.quorum.wake)
         return actions

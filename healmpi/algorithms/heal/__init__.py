@@ -1,1 +1,12 @@
-"""HEAL: clients train, hubs average. FedAvg and Gaia are special cases."""
+"""HEAL: clients train, and hubs average. FedAvg and Gaia are its special cases.
+
+    rule.py             `Heal`, which makes a node a client or a hub in each round
+    client.py, hub.py   the round of each; roles.py has what they share
+    settings.py         the options
+
+The parts that client and hub are given:
+
+    hub_averaging.py    how hubs average with each other: agreement.py or exchange.py
+    variant.py          what is trained and sent: as published, scaffold.py or outer_step.py
+    recording.py        notes for the audit and the ledger
+"""

@@ -1,11 +1,11 @@
-"""How hubs average among themselves: the base class `HubAveraging`, and averaging in a group.
+"""Hubs agree on a group, and average in it. hub_averaging.py compares this with the other way.
 
-`HubAveraging` compares the two ways to average. In a group, hubs use an MPI collective. They first
-agree on the group by point-to-point messages, because a collective with a missing member would
-hang. The protocol is healmpi's own (docs/algorithms.md, "How hubs average"). In each attempt, a hub
-takes as coordinator the hub with the smallest id among those that it knows and does not suspect. A
-hub promises to join one coordinator, and all that have promised form the group. Ticks after the
-start of an attempt, which takes ATTEMPT_TICKS:
+In a group, hubs use an MPI collective. They first agree on the group by point-to-point messages,
+because a collective with a missing member would hang. The protocol is healmpi's own
+(docs/algorithms.md, "How hubs average"). In each attempt, a hub takes as coordinator the hub with
+the smallest id among those that it knows and does not suspect. A hub promises to join one
+coordinator, and all that have promised form the group. Ticks after the start of an attempt, which
+takes ATTEMPT_TICKS:
 
     0   coordinator: GROUP_PROPOSE to its hubs
     1   others: GROUP_PROMISE, to one coordinator
@@ -42,10 +42,11 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Sequence
 from enum import Enum, auto
-from typing import Any, ClassVar
+from typing import Any
 
 import numpy as np
 
+from healmpi.algorithms.heal.hub_averaging import HubAveraging, Used
 from healmpi.messages import Commitment, Message, kind, to_each
 from healmpi.node import (
     NEVER,
@@ -57,12 +58,8 @@ from healmpi.node import (
     Overlay,
 )
 from healmpi.pace import LOCKSTEP, Pace
-from healmpi.state import Stateful
 
 ATTEMPT_TICKS = 5
-
-Used = tuple[int, int, np.ndarray, int]
-"""An input of an average: the node, the cycle in which it sent the vector, the vector, its weight."""
 
 
 def attempt_time(pace: Pace) -> int:
@@ -135,94 +132,6 @@ class AttemptPhase(Enum):
     ENTERED = auto()  # in the reduction
     BROKEN = auto()  # the reduction was abandoned; waits for the end of the attempt
     ENDED = auto()  # there is a result, or there will be none
-
-
-class HubAveraging(Stateful):
-    """How a hub averages with the other hubs of its view.
-
-    There are two ways, which `rule.hub_exchange` selects:
-
-    - 'group', the default: `Agreement`. The hubs agree on a group and average in an MPI collective.
-      With more than two hubs this moves fewer bytes, and all members get the same average.
-    - 'p2p', as published: `exchange.HubExchange`. Each hub sends its average to all others and
-      averages what has arrived. This takes fewer ticks, but hubs can have different averages if
-      messages are lost.
-
-    Arguments:
-
-    - nodes: number of nodes in the run
-    - pace: how long messages may take
-    - most: largest weight of a hub's average
-
-    Attributes:
-
-    - wake: the next tick in which `alarm` must be called
-    - result: after the end, float32 [size], or None if no hub had a model
-    - latest: the tick by which all other hubs are ready to average; NEVER: unknown
-    """
-
-    latest: int = NEVER
-
-    not_owned: ClassVar[frozenset[str]] = frozenset(("_overlay", "_pace"))
-
-    def __init__(self, node: int, nodes: int, overlay: Overlay, pace: Pace, most: int):
-        self._node, self._nodes, self._overlay, self._pace = node, nodes, overlay, pace
-        self._most, self._cycle, self.wake = most, 0, NEVER
-        self.result: np.ndarray | None = None
-
-    def set_pace(self, pace: Pace) -> None:
-        """Use other durations from now on."""
-        self._pace = pace
-
-    def _behind(self, tick: int) -> int:
-        """Return how many more ticks other hubs may need until they are ready."""
-        return min(self._pace.lag, max(0, self.latest - tick))
-
-    @property
-    def ended(self) -> bool:
-        """Whether there is a result, or will be none."""
-        raise NotImplementedError
-
-    @property
-    def group(self) -> EnterGroup | Commitment | None:
-        """The hubs whose averages are in the result; None if there is only this one."""
-        raise NotImplementedError
-
-    def used(self) -> Sequence[Used] | None:
-        """Return the inputs of the result that was just computed; None if a collective had them."""
-        raise NotImplementedError
-
-    def begin(
-        self, tick: int, cycle: int, average: np.ndarray | None, weight: int, size: int
-    ) -> list[Action]:
-        """Begin to average in a cycle.
-
-        average: this hub's average, float32 [size]; None if it has no models, with `weight` 0.
-        """
-        raise NotImplementedError
-
-    def keep(self, tick: int, messages: Sequence[Message], is_hub: bool) -> list[Action]:
-        """Handle messages that arrive while this hub is not averaging with others.
-
-        Needed if hubs are not ready at the same time.
-        """
-        raise NotImplementedError
-
-    def receive(self, tick: int, messages: Sequence[Message]) -> list[Action]:
-        """Handle messages of this cycle."""
-        raise NotImplementedError
-
-    def alarm(self, tick: int) -> list[Action]:
-        """Handle the deadline `wake`."""
-        raise NotImplementedError
-
-    def averaged(self, event: GroupAveraged) -> list[Action]:
-        """Handle the average of a group that was entered."""
-        return []
-
-    def abandoned(self, event: GroupAbandoned) -> list[Action]:
-        """Handle the end of an abandoned group."""
-        return []
 
 
 class Agreement(HubAveraging):
@@ -370,7 +279,7 @@ class Agreement(HubAveraging):
                 rest.append(message)
         if offers:
             actions.append(self._promise(tick, min(offers, key=lambda one: one.source)))
-        return actions + self._answer(tick, rest) if self._pace.lag else actions
+        return actions if self._pace.in_step else actions + self._answer(tick, rest)
 
     def _answer(self, tick: int, messages: Sequence[Message]) -> list[Action]:
         """Handle ASKED and REFUSED, which occur only if hubs can be ready at different times."""
@@ -426,7 +335,7 @@ class Agreement(HubAveraging):
             asked = Message(
                 GROUP_PROMISE, self._node, self._coordinator, self._cycle, tick, None, ASKED
             )
-            return [asked] if self._pace.lag else []
+            return [] if self._pace.in_step else [asked]
         others = [hub for hub in sorted(self._overlay.hubs()) if hub != self._node]
         if not others:
             return self._without_others("solo")

@@ -1,6 +1,6 @@
 """Hubs average without a group: each sends its average to all hubs that it knows.
 
-`agreement.HubAveraging` compares this with averaging in a group.
+hub_averaging.py compares this with averaging in a group.
 
 Source: HEAL (arXiv 2605.27475), whose hubs exchange h (h - 1) models in a cycle. A hub averages
 what has arrived by its deadline, so after a message loss hubs can have different averages. In ticks
@@ -15,7 +15,7 @@ from typing import ClassVar
 import numpy as np
 
 from healmpi.algorithms.averaging import Average
-from healmpi.algorithms.heal.agreement import HubAveraging, Used
+from healmpi.algorithms.heal.hub_averaging import HubAveraging, Used
 from healmpi.messages import HUBS, Commitment, Message, kind, to_each
 from healmpi.node import NEVER, Action, GroupReport, Overlay
 from healmpi.pace import Pace

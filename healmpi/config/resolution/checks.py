@@ -8,7 +8,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from healmpi.algorithms.codecs.codec import NONE
-from healmpi.algorithms.heal.rule import Central
+from healmpi.algorithms.heal.rule import Heal
 from healmpi.config.catalogue import ALGORITHMS, Choice, Chosen, NamedFile
 from healmpi.config.resolution.averages import AVERAGED
 from healmpi.config.resolution.draft import Draft, refuse_changed
@@ -126,8 +126,8 @@ def _check_budget(draft: Draft) -> None:
 def _check_ledger(draft: Draft, chosen: Chosen) -> None:
     """Raise UsageError if the run has no hubs to check, or nobody can recompute their work."""
     ledger, rule = draft.sections["ledger"], draft.sections["rule"]
-    if chosen.rule is not Central:
-        names = ", ".join(name for name, one in ALGORITHMS.items() if one.rule == Central.name)
+    if chosen.rule is not Heal:
+        names = ", ".join(name for name, one in ALGORITHMS.items() if one.rule == Heal.name)
         why = f"the ledger is for hubs and servers that average in rounds, as in {names}"
         label = draft.choices["rule"].label
         raise ledger.refusal("kind", f"expected {NO_LEDGER!r} with rule.name = {label!r}; {why}")

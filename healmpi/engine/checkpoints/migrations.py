@@ -2,6 +2,7 @@
 
     format 3 -> 4    classes, attributes and parts of the state got other names
     format 4 -> 5    only the index changed (checkpoint.py)
+    format 5 -> 6    HEAL's rule keeps the states of its client, its hub and its variant apart
 
 A change of what a shipped class stores needs a new format and a step here. The stored checkpoints
 of tests/engine/checkpoints/test_stored_checkpoints.py notice such a change.
@@ -9,7 +10,7 @@ of tests/engine/checkpoints/test_stored_checkpoints.py notice such a change.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from healmpi.faults.behaviours.behaviour import AND
@@ -27,6 +28,11 @@ def migrated(host: State, version: int) -> State:
         if version <= since:
             host = step(host)
     return host
+
+
+def _is_state(value: Any) -> bool:
+    """Whether `Stateful.state` has made this value."""
+    return type(value) is dict and {"class", "own", "parts"} <= value.keys()
 
 
 # Format 3.
@@ -107,7 +113,7 @@ def _from_3(host: State) -> State:
 
 def _object_from_3(state: Any) -> Any:
     """The state of a node, or of a part of it. What a class stores in its own way is unchanged."""
-    if type(state) is not dict or not {"class", "own", "parts"} <= state.keys():
+    if not _is_state(state):
         return state
     own = dict(state["own"])
     for marks, names in _ATTRIBUTES_OF_3:
@@ -141,5 +147,61 @@ def _learner_from_3(learner: State) -> State:
     return learner | {"nodes": nodes}
 
 
-STEPS: dict[int, Callable[[State], State]] = {3: _from_3}
+# Formats 4 and 5.
+
+_OF_CLIENT = [
+    "_begun",
+    "_start",
+    "_asked",
+    "_has_sent",
+    "_answers",
+    "_owed",
+    "_overdue",
+    "_buffers",
+    "_trains_on",
+]
+_OF_HUB = ["_begun", "_models", "_late", "_usual", "_vector_size", "_trains_on"]
+_NO_LONGER_STORED = ["_counts", "_most", "_rate", "variates", "outer"]
+
+
+def _from_5(host: State) -> State:
+    """Convert all states of HEAL's rule in place, wherever a node or a custom class has put them."""
+    waiting, seen = [host.get("population", {}).get("nodes", {})], set()
+    while waiting:
+        one = waiting.pop()
+        if id(one) in seen:
+            continue
+        seen.add(id(one))
+        inner = one.values() if type(one) is dict else one
+        waiting += [value for value in inner if type(value) in (dict, list, tuple)]
+        if _is_state(one) and "_usual" in one["own"] and "agreement" in one["parts"]:
+            _split_heal(one)
+    return host
+
+
+def _split_heal(rule: State) -> None:
+    """Move attributes of the rule to its parts. Those of a subclass stay where they are."""
+    own, parts = rule["own"], rule["parts"]
+
+    def part(name: str, attributes: Sequence[str] = (), *inner: str) -> State:
+        return {
+            "class": name,
+            "own": {one: own[one] for one in attributes if one in own},
+            "parts": {one: parts.pop(one) for one in inner},
+            KEEPS_OTHERS: True,
+        }
+
+    if "variates" in parts:
+        parts["_variant"] = part("Scaffold", ["_start", "_rate"], "variates")
+    else:
+        parts["_variant"] = part("OuterStep", (), "outer") if "outer" in parts else part("Variant")
+    parts["_as_client"] = part("Client", _OF_CLIENT)
+    parts["_as_hub"] = part("Hub", _OF_HUB, "agreement")
+    for name in (*_OF_CLIENT, *_OF_HUB, *_NO_LONGER_STORED):
+        own.pop(name, None)
+    if rule["class"] == "Central":
+        rule["class"] = "Heal"
+
+
+STEPS: dict[int, Callable[[State], State]] = {3: _from_3, 5: _from_5}
 """For each format whose states differ from those of the next one: the conversion."""

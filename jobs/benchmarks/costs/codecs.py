@@ -12,7 +12,7 @@ import numpy as np
 
 from healmpi.algorithms.codecs.codec import TOPK, rounding
 from healmpi.algorithms.codecs.topk import LargestChanges
-from healmpi.algorithms.heal.rule import GLOBAL_MODEL
+from healmpi.algorithms.heal.roles import GLOBAL_MODEL
 from healmpi.machine import allocator
 from healmpi.messages import MODEL, Message
 from healmpi.node import GroupReport

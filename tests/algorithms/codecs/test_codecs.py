@@ -18,7 +18,7 @@ from healmpi.algorithms.codecs.packing import (
     unpack_int8,
 )
 from healmpi.algorithms.codecs.topk import DECAY, PATIENCE, LargestChanges
-from healmpi.algorithms.heal.rule import GLOBAL_MODEL
+from healmpi.algorithms.heal.roles import GLOBAL_MODEL
 from healmpi.config.configuration import Config
 from healmpi.messages import MODEL, Message
 from healmpi.node import GroupReport

@@ -1,6 +1,6 @@
 """Classes derived from shipped ones without any change."""
 
-from healmpi.algorithms.heal.rule import Central
+from healmpi.algorithms.heal.rule import Heal
 from healmpi.overlay.elevator import Elevator
 
 
@@ -8,5 +8,5 @@ class SameElevator(Elevator):
     pass
 
 
-class SameCentral(Central):
+class SameCentral(Heal):
     pass

@@ -1,0 +1,211 @@
+"""The round of a HEAL client (arXiv 2605.27475).
+
+    begin       train on the local data
+    trained     send the model to s random hubs (`fanout`), and wait: `answer_time`
+    receive     collect their global models
+    finish      continue from their average; if none has come, from the local model
+
+A client that does not take part (`participation`, `newcomers_ask`) only requests the global model.
+One that still waits when the next cycle begins misses that round. With `trains_on` it stops waiting
+earlier, and adopts the answer when it comes: see "Late answers".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, ClassVar
+
+import numpy as np
+
+from healmpi.algorithms.heal.recording import Recorder
+from healmpi.algorithms.heal.roles import BACK, Part, Phase, RuleWithHubs
+from healmpi.algorithms.heal.settings import sent_weight, trains_on
+from healmpi.algorithms.heal.variant import Variant
+from healmpi.algorithms.participation import MODEL_REQUEST
+from healmpi.messages import MODEL, Message, to_each
+from healmpi.node import NEVER, Action, Setup, Trained
+
+NOTHING: tuple[int, frozenset[int]] = (0, frozenset())
+"""No hub owes an answer."""
+
+
+class Client(Part):
+    """A node in the rounds in which it is not a hub."""
+
+    unsaved: ClassVar[frozenset[str]] = frozenset(
+        ("_begun", "_start", "_asked", "_has_sent", "_answers")
+    )
+
+    def __init__(self, rule: RuleWithHubs, setup: Setup, variant: Variant, recorder: Recorder):
+        super().__init__(rule)
+        self._variant, self._recorder = variant, recorder
+        self._weight, self._trains_on = sent_weight(setup), trains_on(setup)
+        self._buffers = setup.buffers
+        self._begun = 0  # the tick in which the round began
+        self._start = setup.model  # the model with which the training began
+        self._asked: frozenset[int] = frozenset()  # the hubs of this round
+        self._has_sent = False  # whether they got a model, and not only a request
+        self._answers: dict[int, Message] = {}
+        self._owed = NOTHING  # the last cycle without an answer, and the hubs that were asked in it
+        self._overdue: np.ndarray | None = None  # their answer, if it came during the next round
+
+    # The round.
+
+    def begin(self, tick: int, only_asks: bool) -> list[Action]:
+        """Start a round: train, or request the global model."""
+        rule = self._rule
+        self.end_round()
+        self._begun = tick
+        if only_asks or not rule.takes_part(self._cycle):
+            return self._send(tick, None)
+        rule.phase, rule.wake = Phase.TRAINING, NEVER
+        self._start = rule.model
+        return [self._variant.train(rule.model)]
+
+    def trained(self, event: Trained) -> list[Action]:
+        """Send the trained model."""
+        vector = self._variant.to_send(event)
+        self._rule.model = event.model
+        if self._overdue is not None:
+            vector = self._catch_up(vector)
+        self._recorder.sent(vector)
+        return self._send(event.tick, vector)
+
+    def _send(self, tick: int, vector: np.ndarray | None) -> list[Action]:
+        """Send a vector, or else a request, to random hubs, and wait for their global models."""
+        rule = self._rule
+        hubs = rule.overlay.confirmed_hubs()
+        chosen = rule.rng.sample(hubs, min(rule.settings.fanout, len(hubs)))
+        self._asked, self._has_sent = frozenset(chosen), vector is not None
+        rule.phase, rule.wake = Phase.AWAITING, tick + rule.answer_time(tick)
+        kind, number = (MODEL, self._weight) if self._has_sent else (MODEL_REQUEST, 0)
+        return to_each(sorted(chosen), kind, rule.node, self._cycle, tick, vector, number)
+
+    def answer_time(self, tick: int) -> int:
+        """Return how many ticks the client waits for the global models of its hubs."""
+        rule, pace = self._rule, self._rule.pace
+        if pace.in_step:
+            return rule.round_ticks(rule.settings)
+        if self._trains_on:
+            return max(1, self._begun + pace.lag + 2 * pace.start_lag - tick)
+        # A late model counts in the next round, so the answer can take two rounds.
+        return 2 * pace.lag + rule.round_time(rule.settings, pace, 2)
+
+    def receive(self, tick: int, answer: Message) -> list[Action]:
+        """Handle a GLOBAL_MODEL. An unexpected one has no effect."""
+        awaited = self._rule.phase is Phase.AWAITING and answer.source in self._asked
+        if answer.number == BACK:
+            return self._send_again(tick) if awaited else []
+        if awaited and answer.cycle == self._cycle:
+            self._answers[answer.source] = answer
+        elif answer.cycle == self._owed[0] and answer.source in self._owed[1]:
+            self._receive_overdue(tick, answer)
+        return []
+
+    def has_all_answers(self) -> bool:
+        """Whether the round can finish before its deadline."""
+        return 0 < len(self._answers) == len(self._asked)
+
+    def finish(self, tick: int) -> None:
+        """Average the global models that have arrived, or keep the local model."""
+        rule, answers = self._rule, self._answers
+        hubs = [hub for hub in sorted(answers) if answers[hub].payload is not None]
+        average, places = self._averaged([answers[hub].payload for hub in hubs])
+        if average is not None:
+            self._take_answer(average)
+            rule.record_update(tick, self._cycle, answers.values())
+            rule.record_discarded(tick)
+        else:
+            self._do_without_answer(tick)
+        used = tuple(hub for place, hub in enumerate(hubs) if place in places)
+        self._recorder.answered(used, average)
+        self._answers = {}
+        rule.phase, rule.wake = Phase.IDLE, NEVER
+
+    def _averaged(self, vectors: list[Any]) -> tuple[np.ndarray | None, Sequence[int]]:
+        """Return the average of answers and the indices of those in it. One is not averaged."""
+        average = self._rule.average.at_clients
+        if len(vectors) > 1:
+            return average.sift(vectors)
+        return (vectors[0], (0,)) if vectors and average.takes(vectors[0]) else (None, ())
+
+    def _take_answer(self, vector: Any) -> None:
+        self.take(vector)
+        self._variant.answered()
+
+    def take(self, vector: np.ndarray) -> None:
+        """Continue from a global model. Answers to earlier rounds are then out of date."""
+        self._rule.model, self._owed = self._variant.take(vector), NOTHING
+
+    def end_round(self) -> None:
+        """Forget the last round, because the node begins another in either role."""
+        self._asked, self._answers = frozenset(), {}
+        # It arrived during a training whose end the node missed, or which it continues as a hub.
+        self._overdue = None
+
+    # Servers that have crashed.
+
+    def waits_in_vain(self) -> bool:
+        """Whether another server has taken the place of the one that the client waits for."""
+        return self._rule.phase is Phase.AWAITING and self._rule.overlay.has_replaced(self._asked)
+
+    def _send_again(self, tick: int) -> list[Action]:
+        """Repeat the message that a server has lost in its crash."""
+        if not self._has_sent:
+            return self._send(tick, None)
+        if self._variant.sends_only_models:
+            return self._send(tick, self._rule.model)
+        self.finish(tick)  # the node has not kept the vector, so it begins a new round
+        return []
+
+    # Late answers.
+
+    def _do_without_answer(self, tick: int) -> None:
+        """Fall back on the late answer to the previous round, or else on the local model."""
+        if self._overdue is not None:
+            self._take_overdue()
+            self._rule.record_discarded(tick)
+        elif self._has_sent:
+            self._variant.unanswered()
+        if self._trains_on:
+            self._owed = self._cycle, self._asked
+
+    def _receive_overdue(self, tick: int, answer: Message) -> None:
+        """Adopt a global model that arrives after the client has stopped waiting for it.
+
+        If the client is training or waits for a newer answer, the model is stored until that ends.
+        """
+        rule = self._rule
+        awaits = rule.phase is Phase.AWAITING and rule.settings.keeps_answers
+        if not (awaits or rule.phase in (Phase.IDLE, Phase.TRAINING)) or answer.payload is None:
+            return
+        vector, _ = self._averaged([answer.payload])
+        if vector is None:
+            return
+        rule.record_update(tick, self._cycle, [answer], vector[: len(rule.model)])
+        if not awaits:
+            rule.record_discarded(tick)
+        if rule.phase is Phase.IDLE:
+            self._take_answer(vector)
+        else:
+            self._overdue, self._owed = vector, NOTHING
+
+    def _take_overdue(self) -> None:
+        self._take_answer(self._overdue)
+        self._overdue = None
+
+    def _catch_up(self, vector: np.ndarray) -> np.ndarray:
+        """Add the training's update to the global model that arrived during the training.
+
+        vector: what would be sent otherwise. Returns what to send instead.
+        """
+        trained, moved = self._rule.model, vector.copy()
+        self._take_overdue()
+        model = moved[: len(trained)]
+        model += self._rule.model - self._start
+        if self._buffers:
+            # A sum could make a variance negative.
+            model[-self._buffers :] = trained[-self._buffers :]
+        moved.flags.writeable = model.flags.writeable = False
+        self._rule.model = model
+        return moved

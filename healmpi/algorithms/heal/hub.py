@@ -1,0 +1,231 @@
+"""The round of a HEAL hub (arXiv 2605.27475), or of a server.
+
+    begin       wait for the models of clients until delta: `collecting_time`
+    collect     store each model; `has_quorum` can end the wait earlier
+    close       average the models, then average with the other hubs (hub_averaging.py)
+    _finish     keep the global model, and send it to the clients
+
+A model that comes after the wait counts in the next round or is dropped (`late`). With `hubs_train`
+a hub trains while it waits, and its model counts like that of a client.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import ClassVar
+
+import numpy as np
+
+from healmpi.algorithms.heal.hub_averaging import HubAveraging
+from healmpi.algorithms.heal.recording import Recorder
+from healmpi.algorithms.heal.roles import BACK, GLOBAL_MODEL, Part, Phase, RuleWithHubs
+from healmpi.algorithms.heal.settings import HEAVIEST, NEXT, HealSettings, sent_weight, trains_on
+from healmpi.algorithms.heal.variant import Variant
+from healmpi.messages import MODEL, Message, message_of, to_each
+from healmpi.node import NEVER, Action, GroupAbandoned, GroupAveraged, Setup, Trained
+from healmpi.pace import Pace
+
+
+class Hub(Part):
+    """A node in the rounds in which it is a hub or server.
+
+    - agreement: how it averages with the other hubs
+    - take: lets the node continue from a global model
+    """
+
+    unsaved: ClassVar[frozenset[str]] = frozenset(("_begun", "_models", "_late", "_take"))
+    not_owned: ClassVar[frozenset[str]] = frozenset(("_take",))
+
+    def __init__(
+        self,
+        rule: RuleWithHubs,
+        setup: Setup,
+        variant: Variant,
+        recorder: Recorder,
+        agreement: HubAveraging,
+        take: Callable[[np.ndarray], None],
+    ):
+        super().__init__(rule)
+        self._variant, self._recorder, self._take = variant, recorder, take
+        self.agreement = agreement
+        self._weight, self._trains_on = sent_weight(setup), trains_on(setup)
+        self._vector_size = rule.vector_size(setup.settings, len(setup.model))
+        self._clients_change = setup.draw is not None  # only some take part in a round
+        self._begun = 0  # the tick in which the round began
+        self._models: dict[int, Message] = {}  # models and requests of this round, by sender
+        self._late: dict[int, Message] = {}  # those for the next round
+        self._usual = setup.overlay.followers()  # number of clients to expect; 0: unknown
+
+    # How long a hub waits for its clients.
+
+    @staticmethod
+    def collecting(settings: HealSettings, pace: Pace) -> int:
+        """Return how many ticks clients that begin together need to deliver their models.
+
+        In lockstep this is `delta_ticks`. Otherwise each tick of delta stands for the time that all
+        models need to arrive, and the clients' training time is added.
+        """
+        return pace.work + settings.delta_ticks * pace.gather
+
+    def collecting_time(self) -> int:
+        """Return how many ticks this hub waits at most, given that clients may begin later."""
+        rule, pace = self._rule, self._rule.pace
+        # An overlay takes its steps early only if messages take longer than a tick.
+        ahead = rule.overlay.head_start * pace.hop if pace.hop > 1 else 0
+        behind = pace.start_lag if self._trains_on else 0
+        return rule.collecting(rule.settings, pace) + max(ahead, behind)
+
+    def has_quorum(self) -> bool:
+        """Whether the usual number of models has arrived. In lockstep always False."""
+        rule = self._rule
+        own = rule.node in self._models  # the hub does not wait for its own model
+        quorum, heard = 0.0 if rule.pace.in_step else rule.settings.quorum, len(self._models) - own
+        if not 0.0 < quorum * self._usual <= heard:
+            return False
+        # Clients that sent a request will send no model.
+        models = sum(one.payload is not None for one in self._models.values()) - own
+        return quorum * (self._usual - heard + models) <= models
+
+    # The round.
+
+    def begin(self, tick: int, trains: bool, is_back: bool) -> list[Action]:
+        """Start to collect models. is_back: the node has restarted since its last round."""
+        rule = self._rule
+        self._usual = len((self._models.keys() | self._late.keys()) - {rule.node}) or self._usual
+        if self._clients_change and not rule.overlay.followers():
+            self._usual = 0
+        self._begun, self._models, self._late = tick, self._late, {}
+        rule.phase, rule.wake = Phase.COLLECTING, tick + rule.collecting_time()
+        calls = self._call_clients(tick) if is_back else []
+        return [*calls, self._variant.train(rule.model)] if trains else calls
+
+    def resign(self) -> None:
+        """Forget all clients, because the node begins a round as a client itself."""
+        self._models, self._late, self._usual = {}, {}, 0
+
+    def collect(self, tick: int, message: Message) -> list[Action]:
+        """Store a client's model or request.
+
+        If nodes can drift apart, a node that cannot use the message sends an empty answer, to spare
+        the client a long wait.
+        """
+        if self._rule.phase is Phase.COLLECTING:
+            self._models[message.source] = message
+        elif not self._rule.pace.in_step:
+            if not self._keeps_late_models():
+                return [self._empty_answer(tick, message)]
+            self._late[message.source] = message
+        return []
+
+    def trained(self, event: Trained) -> list[Action]:
+        """Count the hub's own model as if a client had sent it."""
+        rule, vector = self._rule, self._variant.to_send(event)
+        own = Message(MODEL, rule.node, rule.node, self._cycle, event.tick, vector, self._weight)
+        if rule.phase is Phase.COLLECTING:
+            rule.model, self._models[rule.node] = event.model, own
+            self._recorder.sent(vector)
+        elif self._keeps_late_models():
+            self._late[rule.node] = own
+        return []
+
+    def close(self, tick: int) -> list[Action]:
+        """Average the models that have arrived, and begin to average with the other hubs."""
+        rule, hubs = self._rule, self.agreement
+        models = [one for _, one in sorted(self._models.items()) if one.payload is not None]
+        weights = [min(one.number, HEAVIEST) or 1 for one in models]
+        average, accepted = rule.average.sift([one.payload for one in models], weights)
+        if len(accepted) < len(models):
+            models, weights = [models[at] for at in accepted], [weights[at] for at in accepted]
+        if average is not None:
+            average = self._variant.step(average)
+        # 0 without models; otherwise 1, or the number of models or samples in the average.
+        weight = min(sum(weights), hubs.largest_weight)
+        self._recorder.collected(self._cycle, models, weights, average, weight)
+
+        rule.phase = Phase.AGREEING
+        if self._trains_on:
+            behind = rule.pace.start_lag or rule.pace.lag
+            hubs.latest = self._begun + behind + rule.collecting_time()
+        return self._agree(tick, hubs.begin(tick, self._cycle, average, weight, self._vector_size))
+
+    def _finish(self, tick: int) -> list[Action]:
+        """Keep the global model, and send it to clients that have sent a model or a request.
+
+        If there is no global model, only clients that would otherwise face a long wait get an
+        (empty) answer.
+        """
+        rule, result = self._rule, self.agreement.result
+        rule.phase, rule.wake = Phase.IDLE, NEVER
+        self._recorder.agreed(self._cycle, self.agreement)
+        if result is None:
+            requests = [one for one in self._models.values() if one.payload is None]
+            return [] if rule.pace.in_step else [self._empty_answer(tick, one) for one in requests]
+        self._keep(tick, result, self._models.pop(rule.node, None))
+        # An answer has the cycle of the message that it answers.
+        return [
+            message_of((GLOBAL_MODEL, rule.node, client, one.cycle, tick, result, 0))
+            for client, one in sorted(self._models.items())
+        ]
+
+    def _keep(self, tick: int, result: np.ndarray, own: Message | None) -> None:
+        """Continue from the global model. own: the hub's model of this round, if it has trained."""
+        rule, group = self._rule, self.agreement.group
+        models = [one for one in self._models.values() if one.payload is not None]
+        only_own = own is not None and not models and (group is None or len(group.members) < 2)
+        if own is not None and only_own and not self._models and self._variant.takes_steps:
+            rule.model = own.payload  # a step towards its own model does not make a global model
+        else:
+            self._take(result)
+        if not only_own:
+            rule.record_update(tick, self._cycle, models)
+            if own is not None:
+                rule.record_shared(own.tick)
+            rule.record_discarded(tick)
+
+    def _keeps_late_models(self) -> bool:
+        return self._rule.settings.late == NEXT and self._rule.overlay.is_hub()
+
+    def _empty_answer(self, tick: int, message: Message) -> Message:
+        return Message(GLOBAL_MODEL, self._rule.node, message.source, message.cycle, tick)
+
+    def _call_clients(self, tick: int) -> list[Action]:
+        """Server after a restart: tell clients that they wait for an answer to a lost model."""
+        rule, overlay = self._rule, self._rule.overlay
+        if rule.pace.in_step or not overlay.followers():
+            return []
+        clients = sorted(set(overlay.view).difference(self._models, overlay.hubs()))
+        return to_each(clients, GLOBAL_MODEL, rule.node, self._cycle, tick, None, BACK)
+
+    # Events of the averaging among hubs, which `agreement` handles.
+
+    def receive(self, tick: int, messages: Sequence[Message]) -> list[Action]:
+        """Handle messages of other hubs. They can come early unless all nodes are in step."""
+        rule = self._rule
+        if rule.phase is Phase.AGREEING:
+            return self._agree(tick, self.agreement.receive(tick, messages))
+        if rule.pace.in_step:
+            return []
+        return self.agreement.keep(tick, messages, rule.overlay.is_hub())
+
+    def alarm(self, tick: int) -> list[Action]:
+        """Handle the end of the wait for clients, or a deadline among hubs."""
+        if self._rule.phase is Phase.COLLECTING:
+            return self.close(tick)
+        return self._agree(tick, self.agreement.alarm(tick))
+
+    def averaged(self, event: GroupAveraged) -> list[Action]:
+        """Handle the average of a hub group."""
+        group = self.agreement.group
+        if group is not None and group.epoch == event.epoch:
+            offered = sum(weight > 0 for weight in group.weights)
+            self._rule.average.among_hubs.note(event.refused, offered - event.refused)
+        return self._agree(event.tick, self.agreement.averaged(event))
+
+    def abandoned(self, event: GroupAbandoned) -> list[Action]:
+        """Handle the end of an abandoned hub group."""
+        return self._agree(event.tick, self.agreement.abandoned(event))
+
+    def _agree(self, tick: int, actions: list[Action]) -> list[Action]:
+        """Return the actions of the agreement. If it has ended, finish the round."""
+        self._rule.wake = self.agreement.wake
+        return [*actions, *self._finish(tick)] if self.agreement.ended else actions

@@ -1,0 +1,89 @@
+"""Notes on what a client or hub has averaged, for the audit and the ledger. No round reads them."""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Sequence
+from typing import NamedTuple, Protocol
+
+import numpy as np
+
+from healmpi.algorithms.heal.hub_averaging import HubAveraging, Used
+from healmpi.algorithms.records import CentralRecord
+from healmpi.messages import CLIENTS, HUBS, Message
+from healmpi.state import Configured
+
+
+class Averaging(NamedTuple):
+    """An average that a hub has computed, for the ledger.
+
+    - among: CLIENTS or HUBS
+    - used: its inputs; None for a hub group, whose members do not see each other's vectors
+    - weight: the weight of the result among hubs
+    """
+
+    among: str
+    cycle: int
+    used: Sequence[Used] | None
+    weight: int = 1
+
+
+class Notes(Protocol):
+    """Where the notes are read: `record` by the audit, `averagings` by the ledger."""
+
+    record: CentralRecord
+    averagings: list[Averaging] | None
+
+
+class Recorder(Configured):
+    """Writes the notes of one node.
+
+    - counts: the weight of the node's own model
+    - most: the largest weight of a hub's average
+    """
+
+    def __init__(self, notes: Notes, counts: int, most: int):
+        self._notes: Notes = weakref.proxy(notes)
+        self._counts, self._empty = counts, CentralRecord(most=most)
+        self.new_round()
+
+    def new_round(self) -> None:
+        """Begin an empty record."""
+        self._notes.record = self._empty
+
+    def sent(self, vector: np.ndarray) -> None:
+        """The node has offered this vector for an average."""
+        self._notes.record = self._notes.record._replace(sent=vector, counts=self._counts)
+
+    def answered(self, hubs: tuple[int, ...], average: np.ndarray | None) -> None:
+        """A client has averaged the answers of these hubs."""
+        record = self._notes.record
+        kept = record.sent if average is None else average
+        self._notes.record = record._replace(answered=hubs, kept=kept)
+
+    def collected(
+        self,
+        cycle: int,
+        models: Sequence[Message],
+        weights: Sequence[int],
+        vector: np.ndarray | None,
+        weight: int,
+    ) -> None:
+        """A hub has averaged these models, and brings `vector` with `weight` to the other hubs."""
+        notes, clients = self._notes, tuple(one.source for one in models)
+        notes.record = notes.record._replace(contributors=clients, average=vector, weight=weight)
+        if notes.averagings is not None:
+            used = [
+                (one.source, one.cycle, one.payload, counts)
+                for one, counts in zip(models, weights, strict=True)
+            ]
+            notes.averagings.append(Averaging(CLIENTS, cycle, used, weight))
+
+    def agreed(self, cycle: int, hubs: HubAveraging) -> None:
+        """A hub has finished averaging with the other hubs."""
+        notes, group = self._notes, hubs.group
+        notes.record = notes.record._replace(result=hubs.result)
+        if group is not None:
+            notes.record = notes.record._replace(members=group.members, weights=group.weights)
+        if notes.averagings is not None and hubs.result is not None:
+            notes.averagings.append(Averaging(HUBS, cycle, hubs.used()))

@@ -1,0 +1,68 @@
+"""What HEAL's client and hub share: the hub's answer, the phases of a round, and the node's rule."""
+
+from __future__ import annotations
+
+import weakref
+from enum import Enum, auto
+from typing import ClassVar
+
+from healmpi.algorithms.heal.settings import HealSettings
+from healmpi.messages import CLIENTS, kind
+from healmpi.node import Rule
+from healmpi.pace import Pace
+from healmpi.state import Stateful
+
+GLOBAL_MODEL = kind("global_model", carries_model=True, serves=CLIENTS)
+"""The global model of a hub or server, for a client. Without a payload: there will be none."""
+
+BACK = -1
+"""The number of an empty GLOBAL_MODEL by which a server that has restarted calls its clients."""
+
+
+class Phase(Enum):
+    """State of a node in its round."""
+
+    IDLE = auto()  # not in a round
+    TRAINING = auto()  # client: until its training ends
+    AWAITING = auto()  # client: until all answers have arrived, or the deadline
+    COLLECTING = auto()  # hub: until delta
+    AGREEING = auto()  # hub: until the hubs have averaged, or no attempt is left
+
+
+class RuleWithHubs(Rule):
+    """The rule as its parts see it. A node has one `model`, `phase` and `wake` for both roles.
+
+    Client and hub ask the rule how long to wait, so that a custom rule can override that.
+    """
+
+    settings: HealSettings
+    phase: Phase
+
+    @classmethod
+    def collecting(cls, settings: HealSettings, pace: Pace) -> int:
+        """Return how many ticks clients that begin together need to deliver their models."""
+        raise NotImplementedError
+
+    def collecting_time(self) -> int:
+        """Return how many ticks this hub waits for the models of its clients."""
+        raise NotImplementedError
+
+    def answer_time(self, tick: int) -> int:
+        """Return how many ticks this client waits for the global models of its hubs."""
+        raise NotImplementedError
+
+
+class Part(Stateful):
+    """A part of one node's rule. The rule owns all of its parts, also those given to others."""
+
+    unsaved: ClassVar[frozenset[str]] = frozenset(("_rule", "_variant", "_recorder"))
+    not_owned: ClassVar[frozenset[str]] = unsaved
+
+    def __init__(self, rule: RuleWithHubs):
+        # A weak reference, so that the models of a replaced node are freed at once.
+        self._rule: RuleWithHubs = weakref.proxy(rule)
+
+    @property
+    def _cycle(self) -> int:
+        """The cycle in which the node's last round began."""
+        return self._rule._cycle
