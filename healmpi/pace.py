@@ -1,7 +1,7 @@
 """How long messages and trainings take in a run. Nodes derive their deadlines from it.
 
-For example, `Central.collecting_time` is how long a hub waits for its clients. For simulated and
-real time, `clocks/choose.py:clock_of` computes the durations.
+clocks/timeouts.py computes the pace of a run. A rule only adds up its durations: for example, a node
+that has asked a peer for its model waits for `hop + model_hop` ticks.
 """
 
 from __future__ import annotations

@@ -35,7 +35,7 @@ AVERAGED, ABANDONED = GROUP_REDUCTION.name, "group_abandoned"
 """The kinds of rows that stand for a hub group."""
 
 GROUP_TICKS = 2
-"""Duration of a reduction, see transport/hub_groups.py."""
+"""Duration of a reduction, see clocks/lockstep/hub_groups.py."""
 
 MOST_NODES, MOST_BYTES, MOST_TICKS = 1_000_000, 2**32, 2**40
 

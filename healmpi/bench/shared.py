@@ -11,12 +11,13 @@ from mpi4py import MPI
 from healmpi.algorithms.averages.mean import Mean
 from healmpi.bench import buffers
 from healmpi.bench.case import Case
+from healmpi.clocks.lockstep.mpi import MpiTransport
 from healmpi.messages import MODEL, Message, message_of
 from healmpi.transport.backoff import Backoff
 from healmpi.transport.hub_groups import GuardedAverage, Reduction
 from healmpi.transport.interface import Facts
 from healmpi.transport.mpi.hub_groups import MpiGroupBackend
-from healmpi.transport.mpi.transport import MpiTransport, cores_are_shared
+from healmpi.transport.mpi.transport import cores_are_shared
 
 # Lower bounds.
 

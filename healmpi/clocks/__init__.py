@@ -1,1 +1,1 @@
-"""The clocks: simulated and real time, and the timeouts that follow from a clock."""
+"""The three clocks: lockstep, simulated time and real time. choose.py compares them."""

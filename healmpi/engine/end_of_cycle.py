@@ -1,13 +1,15 @@
 """The end of a cycle: evaluates models, reports progress, accounts for time and passes on the rows.
 
 All of this is work of the benchmark, not of the algorithm. It happens between cycles and is timed
-separately.
+separately. Ranks that meet there use joint_end_of_cycle.py; real time has
+clocks/realtime/deferred_evaluation.py.
 """
 
 from __future__ import annotations
 
 import time
 import zlib
+from abc import ABC, abstractmethod
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, NamedTuple
@@ -16,26 +18,21 @@ import numpy as np
 
 from healmpi import streams
 from healmpi.config.configuration import Config
-from healmpi.engine.audit import Recomputed, recompute
-from healmpi.engine.consensus import squared_distances
-from healmpi.engine.guard import Guard
-from healmpi.engine.kept_steps import count_steps
-from healmpi.engine.population import Population
+from healmpi.engine.audit import Recomputed
+from healmpi.engine.driver import Context
 from healmpi.engine.recorder import (
     EVALUATION,
     HARNESS,
     MESSAGING,
     WAIT,
     Evaluations,
-    Recorder,
     Sink,
 )
 from healmpi.faults import plan
-from healmpi.faults.boundary import FaultBoundary
-from healmpi.learning.learners.learner import Evaluation, Learner
+from healmpi.learning.learners.learner import Evaluation
 from healmpi.learning.poisoning import BACKDOOR, backdoor_success
-from healmpi.node import Action, Node
-from healmpi.transport.clock import TICKS_IN_S, SimulatedClock
+from healmpi.node import Node
+from healmpi.transport.clock import TICKS_IN_S
 
 AUDIT_BYTES = 8 * 2**20
 """With results.audit = 'auto', a run is audited if its models together have at most this size."""
@@ -90,59 +87,41 @@ def wants_audit(config: Config, vector_size: int) -> bool:
     return config.results.audit == "on" or (config.results.audit == "auto" and small)
 
 
-class EndOfCycle:
+class EndOfCycle(ABC):
     """Ends cycles on one rank.
 
     - sink: receives the rows of each cycle
     - watch: called on rank 0 after each cycle
 
     - complaints: differences that the audit found, on rank 0
+    - audited: whether the run is audited
     - tail_s: seconds since the last rows were made; they are accounted for in the next cycle
     """
 
-    def __init__(
-        self,
-        config: Config,
-        transport: FaultBoundary,
-        population: Population,
-        learner: Learner | None,
-        recorder: Recorder,
-        sink: Sink,
-        watch: Watch,
-        guard: Guard,
-    ):
-        self._config, self._transport, self._population = config, transport, population
-        self._learner, self._recorder = learner, recorder
-        self._sink, self._watch, self._guard = sink, watch, guard
+    def __init__(self, context: Context, sink: Sink, watch: Watch):
+        config = self._config = context.config
+        self._transport, self._population = context.transport, context.population
+        self._learner, self._recorder = context.learner, context.recorder
+        self._sink, self._watch, self._guard = sink, watch, context.guard
         self._tests_backdoor = BACKDOOR in plan.poisonings(config.fault_events())
         self.complaints: list[str] = []
         self.tail_s = 0.0
         # Averaged models that their nodes no longer held, with their results at the last evaluation.
         self._evaluated: list[tuple[np.ndarray, Evaluation]] = []
         self._labels_of: dict[int, np.ndarray] = {}
-        self._counts_common = (
-            learner is None
-            and config.chosen.topology.hubs_wanted > 0
-            and not transport.clock.pace.asynchronous
-        )
         self._common_hubs = -1
         average = config.chosen.average
         # If set, each average is audited where it is made.
         self._recomputed = average if isinstance(average, Recomputed) else None
-        self.audited = self._recomputed is not None or (
-            learner is not None and self._keeps_records(config.chosen.vector_size(learner.size))
-        )
-        if self.audited and self._recomputed is None:
-            transport.byzantine_actions = {}
+        self.audited = self._recomputed is not None
 
-    def _keeps_records(self, vector_size: int) -> bool:
-        # A custom rule may keep no records.
-        kept = all(_record(node) is not None for node in self._population.nodes.values())
-        return (
-            kept
-            and not self._transport.clock.pace.asynchronous
-            and wants_audit(self._config, vector_size)
-        )
+    @abstractmethod
+    def _measure(self, cycle: int, evaluates: bool) -> None:
+        """Measure the models. evaluates: whether those of `_models` are evaluated in this cycle."""
+
+    @abstractmethod
+    def _report(self, cycle: int) -> None:
+        """Collect the differences that the audit found, and call `watch` on rank 0."""
 
     def count_bytes(self) -> int:
         """Record the bytes that the nodes of this rank have sent in this cycle; return their sum."""
@@ -161,10 +140,7 @@ class EndOfCycle:
         """
         self._transport.end_cycle(tick)
         ended = time.perf_counter()
-        evaluates = self._evaluates(cycle, is_last)
-        if evaluates:
-            self._guard(lambda: self._evaluate(cycle))
-        self._compare_nodes(evaluates)
+        self._measure(cycle, self._evaluates(cycle, is_last))
         evaluated = time.perf_counter()
         self._report(cycle)
         self._account(evaluated - ended, time.perf_counter() - started + self.tail_s)
@@ -175,27 +151,16 @@ class EndOfCycle:
         self._guard(lambda: self._pass_on_rows(cycle, ticks, tick))
         self.tail_s = time.perf_counter() - handing_over
 
-    def end_run(self) -> None:
-        """Complete the reports after the last cycle, on all ranks."""
-
-    def evaluate_kept(self) -> bool:
-        """After the run, evaluate models whose evaluation was deferred.
-
-        Works on this rank alone. Returns whether there were any.
-        """
-        return False
-
     # Evaluation.
 
-    def _evaluate(self, cycle: int) -> None:
-        """Evaluate models of live nodes."""
+    def _models(self, cycle: int) -> Models:
+        """The models of live nodes that are evaluated in this cycle."""
         lineages = self._population.lineages
-        models = {
+        return {
             node.id: (node.model, lineages[node.id].averaged_model(node.model, node.updated_in))
             for node in self._sample(cycle)
             if node.model is not None
         }
-        self._evaluate_models(models, self._recorder.evaluations)
 
     def _evaluate_models(self, both: Models, evaluations: Evaluations) -> None:
         """Evaluate these models. evaluations: receives the results."""
@@ -237,27 +202,6 @@ class EndOfCycle:
         crcs = [crc[id(model)] for model in models.values()]
         evaluations.add([*map(self._recorder.index, models)], found, own, crcs)
 
-    def _compare_nodes(self, evaluates: bool) -> None:
-        """Count the steps that were kept, and measure the consensus. Called on all ranks together.
-
-        evaluates: whether models are evaluated in this cycle
-        """
-        if self._learner is None:
-            return
-        transport, recorder = self._transport, self._recorder
-        transport.allreduce()  # this wait has a deadline, and leaves the core to others
-        recorder.measures |= count_steps(self._population.lineages, transport.allgather)
-        if evaluates:
-            models = {
-                recorder.index(node.id): node.model
-                for node in self._population.standing()
-                if node.model is not None
-            }
-            found = np.full(len(self._population.hosted), np.nan, np.float32)
-            size = self._learner.size
-            found[list(models)] = squared_distances([*models.values()], size, transport)
-            recorder.measures["consensus_distance"] = found
-
     def _labels(self, node: int) -> np.ndarray:
         """Number of training samples of the node by label.
 
@@ -284,83 +228,13 @@ class EndOfCycle:
             return False
         evaluation, clock = self._config.evaluation, self._transport.clock
         every = evaluation.every
-        if evaluation.every_s and isinstance(clock, SimulatedClock):
+        if evaluation.every_s and clock.period:
             # Evaluate at the first end of a cycle after each multiple of every_s.
             step, cycles = evaluation.every_s * TICKS_IN_S, self._config.run.warmup_cycles + cycle
             return is_last or cycles * clock.period // step > (cycles - 1) * clock.period // step
         return every > 0 and (is_last or cycle % every == 0)
 
     # Reporting.
-
-    def _report(self, cycle: int) -> None:
-        """Report the cycle to rank 0, for the progress display and the audit."""
-        standing = self._population.standing()
-        hubs = self._guard.value(lambda: sum(node.is_hub for node in standing), 0)
-        scores = self._recorder.evaluations.main
-        scores = scores[~np.isnan(scores)]
-        nothing: dict[int, Any] = {}
-        records = self._guard.value(lambda: self._records(cycle), nothing)
-        self._transport.allreduce()
-        self._common_hubs = self._count_common() if self._counts_common else -1
-        transport = self._transport
-        byzantine_actions = transport.byzantine_actions if records else {}
-        gathered = self._transport.gather(
-            (
-                len(standing),
-                hubs,
-                float(scores.sum()),
-                len(scores),
-                records,
-                self._objections(cycle),
-                byzantine_actions or {},
-                transport.packed_actions if records else {},
-            )
-        )
-        if gathered is None:
-            return
-        live, hubs, total, evaluated = (sum(part[index] for part in gathered) for index in range(4))
-        self._watch(Progress(cycle, live, hubs, total / evaluated if evaluated else float("nan")))
-        records, byzantine_actions, packed_actions = (
-            {node: one for part in gathered for node, one in part[place].items()}
-            for place in (4, 6, 7)
-        )
-        self._guard(lambda: self._audit(cycle, records, byzantine_actions, packed_actions))
-        self.complaints += [text for part in gathered for text in part[5]][
-            : LARGEST_COMPLAINT_COUNT - len(self.complaints)
-        ]
-
-    def _count_common(self) -> int:
-        """Number of ids that are in the views of all live nodes. Called on all ranks together."""
-        nodes = self._config.run.nodes
-        nobody = np.zeros(nodes, np.int64)
-
-        def named() -> np.ndarray:
-            return np.bincount(
-                [peer for node in self._population.standing() for peer in node.view],
-                minlength=nodes,
-            )
-
-        live = len(self._transport.survivors())
-        return (
-            int(
-                np.count_nonzero(
-                    sum(self._transport.allgather(self._guard.value(named, nobody))) == live
-                )
-            )
-            if live
-            else 0
-        )
-
-    def _records(self, cycle: int) -> dict[int, Any]:
-        """What the nodes of this rank did in this cycle, including nodes that crashed during it."""
-        if not self.audited or self._recomputed is not None or cycle < 1:
-            return {}
-        live = self._transport.live
-        return {
-            node: _record(self._population.nodes[node])
-            for node in self._population.hosted
-            if node in live
-        }
 
     def _objections(self, cycle: int) -> list[str]:
         """Differences on this rank, if averages are audited where they are made."""
@@ -369,24 +243,6 @@ class EndOfCycle:
         found = list(self._recomputed.complaints)
         self._recomputed.complaints.clear()
         return [f"cycle {cycle}: {text}" for text in found[:LARGEST_COMPLAINT_COUNT]]
-
-    def _audit(
-        self,
-        cycle: int,
-        records: dict[int, Any],
-        byzantine_actions: dict[int, list[Action]],
-        packed_actions: dict[int, list[Action]],
-    ) -> None:
-        """Recompute the averages of the cycle, on rank 0.
-
-        A run whose rule does not keep a record in every cycle cannot be audited.
-        """
-        if any(record is None for record in records.values()):
-            self.audited = False
-        if records and self.audited and len(self.complaints) < LARGEST_COMPLAINT_COUNT:
-            self.complaints += recompute(
-                cycle, records, self._config.chosen.average, byzantine_actions, packed_actions
-            )
 
     def _account(self, evaluated_s: float, wall_s: float) -> None:
         """Divide the wall time of the cycle among the phases; the rest belongs to the harness."""
@@ -437,11 +293,6 @@ class EndOfCycle:
         return every > 0 and (
             cycle == first if self._config.chosen.topology.static else cycle % every == 0
         )
-
-
-def _record(node: Node) -> Any:
-    """What the node's rule did in this cycle; None if there is nothing to audit."""
-    return None if node.rule is None else node.rule.record
 
 
 def own_accuracy(hits: np.ndarray, tested: np.ndarray, labels: np.ndarray) -> np.ndarray:

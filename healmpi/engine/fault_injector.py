@@ -8,7 +8,7 @@ from __future__ import annotations
 import functools
 from collections import Counter
 from collections.abc import Callable, Collection, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from healmpi.engine.guard import Guard
 from healmpi.engine.population import Population
@@ -20,14 +20,23 @@ from healmpi.faults.boundary import START, FaultBoundary
 from healmpi.faults.kinds import ATTACK_ENDED, RESTART, STATE, Byzantine
 from healmpi.faults.restarts import Restarts
 
-if TYPE_CHECKING:
-    from healmpi.clocks.realtime.host import RankKiller
-
 NewcomerHook = Callable[[int, int, int, Sequence[int]], None]
 """Receives a newcomer: its id, the tick, the cycle and the ids that it may know."""
 
 RestartHook = Callable[[int, int, int, str, Sequence[int]], None]
 """Receives the same for a node that restarts, with what it restarts from before the ids."""
+
+
+class RankKiller(Protocol):
+    """Kills this rank when called."""
+
+    def __call__(self) -> None: ...
+
+    def with_node(self, node: int) -> range:
+        """All nodes on the same rank as this node."""
+
+    def is_first_survivor(self, live: Sequence[int]) -> bool:
+        """Whether this rank hosts the first of these live nodes."""
 
 
 class FaultInjector:

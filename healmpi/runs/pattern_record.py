@@ -13,10 +13,11 @@ from typing import cast
 from healmpi.bench import pattern
 from healmpi.bench.pattern import Row, Tap
 from healmpi.clocks.choose import transport_of
+from healmpi.clocks.lockstep.clock import Lockstep
+from healmpi.clocks.lockstep.host import LockstepHost
 from healmpi.config.configuration import Config
 from healmpi.config.sections import LOCKSTEP
 from healmpi.engine.guard import RunFailed
-from healmpi.engine.host import Host
 from healmpi.messages import GROUP_REDUCTION
 from healmpi.results import final_models, info, preflight
 from healmpi.results.folder import write_whole
@@ -27,7 +28,6 @@ from healmpi.runs.process import FAULT, INVALID, VALID
 from healmpi.runs.ranks import Ranks
 from healmpi.runs.stored_config import rebuilt
 from healmpi.settings import UsageError, plural
-from healmpi.transport.clock import Lockstep
 from healmpi.transport.interface import Transport
 
 MOST_MESSAGES = 10_000_000
@@ -102,7 +102,9 @@ def _repeat(config: Config, ranks: Ranks) -> list[list[Row]] | None:
     tap = Tap(transport, 4 * size, 1 - run.warmup_cycles)
     with ranks.fail_together((Exception,)):
         tapped, learner = cast(Transport, tap), prepared.learner
-        host = Host(config, tapped, prepared.nodes, learner, lambda *rows: None, lambda _: None)
+        host = LockstepHost(
+            config, tapped, prepared.nodes, learner, lambda *rows: None, lambda _: None
+        )
     host.run()
     found = transport.gather(tap.rows())
     host.finish()

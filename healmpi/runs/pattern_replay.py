@@ -10,11 +10,11 @@ from healmpi.algorithms.averages.mean import Mean
 from healmpi.bench import pattern
 from healmpi.bench.pattern import Player
 from healmpi.clocks.choose import transport_of
+from healmpi.clocks.lockstep.clock import Lockstep
 from healmpi.machine import allocator
 from healmpi.runs.process import INVALID, VALID
 from healmpi.runs.ranks import Ranks
 from healmpi.settings import UsageError, plural
-from healmpi.transport.clock import Lockstep
 
 
 def replay(ranks: Ranks, path: Path, repeat: int, timeout_s: float) -> int:

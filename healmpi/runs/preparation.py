@@ -16,7 +16,10 @@ import numpy as np
 from healmpi import streams
 from healmpi.algorithms.averages.robust_base import unused_step
 from healmpi.algorithms.outer_optimizers import unused_options
-from healmpi.clocks.choose import Needs, clock_of, measured, with_network
+from healmpi.clocks.choose import clock_of
+from healmpi.clocks.lockstep.clock import Lockstep
+from healmpi.clocks.realtime.needs import measured, with_network
+from healmpi.clocks.timeouts import Needs
 from healmpi.config.catalogue import Chosen
 from healmpi.config.configuration import Config
 from healmpi.config.identity import Identity
@@ -40,7 +43,7 @@ from healmpi.runs import trackers
 from healmpi.runs.process import note, say
 from healmpi.runs.ranks import Ranks
 from healmpi.settings import UsageError
-from healmpi.transport.clock import Clock, Lockstep
+from healmpi.transport.clock import Clock
 from healmpi.transport.interface import blocks
 
 _started: float | None = time.perf_counter()

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from healmpi.clocks.realtime.clock import RealTimeClock
 from healmpi.config.configuration import hash_of
 from healmpi.config.identity import text_of
 from healmpi.engine import provenance
@@ -16,7 +17,6 @@ from healmpi.results.writer import Partition, PartWriter
 from healmpi.runs import computation
 from healmpi.runs.preparation import Prepared
 from healmpi.runs.ranks import Ranks
-from healmpi.transport.clock import RealTimeClock
 
 Facts = Mapping[str, str | int | float]
 

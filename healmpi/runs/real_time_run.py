@@ -8,10 +8,10 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from healmpi.clocks.realtime import incidents
+from healmpi.clocks.realtime.deferred_evaluation import DeferredEvaluation
 from healmpi.clocks.realtime.host import state_of_dead
 from healmpi.clocks.realtime.incidents import Death, Observations
 from healmpi.clocks.realtime.journal import Code, Journal, entries, length_of, write_head
-from healmpi.engine.end_of_cycle import EndOfCycle
 from healmpi.faults.boundary import CRASH
 from healmpi.results.folder import PartsFolder
 from healmpi.results.parts import examine
@@ -97,14 +97,14 @@ class RealTimeRun:
             self._writer.sync()  # this host may die with everything in its cache
         return True
 
-    def evaluate(self, end_of_cycle: EndOfCycle) -> None:
+    def evaluate(self, end_of_cycle: DeferredEvaluation) -> None:
         """Evaluate models while the clock is stopped. Raises OSError."""
         self.write()
         if end_of_cycle.evaluate_kept():
             self._writer.write_again(self._position, self._rows[self._evaluated :])
         self._position, self._evaluated = self._writer.mark(), len(self._rows)
 
-    def end(self, end_of_cycle: EndOfCycle) -> RankFacts:
+    def end(self, end_of_cycle: DeferredEvaluation) -> RankFacts:
         """Complete the journal and the evaluation, on all ranks together.
 
         Returns facts about this rank for the results. Raises OSError.
@@ -139,7 +139,7 @@ class RealTimeRun:
         what = f"was silent for {length / TICKS_IN_S:.1f} s, from cycle {self._cycle_at(since)} on"
         return {"silent_us": length, "incident": f"{self._named(self._ranks.rank)} {what}"}
 
-    def complete_dead(self, end_of_cycle: EndOfCycle, faults: Sequence[str]) -> None:
+    def complete_dead(self, end_of_cycle: DeferredEvaluation, faults: Sequence[str]) -> None:
         """Complete the parts of the ranks that have died.
 
         One rank calls this after all survivors have finished their parts. Raises OSError.

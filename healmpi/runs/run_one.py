@@ -19,7 +19,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from healmpi.clocks.choose import host_of, transport_of
-from healmpi.clocks.realtime.host import RealTimeHost, clock_of_state
+from healmpi.clocks.lockstep.clock import Lockstep
+from healmpi.clocks.realtime.clock import RealTimeClock
+from healmpi.clocks.realtime.host import RealTimeHost
 from healmpi.clocks.realtime.transport import RealTimeTransport
 from healmpi.config.configuration import Config
 from healmpi.engine import budget, overlay_only, provenance
@@ -40,7 +42,6 @@ from healmpi.runs.process import note
 from healmpi.runs.ranks import Ranks
 from healmpi.runs.real_time_run import RealTimeRun
 from healmpi.runs.state_saver import State, StateSaver
-from healmpi.transport.clock import Lockstep, RealTimeClock
 from healmpi.transport.interface import Transport
 
 if TYPE_CHECKING:
@@ -173,7 +174,7 @@ def _converted(
 ) -> tuple[Index, State]:
     """Convert a checkpoint. Returns its new index and the state of this rank. Raises RunFailed."""
     # Until the nodes have accepted their state, the files stay as their version can resume them.
-    trial = replace(prepared, clock=clock_of_state(prepared.clock, taken.saved["host"]))
+    trial = replace(prepared, clock=prepared.clock.resumed(taken.saved["host"]))
     transport = _transport(trial, ranks)
     host = _host(trial, ranks, transport, lambda *rows: None, lambda now: None, None, taken.saved)
     _restore(ranks, transport, host, taken.saved, folder)
@@ -215,7 +216,7 @@ def _run(
     """Run all remaining cycles, and complete the part of this rank."""
     config, folder = prepared.config, out.folder
     if saved is not None:
-        prepared = replace(prepared, clock=clock_of_state(prepared.clock, saved["host"]))
+        prepared = replace(prepared, clock=prepared.clock.resumed(saved["host"]))
     with ranks.fail_together():
         writer = rank_part.opened(prepared, ranks, folder, run_id, saved)
     with _closing(writer):

@@ -1,5 +1,4 @@
-"""Carries messages between nodes, in one process (local.py) or over MPI (mpi.py).
+"""Carries messages between ranks: within one process (local.py), over MPI or over TCP.
 
-Both implement `interface.Transport` for lockstep. The transports in clocks/simulated/ and clocks/realtime/ build
-on the modules of this package.
+The transports in clocks/ implement `interface.Transport` from these parts.
 """

@@ -5,18 +5,16 @@ on all ranks with `advance`, which returns what is due for each node. Ticks in w
 are skipped. The other methods serve the benchmark itself, such as gathering results. They also work
 for crashed nodes, since a crash only affects the protocol.
 
-For lockstep there is a transport in one process (local.py) and one over MPI (mpi.py). clocks/simulated/
-and clocks/realtime/ have those for the other clocks. The fault boundary (faults/boundary.py) wraps any of
-them, so that nodes can crash.
+Each clock has its transports in its folder of clocks/. The fault boundary (faults/boundary.py) wraps
+any of them, so that nodes can crash.
 """
 
 from __future__ import annotations
 
 import operator
-from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 
 import numpy as np
 
@@ -25,9 +23,6 @@ from healmpi.messages import Commitment, Message
 from healmpi.node import NEVER, Action, EnterGroup, GroupAbandoned, GroupAveraged
 from healmpi.transport.clock import Clock
 from healmpi.transport.hub_groups import GuardedAverage
-
-if TYPE_CHECKING:
-    from healmpi.transport.membership import Channel
 
 LONGEST_WAIT_S = 3600.0
 """Maximum wait outside of a run, for example while a rank loads data or rank 0 merges results."""
@@ -56,6 +51,10 @@ It is smaller than any tick, so all ranks end the run in the same step.
 """
 
 
+Outcome = tuple[int, GroupAveraged | GroupAbandoned]
+"""A node, and what has become of its hub group."""
+
+
 class TickEnd(NamedTuple):
     """The end of a tick.
 
@@ -66,7 +65,7 @@ class TickEnd(NamedTuple):
     """
 
     tick: int
-    outcomes: list[tuple[int, GroupAveraged | GroupAbandoned]]
+    outcomes: list[Outcome]
     inbox: dict[int, list[Message]]
 
 
@@ -155,7 +154,7 @@ class Transport(Protocol):
       complete; None if there was none
     - direct: whether all nodes are in this process and every message to a live node arrives.
       Overlay steps can then be computed without messages (Topology.advance_all), and so can
-      the rounds of some rules (engine/direct_rounds.py).
+      the rounds of some rules (clocks/lockstep/direct_rounds.py).
     """
 
     rank: int
@@ -218,7 +217,7 @@ class Transport(Protocol):
         """The values of all ranks in rank order, on every rank."""
 
     def add_up(self, values: np.ndarray) -> np.ndarray:
-        """The sum of the int64 arrays of all ranks, on every rank. Not available in real time."""
+        """The sum of the int64 arrays of all ranks, on every rank."""
 
     def state(self) -> Any:
         """The state that lasts from one cycle to the next, for a checkpoint."""
@@ -233,8 +232,36 @@ class Transport(Protocol):
         """Complete all open communication and release its resources."""
 
 
+class Channel(Protocol):
+    """Carries bytes between ranks, in order. No method waits for another rank.
+
+    - shared: whether ranks share cores, so that a waiting rank should sleep
+    - dead: the ranks that have died. All channels of a job share this set.
+    """
+
+    rank: int
+    size: int
+    shared: bool
+    dead: set[int]
+
+    def send(self, rank: int, tag: int, data: bytes) -> None:
+        """Start to send a message. If the rank is dead, nothing happens."""
+
+    def receive(self, tag: int) -> tuple[int, Any] | None:
+        """The sender and the bytes of the next message with this tag; None if there is none."""
+
+    def is_sending(self) -> bool:
+        """Continue open sends. Returns whether any are left."""
+
+    def rest(self, seconds: float) -> None:
+        """Wait for at most this time. Returns earlier if a message may have arrived."""
+
+    def close(self) -> None:
+        """Free all resources, on all ranks together."""
+
+
 class Job(Protocol):
-    """The ranks of a command, outside of a run: the module mpi.py, or tcp/job.py:TcpJob.
+    """The ranks of a command, outside of a run: the module mpi/transport.py, or tcp/job.py:TcpJob.
 
     WORLD: 'mpi' or 'tcp'
     """
@@ -281,7 +308,7 @@ class Job(Protocol):
 
 
 class TransportBase:
-    """Base class of all transports. Its defaults are those of lockstep.
+    """Base class of all transports. By default, messages arrive only through `advance`.
 
     average: how hubs average
     """
@@ -291,8 +318,6 @@ class TransportBase:
 
     def __init__(self, average: Average):
         self._average = GuardedAverage(average)
-        # Lockstep: messages for nodes of this rank. All are due in the next tick.
-        self._inbox: defaultdict[int, list[Message]] = defaultdict(list)
 
     @property
     def failure(self) -> Exception | None:
@@ -303,9 +328,6 @@ class TransportBase:
 
     def quiet_until(self) -> int:
         return 0
-
-    def add_up(self, values: np.ndarray) -> np.ndarray:
-        raise NotImplementedError
 
     def drain(self) -> dict[int, list[Message]]:
         return {}

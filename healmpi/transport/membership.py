@@ -12,10 +12,10 @@ from __future__ import annotations
 
 import pickle
 from collections.abc import Callable
-from typing import Any, Protocol
+from typing import Any
 
 from healmpi.transport.backoff import Backoff
-from healmpi.transport.interface import nothing
+from healmpi.transport.interface import Channel, nothing
 
 MESSAGE, WORD, PING, FIRST, ROUNDS, SETTLES = 0, 1, 2, 3, 16_000, 8_000
 """The tags on a channel.
@@ -31,34 +31,6 @@ IN_A_ROW = 64
 
 FAILURE = -(2**62)
 """Announced in place of a cycle number if the sender has failed."""
-
-
-class Channel(Protocol):
-    """Carries bytes between ranks, in order. No method waits for another rank.
-
-    - shared: whether ranks share cores, so that a waiting rank should sleep
-    - dead: the ranks that have died. All channels of a job share this set.
-    """
-
-    rank: int
-    size: int
-    shared: bool
-    dead: set[int]
-
-    def send(self, rank: int, tag: int, data: bytes) -> None:
-        """Start to send a message. If the rank is dead, nothing happens."""
-
-    def receive(self, tag: int) -> tuple[int, Any] | None:
-        """The sender and the bytes of the next message with this tag; None if there is none."""
-
-    def is_sending(self) -> bool:
-        """Continue open sends. Returns whether any are left."""
-
-    def rest(self, seconds: float) -> None:
-        """Wait for at most this time. Returns earlier if a message may have arrived."""
-
-    def close(self) -> None:
-        """Free all resources, on all ranks together."""
 
 
 class Membership:

@@ -14,9 +14,9 @@ from launch import healmpi, healmpi_mpi, sets, without
 
 from healmpi.algorithms.averages.mean import Mean
 from healmpi.bench import pattern
+from healmpi.clocks.lockstep.transport import LocalTransport
 from healmpi.messages import Message
 from healmpi.settings import UsageError
-from healmpi.transport.local import LocalTransport
 
 SMALL = sets("data.dataset=synthetic", "data.samples=200", "model.name=mlp", "run.cycles=6")
 FAULTS = sets(

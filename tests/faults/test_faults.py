@@ -11,6 +11,7 @@ from simulate import check_valid, simulate
 
 from healmpi.algorithms.averages.mean import Mean
 from healmpi.algorithms.heal.agreement import GROUP_COMMIT
+from healmpi.clocks.lockstep.transport import LocalTransport
 from healmpi.config.configuration import Config
 from healmpi.faults.boundary import POINTS, FaultBoundary
 from healmpi.faults.plan import (
@@ -26,7 +27,6 @@ from healmpi.faults.plan import (
 from healmpi.messages import MODEL, Message
 from healmpi.results.schema import GROUP_OUTCOMES
 from healmpi.settings import UsageError
-from healmpi.transport.local import LocalTransport
 
 SMALL = (
     "data.dataset=synthetic",

@@ -11,12 +11,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 from simulate import simulate_config
 
-from healmpi.clocks.simulated.transport import TimedQueue
 from healmpi.config.configuration import Config
 from healmpi.messages import HEADER_BYTES, LOST, MODEL, Message
 from healmpi.network import profiles
 from healmpi.network.links import PACKET_BYTES, UP, Links
 from healmpi.network.profiles import Network
+from healmpi.transport.timed_queue import TimedQueue
 
 TWELVE = [
     "run.nodes=12", "run.cycles=8", "topology.view_size=5", "elevator.hub_count=3", "data.dataset=synthetic", "data.samples=300",

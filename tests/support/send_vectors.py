@@ -11,9 +11,10 @@ import itertools
 import numpy as np
 
 from healmpi.algorithms.averages.mean import Mean
+from healmpi.clocks.lockstep.mpi import MpiTransport
 from healmpi.messages import MODEL, Message
 from healmpi.transport.mpi.steps import APART_BYTES, RECEIVED
-from healmpi.transport.mpi.transport import MPI, MpiTransport, place
+from healmpi.transport.mpi.transport import MPI, place
 
 FLOATS = [0, 1, *(APART_BYTES // 4 + more for more in (-1, 0, 1)), 61_706, 2**18 + 1]
 

@@ -5,9 +5,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from healmpi.algorithms.averages.mean import Mean
+from healmpi.clocks.lockstep.transport import LocalTransport
 from healmpi.messages import MODEL, Message
 from healmpi.node import NEVER, Train
-from healmpi.transport.local import LocalTransport
 
 
 def message(source: int, target: int, number: int = 0) -> Message:

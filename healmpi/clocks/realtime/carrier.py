@@ -12,21 +12,19 @@ from typing import Any
 
 import numpy as np
 
+from healmpi.clocks import timeouts
+from healmpi.clocks.realtime.clock import RealTimeClock
 from healmpi.clocks.realtime.incidents import Observations
 from healmpi.clocks.realtime.round_trips import RoundTrips
 from healmpi.messages import Message
 from healmpi.pace import Pace
-from healmpi.transport.clock import TICKS_IN_S, RealTimeClock
-from healmpi.transport.interface import Facts
-from healmpi.transport.membership import MESSAGE, Channel, Membership
+from healmpi.transport.interface import Channel, Facts
+from healmpi.transport.membership import MESSAGE, Membership
 from healmpi.transport.wire import decode, encode, pieces
 from healmpi.transport.wire_checks import WireChecks
 
 AT_A_TIME = 256
 """Maximum number of messages that are received before nodes can process them."""
-
-SHORTEST_SILENCE = TICKS_IN_S
-"""The shortest gap between the messages of a rank, in ticks, that can count as a silence."""
 
 Put = Callable[[int, Message], None]
 """Receives a message and the tick in which it is due."""
@@ -122,7 +120,7 @@ class ChannelCarrier(Carrier):
         self._is_running = False  # whether the run's time passes
         # The tick of the last poll, and the tick since which this rank has polled regularly.
         self._now = self._listens_since = 0
-        self._silence = max(SHORTEST_SILENCE, 4 * self._trips.round_ns // 1000, 2 * self.pace.hop)
+        self._silence = timeouts.silence(self.pace, self._trips.round_ns)
         self._back_at = [0] * self.size  # when the last silence of each rank ended
         counts = self.facts.counts
         counts.update(messages_crossed=0, messages_late=0, messages_held=0)
@@ -180,11 +178,9 @@ class ChannelCarrier(Carrier):
         """Pass on a message from another rank, and count whether it is late."""
         put(due, message)
         if self._is_running:
-            pace, counts = self.pace, self.facts.counts
-            is_model = type(message.payload) is np.ndarray
-            allowed = max(pace.model_hop, pace.gather, pace.scatter) if is_model else pace.hop
+            counts, is_model = self.facts.counts, type(message.payload) is np.ndarray
             counts["messages_crossed"] += 1
-            if self._now - message.tick > allowed:
+            if self._now - message.tick > timeouts.on_time(self.pace, is_model):
                 is_held = message.tick < self._back_at[rank]
                 counts["messages_held" if is_held else "messages_late"] += 1
 

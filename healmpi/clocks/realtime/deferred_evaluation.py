@@ -8,32 +8,40 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from typing import Any
 
 from healmpi.clocks.realtime.journal import Code, Journal
-from healmpi.engine.end_of_cycle import LARGEST_COMPLAINT_COUNT, EndOfCycle, Models, Progress
-from healmpi.engine.recorder import Evaluations
+from healmpi.engine.driver import Context
+from healmpi.engine.end_of_cycle import LARGEST_COMPLAINT_COUNT, EndOfCycle, Models, Progress, Watch
+from healmpi.engine.recorder import Evaluations, Sink
 
 MOST_KEPT_BYTES = 2**30
 """If the models that a rank keeps for evaluation exceed this size, the run pauses to evaluate."""
 
 
 class DeferredEvaluation(EndOfCycle):
-    """Like EndOfCycle, but adds accuracies later to the rows that were already passed on.
+    """Ends cycles on one rank alone, and later adds accuracies to the rows that it has passed on.
+
+    The first arguments are those of EndOfCycle.
 
     - journal: records which models were kept; None if the run has no journal
     - lost_nodes: returns the nodes of the ranks that have died
     """
 
-    def __init__(self, *arguments: Any):
-        super().__init__(*arguments)
+    def __init__(
+        self,
+        context: Context,
+        sink: Sink,
+        watch: Watch,
+        journal: Journal | None,
+        lost_nodes: Callable[[], set[int]],
+    ):
+        super().__init__(context, sink, watch)
+        self._journal, self._lost_nodes = journal, lost_nodes
         self._kept: list[tuple[Models, Evaluations]] = []
         self._bytes, self._count = 0, 0  # size and number of the kept models
-        self._evaluation_s = self._measured()
-        self.journal: Journal | None = None
-        self.lost_nodes: Callable[[], set[int]] = set
+        self._evaluation_s = self._seconds_per_model()
 
-    def _measured(self) -> float:
+    def _seconds_per_model(self) -> float:
         """Seconds to evaluate one model, measured before the run's time begins."""
         if self._learner is None:
             return 0.0
@@ -51,17 +59,18 @@ class DeferredEvaluation(EndOfCycle):
         """Whether so many models are kept that they must be evaluated soon."""
         return self._bytes > MOST_KEPT_BYTES
 
-    def _evaluate_models(self, models: Models, evaluations: Evaluations) -> None:
-        self._kept.append((models, evaluations))
+    def _measure(self, cycle: int, evaluates: bool) -> None:
+        if evaluates:
+            self._guard(lambda: self._keep(self._models(cycle)))
+
+    def _keep(self, models: Models) -> None:
+        self._kept.append((models, self._recorder.evaluations))
         self._count += sum(1 if held is average else 2 for held, average in models.values())
         sizes = {id(model): model.nbytes for both in models.values() for model in both}
         self._bytes += sum(sizes.values())
-        if self.journal is not None:
+        if self._journal is not None:
             for node in models:
-                self.journal.put(Code.EVALUATED, node, 0, (self._recorder.cycle,))
-
-    def _compare_nodes(self, evaluates: bool) -> None:
-        """Measure nothing, since that would need all ranks."""
+                self._journal.put(Code.EVALUATED, node, 0, (self._recorder.cycle,))
 
     def _report(self, cycle: int) -> None:
         """Collect audit differences. Rank 0 reports progress from what it knows locally."""
@@ -70,16 +79,17 @@ class DeferredEvaluation(EndOfCycle):
         if self._transport.rank == 0:
             standing = self._population.standing()
             hubs = len(standing[0].overlay.hubs()) if standing else 0
-            live = len(self._transport.live - self.lost_nodes())
+            live = len(self._transport.live - self._lost_nodes())
             self._watch(Progress(cycle, live, hubs, float("nan")))
 
     def end_run(self) -> None:
-        # Every rank keeps them, since any may be the one that survives.
+        """Give every rank all differences of the audit, since any may be the one that survives."""
         found = self._transport.allgather(self.complaints)
         self.complaints = [text for part in found for text in part][:LARGEST_COMPLAINT_COUNT]
 
     def evaluate_kept(self) -> bool:
+        """Evaluate the kept models, on this rank alone. Returns whether there were any."""
         kept, self._kept, self._bytes, self._count = self._kept, [], 0, 0
         for models, evaluations in kept:
-            super()._evaluate_models(models, evaluations)
+            self._evaluate_models(models, evaluations)
         return bool(kept)

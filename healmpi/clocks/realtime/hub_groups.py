@@ -20,14 +20,12 @@ from typing import Any
 import numpy as np
 
 from healmpi.algorithms.averaging import is_finite
-from healmpi.clocks.simulated.hub_groups import Outcome
+from healmpi.clocks import timeouts
 from healmpi.messages import Commitment, Message, message_of
 from healmpi.node import NEVER, EnterGroup, GroupAbandoned, GroupAveraged
 from healmpi.transport.hub_groups import GuardedAverage
+from healmpi.transport.interface import Outcome
 from healmpi.transport.wire import NOTICE
-
-KEPT_FOR = 4
-"""How long a group is kept, in multiples of `patience`. No member can enter it after that."""
 
 Send = Callable[[int, int, Message], None]
 """Sends a message to a rank, due at a tick: (rank, due, message)."""
@@ -181,7 +179,7 @@ class RealTimeGroups:
     def end_cycle(self, now: int) -> None:
         """Remove groups that no member can enter any more."""
         for epoch, one in list(self._open.items()):
-            if not one.waiting and one.since + KEPT_FOR * self.patience < now:
+            if not one.waiting and one.since + timeouts.group_lifetime(self.patience) < now:
                 del self._open[epoch]
 
     def state(self) -> Any:

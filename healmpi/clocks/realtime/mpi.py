@@ -16,8 +16,8 @@ import numpy as np
 from mpi4py import MPI
 
 from healmpi.clocks.realtime.carrier import ChannelCarrier, Put
+from healmpi.clocks.realtime.clock import RealTimeClock
 from healmpi.messages import Message
-from healmpi.transport.clock import RealTimeClock
 from healmpi.transport.membership import MESSAGE
 from healmpi.transport.mpi.channel import MpiChannel
 from healmpi.transport.mpi.steps import APART_BYTES, LargeVectors

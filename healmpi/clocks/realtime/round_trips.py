@@ -16,7 +16,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
-from healmpi.transport.clock import WallClock
+from healmpi.clocks.realtime.clock import WallClock
 from healmpi.transport.membership import PING, Membership
 
 FORMAT = struct.Struct("<?qqq")

@@ -8,14 +8,17 @@ from __future__ import annotations
 
 import time
 from collections import deque
-from collections.abc import Callable, Collection, Sequence
-from heapq import heappush
+from collections.abc import Collection, Sequence
+from heapq import heappop, heappush
 
+from healmpi.clocks.realtime.clock import RealTimeClock, WallClock
 from healmpi.clocks.realtime.journal import Code, Journal
-from healmpi.clocks.simulated.event_schedule import EventSchedule
+from healmpi.engine.driver import Context
+from healmpi.engine.events.schedule import EventSchedule
 from healmpi.engine.recorder import Recorder
 from healmpi.learning.learners.learner import Learner, TrainingSteps, TrainJob, TrainResult
-from healmpi.transport.clock import TICKS_IN_S, RealTimeClock, WallClock
+from healmpi.node import NEVER
+from healmpi.transport.clock import TICKS_IN_S
 
 AT_ONCE = 8
 """Number of nodes that are called before the rank looks for messages again."""
@@ -24,20 +27,35 @@ AT_ONCE = 8
 class RealTimeSchedule(EventSchedule):
     """When each node of a rank must be called. The arguments are those of EventSchedule."""
 
-    _at_once = AT_ONCE
-
-    def __init__(self, clock: RealTimeClock, samples: Callable[[int], int], together: bool):
-        super().__init__(clock, samples, together)
+    def __init__(self, clock: RealTimeClock, context: Context):
+        super().__init__(clock, context)
         self._late = clock.watch.late
         # node -> incarnation, and the earliest end of its training
         self._asked: dict[int, tuple[int, int]] = {}
 
-    def _forget(self, node: int) -> None:
-        super()._forget(node)
+    def due(self, now: int, targets: Collection[int]) -> list[int]:
+        """Call only AT_ONCE nodes besides the targets, and record how late they are."""
+        found, heap, calls = list(targets), self._heap, self._calls
+        while heap and heap[0][0] <= now and len(found) < len(targets) + AT_ONCE:
+            tick, node = heappop(heap)
+            if calls.get(node) == tick:
+                found.append(node)
+                calls[node] = NEVER
+                self._late.add(now - tick)
+        return sorted(set(found))
+
+    def forget(self, node: int) -> None:
+        super().forget(node)
         self._asked.pop(node, None)
 
     def _is_training(self, node: int) -> bool:
-        return super()._is_training(node) or node in self._asked
+        return node in self._results or node in self._asked
+
+    def _first_end(self) -> int:
+        ends = self._ends
+        while ends and self._results.get(ends[0][1], (NEVER,))[0] != ends[0][0]:
+            heappop(ends)
+        return ends[0][0] if ends else NEVER
 
     def asks_for(self, job: TrainJob, now: int) -> None:
         """A node has asked for this training."""

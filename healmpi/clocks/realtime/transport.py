@@ -12,15 +12,19 @@ import time
 from collections.abc import Callable
 from typing import Any
 
+import numpy as np
+
 from healmpi.algorithms.averaging import Average
+from healmpi.clocks import timeouts
 from healmpi.clocks.realtime.carrier import Carrier
+from healmpi.clocks.realtime.clock import RealTimeClock
 from healmpi.clocks.realtime.hub_groups import RealTimeGroups
-from healmpi.clocks.simulated.transport import TimedQueue
 from healmpi.messages import Message
 from healmpi.node import NEVER, Action, EnterGroup, GroupReport
 from healmpi.pace import Pace
-from healmpi.transport.clock import TICKS_IN_S, Clock, RealTimeClock
+from healmpi.transport.clock import TICKS_IN_S
 from healmpi.transport.interface import FAILED, Seconds, TickEnd, TransportBase, nothing
+from healmpi.transport.timed_queue import TimedQueue
 from healmpi.transport.wire import NOTICE
 
 AT_ONCE = 64
@@ -52,7 +56,7 @@ class RealTimeTransport(TransportBase):
         carrier: Carrier,
     ):
         super().__init__(average)
-        self.clock: Clock = clock
+        self.clock = clock
         self.seconds, self.facts, self._precision = Seconds(), carrier.facts, clock.precision
         self.rank, self.size = carrier.rank, carrier.size
         self.idle_work: Callable[[], bool] = nothing
@@ -65,7 +69,7 @@ class RealTimeTransport(TransportBase):
             rank_of,
             self._average,
             cost=lambda members: 0 if links is None else links.exchange(members, model_size),
-            patience=2 * clock.pace.model_hop,
+            patience=timeouts.group_patience(clock.pace),
             send=carrier.send,
         )
         self._begun = False
@@ -111,7 +115,7 @@ class RealTimeTransport(TransportBase):
     def adapt(self) -> Pace:
         """Return how long nodes should wait from now on, given the latest round trips."""
         pace = self._carrier.adapt()
-        self.hub_groups.patience = 2 * pace.model_hop
+        self.hub_groups.patience = timeouts.group_patience(pace)
         return pace
 
     def note_average(self, tick: int, report: GroupReport) -> None:
@@ -191,6 +195,9 @@ class RealTimeTransport(TransportBase):
 
     def allgather(self, value: Any) -> list[Any]:
         return [one for _, one in sorted(self.ranks.exchange_values(value).items())]
+
+    def add_up(self, values: np.ndarray) -> np.ndarray:
+        return np.sum(self.allgather(values), axis=0)
 
     def state(self) -> Any:
         links = self.clock.links

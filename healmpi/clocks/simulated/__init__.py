@@ -1,1 +1,1 @@
-"""Simulated time: network links, machines, and hub groups whose members meet at different times."""
+"""Simulated time: models of the network and of machines decide how long things take."""

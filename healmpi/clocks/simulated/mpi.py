@@ -1,25 +1,26 @@
 """The transport over MPI in simulated time.
 
-A rank processes all events before T + lookahead (transport/clock.py), then communicates with the
+A rank processes all events before T + lookahead (clock.py), then communicates with the
 others, in the same steps as in lockstep.
 """
 
 from __future__ import annotations
 
 from healmpi.algorithms.averaging import Average
+from healmpi.clocks.simulated.clock import SimulatedClock
 from healmpi.clocks.simulated.hub_groups import GroupEntry
 from healmpi.clocks.simulated.idle_ranks import IdleRanks
-from healmpi.clocks.simulated.transport import InTime, TimedQueue
+from healmpi.clocks.simulated.transport import InTime
 from healmpi.messages import Message
 from healmpi.node import NEVER, Action, EnterGroup
-from healmpi.transport.clock import SimulatedClock
 from healmpi.transport.interface import FAILED, TickEnd
 from healmpi.transport.mpi.transport import MpiRank
+from healmpi.transport.timed_queue import TimedQueue
 from healmpi.transport.wire import NOTICE
 
 
 class SimulatedMpiTransport(InTime, MpiRank):
-    """The transport between ranks. For the arguments see MpiTransport."""
+    """The transport between ranks. For the arguments see MpiRank."""
 
     def __init__(
         self,

@@ -1,7 +1,7 @@
-"""The transport over MPI: each rank hosts a block of nodes, and they exchange MPI messages.
+"""What transports over MPI share: each rank hosts a block of nodes, and they exchange messages.
 
-In lockstep a tick is a step in which each rank sends its messages and receives all that were sent
-to it (steps.py). clocks/simulated/mpi.py uses the same steps.
+Lockstep and simulated time exchange them in steps, in which each rank sends its messages and
+receives all that were sent to it (steps.py).
 
 One separate communicator serves `allreduce` and the gathering of results, another the creation of
 hub groups. A waiting rank yields its core and soon sleeps. If there are more ranks than cores, it
@@ -17,7 +17,6 @@ import os
 import socket
 import sys
 import zlib
-from collections import defaultdict
 from collections.abc import Callable
 from typing import Any
 
@@ -36,28 +35,22 @@ from mpi4py import MPI  # noqa: E402
 from healmpi.algorithms.averaging import Average  # noqa: E402
 from healmpi.machine import cores  # noqa: E402
 from healmpi.messages import Message  # noqa: E402
-from healmpi.node import NEVER, Action, EnterGroup  # noqa: E402
+from healmpi.node import NEVER  # noqa: E402
 from healmpi.transport.backoff import Backoff  # noqa: E402
-from healmpi.transport.clock import Lockstep  # noqa: E402
-from healmpi.transport.hub_groups import LockstepGroups, Notice  # noqa: E402
 from healmpi.transport.interface import (  # noqa: E402
-    FAILED,
     LONGEST_WAIT_S,
     Facts,
     Seconds,
     StepTimeout,
-    TickEnd,
     TransportBase,
     WireFault,
     nothing,
     rank_of_nodes,
-    source_of,
 )
 from healmpi.transport.membership import Membership  # noqa: E402
 from healmpi.transport.mpi.channel import DEAD, MpiChannel  # noqa: E402
 from healmpi.transport.mpi.hub_groups import MpiGroupBackend  # noqa: E402
 from healmpi.transport.mpi.steps import OPEN_MPI, Steps  # noqa: E402
-from healmpi.transport.wire import NOTICE  # noqa: E402
 from healmpi.transport.wire_checks import WireChecks  # noqa: E402
 
 WORLD = "mpi"
@@ -162,80 +155,6 @@ class MpiRank(TransportBase):
         self.allreduce()
         for comm in (self._harness, self._groups_parent):
             comm.Free()
-
-
-class MpiTransport(MpiRank):
-    """The transport in lockstep. model_size: number of floats in a model; the rest: see MpiRank."""
-
-    clock = Lockstep()
-
-    def __init__(
-        self,
-        nodes: int,
-        model_size: int,
-        average: Average,
-        timeout_s: float,
-        wire_checks: bool = False,
-        comm: MPI.Intracomm | None = None,
-    ):
-        super().__init__(nodes, self._put, average, timeout_s, wire_checks, comm)
-        self.hub_groups = LockstepGroups(
-            self.rank, model_size, self._rank_of.__getitem__, self._backend
-        )
-
-    def _needs_notices(self) -> bool:
-        return self.hub_groups.busy()
-
-    def act(self, node: int, tick: int, actions: list[Action]) -> list[Action]:
-        due, rest = tick + 1, []
-        for action in actions:
-            if type(action) is Message:
-                rank = self._rank_of[action[2]]
-                if rank == self.rank:
-                    self._inbox[action[2]].append(action)
-                else:
-                    self._earliest_sent = due
-                    self._steps.send(rank, due, action)
-            elif type(action) is EnterGroup:
-                self.hub_groups.enter(node, action, tick)
-            else:
-                rest.append(action)
-        return rest
-
-    def _put(self, due: int, message: Message) -> None:
-        self._inbox[message.target].append(message)
-
-    def advance(self, tick: int, wake: int, end: int = NEVER) -> TickEnd:
-        groups = self.hub_groups
-        busy = groups.busy()
-        for notice in groups.begin_close() if busy else ():
-            message = Message(
-                NOTICE,
-                self.rank,
-                notice.rank,
-                int(notice.complete),
-                tick,
-                notice.refused or None,
-                notice.epoch,
-            )
-            self._steps.send(notice.rank, tick + 1, message)
-        # What is sent in a tick, on any rank, is due in the next one.
-        earliest = tick + 1 if busy or self._inbox else self._earliest_sent
-        following = self._exchange(FAILED if wake == FAILED else min(wake, earliest))
-        inbox, self._inbox = self._inbox, defaultdict(list)
-        for messages in inbox.values():
-            messages.sort(key=source_of)
-        if not busy and not self._steps.notices:
-            return TickEnd(following, [], inbox)
-        notices = [
-            Notice(one.source, one.number, bool(one.cycle), one.payload or ())
-            for one in self._steps.take_notices()
-        ]
-        return TickEnd(following, groups.end_close(following, notices), inbox)
-
-    def resume(self, state: Any) -> None:
-        super().resume(state)
-        self._backend.resumed = True
 
 
 def cores_are_shared(comm: MPI.Intracomm) -> bool:

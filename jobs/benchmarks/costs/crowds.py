@@ -11,12 +11,12 @@ from pathlib import Path
 
 import numpy as np
 
+from healmpi.clocks.lockstep.host import LockstepHost
+from healmpi.clocks.lockstep.transport import LocalTransport
 from healmpi.config.configuration import Config
-from healmpi.engine.host import Host
 from healmpi.engine.overlay_only import OverlayOnlyHost
 from healmpi.runs.preparation import prepare
 from healmpi.runs.ranks import Ranks
-from healmpi.transport.local import LocalTransport
 
 from .common import spread
 
@@ -61,7 +61,9 @@ def _cycles_of(nodes: int, cycles: int, together: bool) -> dict:
     if together:
         host = OverlayOnlyHost(config, world, prepared.nodes, sink, lambda progress: None)
     else:
-        host = Host(config, world, prepared.nodes, prepared.learner, sink, lambda progress: None)
+        host = LockstepHost(
+            config, world, prepared.nodes, prepared.learner, sink, lambda progress: None
+        )
     ended.append(time.perf_counter())
     host.run()
     return {"seconds": np.diff(ended).tolist(), "bytes": _most_memory()}

@@ -25,6 +25,7 @@ from simulate import execute
 
 from healmpi.algorithms.averages.mean import Mean
 from healmpi.clocks.realtime import incidents, journal
+from healmpi.clocks.realtime.clock import Lateness, RealTimeClock, WallClock
 from healmpi.clocks.realtime.hub_groups import RealTimeGroups
 from healmpi.clocks.realtime.incidents import Observations
 from healmpi.clocks.realtime.journal import Code, Journal, entries
@@ -37,7 +38,6 @@ from healmpi.pace import Pace
 from healmpi.runs.preparation import prepare
 from healmpi.runs.ranks import Ranks
 from healmpi.runs.replay_run import replay
-from healmpi.transport.clock import Lateness, RealTimeClock, WallClock
 from healmpi.transport.hub_groups import GuardedAverage
 
 SHORT = [

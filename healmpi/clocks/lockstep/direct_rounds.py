@@ -2,8 +2,9 @@
 
 If one process hosts all nodes and nothing can lose or alter a message, the transport and the fault
 boundary only pass messages on. If the model is small, this takes a quarter of a cycle's time. Here
-the rules get the same calls in the same order and ticks as from `Host._run_tick`, so models,
-traffic and the number of ticks are the same. `Host._has_direct_rounds` decides when this applies.
+the rules get the same calls in the same order and ticks as from `LockstepDriver._run_tick`, so
+models, traffic and the number of ticks are the same. `LockstepDriver._has_direct_rounds` decides
+when this applies.
 """
 
 from __future__ import annotations

@@ -1,0 +1,16 @@
+"""The clock of lockstep: a tick is one superstep, which all ranks end together."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from healmpi.pace import LOCKSTEP
+
+
+class Lockstep:
+    """Every message takes one tick."""
+
+    pace, period, links, away = LOCKSTEP, 0, None, None
+
+    def resumed(self, state: dict[str, Any]) -> Lockstep:
+        return self

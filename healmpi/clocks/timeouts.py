@@ -1,0 +1,311 @@
+"""All durations and timeouts of a run, in ticks. Rules derive their deadlines from the Pace.
+
+    what                            is                                              function
+    hop                             the longest way through the network             _network_pace
+    model_hop, gather, scatter      a hop, plus the models that share a link        _network_pace
+    work                            the training of all but the slowest nodes       durations_of
+    lag, start_lag                  the latest phase and a round; an overlay step   _with_lag
+    a cycle in lockstep             an overlay step and a round                     lockstep_cycle
+    the period of other cycles      an overlay step, then a training or a model     _period
+    a member waits for its group    two model hops                                  group_patience
+    a hub group is kept             four times as long                              group_lifetime
+
+Real time adds:
+
+    slack of each message           what a rank needs to answer                     _in_real_time
+    one way between ranks           three quarters of a round trip                  way_of
+    the pace on a slower network    longer by the growth of one way                 adapted
+    a message is late               after its hop; a model after the longest one    on_time
+    a rank is silent                after a second, four pings and two hops         silence
+    a pause is announced            0.3 s and a hop ahead                           cycles_until_pause
+
+In lockstep the pace is pace.py:LOCKSTEP. `limits.step_timeout_s`, after which a stuck run ends, is
+an option and is not computed.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+from healmpi import streams
+from healmpi.algorithms.codecs.codec import exact_floats, floats_sent
+from healmpi.config.catalogue import Chosen
+from healmpi.config.configuration import Config
+from healmpi.config.sections import COMMON, MOST_CYCLES
+from healmpi.engine import budget
+from healmpi.network.links import Links
+from healmpi.network.machines import Machines
+from healmpi.node import HUBS
+from healmpi.pace import Pace
+from healmpi.transport.clock import LONGEST_RUN, TICKS_IN_S
+
+MESSAGE_US = 40
+"""Estimated time that a rank needs for a message and its answer, in real time."""
+
+STEPS_OF_SLACK = 25
+"""Minimum time that nodes wait for each other in real time, in optimizer steps.
+
+A rank polls for messages after each step, and may delay a message by at most a tenth of the time
+that nodes wait.
+"""
+
+LEAST_SLACK = 5000
+"""Minimum time that nodes wait for each other in real time, in ticks.
+
+Shared machines do not schedule a process much more precisely than this.
+"""
+
+SHORTEST_SILENCE = TICKS_IN_S
+"""The shortest gap between the messages of a rank, in ticks, that can count as a silence."""
+
+AHEAD_S = 0.3
+"""Minimum time between the arrival of the announcement of a pause and the pause."""
+
+
+class Load(NamedTuple):
+    """What a node sends and trains on.
+
+    - whole: floats that are sent as a model, without a codec; hub groups always average that many
+    - usual, largest: the same with the codec of the run
+    - samples: samples of an average node in one training
+    """
+
+    whole: int
+    usual: int
+    largest: int
+    samples: int
+
+
+class Needs(NamedTuple):
+    """How long training and messages take in real time, as measured on a rank.
+
+    - work: time to train all nodes of the rank in one cycle
+    - step: time for one optimizer step, after which the rank polls for messages
+    - round_trip: time for a small message to the slowest other rank and back
+    - transfer: additional time for a message with a model
+    """
+
+    work: int = 0
+    step: int = 0
+    round_trip: int = 0
+    transfer: int = 0
+
+
+class Durations(NamedTuple):
+    """See engine/events/timing.py:Timing, and for timeless simulated/clock.py:SimulatedClock."""
+
+    pace: Pace
+    period: int
+    phases: list[int]
+    timeless: bool
+
+
+# Before a run.
+
+
+def lockstep_cycle(chosen: Chosen, learns: bool) -> int:
+    """The length of a cycle in lockstep. learns: whether it has a learning round."""
+    return chosen.overlay_ticks + 1 + (chosen.round_ticks if learns else 0)
+
+
+def load_of(config: Config, model_size: int, buffers: int, sizes: Sequence[int]) -> Load:
+    """The load of a run. For the arguments see choose.py:clock_of."""
+    chosen = config.chosen
+    whole, vectors = chosen.vector_size(model_size), len(chosen.rule.message_vectors)
+    each = whole // vectors
+    usual, largest = floats_sent(config.rule, each, exact_floats(each, model_size, buffers))
+    samples = chosen.learner.samples_of_job(round(sum(sizes) / len(sizes))) if sizes else 0
+    return Load(whole, vectors * usual, vectors * largest, samples)
+
+
+def durations_of(
+    config: Config,
+    load: Load,
+    links: Links | None,
+    machines: Machines,
+    needs: Needs | None,
+    ranks: int,
+) -> Durations:
+    """The durations of a run in simulated or real time. Raises UsageError.
+
+    needs: the longest times of all ranks in real time; None in simulated time
+    """
+    chosen, patience = config.chosen, config.clock.patience
+    pace = _network_pace(config, links, load)
+    pace = pace._replace(work=machines.waited_for(patience, load.samples))
+    training, way = machines.waited_for(1.0 - patience, load.samples), 0
+    if needs is not None:
+        hosted = math.ceil(config.run.nodes / ranks)
+        pace = _in_real_time(config, pace, needs, hosted)
+        training = max(training, needs.work)
+        way = way_of(needs.round_trip) + hosted * needs.transfer
+    if links is not None:
+        way += pace.hop + links.usual(load.usual)
+    takes_time = links is not None or needs is not None or pace.work > 0
+    in_lockstep = lockstep_cycle(chosen, chosen.rule.learns)
+    period = round(TICKS_IN_S * config.clock.period_s) or (
+        _period(chosen, pace, training, way) if takes_time else in_lockstep
+    )
+    _check_period(config, period, chosen.overlay_ticks * pace.hop)
+    phases = _phases(config, period)
+    if takes_time or any(phases):
+        return Durations(_with_lag(chosen, pace, period, phases), period, phases, False)
+    return Durations(pace, period, phases, period >= in_lockstep)
+
+
+def _network_pace(config: Config, links: Links | None, load: Load) -> Pace:
+    """How long nodes wait for messages, given how many of the rule's models share a link."""
+    chosen, nodes = config.chosen, config.run.nodes
+    if links is None:
+        return Pace(asynchronous=True)
+    hop, fanout = links.longest(), _fanout(chosen)
+    at_once, whole = fanout, load.largest
+    if chosen.rule.needs == HUBS:
+        at_once = math.ceil(nodes * fanout / max(1, chosen.topology.hubs_wanted))
+        whole = load.whole
+    model_hop = hop + links.transfer(whole, 1, 1)
+    gather = hop + links.transfer(load.largest, 1, at_once)
+    scatter = hop + links.transfer(load.largest, at_once, 1)
+    return Pace(hop, model_hop, gather, scatter, asynchronous=True)
+
+
+def _in_real_time(config: Config, pace: Pace, needs: Needs, hosted: int) -> Pace:
+    """Extend the pace by the time that the ranks and the real network need.
+
+    A rank answers messages only between two optimizer steps, and for one node after another.
+
+    - needs: the longest times of all ranks
+    - hosted: largest number of nodes on a rank
+    """
+    chosen = config.chosen
+    answering = math.ceil(hosted * chosen.topology.view_size * MESSAGE_US)
+    slack = round(1000 * config.clock.slack_ms) or max(
+        LEAST_SLACK, STEPS_OF_SLACK * needs.step, 2 * answering
+    )
+    # The nodes of a rank share its link. If it hosts all hubs, all models cross that link.
+    models = _fanout(chosen) * (config.run.nodes if chosen.rule.needs == HUBS else hosted)
+    pace = pace.longer(slack + way_of(needs.round_trip), models * needs.transfer)
+    return pace._replace(work=max(pace.work, needs.work))
+
+
+def _fanout(chosen: Chosen) -> int:
+    """Number of nodes to which a node sends its model in a round."""
+    return getattr(chosen.rule_settings, "fanout", 1) or 1
+
+
+def way_of(round_trip: int) -> int:
+    """The time that nodes allow for one way: half of the round trip, plus 50 % for jitter."""
+    return 3 * round_trip // 4
+
+
+def _period(chosen: Chosen, pace: Pace, training: int, way: int) -> int:
+    """A period lasts until the fastest nodes have trained, or until a model has arrived.
+
+    The later of the two counts. Slower nodes miss some rounds. Rules can ask for a longer period.
+    """
+    least = chosen.rule.least_period(pace, chosen.topology.view_size) if chosen.rule.learns else 0
+    return chosen.overlay_ticks * pace.hop + max(way, training, least) + 1
+
+
+def _check_period(config: Config, period: int, overlay: int) -> None:
+    """Raise UsageError if the period is too short or the run is too long.
+
+    In a period that is not longer than the overlay step, no round would ever begin. The length of a
+    run is limited by the tick numbers in messages.
+    """
+    run, last = config.run, budget.last_cycle(config, period)
+    cycles = last + run.warmup_cycles
+    if period <= overlay:
+        allowed = f"expected 0, or more than {overlay / TICKS_IN_S:g} seconds, the duration of an overlay step"
+        raise config.clock.refusal("period_s", allowed)
+    if not 1 <= last <= MOST_CYCLES:
+        least, most = ((run.warmup_cycles + n) * period / TICKS_IN_S for n in (0, MOST_CYCLES))
+        why = f"a cycle takes {period / TICKS_IN_S:g} s, and 1 to {MOST_CYCLES} follow the warm-up"
+        raise run.refusal("seconds", f"expected more than {least:g} and at most {most:g}: {why}")
+    if cycles * period >= LONGEST_RUN and (run.seconds or not run.megabytes):
+        most, years = LONGEST_RUN // cycles / TICKS_IN_S, LONGEST_RUN / TICKS_IN_S / 3600 / 24 / 365
+        allowed = (
+            f"at most {most:.0f} seconds with {cycles} cycles: "
+            f"a run lasts at most {years:.0f} simulated years"
+        )
+        raise config.clock.refusal("period_s", allowed, period / TICKS_IN_S)
+
+
+def _phases(config: Config, period: int) -> list[int]:
+    """For each node, ticks by which its cycles begin later than those of the run."""
+    if config.clock.phases == COMMON:
+        return [0] * config.run.nodes
+    return (
+        streams.generator(config.run.seed, "phases").integers(0, period, config.run.nodes).tolist()
+    )
+
+
+def _with_lag(chosen: Chosen, pace: Pace, period: int, phases: Sequence[int]) -> Pace:
+    """Add how far other nodes may be behind."""
+    usual, overlay = round_time(chosen, pace), chosen.overlay_ticks * pace.hop
+    together = not any(phases) and 3 * overlay + usual <= period
+    return pace._replace(lag=max(phases) + usual, start_lag=overlay if together else 0)
+
+
+def round_time(chosen: Chosen, pace: Pace) -> int:
+    """The usual length of a learning round at this pace."""
+    return chosen.rule.round_time(chosen.rule_settings, pace, chosen.topology.hubs_wanted)
+
+
+# During a run.
+
+
+def group_patience(pace: Pace) -> int:
+    """How long a member of a hub group waits for the others."""
+    return 2 * pace.model_hop
+
+
+def group_lifetime(patience: int) -> int:
+    """How long a hub group is kept. No member can enter it after that."""
+    return 4 * patience
+
+
+def adapted(
+    pace: Pace, period: int, growth: int, overlay_ticks: int, round_time: Callable[[Pace], int]
+) -> Pace:
+    """The pace if round trips between ranks have grown by this much since the run began.
+
+    It is never faster than `pace`. The period does not change, and an overlay step must fit into
+    it, which limits how slow the pace can get.
+
+    - overlay_ticks: number of hops in an overlay step
+    - round_time: the usual length of a round at a given pace
+    """
+    more = way_of(growth)
+    if overlay_ticks:
+        more = min(more, (period - 1) // overlay_ticks - pace.hop)
+    if more <= pace.hop // 4:
+        return pace
+    slower = pace.longer(more)
+    return slower._replace(
+        lag=pace.lag + round_time(slower) - round_time(pace),
+        start_lag=pace.start_lag and overlay_ticks * slower.hop,
+    )
+
+
+def on_time(pace: Pace, is_model: bool) -> int:
+    """How long a message may take before it counts as late."""
+    return max(pace.model_hop, pace.gather, pace.scatter) if is_model else pace.hop
+
+
+def silence(pace: Pace, ping_ns: int) -> int:
+    """The gap between the messages of a rank that counts as an outage.
+
+    ping_ns: time between two pings of that rank
+    """
+    return max(SHORTEST_SILENCE, 4 * ping_ns // 1000, 2 * pace.hop)
+
+
+def cycles_until_pause(pace: Pace, period: int, late: int) -> int:
+    """How many cycles ahead a pause is announced.
+
+    late: how far this rank is behind. It must not choose a cycle that others have completed.
+    """
+    return 1 + math.ceil((late + AHEAD_S * TICKS_IN_S + pace.hop) / period)

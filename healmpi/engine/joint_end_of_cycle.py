@@ -1,0 +1,166 @@
+"""The end of a cycle at which all ranks meet, as in lockstep and in simulated time.
+
+Models are evaluated at once, the nodes of all ranks are compared, and rank 0 audits the averages.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import numpy as np
+
+from healmpi.engine.audit import recompute
+from healmpi.engine.consensus import squared_distances
+from healmpi.engine.driver import Context
+from healmpi.engine.end_of_cycle import (
+    LARGEST_COMPLAINT_COUNT,
+    EndOfCycle,
+    Progress,
+    Watch,
+    wants_audit,
+)
+from healmpi.engine.kept_steps import count_steps
+from healmpi.engine.recorder import Sink
+from healmpi.node import Action, Node
+
+
+class JointEndOfCycle(EndOfCycle):
+    """Ends cycles on all ranks together. The arguments are those of EndOfCycle."""
+
+    def __init__(self, context: Context, sink: Sink, watch: Watch):
+        super().__init__(context, sink, watch)
+        chosen, learner = context.config.chosen, context.learner
+        # Views and records can be compared only if all nodes end their cycles together.
+        in_step = not context.transport.clock.pace.asynchronous
+        self._counts_common = in_step and learner is None and chosen.topology.hubs_wanted > 0
+        if (
+            in_step
+            and learner is not None
+            and self._recomputed is None
+            and wants_audit(context.config, chosen.vector_size(learner.size))
+            # A custom rule may keep no records.
+            and all(_record(node) is not None for node in context.population.nodes.values())
+        ):
+            self.audited, context.transport.byzantine_actions = True, {}
+
+    def _measure(self, cycle: int, evaluates: bool) -> None:
+        if evaluates:
+            evaluations = self._recorder.evaluations
+            self._guard(lambda: self._evaluate_models(self._models(cycle), evaluations))
+        self._compare_nodes(evaluates)
+
+    def _compare_nodes(self, evaluates: bool) -> None:
+        """Count the steps that were kept, and measure the consensus. Called on all ranks together.
+
+        evaluates: whether models are evaluated in this cycle
+        """
+        if self._learner is None:
+            return
+        transport, recorder = self._transport, self._recorder
+        transport.allreduce()  # this wait has a deadline, and leaves the core to others
+        recorder.measures |= count_steps(self._population.lineages, transport.allgather)
+        if evaluates:
+            models = {
+                recorder.index(node.id): node.model
+                for node in self._population.standing()
+                if node.model is not None
+            }
+            found = np.full(len(self._population.hosted), np.nan, np.float32)
+            size = self._learner.size
+            found[list(models)] = squared_distances([*models.values()], size, transport)
+            recorder.measures["consensus_distance"] = found
+
+    # Reporting.
+
+    def _report(self, cycle: int) -> None:
+        """Report the cycle to rank 0, for the progress display and the audit."""
+        standing = self._population.standing()
+        hubs = self._guard.value(lambda: sum(node.is_hub for node in standing), 0)
+        scores = self._recorder.evaluations.main
+        scores = scores[~np.isnan(scores)]
+        nothing: dict[int, Any] = {}
+        records = self._guard.value(lambda: self._records(cycle), nothing)
+        self._transport.allreduce()
+        self._common_hubs = self._count_common() if self._counts_common else -1
+        transport = self._transport
+        byzantine_actions = transport.byzantine_actions if records else {}
+        gathered = self._transport.gather(
+            (
+                len(standing),
+                hubs,
+                float(scores.sum()),
+                len(scores),
+                records,
+                self._objections(cycle),
+                byzantine_actions or {},
+                transport.packed_actions if records else {},
+            )
+        )
+        if gathered is None:
+            return
+        live, hubs, total, evaluated = (sum(part[index] for part in gathered) for index in range(4))
+        self._watch(Progress(cycle, live, hubs, total / evaluated if evaluated else float("nan")))
+        records, byzantine_actions, packed_actions = (
+            {node: one for part in gathered for node, one in part[place].items()}
+            for place in (4, 6, 7)
+        )
+        self._guard(lambda: self._audit(cycle, records, byzantine_actions, packed_actions))
+        self.complaints += [text for part in gathered for text in part[5]][
+            : LARGEST_COMPLAINT_COUNT - len(self.complaints)
+        ]
+
+    def _count_common(self) -> int:
+        """Number of ids that are in the views of all live nodes. Called on all ranks together."""
+        nodes = self._config.run.nodes
+        nobody = np.zeros(nodes, np.int64)
+
+        def named() -> np.ndarray:
+            return np.bincount(
+                [peer for node in self._population.standing() for peer in node.view],
+                minlength=nodes,
+            )
+
+        live = len(self._transport.survivors())
+        return (
+            int(
+                np.count_nonzero(
+                    sum(self._transport.allgather(self._guard.value(named, nobody))) == live
+                )
+            )
+            if live
+            else 0
+        )
+
+    def _records(self, cycle: int) -> dict[int, Any]:
+        """What the nodes of this rank did in this cycle, including nodes that crashed during it."""
+        if not self.audited or self._recomputed is not None or cycle < 1:
+            return {}
+        live = self._transport.live
+        return {
+            node: _record(self._population.nodes[node])
+            for node in self._population.hosted
+            if node in live
+        }
+
+    def _audit(
+        self,
+        cycle: int,
+        records: dict[int, Any],
+        byzantine_actions: dict[int, list[Action]],
+        packed_actions: dict[int, list[Action]],
+    ) -> None:
+        """Recompute the averages of the cycle, on rank 0.
+
+        A run whose rule does not keep a record in every cycle cannot be audited.
+        """
+        if any(record is None for record in records.values()):
+            self.audited = False
+        if records and self.audited and len(self.complaints) < LARGEST_COMPLAINT_COUNT:
+            self.complaints += recompute(
+                cycle, records, self._config.chosen.average, byzantine_actions, packed_actions
+            )
+
+
+def _record(node: Node) -> Any:
+    """What the node's rule did in this cycle; None if there is nothing to audit."""
+    return None if node.rule is None else node.rule.record
