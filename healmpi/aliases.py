@@ -83,7 +83,6 @@ MODULES = {
     "launch.suite": "runs.suite_file",
     "launch.trackers": "runs.trackers",
     "learning.batched": "learning.learners.batched",
-    "learning.convolutions": "learning.learners.convolutions",
     "learning.datasets.csv_cells": "learning.datasets.csv.cells",
     "learning.datasets.csv_columns": "learning.datasets.csv.columns",
     "learning.datasets.csv_file": "learning.datasets.csv.file",

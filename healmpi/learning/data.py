@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 import numpy as np
 
 from healmpi import streams
-from healmpi.learning.datasets import uncorrected
+from healmpi.learning import uncorrected
 from healmpi.learning.splits.windows import Parts, split_windows
 from healmpi.learning.targets import CLASSES, IGNORED
 from healmpi.plugins.finding import path_of

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from healmpi.config.configuration import Config
-from healmpi.learning.datasets import uncorrected
+from healmpi.learning import uncorrected
 from healmpi.learning.learners.options import LearnerSettings
 from healmpi.learning.models import files
 from healmpi.learning.models.huggingface.folders import Folder

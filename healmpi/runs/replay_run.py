@@ -10,7 +10,7 @@ from healmpi.clocks.realtime.journal import entries
 from healmpi.clocks.realtime.replay import Findings, Replay, differences
 from healmpi.config.configuration import Config
 from healmpi.faults.kinds import Byzantine
-from healmpi.learning.datasets import uncorrected
+from healmpi.learning import uncorrected
 from healmpi.messages import KIND_OF, named
 from healmpi.pace import Pace
 from healmpi.results.folder import PartsFolder

@@ -14,7 +14,7 @@ from healmpi.clocks.realtime import journal
 from healmpi.engine.checkpoints import checkpoint
 from healmpi.engine.guard import RunFailed
 from healmpi.engine.stop_conditions import Limits
-from healmpi.learning.datasets import uncorrected
+from healmpi.learning import uncorrected
 from healmpi.results import info
 from healmpi.results.folder import PartsFolder
 from healmpi.results.integrity import seal

@@ -26,6 +26,7 @@ from typing import ClassVar, NamedTuple
 
 import numpy as np
 
+from healmpi.learning import uncorrected
 from healmpi.learning.data import (
     EXTRAS,
     MASK,
@@ -38,7 +39,7 @@ from healmpi.learning.data import (
     split,
     test_fraction_option,
 )
-from healmpi.learning.datasets import npz_texts, uncorrected
+from healmpi.learning.datasets import npz_texts
 from healmpi.learning.datasets.csv import dialect
 from healmpi.learning.datasets.npz_texts import Part
 from healmpi.learning.datasets.user_files import (

@@ -28,8 +28,8 @@ import numpy as np
 import torch
 
 from healmpi.learning import cross_entropy
+from healmpi.learning.convolutions import through_relu
 from healmpi.learning.learners import optimizers
-from healmpi.learning.learners.convolutions import through_relu
 from healmpi.learning.learners.options import LearnerSettings
 
 ALIGNED = 16

@@ -24,6 +24,7 @@ import torch
 
 from healmpi import streams
 from healmpi.learning import cross_entropy
+from healmpi.learning.convolutions import WithoutAutograd
 from healmpi.learning.learners import (
     device,
     ignored_targets,
@@ -31,7 +32,6 @@ from healmpi.learning.learners import (
     optimizers,
     task_checks,
 )
-from healmpi.learning.learners.convolutions import WithoutAutograd
 from healmpi.learning.learners.learner import (
     Assignment,
     Evaluation,

@@ -15,9 +15,8 @@ import numpy as np
 import torch
 from torch import nn
 
-from healmpi.learning import padding
+from healmpi.learning import padding, uncorrected
 from healmpi.learning.data import MASK, POSITIONS, TYPES, Dataset
-from healmpi.learning.datasets import uncorrected
 from healmpi.learning.model import Model, arguments_of
 from healmpi.learning.models.huggingface import pad_tokens
 from healmpi.learning.targets import IGNORED

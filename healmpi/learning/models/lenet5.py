@@ -42,7 +42,7 @@ class Lenet5(Model):
     def build(self, input_shape: tuple[int, ...], classes: int) -> nn.Module:
         from torch import nn
 
-        from healmpi.learning.learners.convolutions import (
+        from healmpi.learning.convolutions import (
             AveragePooled,
             FullyConnected,
             MaxPooled,

@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import numpy as np
 
+from healmpi.learning import uncorrected
 from healmpi.learning.data import Dataset, as_written
-from healmpi.learning.datasets import uncorrected
 from healmpi.learning.splits import labels, windows
 from healmpi.learning.targets import FLAGS
 from healmpi.learning.task import Task

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from torch import nn
 from torch.nn.functional import avg_pool2d, conv2d, cross_entropy, max_pool2d
 
-from healmpi.learning.learners.convolutions import AveragePooled, MaxPooled, Pooled, PooledConv2d
+from healmpi.learning.convolutions import AveragePooled, MaxPooled, Pooled, PooledConv2d
 from healmpi.learning.models.flat import FlatModel
 from healmpi.learning.models.lenet5 import Lenet5
 

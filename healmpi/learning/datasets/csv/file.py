@@ -23,6 +23,7 @@ from typing import ClassVar
 
 import numpy as np
 
+from healmpi.learning import uncorrected
 from healmpi.learning.data import (
     MOST_CLASSES,
     PREDICTS,
@@ -32,7 +33,6 @@ from healmpi.learning.data import (
     origins,
     split,
 )
-from healmpi.learning.datasets import uncorrected
 from healmpi.learning.datasets.csv import dialect, losses, roles
 from healmpi.learning.datasets.csv.cells import CellReader, Texts
 from healmpi.learning.datasets.csv.columns import (
