@@ -1,7 +1,7 @@
 """How long messages and trainings take in a run. Nodes derive their deadlines from it.
 
-clocks/timeouts.py computes the pace of a run. A rule only adds up its durations: for example, a node
-that has asked a peer for its model waits for `hop + model_hop` ticks.
+clocks/timeouts.py computes the pace of a run. A rule only adds up its durations: for example,
+algorithms/heal/hub.py:Hub.collecting_time is how long a hub waits for its clients.
 """
 
 from __future__ import annotations

@@ -94,7 +94,12 @@ class Needs(NamedTuple):
 
 
 class Durations(NamedTuple):
-    """See engine/events/timing.py:Timing, and for timeless simulated/clock.py:SimulatedClock."""
+    """The durations of a run.
+
+    - period: from the beginning of a node's cycle to that of its next one
+    - phases: for each node, ticks by which its cycles begin later than those of the run
+    - timeless: whether everything happens as in lockstep
+    """
 
     pace: Pace
     period: int
@@ -235,11 +240,10 @@ def _check_period(config: Config, period: int, overlay: int) -> None:
 
 def _phases(config: Config, period: int) -> list[int]:
     """For each node, ticks by which its cycles begin later than those of the run."""
+    nodes, seed = config.run.nodes, config.run.seed
     if config.clock.phases == COMMON:
-        return [0] * config.run.nodes
-    return (
-        streams.generator(config.run.seed, "phases").integers(0, period, config.run.nodes).tolist()
-    )
+        return [0] * nodes
+    return streams.generator(seed, "phases").integers(0, period, nodes).tolist()
 
 
 def _with_lag(chosen: Chosen, pace: Pace, period: int, phases: Sequence[int]) -> Pace:

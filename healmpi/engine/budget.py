@@ -6,7 +6,7 @@ from healmpi.config.configuration import Config
 from healmpi.config.sections import MOST_CYCLES
 from healmpi.faults.boundary import FaultBoundary
 from healmpi.node import NEVER
-from healmpi.transport.clock import TICKS_IN_S, Clock
+from healmpi.transport.clock import TICKS_IN_S
 
 QUIET_CYCLES = 100
 """A run with only `run.megabytes` ends after this many cycles in a row in which nothing is sent."""
@@ -26,13 +26,6 @@ def last_cycle(config: Config, period: int) -> int:
     if run.seconds:
         return -(-last_tick(config) // period) - run.warmup_cycles
     return MOST_CYCLES if run.megabytes else run.cycles
-
-
-def known_cycles(config: Config, clock: Clock) -> int | None:
-    """The number of all cycles, warm-up included; None if it shows only during the run."""
-    if config.run.megabytes:
-        return None
-    return last_cycle(config, clock.period) + config.run.warmup_cycles
 
 
 class Budget:

@@ -9,7 +9,6 @@ from healmpi.algorithms.heal.rule import Heal
 from healmpi.algorithms.outer_optimizers import NONE
 from healmpi.config.configuration import Config
 from healmpi.config.sections import LOCKSTEP
-from healmpi.engine import budget
 from healmpi.ledger import blocks, records
 from healmpi.ledger.blocks import Damaged
 from healmpi.ledger.folder import LedgerFolder, read
@@ -69,8 +68,7 @@ class LedgerRun:
                 )
             free = shutil.disk_usage(path if files else path.parent).free
             free += sum(file.lstat().st_size for file in files)
-        period = self._prepared.clock.period
-        cycles = 1 if config.run.megabytes else budget.last_cycle(config, period)
+        cycles = 1 if config.run.megabytes else self._prepared.last_cycle
         models, signed = estimate_bytes(config, self._prepared.vector_size, cycles)
         if models + signed > free:
             needs = f"its models need about {size_text(models)} and its records {size_text(signed)}"

@@ -24,7 +24,7 @@ from healmpi.config.catalogue import Chosen
 from healmpi.config.configuration import Config
 from healmpi.config.identity import Identity
 from healmpi.config.sections import REALTIME
-from healmpi.engine import provenance
+from healmpi.engine import budget, provenance
 from healmpi.engine.audit import Recomputed
 from healmpi.engine.end_of_cycle import wants_audit
 from healmpi.faults import plan
@@ -85,6 +85,17 @@ class Prepared:
     def identity(self) -> Identity:
         """Identifies the run."""
         return Identity(self.config.to_table(), self.sources)
+
+    @property
+    def last_cycle(self) -> int:
+        """The number of the last cycle, unless `run.megabytes` end the run earlier."""
+        return budget.last_cycle(self.config, self.clock.period)
+
+    @property
+    def known_cycles(self) -> int | None:
+        """The number of all cycles, warm-up included; None if it shows only during the run."""
+        run = self.config.run
+        return None if run.megabytes else self.last_cycle + run.warmup_cycles
 
     @property
     def model_size(self) -> int:

@@ -12,7 +12,6 @@ from collections.abc import Sequence
 from typing import Any
 
 from healmpi.config.configuration import Config
-from healmpi.engine import budget
 from healmpi.engine.end_of_cycle import Progress
 from healmpi.machine import cores
 from healmpi.results.folder import PartsFolder
@@ -51,7 +50,7 @@ class RunBar:
     def __init__(self, prepared: Prepared, ranks: Ranks, parts: PartsFolder):
         config = prepared.config
         self._config, self._ranks, self._parts = config, ranks, parts
-        self._total = budget.known_cycles(config, prepared.clock)
+        self._total = prepared.known_cycles
         self._bar: Any = None
         self._note = _crowded(config, ranks)
 

@@ -24,7 +24,7 @@ from healmpi.clocks.realtime.clock import RealTimeClock
 from healmpi.clocks.realtime.host import RealTimeHost
 from healmpi.clocks.realtime.transport import RealTimeTransport
 from healmpi.config.configuration import Config
-from healmpi.engine import budget, overlay_only, provenance
+from healmpi.engine import overlay_only, provenance
 from healmpi.engine.checkpoints import checkpoint
 from healmpi.engine.checkpoints.checkpoint import Index
 from healmpi.engine.end_of_cycle import Progress, Watch
@@ -143,7 +143,7 @@ def _execute(
     ledger = _ledger(prepared, ranks, folder, options) if config.chosen.has_ledger else None
     with out.locked(prepared, ranks, options, plan), contextlib.ExitStack() as stack:
         if plan.only_merges:
-            started(budget.known_cycles(config, prepared.clock) or 0)
+            started(prepared.known_cycles or 0)
             return out.finish(ranks, options, plan)
         index = plan.index
         if isinstance(saved, conversion.Conversion):

@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-from healmpi.engine import budget
 from healmpi.engine.checkpoints import checkpoint
 from healmpi.engine.guard import RunFailed
 from healmpi.engine.stop_conditions import Limits, Stopper
@@ -54,7 +53,7 @@ class StateSaver:
         self._saving_s: float = saved["saving_s"] if saved else 0.0
         self._capability = capability
         self._kept: int | None = saved["cycle"] if saved else None
-        self.stopper = Stopper(limits, budget.last_cycle(prepared.config, prepared.clock.period))
+        self.stopper = Stopper(limits, prepared.last_cycle)
         if ranks.job is not None:
             self.stopper.are_back = ranks.job.are_back
         self.of_dead: Callable[[State, list[int]], dict[int, State]] = lambda state, dead: {}

@@ -15,8 +15,8 @@ So a run can last nine years of microseconds, and a message can be under way for
 
 The number of values follows from the length of the message, which MPI knows. A decoded vector is a
 view into the received buffer, which is not used again, so nothing is copied. Large vectors follow
-as messages of their own (steps.py:LargeVectors); a buffer can hold several announcements of such
-vectors.
+as messages of their own (mpi/steps.py:LargeVectors); a buffer can hold several announcements of
+such vectors.
 """
 
 from __future__ import annotations

@@ -25,16 +25,14 @@ class LockstepDriver(Driver):
     """Runs the nodes of one rank tick by tick."""
 
     def run_cycle(self, cycle: int, tick: int, learns: bool) -> tuple[int, int]:
-        length = self._transport.clock.period or timeouts.lockstep_cycle(
-            self._config.chosen, learns
-        )
-        end = self._end = tick + length
+        chosen, period = self._config.chosen, self._transport.clock.period
+        end = self._end = tick + (period or timeouts.lockstep_cycle(chosen, learns))
         if self._is_timed:
             for node in self._population.standing():
                 self._recorder.times.begins(node.id, tick)
         # All live nodes start in the first tick. No message is under way between cycles.
         before = self._guard.value(lambda: self._advance_overlays(cycle), 0)
-        ticks, first = before + 1, tick + (self._config.chosen.overlay_ticks if before else 0)
+        ticks, first = before + 1, tick + (chosen.overlay_ticks if before else 0)
         if learns and self._has_direct_rounds(before > 0):
             ticks = before + self._guard.value(lambda: self._run_direct_rounds(first, cycle), 1)
         else:
@@ -86,7 +84,7 @@ class LockstepDriver(Driver):
 
     @property
     def needs_no_messages(self) -> bool:
-        """Whether the fast paths apply. Custom subclasses may behave differently, so not to them."""
+        """Whether the fast paths apply. Custom classes always exchange real messages."""
         return not self._is_custom and self._transport.direct
 
     def _advance_overlays(self, cycle: int) -> int:

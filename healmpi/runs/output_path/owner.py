@@ -19,7 +19,6 @@ from typing import Any
 
 from healmpi.config.configuration import Config
 from healmpi.config.identity import MAY_CHANGE
-from healmpi.engine import budget
 from healmpi.engine.checkpoints import checkpoint
 from healmpi.engine.checkpoints.checkpoint import Index
 from healmpi.engine.stop_conditions import stop_path
@@ -205,7 +204,7 @@ def _needed_bytes(prepared: Prepared, ranks: Ranks) -> int:
     config, chosen = prepared.config, prepared.config.chosen
     return preflight.estimate_bytes(
         nodes=config.run.nodes,
-        cycles=budget.known_cycles(config, prepared.clock) or 1 + config.run.warmup_cycles,
+        cycles=prepared.known_cycles or 1 + config.run.warmup_cycles,
         kinds=len(chosen.kinds),
         ranks=ranks.size,
         model_size=prepared.model_size,

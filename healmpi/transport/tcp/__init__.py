@@ -1,1 +1,1 @@
-"""Ranks that are connected by plain TCP instead of MPI: `--hosts`."""
+"""Plain TCP instead of MPI, for `--hosts`: how ranks connect, and how they exchange messages."""
