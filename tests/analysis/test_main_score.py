@@ -287,7 +287,7 @@ def test_an_older_file_is_scored_on_held_models_and_the_report_says_so(old, new,
     assert metrics.final_score(read_record(old)) == figure(new, "accuracy_mean")
     for path, text in ((old, "models that nodes held"), (new, "last averaged model")):
         out = tmp_path / path.parent.name
-        assert cli.main([str(path), "-o", str(out)]) == 0
+        assert cli.main([str(path), "-o", str(out), "--no-figures"]) == 0
         assert text in " ".join((out / "index.html").read_text().split())
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import warnings
+from importlib.util import find_spec
 from pathlib import Path
 
 import numpy as np
@@ -15,8 +16,8 @@ from healmpi.runs import model_export, preparation, run_one
 from healmpi.runs.preparation import Prepared
 from healmpi.runs.ranks import Ranks
 
-transformers = pytest.importorskip("transformers", reason="an extra package")
-peft = pytest.importorskip("peft", reason="an extra package")
+if not (find_spec("transformers") and find_spec("peft")):
+    pytest.skip("transformers and peft are extra packages", allow_module_level=True)
 
 PAD, END, TOKENS, POSITIONS = 1, 2, 30, 10
 
@@ -57,8 +58,14 @@ FAMILIES = {
 CAUSAL, CLASSIFIER = "AutoModelForCausalLM", "AutoModelForSequenceClassification"
 
 
+def packages():
+    """Return transformers and peft. Importing them takes seconds, so collecting tests does not."""
+    return pytest.importorskip("transformers"), pytest.importorskip("peft")
+
+
 def make(family: str, kind: str, folder: Path | None = None, **options):
     """A random network, which is saved if there is a folder. A classifier has three classes."""
+    transformers, _ = packages()
     common = {"text_config": LLAMA | COMMON} if family == "gemma3" else COMMON
     labels = {"num_labels": 3} if kind == CLASSIFIER else {}
     torch.manual_seed(0)
@@ -74,6 +81,7 @@ def make(family: str, kind: str, folder: Path | None = None, **options):
 
 def load(kind: str, folder: Path):
     """The network in a folder. Fails unless the folder has exactly its weights."""
+    transformers, _ = packages()
     network, found = getattr(transformers, kind).from_pretrained(folder, output_loading_info=True)
     assert not any(found.values()), found
     return network

@@ -11,7 +11,7 @@ import numpy as np
 import pytest
 import tiny_models as tiny
 import torch
-from tiny_models import CAUSAL, CLASSIFIER, peft
+from tiny_models import CAUSAL, CLASSIFIER
 
 from healmpi.config.configuration import Config
 from healmpi.runs import model_export, preparation
@@ -209,14 +209,15 @@ def test_code_in_a_folder_is_never_run(notes):
 
 
 def lora(**options):
-    return peft.LoraConfig(**{"r": 3, "lora_alpha": 11, "target_modules": ["k_proj"]} | options)
+    return {"peft_type": "LORA", "r": 3, "lora_alpha": 11, "target_modules": ["k_proj"]} | options
 
 
 def adapter(family, kind, config, saved=None, **options):
     """Save a base model and an adapter with random values. Returns the network of peft."""
     tiny.make(family, saved or kind, MODEL)
-    base = getattr(tiny.transformers, kind).from_pretrained(MODEL, **options)
-    network = peft.get_peft_model(base, config)
+    transformers, peft = tiny.packages()
+    base = getattr(transformers, kind).from_pretrained(MODEL, **options)
+    network = peft.get_peft_model(base, peft.get_peft_config(config))
     with torch.no_grad():
         for one in network.parameters():
             one += one.requires_grad * 0.2 * torch.randn_like(one)
@@ -237,7 +238,7 @@ HEAD = {"task_type": "SEQ_CLS"}
         ("qwen3", CAUSAL, lora(target_modules=["embed_tokens", "up_proj"])),
         ("qwen3", CAUSAL, lora(trainable_token_indices=[6, 7])),
         ("mixtral", CAUSAL, lora(target_parameters=["mlp.experts.down_proj"])),
-        ("llama", CAUSAL, peft.IA3Config()),
+        ("llama", CAUSAL, {"peft_type": "IA3"}),
         ("bert", CLASSIFIER, lora(target_modules=["key"], bias="lora_only", **HEAD)),
         ("distilbert", CLASSIFIER, lora(target_modules=["k_lin"], **HEAD)),
     ],
@@ -311,7 +312,8 @@ def test_an_adapter_that_cannot_be_loaded_is_refused(change, config, text):
 
 
 def test_an_adapter_that_adds_tokens_to_the_input_is_refused():
-    adapter("llama", CAUSAL, peft.PromptTuningConfig(num_virtual_tokens=2, task_type="CAUSAL_LM"))
+    prompt = {"peft_type": "PROMPT_TUNING", "num_virtual_tokens": 2, "task_type": "CAUSAL_LM"}
+    adapter("llama", CAUSAL, prompt)
     with pytest.raises(Refused, match="expected an adapter that can be loaded into 'model'"):
         prepare(ADAPTER, CAUSAL)
 
