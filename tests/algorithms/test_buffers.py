@@ -87,6 +87,7 @@ TABLE = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("algorithm", "more"), TABLE)
 def test_variances_stay_positive_and_constants_exact(algorithm, more):
     done = simulate(*options("Watchful", algorithm, *more.split()))
@@ -97,6 +98,7 @@ def test_variances_stay_positive_and_constants_exact(algorithm, more):
     assert not done.column("models_refused").any() and done.complaints == []
 
 
+@pytest.mark.slow
 def test_a_real_time_run_saves_exact_constants_and_can_be_replayed(tmp_path):
     clock = "clock.kind=realtime", "clock.slack_ms=10", "results.save_models=true"
     out = execute(options("Watchful", "fedbuff", *clock, "rule.codec=bf16"), tmp_path / "out.h5")
@@ -105,6 +107,7 @@ def test_a_real_time_run_saves_exact_constants_and_can_be_replayed(tmp_path):
     assert main(["replay", str(out)]) == 0
 
 
+@pytest.mark.slow
 def test_saved_and_exported_models_have_the_constants_and_match_their_digests(tmp_path):
     more = "rule.codec=bf16", "results.save_models=true"
     out = execute(options("Watchful", "federated", *more), tmp_path / "out.h5")
@@ -118,6 +121,7 @@ def test_saved_and_exported_models_have_the_constants_and_match_their_digests(tm
     assert torch.equal(state["factors"], torch.tensor(FACTORS))
 
 
+@pytest.mark.slow
 def test_an_export_has_the_statistics_that_were_saved(tmp_path):
     """In a results file of version 0.1, those of a frozen part have moved."""
     saving = "results.save_models=true", "run.cycles=1"

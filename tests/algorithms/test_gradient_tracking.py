@@ -47,6 +47,7 @@ def error(*options: str, live=range(NODES)) -> float:
     return max(np.abs(run.nodes[node].model - best).max() for node in live)
 
 
+@pytest.mark.slow
 def test_it_reaches_the_optimum_that_decentralized_sgd_misses():
     assert error(TRACKING) < 1e-5
     assert error("run.algorithm=ring") > 0.05
@@ -69,6 +70,7 @@ def test_it_follows_the_textbook_equations():
     np.testing.assert_allclose([node.model for node in run.nodes.values()], x, atol=1e-5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "options",
     [
@@ -96,6 +98,7 @@ def test_it_still_reaches_the_optimum(options):
     assert error(TRACKING, *options) < 1e-4
 
 
+@pytest.mark.slow
 def test_survivors_reach_the_optimum_of_their_own_data():
     crash = "faults.crash_cycle=20", "faults.crash_nodes=[2]", "run.cycles=200"
     assert error(TRACKING, *crash, live=[0, 1, 3, 4, 5]) < 1e-4

@@ -172,6 +172,7 @@ def test_single_runs_are_compared_by_the_tolerance_of_accuracy(
     assert ("less accurate" in verdict(capsys)) == (code == REGRESSED)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lift", [0.4, 0.0, -0.4])
 def test_two_single_runs_with_different_seeds_give_no_verdict(tmp_path, capsys, lift):
     a, b = write(tmp_path / "a.h5"), write(tmp_path / "b.h5", config(run__seed=2), lift=lift)
@@ -226,6 +227,7 @@ def test_time_is_compared_only_between_alternating_repeats(tmp_path, capsys, cou
     assert main(["compare", str(a), str(b), "-q", "--strict"]) == NOT_EVALUATED
 
 
+@pytest.mark.slow
 def test_ignored_time_is_reported_and_needs_no_repeats(tmp_path, capsys):
     a, b = seeds(tmp_path / "a", 3, turn=0), seeds(tmp_path / "b", 3, turn=1, scale=2.0)
     assert main(["compare", str(a), str(b), "-q", "--ignore-time", "--strict"]) == OK

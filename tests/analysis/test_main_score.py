@@ -88,6 +88,7 @@ def test_the_worst_node_has_the_highest_perplexity_and_goals_are_reached_from_ab
     assert analysis.nodes(path)["perplexity"].shape == (CYCLES, NODES)
 
 
+@pytest.mark.slow
 def test_a_perplexity_that_rises_after_a_fault_is_a_loss(tmp_path):
     for seed in (1, 2, 3):
         for name in ("federated", "heal"):
@@ -160,6 +161,7 @@ def test_the_score_on_the_samples_of_a_nodes_owners_is_shown(tmp_path):
     assert row[-2] == "4.0000"
 
 
+@pytest.mark.slow
 def test_a_higher_error_is_a_regression(tmp_path, capsys):
     for side, lift in (("a", 1.0), ("b", 1.02), ("c", 1.001)):
         (tmp_path / side).mkdir()
@@ -217,6 +219,7 @@ def test_the_table_of_a_suite_shows_the_score_and_the_goals_of_its_task():
     assert second.split()[:3] == ["runs", "accuracy", "0.85"] and "perplexity" not in second
 
 
+@pytest.mark.slow
 def test_seeds_on_different_numbers_of_ranks_are_one_curve_over_simulated_time(tmp_path):
     options = ["data.dataset=synthetic", "run.cycles=2", "clock.kind=virtual"]
     first, second = (
@@ -291,6 +294,7 @@ def test_an_older_file_is_scored_on_held_models_and_the_report_says_so(old, new,
         assert text in " ".join((out / "index.html").read_text().split())
 
 
+@pytest.mark.slow
 def test_a_server_that_never_returns_does_not_survive_although_clients_keep_its_model(tmp_path):
     job = ["model.name=logistic", "run.nodes=6", "run.cycles=10", "learner.local_steps=1"]
     crash = ["faults.crash_cycle=3", "faults.crash_nodes=[0]"]

@@ -226,6 +226,7 @@ def test_a_run_that_drops_no_more_than_the_fault_free_one_has_lost_nothing(tmp_p
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "other",
     [{"run__seed": 2}, {"rule__fanout": 2}, {"evaluation__every": 2}, {"run__algorithm": "ring"}],
@@ -235,6 +236,7 @@ def test_the_fault_free_run_must_differ_only_in_its_faults(tmp_path, other):
     assert (one.against, one.score_cycles) == (BEFORE, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "other",
     [{"faults__crash_cycle": 9}, {"results__save_models": True}, {"limits__step_timeout_s": 9.0}],

@@ -30,6 +30,7 @@ NO_CRASH = {"faults__crash_hubs": "none"}
 # Scenarios.
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "changes, text",
     [

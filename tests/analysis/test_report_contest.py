@@ -229,6 +229,7 @@ def test_the_picture_shows_times_spread_roles_and_who_does_not_arrive(runs):
     assert "HEAL wins, 3.3×" in [text.get_text() for text in picture.figure.texts]
 
 
+@pytest.mark.slow
 def test_a_large_tuned_contest_has_one_figure_and_names_stay_text(runs, tmp_path):
     name = "<b>$x_|"
     records = tuned(runs, name)
@@ -246,6 +247,7 @@ def test_a_large_tuned_contest_has_one_figure_and_names_stay_text(runs, tmp_path
     assert "$x_\\|" in (tmp_path / "tables" / "contest.md").read_text()
 
 
+@pytest.mark.slow
 def test_the_report_of_real_runs_agrees_with_their_figures_of_merit(tmp_path, capsys):
     common = [
         "data.dataset=synthetic", "model.name=logistic", "run.nodes=6", "clock.kind=virtual", "run.seconds=12",

@@ -63,6 +63,7 @@ def test_the_included_references_cover_the_suite_s_and_the_main_job():
     }
 
 
+@pytest.mark.slow
 def test_runs_of_the_suite_s_agree_with_the_included_references(tmp_path):
     """If a change alters results on purpose, CONTRIBUTING.md says how to renew the references."""
     only = ["spambase-gossip-crash30-s2", "skewed-heal+-hubs-s3"]
@@ -122,6 +123,7 @@ def test_on_another_platform_the_intervals_decide_and_the_output_says_so(folder,
     assert code == 3 and "outside of 1.4 to 1.6" in text
 
 
+@pytest.mark.slow
 def test_another_configuration_a_damaged_file_and_an_unfinished_run_fail(folder, check, tmp_path):
     assert healmpi("run", *SMALL, "-o", "other.h5", cwd=tmp_path).code == 0
     (tmp_path / "cut.h5").write_bytes((folder / "mine" / "a.h5").read_bytes()[:-999])

@@ -112,6 +112,7 @@ def test_a_dry_run_prints_a_file_that_loads_back_to_the_same_configuration(tmp_p
     assert [path.name for path in tmp_path.iterdir()] == ["again.toml"], "a dry run writes nothing"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "words"),
     [
@@ -151,6 +152,7 @@ def test_invalid_runs_are_rejected_in_one_line(arguments, words, tmp_path):
     assert (tmp_path / "existing.h5").read_text() == "precious"
 
 
+@pytest.mark.slow
 def test_a_run_ends_with_its_verdict_and_figures_of_merit(tmp_path):
     done = healmpi("run", *SMALL, "-o", "out.h5", cwd=tmp_path)
     assert done.code == 0, done.err

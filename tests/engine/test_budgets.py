@@ -29,6 +29,7 @@ def read(path, *names):
         return [file[name][()] for name in names]
 
 
+@pytest.mark.slow
 def test_a_run_ends_exactly_after_its_seconds_with_an_evaluation(tmp_path):
     job = [*SMALL, *TIMED, "run.seconds=65", "run.cycles=2", "run.warmup_cycles=1"]
     job += ["faults.crash_cycle=31", "faults.crash_nodes=[3]"]

@@ -37,6 +37,7 @@ def test_a_stored_run_gives_the_same_models_and_scores(repeated):
     assert split(digests(path))[1] == learnt[number]
 
 
+@pytest.mark.slow
 def test_in_real_time_a_stored_run_is_valid_and_has_the_same_views_and_data(tmp_path):
     stored = STORED["runs"][3]  # on a static graph, whose views do not depend on timing
     path = execute([*SERIAL, *stored["set"], *realtime_runs.PATIENT], tmp_path / "run.h5")

@@ -207,6 +207,7 @@ SPLIT = [
 ]  # fmt: skip
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "clock", [[], ["clock.kind=virtual"], ["clock.kind=virtual", "network.profile=lan"]]
 )
@@ -277,6 +278,7 @@ def honest_accuracy(*overrides: str) -> tuple[float, int]:
     return float(np.delete(last.accuracy, byzantine).mean()), int(last.is_hub[byzantine].sum())
 
 
+@pytest.mark.slow
 def test_colluders_that_become_all_hubs_can_poison_learning():
     found = {
         how: honest_accuracy("faults.byzantine_fraction=0.1", f"faults.byzantine_behaviour={how}")

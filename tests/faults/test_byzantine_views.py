@@ -210,6 +210,7 @@ def test_lift_has_a_lasting_effect_if_all_peers_are_asked_for_backward_lists():
     assert found[0] == 6 and found[1] <= 2, "twenty cycles after Lift the bloc has few hubs"
 
 
+@pytest.mark.slow
 def test_colluders_with_random_answers_fill_all_views_and_leave_no_common_hub():
     run = simulate_config(
         Config.load(None, [*ELEVATOR, "run.nodes=300", "faults.byzantine_fraction=0.1"]).resolve()

@@ -392,6 +392,7 @@ def test_every_average_rejects_models_with_nan(tmp_path):
         ).tolist() == [0, 0, 1, 1, 1, 1]
 
 
+@pytest.mark.slow
 @np.errstate(all="ignore")
 @pytest.mark.parametrize("algorithm", ["epidemic", "gossip"])
 def test_a_run_destroyed_by_an_attack_is_valid_with_a_note(algorithm, tmp_path):
@@ -434,6 +435,7 @@ def test_an_attack_does_not_change_the_attackers_own_model():
     assert plain.host.population.digests() == attacked.host.population.digests()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("when", [ALWAYS, AS_HUB, ONCE_HUB])
 def test_nodes_that_attack_only_as_hubs_are_honest_clients(when, tmp_path):
     run = [
@@ -446,6 +448,7 @@ def test_nodes_that_attack_only_as_hubs_are_honest_clients(when, tmp_path):
         assert file["cycles/models_refused"][:].any() == (when == ALWAYS)
 
 
+@pytest.mark.slow
 def test_attackers_know_the_models_of_the_previous_cycle(tmp_path):
     """The three Byzantine clients of nine learn models of the previous cycle. This traffic is
     counted separately.

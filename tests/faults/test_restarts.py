@@ -223,6 +223,7 @@ def expected() -> list[dict]:
     return [bits(run) for run in RUNS]
 
 
+@pytest.mark.slow
 def test_random_runs_have_the_same_bits_after_a_resume_and_without_fast_paths(expected):
     for number, (run, whole) in enumerate(zip(RUNS, expected, strict=True)):
         stops = sorted(random.Random(number).sample(range(2, 8), 2))
@@ -252,6 +253,7 @@ def test_a_run_resumes_on_other_ranks_while_nodes_are_down_or_ask(tmp_path):
         assert_same(whole, tables(until(run, tmp_path / f"{number}.h5", None)), str(run))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["diloco", "heal"])
 def test_a_run_in_real_time_is_replayed(name, tmp_path):
     events = plan(down([0, 3], 2, 1, "ask"), down([0, 4], 5, 1, point="before_send"))

@@ -316,6 +316,7 @@ def test_a_run_that_is_stopped_and_resumed_writes_the_same_ledger(name, attacked
     assert same_models(out, attacked[name]) and verified(out).root == verified(attacked[name]).root
 
 
+@pytest.mark.slow
 def test_without_checks_a_false_hub_stays_and_is_proven_afterwards(tmp_path):
     options = [*HEAL, attack("poison")]
     out = execute([*options, "ledger.kind=log"], tmp_path / "a.h5")
@@ -323,6 +324,7 @@ def test_without_checks_a_false_hub_stays_and_is_proven_afterwards(tmp_path):
     assert verified(out).false.keys() == byzantine(out) and not verified(out).stored
 
 
+@pytest.mark.slow
 def test_a_newcomer_learns_the_proof_and_does_not_inherit_it(tmp_path):
     options = [*HEAL, *LEDGER, "ledger.check_rate=1.0", "run.cycles=16"]
     (hub,) = byzantine(execute([*options, "run.cycles=2", attack("poison")], tmp_path / "a.h5"))
@@ -334,6 +336,7 @@ def test_a_newcomer_learns_the_proof_and_does_not_inherit_it(tmp_path):
         assert file["cycles/staleness"][-1, hub] == 0, "its successor gets global models again"
 
 
+@pytest.mark.slow
 def test_a_withholding_hub_is_not_proven_false_but_clients_can_drop_it(tmp_path):
     options = [*HEAL, *LEDGER, attack("withhold"), "run.cycles=20"]
     out = execute(options, tmp_path / "a.h5")
@@ -348,6 +351,7 @@ def test_a_withholding_hub_is_not_proven_false_but_clients_can_drop_it(tmp_path)
         assert not file["cycles/is_hub"][-1, hub]
 
 
+@pytest.mark.slow
 def test_a_hub_that_signs_one_vector_and_contributes_another_harms_nobody(tmp_path, monkeypatch):
     options, sign = [*HEAL, *LEDGER, "results.audit=off"], Members.sign
     fair = execute(options, tmp_path / "fair.h5")
@@ -369,6 +373,7 @@ def signing(monkeypatch, cheat) -> None:
     monkeypatch.setattr(Record, "sign", lambda key, **fields: sign(key, **fields | cheat(fields)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("weight", [7, 2**31])
 def test_a_client_that_signs_its_model_twice_cannot_have_its_hub_proven_false(
     weight, tmp_path, monkeypatch
@@ -419,6 +424,7 @@ def test_a_hub_whose_log_is_no_chain_is_proven_false(tmp_path, monkeypatch):
     assert [*found.damaged] == [*found.false] == [0] and figures(out)["drops"] == 11
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("algorithm", ["federated", "gaia"])
 def test_a_proof_against_a_fixed_server_reaches_all_nodes(algorithm, tmp_path):
     options = f"run.algorithm={algorithm}", "run.nodes=20", "ledger.check_rate=0.1", "run.cycles=12"
@@ -492,6 +498,7 @@ def sections_of(path: Path, header: bytes) -> list[bytes]:
     return [blocks.section(*one[:2]) for one in blocks.sections(path.read_bytes()[len(header) :])]
 
 
+@pytest.mark.slow
 @given(st.integers(0, 11), st.data())
 def test_a_missing_replayed_reordered_or_changed_record_is_found(honest, node, data):
     folder = LedgerFolder(ledger_of(honest))
@@ -518,6 +525,7 @@ def test_a_missing_replayed_reordered_or_changed_record_is_found(honest, node, d
         assert [*verified(honest).damaged] == [node]
 
 
+@pytest.mark.slow
 @given(st.integers(0, 11), st.data())
 def test_a_missing_replayed_reordered_or_changed_leaf_is_found(honest, node, data):
     log = LedgerFolder(ledger_of(honest)).log(node)
@@ -574,6 +582,7 @@ def test_what_the_root_does_not_cover_is_damage(honest, poisoned, tmp_path):
     assert [*found.damaged] == [1] and len(found.problems) == 2 and not found.false
 
 
+@pytest.mark.slow
 def test_a_run_does_not_resume_with_a_shortened_ledger(tmp_path, capsys):
     out = tmp_path / "a.h5"
     run = "run", *sets(*HEAL, *LEDGER, "run.cycles=2"), "-o", out, "--keep-state"
@@ -655,6 +664,7 @@ def write_key(path: Path, key, password: bytes = b"") -> None:
     path.write_bytes(key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, how))  # fmt: skip
 
 
+@pytest.mark.slow
 def test_keys_come_from_files_and_no_two_runs_share_records(tmp_path, capsys):
     keys = [ed25519.Ed25519PrivateKey.generate() for _ in range(8)]
     for node, key in enumerate(keys):
@@ -712,6 +722,7 @@ SIZED = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "more",
     [

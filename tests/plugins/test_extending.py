@@ -271,6 +271,7 @@ def test_a_tree_is_connected_without_cycles(nodes, branching, inside):
     assert all(sum(peer > node for peer in tree.links(node)) <= branching for node in range(nodes))
 
 
+@pytest.mark.slow
 def test_a_graph_with_servers_gives_the_central_rule_its_hubs(inside, tmp_path):
     out = execute(
         ["topology.factory=stars:TwoStars", "run.nodes=8", "run.cycles=3", *AUDITED],
@@ -291,6 +292,7 @@ def test_a_graph_with_servers_gives_the_central_rule_its_hubs(inside, tmp_path):
         assert file["groups/outcome"][:].tolist() == [0] * 6, "both hubs average in each cycle"
 
 
+@pytest.mark.slow
 def test_classes_derived_from_shipped_ones_give_the_same_results(inside, tmp_path):
     run = ["run.nodes=11", "run.cycles=6", *AUDITED, *HARD]
     shipped = execute(
@@ -306,6 +308,7 @@ def test_classes_derived_from_shipped_ones_give_the_same_results(inside, tmp_pat
     assert_same(tables(execute([*run, *own], tmp_path / "own.h5")), tables(shipped), "derived")
 
 
+@pytest.mark.slow
 def test_introductions_renew_views_and_keep_them_distinct(inside):
     done = simulate(*RUNS["introductions"])
     views = done.column("views")
@@ -745,6 +748,7 @@ def doing(overrides: str) -> list[str]:
     return [*SMALL, *OWN_DATA, "run.algorithm=custom", *needed, overrides]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("overrides", RUNS_THAT_FAIL)
 def test_mistakes_of_custom_code_end_the_run_with_a_message(overrides, inside, tmp_path, capfd):
     """In one process vectors are passed by reference, so that most of these mistakes would have no
@@ -764,6 +768,7 @@ RAISES = {
 CHURN = ["faults.churn_fraction=0.3", "faults.churn_first_cycle=2", "faults.churn_last_cycle=2"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("overrides", RAISES)
 def test_an_error_in_custom_code_ends_only_this_run(overrides, inside, tmp_path, capfd):
     with pytest.raises(RunFailed) as failed:
@@ -874,6 +879,7 @@ def test_a_state_that_cannot_be_saved_ends_the_run_at_the_checkpoint(workshop, t
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rule", ["smoothed:Smoothed", "wrong:RestoresNothing"])
 def test_a_run_resumes_with_the_state_of_a_custom_class(rule, inside):
     overrides = [*SMALL, *OWN_DATA, "topology.name=newscast", f"rule.factory={rule}", *HARD]

@@ -519,6 +519,7 @@ def compact_texts(file: h5py.File) -> None:
     h5py.h5d.create(file["provenance"].id, b"texts", kind, h5py.h5s.create_simple((4,)), creation)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("prepare", [bomb, many_of_the_longest, compact_texts])
 def test_a_file_that_would_need_gigabytes_is_rejected_before_it_is_read(copy, prepare):
     with h5py.File(copy, "r+") as file:
@@ -597,6 +598,7 @@ RANGES: dict[str, tuple[str, object]] = {
 }  # fmt: skip
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("table", RANGES)
 def test_invalid_numbers_in_a_file_without_digests_are_noticed(copy, table):
     why, value = RANGES[table]
@@ -611,6 +613,7 @@ def test_invalid_numbers_in_a_file_without_digests_are_noticed(copy, table):
 # Valid files.
 
 
+@pytest.mark.slow
 def test_a_file_of_an_older_version_gives_the_same_output(made, copy, capsys):
     old(copy)
     assert info.describe(copy) == info.describe(made) == info.describe(copy, verify=False)

@@ -311,6 +311,7 @@ def test_a_run_killed_before_its_first_flush_gives_a_file_without_cycles(tmp_pat
     assert "0 cycles" in info.describe(out)
 
 
+@pytest.mark.slow
 def test_a_resumed_part_equals_an_uninterrupted_one(tmp_path):
     rows = [make_rows(np.random.default_rng(cycle), cycle, 2) for cycle in range(1, 8)]
     models = np.random.default_rng(0).random((2, 5), np.float32)
@@ -410,6 +411,7 @@ def test_a_full_disk_while_merging_keeps_the_parts(tmp_path):
     assert info.conclusion(merge.merge(out, remove_parts=True))[0] == []
 
 
+@pytest.mark.slow
 def test_merge_rejects_parts_of_different_runs(tmp_path):
     out = tmp_path / "out.h5"
     with pytest.raises(ResultsError, match="there are no parts of"):
@@ -482,6 +484,7 @@ def test_parts_of_a_later_version_are_neither_merged_nor_removed(tmp_path, monke
     assert len(PartsFolder(out).parts()) == 2
 
 
+@pytest.mark.slow
 def test_more_parts_than_can_be_open_are_merged_correctly(tmp_path, monkeypatch):
     out = write_run(tmp_path / "a.h5", random_run(tmp_path, counts=(2, 1, 1, 2, 1)))
     whole = merge.merge(out, remove_parts=False).read_bytes()

@@ -250,6 +250,7 @@ def test_every_dataset_of_a_part_is_declared(tmp_path):
     )
 
 
+@pytest.mark.slow
 def test_title_scenario_and_message_kinds_are_in_the_file(tmp_path):
     out = merge.merge(write_run(tmp_path / "a.h5", random_run(tmp_path)), remove_parts=True)
     with h5py.File(out) as file:
@@ -296,6 +297,7 @@ def test_files_of_older_minor_versions_are_read(tmp_path, version):
     }
 
 
+@pytest.mark.slow
 def test_the_documented_examples_run(tmp_path, monkeypatch):
     pytest.importorskip("h5netcdf")
     merge.merge(write_run(tmp_path / "out.h5", random_run(tmp_path)), remove_parts=True)

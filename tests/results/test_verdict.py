@@ -52,6 +52,7 @@ def reasons_with_facts(out: Path, **facts: tuple[int, int]) -> list[str]:
     return info.conclusion(merge.merge(out, remove_parts=True))[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("late_us", "who", "least_ms"),
     [
@@ -73,6 +74,7 @@ def test_a_rank_is_too_busy_if_it_is_late_by_over_a_tenth_of_the_timeout(
     assert [reason[: len(expected)] for reason in found] == ([expected] if who else [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("late", "said"), [((20, 0), []), ((20, 4), ["6 %"])])
 def test_at_most_a_twentieth_of_all_messages_between_ranks_may_be_late(late, said, tmp_path):
     found = reasons_with_facts(tmp_path / "a.h5", messages_crossed=(100, 300), messages_late=late)
@@ -227,6 +229,7 @@ def test_a_run_without_survivors_has_no_final_accuracy(tmp_path):
     } & set(found)
 
 
+@pytest.mark.slow
 def test_a_summary_shows_faults_groups_and_figures(tmp_path):
     rows = random_run(tmp_path)
     faults = [
@@ -272,6 +275,7 @@ def test_a_configuration_that_is_not_a_table_is_rejected(tmp_path):
             info.describe(out)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("chosen", "title"),
     [

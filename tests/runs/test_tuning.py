@@ -80,10 +80,12 @@ def tuned(tmp_path_factory):
     return folder
 
 
+@pytest.mark.slow
 def test_the_values_that_learn_fastest_are_chosen(tuned):
     assert choices(tuned) == {"fedavg": BEST | OUTER, "ring": BEST}
 
 
+@pytest.mark.slow
 def test_all_methods_get_the_same_trials_on_validation_data_and_another_seed(tuned):
     tried = {"fedavg": set(), "ring": set()}
     for config in map(config_of, (tuned / "out/tuning").glob("*.h5")):
@@ -95,6 +97,7 @@ def test_all_methods_get_the_same_trials_on_validation_data_and_another_seed(tun
     assert tried == {"fedavg": expected, "ring": expected}
 
 
+@pytest.mark.slow
 def test_the_suite_then_runs_with_the_choice_on_the_test_samples(tuned):
     done = healmpi("suite", "s.toml", "-o", "out", "--only", "ring-half-s2", cwd=tuned)
     assert done.code == 0, done.err
@@ -103,6 +106,7 @@ def test_the_suite_then_runs_with_the_choice_on_the_test_samples(tuned):
     assert (config["run"]["seed"], config["data"]["validation_fraction"]) == (2, 0)
 
 
+@pytest.mark.slow
 def test_the_table_of_runs_that_end_after_a_time_has_seconds_and_averaged_models(tuned):
     done = healmpi("suite", "s.toml", "-o", "out", "--only", "fedavg-none-s1", cwd=tuned)
     figures = {one.name: one.value for one in info.conclusion(tuned / "out/fedavg-none-s1.h5")[1]}
@@ -112,6 +116,7 @@ def test_the_table_of_runs_that_end_after_a_time_has_seconds_and_averaged_models
     assert "seconds of the clock until" in done.out
 
 
+@pytest.mark.slow
 def test_the_folder_overrides_the_suite_file_and_set_overrides_both(tuned, tmp_path):
     file = written(tmp_path, SUITE + '[tuned]\nring = {"clock.period_s" = 3.0}')
 
@@ -125,6 +130,7 @@ def test_the_folder_overrides_the_suite_file_and_set_overrides_both(tuned, tmp_p
         suites.load(file)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("task", ["classification", "regression"])
 def test_without_a_goal_the_final_score_decides_in_its_direction(tmp_path, task):
     features = np.random.default_rng(0).normal(size=(300, 3))

@@ -117,6 +117,7 @@ def test_the_same_bits_on_any_number_of_ranks(flavour, ranks, chosen, local, tmp
         assert_same(expected, found, f"{overrides} on {ranks} ranks")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("exchange", "kind"), [("group", GROUP_REDUCTION), ("p2p", HUB_AVERAGE)])
 def test_without_faults_the_number_of_models_is_as_published(exchange, kind):
     """HEAL sends 2 (n - h) s + h (h - 1) models in a cycle, as published. This holds from cycle 12

@@ -199,6 +199,7 @@ def test_buffers_follow_the_largest_changes_exactly():
     assert np.array_equal(star.deliver(message)[-10:], vector(9000, 5)[-10:])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("codec", ["int8", "topk"])
 def test_a_network_with_large_running_variances_learns_with_packed_models(codec, tmp_path):
     (tmp_path / f"normed_{codec}.py").write_text(
@@ -215,6 +216,7 @@ def test_a_network_with_large_running_variances_learns_with_packed_models(codec,
 # Runs.
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("codec", "most"), [("none", 1.0), ("bf16", 0.51), ("int8", 0.27), ("topk", 0.03)]
 )

@@ -87,6 +87,7 @@ def test_large_models_are_sent_as_separate_messages(tmp_path):
     assert [realtime_runs.complaints(tmp_path / f"{place}.h5") for place in range(2)] == [[], []]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("slack", "code", "verdict"),
     [([], 0, "VALID"), (["clock.slack_ms=0.001"], 3, "INVALID: rank 0 was too busy to measure")],

@@ -50,6 +50,7 @@ def digests(overrides, *more: str, direct: bool = True) -> list[str]:
     ).host.population.digests()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", drawn.ALGORITHM_NAMES)
 def test_without_a_network_every_algorithm_learns_what_it_learns_in_lockstep(name):
     """The latency is one tick, training takes no time, and all nodes start their cycles
@@ -62,6 +63,7 @@ def test_without_a_network_every_algorithm_learns_what_it_learns_in_lockstep(nam
         assert digests(overrides, "clock.kind=virtual", direct=direct) == expected, direct
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", range(6))
 def test_without_a_network_every_algorithm_gives_the_same_results_under_faults(number):
     for overrides in (drawn.overrides(number), drawn.pair(number)):
@@ -189,6 +191,7 @@ def verdict(path) -> str:
         return f"{file['summary'].attrs['verdict']}{' '.join(file['summary'].attrs['reasons'])}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("settings", "sentence"),
     [

@@ -121,6 +121,7 @@ def path(tmp_path_factory) -> Path:
     return tmp_path_factory.mktemp("states") / "state"
 
 
+@pytest.mark.slow
 @settings(max_examples=200)
 @given(PLAIN)
 def test_plain_data_are_restored_exactly(path, value):

@@ -409,6 +409,7 @@ def test_a_run_whose_schedule_depends_on_its_length_is_not_continued(tmp_path):
     assert done.code == 2 and why in " ".join(done.err.split())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "allowed"),
     [

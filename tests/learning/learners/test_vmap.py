@@ -199,6 +199,7 @@ def test_each_optimizer_takes_the_steps_of_the_serial_learner(options, device):
     assert_close(trained(learner, NODES, 3, change), trained(serial, NODES, 3, change), serial)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["mlp", "gpt", "group norm"])
 def test_bfloat16_is_close_to_that_of_the_serial_learner_and_is_not_float32(name, device):
     options = SGD | {"device": device, "network": NETWORKS[name]}
@@ -411,6 +412,7 @@ def test_what_vmap_cannot_train_is_rejected_before_the_run(network, reason):
 # The benchmark.
 
 
+@pytest.mark.slow
 def test_the_benchmark_compares_both_learners_with_a_torch_loop(device):
     small = ["data.dataset=synthetic", "data.samples=200", "model.name=mlp", "run.nodes=5"]
     found = compared(small, device, 2)
