@@ -81,6 +81,8 @@ def main() -> None:
         for slack_ms in SLACKS_MS:
             found = [healed_ms(slack_ms, seed, Path(name)) for seed in range(1, runs + 1)]
             known = [one for one in found if one is not None]
+            if not known:
+                sys.exit(f"slack {slack_ms} ms: no run had new hubs; are the cores idle?")
             noticed, healed = (sorted(one[place] for one in known) for place in range(2))
             medians.append(statistics.median(healed))
             print(
