@@ -1,4 +1,7 @@
-"""Imports go downward through the layers, few files import large libraries, names are unique."""
+"""Imports go downward and form no circle, few files import large libraries, names are unique.
+
+All imports count: also those in functions, for type checking, and by `import_module`.
+"""
 
 from __future__ import annotations
 
@@ -7,38 +10,27 @@ import functools
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
+import networkx
+import packages
 import pytest
+from packages import ROW_OF, imports, imports_of, module_graph, package_of
 
-import healmpi
 from healmpi.config.catalogue import AVERAGES, DATASETS, LEARNERS, MODELS, RULES, TOPOLOGIES
 from healmpi.faults.plan import FAULTS
 from healmpi.learning.partition import PARTITIONS
 
-ROOT = Path(healmpi.__file__).parent
-TOP, TESTS = ROOT.parent, Path(__file__).parent
+TOP = packages.ROOT
+ROOT, TESTS = TOP / "healmpi", TOP / "tests"
 
-# From top to bottom. A module may import from its own layer and from those below.
-LAYERS = [
-    {"launch", "__main__"},
-    {"bench"},
-    {"realtime"},
-    {"simulated"},
-    {"hosting"},
-    {"results"},
-    {"ledger"},
-    {"config", "identity", "sections"},
-    {"catalogue"},
-    {"faults"},
-    {"transport", "simulated.network", "simulated.machines", "learning"},
-    {"algorithms", "overlay"},
-    {"node"},
-    {"pace", "lineage"},
-    {"state"},
-    {"messages", "streams", "cores"},
-    {"extension"},
-    {"settings", "randomness", "tables", "urls"},
-    {"__init__", "earlier"},
-]
+COMPUTED_IMPORTS = {
+    "aliases.py": "the module that a program asks for by an earlier name",
+    "bench/benchmarks/__init__.py": "the files of its own folder",
+    "cli/dispatch.py": "the file of the command, in its own folder",
+    "ledger/extras.py": "packages that may not be installed",
+    "plugins/finding.py": "the files of the package that it is given, and those of users",
+}
+"""Files that import modules whose names they compute, which the graph cannot show."""
+
 # Modules of healmpi/results that the analysis package uses.
 SHARED = {
     f"healmpi.results.{name}"
@@ -47,46 +39,15 @@ SHARED = {
 
 # library -> folders and files that may import it
 ALLOWED_IMPORTERS = {
-    "mpi4py": {
-        "bench/",
-        *(
-            f"transport/{name}.py"
-            for name in (
-                "mpi",
-                "mpi_channel",
-                "mpi_hub_groups",
-                "steps",
-            )
-        ),
-        "clocks/realtime/mpi.py",
-        "clocks/simulated/idle_ranks.py",
-    },
-    "torch": {
-        "learning/models/",
-        "learning/learners/batched.py",
-        "learning/learners/ignored_targets.py",
-        "learning/learners/cross_entropy.py",
-        "learning/learners/text_inputs.py",
-        "learning/learners/optimizers.py",
-        "learning/learners/convolutions.py",
-        "learning/learners/device.py",
-        "learning/model.py",
-        "learning/tasks/",
-        "learning/learners/model_checks.py",
-        "learning/task.py",
-        "learning/learners/task_checks.py",
-        "learning/learners/perceptrons.py",
-        "learning/learners/serial.py",
-        "learning/learners/vmapped.py",
-        "bench/buffers.py",
-    },
-    **dict.fromkeys(("cryptography", "libipld", "web3"), frozenset(("ledger/",))),
-    "h5py": {"results/"},
-    "tqdm": {"runs/progress.py"},
-}
+    "mpi4py": ("bench/", "transport/mpi/", "clocks/realtime/mpi.py", "clocks/simulated/idle_ranks.py"),
+    "torch": ("learning/", "bench/buffers.py"),
+    **dict.fromkeys(("cryptography", "libipld", "web3"), ("ledger/",)),
+    "h5py": ("results/",),
+    "tqdm": ("runs/progress.py",),
+}  # fmt: skip
 PURE = (
-    "overlay/", "algorithms/", "node.py", "pace.py", "state.py", "messages.py", "streams.py", "settings.py", "catalogue.py", "config.py",
-    "sections.py", "faults/plan.py", "faults/kinds.py",
+    "overlay/", "algorithms/", "config/", "node.py", "lineage.py", "pace.py", "state.py", "messages.py", "streams.py", "settings.py",
+    "faults/plan.py", "faults/kinds.py",
 )  # fmt: skip
 WORLD_BOUND = {
     "time",
@@ -121,55 +82,81 @@ def assert_none(offences: Iterable[str]) -> None:
 # Imports.
 
 
-def layer(module: str) -> int:
-    """Return the layer of a module, or of its package. module: its dotted name in healmpi."""
-    parts = module.split(".")
-    names = {parts[0], ".".join(parts[:2])}
-    return max(index for index, layer in enumerate(LAYERS) if names & layer)
-
-
-@functools.cache
-def imports(path: Path) -> set[str]:
-    """Return the dotted names of all imported modules, except those only for type checking."""
-    all_nodes = nodes(path)
-    for_types = {
-        inner
-        for one in all_nodes
-        if isinstance(one, ast.If) and getattr(one.test, "id", "") == "TYPE_CHECKING"
-        for statement in one.body
-        for inner in ast.walk(statement)
-    }
-    found = set()
-    for statement in all_nodes:
-        if statement in for_types:
-            continue
-        if isinstance(statement, ast.Import):
-            found |= {name.name for name in statement.names}
-        elif isinstance(statement, ast.ImportFrom):
-            module, folder = statement.module or "", ".".join(path.parent.parts)
-            if statement.level:
-                assert f"{folder}.{path.stem}" in SHARED, f"{path}: imports must be absolute"
-                module = f"{folder}.{module}".rstrip(".")
-            if (TOP / module.replace(".", "/")).is_dir():
-                # `from package import module` imports the module.
-                found |= {f"{module}.{name.name}" for name in statement.names}
-            else:
-                found.add(module)
-    return found
-
-
 @functools.cache
 def all_imports() -> list[tuple[str, str]]:
     """Return (file, imported module) for all files of healmpi."""
-    return [(str(path), name) for path in FILES for name in sorted(imports("healmpi" / path))]
+    return [(str(path), name) for path in FILES for name in sorted(imports_of("healmpi" / path))]
+
+
+def test_every_kind_of_import_is_found():
+    source = """
+import healmpi.node
+from . import schema
+from healmpi.results import ResultsError, merge
+if TYPE_CHECKING:
+    from healmpi.pace import Pace
+def later():
+    from ..state import Stateful
+    importlib.import_module("healmpi.streams")
+"""
+    found = {name.removeprefix("healmpi.") for name in imports(source, "healmpi.results")}
+    assert found == {
+        "node",
+        "results.schema",
+        "results",
+        "results.merge",
+        "pace",
+        "state",
+        "streams",
+    }
 
 
 def test_imports_go_downward_only():
     assert_none(
-        f"{path} imports {name}, which is in a higher layer"
+        f"{one} imports {other}, which is not in a lower layer"
+        for one, other in module_graph().edges
+        if package_of(one) != package_of(other)
+        and ROW_OF[package_of(one)] >= ROW_OF[package_of(other)]
+    )
+
+
+def test_imports_form_no_circle():
+    groups = networkx.strongly_connected_components(module_graph())
+    assert_none(", ".join(sorted(group)) for group in groups if len(group) > 1)
+
+
+def test_only_the_listed_files_compute_what_they_import():
+    computing = {
+        str(path)
+        for path in FILES
+        for node in nodes("healmpi" / path)
+        if packages.is_import_call(node) and not isinstance(node.args[0], ast.Constant)
+    }
+    assert computing == set(COMPUTED_IMPORTS)
+
+
+def test_no_module_uses_an_earlier_name():
+    assert_none(
+        f"{path} imports {name}"
         for path, name in all_imports()
-        if name.startswith("healmpi.")
-        and layer(path.removesuffix(".py").replace("/", ".")) > layer(name.removeprefix("healmpi."))
+        if name.startswith("healmpi.") and name not in packages.modules()
+    )
+
+
+def test_the_diagram_shows_all_packages_and_their_imports():
+    assert set(ROW_OF) == {package_of(name) for name in packages.modules()}
+    assert packages.PICTURE.read_text(encoding="utf-8") == packages.picture(), (
+        "update it with python docs/generators/packages.py"
+    )
+
+
+def test_the_folders_of_the_tests_are_those_of_the_source():
+    folders = {path.parent.relative_to(TESTS) for path in TESTS.rglob("test_*.py")}
+    beside = {"analysis", "docs", "jobs", "support"}
+    assert_none(
+        str(folder)
+        for folder in folders
+        if not (ROOT / folder / "__init__.py").exists() and folder.parts[0] not in beside
     )
 
 
@@ -190,28 +177,28 @@ def test_protocol_code_imports_no_io_clock_torch_or_mpi():
 
 
 def test_analysis_imports_nothing_of_healmpi():
+    """Its results.py loads the shared modules by their path, and names them for mypy."""
     assert_none(
         f"{path} imports {name}"
         for path in ALL_FILES
-        if path.parts[0] == "analysis"
-        for name in imports(path)
+        if path.parts[0] == "analysis" and path.parts[2:] != ("results.py",)
+        for name in imports_of(path)
         if name.split(".")[0] == "healmpi"
     )
 
 
 def test_modules_that_the_analysis_uses_import_only_each_other():
-    errors = {"ResultsError", "Damage", "Unreachable", "TooManyOpen", "printable"}
-    allowed = SHARED | {f"healmpi.results.{name}" for name in errors}
+    allowed = SHARED | {"healmpi.results"}
     for module in SHARED:
-        found = imports(Path(module.replace(".", "/") + ".py"))
+        found = imports_of(Path(module.replace(".", "/") + ".py"))
         assert {name for name in found if name.startswith("healmpi")} <= allowed, module
 
 
 def test_tests_share_helpers_and_import_no_other_tests():
     assert_none(
         f"{path.name} imports {name}"
-        for path in TESTS.glob("*.py")
-        for name in imports(path)
+        for path in (one.relative_to(TOP) for one in TESTS.rglob("*.py"))
+        for name in imports_of(path)
         if name.startswith("test_")
     )
 
@@ -222,13 +209,14 @@ def test_tests_share_helpers_and_import_no_other_tests():
 NAMED = {*TOPOLOGIES, *RULES} - {"none"}
 HOMONYMS = {
     "allreduce": ("healmpi/bench/",),
+    "central": ("healmpi/config/earlier_names.py",),
     "complete": ("healmpi/results/", "analysis/"),
     "elevator": (
         "analysis/healmpi_analysis/published/",
-        "healmpi/aliases.py",
+        "healmpi/config/earlier_names.py",
         "healmpi/overlay/elevator/node.py",
     ),
-    "uniform": ("healmpi/clocks/simulated/",),
+    "uniform": ("healmpi/network/",),
 }
 """Files in which a name of a topology or rule means something else: whether a run is complete, an
 algorithm of a publication, a suite, a section of the settings, a probability distribution, or the

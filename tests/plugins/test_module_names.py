@@ -12,7 +12,6 @@ from launch import finish, healmpi, healmpi_mpi, python, sets, shell, start
 from healmpi.plugins.finding import PREFIX, find
 from healmpi.settings import UsageError
 
-
 MODEL = """
 import random
 from torch import nn

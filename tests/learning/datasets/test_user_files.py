@@ -15,7 +15,6 @@ from healmpi.learning.datasets.csv.file import Csv
 from healmpi.learning.datasets.npz_file import Npz
 from healmpi.settings import UsageError
 
-
 IRISES = "width,species\n" + "1.5,setosa\n4.5,virginica\n5.5,virginica\n" * 8
 SAID = (
     "csv: 24 samples of 1 feature, 2 classes: 0 = setosa (8), 1 = virginica (16); label: column 2 "
