@@ -174,7 +174,7 @@ def _from_5(host: State) -> State:
         seen.add(id(one))
         inner = one.values() if type(one) is dict else one
         waiting += [value for value in inner if type(value) in (dict, list, tuple)]
-        if _is_state(one) and "_usual" in one["own"] and "agreement" in one["parts"]:
+        if _is_state(one) and {"model", "_usual", "agreement"} <= {*one["own"], *one["parts"]}:
             _split_heal(one)
     return host
 
