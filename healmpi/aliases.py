@@ -163,6 +163,10 @@ ATTRIBUTES: dict[str, Callable[[], Any]] = {
     "config.to_toml": lambda: _module("config").Config.to_toml,
     "hosting.host.Host": lambda: _module("clocks.lockstep.host").LockstepHost,
     "launch.job_scripts.EXPERIMENTS": lambda: _module("runs.job_scripts").PRESETS,
+    "launch.job_scripts.add_preset": lambda: (
+        lambda run: run.add_argument("--preset", type=_module("cli.run")._preset, metavar="NAME")
+    ),
+    "launch.ledger_command.SHOWN": lambda: _module("ledger.report").SHOWN,
     "launch.run_bench.bench": lambda: _module("cli.bench").execute,
     "learning.datasets.load": lambda: lambda section, seed: _chosen("data", section).load(seed),
     "learning.models.build": lambda: (

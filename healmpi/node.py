@@ -297,8 +297,8 @@ class Rule(Stateful):
     - all_reduces: all nodes average in one hub group. `begin_cycle` is called, and so is `begin`
       even if the last round continues
     - direct: if one process hosts all nodes, the rule's rounds may run without a transport
-      (clocks/lockstep/direct_rounds.py). The rule must only send and train, and if nothing takes time, all
-      nodes must end a round in the same tick. Custom rules always exchange real messages
+      (clocks/lockstep/direct_rounds.py). The rule must only send and train, and if nothing takes
+      time, all nodes must end a round in the same tick. Custom rules always exchange real messages
 
     Attributes:
 

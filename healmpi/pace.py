@@ -19,7 +19,8 @@ class Pace(NamedTuple):
     - work: time allowed for the training of other nodes
     - lag: how much later other nodes may reach the same point of a round
     - start_lag: how much later other nodes may begin the same round
-    - asynchronous: there are no common cycles; a message can arrive in a later cycle than it was sent in
+    - asynchronous: there are no common cycles; a message can arrive in a later cycle than it was
+      sent in
     """
 
     hop: int = 1

@@ -7,8 +7,9 @@
     tracked-RUN_ID          the values that were sent to trackers (runs/trackers.py)
     lock                    locked with flock by the running process; contains its pid and host
 
-OUT.h5.journal contains the events that nodes received in a real-time run (clocks/realtime/journal.py),
-and OUT.h5.ledger the ledger (ledger/folder.py). Both are kept after the run.
+OUT.h5.journal contains the events that nodes received in a real-time run
+(clocks/realtime/journal.py), and OUT.h5.ledger the ledger (ledger/folder.py). Both are kept after
+the run.
 
 Other modules get these names from here. On file systems without locks, which are common on
 clusters, runs are not protected from each other.

@@ -1,4 +1,4 @@
-"""Execute one run, from the configuration to the results file.
+"""Executes one run, from the configuration to the results file.
 
     run         all of it, as `healmpi run` does: ask the output path (output_path/), and then
     prepare     find all errors in the input before any rank starts to work (preparation.py)

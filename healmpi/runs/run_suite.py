@@ -1,4 +1,4 @@
-"""Run a suite: the experiments that are not done yet, one after another."""
+"""Runs a suite: the experiments that are not done yet, one after another."""
 
 from __future__ import annotations
 

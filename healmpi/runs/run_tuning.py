@@ -1,4 +1,4 @@
-"""`healmpi suite --tune`: run the trials of a suite's tuning, and store the best values."""
+"""Runs the trials of a suite's tuning, and stores the best values (`healmpi suite --tune`)."""
 
 from __future__ import annotations
 

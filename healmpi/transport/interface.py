@@ -5,8 +5,8 @@ on all ranks with `advance`, which returns what is due for each node. Ticks in w
 are skipped. The other methods serve the benchmark itself, such as gathering results. They also work
 for crashed nodes, since a crash only affects the protocol.
 
-Each clock has its transports in its folder of clocks/. The fault boundary (faults/boundary.py) wraps
-any of them, so that nodes can crash.
+Each clock has its transports in its folder of clocks/. The fault boundary (faults/boundary.py)
+wraps any of them, so that nodes can crash.
 """
 
 from __future__ import annotations
@@ -148,8 +148,8 @@ class Transport(Protocol):
 
     - clock: defines ticks
     - idle_work: work that this rank can do while it waits; returns whether there was any
-    - idle_ranks: for sharing work with waiting ranks, see clocks/simulated/idle_ranks.py; None if there
-      are none
+    - idle_ranks: for sharing work with waiting ranks, see clocks/simulated/idle_ranks.py; None if
+      there are none
     - failure: an error inside a collective operation, deferred so that the operation could
       complete; None if there was none
     - direct: whether all nodes are in this process and every message to a live node arrives.

@@ -1,8 +1,8 @@
 """Tracks which ranks are alive, and exchanges values among them without collective operations.
 
 So no rank waits for a dead one. A `Channel` carries the messages, over MPI (mpi/channel.py) or over
-TCP (tcp/job.py). Once it has reported a death, nothing is sent to that rank and nothing is expected from
-it.
+TCP (tcp/job.py). Once it has reported a death, nothing is sent to that rank and nothing is expected
+from it.
 
 All ranks call `allgather` in the same order. After a failure the ranks stop what they are doing and
 meet in `settle`. It restarts the numbering of the calls, so messages of earlier calls are ignored.

@@ -1,4 +1,4 @@
-"""Presets give the models of a serial computation, and send as many as their formulas say."""
+"""Algorithms give the models of a serial computation, and send as many as their formulas say."""
 
 from dataclasses import replace
 

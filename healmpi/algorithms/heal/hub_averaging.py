@@ -21,8 +21,9 @@ class HubAveraging(Stateful):
 
     There are two ways, which `rule.hub_exchange` selects:
 
-    - 'group', the default: `agreement.Agreement`. The hubs agree on a group and average in an MPI collective.
-      With more than two hubs this moves fewer bytes, and all members get the same average.
+    - 'group', the default: `agreement.Agreement`. The hubs agree on a group and average in an MPI
+      collective. With more than two hubs this moves fewer bytes, and all members get the same
+      average.
     - 'p2p', as published: `exchange.HubExchange`. Each hub sends its average to all others and
       averages what has arrived. This takes fewer ticks, but hubs can have different averages if
       messages are lost.

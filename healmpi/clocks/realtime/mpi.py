@@ -1,7 +1,7 @@
 """The carrier over MPI, see carrier.py.
 
-A large vector follows its message as an MPI message of its own (transport/mpi/steps.py). Messages of a
-rank are delivered in the order in which they were sent, so later ones wait for such a vector.
+A large vector follows its message as an MPI message of its own (transport/mpi/steps.py). Messages
+of a rank are delivered in the order in which they were sent, so later ones wait for such a vector.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A channel over MPI, see membership.py:Channel.
+"""A channel over MPI, see transport/membership.py:Channel.
 
 If MPI supports it (Open MPI with ULFM), ranks can be killed. MPI reports a death once for each
 communicator, to the next receive from any source.

@@ -2,7 +2,8 @@
 
 `MPI_Comm_create_group` involves only the ranks of the members and blocks until all of them call it.
 They do, because the members have agreed on the group by point-to-point messages
-(algorithms/heal/agreement.py), and a rank keeps the promises of its nodes even if they have crashed.
+(algorithms/heal/agreement.py), and a rank keeps the promises of its nodes even if they have
+crashed.
 
 The average moves as little data as a ring allreduce: 2 (r - 1) / r of a vector into and out of each
 of r ranks. Each rank receives the same slice of every vector (Ialltoallv) and adds these slices in

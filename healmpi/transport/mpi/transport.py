@@ -7,7 +7,7 @@ One separate communicator serves `allreduce` and the gathering of results, anoth
 hub groups. A waiting rank yields its core and soon sleeps. If there are more ranks than cores, it
 would otherwise take the core from ranks that train.
 
-The functions of this module implement interface.py:Job for MPI.
+The functions of this module implement transport/interface.py:Job for MPI.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Connects the ranks of `--hosts` to each other (tcp/job.py).
+"""Connects the ranks of `--hosts` to each other (job.py).
 
 All are started with the same list of addresses. Each takes the first one on which it can listen, and
 the position in the list is its rank. It connects to the lower ranks, then waits for the higher ones.

@@ -1,7 +1,7 @@
-"""Ranks that are connected by plain TCP instead of MPI: `--hosts`.
+"""The ranks of `--hosts` as a job, and their channels over TCP.
 
 No launcher and no daemon takes part, so a run survives the death of any host. Each pair of ranks
-has one connection (tcp/connect.py), which carries frames: a header, then the bytes of a message.
+has one connection (connect.py), which carries frames: a header, then the bytes of a message.
 
 A rank is dead when its connection ends. If its process has ended, the kernel says so at once. If
 its host or the network has failed, the connection ends after a time of silence. A silent rank may
@@ -235,7 +235,7 @@ class Connections:
 
 
 class TcpChannel:
-    """A channel over TCP, see membership.py:Channel. number: the same on all ranks."""
+    """A channel over TCP, see transport/membership.py:Channel. number: the same on all ranks."""
 
     shared = True
 
@@ -271,7 +271,7 @@ class TcpChannel:
 
 
 class TcpJob:
-    """The ranks of `--hosts`, see interface.py:Job. All create it together.
+    """The ranks of `--hosts`, see transport/interface.py:Job. All create it together.
 
     - listener: stays open, so that a process that is started again on this host takes the port and
       rank of a dead process, not those of this one
