@@ -1,4 +1,4 @@
-"""What a hub needs of a way to average with the other hubs. agreement.py and exchange.py are two."""
+"""The interface for averaging among hubs. agreement.py and exchange.py implement it."""
 
 from __future__ import annotations
 

@@ -23,7 +23,7 @@ class Plan:
     """What a run does. It is the same on all ranks.
 
     - index: the checkpoint that it continues from; None: it starts from the beginning
-    - converts: that checkpoint is of another number of ranks or another version (conversion.py)
+    - converts: that checkpoint is of another number of ranks or version (runs/conversion.py)
     - only_merges: all parts are complete, so no cycle is left to run
     - replaces: an existing results file may be replaced
     - discards: existing parts may be removed if the run does not continue from them
