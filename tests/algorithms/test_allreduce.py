@@ -340,6 +340,7 @@ HARD_RUNS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", HARD_RUNS, ids=["lockstep", "aws", "phones"])
 def test_a_resumed_run_has_the_same_bits(options):
     whole, pieces = (bits(options, stops=at) for at in ((), (1, 3, 6, 7)))

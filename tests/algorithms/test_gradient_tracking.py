@@ -111,6 +111,7 @@ def test_links_that_change_or_go_one_way_are_refused(topology):
         Config.load(None, [*chosen, "run.nodes=8"]).resolve()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("clock", ["clock.kind=lockstep", "clock.kind=virtual network.profile=aws"])
 def test_a_resumed_run_has_the_same_bits(clock):
     loss = 'faults.plan=[{kind="loss", cycle=1, last_cycle=8, fraction=0.3}]'

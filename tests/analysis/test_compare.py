@@ -88,6 +88,7 @@ def test_the_verdict_and_exit_code_of_a_comparison(tmp_path, capsys, changes, ex
     assert json.loads((tmp_path / "found.json").read_text())["verdict"] == expected
 
 
+@pytest.mark.slow
 def test_changed_data_are_reported_and_need_not_give_the_same_bits(tmp_path, capsys):
     files = [{"samples_file": "d.csv", "samples_sha256": one * 64} for one in "ab"]
     a, b = (
@@ -297,6 +298,7 @@ def test_missing_failed_and_invalid_runs_in_b_are_a_regression_and_reported_firs
     assert main(["compare", str(tmp_path / "b"), str(tmp_path / "a"), "-q"]) in (OK, USAGE)
 
 
+@pytest.mark.slow
 def test_a_single_invalid_file_is_a_regression_as_b_and_an_error_as_a(tmp_path, capsys):
     a, b = write(tmp_path / "a.h5"), write(tmp_path / "b.h5", verdict="INVALID")
     assert main(["compare", str(a), str(b), "-q"]) == REGRESSED

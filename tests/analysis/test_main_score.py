@@ -178,6 +178,7 @@ def test_a_higher_error_is_a_regression(tmp_path, capsys):
     assert "verdict: no difference seen" in capsys.readouterr().out
 
 
+@pytest.mark.slow
 def test_runs_with_different_scores_are_never_averaged(tmp_path):
     """Even if their configurations are equal, because a custom task was edited."""
     scores = ("perplexity", "1", False), ("r2", "1", True)
@@ -276,6 +277,7 @@ def test_the_analysis_agrees_with_the_figures_of_merit(new):
     assert row["kept_share"] == 0.5
 
 
+@pytest.mark.slow
 def test_the_idle_rest_of_a_long_period_does_not_count_until_models_are_ready(tmp_path):
     # To the server and back, a model spends 1 s on each of four links, and 0.1 s on each way.
     job = [one for one in JOB if not one.startswith(("faults", "network"))]

@@ -327,6 +327,7 @@ def test_churn_is_shaded_from_the_start_of_its_first_to_the_end_of_its_last_cycl
     assert 2.0 < one.begins < 2.5 and one.ends == 4.0 and one.lasts
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("faults", "last"),
     [

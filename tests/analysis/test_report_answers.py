@@ -438,6 +438,7 @@ def test_a_page_contains_the_chosen_questions(tmp_path, capsys):
     )
 
 
+@pytest.mark.slow
 def test_an_algorithm_looks_the_same_in_every_report(tmp_path):
     def looks(*algorithms: str) -> dict:
         paths = [run(tmp_path, name, 1, QUIET, crash=False) for name in algorithms]

@@ -145,6 +145,7 @@ def test_wrong_usage_is_named(folder, words, reason):
     assert (done.code, done.out) == (2, "") and reason in done.err, done
 
 
+@pytest.mark.slow
 def test_only_a_run_in_lockstep_is_recorded(tmp_path):
     job = sets("run.algorithm=elevator", "run.cycles=2", "clock.kind=virtual")
     assert healmpi("run", *job, "-o", "a.h5", cwd=tmp_path).code == 0

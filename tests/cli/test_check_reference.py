@@ -105,6 +105,7 @@ def test_a_file_of_references_fails_if_any_bit_is_changed(folder, check, tmp_pat
     assert code == 3 and "is damaged" in text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", reference_check.BITS)
 def test_a_digest_that_differs_by_one_bit_fails_on_the_same_platform(folder, check, tmp_path, name):
     (one,) = reference_file.read(folder / "mine.jsonl")

@@ -209,6 +209,7 @@ def test_a_diverged_run_is_invalid_with_a_reason(tmp_path):
     assert "Traceback" not in done.err and (tmp_path / "out.h5").exists()
 
 
+@pytest.mark.slow
 def test_a_custom_model_is_loaded_from_the_current_folder(tmp_path):
     (tmp_path / "mine.py").write_text(
         "import torch\n\n\ndef small(input_shape, classes):\n"

@@ -91,6 +91,7 @@ BYTES = os.fsdecode(b"r\xe9s")
 # Names that are not UTF-8.
 
 
+@pytest.mark.slow
 def test_folders_files_and_arguments_may_have_names_that_are_not_utf_8(tmp_path):
     folder = tmp_path / BYTES
     folder.mkdir()

@@ -49,12 +49,14 @@ def direct_cycles(run: Simulated) -> list[int]:
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", range(12))
 def test_random_runs_are_equal_with_and_without_messages(number):
     name = ("heal+", "gossip", "epidemic", "")[number % 4]
     run_both_ways(drawn.of_algorithm(number, name) if name else drawn.overrides(number))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("clock", ["lockstep", "virtual"])
 @pytest.mark.parametrize("rule", drawn.LEARNING)
 def test_every_rule_gives_the_same_with_and_without_messages(rule, clock):
@@ -73,6 +75,7 @@ def test_every_rule_gives_the_same_with_and_without_messages(rule, clock):
         assert direct_cycles(run) == ([1, 2, 3, 4] if RULES[rule].direct else [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("clock", ["lockstep", "virtual"])
 @pytest.mark.parametrize(
     ("option", "cycles"),

@@ -203,6 +203,7 @@ def test_the_wording_is_short_whatever_the_trace():
     assert wording(entry) == "bursts 1-end (every 2 cycles on average, repair_ratio 0)"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("length", "clock"),
     [("last_cycle=11", ()), ("until_s=20", ("clock.kind=virtual", "clock.period_s=2"))],
@@ -220,6 +221,7 @@ def test_nodes_are_down_when_their_machines_are(saved, length, clock):
     }  # fmt: skip
 
 
+@pytest.mark.slow
 def test_a_resumed_run_has_the_same_bits(saved):
     trace = f"{{kind='trace', file='{saved(TABLE)}', last_cycle=11}}"
     options = [

@@ -345,6 +345,7 @@ def test_without_a_server_clients_continue_to_train_alone(algorithm, servers):
     assert spread == [1, 20 - servers], "all nodes have the same model, and later different ones"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("algorithm", ["heal", "federated", "gaia", "gossip", "epidemic"])
 def test_equal_numbers_of_victims_leave_equally_many_nodes_in_every_algorithm(algorithm):
     run = simulate(
@@ -456,6 +457,7 @@ def test_churn_replaces_nodes_by_newcomers_with_the_same_id():
     assert sum(fault.kind == "churn" for fault in run.faults) == 18
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("point", POINTS)
 @pytest.mark.parametrize("hubs", ["one", "all"])
 def test_hubs_can_crash_at_every_point_and_the_others_continue(point, hubs):

@@ -153,6 +153,7 @@ def test_an_attacker_remains_one():
 # Algorithms.
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", drawn.ALGORITHM_NAMES)
 def test_after_the_hubs_and_others_have_restarted_all_nodes_average_again(name):
     def restart(cycle: int, source: str) -> dict:
@@ -173,6 +174,7 @@ def test_after_the_hubs_and_others_have_restarted_all_nodes_average_again(name):
     check_valid(simulate(*drawn.restarting(0, name)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("point", ["start", "before_send", "after_send"])
 def test_push_sum_finds_the_exact_mean_although_parcels_were_given_up(point):
     """Receipts are lost, and then their senders are down for longer than others wait."""

@@ -367,6 +367,7 @@ def class_loss(network, texts) -> float:
     return cross_entropy(logits, torch.tensor(CLASSES)).item()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("side", ["left", "right"])
 @pytest.mark.parametrize("family", FAMILIES)
 def test_a_classifier_gives_the_loss_of_the_texts_alone(family, side, transformers, tmp_path):

@@ -441,6 +441,7 @@ def test_a_model_without_a_record_is_rejected(tmp_path, monkeypatch):
         assert (file["cycles/staleness"][-1, 1:] == -1).all(), "no client has used an answer"
 
 
+@pytest.mark.slow
 def test_with_an_outer_optimizer_only_the_averages_among_hubs_are_recomputed(tmp_path):
     out = execute([*HEAL, "run.algorithm=heal-diloco", "ledger.kind=log"], tmp_path / "a.h5")
     found = verified(out)

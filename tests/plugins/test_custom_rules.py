@@ -35,6 +35,7 @@ def subclasses(algorithm: str, folder) -> list[str]:
     return [f"topology.factory={path}:Links", f"rule.factory={path}:Round"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("algorithm", ALGORITHMS)
 def test_unchanged_subclasses_give_the_bits_of_each_algorithm(algorithm, tmp_path):
     shipped = [*TINY, f"run.algorithm={algorithm}"]
@@ -44,6 +45,7 @@ def test_unchanged_subclasses_give_the_bits_of_each_algorithm(algorithm, tmp_pat
     assert Config.from_table(tomllib.loads(resolved.to_toml())).resolve() == resolved
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("algorithm", ["heal+", "gossip", "adpsgd", "noloco"])
 def test_subclasses_train_once_a_cycle_on_slow_and_absent_machines(algorithm, tmp_path):
     slow = "clock.kind=virtual", "network.profile=phones", "compute.profile=phones"

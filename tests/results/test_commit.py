@@ -94,6 +94,7 @@ def test_a_wheel_has_the_commit_from_which_it_was_built(source, tmp_path):
     assert git(source, "diff") == "", "the source is left as it was"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("module", "name"), [("healmpi", "healmpi"), ("healmpi_analysis", "healmpi-report")]
 )

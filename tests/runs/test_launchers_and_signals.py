@@ -142,6 +142,7 @@ def test_after_a_signal_the_message_says_what_was_saved(number, tmp_path):
     assert ("--resume continues the run" if saving else "no checkpoint was saved") in done.err
 
 
+@pytest.mark.slow
 def test_ignored_signals_remain_ignored(tmp_path):
     """As with nohup."""
     endless = sets("run.algorithm=elevator", "run.nodes=20", "run.cycles=1000000")

@@ -315,6 +315,7 @@ def broken(folder, *more: str) -> list[str]:
     ]
 
 
+@pytest.mark.slow
 def test_invalid_models_of_hubs_are_rejected_by_their_group_and_counted(tmp_path):
     overrides = broken(tmp_path, "rule.hub_average=median", "rule.hub_average_options.tolerated=2")
     run = simulate(*overrides)

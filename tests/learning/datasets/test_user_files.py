@@ -22,6 +22,7 @@ SAID = (
 )
 
 
+@pytest.mark.slow
 def test_runs_dry_runs_and_info_say_what_was_read(tmp_path, capsys):
     csv(tmp_path, IRISES)
     given = [
@@ -46,6 +47,7 @@ def test_runs_dry_runs_and_info_say_what_was_read(tmp_path, capsys):
         assert json.loads(file["provenance"].attrs["class_names"]) == ["setosa", "virginica"]
 
 
+@pytest.mark.slow
 def test_a_suite_says_once_what_all_its_experiments_read(tmp_path, capsys):
     csv(tmp_path, IRISES.replace("setosa", "sylvestris"))
     (tmp_path / "s.toml").write_text(

@@ -126,6 +126,7 @@ def test_a_hundred_models_in_a_batch_give_the_same_bits_as_one(widths):
         assert torch.equal(alone.outputs(samples[place : place + 1].clone())[0][0], together[place])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", LEARNERS, ids=str)
 @pytest.mark.parametrize("hidden", [(), (9,), (20, 6)], ids=str)
 def test_the_batched_learner_makes_the_same_steps_as_the_serial_one(options, hidden):

@@ -69,6 +69,7 @@ def test_momentum_requires_sgd():
         Serial.check(Serial.Settings(optimizer="adam", momentum=0.5))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("learner", LEARNERS.values(), ids=LEARNERS)
 def test_a_nodes_result_does_not_depend_on_other_nodes_or_the_order_of_jobs(learner):
     task = Task(learner=learner)
@@ -80,6 +81,7 @@ def test_a_nodes_result_does_not_depend_on_other_nodes_or_the_order_of_jobs(lear
     assert len({history[-1] for history in together.values()}) == 10
 
 
+@pytest.mark.slow
 def test_with_dropout_and_batch_norm_results_do_not_depend_on_other_nodes(nets):
     task = Task(model=own(f"{nets}:Drop"))
     alone, together = (

@@ -159,6 +159,7 @@ def exactly(results):
 # The same steps as the serial learner.
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("network", NETWORKS.values(), ids=NETWORKS)
 def test_each_network_trains_and_is_evaluated_as_with_the_serial_learner(network, device):
     learner, serial = (make(kind, network, device=device, **SGD) for kind in (Vmap, Serial))
@@ -181,6 +182,7 @@ OPTIONS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", OPTIONS, ids=lambda one: ",".join(map(str, one.values())))
 def test_each_optimizer_takes_the_steps_of_the_serial_learner(options, device):
     """The nodes of a chunk differ in their histories, cycles, corrections and poison."""
@@ -235,6 +237,7 @@ def test_dropout_differs_between_nodes_steps_and_cycles():
 # Independence of the other nodes.
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["mlp", "lenet5", "gpt", "batch norm", *RANDOM])
 def test_the_bits_of_a_node_do_not_depend_on_the_rank_or_on_diverged_nodes(name, device):
     options = {"network": (NETWORKS | RANDOM)[name], "device": device, "clip_norm": 1.0}
@@ -326,6 +329,7 @@ RUN = ["learner.kind=vmap", "learner.chunk_size=3", "data.dataset=synthetic", "m
 RUN += ["model.hidden=[8]", "data.samples=400", "run.nodes=8", "run.cycles=4"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("algorithm", ["federated", "heal+"])
 def test_a_run_uploads_one_global_model_per_cycle(algorithm, device):
     run = simulate(*RUN, f"run.algorithm={algorithm}", f"learner.device={device}")
@@ -337,6 +341,7 @@ def test_a_run_uploads_one_global_model_per_cycle(algorithm, device):
 # Whole runs.
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("more", ["clock.kind=lockstep", "clock.kind=virtual"])
 def test_a_resumed_run_has_the_same_bits(more, device):
     overrides = [*RUN, more, "data.partition=dirichlet", f"learner.device={device}"]

@@ -176,6 +176,7 @@ def test_a_custom_task_gives_the_same_bits_on_any_number_of_ranks(tmp_path):
         assert np.isnan(one["cycles/accuracy"][:]).all()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "allowed"),
     [
