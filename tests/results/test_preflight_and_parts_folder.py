@@ -111,7 +111,8 @@ def test_parts_that_another_process_writes_are_not_touched(tmp_path):
     script = (
         "lock = PartsFolder(Path(sys.argv[1])).hold(); print('held', flush=True); sys.stdin.read()"
     )
-    start = f"import sys; sys.path[:0] = {[str(Path(__file__).parent), str(SUPPORT), str(ROOT)]!r}\nfrom test_preflight_and_parts_folder import *\n"
+    paths = [str(Path(__file__).parent), str(SUPPORT), str(ROOT)]
+    start = f"import sys; sys.path[:0] = {paths!r}\nfrom {__name__} import *\n"
     with subprocess.Popen(
         [sys.executable, "-c", start + script, out],
         stdin=subprocess.PIPE,
