@@ -26,7 +26,7 @@ COMPUTED_IMPORTS = {
     "aliases.py": "the module that a program asks for by an earlier name",
     "bench/benchmarks/__init__.py": "the files of its own folder",
     "cli/dispatch.py": "the file of the command, in its own folder",
-    "ledger/extras.py": "packages that may not be installed",
+    "ledger/optional_packages.py": "packages that may not be installed",
     "plugins/finding.py": "the files of the package that it is given, and those of users",
 }
 """Files that import modules whose names they compute, which the graph cannot show."""

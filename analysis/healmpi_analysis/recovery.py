@@ -198,7 +198,7 @@ def _last_cycle(record: Record, event: dict, first: int) -> float:
     at, until, every = (event.get(name, 0) for name in ("at_s", "until_s", "every_s"))
     if not (at or until):
         return (event.get("cycle") == first and event.get("last_cycle", 0)) or first
-    # As in healmpi/faults/seconds.py: a moment belongs to the nearest beginning of a cycle.
+    # As in healmpi/faults/entries_in_seconds.py: a moment belongs to the nearest beginning of a cycle.
     period = round(1e6 * float(np.nan_to_num(record.series["seconds"].median()))) or 1
     at, until, every = (round(1e6 * one) for one in (at, until, every))
     later = max(0, first * period - period // 2 - 1 - at) // every * every if every else 0

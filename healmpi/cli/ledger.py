@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from healmpi.cli.first_rank import by_first_rank
-from healmpi.ledger.extras import require
+from healmpi.ledger.optional_packages import require
 from healmpi.network import urls
 from healmpi.plugins.finding import path_of
 from healmpi.runs import process

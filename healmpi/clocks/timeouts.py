@@ -1,4 +1,6 @@
-"""All durations and timeouts of a run, in ticks. Rules derive their deadlines from the Pace.
+"""All durations and timeouts of a run, in ticks.
+
+Rules derive their deadlines from the Pace: a hub waits algorithms/heal/hub.py:Hub.collecting_time.
 
     what                            is                                              function
     hop                             the longest way through the network             _network_pace

@@ -20,8 +20,8 @@ from typing import Any
 from healmpi.algorithms.averaging import Average
 from healmpi.config import earlier_names
 from healmpi.config.catalogue import ALGORITHMS, CUSTOM, Chosen, name_of
+from healmpi.config.data_owners import count_owners
 from healmpi.config.identity import Identity, text_of
-from healmpi.config.owners import count_owners
 from healmpi.config.resolution import steps
 from healmpi.config.resolution.averages import AVERAGED
 from healmpi.config.sections import SECTIONS

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from healmpi import streams
-from healmpi.faults import seconds, trace_files
+from healmpi.faults import entries_in_seconds, trace_files
 from healmpi.faults.kinds import NO_END, Trace
 from healmpi.faults.trace_files import Outage
 from healmpi.plugins.finding import Source, file_source
@@ -35,7 +35,7 @@ class Down(NamedTuple):
 
 def span(event: Any) -> tuple[float, float]:
     """Return the first and last time at which a fault of an entry can begin."""
-    if seconds.is_timed(event):
+    if entries_in_seconds.is_timed(event):
         return event.at_s, event.until_s or math.inf
     return event.cycle - 1, event.last_cycle - 1 if event.last_cycle else math.inf
 
@@ -160,7 +160,7 @@ class Outages:
             if event.kind == Trace.name
             else generated(event, nodes, rng)
         )
-        self._period = cycle_s if seconds.is_timed(event) else 1.0
+        self._period = cycle_s if entries_in_seconds.is_timed(event) else 1.0
         self._next = next(self._coming, None)
         self._cycle, self._found = -math.inf, dict[int, int]()
 
@@ -184,4 +184,4 @@ class Outages:
         return self._found
 
     def _cycle_of(self, time: float) -> int:
-        return seconds.cycle_of(time, self._period)
+        return entries_in_seconds.cycle_of(time, self._period)

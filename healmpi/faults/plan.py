@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from healmpi import streams
-from healmpi.faults import seconds
+from healmpi.faults import entries_in_seconds
 from healmpi.faults.behaviours import kinds_of
 from healmpi.faults.kinds import (
     ALL,
@@ -64,7 +64,7 @@ def _check_event(event: Any) -> None:
     if kind.hits_nodes:
         _check_victims(event)
     kind.check(event)
-    seconds.check(event)
+    entries_in_seconds.check(event)
     if event.last_cycle and event.last_cycle < event.cycle:
         raise UsageError(
             "faults.plan.last_cycle",
@@ -181,7 +181,7 @@ def check_without_time(section: Any, why: str) -> None:
         if getattr(section, name):
             raise UsageError(f"faults.{name}", getattr(section, name), f"expected 0{why}")
     for event in section.plan:
-        for name in ("mtbf_s", "restart_after_s", *seconds.FIELDS):
+        for name in ("mtbf_s", "restart_after_s", *entries_in_seconds.FIELDS):
             if getattr(event, name):
                 raise UsageError(f"faults.plan.{name}", getattr(event, name), f"expected 0{why}")
 
@@ -233,8 +233,8 @@ def _nodes(count: int) -> str:
 
 def when(event: Any) -> str:
     """Return the cycles or seconds of an entry, for example 'at 10', '10-20' or 'at 30 s'."""
-    if seconds.is_timed(event):
-        return seconds.wording(event)
+    if entries_in_seconds.is_timed(event):
+        return entries_in_seconds.wording(event)
     endless = event.mtbf_s or (event.mtbf_cycles and not event.last_cycle)
     last = NO_END if endless else max(event.cycle, event.last_cycle)
     if last == event.cycle:
@@ -339,9 +339,11 @@ class Plan:
                     source = event.restart_from if after else STATE
                     fields = {"cycle": cycle, "restart_after": after, "restart_from": source}
                     yield (cycle, index), FaultEvent(nodes=(node,), **fields), 1
-            elif seconds.is_timed(event):
+            elif entries_in_seconds.is_timed(event):
                 # The stream does not depend on the cycle, so all periods have the same victims.
-                for number, placed in seconds.due(event, cycle, self._cycle_s, self._seed, index):
+                for number, placed in entries_in_seconds.due(
+                    event, cycle, self._cycle_s, self._seed, index
+                ):
                     yield (number + 2**33, index), placed, 1
             elif times := self._times(index, event, cycle):
                 yield (cycle + 2**32, index), event, times

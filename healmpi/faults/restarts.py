@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from healmpi.faults import seconds
+from healmpi.faults import entries_in_seconds
 from healmpi.faults.kinds import ASK, Crash
 
 
@@ -62,5 +62,5 @@ class Restarts:
     def _cycles_down(self, event: Any) -> int:
         return int(
             event.restart_after
-            or max(1, seconds.cycle_of(event.restart_after_s, self._cycle_s) - 1)
+            or max(1, entries_in_seconds.cycle_of(event.restart_after_s, self._cycle_s) - 1)
         )

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 import numpy as np
 
 from healmpi import streams
-from healmpi.learning import uncorrected
+from healmpi.learning import uncorrected_data
 from healmpi.learning.splits.windows import Parts, split_windows
 from healmpi.learning.targets import CLASSES, IGNORED
 from healmpi.plugins.finding import path_of
@@ -424,11 +424,15 @@ def split(
         try:
             parts = split_windows(name, rows, owners, lambda n: tested(n, test_fraction), order)
         except UsageError:
-            if not uncorrected.tolerates(uncorrected.OVERLAPS):
+            if not uncorrected_data.tolerates(uncorrected_data.OVERLAPS):
                 raise
             parts = Parts()
         note = parts.note
-        if parts.train is None or parts.test is None or uncorrected.tolerates(uncorrected.OVERLAPS):
+        if (
+            parts.train is None
+            or parts.test is None
+            or uncorrected_data.tolerates(uncorrected_data.OVERLAPS)
+        ):
             train, test = _at_random(order, test_fraction, owners)
         else:
             train, test = parts.train, parts.test

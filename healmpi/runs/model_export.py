@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from healmpi.config.configuration import Config
-from healmpi.learning import uncorrected
+from healmpi.learning import uncorrected_data
 from healmpi.learning.learners.options import LearnerSettings
 from healmpi.learning.models import files
 from healmpi.learning.models.huggingface.folders import Folder
@@ -36,7 +36,7 @@ def export(results: Path, out: Path, node: int | None, force: bool) -> str:
     if out.exists() and not force:
         raise UsageError("-o", str(out), "the file exists already; --force replaces it")
     model = final_models.read(results, node)
-    with uncorrected.reading(model.computation is None) as doubts:
+    with uncorrected_data.reading(model.computation is None) as doubts:
         config = _config(results, model)
         if isinstance(config.chosen.model, HuggingFace):
             # Version 0.1 ran with folders that lack weights. The seed gives them the same values.

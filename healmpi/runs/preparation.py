@@ -18,7 +18,7 @@ from healmpi.algorithms.averages.robust_base import unused_step
 from healmpi.algorithms.outer_optimizers import unused_options
 from healmpi.clocks.choose import clock_of
 from healmpi.clocks.lockstep.clock import Lockstep
-from healmpi.clocks.realtime.needs import measured, with_network
+from healmpi.clocks.realtime.calibration import measured, with_network
 from healmpi.clocks.timeouts import Needs
 from healmpi.config.catalogue import Chosen
 from healmpi.config.configuration import Config

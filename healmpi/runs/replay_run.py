@@ -10,7 +10,7 @@ from healmpi.clocks.realtime.journal import entries
 from healmpi.clocks.realtime.replay import Findings, Replay, differences
 from healmpi.config.configuration import Config
 from healmpi.faults.kinds import Byzantine
-from healmpi.learning import uncorrected
+from healmpi.learning import uncorrected_data
 from healmpi.messages import KIND_OF, named
 from healmpi.pace import Pace
 from healmpi.results.folder import PartsFolder
@@ -45,7 +45,7 @@ def replay(out: Path) -> Report:
             raise UsageError("OUT.h5", str(out), allowed)
         crc, cycles = file["cycles/model_crc32"][:], file["cycles/cycle"][:].tolist()
         facts = dict(file["provenance"].attrs)
-    with uncorrected.reading("computation" not in facts):
+    with uncorrected_data.reading("computation" not in facts):
         prepared = _prepared(out, head)
     config = prepared.config
     names = {kind.name for kind in KIND_OF.values()}

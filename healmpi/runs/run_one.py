@@ -31,7 +31,7 @@ from healmpi.engine.end_of_cycle import Progress, Watch
 from healmpi.engine.guard import RunFailed
 from healmpi.engine.host import Host
 from healmpi.engine.recorder import Sink
-from healmpi.ledger import extras
+from healmpi.ledger import optional_packages
 from healmpi.results.folder import PartsFolder
 from healmpi.results.writer import PartWriter
 from healmpi.runs import conversion, rank_part, trackers
@@ -186,7 +186,7 @@ def _converted(
 
 def _ledger(prepared: Prepared, ranks: Ranks, folder: PartsFolder, options: Options) -> LedgerRun:
     with ranks.refuse_together():
-        extras.require("ledger", "ledger.kind", prepared.config.ledger.kind)
+        optional_packages.require("ledger", "ledger.kind", prepared.config.ledger.kind)
     from healmpi.runs.ledger_run import LedgerRun
 
     return LedgerRun(prepared, ranks, folder, options.force)

@@ -14,7 +14,7 @@ from healmpi.clocks.realtime import journal
 from healmpi.engine.checkpoints import checkpoint
 from healmpi.engine.guard import RunFailed
 from healmpi.engine.stop_conditions import Limits
-from healmpi.learning import uncorrected
+from healmpi.learning import uncorrected_data
 from healmpi.results import info
 from healmpi.results.folder import PartsFolder
 from healmpi.results.integrity import seal
@@ -71,7 +71,7 @@ def padded(folder: Path) -> list[str]:
 
 def of_first_version(overrides: list[str], out: Path) -> Path:
     """Results as version 0.1 wrote them: with uncorrected data, and without a `computation`."""
-    with uncorrected.reading(True):
+    with uncorrected_data.reading(True):
         until([*RUN, *overrides], out, None)
     with h5py.File(out, "r+") as file:
         del file["provenance"].attrs["computation"]
@@ -152,7 +152,7 @@ def test_a_suite_says_that_it_adds_to_results_of_an_earlier_version(tmp_path, ca
 
 
 def stopped_by_first_version(overrides: list[str], out: Path) -> Path:
-    with uncorrected.reading(True):
+    with uncorrected_data.reading(True):
         until(overrides, out, 1)
     checkpoint.commit(PartsFolder(out), replace(checkpoint.find(PartsFolder(out)), healmpi="0.1.0"))
     return out

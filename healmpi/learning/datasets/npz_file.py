@@ -26,7 +26,7 @@ from typing import ClassVar, NamedTuple
 
 import numpy as np
 
-from healmpi.learning import uncorrected
+from healmpi.learning import uncorrected_data
 from healmpi.learning.data import (
     EXTRAS,
     MASK,
@@ -386,7 +386,9 @@ class Npz(UserData):
             why = f"the file has an {MASK}" if are_texts else "the samples are not tokens"
             raise self.settings.refusal("pad_token", f"expected -1, since {why}")
         names = ", ".join(name for pair in pairs for name in pair.extras.values())
-        if not are_texts or (names and uncorrected.tolerates(f"the model does not get {names}")):
+        if not are_texts or (
+            names and uncorrected_data.tolerates(f"the model does not get {names}")
+        ):
             return [{} for _ in pairs]
         for kind in EXTRAS:
             without = [pair.x for pair in pairs if kind not in pair.extras]
@@ -458,7 +460,9 @@ class Npz(UserData):
             kept = [np.any(part.y != IGNORED, axis=1) for part in parts]
         else:
             kept = npz_texts.has_class([part.y for part in parts], are_texts)
-        if not all(map(np.all, kept)) and uncorrected.tolerates(f"{IGNORED} is taken for a class"):
+        if not all(map(np.all, kept)) and uncorrected_data.tolerates(
+            f"{IGNORED} is taken for a class"
+        ):
             return parts, 0
         for pair, rows in zip(pairs, kept, strict=True):
             self.require(

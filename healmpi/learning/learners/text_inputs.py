@@ -15,7 +15,7 @@ import numpy as np
 import torch
 from torch import nn
 
-from healmpi.learning import padding, uncorrected
+from healmpi.learning import padding, uncorrected_data
 from healmpi.learning.data import MASK, POSITIONS, TYPES, Dataset
 from healmpi.learning.model import Model, arguments_of
 from healmpi.learning.models.huggingface import pad_tokens
@@ -148,7 +148,7 @@ class Inputs:
             and (targets[tokens[:, -1] == token, -1] == IGNORED).all()
         ):
             return  # the labels leave the padding out
-        if uncorrected.tolerates(f"the token {token} looks like padding but counts as text"):
+        if uncorrected_data.tolerates(f"the token {token} looks like padding but counts as text"):
             return
         known = f"the model's pad token is {pads[0]}" if pads else "nothing names a pad token"
         text = (
@@ -249,7 +249,9 @@ class Inputs:
 def _with_end_as_padding(network: Any, texts: _Texts) -> _Texts:
     """Only in a run of version 0.1: a classifier without a pad token takes its end token as one."""
     ends = [] if pad_tokens.configured(network, "pad") else pad_tokens.configured(network, "eos")
-    if len(ends) != 1 or not uncorrected.tolerates(f"the end token {ends[0]} counts as padding"):
+    if len(ends) != 1 or not uncorrected_data.tolerates(
+        f"the end token {ends[0]} counts as padding"
+    ):
         return texts
     pad_tokens.configure(network, ends[0])
     return texts._replace(real=texts.tokens != ends[0])

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import numpy as np
 
-from healmpi.learning import uncorrected
+from healmpi.learning import uncorrected_data
 from healmpi.learning.data import Dataset, as_written
 from healmpi.learning.splits import labels, windows
 from healmpi.learning.targets import FLAGS
@@ -21,7 +21,7 @@ def checked(data: Dataset, task: Task) -> Dataset:
     try:
         return _checked(data, task)
     except ValueError as error:
-        if uncorrected.tolerates(str(error)):
+        if uncorrected_data.tolerates(str(error)):
             return data
         raise
 
@@ -30,7 +30,7 @@ def _checked(data: Dataset, task: Task) -> Dataset:
     if not data.is_drawn:
         rows = (as_written(x, data.letters) for x in (data.train_x, data.test_x))
         parts = windows.check_parts(*rows)
-        if parts.train is not None and not uncorrected.tolerates(uncorrected.OVERLAPS):
+        if parts.train is not None and not uncorrected_data.tolerates(uncorrected_data.OVERLAPS):
             data = _trained_on(data, parts.train)
         data = data.noting(parts.note)
     has_flags = task.targets == FLAGS and data.train_y.dtype == np.float32

@@ -23,7 +23,7 @@ from typing import ClassVar
 
 import numpy as np
 
-from healmpi.learning import uncorrected
+from healmpi.learning import uncorrected_data
 from healmpi.learning.data import (
     MOST_CLASSES,
     PREDICTS,
@@ -33,7 +33,7 @@ from healmpi.learning.data import (
     origins,
     split,
 )
-from healmpi.learning.datasets.csv import dialect, losses, roles
+from healmpi.learning.datasets.csv import dialect, lost_lines, roles
 from healmpi.learning.datasets.csv.cells import CellReader, Texts
 from healmpi.learning.datasets.csv.columns import (
     FEWEST_COUNTED,
@@ -136,15 +136,15 @@ class _Samples:
 
         - rows: number of lines of each file
         """
-        header = losses.further_header(self.columns, self.values, self.texts, rows)
-        if header and not uncorrected.tolerates(header):
+        header = lost_lines.further_header(self.columns, self.values, self.texts, rows)
+        if header and not uncorrected_data.tolerates(header):
             way = self.settings.extended("keep", [self.columns.label])
             raise self.settings.unusable(f"{header}; remove the line, or set {way} to use it")
-        if (file := losses.totals(self.columns, self.values, self.texts, rows)) is not None:
+        if (file := lost_lines.totals(self.columns, self.values, self.texts, rows)) is not None:
             total = (
                 f"the last line of {found.files[file].path.name} has the sums of the other lines"
             )
-            if not uncorrected.tolerates(total):
+            if not uncorrected_data.tolerates(total):
                 raise self.settings.unusable(f"{total}; remove it")
         parts = self._parts()
         owners, names = self._owners()
@@ -235,15 +235,15 @@ class _Samples:
             if why == _ALL_DIFFERENT
         ]
         doubts = (
-            losses.misspelled(columns.title(place), self.texts[place])
+            lost_lines.misspelled(columns.title(place), self.texts[place])
             for at, place in enumerate(columns.features)
             if place in self.texts and place not in columns.kept and at not in useless
         )
         notes += [*filter(None, doubts)][:_SHOWN_TEXTS]
         if self.wanted not in (NUMBERS, FLAGS):
             labels = self.texts[columns.label].names
-            notes.append(losses.lost("class", labels, self.values[:, -1], whole))
-        return notes if owners is None else [*notes, losses.lost("owner", names, owners, whole)]
+            notes.append(lost_lines.lost("class", labels, self.values[:, -1], whole))
+        return notes if owners is None else [*notes, lost_lines.lost("owner", names, owners, whole)]
 
     def _title(self, at: int) -> str:
         """The name of a feature for messages, by its index in `values`."""
@@ -343,7 +343,9 @@ class _Samples:
                 elif (
                     not is_kept
                     and _are_all_different(column, self.texts[place])
-                    and not uncorrected.tolerates(f"{self._title(at)} {_ALL_DIFFERENT} is used")
+                    and not uncorrected_data.tolerates(
+                        f"{self._title(at)} {_ALL_DIFFERENT} is used"
+                    )
                 ):
                     others[at] = _ALL_DIFFERENT
             elif np.isnan(column).all():
