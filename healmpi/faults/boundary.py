@@ -256,6 +256,7 @@ class FaultBoundary:
         self._points: dict[int, str] = {}
         # Coordinators that crashed after sending their commits, each with one of these commits.
         self._open_commits: list[tuple[int, Message]] = []
+        self._last_arrival = -1  # the tick of the last messages that `next_arrival` has taken
         # Nodes that have entered a group in this tick and crash before the next one.
         self._inside_group: list[int] = []
 
@@ -441,8 +442,10 @@ class FaultBoundary:
 
     def next_arrival(self, limit: int) -> Arrival | None:
         if self._inside_group or self._open_commits:
-            return None
+            # `advance` must see the next tick, but the messages of this one are still due.
+            limit = min(limit, self._last_arrival + 1)
         while (arrival := self._transport.next_arrival(limit)) is not None:
+            self._last_arrival = arrival.tick
             messages = self.accept(arrival.node, arrival.messages)
             if messages:
                 return (

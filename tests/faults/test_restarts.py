@@ -245,6 +245,20 @@ def test_random_runs_have_the_same_bits_on_three_ranks(expected, tmp_path):
 
 
 @pytest.mark.mpi
+def test_others_get_the_messages_of_the_tick_in_which_a_hub_commits_and_crashes(tmp_path):
+    events = plan(
+        {"kind": "crash", "cycle": 2, "point": "after_commit", "fraction": 0.3},
+        {"kind": "crash", "cycle": 2, "point": "after_commit", "fraction": 0.05},
+    )
+    run = ["data.dataset=synthetic", "data.samples=60", "model.name=logistic", "run.cycles=3"]
+    run += ["run.seed=856172", "clock.kind=virtual", "clock.period_s=2.0", events]
+    run += ["network.gemodel=[0.05, 0.3, 0.9, 0.01]"]
+    run_many("openmpi", 3, [run], tmp_path, tmp_path, "bits")
+    found = pickle.loads((tmp_path / "0.pickle").read_bytes())
+    assert_same(bits(run) | {"communicators": found["communicators"]}, found, str(run))
+
+
+@pytest.mark.mpi
 @pytest.mark.slow
 def test_a_run_resumes_on_other_ranks_while_nodes_are_down_or_ask(tmp_path):
     events = plan(down([0, 1], 2, 2, "ask"), down([3], 3, 3, point="after_send"))
