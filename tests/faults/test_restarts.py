@@ -246,11 +246,15 @@ def test_random_runs_have_the_same_bits_on_three_ranks(expected, tmp_path):
 
 @pytest.mark.mpi
 def test_others_get_the_messages_of_the_tick_in_which_a_hub_commits_and_crashes(tmp_path):
+    commit = {"kind": "crash", "cycle": 2, "point": "after_commit"}
+    back = {"restart_after": 1, "restart_from": "ask"}
     events = plan(
-        {"kind": "crash", "cycle": 2, "point": "after_commit", "fraction": 0.3},
-        {"kind": "crash", "cycle": 2, "point": "after_commit", "fraction": 0.05},
+        {"kind": "crash", "cycle": 3, "point": "after_promise", "hubs": "all", "dose": 3},
+        commit | back | {"fraction": 0.3},
+        commit | back | {"cycle": 5, "nodes": [0, 1]},
+        commit | {"fraction": 0.05},
     )
-    run = ["data.dataset=synthetic", "data.samples=60", "model.name=logistic", "run.cycles=3"]
+    run = ["data.dataset=synthetic", "data.samples=60", "model.name=logistic", "run.cycles=5"]
     run += ["run.seed=856172", "clock.kind=virtual", "clock.period_s=2.0", events]
     run += ["network.gemodel=[0.05, 0.3, 0.9, 0.01]"]
     run_many("openmpi", 3, [run], tmp_path, tmp_path, "bits")
