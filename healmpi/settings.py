@@ -10,6 +10,9 @@ A topology, rule, data set and so on declares its options in its own file, as a 
 `assemble` creates the sections of the configuration from these declarations. An option that several
 classes declare, such as `topology.view_size`, is one object that they share. This module imports
 nothing of healmpi.
+
+msgspec, attrs or pydantic would replace about a sixth of this file, and delay the start of each
+rank by 16 to 93 ms. OmegaConf reads YAML, so `--set` could not take the values of a TOML file.
 """
 
 from __future__ import annotations

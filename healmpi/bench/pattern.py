@@ -1,6 +1,6 @@
 """The communication of a run without its contents: who sends how much to whom, and in which tick.
 
-A `Tap` records it, a csv file stores it (docs/performance.md), and `Player` replays it through the
+A `Tap` records it, a csv file stores it (docs/formats.md), and `Player` replays it through the
 transport of a run. So the replay has the same MPI calls as a run, but needs no torch.
 """
 

@@ -26,7 +26,7 @@ CLEARLY_BELOW, BELOW = 0.95, "faster than its bound"
 
 
 class CaseRow(NamedTuple):
-    """Results of a case; docs/performance.md describes the columns."""
+    """Results of a case; docs/bench.md describes the columns."""
 
     benchmark: str
     variant: str
@@ -169,7 +169,7 @@ LETTERS = {"bytes": "B", "ranks": "r", "degree": "m"}
 
 LEGEND = """+-: half the width of the median's 95 % interval. p95, p99: 95 and 99 % of the
 samples were not slower. bound: lower bound from measurements in the same run.
-ratio: measured time divided by the bound. See docs/performance.md"""
+ratio: measured time divided by the bound. See docs/bench.md"""
 
 
 def table(rows: Sequence[CaseRow]) -> str:

@@ -25,7 +25,7 @@ UNITS = {"": 1, "K": 2**10, "M": 2**20, "G": 2**30}
 
 HELP = """Measures messages, hub groups and averages between the ranks on which it is
 started. It checks every byte and prints each result with a lower bound.
-docs/performance.md explains the output.
+docs/bench.md explains the output.
 
   mpirun -n 2 python -m mpi4py -m healmpi bench -o new.h5
   mpirun -n 8 python -m mpi4py -m healmpi bench sparse average --time 20

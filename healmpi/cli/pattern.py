@@ -14,7 +14,7 @@ RECORD = "record"
 HELP = """Replays the communication of a run over MPI, without training and without torch:
 who sends how much to whom, and which hub groups average. `record` repeats a
 finished run in lockstep, alone or under mpirun, and writes this pattern.
-docs/performance.md describes the file and the output.
+docs/bench.md explains the output, and docs/formats.md the file.
 
   healmpi pattern record out.h5 -o pattern.csv
   mpirun -n 8 python -m mpi4py -m healmpi pattern pattern.csv

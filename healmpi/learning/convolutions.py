@@ -2,7 +2,12 @@
 
 They use matrix products and hand-written gradients. Arrays of samples have the shape
 [channels, rows, columns, samples]. With the samples last, patches are copied in long contiguous
-pieces, and the processor can use vector instructions. docs/design.md lists measured alternatives.
+pieces, and the processor can use vector instructions.
+
+A convolution and its pooling are one matrix product: patches at every second row and column times
+four shifted copies of each kernel. With average pooling, one merged 6 x 6 kernel of stride 2
+replaces both. torch's own layers take almost twice as long. Batching several nodes gains nothing,
+whether as a grouped convolution or as one matrix product.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Reads and writes the files of `healmpi bench`: a table of cases, and all samples.
 
-They are small, so they are created in memory. docs/performance.md describes the format.
+They are small, so they are created in memory. docs/formats.md describes the format.
 """
 
 from __future__ import annotations

@@ -5,7 +5,8 @@
 
 Datasets are longer than the recorded data, see `Growing`. The dataset `committed` contains the
 number of valid rows and is written after the rows are on disk. All data are part of a chain of
-SHA-256 (part_integrity.py).
+SHA-256 (part_integrity.py). HDF5's own checksums would reject intact rows after a kill during a
+flush.
 """
 
 from __future__ import annotations

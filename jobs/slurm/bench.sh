@@ -4,7 +4,7 @@
 #   sbatch jobs/slurm/bench.sh [NAME ...] [--sizes 8,1024,1M] [--time SECONDS]
 #   sbatch --nodes=8 --ntasks-per-node=32 jobs/slurm/bench.sh
 # Results: out/healmpi-bench-JOBID.h5, or OUT=FILE.h5. Tables and the verdict are in the log, and
-# `healmpi-report bench FILE.h5` writes a page with figures. docs/performance.md explains them.
+# `healmpi-report bench FILE.h5` writes a page with figures. docs/bench.md explains them.
 # Messages between two ranks are sent from the first to the last one, and so between machines. The
 # benchmark cannot be resumed: if it takes longer than --time, its results are lost.
 #SBATCH --job-name=healmpi-bench

@@ -1,4 +1,4 @@
-"""Writes files like those of `healmpi bench -o FILE.h5` (docs/performance.md) from given numbers."""
+"""Writes files like those of `healmpi bench -o FILE.h5` (docs/formats.md) from given numbers."""
 
 from __future__ import annotations
 

@@ -28,6 +28,9 @@ the last VERSIONS global models. Whole models are rounded to bfloat16, half the 
   for the global model, like MODEL_REQUEST.
 - A client that has missed answers gets their changes too. If the hub does not have them, it sends
   phi unpacked, as float32. Averages that hubs send each other are not packed.
+
+Do not leave out the whole models after a change of hubs: with 2 % of the messages lost, accuracy
+then falls from 0.86 to 0.51.
 """
 
 from __future__ import annotations

@@ -12,6 +12,10 @@ start of the cycle:
 
 A node never sends a message to itself. If its view contains its own id, its own view counts as an
 answer. With `counts_itself`, its own view also counts in its first cycle and when peers are silent.
+
+Simpler variants do not agree on hubs. With 1000 nodes and one hub, that is so if ties between ids
+are broken at random, or if `backward_age` is below 3. If nodes forget silent peers after one cycle,
+and half of all nodes crash, every second run lacks a hub for ever.
 """
 
 from __future__ import annotations

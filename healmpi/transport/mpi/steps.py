@@ -4,7 +4,7 @@ A step is closed by a personalized exchange (PEX: Hoefler, Siebert, Lumsdaine, P
 knows in advance how many messages it will receive, so each rank reports to each other rank how many
 it has sent (StepCounts). A rank leaves the step when it has all reports and all the messages that
 they count. This takes one trip through the network; a consensus after acknowledged messages (NBX)
-takes three (docs/design.md). The ranks also agree on the next tick.
+takes three (docs/performance.md). The ranks also agree on the next tick.
 
 A rank that has left a step may already send in the next one, but in none after that. So the tag of
 a message is the parity of its step.
@@ -12,6 +12,10 @@ a message is the parity of its step.
 A large vector is an MPI message of its own (LargeVectors). Its receive is posted when the message
 that announces it is processed. So once a rank has all messages, all its receives are posted and the
 matching sends have started, and waiting for them cannot hang.
+
+`Steps.close` is one long function on purpose. The processor's caches are cold after each MPI call,
+and with short functions a tick takes a tenth longer. Sending a vector in two halves helps in one
+direction, but takes up to twice as long when models travel both ways.
 """
 
 from __future__ import annotations

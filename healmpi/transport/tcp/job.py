@@ -8,6 +8,9 @@ its host or the network has failed, the connection ends after a time of silence.
 still be running, and must not write results too. So after a silence only the larger side continues,
 and the ranks of the other side end themselves. A rank that loses a connection tells all others to
 drop that rank.
+
+MPI_Comm_connect cannot replace this: Open MPI needs a common server for it, which can die too, and
+MPICH has no fault tolerance.
 """
 
 from __future__ import annotations

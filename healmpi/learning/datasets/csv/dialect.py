@@ -3,6 +3,8 @@
 Columns are separated by commas, semicolons, tabs, bars or spaces. Numbers have a decimal point or a
 decimal comma. The text is UTF-8, UTF-16 or Windows-1252, plain or gzipped, whatever the name of the
 file. Python's csv module splits the lines (RFC 4180).
+
+`csv.Sniffer` does not find the separator: it misreads tables with units, decimal commas or spaces.
 """
 
 from __future__ import annotations
