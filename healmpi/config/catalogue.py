@@ -168,7 +168,7 @@ def own(option: str, text: str, base: type | None, table: dict[str, Any], option
     with naming_options(kind, options):
         settings = from_table(kind, table, options)
     # The file is read now, since it may change while the run is in progress.
-    return Choice(option, text, found, settings, True, source_of(found))
+    return Choice(option, text, found, settings, True, source_of(found, text))
 
 
 @contextlib.contextmanager

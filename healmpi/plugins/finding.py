@@ -3,6 +3,7 @@
     discover(package, Base)           classes in the modules of a package, by name
     find(field, "tree:Tree")          from tree.py in the current folder, or an installed package
     find(field, "~/w/tree.py:Tree")   from this file
+    find(field, text)                 an object that `objects.offered` has given this text
 
 Files and packages in the current folder take precedence over installed ones with the same name.
 Their names in `sys.modules` get a prefix, so a file called test.py does not hide Python's module
@@ -30,7 +31,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any, NamedTuple, TypeVar
 
-from healmpi.plugins import global_generators
+from healmpi.plugins import global_generators, objects
 from healmpi.settings import Section, UsageError, can_be_option, hints_of
 
 Base = TypeVar("Base")
@@ -39,6 +40,11 @@ _BESIDE: ContextVar[Path | None] = ContextVar("beside", default=None)
 
 PREFIX = "healmpi_own_"
 """Prefix of the module names of files from the current folder."""
+
+OF_SESSION = (
+    "this object lived in a Python session, and no file holds it; pass it to healmpi.Experiment "
+    "again, or put it into a file and repeat the run with 'file.py:Name'"
+)
 
 
 class Source(NamedTuple):
@@ -103,6 +109,15 @@ def find(field: str, text: str, base: type | None = None) -> Any:
 
     - base: required base class; None: any callable is accepted
     """
+    derived = f"derived from {base.__module__}.{base.__qualname__}" if base else ""
+    if offer := objects.offer_of(text):
+        if base is not None and not (
+            isinstance(offer.value, type) and issubclass(offer.value, base)
+        ):
+            raise UsageError(field, text, f"expected a class {derived}")
+        return offer.value
+    if objects.is_of_session(text):
+        raise UsageError(field, text, OF_SESSION)
     module_name, colon, name = text.rpartition(":")
     if not (colon and module_name and name):
         raise UsageError(field, text, "expected 'module:Name' or 'file.py:Name'")
@@ -110,7 +125,6 @@ def find(field: str, text: str, base: type | None = None) -> Any:
     found = getattr(module, name, None)
     where = getattr(module, "__file__", None) or module_name
     if base is not None and not (isinstance(found, type) and issubclass(found, base)):
-        derived = f"derived from {base.__module__}.{base.__qualname__}"
         raise UsageError(field, text, f"{where} must have a class {name} {derived}")
     if not callable(found):
         raise UsageError(field, text, f"{where} must have a function or class {name}")
@@ -271,11 +285,17 @@ def check_settings(field: str, text: str, kind: Any) -> None:
             raise UsageError(field, text, f"{how}; {item.name} has another type")
 
 
-def source_of(chosen: Callable[..., Any]) -> Source:
-    """Return the source file of a class or function, with its hash."""
+def source_of(chosen: Callable[..., Any], text: str = "") -> Source:
+    """Return the source file of a class or function, with its hash.
+
+    - text: the value of the option that names it
+    """
+    offer = objects.offer_of(text)
+    if offer and offer.sha256:
+        return Source("", offer.sha256)
     try:
         return file_source(Path(inspect.getsourcefile(chosen) or ""))
-    except TypeError:
+    except (TypeError, OSError):
         return NO_SOURCE
 
 

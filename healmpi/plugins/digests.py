@@ -1,0 +1,251 @@
+"""The digest of a Python object that has no file of its own, such as a class in a notebook.
+
+It covers compiled code, and all that the code can reach: base classes, class attributes, defaults,
+captured variables, the globals that it reads, and the arguments of a `functools.partial`. Addresses,
+line numbers, comments and docstrings are left out, so it is the same in every process of one version
+of Python.
+
+It does not cover the code of installed packages, the contents of files that the code opens,
+variables of the environment, or globals that are looked up by a computed name.
+"""
+
+from __future__ import annotations
+
+import bisect
+import dis
+import enum
+import functools
+import hashlib
+import importlib.util
+import io
+import sys
+import weakref
+from collections.abc import Iterable, Iterator, Mapping
+from pathlib import Path, PurePath
+from types import CellType, CodeType, FunctionType, MappingProxyType, MethodType, ModuleType
+from typing import Any
+
+import numpy as np
+
+LIBRARIES = {"torch", "numpy", "healmpi"} | set(sys.stdlib_module_names)
+INSTALLED = {"site-packages", "dist-packages"}
+"""Folders of installed packages."""
+
+DISPLAYS = {"IPython", "ipykernel", "ipywidgets", "matplotlib", "tqdm", "logging", "mpi4py"}
+"""Packages whose objects show or carry things. What they contain affects no result."""
+
+_PLAIN = (type(None), bool, int, float, complex, str, bytes, bytearray)
+_FILLERS = {"NOP", "EXTENDED_ARG", "PUSH_NULL", "NOT_TAKEN"}
+"""Instructions that depend on the layout of the source, or on what else its file contains."""
+
+
+def digest_of(value: Any) -> str:
+    """Return the SHA-256 of an object and of all that it refers to, as hexadecimal digits."""
+    return _digest(value, {})
+
+
+def is_installed(module: str | None) -> bool:
+    """Whether a loaded module belongs to an installed package or the standard library."""
+    name = module or "builtins"
+    if name == "__main__":  # its file may be that of the program that runs a notebook or script
+        return False
+    file = getattr(sys.modules.get(name), "__file__", None) or ""
+    return name.partition(".")[0] in LIBRARIES or not INSTALLED.isdisjoint(PurePath(file).parts)
+
+
+def is_display(value: Any) -> bool:
+    """Whether an object is a stream, a logger, a progress bar, a figure or a part of IPython."""
+    packages = {str(kind.__module__).partition(".")[0] for kind in type(value).__mro__}
+    return issubclass(type(value), io.IOBase) or not DISPLAYS.isdisjoint(packages)
+
+
+def codes_in(code: CodeType) -> Iterator[CodeType]:
+    """Yield some code, and that of the functions and classes within it."""
+    yield code
+    for inner in code.co_consts:
+        if isinstance(inner, CodeType):
+            yield from codes_in(inner)
+
+
+@functools.lru_cache(maxsize=1024)
+def names_in(code: CodeType, *operations: str) -> tuple[str, ...]:
+    """The sorted names to which some code, or the code within it, applies these operations."""
+    steps = (step for one in codes_in(code) for step in dis.get_instructions(one))
+    return tuple(sorted({step.argval for step in steps if step.opname in operations}))
+
+
+def global_names(code: CodeType) -> tuple[str, ...]:
+    """The globals that some code reads. `self.data` does not read a global `data`."""
+    return names_in(code, "LOAD_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS")
+
+
+def _digest(value: Any, seen: dict[int, tuple[int, Any]]) -> str:
+    """seen: by id, the number of each visited object, and the object, which keeps the id in use."""
+    found, waiting = hashlib.sha256(), [value]
+    while waiting:
+        one = waiting.pop()
+        if type(one) in _PLAIN:
+            found.update(f"{one!r};".encode(errors="backslashreplace"))
+        elif type(one) is memoryview:
+            found.update(one)
+        elif id(one) in seen:
+            found.update(f"again {seen[id(one)][0]};".encode())
+        elif type(one) in (set, frozenset):  # their order differs between processes
+            waiting.append(" ".join(sorted(_digest(member, dict(seen)) for member in one)))
+        else:
+            if type(one) not in (tuple, CodeType):  # Python may or may not share equal ones
+                seen[id(one)] = len(seen), one
+            parts = list(_parts(one))
+            found.update(f"{type(one).__name__} of {len(parts)};".encode())
+            waiting += reversed(parts)
+    return found.hexdigest()
+
+
+def _parts(value: Any) -> Iterable[Any]:
+    """What an object consists of."""
+    if type(value) in (list, tuple):
+        return list(value)
+    if type(value) in (dict, MappingProxyType):
+        return [part for pair in value.items() for part in pair]
+    if isinstance(value, CodeType):
+        return _parts_of_code(value)
+    if isinstance(value, FunctionType):
+        return _parts_of_function(value)
+    if isinstance(value, type):
+        return _parts_of_class(value)
+    if isinstance(value, ModuleType):
+        return [value.__name__]
+    if isinstance(value, MethodType):
+        return [value.__self__, value.__func__]
+    if isinstance(value, property):
+        return [value.fget, value.fset]
+    if isinstance(value, functools.cached_property):
+        return [value.func]
+    if isinstance(value, classmethod | staticmethod) or hasattr(type(value), "cache_info"):
+        return [value.__wrapped__]
+    if is_display(value) or isinstance(value, weakref.ref):
+        return []
+    return _parts_of_array(value) or _parts_of_instance(value)
+
+
+def _parts_of_code(code: CodeType) -> Iterator[Any]:
+    yield code.co_argcount, code.co_posonlyargcount, code.co_kwonlyargcount, code.co_varnames
+    yield code.co_flags & 0x2C  # *args, **kwargs, generator
+    steps = [step for step in dis.get_instructions(code) if step.opname not in _FILLERS]
+    place = functools.partial(bisect.bisect_left, [step.offset for step in steps])
+    for step, after in zip(steps, [*steps[1:], steps[-1]], strict=True):
+        if after.argval != "__firstlineno__":
+            yield step.opname.replace("LOAD_METHOD", "LOAD_ATTR")
+            yield place(step.argval) if step.opcode in dis.hasjrel else _argument(code, step)
+    for entry in dis.Bytecode(code).exception_entries:  # type: ignore[attr-defined]
+        yield place(entry.start), place(entry.end), place(entry.target)
+
+
+def _argument(code: CodeType, step: dis.Instruction) -> Any:
+    # Python 3.11 does not look up the names of keyword arguments.
+    return code.co_consts[step.arg or 0] if step.opname == "KW_NAMES" else step.argval
+
+
+def _parts_of_function(function: FunctionType) -> Iterator[Any]:
+    code, space = function.__code__, function.__globals__
+    # A decorator of a library captures the user's function.
+    yield [cell.cell_contents for cell in function.__closure__ or () if _is_filled(cell)]
+    if is_installed(space.get("__name__")) and code.co_filename != "<string>":
+        yield space.get("__name__"), code.co_qualname
+        return
+    yield from (code, function.__defaults__, function.__kwdefaults__, vars(function))
+    used = {name: space[name] for name in global_names(code) if name in space}
+    yield used
+    attributes = sorted({name for one in codes_in(code) for name in one.co_names})
+    captured = [cell.cell_contents for cell in function.__closure__ or () if _is_filled(cell)]
+    yield list(_in_modules([*used.values(), *captured], attributes, set()))
+    yield [_imported(name) for name in names_in(code, "IMPORT_NAME")]
+
+
+def _is_filled(cell: CellType) -> bool:
+    try:
+        _ = cell.cell_contents
+    except ValueError:
+        return False
+    return True
+
+
+def _in_modules(values: Iterable[Any], names: list[str], visited: set[str]) -> Iterator[Any]:
+    """What the names refer to in the custom modules among the values, as in `layers.Block`."""
+    for one in values:
+        name = one.__name__ if isinstance(one, ModuleType) else ""
+        if name and name not in visited and not is_installed(name):
+            visited.add(name)
+            found = [vars(one)[name] for name in names if name in vars(one)]
+            yield from (*found, *_in_modules(found, names, visited))
+
+
+def _imported(name: str) -> bytes:
+    """The source of a custom module that a function imports. It may not be loaded yet."""
+    top, *inner = name.split(".")
+    try:
+        spec = None if top in LIBRARIES else importlib.util.find_spec(top)
+    except (ImportError, ValueError):
+        spec = None
+    if spec is None:
+        return b""
+    places = [Path(folder, *inner) for folder in spec.submodule_search_locations or ()]
+    files = [file for one in places for file in (one / "__init__.py", one.with_suffix(".py"))]
+    files = files or [Path(spec.origin or "")]
+    return b"".join(f.read_bytes() for f in files if INSTALLED.isdisjoint(f.parts) and f.is_file())
+
+
+def _parts_of_class(kind: type) -> Iterator[Any]:
+    if is_installed(kind.__module__) and "<locals>" not in kind.__qualname__:
+        yield kind.__module__, kind.__qualname__
+        return
+    yield kind.__name__, kind.__bases__
+    for name, member in sorted(vars(kind).items()):
+        # Python adds names with underscores, and some of them only when a class is used.
+        is_code = callable(member) or isinstance(member, classmethod | property)
+        if name == "__dataclass_fields__":
+            yield [(one.name, one.default, one.metadata) for one in member.values()]
+        elif name != "_abc_impl" and (is_code or not name.startswith("__")):
+            yield name, member
+
+
+def _parts_of_array(value: Any) -> list[Any]:
+    """The type, shape and memory of a tensor or an array of numbers; [] for other objects."""
+    torch = sys.modules.get("torch")
+    if torch and isinstance(value, torch.Tensor):
+        facts = [str(value.dtype), tuple(value.shape), value.requires_grad]
+        try:
+            plain = value.detach().cpu().to_dense().resolve_conj().resolve_neg()
+            plain = plain.dequantize() if plain.is_quantized else plain
+            return [*facts, plain.contiguous().reshape(-1).view(torch.uint8).numpy().data]
+        except (RuntimeError, ValueError):  # it has no memory that can be read
+            return facts
+    if isinstance(value, np.ndarray) and not value.dtype.hasobject:
+        memory = np.ascontiguousarray(value).reshape(-1).view(np.uint8)
+        return [str(value.dtype), value.shape, memory.data]
+    return []
+
+
+def _parts_of_instance(value: Any) -> list[Any]:
+    """What `pickle` would store, which leaves out caches."""
+    if isinstance(value, enum.Enum):
+        return [type(value), value.name, value.value]
+    if type(value).__module__ == "healmpi.messages" and isinstance(value, int):
+        return [vars(value)]  # the number of a message kind depends on earlier declarations
+    try:
+        reduced = value.__reduce_ex__(4)
+    except Exception:  # it cannot be pickled, like a lock or an open file
+        is_custom = not is_installed(type(value).__module__)
+        return [type(value), getattr(value, "__dict__", None) if is_custom else None]
+    if isinstance(reduced, str):
+        return [reduced]
+    parts = [list(one) if isinstance(one, Iterator) else one for one in reduced]
+    return [_without_hook_numbers(one) if type(one) is dict else one for one in parts]
+
+
+def _without_hook_numbers(state: dict[Any, Any]) -> dict[Any, Any]:
+    """torch numbers the hooks of all modules in a process."""
+    return {
+        name: list(one.values()) if "hooks" in str(name) and isinstance(one, Mapping) else one
+        for name, one in state.items()
+    }
