@@ -99,7 +99,7 @@ class Train(NamedTuple):
     """Train a model on the node's own shard.
 
     - model: float32 [size]
-    - correction: added to each gradient, float32 [size], or None
+    - correction: added to each gradient, float32 [size], or None; ignored for buffers
     - poison: how to alter the samples, see learning/poisoning.py; '': not at all
     """
 
@@ -221,7 +221,7 @@ class Overlay(Stateful):
     def weights(self) -> Mapping[int, int] | None:
         """Return the weights in this cycle's average, by id, the node's own included.
 
-        None: the links have no weights.
+        They are integers, for the rule `dsgd`. None: the links have no weights.
         """
         return None
 
@@ -252,7 +252,8 @@ class Setup(NamedTuple):
     - learning_rate: returns the mean learning rate of the node's steps in a cycle; None if the task
       has its own optimizer
     - parameters: for each name of a parameter or buffer, in the order of the model: start, stop and
-      shape. All nodes share this table
+      shape, so that the tensor is model[start:stop].reshape(shape). Frozen parameters are not in
+      the model. All nodes share this table
     - lineage: receives what the rule records about its averages; None: nobody does
     """
 
@@ -292,7 +293,9 @@ class Rule(Stateful):
     - sends_updates: it sends updates instead of whole models
     - sends_entries: a message has only some entries of a model
     - centres: it passes its own model to averages, so it can use `centred` ones
-    - common_model: its nodes continue from a common global model, so `rule.codec` can be 'topk'
+    - common_model: its nodes continue from a common global model, so `rule.codec` can be 'topk'.
+      Hubs send that model in a kind with `serves=CLIENTS`, after they have returned a
+      `GroupReport`, and all vectors that nodes send have the size of the model
     - keeps_record: it has a `record`; otherwise each average is audited when it is computed
     - all_reduces: all nodes average in one hub group. `begin_cycle` is called, and so is `begin`
       even if the last round continues
@@ -377,7 +380,8 @@ class Rule(Stateful):
     def most_averaged(cls, settings: Any, topology: Any, senders: int) -> dict[str, int]:
         """Return the largest number of models in an average, for each option that selects one.
 
-        Options that are missing from the result have no effect.
+        An example is {"average": 5}. Robust averages that need more models are rejected. Options
+        that are missing from the result have no effect.
 
         senders: largest number of nodes that send to the same node.
         """
@@ -427,7 +431,10 @@ class Rule(Stateful):
         return []
 
     def waits_in_vain(self) -> bool:
-        """Whether to handle the deadline `wake` now, so that the next round is not skipped."""
+        """Whether to handle the deadline `wake` now, so that the next round is not skipped.
+
+        Asked before each round in simulated and real time.
+        """
         return False
 
     def trained(self, event: Trained) -> list[Action]:

@@ -1,6 +1,6 @@
 """Writes transcripts: what each node of a small run receives and does, as a page of text.
 
-    python docs/generators/transcript.py write [NAME ...]     update the files and transcripts.md
+    python docs/generators/transcript.py write [NAME ...]     update the files
     python docs/generators/transcript.py show [NAME ...]      print transcripts
 
 docs/transcripts has the files, and scenes.toml there defines the runs. Beside this script,
@@ -9,7 +9,6 @@ transcripts/watching.py records them; wording.py and page.py write the text.
 
 from __future__ import annotations
 
-import re
 import sys
 import tomllib
 from collections.abc import Sequence
@@ -26,7 +25,6 @@ from healmpi.runs.preparation import prepare
 from healmpi.runs.ranks import Ranks
 
 FOLDER = Path(__file__).resolve().parents[1] / "transcripts"
-DOCUMENT = FOLDER.with_suffix(".md")
 
 TINY = (
     "data.dataset=synthetic",
@@ -105,10 +103,6 @@ def path_of(name: str) -> Path:
     return FOLDER / f"{name}.txt"
 
 
-QUOTED = re.compile(r"^```text\n(?P<page>(?P<name>[\w-]+): .*?)^```$", re.MULTILINE | re.DOTALL)
-"""A transcript in the document. It begins with its name."""
-
-
 def main(what: str, *names: str) -> None:
     known = scenes()
     for name in names or known:
@@ -118,12 +112,6 @@ def main(what: str, *names: str) -> None:
         else:
             path_of(name).write_text(page, encoding="utf-8")
             print(f"{path_of(name)}: {len(page.splitlines())} lines")
-    if what == "write":
-        text = DOCUMENT.read_text(encoding="utf-8")
-        renewed = QUOTED.sub(
-            lambda found: f"```text\n{path_of(found['name']).read_text(encoding='utf-8')}```", text
-        )
-        DOCUMENT.write_text(renewed, encoding="utf-8")
 
 
 if __name__ == "__main__":

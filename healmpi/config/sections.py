@@ -126,7 +126,7 @@ class DataSection(Section):
             ),
         ),
     )
-    factory: str = option("", "'module:Class' of a custom data set, see docs/extending.md.")
+    factory: str = option("", "'module:Class' of a custom data set, see docs/data.md.")
     options: dict[str, Any] = option({}, "Options of the custom data set.")
     partition: str = option(
         "iid",
@@ -156,7 +156,7 @@ class PartitionSection(Section):
     """A custom partition, instead of those that data.partition offers."""
 
     title: ClassVar[str] = "partition"
-    factory: str = option("", "'module:Class' of a custom partition, see docs/extending.md.")
+    factory: str = option("", "'module:Class' of a custom partition, see docs/data.md.")
     options: dict[str, Any] = option({}, "Options of the custom partition.")
 
 
@@ -175,7 +175,7 @@ class TaskSection(Section):
         ),
         usual=Classification.name,
     )
-    factory: str = option("", "'module:Class' of a custom task, see docs/extending.md.")
+    factory: str = option("", "'module:Class' of a custom task, see docs/models.md.")
     options: dict[str, Any] = option({}, "Options of the custom task.")
     goals: tuple[float, ...] = option(
         (),
@@ -204,7 +204,7 @@ class ModelSection(Section):
         "'module:function' of a custom model. function(input_shape, classes) returns a "
         "torch.nn.Module.",
     )
-    options: dict[str, Any] = option({}, "Options of the custom model, see docs/extending.md.")
+    options: dict[str, Any] = option({}, "Options of the custom model, see docs/models.md.")
     initial: str = option(
         "common",
         "Initial models: 'common', the same for all nodes; 'independent', a random one for each.",

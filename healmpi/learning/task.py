@@ -46,8 +46,9 @@ class Task:
 
     - name: name of a shipped one
     - Settings: its options
-    - targets: what the targets of a sample are: CLASSES, NUMBERS, FLAGS or TOKENS. csv and npz files
-      are read accordingly. '': whatever another data set has
+    - targets: what the targets of a sample are: 'classes', numbered from 0; 'numbers', float32 of
+      any shape, also for masks; 'flags', 0 or 1; or 'tokens'. csv and npz files are read
+      accordingly. '': whatever another data set has
     - scores: the scores, the main one first; tables, figures and comparisons use the main one
     - weight_decay: the usual value of `learner.weight_decay`
     - factory: the value of `task.factory` for a custom task; else ''

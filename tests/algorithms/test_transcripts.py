@@ -5,9 +5,10 @@ docs/generators/transcript.py write`.
 """
 
 import difflib
+import re
 
 import pytest
-from transcript import DOCUMENT, FOLDER, QUOTED, path_of, scenes, transcript
+from transcript import FOLDER, path_of, scenes, transcript
 
 from healmpi.config.catalogue import ALGORITHMS
 
@@ -76,13 +77,9 @@ def test_every_transcript_has_a_scene():
     assert {path.stem for path in FOLDER.glob("*.txt")} == set(SCENES)
 
 
-def test_the_document_contains_the_current_transcripts():
-    text = DOCUMENT.read_text(encoding="utf-8")
-    quoted = list(QUOTED.finditer(text))
-    assert len(quoted) >= 2
-    for found in quoted:
-        assert found["page"] == path_of(found["name"]).read_text(encoding="utf-8"), (
-            f"{found['name']} (python docs/generators/transcript.py write)"
-        )
+def test_the_document_quotes_the_current_transcript_and_links_to_all():
+    text = FOLDER.with_suffix(".md").read_text(encoding="utf-8")
+    (excerpt,) = re.findall(r"^```text\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
+    assert excerpt in path_of("heal").read_text(encoding="utf-8")
     missing = [name for name in SCENES if f"(transcripts/{name}.txt)" not in text]
-    assert not missing, f"not in the table: {missing}"
+    assert not missing, f"not in the list: {missing}"

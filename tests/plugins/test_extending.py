@@ -36,7 +36,9 @@ FLAVOURS = ["openmpi", "mpich"]
 EXAMPLES = ROOT / "docs" / "examples"
 MISTAKES = SUPPORT / "extensions"
 CONFIGURATIONS = sorted(path.stem for path in EXAMPLES.glob("*.toml") if path.stem != "suite")
-DOCS = (ROOT / "docs" / "extending.md").read_text()
+DOCS = "".join(
+    (ROOT / "docs" / f"{name}.md").read_text() for name in ("extending", "data", "models")
+)
 
 # Options that the runs have in common. All results are audited.
 OWN_DATA = [
@@ -170,13 +172,12 @@ def assert_failed(done, *words: str) -> None:
 
 
 def blocks(language: str) -> list[str]:
-    """Return the fenced blocks of docs/extending.md in this language."""
+    """Return the fenced blocks of the pages on custom classes in this language."""
     return re.findall(rf"^```{language}\n(.*?)^```$", DOCS, re.MULTILINE | re.DOTALL)
 
 
-@pytest.mark.parametrize("name", ["tree.py", "pull.py"])
-def test_the_page_quotes_its_two_examples_unchanged(name):
-    assert (EXAMPLES / name).read_text() in blocks("python")
+def test_the_page_quotes_its_example_of_a_rule_unchanged():
+    assert (EXAMPLES / "pull.py").read_text() in blocks("python")
 
 
 def test_the_page_links_to_each_example():

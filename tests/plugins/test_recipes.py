@@ -1,4 +1,4 @@
-"""The tasks in docs/recipes.md run, with the same bits on three ranks."""
+"""The examples of docs/data.md and docs/models.md run, with the same bits on three ranks."""
 
 from __future__ import annotations
 
@@ -19,10 +19,8 @@ SMALL = ["run.nodes=3", "run.cycles=2", "learner.local_steps=2"]
 def run_small(folder: Path, command: str) -> Done:
     """Run a command with few cycles and steps, without waiting for torch to be imported."""
     program, *words = shlex.split(command)
-    if words[0] in ("run", "suite"):
+    if words[0] == "run":
         words += sets(*SMALL)
-    if words[0] == "suite":
-        words += ["--only", "*-s1"]
     return run_command(
         [python(), *(["-m", program] if program != "python" else []), *words], folder
     )
@@ -30,16 +28,17 @@ def run_small(folder: Path, command: str) -> Done:
 
 @pytest.mark.mpi
 @pytest.mark.slow
-def test_each_recipe_gives_the_same_bits_on_three_ranks(tmp_path, monkeypatch):
+@pytest.mark.parametrize(("document", "least"), [("docs/data.md", 5), ("docs/models.md", 6)])
+def test_each_recipe_gives_the_same_bits_on_three_ranks(document, least, tmp_path, monkeypatch):
     monkeypatch.setenv("FORK_SERVER_IMPORTS", HUGGING_FACE)
     runs: dict[str, list[str]] = {}
-    for step in follow("docs/recipes.md", tmp_path, run_small):
+    for step in follow(document, tmp_path, run_small):
         assert step.done.code == 0, f"{step.where}: {step.what}\n{step.done.out}{step.done.err}"
         words = shlex.split(step.what) if step.what.startswith("healmpi run") else []
-        if words and not step.skipped:
+        if "-o" in words and not step.skipped:
             options = [text for before, text in pairwise(words) if before == "--set"]
             runs[words[-1]] = [*options, *SMALL]
-    assert len(runs) >= 10
+    assert len(runs) >= least
     run_many("openmpi", 3, [*runs.values()], tmp_path, tmp_path, "bits")
     for number, (out, options) in enumerate(runs.items()):
         on_three = pickle.loads((tmp_path / f"{number}.pickle").read_bytes())

@@ -62,7 +62,7 @@ _MOST_DIFFERENT = 0.75
 """Ratio of different texts to samples from which a column would only tell the samples apart."""
 
 _ALL_DIFFERENT = "with a different text in nearly every sample"
-_TOKENIZE = "to learn from sentences, save their tokens in an npz file (see docs/recipes.md)"
+_TOKENIZE = "to learn from sentences, save their tokens in an npz file (see docs/models.md)"
 
 _JOINTS = "|;, "
 """Possible separators between labels in a cell. The first of them that occurs is used."""
