@@ -7,6 +7,7 @@
     matrix(paths)                pandas frame: final score and loss per algorithm and fault scenario
     sentences(paths)             the sentences of the report
     pictures(paths, question)    the figures of the report that answer a question
+    healing(paths)               who was hub when and who took over, as a picture and in words
 
 The package needs only the HDF5 files, not healmpi. Names are imported on first use, because pandas,
 xarray and matplotlib take seconds to import.
@@ -19,6 +20,7 @@ Modules, from a file to a page:
     metrics, recovery, timing, topology, statistics                 measure runs and groups
     verdicts                     which algorithms survive which faults, and at what cost
     contest/                     who reaches a target first in simulated time
+    hubs/                        who was hub when: sentences, a picture, an animation
     formatting, tables, figures/ show the numbers
     page, sections, report       build the page of a report; folder.py writes it
     compare, identical_runs, export, published/, bench/             the other commands of cli.py
@@ -30,7 +32,7 @@ __version__ = "0.2.0"  # the same as the version of healmpi
 
 _HOMES = {
     "AnalysisError": "errors", "load": "loading", "frame": "loading", "runs": "loading", "nodes": "loading", "read_record": "records",
-    "matrix": "notebook", "sentences": "notebook", "pictures": "notebook",
+    "matrix": "notebook", "sentences": "notebook", "pictures": "notebook", "healing": "hubs.summary",
     "open_source": "source", "find_sources": "source", "group_records": "groups", "to_networkx": "topology",
 }  # fmt: skip
 

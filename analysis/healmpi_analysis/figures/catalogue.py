@@ -14,6 +14,7 @@ from healmpi_analysis.figures import by_fault, learning, network, time, time_unt
 from healmpi_analysis.figures.picture import Picture
 from healmpi_analysis.figures.style import house_style, looks_of
 from healmpi_analysis.groups import DETAILED, Group, by_ranks, is_central
+from healmpi_analysis.hubs.figure import hub_membership
 from healmpi_analysis.recovery import episodes
 
 ANSWERS = {
@@ -72,7 +73,7 @@ def makers(
         "time_to_goals": lambda: time_until.time_to_goals(timed),
         "recovery": lambda: time_until.recovery(timed),
         "simulated_time": lambda: time.simulated_time(groups),
-        "hub_membership": lambda: network.hub_membership(detailed_groups),
+        "hub_membership": lambda: hub_membership(detailed_groups),
         "overlay": lambda: network.graphs(detailed_groups),
         "topology": lambda: network.measures(detailed_groups, looks),
         "in_degree": lambda: network.in_degrees(detailed_groups, looks),

@@ -1,4 +1,4 @@
-"""Figures of hubs and of the overlay: who was a hub or dead, the graph, and measures over cycles.
+"""Figures of the overlay: the graph, and measures over cycles.
 
 Graphs and measures exist only for cycles whose views were recorded.
 """
@@ -13,15 +13,12 @@ import numpy as np
 import pandas as pd
 from matplotlib.axes import Axes
 from matplotlib.collections import LineCollection
-from matplotlib.colors import ListedColormap
-from matplotlib.patches import Patch
 
 from healmpi_analysis.figures.picture import Picture, by_scenario, one_panel_each, pictures
 from healmpi_analysis.figures.style import (
     COLOURS,
     FAULT,
     GREY,
-    PALE,
     Palette,
     evenly,
     label_cycles,
@@ -34,109 +31,9 @@ from healmpi_analysis.figures.style import (
 from healmpi_analysis.groups import Group
 from healmpi_analysis.records import Record
 from healmpi_analysis.recovery import episodes, recoveries
-from healmpi_analysis.source import Source, open_source
+from healmpi_analysis.source import open_source
 from healmpi_analysis.topology import Measures, Moment, moment_of, recorded
 from healmpi_analysis.topology import measures as measures_of
-
-# Which nodes were hubs or dead in which cycle. In long runs, several cycles share a column. A node
-# that was a hub in any of them is shown as a hub, and a node that was replaced in any of them as
-# replaced.
-
-MOST_ROWS, MOST_COLUMNS = 48, 1000
-LIVE, DEAD, HUB, REPLACED = 0, 1, 2, 3
-
-
-def hub_membership(groups: Sequence[Group]) -> Iterator[Picture]:
-    """One figure per group that had hubs."""
-
-    def drawn(group: Group) -> Picture:
-        run = group.one_of_each_seed[0]
-        nodes, states, more = states_of_hubs(run)
-        figure = new_figure(1.9 + 0.105 * len(nodes) + 0.15 * wrapped(group.label).count("\n"))
-        heights = [0.105 * len(nodes) + 0.2, 1.0]
-        top, bottom = figure.subplots(2, 1, sharex=True, gridspec_kw={"height_ratios": heights})
-        _draw_states(top, run, nodes, states)
-        top.set_title(wrapped(group.label))
-        bottom.plot(run.cycles, run.series["hubs"], color=COLOURS[0], label="hubs")
-        look: dict[str, Any] = {"color": COLOURS[1], "linestyle": (0, (4, 2)), "linewidth": 1.1}
-        intended = bottom.axhline(run.facts.hub_count, label="intended number of hubs", **look)
-        label_cycles(bottom)
-        bottom.set(ylabel="hubs", ylim=(0, _highest(run)))
-        patches = [Patch(color=COLOURS[0], label="hub"), Patch(facecolor=PALE, label="live")]
-        patches.append(Patch(color=GREY, label="dead"))
-        if (states == REPLACED).any():
-            patches.append(Patch(color=COLOURS[4], label="replaced"))
-        room: dict[str, Any] = {"ncols": 5, "columnspacing": 1.2, "handlelength": 1.6}
-        figure.legend(handles=[*patches, intended], loc="outside lower left", **room)
-        left_out = f"; {more} nodes that were hubs for fewer cycles are left out" if more else ""
-        return Picture(
-            figure,
-            f"Seed {run.seed}. Top: all nodes that were a hub at any time, sorted by the first "
-            f"time{left_out}. Bottom: number of nodes that considered themselves hubs.",
-        )
-
-    with_hubs = [group for group in groups if group.runs[0].series["hubs"].sum() > 0]
-    return pictures("hub_membership", "Hubs and dead nodes", with_hubs, drawn)
-
-
-def _highest(run: Record) -> float:
-    """Return the upper limit of the axis.
-
-    It cuts off peaks in which nearly all nodes consider themselves hubs.
-    """
-    most = max(float(run.series["hubs"].max()), run.facts.hub_count, 1)
-    return 1.15 * (min(most, 3 * run.facts.hub_count) if run.facts.hub_count else most)
-
-
-def states_of_hubs(run: Record) -> tuple[np.ndarray, np.ndarray, int]:
-    """Return (ids [rows], states [rows, columns], number of nodes left out).
-
-    States are LIVE, DEAD, HUB and REPLACED.
-    """
-    per_column = max(1, -(-len(run.cycles) // MOST_COLUMNS))
-    with open_source(run.path) as source:
-        # Read the file twice, so that no complete table of nodes and cycles is in memory.
-        cycles_as_hub = np.sum([hub.sum(axis=0) for hub, *_ in _blocks(source)], axis=0)
-        ever = np.flatnonzero(cycles_as_hub)
-        kept = ever[np.argsort(-cycles_as_hub[ever], kind="stable")[:MOST_ROWS]]
-        pieces = [[table[:, kept] for table in tables] for tables in _blocks(source)]
-    hubs, dead, replaced = (np.concatenate(tables) for tables in zip(*pieces, strict=True))
-    order = np.lexsort([kept, hubs.argmax(axis=0)])
-    starts = np.arange(0, len(hubs), per_column)
-    hubs, dead, replaced = (
-        np.logical_or.reduceat(table[:, order], starts, axis=0) for table in (hubs, dead, replaced)
-    )
-    states = np.select([replaced, hubs, dead], [REPLACED, HUB, DEAD], LIVE)
-    return kept[order], states.T, len(ever) - len(kept)
-
-
-def _blocks(source: Source) -> Iterator[tuple[np.ndarray, np.ndarray, np.ndarray]]:
-    """Yield (live hubs, dead nodes, nodes replaced in that cycle) for blocks of cycles.
-
-    Each is bool [cycles, nodes].
-    """
-    last = np.zeros((1, source.facts.nodes), np.int32)
-    for start, stop in source.blocks(("alive", "is_hub", "incarnation")):
-        alive, hub = (source.read(name, start, stop) != 0 for name in ("alive", "is_hub"))
-        incarnation = np.zeros(alive.shape, np.int32)
-        if source.has("incarnation"):
-            incarnation = source.read("incarnation", start, stop)
-        replaced = np.diff(incarnation, axis=0, prepend=last) != 0
-        last = incarnation[-1:]
-        yield hub & alive, ~alive, replaced
-
-
-def _draw_states(axes: Axes, run: Record, nodes: np.ndarray, states: np.ndarray) -> None:
-    colours = ListedColormap([PALE, GREY, COLOURS[0], COLOURS[4]])
-    extent = (run.cycles[0] - 0.5, run.cycles[-1] + 0.5, len(nodes) - 0.5, -0.5)
-    axes.imshow(states, cmap=colours, vmin=0, vmax=3, aspect="auto", extent=extent)
-    axes.grid(visible=False)
-    for row in range(1, len(nodes)):
-        axes.axhline(row - 0.5, color="white", linewidth=0.8)
-    axes.set_ylabel("node")
-    axes.set_yticks(range(len(nodes)), [str(node) for node in nodes], fontsize=7)
-    axes.tick_params(length=0)
-
 
 # The graph. Nodes have the same position in all graphs of a figure; those that were a hub in any of
 # them are on the inner circle.

@@ -12,6 +12,7 @@ import dataclasses
 import io
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import TypeVar
 
 import numpy as np
@@ -42,6 +43,7 @@ class Picture:
     - wide: whether it needs a wide screen; on a phone it scrolls
     - dpi: resolution of the PNG, and of rasterized parts of the SVG
     - frame: the numbers of the figure; by default they are extracted from its lines and bars
+    - run: path of the run, if the figure tells the story of a single one
     """
 
     figure: Figure
@@ -51,6 +53,7 @@ class Picture:
     wide: bool = False
     dpi: int = DPI
     frame: pd.DataFrame | None = None
+    run: Path | None = None
 
     def files(self) -> dict[str, bytes]:
         """Return the content of each file, by file extension."""

@@ -1,0 +1,7 @@
+"""Shows how runs heal: who was hub when, and what followed when hubs crashed.
+
+timeline     reads who was a hub, crashed, restarted or was replaced
+story        says it in plain sentences
+figure       draws it above the score
+summary      the function `healing`: sentences and picture of a few runs
+"""

@@ -1,0 +1,162 @@
+"""Say in plain sentences who was hub, when hubs crashed, who took over, and what became of the score.
+
+Of several crashes, the sentences describe the first that hit the largest share of the hubs. Hubs
+have *settled* when their number is the intended one and the next cycle has the same hubs, as in
+recovery.py.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+import numpy as np
+
+from healmpi_analysis.formatting import capitalized, plural, score_number
+from healmpi_analysis.hubs.timeline import Timeline, has_hubs, hubs_at, timeline_of
+from healmpi_analysis.records import Record
+
+MOST_NAMED = 6
+"""Of more nodes, a sentence gives only the number."""
+
+
+@dataclass(frozen=True, slots=True)
+class Story:
+    """What happened to the hubs of a run.
+
+    - answer: one sentence with at most three numbers
+    - details: sentences that name the nodes and the scores; they do not need the answer
+    - settled: index of the cycle in which the hubs had settled after the crash; None if they did not
+    """
+
+    run: Record
+    timeline: Timeline
+    answer: str
+    details: tuple[str, ...]
+    settled: int | None = None
+
+
+def story_of(run: Record) -> Story:
+    """Tell the story of a run with at least one cycle. Raises AnalysisError."""
+    timeline, last = timeline_of(run), hubs_at(run, len(run.cycles) - 1)
+    if timeline.row is None:
+        answer = (
+            "No hub crashed in this run." if has_hubs(run) else "No node was a hub in this run."
+        )
+        if (run.faults["was_hub"] & (run.faults["kind"] == "churn")).any():
+            answer = "No hub crashed, but churn replaced hubs by new nodes."
+        ending = [_at_the_end(last)] if has_hubs(run) else []
+        details = answer, *_other_crashes(run, timeline), *ending, *_scores(run, timeline)
+        return Story(run, timeline, answer, details)
+    row, cycle = timeline.row, run.cycles[timeline.row]
+    settled = _settled(run, row)
+    hubs = None if settled is None else hubs_at(run, settled)
+    briefly, fully = _what_followed(run, timeline, row, settled, hubs or ())
+    lines = [f"{_crash(timeline)} in cycle {cycle}.", fully]
+    if more := np.count_nonzero(timeline.hubs_crashed) - 1:
+        lines.append(f"Hubs also crashed in {plural(int(more), 'other cycle')}.")
+    if last != hubs and (last or run.series["hubs"].iloc[row:].any()):
+        lines.append(_at_the_end(last))
+    answer = f"{_victims(timeline)} crashed in cycle {cycle}, and {briefly}."
+    return Story(run, timeline, answer, (*lines, *_scores(run, timeline)), settled)
+
+
+def _nodes(ids: Sequence[int]) -> str:
+    """Name nodes: 'node 3', 'nodes 0, 1 and 4', '20 nodes'."""
+    if len(ids) == 1:
+        return f"node {ids[0]}"
+    if len(ids) > MOST_NAMED:
+        return f"{len(ids)} nodes"
+    return f"nodes {', '.join(map(str, ids[:-1]))} and {ids[-1]}"
+
+
+def _were_hubs(ids: Sequence[int]) -> str:
+    return f"{_nodes(ids)} {'was the hub' if len(ids) == 1 else 'were the hubs'}"
+
+
+def _at_the_end(hubs: Sequence[int]) -> str:
+    return f"At the end, {_were_hubs(hubs) if hubs else 'there was no hub'}."
+
+
+def _victims(timeline: Timeline) -> str:
+    hubs, victims = len(timeline.before), len(timeline.victims)
+    if victims < hubs:
+        return f"{victims} of the {hubs} hubs"
+    return {1: "The only hub", 2: "Both hubs"}.get(hubs, f"All {hubs} hubs")
+
+
+def _crash(timeline: Timeline) -> str:
+    who = _nodes(timeline.victims)
+    if timeline.victims == timeline.before:
+        who = {1: "it", 2: "both"}.get(len(timeline.victims), "all of them")
+    elif len(timeline.victims) > MOST_NAMED:
+        who = f"{len(timeline.victims)} of them"
+    return f"{capitalized(_were_hubs(timeline.before))}, and {who} crashed"
+
+
+def _settled(run: Record, row: int) -> int | None:
+    """Return the index of the first cycle, from `row` on, in which the hubs have settled."""
+    series, intended = run.series.iloc[row:], run.facts.hub_count
+    enough = series["hubs"] == np.minimum(intended, series["live"]) if intended else True
+    steady = enough & (series["hubs"] > 0) & (series["hub_set"] == series["hub_set"].shift(-1))
+    return row + int(steady.to_numpy().argmax()) if steady.any() else None
+
+
+def _what_followed(
+    run: Record, timeline: Timeline, row: int, settled: int | None, hubs: Sequence[int]
+) -> tuple[str, str]:
+    """Return what followed the crash, as the end of the answer and as a sentence.
+
+    hubs: those of the cycle with the index `settled`
+    """
+    if settled is None:
+        after = run.series.iloc[row:]
+        if not after["hubs"].any():
+            return "no node took over", "No node took over: the rest of the run had no hub."
+        left = tuple(node for node in timeline.before if node not in timeline.victims)
+        if after["hub_set"].nunique() == 1 and hubs_at(run, row) == left:
+            return "no node took over", "No node took over."
+        words = "the hubs had not settled again when the run ended"
+        return words, f"{capitalized(words)}."
+    cycles = int(run.cycles[settled] - run.cycles[row])
+    when = f"{plural(cycles, 'cycle')} later" if cycles else "in the same cycle"
+    new = [node for node in hubs if node not in timeline.before or node in timeline.victims]
+    if not new:
+        return "the others carried on", f"{capitalized(_nodes(hubs))} carried on."
+    if set(new) <= set(timeline.victims):
+        back = "was back as a hub" if len(new) == 1 else "were back as hubs"
+        who = "it" if len(new) == 1 else "they"
+        if len(new) < len(timeline.victims):
+            who = "one of them" if len(new) == 1 else "some of them"
+        return f"{who} {back} {when}", f"{capitalized(when)}, {_nodes(new)} {back}."
+    who = "another node" if len(new) == 1 else "other nodes"
+    took = "had taken over" if cycles else "took over"
+    return f"{who} {took} {when}", f"{capitalized(when)}, {_nodes(new)} {took}."
+
+
+def _other_crashes(run: Record, timeline: Timeline) -> list[str]:
+    cycles = run.cycles[timeline.crashed > 0]
+    if len(cycles) > 1:
+        total = timeline.crashed.sum()
+        return [f"There were {total} crashes of nodes in cycles {cycles[0]} to {cycles[-1]}."]
+    count = int(timeline.crashed.sum())
+    return [f"{plural(count, 'node')} crashed in cycle {cycle}." for cycle in cycles]
+
+
+def _scores(run: Record, timeline: Timeline) -> list[str]:
+    """Return a sentence on the score before the crash and at the end, if it was measured."""
+    if run.main.empty:
+        return []
+    unit = "" if run.score.unit == "1" else f" {run.score.unit}"
+    crashes = np.flatnonzero(timeline.crashed)
+    cycle = run.main.index[-1]
+    end = "at the end" if cycle == run.cycles[-1] else f"when last measured, in cycle {cycle}"
+    values = [(run.main.iloc[-1], end)]
+    if len(crashes):
+        row = crashes[0] if timeline.row is None else timeline.row
+        before = run.main[run.main.index < run.cycles[row]]
+        if len(before) and cycle >= run.cycles[row]:
+            which = f" of cycle {run.cycles[row]}" if len(crashes) > 1 else ""
+            values.insert(0, (before.iloc[-1], f"before the crash{which}"))
+    said = (f"{score_number(run.score, value, 3)}{unit} {when}" for value, when in values)
+    return [f"{capitalized(run.score.name)} was {' and '.join(said)}."]

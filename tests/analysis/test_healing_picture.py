@@ -1,0 +1,87 @@
+"""`healmpi-report healing` and `healing`: who was hub when, as a picture and in plain lines."""
+
+from __future__ import annotations
+
+import io
+import re
+
+import healmpi_analysis as analysis
+import numpy as np
+import pandas as pd
+import pytest
+from analysis_sample import CYCLES, NODES, write
+from healmpi_analysis import source
+from healmpi_analysis.hubs import figure
+from healmpi_analysis.hubs.story import story_of
+from healmpi_analysis.records import read_record
+
+
+def run_of(tmp_path, *rows: str, hub_count: int = 1):
+    """Write and read a run. rows: a letter for each cycle of a node; H: hub, x: dead."""
+    letters = np.array([list(row) for row in (*rows, *["." * CYCLES] * (NODES - len(rows)))]).T
+    # A dead node keeps its opinion of itself.
+    nodes = {"alive": (letters != "x").astype(np.int8), "is_hub": (letters != ".").astype(np.int8)}
+    return read_record(write(tmp_path / "a.h5", hub_count=hub_count, **nodes))
+
+
+# fmt: off
+STORIES = [
+    (["HHxxxx", "...HHH"], 1, "The only hub crashed in cycle 3, and another node had taken over 1 cycle later.",
+     "Node 0 was the hub, and it crashed in cycle 3. 1 cycle later, node 1 had taken over."),
+    (["HHxxxx", "HHxxxx", "..HHHH", "..HHHH"], 2, "Both hubs crashed in cycle 3, and other nodes took over in the same cycle.",
+     "Nodes 0 and 1 were the hubs, and both crashed in cycle 3. In the same cycle, nodes 2 and 3 took over."),
+    (["HHxxxx"], 1, "The only hub crashed in cycle 3, and no node took over.",
+     "Node 0 was the hub, and it crashed in cycle 3. No node took over: the rest of the run had no hub."),
+    (["HHxxxx", "HHHHHH"], 2, "1 of the 2 hubs crashed in cycle 3, and no node took over.",
+     "Nodes 0 and 1 were the hubs, and node 0 crashed in cycle 3. No node took over. At the end, node 1 was the hub."),
+    (["HHxxxx", "HHHHHH"], 1, "1 of the 2 hubs crashed in cycle 3, and the others carried on.",
+     "Nodes 0 and 1 were the hubs, and node 0 crashed in cycle 3. Node 1 carried on."),
+    (["HHxxHH"], 1, "The only hub crashed in cycle 3, and it was back as a hub 2 cycles later.",
+     "Node 0 was the hub, and it crashed in cycle 3. 2 cycles later, node 0 was back as a hub."),
+    (["HHxxxx", "..H.H.", "...H.H"], 1, "The only hub crashed in cycle 3, and the hubs had not settled again when the run ended.",
+     "Node 0 was the hub, and it crashed in cycle 3. The hubs had not settled again when the run ended. At the end, node 2 was the hub."),
+    (["Hxxxxx", ".HHHxx"], 1, "The only hub crashed in cycle 2, and another node took over in the same cycle.",
+     "Node 0 was the hub, and it crashed in cycle 2. In the same cycle, node 1 took over. "
+     "Hubs also crashed in 1 other cycle. At the end, there was no hub."),
+    (["HHHHHH"], 1, "No hub crashed in this run.", "No hub crashed in this run. At the end, node 0 was the hub."),
+    (["..xxxx"], 0, "No node was a hub in this run.", "No node was a hub in this run. 1 node crashed in cycle 3."),
+]
+# fmt: on
+
+
+@pytest.mark.parametrize("rows, hub_count, answer, details", STORIES)
+def test_the_story_says_what_the_tables_say(
+    tmp_path, monkeypatch, rows, hub_count, answer, details
+):
+    run = run_of(tmp_path, *rows, hub_count=hub_count)
+    for block_bytes in (source.BLOCK_BYTES, 1):  # the second reads one cycle at a time
+        monkeypatch.setattr(source, "BLOCK_BYTES", block_bytes)
+        story = story_of(run)
+        assert (story.answer, " ".join(story.details[:-1])) == (answer, details)
+    assert len(re.findall(r"\d+", answer)) <= 3
+
+
+def test_the_picture_has_a_row_for_each_hub_and_marks_crashes_and_restarts(tmp_path):
+    run = run_of(tmp_path, "...HHH", "......", "HHxx..", "H.....")
+    rows = figure.rows_of(story_of(run))
+    assert rows.nodes.tolist() == [2, 0, 3]
+    letters = {figure.HUB: "H", figure.BRIEFLY: "h", figure.DEAD: "x", figure.LIVE: "."}
+    assert ["".join(map(letters.get, row)) for row in rows.states] == ["HHxx..", "...HHH", "h....."]
+    numbers = pd.read_csv(io.BytesIO(analysis.healing(run.path).picture.csv()))
+    marks = numbers[numbers["series"].isin(["crashes", "restarts"])]
+    assert marks[["series", "row", "x"]].to_numpy().tolist() == [
+        ["crashes", "node 2", 3],
+        ["restarts", "node 2", 5],
+    ]
+    assert numbers[numbers["series"] == "accuracy"]["y"].tolist() == pytest.approx(list(run.main))
+
+
+def test_many_hubs_share_a_row_and_many_cycles_a_column(tmp_path, monkeypatch):
+    monkeypatch.setattr(figure, "MOST_ROWS", 2)
+    monkeypatch.setattr(figure, "MOST_COLUMNS", 3)
+    run = run_of(tmp_path, "H.....", "HHxxxx", "H.....", "..HHHH")
+    rows = figure.rows_of(story_of(run))
+    assert (rows.nodes.tolist(), rows.others, rows.states.shape) == ([1, 3], 2, (3, 3))
+    assert rows.states[2].tolist() == [figure.BRIEFLY, figure.LIVE, figure.LIVE]
+    caption = analysis.healing(run.path).picture.caption
+    assert "share the last row" in caption and "2 cycles share a column" in caption
