@@ -12,6 +12,7 @@ store the names.
 from __future__ import annotations
 
 import functools
+import sys
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
@@ -75,6 +76,9 @@ _DECLARED: dict[str, Kind] = {}
 KIND_OF: dict[int, Kind] = {}
 """All declared kinds by number."""
 
+_DECLARED_BY: dict[str, tuple[Any, Any]] = {}
+"""For each name of a kind: the name of the module that declared it, and the code that did."""
+
 
 def kind(
     name: str,
@@ -88,9 +92,11 @@ def kind(
 ) -> Kind:
     """Declare a kind of message, or return the one that was declared with this name.
 
-    Raises ValueError if the name is invalid, or was declared with other properties.
+    A notebook, or a module that is loaded again, may give a kind of its own new properties. Raises
+    ValueError if the name is invalid, or was declared elsewhere with other properties.
     """
-    known = _DECLARED.get(name)
+    known, caller = _DECLARED.get(name), sys._getframe(1)
+    home, code = caller.f_globals.get("__name__"), caller.f_code
     meaning = {
         "carries_model": carries_model,
         "promises": promises,
@@ -100,23 +106,31 @@ def kind(
         "weighs": weighs,
     }
     if known is not None:
-        if vars(known) != meaning | {"name": name}:
+        if vars(known) == meaning | {"name": name}:
+            return known
+        first_home, first_code = _DECLARED_BY[name]
+        if home != first_home or (code is first_code and home != "__main__"):
             raise ValueError(
                 f"messages of kind {name!r} are already declared with different properties"
             )
-        return known
     if not (name.isascii() and name.isidentifier() and len(name) <= LONGEST_NAME):
         raise ValueError(
             f"{name!r} is not a valid name for a message kind; use a Python identifier of at most "
             f"{LONGEST_NAME} ASCII characters"
         )
-    if len(KIND_OF) >= MOST_KINDS:
+    if known is None and len(KIND_OF) >= MOST_KINDS:
         raise ValueError(f"there are already {MOST_KINDS} kinds of messages, which is the limit")
-    made = Kind(len(KIND_OF))
+    made = Kind(len(KIND_OF) if known is None else known)
     vars(made).update(meaning, name=name)
-    _DECLARED[name] = made
-    KIND_OF[int(made)] = made
+    _DECLARED_BY[name] = home, code
+    put_in_force([made])
     return made
+
+
+def put_in_force(kinds: Iterable[Kind]) -> None:
+    """Let these kinds stand for their names and numbers, in place of other declarations."""
+    for one in kinds:
+        _DECLARED[one.name] = KIND_OF[int(one)] = one
 
 
 def named(name: str) -> Kind:

@@ -5,6 +5,7 @@ This module does not import torch, which takes seconds, so options can be read q
 
 from __future__ import annotations
 
+import contextlib
 import inspect
 import math
 from collections.abc import Callable
@@ -18,8 +19,10 @@ from healmpi.learning.models.files import Start
 from healmpi.learning.models.flat import OtherBuffers
 from healmpi.learning.models.huggingface import pad_tokens
 from healmpi.learning.models.modes import keep_evaluation_mode
+from healmpi.plugins import global_generators, model_arguments
 from healmpi.plugins.finding import importable_here
-from healmpi.settings import NoSettings, Section, UsageError, error_text
+from healmpi.plugins.objects import is_of_session
+from healmpi.settings import NoSettings, Section, UsageError, error_text, plural
 
 if TYPE_CHECKING:
     from torch import nn
@@ -115,8 +118,8 @@ class CustomModel(Model):
     """A model that a custom function or class creates.
 
     - factory: "module:Name", as the user wrote it
-    - function: the callable that `factory` names; called as function(input_shape, classes), or with
-      `settings` as third argument
+    - function: the callable that `factory` names; called as function() or as
+      function(input_shape, classes), with `settings` as third argument
     - settings: the options of the callable; None if it declares none
     """
 
@@ -125,6 +128,11 @@ class CustomModel(Model):
     def __init__(self, factory: str, function: Callable[..., Any], settings: Section | None = None):
         super().__init__(settings)
         self._factory, self._function = factory, function
+        self._wanted = model_arguments.wanted_by(function)
+        if settings is not None:
+            self._wanted = model_arguments.BOTH
+        elif self._wanted == model_arguments.OPTIONAL and is_of_session(factory):
+            self._wanted = model_arguments.NONE
         self._hint = ""
         self._extras: tuple[str, ...] = ()
         self._sample: tuple[Any, tuple[int, ...] | None] | None = None
@@ -140,25 +148,54 @@ class CustomModel(Model):
 
     def build(self, input_shape: tuple[int, ...], classes: int) -> nn.Module:
         """Create the network. Raises UsageError if the function or its module is not usable."""
+        if self._wanted in (model_arguments.OPTIONAL, model_arguments.UNKNOWN):
+            self._wanted = self._tried(input_shape, classes)
+        return self._build(input_shape, classes, self._wanted)
+
+    def _tried(self, input_shape: tuple[int, ...], classes: int) -> str:
+        """The arguments of a function that accepts both or none: both, if that gives a network."""
+        for wanted in (model_arguments.BOTH, model_arguments.NONE):
+            with contextlib.suppress(UsageError), global_generators.isolated():
+                self._build(input_shape, classes, wanted)
+                return wanted
+        # Both fail. Report the failure of the likelier one.
+        is_optional = self._wanted == model_arguments.OPTIONAL
+        return model_arguments.NONE if is_optional else model_arguments.BOTH
+
+    def _build(self, input_shape: tuple[int, ...], classes: int, wanted: str) -> nn.Module:
+        has_arguments = wanted != model_arguments.NONE
         # The function may import other custom files when it is called.
         with importable_here():
-            module = self._call(input_shape, classes)
+            module = self._call((input_shape, classes) if has_arguments else (), wanted)
             self._check_tensors(module)
             self.remarks = keep_evaluation_mode(module)
             module.register_forward_hook(logits_of)
-            self._check_forward(module, input_shape, classes)
+            self._check_forward(module, input_shape, classes, has_arguments)
+        if has_arguments and (names := model_arguments.misread(self._function)):
+            self.remarks += (
+                f"model.factory is called with the input shape {input_shape} and the number of "
+                f"outputs, {classes}, so the default of {' and '.join(names)} is not used. To use it, "
+                "call your class in a function without parameters",
+            )
         return module
 
-    def _call(self, input_shape: tuple[int, ...], classes: int) -> nn.Module:
+    def _call(self, arguments: tuple[Any, ...], wanted: str) -> nn.Module:
         from torch import nn
 
         settings = () if self.settings is None else (self.settings,)
         try:
-            module = self._function(input_shape, classes, *settings)
+            module = self._function(*arguments, *settings)
         except (Exception, SystemExit) as error:
-            raise self.refusal(
-                f"it failed when called with the arguments {input_shape} and {classes} ({error_text(error)})"
-            ) from error
+            given = f"with the arguments {' and '.join(map(str, arguments))}"
+            failed = f"it failed when called {given if arguments else 'without arguments'}"
+            hint = (
+                "; it must take no arguments, or two: the shape of a sample and the number of "
+                "outputs. Give it any others in a function, as in `lambda: Net(64)`"
+            )
+            is_misfit = wanted == model_arguments.NEITHER or (
+                bool(arguments) and isinstance(error, TypeError) and is_of_session(self._factory)
+            )
+            raise self.refusal(f"{failed} ({error_text(error)}){hint * is_misfit}") from error
         is_module, found = isinstance(module, nn.Module), type(module).__name__
         self.require(is_module, f"it must return a torch.nn.Module, not {found}")
         return module
@@ -183,10 +220,14 @@ class CustomModel(Model):
                 f"parameters and buffers must be dense, unquantized tensors; {name} is not",
             )
 
-    def _check_forward(self, module: nn.Module, input_shape: tuple[int, ...], classes: int) -> None:
+    def _check_forward(
+        self, module: nn.Module, input_shape: tuple[int, ...], classes: int, was_told: bool
+    ) -> None:
         """Check the shape of the outputs for two samples.
 
         The module is in evaluation mode, so that no running statistics change.
+
+        - was_told: whether the function got the sizes of the data
         """
         import torch
 
@@ -205,16 +246,17 @@ class CustomModel(Model):
             with torch.no_grad():
                 out = module(x, **extras)
         except (Exception, SystemExit) as error:
-            raise self.refusal(
-                f"its module must accept samples of shape {input_shape} ({error_text(error)}){self._hint}"
-            ) from error
+            whose = "" if was_told else ", as in the data"
+            allowed = f"its module must accept samples of shape {input_shape}{whose}"
+            raise self.refusal(f"{allowed} ({error_text(error)}){self._hint}") from error
         module.train(training)
         others.restore()
         if shape is not None:
             found, wanted = shape_of(out), (count, *shape)
             samples = "one sample" if count == 1 else "two samples"
             allowed = f"its module must return the shape {wanted} for {samples}, not {found}"
-            self.require(found == wanted, allowed)
+            why = "" if was_told else f"; the data need {plural(classes, 'output')} for each sample"
+            self.require(found == wanted, allowed + why)
 
     def refusal(self, allowed: str) -> UsageError:
         """The exception to raise if the factory cannot be used.

@@ -44,13 +44,31 @@ def digest_of(value: Any) -> str:
     return _digest(value, {})
 
 
+def functions_in(value: Any) -> Iterator[FunctionType]:
+    """Yield the custom functions and methods that an object can reach."""
+    seen, waiting = {}, [value]
+    while waiting:
+        one = waiting.pop()
+        if type(one) in (*_PLAIN, CodeType) or id(one) in seen or _is_array(one):
+            continue
+        seen[id(one)] = one
+        if isinstance(one, FunctionType) and not _runs_library_code(one):
+            yield one
+        waiting += one if type(one) in (set, frozenset) else _parts(one)
+
+
 def is_installed(module: str | None) -> bool:
     """Whether a loaded module belongs to an installed package or the standard library."""
     name = module or "builtins"
     if name == "__main__":  # its file may be that of the program that runs a notebook or script
         return False
     file = getattr(sys.modules.get(name), "__file__", None) or ""
-    return name.partition(".")[0] in LIBRARIES or not INSTALLED.isdisjoint(PurePath(file).parts)
+    return name.partition(".")[0] in LIBRARIES or _is_installed_file(file)
+
+
+@functools.cache
+def _is_installed_file(file: str | Path) -> bool:
+    return not INSTALLED.isdisjoint(PurePath(file).parts)
 
 
 def is_display(value: Any) -> bool:
@@ -91,7 +109,8 @@ def _digest(value: Any, seen: dict[int, tuple[int, Any]]) -> str:
         elif id(one) in seen:
             found.update(f"again {seen[id(one)][0]};".encode())
         elif type(one) in (set, frozenset):  # their order differs between processes
-            waiting.append(" ".join(sorted(_digest(member, dict(seen)) for member in one)))
+            members = (repr(m) if type(m) in _PLAIN else _digest(m, dict(seen)) for m in one)
+            waiting.append(("set", *sorted(members)))
         else:
             if type(one) not in (tuple, CodeType):  # Python may or may not share equal ones
                 seen[id(one)] = len(seen), one
@@ -121,11 +140,11 @@ def _parts(value: Any) -> Iterable[Any]:
         return [value.fget, value.fset]
     if isinstance(value, functools.cached_property):
         return [value.func]
-    if isinstance(value, classmethod | staticmethod) or hasattr(type(value), "cache_info"):
+    if isinstance(value, classmethod | staticmethod):
         return [value.__wrapped__]
     if is_display(value) or isinstance(value, weakref.ref):
         return []
-    return _parts_of_array(value) or _parts_of_instance(value)
+    return _parts_of_array(value) if _is_array(value) else _parts_of_instance(value)
 
 
 def _parts_of_code(code: CodeType) -> Iterator[Any]:
@@ -148,18 +167,24 @@ def _argument(code: CodeType, step: dis.Instruction) -> Any:
 
 def _parts_of_function(function: FunctionType) -> Iterator[Any]:
     code, space = function.__code__, function.__globals__
-    # A decorator of a library captures the user's function.
-    yield [cell.cell_contents for cell in function.__closure__ or () if _is_filled(cell)]
-    if is_installed(space.get("__name__")) and code.co_filename != "<string>":
-        yield space.get("__name__"), code.co_qualname
+    captured = [cell.cell_contents for cell in function.__closure__ or () if _is_filled(cell)]
+    given = captured, function.__defaults__, function.__kwdefaults__
+    if _runs_library_code(function):
+        yield space["__name__"], code.co_qualname, function.__qualname__
+        # A library's decorator, or a function that it has made, may hold objects of the user.
+        if "<locals>" in function.__qualname__ or not is_installed(function.__module__):
+            yield given
         return
-    yield from (code, function.__defaults__, function.__kwdefaults__, vars(function))
+    yield from (code, given, vars(function))
     used = {name: space[name] for name in global_names(code) if name in space}
     yield used
     attributes = sorted({name for one in codes_in(code) for name in one.co_names})
-    captured = [cell.cell_contents for cell in function.__closure__ or () if _is_filled(cell)]
     yield list(_in_modules([*used.values(), *captured], attributes, set()))
     yield [_imported(name) for name in names_in(code, "IMPORT_NAME")]
+
+
+def _runs_library_code(function: FunctionType) -> bool:
+    return "__name__" in function.__globals__ and is_installed(function.__globals__["__name__"])
 
 
 def _is_filled(cell: CellType) -> bool:
@@ -192,11 +217,13 @@ def _imported(name: str) -> bytes:
     places = [Path(folder, *inner) for folder in spec.submodule_search_locations or ()]
     files = [file for one in places for file in (one / "__init__.py", one.with_suffix(".py"))]
     files = files or [Path(spec.origin or "")]
-    return b"".join(f.read_bytes() for f in files if INSTALLED.isdisjoint(f.parts) and f.is_file())
+    return b"".join(f.read_bytes() for f in files if f.is_file() and not _is_installed_file(f))
 
 
 def _parts_of_class(kind: type) -> Iterator[Any]:
-    if is_installed(kind.__module__) and "<locals>" not in kind.__qualname__:
+    # In a namespace without a name, Python gives classes the module "builtins".
+    is_nameless = kind.__module__ == "builtins" and FunctionType in map(type, vars(kind).values())
+    if is_installed(kind.__module__) and "<locals>" not in kind.__qualname__ and not is_nameless:
         yield kind.__module__, kind.__qualname__
         return
     yield kind.__name__, kind.__bases__
@@ -209,21 +236,25 @@ def _parts_of_class(kind: type) -> Iterator[Any]:
             yield name, member
 
 
-def _parts_of_array(value: Any) -> list[Any]:
-    """The type, shape and memory of a tensor or an array of numbers; [] for other objects."""
+def _is_array(value: Any) -> bool:
+    """Whether an object is a tensor, or an array of numbers."""
     torch = sys.modules.get("torch")
     if torch and isinstance(value, torch.Tensor):
-        facts = [str(value.dtype), tuple(value.shape), value.requires_grad]
-        try:
-            plain = value.detach().cpu().to_dense().resolve_conj().resolve_neg()
-            plain = plain.dequantize() if plain.is_quantized else plain
-            return [*facts, plain.contiguous().reshape(-1).view(torch.uint8).numpy().data]
-        except (RuntimeError, ValueError):  # it has no memory that can be read
-            return facts
-    if isinstance(value, np.ndarray) and not value.dtype.hasobject:
+        return True
+    return isinstance(value, np.ndarray) and not value.dtype.hasobject
+
+
+def _parts_of_array(value: Any) -> list[Any]:
+    if isinstance(value, np.ndarray):
         memory = np.ascontiguousarray(value).reshape(-1).view(np.uint8)
         return [str(value.dtype), value.shape, memory.data]
-    return []
+    try:
+        plain = value.detach().cpu().to_dense().resolve_conj().resolve_neg()
+        plain = plain.dequantize() if plain.is_quantized else plain
+        memory = plain.contiguous().reshape(-1).view(sys.modules["torch"].uint8).numpy()
+    except (RuntimeError, ValueError):  # it has no memory that can be read
+        return [str(value.dtype)]
+    return [str(value.dtype), tuple(value.shape), value.requires_grad, memory.data]
 
 
 def _parts_of_instance(value: Any) -> list[Any]:
@@ -232,11 +263,15 @@ def _parts_of_instance(value: Any) -> list[Any]:
         return [type(value), value.name, value.value]
     if type(value).__module__ == "healmpi.messages" and isinstance(value, int):
         return [vars(value)]  # the number of a message kind depends on earlier declarations
+    home, attributes = type(value).__module__, getattr(value, "__dict__", {})
+    if is_installed(home) and "__wrapped__" in attributes:  # a compiled or cached function
+        return [type(value), attributes["__wrapped__"]]
+    if home.startswith("torch.jit") and hasattr(value, "code"):  # TorchScript
+        return [value.code, value.state_dict() if hasattr(value, "state_dict") else None]
     try:
         reduced = value.__reduce_ex__(4)
     except Exception:  # it cannot be pickled, like a lock or an open file
-        is_custom = not is_installed(type(value).__module__)
-        return [type(value), getattr(value, "__dict__", None) if is_custom else None]
+        return [type(value), None if is_installed(home) else attributes]
     if isinstance(reduced, str):
         return [reduced]
     parts = [list(one) if isinstance(one, Iterator) else one for one in reduced]

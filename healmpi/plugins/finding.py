@@ -41,11 +41,6 @@ _BESIDE: ContextVar[Path | None] = ContextVar("beside", default=None)
 PREFIX = "healmpi_own_"
 """Prefix of the module names of files from the current folder."""
 
-OF_SESSION = (
-    "this object lived in a Python session, and no file holds it; pass it to healmpi.Experiment "
-    "again, or put it into a file and repeat the run with 'file.py:Name'"
-)
-
 
 class Source(NamedTuple):
     """The file of a custom class or function, and its SHA-256 in hexadecimal; '': unknown."""
@@ -117,7 +112,7 @@ def find(field: str, text: str, base: type | None = None) -> Any:
             raise UsageError(field, text, f"expected a class {derived}")
         return offer.value
     if objects.is_of_session(text):
-        raise UsageError(field, text, OF_SESSION)
+        raise UsageError(field, text, objects.why_missing(text))
     module_name, colon, name = text.rpartition(":")
     if not (colon and module_name and name):
         raise UsageError(field, text, "expected 'module:Name' or 'file.py:Name'")

@@ -9,16 +9,19 @@ is named "python:Name@1a2b3c4d", after its digest, so different code makes a dif
 
 from __future__ import annotations
 
+import ast
 import contextlib
 import functools
 import inspect
 import re
 import sys
-from collections.abc import Iterator
+from collections import Counter
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from types import FunctionType
 from typing import Any, NamedTuple
 
+from healmpi.plugins import model_arguments
 from healmpi.plugins.digests import codes_in, digest_of, is_installed
 from healmpi.settings import UsageError
 
@@ -32,6 +35,8 @@ class Offer(NamedTuple):
 
 
 _OFFERS: list[Offer] = []
+
+_LITERALS = (bool, int, float, str, tuple, list, dict)
 
 
 @contextlib.contextmanager
@@ -48,7 +53,9 @@ def offered(option: str, value: Any, digest: str = "") -> Iterator[str]:
         yield value
         return
     _check(option, value)
-    text = "" if digest else _importable_name(value)
+    # Under its name on the command line, an ambiguous model would get arguments.
+    is_ambiguous = option == "model.factory" and model_arguments.is_ambiguous(value)
+    text = "" if digest or is_ambiguous else _importable_name(value)
     if not text:
         digest = digest or digest_of(value)
         text = f"python:{_name(value)}@{digest[:8]}"
@@ -68,6 +75,20 @@ def offer_of(text: str) -> Offer | None:
 def is_of_session(text: object) -> bool:
     """Whether a text names an object that exists only in the Python session that offered it."""
     return isinstance(text, str) and re.fullmatch(r"python:\w+@[0-9a-f]{8}", text) is not None
+
+
+def why_missing(text: str) -> str:
+    """Why nothing is offered under a text of a session, and what to do, for an error message."""
+    name = text.partition("@")[0]
+    if any(one.text.startswith(f"{name}@") for one in _OFFERS):
+        return (
+            f"the {name.partition(':')[2]} that you passed is not that of the run; its code or a "
+            "value that it uses has changed"
+        )
+    return (
+        "this object lived in a Python session, and no file holds it; pass it again in Python "
+        "(docs/python.md), or put it into a file and repeat the run with 'file.py:Name'"
+    )
 
 
 def _check(option: str, value: Any) -> None:
@@ -102,13 +123,40 @@ def _importable_name(value: Any) -> str:
 
 
 def _is_current(space: dict[str, Any], file: Path) -> bool:
-    """Whether the functions of a module are those in its file, which may have been edited since."""
+    """Whether a module has the functions and constants of its file.
+
+    The file may have been edited since it was imported, or the session may have set one of them.
+    """
     try:
-        written = set(codes_in(compile(file.read_bytes(), str(file), "exec", dont_inherit=True)))
+        tree = ast.parse(file.read_bytes())
+        written = set(codes_in(compile(tree, str(file), "exec", dont_inherit=True)))
     except (SyntaxError, ValueError):
         return False
     classes = [one for one in space.values() if isinstance(one, type)]
     members = [*space.values(), *(one for kind in classes for one in vars(kind).values())]
     functions = [inspect.unwrap(one) for one in members if isinstance(one, FunctionType)]
-    codes = [one.__code__ for one in functions if isinstance(one, FunctionType)]
-    return all(code in written for code in codes if code.co_filename == str(file))
+    return _has_constants(space, tree.body) and all(
+        one.__code__ in written
+        for one in functions
+        if isinstance(one, FunctionType)
+        if one.__code__.co_filename == str(file) or one.__module__ == "__main__"
+    )
+
+
+def _has_constants(space: Mapping[str, Any], body: list[ast.stmt]) -> bool:
+    """Whether the names that a module or class sets once, to a literal, still have that value."""
+    names = (one for part in body for one in ast.walk(part) if isinstance(one, ast.Name))
+    stores = Counter(one.id for one in names if isinstance(one.ctx, ast.Store))
+    for part in body:
+        match part:
+            case ast.ClassDef(name=name) if isinstance(space.get(name), type):
+                if not _has_constants(vars(space[name]), part.body):
+                    return False
+            case (
+                ast.Assign(targets=[ast.Name(id=name)], value=value)
+                | ast.AnnAssign(target=ast.Name(id=name), value=ast.expr() as value)
+            ) if stores[name] == 1 and type(space.get(name)) in _LITERALS:
+                with contextlib.suppress(ValueError, TypeError):  # it is no literal
+                    if ast.literal_eval(value) != space.get(name):
+                        return False
+    return True

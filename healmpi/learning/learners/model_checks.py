@@ -18,10 +18,10 @@ Installed packages and the standard library are left out, since their caches do 
 from __future__ import annotations
 
 import ast
+import dis
 import functools
 import hashlib
-import io
-import logging
+import itertools
 import pickle
 import random
 import sys
@@ -29,7 +29,7 @@ import types
 import weakref
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from pathlib import Path, PurePath
+from pathlib import Path
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -44,7 +44,9 @@ from healmpi.learning.model import CustomModel, shape_of
 from healmpi.learning.models.flat import FlatModel
 from healmpi.learning.targets import IGNORED
 from healmpi.learning.task import Task
-from healmpi.plugins import global_generators
+from healmpi.plugins import digests, global_generators
+from healmpi.plugins.digests import is_installed
+from healmpi.plugins.finding import file_source
 from healmpi.settings import UsageError, error_text, plural
 
 SEEDS = (1, 2, 3, 4)
@@ -390,15 +392,9 @@ PLAIN = (
     *(type(None), bool, int, float, complex, str, bytes, bytearray),
     *(torch.dtype, torch.device, torch.Size),
 )
-LIBRARIES = {"torch", "numpy", "healmpi"} | set(sys.stdlib_module_names)
-INSTALLED = {"site-packages", "dist-packages"}
-"""Folders of installed packages."""
 TENSORS = {"_parameters", "_buffers", "_modules", "training"}
-STATELESS = (
-    *(types.ModuleType, weakref.ref, RemovableHandle),
-    *(logging.Logger, logging.Handler, io.IOBase),
-)
-"""Types whose contents are not hashed.
+STATELESS = (types.ModuleType, weakref.ref, RemovableHandle)
+"""Types whose contents are not hashed, like those of `digests.is_display`.
 
 Changes to them affect no result. Python modules are the exception: `_Hasher._enter_file` visits
 those of their attributes that a function uses.
@@ -410,10 +406,11 @@ def _attribute_hashes(module: nn.Module) -> dict[str, str]:
 
     A hash covers everything that the attribute refers to. Buffers and parameters are left out.
     """
-    found, custom = {}, _custom_names()
+    found, custom = {}, _custom_names() | _session_names(module).used
+    arrays: dict[int, tuple[Any, bytes]] = {}
     for path, part in module.named_modules():
         for name, value in _attributes(part, custom):
-            found[f"{path}.{name}" if path else name] = _Hasher().digest(value)
+            found[f"{path}.{name}" if path else name] = _Hasher(arrays).digest(value)
     return found
 
 
@@ -463,7 +460,7 @@ def _attributes(part: nn.Module, custom: frozenset[str]) -> Iterator[tuple[str, 
 
 def _custom_files() -> set[str]:
     """The files of all loaded modules that are not installed; '' for a module without a file."""
-    return {_file_of(name) for name in [*sys.modules] if not _installed(name)}
+    return {_file_of(name) for name in [*sys.modules] if not is_installed(name)}
 
 
 def _file_of(module: str) -> str:
@@ -478,22 +475,14 @@ def _custom_names() -> frozenset[str]:
 def _counters(module: nn.Module) -> set[str]:
     """The dotted names of numbers that are counted, as in `self.calls += 1`, but never read.
 
-    They cannot affect results. There are none if some source is unknown, as in a notebook.
+    They cannot affect results. There are none if some code is compiled to machine code.
     """
-    code = [
-        one
-        for part in module.modules()
-        for one in (
-            *type(part).__mro__[:-1],
-            *part._forward_pre_hooks.values(),
-            *part._forward_hooks.values(),
-            *filter(callable, vars(part).values()),
-        )
-    ]
-    files, custom = {_file_of(getattr(one, "__module__", "")) for one in code}, _custom_files()
+    files = {_file_of(one) for one in _homes(module) if not _is_session(one)}
     if not all(file.endswith(".py") for file in files):
         return set()
-    unread = set[str]().union(*(_names_in(file).counted for file in custom))
+    custom, session = _custom_files(), _session_names(module)
+    unread = set(session.counted).union(*(_names_in(file).counted for file in custom))
+    unread -= session.read
     for file in files | custom:
         unread -= _names_in(file).read if file in custom else _names_in(file).used
     return {
@@ -504,6 +493,25 @@ def _counters(module: nn.Module) -> set[str]:
     }
 
 
+def _homes(module: nn.Module) -> set[str]:
+    """The Python modules of a network's classes, hooks and functions."""
+    return {
+        getattr(one, "__module__", None) or "builtins"
+        for part in module.modules()
+        for one in (
+            *type(part).__mro__[:-1],
+            *part._forward_pre_hooks.values(),
+            *part._forward_hooks.values(),
+            *filter(callable, vars(part).values()),
+        )
+    }
+
+
+def _is_session(module: str) -> bool:
+    """Whether a module may have code that is in no file, as a notebook has."""
+    return module == "__main__" or not (is_installed(module) or _file_of(module))
+
+
 class _Names(NamedTuple):
     """Names of attributes in a file. Strings count as read, since `getattr` may take them."""
 
@@ -512,14 +520,37 @@ class _Names(NamedTuple):
     counted: frozenset[str] = frozenset()
 
 
-@functools.cache
+def _session_names(module: nn.Module) -> _Names:
+    """Like `_names_in`, for the compiled code that a network of a session can reach."""
+    if not any(map(_is_session, _homes(module))):
+        return _Names()
+    used, read, counted = set[str](), set[str](), set[str]()
+    for function in digests.functions_in([(type(one), vars(one)) for one in module.modules()]):
+        for code in digests.codes_in(function.__code__):
+            used.update(code.co_names)
+            read.update(one for one in code.co_consts if isinstance(one, str))
+            for before, step in itertools.pairwise(dis.get_instructions(code)):
+                if step.opname in ("LOAD_ATTR", "LOAD_METHOD"):
+                    # `self.calls += 1` copies `self` before it loads the attribute.
+                    (counted if before.opname == "COPY" else read).add(step.argval)
+    return _Names(frozenset(used | read), frozenset(read), frozenset(counted))
+
+
 def _names_in(file: str) -> _Names:
     path = Path(file)
-    if path.suffix != ".py" or not path.is_file():
+    return _parsed(path, file_source(path).sha256) if path.suffix == ".py" else _Names()
+
+
+@functools.cache
+def _parsed(path: Path, sha256: str) -> _Names:
+    """sha256: it changes if the file is edited between two runs of a process."""
+    try:
+        tree = ast.parse(path.read_bytes())
+    except (OSError, SyntaxError):  # it was removed or edited after it was imported
         return _Names()
     used, read, counted = set[str](), set[str](), set[str]()
     defining: set[ast.AST] = set()
-    for one in ast.walk(ast.parse(path.read_bytes())):  # parents come first
+    for one in ast.walk(tree):  # parents come first
         if isinstance(one, ast.Call) and getattr(one.func, "attr", "") == "register_buffer":
             defining.update(one.args[:1])
         elif isinstance(one, ast.Attribute):
@@ -546,31 +577,32 @@ def _computed(part: nn.Module) -> set[str]:
 
 
 def _declared(kind: type) -> dict[str, Any]:
-    """Attributes and methods that a class declares itself, without those that Python adds."""
+    """Attributes and methods that a class declares itself, without those that Python adds.
+
+    The constructor of a module is left out. It may read large globals, such as the training data,
+    and all that it keeps of them is in the attributes.
+    """
     return {
         name: value
         for name, value in vars(kind).items()
         if not name.startswith("__") or isinstance(value, types.FunctionType)
+        if name != "__init__" or not issubclass(kind, nn.Module)
     }
 
 
 def _of_library(one: Any) -> bool:
     """Whether a class or function belongs to an installed package or the standard library."""
-    return _installed(getattr(one, "__module__", None) or "builtins")
-
-
-@functools.cache
-def _installed(module: str) -> bool:
-    if module.split(".")[0] in LIBRARIES:
-        return True
-    file = getattr(sys.modules.get(module), "__file__", None) or ""
-    return not INSTALLED.isdisjoint(PurePath(file).parts)
+    return is_installed(getattr(one, "__module__", None))
 
 
 class _Hasher:
-    """Computes one hash of an object and everything that it refers to."""
+    """Computes one hash of an object and everything that it refers to.
 
-    def __init__(self) -> None:
+    - arrays: by id, tensors and arrays whose memory was hashed just now, and their hashes
+    """
+
+    def __init__(self, arrays: dict[int, tuple[Any, bytes]] | None = None) -> None:
+        self._arrays = {} if arrays is None else arrays
         self._hash = hashlib.blake2b(digest_size=16)
         self._seen: dict[int, Any] = {}  # keeps the objects alive, so that no id is used twice
         self._files: set[str] = set()
@@ -595,10 +627,10 @@ class _Hasher:
     def _enter(self, value: Any) -> None:
         if isinstance(value, torch.Tensor):
             self._add(value.dtype, tuple(value.shape))
-            self._hash.update(_bytes_of(value))
+            self._add_memory(value, _bytes_of)
         elif isinstance(value, np.ndarray) and not value.dtype.hasobject:
             self._add(value.dtype.str, value.shape)
-            self._hash.update(value.tobytes())
+            self._add_memory(value, np.ndarray.tobytes)
         elif isinstance(value, dict):
             self._all(item for pair in value.items() for item in pair)
         elif isinstance(value, set | frozenset):
@@ -608,6 +640,11 @@ class _Hasher:
             self._all(value)
         elif not self._enter_generator(value):
             self._enter_code(value)
+
+    def _add_memory(self, value: Any, bytes_of: Callable[[Any], bytes]) -> None:
+        if id(value) not in self._arrays:
+            self._arrays[id(value)] = value, hashlib.blake2b(bytes_of(value)).digest()
+        self._hash.update(self._arrays[id(value)][1])
 
     def _enter_generator(self, value: Any) -> bool:
         if isinstance(value, torch.Generator):
@@ -624,7 +661,7 @@ class _Hasher:
 
     def _enter_code(self, value: Any) -> None:
         """Visit what a function captures and uses, or what a class or object contains."""
-        if isinstance(value, STATELESS):
+        if isinstance(value, STATELESS) or digests.is_display(value):
             return
         if isinstance(value, types.MethodType):
             self._all((value.__self__, value.__func__))
@@ -650,7 +687,9 @@ class _Hasher:
         self._all(cell.cell_contents for cell in cells if cell != types.CellType())
         self._all((function.__defaults__, function.__kwdefaults__, vars(function)))
         names, spaces = _names(function.__code__), function.__globals__
-        self._all(spaces[name] for name in names if name in spaces)
+        # An attribute, as in `x.data`, is not the global of the same name.
+        used = digests.global_names(function.__code__)
+        self._all(spaces[name] for name in used if name in spaces)
         for name in names:
             # If the name is not a global, an import inside the function may have defined it.
             self._enter_file(spaces.get(name, sys.modules.get(name)), names)
@@ -658,7 +697,7 @@ class _Hasher:
     def _enter_file(self, other: Any, names: list[str]) -> None:
         """Visit what `names` refer to in another custom file, as in `counters.calls`."""
         name = other.__name__ if isinstance(other, types.ModuleType) else ""
-        if not name or name in self._files or _installed(name):
+        if not name or name in self._files or is_installed(name):
             return
         self._files.add(name)
         for name in names:

@@ -7,13 +7,17 @@ what is there. So the network keeps the true values, and ignores these places.
 from __future__ import annotations
 
 import ast
+import dis
 import functools
 import inspect
 import textwrap
 from collections.abc import Callable, Iterator, Mapping
-from typing import TYPE_CHECKING, Any
+from types import CodeType
+from typing import TYPE_CHECKING, NamedTuple
 
 import numpy as np
+
+from healmpi.plugins.digests import codes_in
 
 if TYPE_CHECKING:
     import torch
@@ -25,6 +29,8 @@ LARGEST = 1e6
 Models with infinity are rejected, a sum of huge numbers overflows, and their rounding errors would
 dominate the distances between models.
 """
+
+_ATTRIBUTES = ("LOAD_ATTR", "LOAD_METHOD")
 
 
 class Constants:
@@ -108,21 +114,55 @@ def _written_names(module: nn.Module) -> set[str]:
         name = waiting.pop()
         methods = [vars(kind).get(name) for kind in kinds]
         for method in filter(inspect.isfunction, methods):
-            for node in _syntax(method):
-                written.update(*map(_attributes, _targets(node)))
-                if isinstance(node, ast.Attribute) and node.attr not in seen:
-                    seen.add(node.attr)
-                    waiting.append(node.attr)
+            found = _uses(getattr(inspect.unwrap(method), "__code__", method.__code__))
+            written |= found.written
+            waiting += found.mentioned - seen
+            seen |= found.mentioned
     return written
 
 
-@functools.cache
-def _syntax(function: Callable[..., Any]) -> list[ast.AST]:
-    """All nodes of a function's syntax tree; none if its source is not available."""
+class _Uses(NamedTuple):
+    """The attributes that a function mentions, and those of them that it changes in place."""
+
+    mentioned: set[str]
+    written: set[str]
+
+
+@functools.lru_cache(maxsize=1024)
+def _uses(code: CodeType) -> _Uses:
     try:
-        return list(ast.walk(ast.parse(textwrap.dedent(inspect.getsource(function)))))
-    except (OSError, SyntaxError):
-        return []
+        nodes = list(ast.walk(ast.parse(textwrap.dedent(inspect.getsource(code)))))
+    except OSError:  # there is no source, as with `python -c`
+        mentioned = {name for one in codes_in(code) for name in one.co_names}
+        return _Uses(mentioned, {name for one in codes_in(code) for name in _written_by(one)})
+    except SyntaxError:
+        nodes = []
+    written = {name for node in nodes for one in _targets(node) for name in _attributes(one)}
+    return _Uses({node.attr for node in nodes if isinstance(node, ast.Attribute)}, written)
+
+
+def _written_by(code: CodeType) -> Iterator[str]:
+    """What `_targets` and `_attributes` find in source, for compiled code.
+
+    All attributes of `self.mean.data[0]` start at the same place in the source as the whole.
+    """
+    steps = [
+        (step, (step.positions.lineno, step.positions.col_offset))
+        for step in dis.get_instructions(code)
+        if step.positions and step.opname != "EXTENDED_ARG"
+    ]
+    for number, (step, start) in enumerate(steps):
+        constant = code.co_consts[step.arg or 0] if step.opcode in dis.hasconst else None
+        if isinstance(constant, tuple) and constant[-1:] == ("out",):  # names of arguments
+            start = steps[number - 1][1]
+        elif not (
+            step.opname in ("STORE_SUBSCR", "STORE_SLICE")
+            or (step.opname == "BINARY_OP" and step.argrepr.endswith("="))
+            or (step.opname in _ATTRIBUTES and step.argval.endswith("_"))
+        ):
+            continue
+        before = (one for one, place in steps[:number] if place == start)
+        yield from (one.argval for one in before if one.opname in _ATTRIBUTES)
 
 
 def _targets(node: ast.AST) -> list[ast.expr]:
