@@ -35,6 +35,8 @@ DISPLAYS = {"IPython", "ipykernel", "ipywidgets", "matplotlib", "tqdm", "logging
 """Packages whose objects show or carry things. What they contain affects no result."""
 
 _PLAIN = (type(None), bool, int, float, complex, str, bytes, bytearray)
+_HANDLES = "torch.utils.hooks"
+"""The module of the handles of hooks, which torch numbers across the process."""
 _FILLERS = {"NOP", "EXTENDED_ARG", "PUSH_NULL", "NOT_TAKEN"}
 """Instructions that depend on the layout of the source, or on what else its file contains."""
 
@@ -142,7 +144,7 @@ def _parts(value: Any) -> Iterable[Any]:
         return [value.func]
     if isinstance(value, classmethod | staticmethod):
         return [value.__wrapped__]
-    if is_display(value) or isinstance(value, weakref.ref):
+    if is_display(value) or isinstance(value, weakref.ref) or type(value).__module__ == _HANDLES:
         return []
     return _parts_of_array(value) if _is_array(value) else _parts_of_instance(value)
 

@@ -1,22 +1,28 @@
-"""Writes the network of a finished run for use without healmpi."""
+"""Rebuilds the network of a finished run, and writes it for use without healmpi."""
 
 from __future__ import annotations
 
 from dataclasses import fields
+from itertools import chain
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from healmpi.config.configuration import Config
 from healmpi.learning import uncorrected_data
 from healmpi.learning.learners.options import LearnerSettings
 from healmpi.learning.models import files
+from healmpi.learning.models.huggingface import pad_tokens
 from healmpi.learning.models.huggingface.folders import Folder
 from healmpi.learning.models.huggingface.model import HuggingFace
+from healmpi.plugins import global_generators
 from healmpi.results import final_models
 from healmpi.runs.preparation import without_clock
 from healmpi.runs.process import note
 from healmpi.runs.stored_config import rebuilt
 from healmpi.settings import UsageError
+
+if TYPE_CHECKING:
+    from torch import nn
 
 PROBLEMS = {"regression": "regression", "multi-label": "multi_label_classification"}
 """Tasks for which transformers needs a `problem_type` to choose its loss and activation."""
@@ -36,6 +42,48 @@ def export(results: Path, out: Path, node: int | None, force: bool) -> str:
     if out.exists() and not force:
         raise UsageError("-o", str(out), "the file exists already; --force replaces it")
     model = final_models.read(results, node)
+    config, learner = _loaded(results, model)
+    (found,) = learner.evaluate([model.vector])
+    main = learner.task.scores[0]
+    score = found.scores[0] if found.scores else found.accuracy
+    facts = files.facts_of(learner.dataset) | learner.task.facts() | {main.name: score}
+    is_pretrained = isinstance(config.chosen.model, HuggingFace) and not out.suffix
+    if is_pretrained:
+        learner.flat.module.config.problem_type = PROBLEMS.get(config.task.name)
+    files.write(out, learner.flat.module, facts)
+    if is_pretrained:
+        for path in Folder.named(config.chosen.model.settings.pretrained).tokenizer_files():
+            (out / path.name).write_bytes(path.read_bytes())
+    part = "validation" if config.data.validation_fraction else "test"
+    return f"wrote {out}: {model.origin}, {main.name} {score:.4g} on the {part} samples"
+
+
+def network_of(results: Path, node: int | None = None) -> nn.Module:
+    """Return the final network of a run, on the CPU and in evaluation mode.
+
+    The objects of a Python session that the run has used must be offered again
+    (`plugins.objects.offered`).
+
+    - node: as for `export`
+
+    Raises UsageError and ResultsError.
+    """
+    with global_generators.isolated():
+        config, learner = _loaded(results, final_models.read(results, node))
+        # The learner's own network has hooks, and its tensors share one vector.
+        data, trained = learner.dataset, learner.flat.module
+        network = config.chosen.model.build(data.input_shape, learner.task.outputs(data))
+    values = dict(chain(trained.named_parameters(), trained.named_buffers()))
+    for name, one in chain(network.named_parameters(), network.named_buffers()):
+        one.detach().copy_(values[name].detach())
+    if (inner := pad_tokens.network_in(network)) is not None:
+        for pad in pad_tokens.configured(pad_tokens.network_in(trained), "pad")[:1]:
+            pad_tokens.configure(inner, pad)
+    return network.eval()
+
+
+def _loaded(results: Path, model: final_models.FinalModel) -> tuple[Config, Any]:
+    """The configuration of the run, and a serial learner whose network holds the model."""
     with uncorrected_data.reading(model.computation is None) as doubts:
         config = _config(results, model)
         if isinstance(config.chosen.model, HuggingFace):
@@ -53,19 +101,7 @@ def export(results: Path, out: Path, node: int | None, force: bool) -> str:
     learner.flat.constants.adopt(model.vector)
     learner.staging.put(model.vector)
     learner.flat.reset_others()
-    (found,) = learner.evaluate([model.vector])
-    main = learner.task.scores[0]
-    score = found.scores[0] if found.scores else found.accuracy
-    facts = files.facts_of(learner.dataset) | learner.task.facts() | {main.name: score}
-    is_pretrained = isinstance(config.chosen.model, HuggingFace) and not out.suffix
-    if is_pretrained:
-        learner.flat.module.config.problem_type = PROBLEMS.get(config.task.name)
-    files.write(out, learner.flat.module, facts)
-    if is_pretrained:
-        for path in Folder.named(config.chosen.model.settings.pretrained).tokenizer_files():
-            (out / path.name).write_bytes(path.read_bytes())
-    part = "validation" if config.data.validation_fraction else "test"
-    return f"wrote {out}: {model.origin}, {main.name} {score:.4g} on the {part} samples"
+    return config, learner
 
 
 def _config(results: Path, model: final_models.FinalModel) -> Config:
