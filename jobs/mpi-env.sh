@@ -7,7 +7,7 @@ export OMPI_MCA_btl="${OMPI_MCA_btl:-^ofi}"
 # Without these, waiting ranks of MPICH never yield a core that they share.
 export MPIR_CVAR_CH4_PROGRESS_THROTTLE=true MPIR_CVAR_CH4_PROGRESS_THROTTLE_NO_PROGRESS_COUNT=1
 # Print MPI variables that a site or another program has set. They remain in effect, and are a
-# frequent cause of runs that fail immediately (docs/clusters.md).
+# frequent cause of runs that fail immediately (docs/troubleshooting.md).
 env | while IFS='=' read -r name value; do
     case "$name=$value" in
         OMPI_MCA_btl=^ofi | PRTE_MCA_rmaps_default_mapping_policy=* | MPIR_CVAR_CH4_PROGRESS_THROTTLE*) ;;

@@ -34,5 +34,5 @@ host_mpi="${HEALMPI_HOST_MPI:-/opt/openmpi}"
 host_libmpi="${HEALMPI_HOST_LIBMPI:-$host_mpi/lib/libmpi.so}"
 
 # healmpi opens HDF5 files without locks. Other programs need this on file systems that have no
-# locks (docs/clusters.md).
+# locks (docs/troubleshooting.md).
 # export HDF5_USE_FILE_LOCKING=FALSE

@@ -4,7 +4,7 @@
     check(file, path, ...)   checks all objects and digests; Damage names the first wrong one
     seal(file)               gives each dataset an attribute `sha256`, and the root `root_sha256`
 
-docs/results.md contains the exact recipe of the digests. Objects are checked before any number is
+docs/examples/digests.py is the exact recipe of the digests. Objects are checked before any number is
 read, so that no other file is read and no memory is allocated for data that do not exist.
 """
 
