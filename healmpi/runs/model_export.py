@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import fields
 from itertools import chain
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from healmpi.config.configuration import Config
 from healmpi.learning import uncorrected_data
@@ -20,9 +20,6 @@ from healmpi.runs.preparation import without_clock
 from healmpi.runs.process import note
 from healmpi.runs.stored_config import rebuilt
 from healmpi.settings import UsageError
-
-if TYPE_CHECKING:
-    from torch import nn
 
 PROBLEMS = {"regression": "regression", "multi-label": "multi_label_classification"}
 """Tasks for which transformers needs a `problem_type` to choose its loss and activation."""
@@ -58,8 +55,8 @@ def export(results: Path, out: Path, node: int | None, force: bool) -> str:
     return f"wrote {out}: {model.origin}, {main.name} {score:.4g} on the {part} samples"
 
 
-def network_of(results: Path, node: int | None = None) -> nn.Module:
-    """Return the final network of a run, on the CPU and in evaluation mode.
+def network_of(results: Path, node: int | None = None) -> Any:
+    """Return the final network of a run as a torch module, on the CPU and in evaluation mode.
 
     The objects of a Python session that the run has used must be offered again
     (`plugins.objects.offered`).

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from healmpi.engine.guard import RunFailed
+from healmpi.plugins.objects import is_of_session
 from healmpi.results.schema import ResultsError
 from healmpi.settings import Misuse, UsageError
 from healmpi.transport.interface import FOLDER_S, Job, is_of_mpi
@@ -111,6 +112,11 @@ class Ranks:
                 here, there = mine.get(name, "nothing"), first.get(name, "nothing")
                 if here != there:
                     allowed = f"expected the same on every rank: rank {rank} has {here!r}, but rank 0 has {there!r}"
+                    if is_of_session(here):
+                        allowed += (
+                            "; a variable that its code uses differs between the ranks, as it does "
+                            "if it comes from the clock or from random numbers without a seed"
+                        )
                     raise Refused(str(UsageError(name, here, allowed)))
 
     def refuse_together(self) -> contextlib.AbstractContextManager[None]:
