@@ -89,14 +89,14 @@ def _run(given: list[str]) -> int:
 def _command(given: list[str]) -> int:
     name = given[0] if given else ""
     try:
-        if name in _COMMANDS:
+        if name and name in COMMANDS:
             try:
-                return _execute(f"healmpi-report {name}", *_COMMANDS[name], given[1:])
+                return _execute(name, given[1:])
             except _BadArguments:
                 # In `healmpi-report bench -o report`, `bench` may be a folder with results.
                 if not Path(name).is_dir():
                     raise
-        return _execute("healmpi-report", _add_report, _report, given)
+        return _execute("", given)
     except _BadArguments as error:
         print(f"healmpi-report: {error}; see --help", file=sys.stderr)
         raise SystemExit(USAGE) from None
@@ -113,20 +113,22 @@ class _Parser(argparse.ArgumentParser):
         raise _BadArguments(message)
 
 
-def _execute(
-    program: str,
-    add_options: Callable[[argparse.ArgumentParser], None],
-    run: Callable[[argparse.Namespace], int],
-    given: Sequence[str],
-) -> int:
-    parser = _Parser(prog=program)
-    parser.add_argument("-q", "--quiet", action="store_true", help="no progress on stderr")
+def parser(command: str) -> argparse.ArgumentParser:
+    """Return the parser of one of COMMANDS."""
+    made = _Parser(prog=f"healmpi-report {command}".strip())
+    made.add_argument("-q", "--quiet", action="store_true", help="no progress on stderr")
     version = f"healmpi-report {with_commit(__version__)}"
-    parser.add_argument("--version", action="version", version=version)
-    add_options(parser)
-    options = parser.parse_args(given)
+    made.add_argument("--version", action="version", version=version)
+    add_options, _ = COMMANDS[command]
+    add_options(made)
+    return made
+
+
+def _execute(command: str, given: Sequence[str]) -> int:
+    options = parser(command).parse_args(given)
     from healmpi_analysis.source import verification
 
+    _, run = COMMANDS[command]
     with verification(not vars(options).pop("no_verify", False)):
         return run(options)
 
@@ -317,12 +319,14 @@ def _bench(options: argparse.Namespace) -> int:
     return OK
 
 
-_COMMANDS = {
+COMMANDS = {
+    "": (_add_report, _report),
     "compare": (_add_compare, _compare),
     "published": (_add_published, _published),
     "export": (_add_export, _export),
     "bench": (_add_bench, _bench),
 }
+"""First argument -> what adds its options, and what executes it. The report itself has no name."""
 
 
 def _write(path: Path, content: bytes, *, keep: bool = False) -> None:

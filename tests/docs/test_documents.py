@@ -1,4 +1,4 @@
-"""The documents show valid commands and links. tests/support/documents.py runs all commands."""
+"""The documents show valid commands. tests/support/documents.py runs all of them."""
 
 import re
 import shlex
@@ -65,29 +65,6 @@ def test_the_files_and_names_in_the_design_page_exist(path, name):
         assert re.search(
             rf"(def|class) {part}\b|^{part}\b.* = ", found.read_text(encoding="utf-8"), re.MULTILINE
         ), f"{path} has no {part}"
-
-
-def headings(text: str) -> set[str]:
-    """Return the anchors that GitHub gives to the headings of a page."""
-    titles = re.findall(
-        r"^#+ (.*)$", re.sub(r"^```.*?^```", "", text, flags=re.DOTALL | re.MULTILINE), re.MULTILINE
-    )
-    return {re.sub(r"[^\w\- ]", "", title.strip().lower()).replace(" ", "-") for title in titles}
-
-
-@pytest.mark.parametrize("document", DOCUMENTS)
-def test_links_lead_to_files_and_headings_that_exist(document):
-    broken = []
-    for link in re.findall(
-        r"\]\((?!https?:)([^)\s]+)\)", (ROOT / document).read_text(encoding="utf-8")
-    ):
-        name, _, heading = link.partition("#")
-        page = (ROOT / document).parent / name if name else ROOT / document
-        if not page.exists() or (
-            heading and heading not in headings(page.read_text(encoding="utf-8"))
-        ):
-            broken.append(link)
-    assert broken == []
 
 
 def test_suites_that_take_hours_are_only_listed():

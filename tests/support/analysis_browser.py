@@ -16,7 +16,7 @@ BROWSERS, DRIVERS = (
 )
 QUIET = (
     "--headless=new", "--no-sandbox", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking",
-    "--disable-component-update", "--disable-sync", "--disable-dev-shm-usage", "--allow-file-access-from-files",
+    "--disable-component-update", "--disable-sync", "--disable-dev-shm-usage", "--host-resolver-rules=MAP * ~NOTFOUND , EXCLUDE 127.0.0.1",
 )  # fmt: skip
 
 
@@ -25,8 +25,11 @@ def _found(names: tuple[str, ...]) -> str | None:
 
 
 @contextlib.contextmanager
-def browser(profile: Path) -> Iterator:
-    """Start a Chromium with selenium and an empty profile. Skip the test if either is missing."""
+def browser(profile: Path, *, file_access: bool = True) -> Iterator:
+    """Start a Chromium with selenium and an empty profile. Skip the test if either is missing.
+
+    file_access: scripts of a page from disk may read other files, which a reader's browser forbids.
+    """
     webdriver = pytest.importorskip("selenium.webdriver", reason="selenium is not installed")
     program, driver = _found(BROWSERS), _found(DRIVERS)
     if program is None or driver is None:
@@ -39,6 +42,8 @@ def browser(profile: Path) -> Iterator:
     options.binary_location = program
     for flag in (*QUIET, f"--user-data-dir={profile}"):
         options.add_argument(flag)
+    if file_access:
+        options.add_argument("--allow-file-access-from-files")
     options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
     # The driver runs on this machine, so it must not be reached through a proxy.
     with contextlib.suppress(KeyError):

@@ -1,0 +1,99 @@
+# The manual as a site, in build/site. It needs no server, and loads nothing from other hosts.
+#   mkdocs build -f docs/site/mkdocs.yml
+# Paths in `nav` start at the top of the repository (pages.py).
+site_name: healmpi
+site_description: Benchmarks decentralized learning under node failures, over MPI
+docs_dir: assets
+site_dir: ../../build/site
+use_directory_urls: false
+watch: [.., ../../README.md, ../../CONTRIBUTING.md, ../../CHANGELOG.md]
+hooks: [pages.py, dialect.py, offline.py]
+
+strict: true
+validation:
+  omitted_files: warn
+  absolute_links: warn
+  unrecognized_links: warn
+  anchors: warn
+
+nav:
+  - Start:
+      - Overview: README.md
+      - A first experiment: docs/guide.md
+  - Concepts:
+      - Algorithms: docs/algorithms.md
+      - Clocks: docs/clocks.md
+      - Transcripts: docs/transcripts.md
+  - How to:
+      - Your algorithm: docs/extending.md
+      - Recipes: docs/recipes.md
+      - Faults: docs/faults.md
+      - Ledger: docs/ledger.md
+      - Compare: docs/analysis.md
+      - Compare in a notebook: docs/answers.ipynb
+      - Clusters: docs/clusters.md
+      - Benchmark the network: docs/bench.md
+  - Results:
+      - The contest: docs/contest.md
+      - Findings: docs/findings.md
+      - Reproduction:
+          - All claims: docs/reproduction.md
+          - Spambase: docs/reproduction/spambase.md
+          - MNIST: docs/reproduction/mnist.md
+          - Digits: docs/reproduction/digits.md
+          - Elevator: docs/reproduction/elevator.md
+      - Performance: docs/performance.md
+  - Reference:
+      - Commands: docs/commands.md
+      - Options: docs/reference.md
+      - Python: docs/api.md
+      - The results file: docs/results.md
+      - Other file formats: docs/formats.md
+      - Rules: docs/rules.md
+  - Develop:
+      - Design: docs/design.md
+      - Contributing: CONTRIBUTING.md
+      - Changelog: CHANGELOG.md
+
+theme:
+  name: material
+  font: false  # the default loads fonts from another host
+  logo: hub.svg
+  favicon: hub.svg
+  features: [navigation.sections, navigation.footer, content.code.copy, search.highlight]
+  palette:
+    - media: "(prefers-color-scheme: light)"
+      scheme: default
+      toggle: {icon: material/weather-night, name: Dark colours}
+    - media: "(prefers-color-scheme: dark)"
+      scheme: slate
+      toggle: {icon: material/weather-sunny, name: Light colours}
+extra_css: [style.css]
+extra:
+  generator: false
+
+markdown_extensions:
+  - toc: {permalink: true, toc_depth: 3}
+  - pymdownx.highlight
+  - pymdownx.superfences
+
+plugins:
+  # `crash_hubs` also finds `faults.crash_hubs`.
+  - search: {separator: '[\s\-,:=()\[\]"/]+|\.(?!\d)'}
+  - mkdocstrings:
+      enable_inventory: false
+      handlers:
+        python:
+          paths: [../.., ../../analysis]
+          options:
+            allow_inspection: false  # read the source, and import nothing
+            docstring_style: null
+            filters: ["!^_"]
+            heading_level: 3
+            line_length: 72
+            members_order: source
+            merge_init_into_class: true
+            separate_signature: true
+            show_root_heading: true
+            show_signature_annotations: true
+            show_source: false
