@@ -109,7 +109,7 @@ class FlatModel:
         names = constant_names(self.module, step)
         self.vector.copy_(before)
         self.gradient.zero_()
-        self._counts = dict.fromkeys(self._counts, 0)
+        self._counts |= dict.fromkeys(self._counts, 0)
         found = {}
         for name in names:
             buffer, start = buffers[name], int(buffers[name].storage_offset())
@@ -150,10 +150,9 @@ class FlatModel:
         """
         for name, parameter in self._trainable.items():
             self._counts[name] = 0
-            parameter.register_post_accumulate_grad_hook(functools.partial(self._count, name))
-
-    def _count(self, name: str, parameter: torch.Tensor) -> None:
-        self._counts[name] += 1
+            # A hook that referred to `self` would make a cycle that Python cannot collect.
+            count = functools.partial(_count, self._counts, name)
+            parameter.register_post_accumulate_grad_hook(count)
 
     def check_training(self, steps: int) -> None:
         """Raise UsageError if the module has not trained as `model_checks` expect.
@@ -224,6 +223,10 @@ class OtherBuffers:
         for buffers, name, buffer, first in self._first:
             buffers[name] = buffer
             buffer.copy_(first)
+
+
+def _count(counts: dict[str, int], name: str, parameter: torch.Tensor) -> None:
+    counts[name] += 1
 
 
 def _addresses(module: nn.Module) -> dict[str, int]:
