@@ -21,18 +21,21 @@ nav:
       - Overview: README.md
       - A first experiment: docs/guide.md
   - Concepts:
+      - Nodes, cycles and hubs: docs/concepts.md
       - Algorithms: docs/algorithms.md
       - Clocks: docs/clocks.md
       - Transcripts: docs/transcripts.md
   - How to:
+      - Your data: docs/data.md
+      - Your model: docs/models.md
       - Your algorithm: docs/extending.md
-      - Recipes: docs/recipes.md
       - Faults: docs/faults.md
       - Ledger: docs/ledger.md
       - Compare: docs/analysis.md
       - Compare in a notebook: docs/answers.ipynb
       - Clusters: docs/clusters.md
       - Benchmark the network: docs/bench.md
+      - Troubleshooting: docs/troubleshooting.md
   - Results:
       - The contest: docs/contest.md
       - Findings: docs/findings.md

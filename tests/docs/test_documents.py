@@ -31,7 +31,7 @@ def test_each_healmpi_command_in_the_documents_is_valid(where, command):
         dispatch.parser().parse_args(words[words.index("healmpi") + 1 :])
 
 
-@pytest.mark.parametrize("document", [one for one in DOCUMENTS if one != "docs/transcripts.md"])
+@pytest.mark.parametrize("document", DOCUMENTS)
 def test_commands_and_output_in_the_documents_fit_into_80_columns(document):
     """Programs are exempt, and error messages, which have one line each."""
     shown = [
