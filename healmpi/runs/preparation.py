@@ -35,7 +35,7 @@ from healmpi.learning.models.huggingface.pretrained import trains_embeddings
 from healmpi.learning.partition import checked, label_counts
 from healmpi.learning.splits import soundness
 from healmpi.machine import allocator
-from healmpi.messages import Kind
+from healmpi.messages import Kind, put_in_force
 from healmpi.node import Overlay
 from healmpi.overlay.static import Graph
 from healmpi.overlay.topology import Start
@@ -119,6 +119,8 @@ def prepare(config: Config, ranks: Ranks) -> Prepared:
     with ranks.refuse_together():
         config = config.with_owners()
         marks = _marks(config)
+    # Another cell of a notebook may have declared these kinds anew.
+    put_in_force(config.chosen.kinds)
     allocator.collect_rarely(not config.chosen.sources())
     ranks.check_same(marks)
     ranks.of_first(lambda: trackers.check(config))
