@@ -1,7 +1,8 @@
 """The interface of data sets, and functions that split, scale and check them. Uses only numpy.
 
 Samples stay in the type in which they are stored. Every rank loads the whole data set but trains on
-a small part of it, so only `Dataset.scaled` creates floats.
+a small part of it, so only `Dataset.scaled` creates floats. Samples may also be read only when they
+are needed (lazy_rows.py); their targets are always in memory.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ import numpy as np
 
 from healmpi import streams
 from healmpi.learning import uncorrected_data
+from healmpi.learning.lazy_rows import LazyRows, Samples, blocks, selected
 from healmpi.learning.splits.windows import Parts, split_windows
 from healmpi.learning.targets import CLASSES, IGNORED
 from healmpi.plugins.finding import path_of
@@ -113,6 +115,10 @@ class Data:
         """
         return ()
 
+    def digest(self) -> str:
+        """A SHA-256 in hexadecimal of samples that do not come from `files`; '': none."""
+        return ""
+
     def summary(self) -> str:
         """One line that describes the samples without loading them; '' if they must be loaded."""
         return ""
@@ -128,7 +134,7 @@ class Dataset:
 
     - train_x, test_x: images, uint8 or float32 [samples, rows, columns] or [samples, channels,
       rows, columns]; tokens, int64 [samples, positions], which are never scaled; else float32
-      [samples, features]
+      [samples, features]; LazyRows can stand for these arrays
     - train_y, test_y: targets, as the task needs them (targets.py): classes, int64 [samples] with
       0 <= y < classes; tokens, int64 [samples, positions], with IGNORED where none counts; or
       numbers, float32 [samples, ...]
@@ -153,12 +159,14 @@ class Dataset:
     - has_exact_labels: whether the user says that labels spelled almost alike are different classes
     - letters: if all features are one-hot columns, float32 [features]: a number for the text that
       each stands for, the same in all columns
+    - may_lack_channel: whether samples have two axes, and a custom network gets the first axis of
+      `input_shape` only if it fails without
     """
 
     name: str
-    train_x: np.ndarray
+    train_x: Samples
     train_y: np.ndarray
-    test_x: np.ndarray
+    test_x: Samples
     test_y: np.ndarray
     classes: int
     input_shape: tuple[int, ...]
@@ -179,6 +187,7 @@ class Dataset:
     is_drawn: bool = False
     has_exact_labels: bool = False
     letters: np.ndarray | None = None
+    may_lack_channel: bool = False
 
     def __post_init__(self) -> None:
         """Check the arrays. Raises ValueError."""
@@ -226,6 +235,16 @@ class Dataset:
                 if one.shape != x.shape or one.dtype.kind not in "biu" or one.min() < 0:
                     allowed = f"whole numbers from 0 in the shape of {part}_x, {x.shape}"
                     raise ValueError(f"{part}_extras must have {name!r}: {allowed}")
+
+    @property
+    def is_lazy(self) -> bool:
+        """Whether the training samples are read when they are needed."""
+        return isinstance(self.train_x, LazyRows)
+
+    @property
+    def has_lazy_part(self) -> bool:
+        """Whether the training samples or the test samples are lazy."""
+        return self.is_lazy or isinstance(self.test_x, LazyRows)
 
     @property
     def has_tokens(self) -> bool:
@@ -297,7 +316,7 @@ class Dataset:
             f"{len(self.test_y)} samples is not used"
         )
         kept = "input_shape", "mean", "std", "augment", "features", "origin", "is_running_text"
-        same = {name: getattr(self, name) for name in kept}
+        same = {name: getattr(self, name) for name in (*kept, "may_lack_channel")}
         source = f"{self.source}; {what}" if self.source else what
         return replace(found, **same, source=source, notes=self.notes).noting(*found.notes)
 
@@ -305,7 +324,7 @@ class Dataset:
         """A copy with only these test samples."""
         return replace(
             self,
-            test_x=self.test_x[rows],
+            test_x=selected(self.test_x, rows),
             test_y=self.test_y[rows],
             test_owners=None if self.test_owners is None else self.test_owners[rows],
             test_extras={name: one[rows] for name, one in self.test_extras.items()},
@@ -314,6 +333,11 @@ class Dataset:
     def noting(self, *notes: str) -> Dataset:
         """A copy with more notes. Empty and repeated ones are skipped."""
         return replace(self, notes=tuple(dict.fromkeys(filter(None, (*self.notes, *notes)))))
+
+    def with_scaling(self) -> Dataset:
+        """A copy that is scaled by the moments of its training samples, which are all read."""
+        mean, std = moments(self.train_x, per_feature=self.train_x.ndim == 2)
+        return replace(self, mean=mean, std=std)
 
     def without_scaling(self) -> Dataset:
         """A copy for which `scaled` leaves the values unchanged."""
@@ -390,7 +414,7 @@ def _line(text: str, source: str) -> str:
 
 def split(
     name: str,
-    x: np.ndarray,
+    x: Samples,
     y: np.ndarray,
     classes: int,
     test_fraction: float,
@@ -436,7 +460,8 @@ def split(
             train, test = _at_random(order, test_fraction, owners)
         else:
             train, test = parts.train, parts.test
-    found = dataset(name, x[train], y[train], x[test], y[test], classes, labels, source)
+    samples = selected(x, train), y[train], selected(x, test), y[test]
+    found = dataset(name, *samples, classes, labels, source)
     more = [{name: one[rows] for name, one in (extras or {}).items()} for rows in (train, test)]
     found = replace(
         found,
@@ -449,9 +474,9 @@ def split(
     return found if owners is None else found.owned_by(owner_names, owners[train], owners[test])
 
 
-def as_written(x: np.ndarray, letters: np.ndarray | None) -> np.ndarray:
+def as_written(x: Samples, letters: np.ndarray | None) -> Samples:
     """Samples with one number for each one-hot column. letters: as in Dataset."""
-    return x if letters is None else np.broadcast_to(letters, x.shape)[x > 0].reshape(len(x), -1)
+    return x if letters is None else np.broadcast_to(letters, x.shape)[x[:] > 0].reshape(len(x), -1)
 
 
 def _at_random(
@@ -480,17 +505,20 @@ def tested(samples: int, test_fraction: float) -> int:
 
 def dataset(
     name: str,
-    train_x: np.ndarray,
+    train_x: Samples,
     train_y: np.ndarray,
-    test_x: np.ndarray,
+    test_x: Samples,
     test_y: np.ndarray,
     classes: int,
     labels: Sequence[str] = (),
     source: str = "",
 ) -> Dataset:
-    """Create a data set from its two parts. The arguments are those of Dataset."""
+    """Create a data set from its two parts. The arguments are those of Dataset.
+
+    Lazy samples are not read, so they are scaled only after `Dataset.with_scaling`.
+    """
     images = train_x.ndim > 2
-    if train_x.dtype == np.int64:
+    if train_x.dtype == np.int64 or isinstance(train_x, LazyRows):
         mean, std = np.zeros((), np.float32), np.ones((), np.float32)
     else:
         mean, std = moments(train_x, per_feature=not images)
@@ -500,35 +528,34 @@ def dataset(
     )
 
 
-def moments(x: np.ndarray, per_feature: bool) -> tuple[np.ndarray, np.ndarray]:
+def moments(x: Samples, per_feature: bool) -> tuple[np.ndarray, np.ndarray]:
     """Mean and standard deviation, float32: [features], or scalars if `per_feature` is false.
 
     They are computed in float64, a block of rows at a time, since the data set can be large.
     """
-    rows = x.reshape(len(x), -1)
     if x.dtype == np.uint8 and not per_feature:
         # These sums are exact, so one pass over all bytes suffices.
         total = squares = 0
-        for first in range(0, len(rows), 256):
-            block = rows[first : first + 256].ravel().astype(np.float64)
+        for rows in blocks(x, 256):
+            block = rows.ravel().astype(np.float64)
             total, squares = total + int(block.sum()), squares + int(block @ block)
         mean = np.asarray(total / x.size)
         std = np.asarray(math.sqrt(x.size * squares - total**2) / x.size)
     else:
-        mean = _row_mean(rows, lambda block: block, per_feature)
-        std = np.sqrt(_row_mean(rows, lambda block: (block - mean) ** 2, per_feature))
+        mean = _row_mean(x, lambda block: block, per_feature)
+        std = np.sqrt(_row_mean(x, lambda block: (block - mean) ** 2, per_feature))
     # A constant feature carries no information. Dividing by 1 makes it 0 instead of NaN.
     std = np.where(std.astype(np.float32) > 0, std, 1.0)
     return mean.astype(np.float32), std.astype(np.float32)
 
 
 def _row_mean(
-    rows: np.ndarray, term: Callable[[np.ndarray], np.ndarray], per_feature: bool
+    x: Samples, term: Callable[[np.ndarray], np.ndarray], per_feature: bool
 ) -> np.ndarray:
-    total = np.zeros(rows.shape[1])
-    for first in range(0, len(rows), _ROWS_AT_ONCE):
-        total += term(rows[first : first + _ROWS_AT_ONCE].astype(np.float64)).sum(axis=0)
-    total /= len(rows)
+    total = np.zeros(math.prod(x.shape[1:]))
+    for rows in blocks(x, _ROWS_AT_ONCE):
+        total += term(rows.reshape(len(rows), -1).astype(np.float64)).sum(axis=0)
+    total /= len(x)
     return total if per_feature else np.asarray(total.mean())
 
 

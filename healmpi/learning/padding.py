@@ -17,6 +17,11 @@ _FEWEST_TEXTS, _SMALLEST_SHARE = 3, 0.05
 _EXCESS = 4
 """How many times their share must exceed that of the token elsewhere. In running text it is lower."""
 
+NOT_IN_LAZY_TOKENS = (
+    "this model needs the padding of the texts, which cannot be found in tokens that have random "
+    "transforms or are too many to be read at once"
+)
+
 
 def run_of(is_token: np.ndarray, side: str) -> np.ndarray:
     """Keep only the true values that reach the left or the right edge without a gap."""

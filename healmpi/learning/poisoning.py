@@ -7,9 +7,13 @@ share of samples with it are choices of healmpi, since they must suit any data s
 
 from __future__ import annotations
 
+import functools
+
 import numpy as np
 
+from healmpi.learning import lazy_rows
 from healmpi.learning.data import Dataset
+from healmpi.learning.lazy_rows import LazyRows, Samples
 
 FLIPPED, BACKDOOR = "flipped", "backdoor"
 """Ways to poison the samples of a job.
@@ -32,13 +36,15 @@ def with_trigger(dataset: Dataset, x: np.ndarray) -> np.ndarray:
     of the training set. In other data the last features are set to their maxima in the training
     set.
     """
-    found = x.copy()
+    found, train = x.copy(), dataset.train_x
+    if isinstance(train, LazyRows):
+        train = train.maxima
     if len(dataset.input_shape) > 1:
         rows, columns = (max(1, size // IMAGE_SHARE) for size in x.shape[-2:])
-        found[..., -rows:, -columns:] = dataset.train_x.max()
+        found[..., -rows:, -columns:] = train.max()
     else:
         last = max(1, x.shape[-1] // FEATURE_SHARE)
-        found[..., -last:] = dataset.train_x[..., -last:].max(axis=0)
+        found[..., -last:] = train[..., -last:].max(axis=0)
     return found
 
 
@@ -48,24 +54,33 @@ def poisoned(dataset: Dataset, indices: np.ndarray, how: str) -> tuple[np.ndarra
     - indices: the node's indices into the training samples
     - how: FLIPPED, BACKDOOR, or '' for the true samples
     """
-    x, y = dataset.train_x[indices], dataset.train_y[indices]
+    return poisoned_rows(dataset, dataset.train_x[indices], dataset.train_y[indices], how)
+
+
+def poisoned_rows(
+    dataset: Dataset, x: np.ndarray, y: np.ndarray, how: str, places: np.ndarray | None = None
+) -> tuple[np.ndarray, np.ndarray]:
+    """Some samples and labels of a node, poisoned. The arrays may be changed.
+
+    - places: the place of each among the node's samples; None: these are all, in their order
+    """
     if how == FLIPPED:
         return x, dataset.classes - 1 - y
     if how == BACKDOOR:
-        y[::2] = TARGET
-        x[::2] = with_trigger(dataset, x[::2])
+        rows = slice(None, None, 2) if places is None else places % 2 == 0
+        y[rows] = TARGET
+        x[rows] = with_trigger(dataset, x[rows])
     return x, y
 
 
-def backdoor_test_set(dataset: Dataset) -> tuple[np.ndarray, np.ndarray]:
+def backdoor_test_set(dataset: Dataset) -> tuple[Samples, np.ndarray]:
     """The test samples with the trigger, and labels that show whether the backdoor works.
 
     The label is TARGET. Samples whose true class is TARGET get another label, since predicting
     TARGET for them is no evidence of a backdoor.
     """
-    return with_trigger(dataset, dataset.test_x), np.where(
-        dataset.test_y == TARGET, dataset.classes - 1, TARGET
-    )
+    x = lazy_rows.changed(dataset.test_x, functools.partial(with_trigger, dataset))
+    return x, np.where(dataset.test_y == TARGET, dataset.classes - 1, TARGET)
 
 
 def backdoor_success(hits: np.ndarray, tested: np.ndarray) -> float:

@@ -22,6 +22,8 @@ from healmpi.config.sections import (
     TIMED,
 )
 from healmpi.faults import outages, plan, restarts
+from healmpi.learning.datasets.in_python import InPython
+from healmpi.learning.datasets.npz_file import Npz
 from healmpi.network import profiles
 from healmpi.network.machines import ABSENCES
 from healmpi.plugins.finding import path_of
@@ -80,7 +82,10 @@ def _check_clock(draft: Draft) -> None:
                     refuse_changed(draft.sections[title], name, no_time)
     for (title, name), (by, values) in EFFECT.items():
         section = draft.sections[title]
-        if getattr(section, by) not in values:
+        value = getattr(section, by)
+        if title == "data" and issubclass(draft.choices[title].chosen, InPython):
+            value = Npz.name
+        if value not in values:
             unless = f" unless {title}.{by} is {' or '.join(map(repr, values))}"
             refuse_changed(section, name, unless)
     faults = draft.sections["faults"]

@@ -22,6 +22,7 @@ from healmpi.config.resolution.draft import Draft, refuse_changed
 from healmpi.config.sections import DEFAULT_DATASET, UNSCALED
 from healmpi.learning.data import Data, located
 from healmpi.learning.datasets.csv.file import Csv
+from healmpi.learning.datasets.in_python import InPython
 from healmpi.learning.datasets.npz_file import Npz
 from healmpi.learning.datasets.text import Text
 from healmpi.learning.datasets.user_files import user_files
@@ -42,8 +43,13 @@ def resolve_data(draft: Draft) -> Data:
         name = _usual_data(draft)
     choice = draft.choose("data", DATASETS, Data, name, "dataset")
     draft.settle("data", choice, choice.settings, "dataset")
+    settings = located(choice.settings)
+    if issubclass(choice.chosen, InPython):
+        for option in ("file", "folder", "owner", "drop"):
+            refuse_changed(section, option, ", since the data are given in Python")
+        settings = pick(Npz.Settings, draft.sections)
     with choice.called(f"{choice.chosen.__name__}(settings)"):
-        data: Data = choice.chosen(located(choice.settings))
+        data: Data = choice.chosen(settings)
     data.unscaled = section.scaling == UNSCALED
     return data
 

@@ -16,17 +16,18 @@ objects are never loaded, so a file cannot run code.
 
 from __future__ import annotations
 
+import functools
 import re
 import zipfile
 import zlib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import ClassVar, NamedTuple
+from typing import Any, ClassVar, NamedTuple
 
 import numpy as np
 
-from healmpi.learning import uncorrected_data
+from healmpi.learning import lazy_rows, uncorrected_data
 from healmpi.learning.data import (
     EXTRAS,
     MASK,
@@ -51,6 +52,7 @@ from healmpi.learning.datasets.user_files import (
     in_order,
     owner_option,
 )
+from healmpi.learning.lazy_rows import LazyRows, Samples
 from healmpi.learning.targets import FLAGS, IGNORED, NUMBERS, TOKENS
 from healmpi.settings import Section, UsageError, option, plural
 
@@ -77,7 +79,7 @@ _CHANNELS = (1, 3, 4)  # usual numbers of channels
 _UNREADABLE = (OSError, EOFError, ValueError, RuntimeError, zipfile.BadZipFile, zlib.error)
 
 
-class _Pair(NamedTuple):
+class Names(NamedTuple):
     """Names of the arrays with samples, their labels, their owners, and EXTRAS; '': unknown."""
 
     x: str
@@ -91,6 +93,21 @@ class _Pair(NamedTuple):
     def extras(self) -> dict[str, str]:
         """The name in the file of each extra that it has."""
         return {kind: name for kind in EXTRAS if (name := getattr(self, kind))}
+
+
+class Read(NamedTuple):
+    """The arrays of a data set.
+
+    - pairs: the names of the arrays of each part
+    - arrays: the arrays by name; those of samples may be lazy
+    - left: names of unused arrays and files
+    - owners: names of the owners of files
+    """
+
+    pairs: list[Names]
+    arrays: dict[str, Any]
+    left: list[str]
+    owners: tuple[str, ...]
 
 
 class Npz(UserData):
@@ -129,12 +146,16 @@ class Npz(UserData):
     def load(self, seed: int) -> Dataset:
         """Load the samples: uint8 images keep their type, tokens become int64, the rest float32."""
         found = self.found()
-        pairs, arrays, left = self._read(found, labels_only=False)
-        owners, names = self._owners(pairs, arrays, found.owners)
+        read = Read(*self._read(found, labels_only=False), found.owners)
+        return self._from_arrays(self.name, read, seed)
+
+    def _from_arrays(self, name: str, read: Read, seed: int) -> Dataset:
+        pairs, arrays, left, _ = read
+        owners, names = self._owners(pairs, arrays, read.owners)
         x = [self._samples(pair, arrays) for pair in pairs]
         channels_last = self._channels_last(pairs[0].x, x[0])
         if channels_last:
-            x = [np.ascontiguousarray(np.moveaxis(part, -1, 1)) for part in x]
+            x = [lazy_rows.changed(part, _channels_first) for part in x]
         sizes = " and ".join(f"{p.x} has {one.shape[1:]}" for p, one in zip(pairs, x, strict=True))
         self.require(x[0].shape[1:] == x[-1].shape[1:], f"expected samples of equal shape; {sizes}")
         are_texts = self._are_tokens(pairs, x)
@@ -147,7 +168,7 @@ class Npz(UserData):
             y, labels = self._classes(pairs, y)
         x, classes = [part.x for part in parts], len(labels)
         if self.wanted == TOKENS:
-            classes = 1 + max(int(one.max()) for one in (*x, *y))
+            classes = 1 + max(int(one[:].max()) for one in (*x, *y))
 
         said = f"samples: {' and '.join(pair.x for pair in pairs)}"
         said += f", with {', '.join(pairs[0].extras)}" if are_texts and pairs[0].extras else ""
@@ -158,12 +179,12 @@ class Npz(UserData):
         said += f"; left out: {', '.join(left)}" if left else ""
         (x, origin), first, last = self._stored(pairs, x), parts[0], parts[-1]
         if len(pairs) == 2:
-            data = dataset(self.name, x[0], y[0], x[1], y[1], classes, labels, said)
+            data = dataset(name, x[0], y[0], x[1], y[1], classes, labels, said)
             data = replace(data, train_extras=first.extras, test_extras=last.extras)
             data = data if first.owners is None else data.owned_by(names, first.owners, last.owners)
         else:
             how = self.settings.test_fraction, seed, labels, said, first.owners, names
-            data = split(self.name, x[0], y[0], classes, *how, extras=first.extras)
+            data = split(name, x[0], y[0], classes, *how, extras=first.extras)
         unused = [name for name in left if name not in self.settings.drop] if are_texts else []
         return replace(data, origin=origin).noting(npz_texts.unused_note(unused))
 
@@ -179,7 +200,7 @@ class Npz(UserData):
 
     def _read(
         self, found: UserFiles, labels_only: bool
-    ) -> tuple[list[_Pair], dict[str, np.ndarray], list[str]]:
+    ) -> tuple[list[Names], dict[str, np.ndarray], list[str]]:
         """Read the arrays of all files.
 
         Returns the array names for each part, the arrays by name, and the names of unused arrays
@@ -213,13 +234,13 @@ class Npz(UserData):
         named, joined = [], dict[str, np.ndarray]()
         for place, part in sorted(parts.items()):
             names = {name: f"{name} (test)" if place else name for name in part[0]}
-            named.append(_Pair(**names))
+            named.append(Names(**names))
             joined |= {names[name]: np.concatenate([own[name] for own in part]) for name in names}
         return named, joined, [*left]
 
     def _read_file(
         self, path: Path, labels_only: bool
-    ) -> tuple[list[_Pair], dict[str, np.ndarray], list[str]]:
+    ) -> tuple[list[Names], dict[str, np.ndarray], list[str]]:
         """Read the arrays of one file. The result has the same form as that of `_read`."""
         if not zipfile.is_zipfile(path):
             with path.open("rb") as raw:
@@ -242,7 +263,7 @@ class Npz(UserData):
         except _UNREADABLE as error:
             raise self.refused(f"expected a readable, complete file ({error})") from error
 
-    def _pairs(self, found: Sequence[str]) -> list[_Pair]:
+    def _pairs(self, found: Sequence[str]) -> list[Names]:
         samples = _by_part(found, SAMPLES) or _by_part(found, TOKEN_IDS)
         labels = _by_part(found, LABELS)
         if self.wanted == TOKENS and not labels:
@@ -257,7 +278,7 @@ class Npz(UserData):
             )
             allowed = f"several arrays could be the samples or the labels; add all but one of these to data.drop: {listed}"
             raise self.settings.refusal("drop", allowed)
-        pairs = {part: _Pair(samples[part][0], labels[part][0]) for part in parts}
+        pairs = {part: Names(samples[part][0], labels[part][0]) for part in parts}
         main = pairs.get("") or pairs.get("train")
         if main is None:
             raise self.refused(
@@ -267,12 +288,12 @@ class Npz(UserData):
         other = pairs.get("test") or pairs.get("val")
         return [main, other] if other else [main]
 
-    def _positional(self, stored: Mapping[str, np.ndarray], names: Sequence[str]) -> list[_Pair]:
+    def _positional(self, stored: Mapping[str, np.ndarray], names: Sequence[str]) -> list[Names]:
         """If the only arrays are arr_0 and arr_1, the one with more axes contains the samples."""
         if sorted(names) != ["arr_0", "arr_1"]:
             return []
         y, x = sorted(["arr_1", "arr_0"], key=lambda name: self._array(stored, name).ndim)
-        return [_Pair(x, y)]
+        return [Names(x, y)]
 
     def _array(self, stored: Mapping[str, np.ndarray], name: str) -> np.ndarray:
         try:
@@ -285,7 +306,7 @@ class Npz(UserData):
             raise self.refused(f"expected numbers; {name} is {kind}")
         return array
 
-    def _with_owners(self, pairs: Sequence[_Pair], found: Sequence[str]) -> list[_Pair]:
+    def _with_owners(self, pairs: Sequence[Names], found: Sequence[str]) -> list[Names]:
         """Add the name of the array of owners to each pair."""
         if not (owner := str(self.settings.owner)):
             return [*pairs]
@@ -300,7 +321,7 @@ class Npz(UserData):
             )
         return [pair._replace(owner=name) for pair, name in zip(pairs, there, strict=False)]
 
-    def _with_extras(self, pairs: Sequence[_Pair], found: Sequence[str]) -> list[_Pair]:
+    def _with_extras(self, pairs: Sequence[Names], found: Sequence[str]) -> list[Names]:
         """Add the names of the arrays that come with tokens to each pair."""
         pairs = [*pairs]
         for kind in EXTRAS:
@@ -314,7 +335,7 @@ class Npz(UserData):
         return pairs
 
     def _owners(
-        self, pairs: Sequence[_Pair], arrays: Mapping[str, np.ndarray], names: Sequence[str]
+        self, pairs: Sequence[Names], arrays: Mapping[str, np.ndarray], names: Sequence[str]
     ) -> tuple[list[np.ndarray | None], tuple[str, ...]]:
         """The owners of the samples of each part, int64 [samples], and their names.
 
@@ -338,7 +359,7 @@ class Npz(UserData):
 
     # Check the arrays.
 
-    def _samples(self, pair: _Pair, arrays: Mapping[str, np.ndarray]) -> np.ndarray:
+    def _samples(self, pair: Names, arrays: Mapping[str, np.ndarray]) -> Samples:
         """The samples as stored. Raises UsageError if their shape cannot be used."""
         (name, x), y = (pair.x, arrays[pair.x]), arrays[pair.y]
         self.require(x.dtype.kind not in "US", f"expected numbers; {name} is {x.dtype}")
@@ -359,7 +380,7 @@ class Npz(UserData):
             raise self.refused(allowed)
         return x
 
-    def _channels_last(self, name: str, x: np.ndarray) -> bool:
+    def _channels_last(self, name: str, x: Samples) -> bool:
         """Whether the channels of images are the last axis."""
         if x.ndim != 4 or self.settings.channels:
             return x.ndim == 4 and self.settings.channels == LAST
@@ -373,12 +394,12 @@ class Npz(UserData):
             first not in _CHANNELS or (first == middle and middle != last)
         )
 
-    def _are_tokens(self, pairs: Sequence[_Pair], x: Sequence[np.ndarray]) -> bool:
+    def _are_tokens(self, pairs: Sequence[Names], x: Sequence[Samples]) -> bool:
         tokens = self.keeps_tokens or bool(_by_part([pairs[0].x], TOKEN_IDS))
         return tokens and x[0].ndim == 2 and all(part.dtype.kind in "iu" for part in x)
 
     def _extras(
-        self, pairs: Sequence[_Pair], arrays: Mapping[str, np.ndarray], are_texts: bool
+        self, pairs: Sequence[Names], arrays: Mapping[str, np.ndarray], are_texts: bool
     ) -> list[dict[str, np.ndarray]]:
         """The arrays that come with the tokens of each part."""
         token = self.settings.pad_token
@@ -412,20 +433,23 @@ class Npz(UserData):
         return [{MASK: mask} | others for mask, others in zip(masks, found, strict=True)]
 
     def _stored(
-        self, pairs: Sequence[_Pair], x: Sequence[np.ndarray]
-    ) -> tuple[list[np.ndarray], np.ndarray | float]:
+        self, pairs: Sequence[Names], x: Sequence[Samples]
+    ) -> tuple[list[Samples], np.ndarray | float]:
         """The samples of all parts in the types of a Dataset, and its `origin`."""
         if x[0].ndim > 2 and all(part.dtype == np.uint8 for part in x):
-            return [np.ascontiguousarray(part) for part in x], 0.0
+            return [lazy_rows.changed(part, np.ascontiguousarray) for part in x], 0.0
         if self._are_tokens(pairs, x):
-            return [np.ascontiguousarray(part, np.int64) for part in x], 0.0
-        found = [self._floats(pair.x, part) for pair, part in zip(pairs, x, strict=True)]
+            as_tokens = functools.partial(np.ascontiguousarray, dtype=np.int64)
+            return [lazy_rows.changed(part, as_tokens) for part in x], 0.0
+        found = [
+            lazy_rows.changed(part, functools.partial(self._floats, pair.x))
+            for pair, part in zip(pairs, x, strict=True)
+        ]
         is_precise = x[0].dtype != np.float32 and x[0].dtype.itemsize >= 4
         if x[0].ndim == 2 and is_precise and not self.unscaled:
-            taken = origins(x[0].astype(np.float64))
-            for stored, part in zip(found, x, strict=True):
-                for feature in np.flatnonzero(taken):
-                    stored[:, feature] = part[:, feature].astype(np.float64) - taken[feature]
+            taken = origins(_extremes(x[0]) if isinstance(x[0], LazyRows) else x[0].astype(float))
+            if taken.any():
+                found = [lazy_rows.changed(part, functools.partial(_less, taken)) for part in x]
             return found, taken
         return found, 0.0
 
@@ -440,7 +464,7 @@ class Npz(UserData):
         return values
 
     def _targets(
-        self, pairs: Sequence[_Pair], arrays: Mapping[str, np.ndarray]
+        self, pairs: Sequence[Names], arrays: Mapping[str, np.ndarray]
     ) -> list[np.ndarray]:
         """The labels of each part, in the shape that the task needs."""
         if self.wanted in (NUMBERS, FLAGS):
@@ -450,7 +474,7 @@ class Npz(UserData):
         return [self._labels(pair, arrays) for pair in pairs]
 
     def _with_targets(
-        self, pairs: Sequence[_Pair], parts: list[Part], are_texts: bool
+        self, pairs: Sequence[Names], parts: list[Part], are_texts: bool
     ) -> tuple[list[Part], int]:
         """The samples of each part that have a target, and the number of the others."""
         if self.wanted in (NUMBERS, FLAGS):
@@ -472,7 +496,7 @@ class Npz(UserData):
             )
         return [*map(Part.rows, parts, kept)], sum(int((~rows).sum()) for rows in kept)
 
-    def _numbers(self, pair: _Pair, arrays: Mapping[str, np.ndarray]) -> np.ndarray:
+    def _numbers(self, pair: Names, arrays: Mapping[str, np.ndarray]) -> np.ndarray:
         """The numbers or flags of each sample: float32 [samples, targets]."""
         name, y, count = pair.y, arrays[pair.y], len(arrays[pair.x])
         self.require(y.dtype.kind not in "US", f"expected numbers to predict; {name} is {y.dtype}")
@@ -489,7 +513,7 @@ class Npz(UserData):
         self.require(not reason, reason)
         return values
 
-    def _next_tokens(self, pairs: Sequence[_Pair], parts: Sequence[Part]) -> list[Part]:
+    def _next_tokens(self, pairs: Sequence[Names], parts: Sequence[Part]) -> list[Part]:
         """The parts with a target for each position."""
         try:
             found = [
@@ -504,7 +528,7 @@ class Npz(UserData):
         self.require(found[0].x.shape[1] == found[-1].x.shape[1], allowed)
         return found
 
-    def _labels(self, pair: _Pair, arrays: Mapping[str, np.ndarray]) -> np.ndarray:
+    def _labels(self, pair: Names, arrays: Mapping[str, np.ndarray]) -> np.ndarray:
         """One label per sample, as numbers or texts."""
         y, count = arrays[pair.y], len(arrays[pair.x])
         if y.ndim == 2 and 1 in y.shape:
@@ -526,7 +550,7 @@ class Npz(UserData):
         return y
 
     def _classes(
-        self, pairs: Sequence[_Pair], labels: Sequence[np.ndarray]
+        self, pairs: Sequence[Names], labels: Sequence[np.ndarray]
     ) -> tuple[list[np.ndarray], tuple[str, ...]]:
         """The classes of each part, int64 [samples], and their names."""
         types = " and ".join(f"{p.y} is {y.dtype}" for p, y in zip(pairs, labels, strict=True))
@@ -542,6 +566,28 @@ class Npz(UserData):
         )
         self.require(np.isin(parts[-1], parts[0]).any(), allowed)
         return parts, names
+
+
+def _channels_first(x: np.ndarray) -> np.ndarray:
+    return np.ascontiguousarray(np.moveaxis(x, -1, 1))
+
+
+def _less(origin: np.ndarray, x: np.ndarray) -> np.ndarray:
+    """Features as float32, after their offsets were subtracted in float64."""
+    found = np.array(x, np.float32, order="C")
+    for feature in np.flatnonzero(origin):
+        found[:, feature] = x[:, feature].astype(np.float64) - origin[feature]
+    return found
+
+
+def _extremes(x: LazyRows) -> np.ndarray:
+    """All that `origins` needs of each feature: its least, largest and worst rounded value."""
+    found = np.zeros((0, x.shape[1]))
+    for block in lazy_rows.blocks(x, len(x)):
+        both = np.concatenate([found, block])
+        worst = np.abs(both.astype(np.float32) - both).argmax(axis=0)
+        found = np.stack([both.min(axis=0), both.max(axis=0), both[worst, range(len(worst))]])
+    return found
 
 
 def _type(array: np.ndarray) -> object:

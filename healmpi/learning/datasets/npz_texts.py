@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from healmpi.learning import padding
+from healmpi.learning import lazy_rows, padding
 from healmpi.learning.data import EXTRAS, MASK
 from healmpi.learning.targets import IGNORED
 
@@ -23,7 +23,7 @@ class Part(NamedTuple):
     - owners: the owner of each sample; None: unknown
     """
 
-    x: np.ndarray
+    x: lazy_rows.Samples
     y: np.ndarray
     extras: Mapping[str, np.ndarray]
     owners: np.ndarray | None
@@ -34,7 +34,7 @@ class Part(NamedTuple):
             return self
         extras = {name: one[kept] for name, one in self.extras.items()}
         owners = None if self.owners is None else self.owners[kept]
-        return Part(self.x[kept], self.y[kept], extras, owners)
+        return Part(lazy_rows.selected(self.x, kept), self.y[kept], extras, owners)
 
 
 def extra(kind: str, name: str, array: np.ndarray, tokens: np.ndarray) -> np.ndarray:
@@ -74,7 +74,7 @@ def next_tokens(part: Part, x_name: str, y_name: str) -> Part:
 
     Labels that repeat the tokens, as Hugging Face writes them, are shifted by one position.
     """
-    tokens, labels = part.x, part.y
+    tokens, labels = part.x[:], part.y
     for name, array in ((x_name, tokens), (y_name, labels)):
         what = f"{array.dtype} with the shape {array.shape}"
         if array.dtype.kind in "iu" and array.ndim == 2:

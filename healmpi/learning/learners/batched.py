@@ -12,6 +12,7 @@ processor's cache. A node with fewer samples in a batch gets rows of zeros as pa
 from __future__ import annotations
 
 import itertools
+import math
 import time
 from collections.abc import Collection, Sequence
 
@@ -20,16 +21,16 @@ import torch
 from torch.nn.functional import pad
 
 from healmpi import streams
-from healmpi.learning import cross_entropy
+from healmpi.learning import cross_entropy, lazy_rows
 from healmpi.learning.data import Dataset
 from healmpi.learning.learners import device, optimizers
 from healmpi.learning.learners.learner import (
-    EVALUATION_BATCH,
     Assignment,
     Learner,
     TrainingSteps,
     TrainJob,
     TrainResult,
+    read_at_a_time,
 )
 from healmpi.learning.learners.perceptrons import (
     CHECKED_MODELS,
@@ -48,6 +49,9 @@ CACHE_BYTES, GPU_BYTES = 2**23, 2**30
 
 On CPUs, training more models together is slower: by an eighth with 32 MB.
 """
+
+_NO_SAMPLE = -1
+"""Stands for padding among the places of lazy samples."""
 
 
 def models_at_a_time(widths: Sequence[int], rows: int, on_cpu: bool) -> int:
@@ -86,8 +90,9 @@ class BatchedLearner(Learner):
         self.size, self.places, self.model_hashes = start.size, start.places, start.model_hashes
         self.initial, self.newcomer = start.initial, start.newcomer  # type: ignore[method-assign]
 
-        # The samples of all nodes are in one table, node by node.
-        rows = np.concatenate(list(shards.values())) if shards else np.empty(0, np.int64)
+        # The samples of all nodes are in one table, node by node, unless they are lazy.
+        is_held = shards and not dataset.is_lazy
+        rows = np.concatenate(list(shards.values())) if is_held else np.empty(0, np.int64)
         self._table = _Table(dataset, dataset.train_x[rows], dataset.train_y[rows], self._device)
         firsts = itertools.accumulate((len(shard) for shard in shards.values()), initial=0)
         self._rows = {
@@ -110,7 +115,7 @@ class BatchedLearner(Learner):
 
         This is tested on this machine with the shapes of this run.
         """
-        evaluated = min(EVALUATION_BATCH, len(self.dataset.test_y))
+        evaluated = min(read_at_a_time(self.dataset), len(self.dataset.test_y))
         return independent_of_batch(
             self._net.widths,
             tuple(self._batches.all_row_counts()),
@@ -131,7 +136,9 @@ class BatchedLearner(Learner):
             cycle = job.cycle if self._settings.is_scheduled else 0
             shared = self._counts[job.node], job.correction is None, has_state, cycle
             groups.setdefault(shared, []).append(place)
-        self._poison({(job.node, job.poison) for job in jobs if job.poison} - self._poisoned.keys())
+        if not self.dataset.is_lazy:
+            wanted = {(job.node, job.poison) for job in jobs if job.poison}
+            self._poison(wanted - self._poisoned.keys())
         results: dict[int, TrainResult] = {}
         with torch.inference_mode():
             for (batches, *_), places in groups.items():
@@ -190,23 +197,42 @@ class BatchedLearner(Learner):
         keys = streams.keys(
             self._seed, "batches", [(job.node, job.incarnation, job.cycle) for job in jobs]
         )
-        shards = [
-            self._poisoned[job.node, job.poison] if job.poison else self._rows[job.node]
-            for job in jobs
-        ]
-        passes = self._batches.passes(shards, batches, self._table.count)
+        is_lazy = self.dataset.is_lazy
+        shards = [(0, self.samples_of(job.node)) if is_lazy else self._rows_of(job) for job in jobs]
+        passes = self._batches.passes(shards, batches, _NO_SAMPLE if is_lazy else self._table.count)
         total = torch.zeros(len(jobs), device=self._device)
         for turn in range(-(-steps // batches)):
             order = passes.order(keys, turn)
             for number in range(min(batches, steps - turn * batches)):
                 rows = self._batches.rows_of(number, batches)
-                index = order[:, number, :rows].reshape(-1)
-                x = self._table.x.index_select(0, index).view(len(jobs), rows, -1)
-                y = self._table.y.index_select(0, index).view(len(jobs), 1, rows)
+                table, index = self._table, order[:, number, :rows].reshape(-1)
+                if is_lazy:
+                    table, index = self._read(jobs, turn * batches + number, index)
+                x = table.x.index_select(0, index).view(len(jobs), rows, -1)
+                y = table.y.index_select(0, index).view(len(jobs), 1, rows)
                 total += self._optimizer.step(x, y, passes.shares[:, number, None, :rows])
         whole, rest = divmod(steps, batches)
         size = self._settings.batch_size
         return total, [whole * count + min(count, rest * size) for _, count in shards]
+
+    def _rows_of(self, job: TrainJob) -> Rows:
+        return self._poisoned[job.node, job.poison] if job.poison else self._rows[job.node]
+
+    def _read(
+        self, jobs: list[TrainJob], step: int, places: torch.Tensor
+    ) -> tuple[_Table, torch.Tensor]:
+        """A table with the lazy samples of a step, and the row of each place in it.
+
+        - places: int64 [jobs * rows], places among the samples of each job, or _NO_SAMPLE
+        """
+        wanted = places.cpu().numpy().reshape(len(jobs), -1)
+        read = [
+            self._read_batch(job, step, own[own != _NO_SAMPLE])
+            for job, own in zip(jobs, wanted, strict=True)
+        ]
+        x, y = (np.concatenate(column) for column in zip(*read, strict=True))
+        real = places != _NO_SAMPLE
+        return _Table(self.dataset, x, y, self._device), (real.cumsum(0) - 1).where(real, len(y))
 
     def _poison(self, wanted: Collection[tuple[int, str]]) -> None:
         """Append poisoned samples to the table.
@@ -221,14 +247,15 @@ class BatchedLearner(Learner):
     # Evaluation.
 
     def _scores(
-        self, models: Sequence[np.ndarray], x: np.ndarray, y: np.ndarray
+        self, models: Sequence[np.ndarray], x: lazy_rows.Samples, y: np.ndarray
     ) -> tuple[np.ndarray, np.ndarray]:
         classes, most = len(self.tested), self._net.most
         hits, loss = np.zeros((len(models), classes), np.int64), np.zeros(len(models))
         with torch.inference_mode():
-            for first in range(0, len(y), EVALUATION_BATCH):
-                part = slice(first, first + EVALUATION_BATCH)
-                batch = _Table(self.dataset, x[part], y[part], self._device)
+            size = read_at_a_time(self.dataset)
+            for first in range(0, len(y), size):
+                part = slice(first, first + size)
+                batch = _Table(self.dataset, self._test_rows(x, part), y[part], self._device)
                 there = batch.count
                 for begin in range(0, len(models), most):
                     some = slice(begin, begin + most)
@@ -250,7 +277,7 @@ class _Table:
     """
 
     def __init__(self, dataset: Dataset, x: np.ndarray, y: np.ndarray, device: torch.device):
-        scaled = dataset.scaled(x).reshape(len(x), -1)
+        scaled = dataset.scaled(x).reshape(len(x), math.prod(dataset.input_shape))
         features, self.count = scaled.shape[1], len(x)
         rows, columns = aligned(len(x) + 1), aligned(features + 1)
         table, labels = np.zeros((rows, columns), np.float32), np.zeros(rows, np.int64)

@@ -13,8 +13,11 @@ from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, TypeVar
 
 import numpy as np
 
+from healmpi import streams
+from healmpi.learning import lazy_rows
 from healmpi.learning.data import Dataset
-from healmpi.learning.poisoning import backdoor_test_set
+from healmpi.learning.lazy_rows import LazyRows
+from healmpi.learning.poisoning import backdoor_test_set, poisoned_rows
 from healmpi.learning.targets import IGNORED
 from healmpi.learning.task import LONGEST_SCORE_NAME, Score, Task
 from healmpi.plugins import global_generators
@@ -31,6 +34,9 @@ MOST_OUTPUTS = 2**25
 
 A language model has one output for each token of its vocabulary, at each position.
 """
+
+MOST_LAZY_INPUTS = 2**24
+"""Largest number of values of lazy test samples that are read at a time, 64 MB."""
 
 Value = TypeVar("Value")
 
@@ -207,6 +213,20 @@ class Learner:
         incarnation, state = self._states.get(job.node, (job.incarnation, None))
         return state if incarnation == job.incarnation else None
 
+    def _read_batch(
+        self, job: TrainJob, step: int, places: np.ndarray
+    ) -> tuple[np.ndarray, np.ndarray]:
+        """Read the lazy samples of a step, in their stored form, and their targets.
+
+        - step: index of the step in the job
+        - places: int64 [samples], their places among the node's samples
+        """
+        data, rows = self.dataset, self._shards[job.node][places]
+        assert isinstance(data.train_x, LazyRows)
+        seed = streams.whole(self._seed, "transforms", job.node, job.incarnation, job.cycle, step)
+        x = data.train_x.read(rows, seed)
+        return poisoned_rows(data, x, data.train_y[rows], job.poison, places)
+
     def train(self, jobs: Sequence[TrainJob]) -> list[TrainResult]:
         """Train the model of each job on its node's samples. Results are in the order of the jobs.
 
@@ -284,11 +304,18 @@ class Learner:
                 self._own_tasks[node] = self.task.for_own_tests(self._given_data, rows)
         if (task := self._own_tasks.get(node)) is None:
             return float("nan")
-        (found,) = self._evaluations([model], data.test_x[rows], data.test_y[rows], task)
+        x = lazy_rows.selected(data.test_x, rows)
+        (found,) = self._evaluations([model], x, data.test_y[rows], task)
         return found.scores[0] if found.scores else found.accuracy
 
+    def _test_rows(self, x: lazy_rows.Samples, part: slice) -> np.ndarray:
+        """Some test samples. Random transforms draw the same numbers in each evaluation."""
+        if isinstance(x, LazyRows):
+            return x.read(part, streams.whole(self._seed, "test transforms", part.start))
+        return x[part]
+
     def _evaluations(
-        self, models: Sequence[np.ndarray], x: np.ndarray, y: np.ndarray, task: Task
+        self, models: Sequence[np.ndarray], x: lazy_rows.Samples, y: np.ndarray, task: Task
     ) -> list[Evaluation]:
         """The results of these models on samples in their stored form. task: what scores them."""
         hits, losses = self._scores(models, x, y)
@@ -296,7 +323,7 @@ class Learner:
         return [Evaluation(*one) for one in zip(accuracies, means, hits, strict=True)]
 
     def _scores(
-        self, models: Sequence[np.ndarray], x: np.ndarray, y: np.ndarray
+        self, models: Sequence[np.ndarray], x: lazy_rows.Samples, y: np.ndarray
     ) -> tuple[np.ndarray, np.ndarray]:
         """Scores of these models on samples in their stored form.
 
@@ -309,7 +336,14 @@ class Learner:
 def evaluation_batch(task: Task, data: Dataset) -> int:
     """Number of test samples that are evaluated at a time. It is the same on every rank."""
     outputs = math.prod(task.output_shape(data) or (1,))
-    return max(1, min(EVALUATION_BATCH, MOST_OUTPUTS // outputs))
+    return max(1, min(read_at_a_time(data), MOST_OUTPUTS // outputs))
+
+
+def read_at_a_time(data: Dataset) -> int:
+    """Like `evaluation_batch`, for a network with few outputs."""
+    if not isinstance(data.test_x, LazyRows):
+        return EVALUATION_BATCH
+    return max(1, min(EVALUATION_BATCH, MOST_LAZY_INPUTS // math.prod(data.input_shape)))
 
 
 def distinct(vectors: Sequence[np.ndarray]) -> tuple[list[np.ndarray], list[int]]:

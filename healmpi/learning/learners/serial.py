@@ -17,13 +17,14 @@ from __future__ import annotations
 import contextlib
 import time
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Any, NamedTuple
 
 import numpy as np
 import torch
 
 from healmpi import streams
-from healmpi.learning import cross_entropy
+from healmpi.learning import cross_entropy, lazy_rows
 from healmpi.learning.convolutions import WithoutAutograd
 from healmpi.learning.learners import (
     device,
@@ -43,7 +44,7 @@ from healmpi.learning.learners.learner import (
     run_to_end,
 )
 from healmpi.learning.learners.options import LearnerSettings
-from healmpi.learning.learners.text_inputs import Inputs
+from healmpi.learning.learners.text_inputs import Inputs, check_lazy_tokens
 from healmpi.learning.model import CustomModel
 from healmpi.learning.models.flat import FlatModel
 from healmpi.learning.poisoning import poisoned
@@ -99,14 +100,20 @@ class SerialLearner(Learner):
         self._initial, self._model = given.initial, model
         self._custom = isinstance(model, CustomModel)
         self._inputs: Inputs | None = None
+        if self._custom and dataset.may_lack_channel:
+            self._drop_channel()
         first = None
         if dataset.has_tokens:
             first = self._build(streams.whole(self._seed, "init common"))
+        if first is not None and dataset.has_lazy_part:
+            check_lazy_tokens(model, first)
+        elif first is not None:
             self._inputs = Inputs(dataset, model, first, uses_vmap=self.kind == "vmap")
             self._inputs.connect(first)
             self.dataset, self.remark = self._inputs.data, "; ".join(self._inputs.remarks)
         self._has_ignored = self.dataset.has_ignored
-        self._samples = {node: self._training_samples(node) for node in self._shards}
+        held = () if dataset.is_lazy else self._shards
+        self._samples = {node: self._training_samples(node) for node in held}
         # Shipped networks use only torch's generator.
         self._any_generator = self._custom or dataset.augment is not None
         if dataset.augment is not None:
@@ -174,6 +181,19 @@ class SerialLearner(Learner):
             # Shipped networks return all numbers of a sample in one row.
             module.register_forward_hook(lambda module, x, out: out.view(len(out), *shape))
         return module
+
+    def _drop_channel(self) -> None:
+        """Keep samples with the two axes that the user gave them, if the network takes those."""
+        given = self.dataset
+        self.dataset = replace(given, input_shape=given.input_shape[1:])
+        try:
+            self._build(streams.whole(self._seed, "init common"))
+        except UsageError as first:
+            self.dataset = given
+            try:
+                self._build(streams.whole(self._seed, "init common"))
+            except UsageError:
+                raise first from first.__cause__
 
     def _trial_step(self, sizes: Mapping[int, int]) -> None:
         """Compute the gradient of a batch that is the same on every rank."""
@@ -276,9 +296,7 @@ class SerialLearner(Learner):
         step, augment = self._optimizer.step, self.dataset.augment
         total, targets = torch.zeros((2,), device=self._device)
         steps, samples, has_ignored = 0, 0, self._has_ignored
-        poison = job.poison
-        shard = self._training_samples(job.node, poison) if poison else self._samples[job.node]
-        for x, y in _batches(shard, key, self._settings):
+        for x, y in self._batches_of(job, key):
             if augment is not None:
                 x, y = augment(x, y)
             loss = gradient_of(x, y)
@@ -298,6 +316,25 @@ class SerialLearner(Learner):
         self.flat.check_training(steps)
         seconds = time.perf_counter() - started
         return TrainResult(job.node, self.staging.take(), mean, samples, seconds, steps)
+
+    def _batches_of(
+        self, job: TrainJob, key: np.ndarray
+    ) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
+        """Return x and y of each step. key: see `_orders`."""
+        size, orders = (
+            self._settings.batch_size,
+            _orders(self.samples_of(job.node), key, self._settings),
+        )
+        if not self.dataset.is_lazy:
+            return _batches(self._shard_of(job), orders, size)
+        batches = (order[at : at + size] for order in orders for at in range(0, len(order), size))
+        return (self._tensors(*self._read_batch(job, *step)) for step in enumerate(batches))
+
+    def _shard_of(self, job: TrainJob) -> Samples:
+        """All samples of a job, unless they are lazy."""
+        return (
+            self._training_samples(job.node, job.poison) if job.poison else self._samples[job.node]
+        )
 
     def _by_autograd(self, x: torch.Tensor, y: torch.Tensor) -> torch.Tensor:
         """Compute the gradient of a batch. Returns its loss."""
@@ -374,11 +411,13 @@ class SerialLearner(Learner):
         fields, shard, incarnation, state = packed
         job = TrainJob(*fields)
         self._shards[job.node] = shard
-        self._samples[job.node] = self._training_samples(job.node)
+        if not self.dataset.is_lazy:
+            self._samples[job.node] = self._training_samples(job.node)
         if state is not None:
             self._states[job.node] = incarnation, optimizers.as_tensors(state, self._device)
         (result,) = self.train([job])
-        del self._shards[job.node], self._samples[job.node]
+        del self._shards[job.node]
+        self._samples.pop(job.node, None)
         incarnation, state = self._states.pop(job.node, (0, None))
         return tuple(result), incarnation, optimizers.as_arrays(state)
 
@@ -394,7 +433,7 @@ class SerialLearner(Learner):
     # Evaluation.
 
     def _evaluations(
-        self, models: Sequence[np.ndarray], x: np.ndarray, y: np.ndarray, task: Task
+        self, models: Sequence[np.ndarray], x: lazy_rows.Samples, y: np.ndarray, task: Task
     ) -> list[Evaluation]:
         if self.task.is_classification:
             return super()._evaluations(models, x, y, task)
@@ -413,7 +452,7 @@ class SerialLearner(Learner):
         ]
 
     def _scores(
-        self, models: Sequence[np.ndarray], x: np.ndarray, y: np.ndarray
+        self, models: Sequence[np.ndarray], x: lazy_rows.Samples, y: np.ndarray
     ) -> tuple[np.ndarray, np.ndarray]:
         classes = len(self.tested)
         hits, loss = np.zeros((len(models), classes), np.int64), np.zeros(len(models))
@@ -424,7 +463,7 @@ class SerialLearner(Learner):
         return hits, loss
 
     def _outputs_of(
-        self, models: Sequence[np.ndarray], x: np.ndarray, y: np.ndarray
+        self, models: Sequence[np.ndarray], x: lazy_rows.Samples, y: np.ndarray
     ) -> Iterator[tuple[int, torch.Tensor, Samples]]:
         """For each batch and each model: index of the model, its outputs, and the batch."""
         self.flat.module.eval()
@@ -442,9 +481,9 @@ class SerialLearner(Learner):
                     global_generators.seed_all(seed, self._device.type == "cuda", self._custom)
                     yield row, self._outputs(batch.x), batch
 
-    def _test_batch(self, x: np.ndarray, y: np.ndarray, part: slice) -> Samples:
+    def _test_batch(self, x: lazy_rows.Samples, y: np.ndarray, part: slice) -> Samples:
         """A part of stored test samples, on the device."""
-        return self._tensors(x[part], y[part])
+        return self._tensors(self._test_rows(x, part), y[part])
 
     def _outputs(self, x: torch.Tensor) -> torch.Tensor:
         if self._custom:
@@ -462,23 +501,28 @@ def _evaluation(task: Task, means: Mapping[str, np.ndarray]) -> Evaluation:
     return Evaluation(float("nan"), float(means["loss"]), np.zeros(0, np.int64), scores)
 
 
-def _batches(
-    shard: Samples, key: np.ndarray, settings: LearnerSettings
-) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
-    """Return x and y of each step.
+def _orders(samples: int, key: np.ndarray, settings: LearnerSettings) -> Iterator[np.ndarray]:
+    """For each pass of a job over a node's samples, their places in a new random order.
 
-    Each pass has a new random order. Its last batch can be smaller.
+    The last pass may end early. The last batch of a pass can be smaller.
 
     - key: key of the random order, see `streams.orders`
     """
-    size, samples = settings.batch_size, len(shard.y)
+    size = settings.batch_size
     batches = -(-samples // size)
     steps = settings.local_steps or settings.local_epochs * batches
     for turn in range(-(-steps // batches)):
-        (found,) = streams.orders(key, turn, np.array([samples]), samples)
-        order = torch.from_numpy(found).to(shard.y.device)
+        (order,) = streams.orders(key, turn, np.array([samples]), samples)
+        yield order[: (steps - turn * batches) * size]
+
+
+def _batches(
+    shard: Samples, orders: Iterator[np.ndarray], size: int
+) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
+    """Return x and y of each step. orders: see `_orders`; size: samples in a batch."""
+    for order in orders:
         # Copy a few batches at a time and split them: fewer calls, and still little memory.
-        for index in order[: (steps - turn * batches) * size].split(GATHERED_BATCHES * size):
+        for index in torch.from_numpy(order).to(shard.y.device).split(GATHERED_BATCHES * size):
             yield from zip(
                 shard.x.index_select(0, index).split(size),
                 shard.y.index_select(0, index).split(size),

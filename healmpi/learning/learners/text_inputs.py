@@ -36,6 +36,12 @@ class _Texts(NamedTuple):
     extras: dict[str, np.ndarray]
 
 
+def check_lazy_tokens(model: Model, module: nn.Module) -> None:
+    """Raise UsageError unless a network can take lazy tokens as they are, without `Inputs`."""
+    if pad_tokens.network_in(module) is not None or MASK in arguments_of(module):
+        raise model.refusal(padding.NOT_IN_LAZY_TOKENS)
+
+
 class Inputs:
     """What the networks of a run get.
 
@@ -94,7 +100,7 @@ class Inputs:
 
     def _with_padding(self, data: Dataset, network: Any) -> tuple[_Texts, int]:
         """The texts with their padding marked, and the pad token or NO_TOKEN."""
-        tokens = np.concatenate([data.train_x, data.test_x])
+        tokens = np.concatenate([data.train_x[:], data.test_x[:]])
         targets = np.concatenate([data.train_y, data.test_y])
         extras = {
             name: np.concatenate([one, data.test_extras[name]])

@@ -18,7 +18,7 @@ import collections
 import itertools
 import random
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -27,6 +27,7 @@ from torch.func import functional_call, vmap
 from torch.nn.attention import SDPBackend, sdpa_kernel
 
 from healmpi import streams
+from healmpi.learning import lazy_rows
 from healmpi.learning.learners import device, ignored_targets, optimizers
 from healmpi.learning.learners.learner import (
     Assignment,
@@ -245,7 +246,7 @@ class VmapLearner(SerialLearner):
         starts = self.staging.tensors([job.model for job in jobs])
         torch.stack([starts[number] for number in in_slots], out=self._models[: slot.width])
         self.flat.constants.fill(self._models)
-        table, index, shares = self._batches(jobs, in_slots)
+        batches = self._batches(jobs, in_slots)
         parameters = [self._parameters(place) for place in places]
         optimizer, adjust = self._optimizer_of(jobs, parameters), self._adjustments(jobs, places)
         factors = optimizers.factors(settings, jobs[0].cycle, self._cycles, steps)
@@ -254,14 +255,10 @@ class VmapLearner(SerialLearner):
         self.flat.reset_others()
 
         total, targets = torch.zeros((2, slot.width), device=self._device)
-        for step, count in enumerate(slot.rows):
-            rows = index[step, :, :count]
+        for step, (x, y, share) in enumerate(batches):
             with global_generators.isolated():
-                global_generators.seed_all(
-                    streams.word(key, step) >> 1, table.x.is_cuda, self._custom
-                )
-                y, share = table.y[rows], shares[step, :, :count]
-                loss = self._differentiate(table.x[rows], y, share)
+                global_generators.seed_all(streams.word(key, step) >> 1, x.is_cuda, self._custom)
+                loss = self._differentiate(x, y, share)
             weight = ((y != IGNORED).sum(2) * (share > 0)).sum(1) if self._has_ignored else 1
             total += loss * weight
             targets += weight
@@ -289,36 +286,56 @@ class VmapLearner(SerialLearner):
 
     def _batches(
         self, jobs: list[TrainJob], in_slots: list[int]
-    ) -> tuple[Samples, torch.Tensor, torch.Tensor]:
-        """The samples of the jobs in one table, and the batches of all steps.
+    ) -> Iterator[tuple[torch.Tensor, torch.Tensor, torch.Tensor]]:
+        """The arguments of `_differentiate` for each step.
 
         - in_slots: index of the job in each slot
-
-        The batches are rows of the table, int64 [steps, slots, rows], and the weight of each row
-        in the loss, float32 of the same shape. Padding repeats a sample with the weight 0.
         """
-        shards = [
-            self._training_samples(job.node, job.poison) if job.poison else self._samples[job.node]
-            for job in jobs
-        ]
-        rows, first = self.slots[jobs[0].node].rows, 0
+        places, weights = self._places(jobs)
+        shares, is_lazy = (
+            torch.tensor(weights[:, in_slots], device=self._device),
+            self.dataset.is_lazy,
+        )
+
+        def table_of(parts: list[Samples], places: np.ndarray) -> tuple[Samples, torch.Tensor]:
+            """The samples of the jobs in one table, and the rows of these places in each slot."""
+            firsts = np.cumsum([0, *(len(one.y) for one in parts[:-1])])
+            rows = torch.tensor((places + firsts[:, None])[:, in_slots], device=self._device)
+            return Samples(*(torch.cat(column) for column in zip(*parts, strict=True))), rows
+
+        if not is_lazy:
+            table, index = table_of([self._shard_of(job) for job in jobs], places)
+        for step, count in enumerate(self.slots[jobs[0].node].rows):
+            if is_lazy:
+                real = weights[step] > 0
+                read = [
+                    self._tensors(*self._read_batch(job, step, own[is_real]))
+                    for job, own, is_real in zip(jobs, places[step], real, strict=True)
+                ]
+                table, index = table_of(read, (real * np.arange(real.shape[1]))[None])
+            rows = index[0 if is_lazy else step, :, :count]
+            yield table.x[rows], table.y[rows], shares[step, :, :count]
+
+    def _places(self, jobs: list[TrainJob]) -> tuple[np.ndarray, np.ndarray]:
+        """The batches of all steps.
+
+        They are places among the samples of each job, int64 [steps, jobs, rows], and the weight of
+        each in the loss, float32 of the same shape. Padding repeats a sample with the weight 0.
+        """
+        rows = self.slots[jobs[0].node].rows
         index = np.zeros((len(rows), len(jobs), max(rows)), np.int64)
         shares = np.zeros(index.shape, np.float32)
         keys = streams.keys(
             self._seed, "batches", [(job.node, job.incarnation, job.cycle) for job in jobs]
         )
-        for number, shard in enumerate(shards):
-            size, key = len(shard.y), keys[number : number + 1]
+        for number, job in enumerate(jobs):
+            size, key = self.samples_of(job.node), keys[number : number + 1]
             counts = np.array(batch_sizes(size, self._settings))[:, None]
             turns, real = range(-(-counts.sum() // size)), np.arange(max(rows)) < counts
             orders = [streams.orders(key, turn, np.array([size]), size)[0] for turn in turns]
-            index[:, number][real] = first + np.concatenate(orders)[: counts.sum()]
+            index[:, number][real] = np.concatenate(orders)[: counts.sum()]
             shares[:, number] = real / counts
-            first += size
-        index = np.where(shares > 0, index, index[:, :, :1])
-        table = Samples(*(torch.cat(column) for column in zip(*shards, strict=True)))
-        on_device = (torch.tensor(one[:, in_slots], device=self._device) for one in (index, shares))
-        return table, next(on_device), next(on_device)
+        return np.where(shares > 0, index, index[:, :, :1]), shares
 
     def _differentiate(
         self, x: torch.Tensor, y: torch.Tensor, shares: torch.Tensor
@@ -404,8 +421,8 @@ class VmapLearner(SerialLearner):
 
     # Evaluation.
 
-    def _test_batch(self, x: np.ndarray, y: np.ndarray, part: slice) -> Samples:
-        if x is not self.dataset.test_x:
+    def _test_batch(self, x: lazy_rows.Samples, y: np.ndarray, part: slice) -> Samples:
+        if x is not self.dataset.test_x or isinstance(x, lazy_rows.LazyRows):
             return super()._test_batch(x, y, part)
         if part.start not in self._tests:
             self._tests[part.start] = super()._test_batch(x, y, part)

@@ -200,7 +200,8 @@ class Start:
             self.remark = (
                 f"the last layer in {self._path} was trained for different classes or targets"
             )
-        if "mean" not in self.facts or self.facts["input_shape"] != [*data.input_shape]:
+        shapes = [*data.input_shape], [*data.input_shape[data.may_lack_channel :]]
+        if "mean" not in self.facts or self.facts["input_shape"] not in shapes:
             return data
         mean = np.asarray(np.subtract(self.facts["mean"], data.origin), np.float32)
         return replace(data, mean=mean, std=np.asarray(self.facts["std"], np.float32))

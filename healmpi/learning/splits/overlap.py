@@ -15,6 +15,8 @@ from typing import NamedTuple
 
 import numpy as np
 
+from healmpi.learning.lazy_rows import BLOCK_VALUES, LazyRows, Samples
+
 _BASE, _WORD = 0x9E3779B97F4A7C15, 2**64
 
 _EVIDENCE = 12
@@ -57,7 +59,7 @@ class Overlap(NamedTuple):
         return x[self.part].reshape(len(x), -1)[:, self.columns]
 
 
-def overlap_of(*parts: np.ndarray) -> Overlap | None:
+def overlap_of(*parts: Samples) -> Overlap | None:
     """How samples overlap; None if they are not windows.
 
     - parts: one or several arrays of samples: [samples, positions], or with an axis of channels
@@ -70,6 +72,8 @@ def overlap_of(*parts: np.ndarray) -> Overlap | None:
         return None  # images, not one-hot letters
     # The seed of the run must not decide whether data count as windows.
     rng, most = np.random.default_rng(0), max(2, _MOST_VALUES // first[0].size)
+    if isinstance(first, LazyRows):
+        most = min(most, max(4 * _EVIDENCE, BLOCK_VALUES // first[0].size))
     share = min(count, most, _TRIED * math.sqrt(count)) / count
 
     def some(rows: int, wanted: float) -> np.ndarray:

@@ -8,6 +8,7 @@ import numpy as np
 
 from healmpi.learning import uncorrected_data
 from healmpi.learning.data import Dataset, as_written
+from healmpi.learning.lazy_rows import selected
 from healmpi.learning.splits import labels, windows
 from healmpi.learning.targets import FLAGS
 from healmpi.learning.task import Task
@@ -44,7 +45,7 @@ def _trained_on(data: Dataset, rows: np.ndarray) -> Dataset:
     """A copy with only these training samples."""
     extras = {name: one[rows] for name, one in data.train_extras.items()}
     found = replace(
-        data, train_x=data.train_x[rows], train_y=data.train_y[rows], train_extras=extras
+        data, train_x=selected(data.train_x, rows), train_y=data.train_y[rows], train_extras=extras
     )
     if data.owners is None:
         return found

@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from healmpi.learning.lazy_rows import Samples, blocks, can_be_held
 from healmpi.learning.splits.overlap import Edges, Overlap, are_among, hashes, overlap_of
 from healmpi.settings import UsageError, plural
 
@@ -46,7 +47,7 @@ class Parts(NamedTuple):
 
 def split_windows(
     name: str,
-    x: np.ndarray,
+    x: Samples,
     owners: np.ndarray | None,
     tested: Callable[[int], int],
     order: np.ndarray,
@@ -60,7 +61,14 @@ def split_windows(
     """
     if (overlap := overlap_of(x)) is None:
         return Parts()
-    texts, nobody = _Texts(overlap, x), np.zeros(len(x), np.int64)
+    if not can_be_held(x):
+        raise UsageError(
+            "data.dataset",
+            name,
+            f"the {len(x)} samples are overlapping windows, and too many to be split without "
+            "overlap; split the series before you cut it into windows, and give a test part",
+        )
+    texts, nobody = _Texts(overlap, x[:]), np.zeros(len(x), np.int64)
     if texts.is_periodic:
         return Parts(note=_REPEATS)
     is_test = texts.ends(nobody if owners is None else owners, tested, order)
@@ -91,14 +99,19 @@ def split_windows(
     return Parts(np.flatnonzero(~is_left), np.flatnonzero(is_test), note)
 
 
-def check_parts(train: np.ndarray, test: np.ndarray) -> Parts:
+def check_parts(train: Samples, test: Samples) -> Parts:
     """Compare the training samples with test samples that the user has chosen.
 
     Training samples that overlap test samples are left out. Raises ValueError if most do.
     """
     if (overlap := overlap_of(train, test)) is None:
         return Parts(note=_copies(train, test))
-    texts = _Texts(overlap, np.concatenate([train, test]))
+    if not can_be_held(train, test):
+        return Parts(
+            note="the samples are overlapping windows, and too many to be compared; if test "
+            "samples overlap training samples, the scores are too good"
+        )
+    texts = _Texts(overlap, np.concatenate([train[:], test[:]]))
     if texts.is_periodic:
         return Parts(note=_REPEATS)
     is_test = np.arange(len(train) + len(test)) >= len(train)
@@ -126,11 +139,12 @@ def _left_out(count: int) -> str:
     return f"; left out: {plural(count, 'training sample')} with text of them" if count else ""
 
 
-def _copies(train: np.ndarray, test: np.ndarray) -> str:
+def _copies(train: Samples, test: Samples) -> str:
     """A note if many test texts are training texts as well; else ''."""
     if train.dtype != np.int64 or train.ndim != 2:
         return ""
-    count = int(are_among(hashes(test), hashes(train)).sum())
+    found = (np.concatenate([*map(hashes, blocks(x, len(x)))]) for x in (test, train))
+    count = int(are_among(*found).sum())
     what = f"{count} of the {len(test)} test samples are training samples too"
     return f"{what}, so the scores are too good" if count >= _COPIED * len(test) else ""
 

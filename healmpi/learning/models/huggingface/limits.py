@@ -25,7 +25,7 @@ def too_long(network: Any, data: Dataset) -> str:
     table = getattr(getattr(network.base_model, "embeddings", None), "position_embeddings", None)
     if (padding := getattr(table, "padding_idx", None)) is not None:
         # RoBERTa and its relatives count from the pad token's number on, and skip the padding.
-        used = max(int((x != padding).sum(axis=1).max()) for x in (data.train_x, data.test_x))
+        used = max(int((x[:] != padding).sum(axis=1).max()) for x in (data.train_x, data.test_x))
         if used > longest - padding - 1 or positions > longest:
             longest -= padding + 1
     if positions > longest:
@@ -41,7 +41,7 @@ def failure(network: Any, data: Dataset) -> str:
     end = getattr(config, "eos_token_id", None)
     if config.is_encoder_decoder and isinstance(end, int):
         # The classifiers of T5 and BART read their output at this token.
-        counts = np.concatenate([(x == end).sum(axis=1) for x in (data.train_x, data.test_x)])
+        counts = np.concatenate([(x[:] == end).sum(axis=1) for x in (data.train_x, data.test_x)])
         if not 0 < counts.min() == counts.max():
             return (
                 f"this model needs its end token, {end}, in each sample, and equally often; "

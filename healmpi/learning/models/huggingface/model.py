@@ -25,7 +25,8 @@ if TYPE_CHECKING:
     from torch import nn
 
     from healmpi.learning.data import Dataset
-    from healmpi.learning.task import Task
+    from healmpi.learning.padding import NOT_IN_LAZY_TOKENS
+from healmpi.learning.task import Task
 
 ALL, HEAD, LORA = "all", "head", "lora"
 
@@ -107,8 +108,10 @@ class HuggingFace(Model):
 
     def expect(self, data: Dataset, task: Task) -> None:
         super().expect(data, task)
+        if data.has_lazy_part:
+            raise self.refusal(NOT_IN_LAZY_TOKENS)
         self._predicts_tokens = data.train_y.ndim == 2 and data.train_y.dtype == np.int64
-        self._tokens = 1 + max(int(data.train_x.max()), int(data.test_x.max()))
+        self._tokens = 1 + max(int(data.train_x[:].max()), int(data.test_x[:].max()))
         if self._predicts_tokens:
             self._tokens = max(self._tokens, data.classes)
         self._has_characters, self._data = data.has_characters, data
