@@ -19,6 +19,7 @@ Modules, from a file to a page:
     groups, scenario             name runs by algorithm, options and faults; group them by task
     metrics, recovery, timing, topology, statistics                 measure runs and groups
     verdicts                     which algorithms survive which faults, and at what cost
+    answers                      the plain sentences with which the answers of a report begin
     contest/                     who reaches a target first in simulated time
     hubs/                        who was hub when: sentences, a picture, an animation
     formatting, tables, figures/ show the numbers

@@ -1,6 +1,7 @@
 """The command `healmpi-report`.
 
     healmpi-report DIR -o report/         make a report
+    healmpi-report healing FILE           draw who was hub when, and say who took over
     healmpi-report compare A B            compare two sets of runs
     healmpi-report published DIR          compare runs with published numbers
     healmpi-report export RUN -o FOLDER   write CSV files or TensorBoard event files
@@ -32,7 +33,7 @@ from healmpi_analysis.results.commit import with_commit
 
 OK, USAGE, REGRESSED, NOT_EVALUATED, INTERRUPTED = 0, 2, 3, 4, 130
 
-_QUESTIONS = ("first", "survive", "cost", "heal", "machine", "all")
+_QUESTIONS = ("hubs", "first", "survive", "cost", "heal", "machine", "all")
 """Keys of sections.HEADINGS, repeated here because importing that module takes a second."""
 
 _LIBRARIES = (
@@ -152,7 +153,8 @@ def _add_invalid(parser: argparse.ArgumentParser) -> None:
 def _add_report(parser: argparse.ArgumentParser) -> None:
     parser.description = (
         "Make a page with figures and tables from results files. Folders are searched to any "
-        "depth. `healmpi-report compare A B` compares two files or folders; `healmpi-report "
+        "depth. `healmpi-report healing FILE` only draws who was hub when; "
+        "`healmpi-report compare A B` compares two files or folders; `healmpi-report "
         "published DIR` compares runs with published numbers; `healmpi-report export` exports "
         "runs for other programs; `healmpi-report bench` shows the files of `healmpi bench`."
     )
@@ -191,6 +193,29 @@ def _report(options: argparse.Namespace) -> int:
 def _print_left_out(reasons: Iterable[str]) -> None:
     for reason in reasons:
         print(f"healmpi-report: left out: {reason}", file=sys.stderr)
+
+
+def _add_healing(parser: argparse.ArgumentParser) -> None:
+    parser.description = (
+        "Draw which nodes were hubs in each cycle, above the score, and print when hubs crashed "
+        "and which nodes took over. Of more than 6 runs, those whose hubs crashed are preferred."
+    )
+    _add_places(parser)
+    text = "the picture, a .png or .svg file (default: healing.png)"
+    default = Path("healing.png")
+    parser.add_argument("-o", "--out", type=Path, default=default, metavar="FILE", help=text)
+
+
+def _healing(options: argparse.Namespace) -> int:
+    if options.out.suffix not in (".png", ".svg"):
+        raise _BadArguments(_wrong_ending(options.out, ".png or .svg"))
+    from healmpi_analysis.hubs.summary import healing
+
+    made = healing(options.places, quiet=options.quiet)
+    picture = made.picture.png() if options.out.suffix == ".png" else made.picture.svg()
+    _write(options.out, picture, keep=True)
+    print(f"{made.text}\npicture: {options.out}")
+    return OK
 
 
 def _add_compare(parser: argparse.ArgumentParser) -> None:
@@ -321,6 +346,7 @@ def _bench(options: argparse.Namespace) -> int:
 
 COMMANDS = {
     "": (_add_report, _report),
+    "healing": (_add_healing, _healing),
     "compare": (_add_compare, _compare),
     "published": (_add_published, _published),
     "export": (_add_export, _export),

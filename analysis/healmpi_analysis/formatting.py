@@ -6,7 +6,7 @@ Sizes are decimal: 1 kB is 1000 B. Only the message sizes of benchmarks are in p
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
 
 import pandas as pd
@@ -144,6 +144,11 @@ def short(value: float, digits: int = 3) -> str:
 def plural(count: int, what: str) -> str:
     """Format a number of things: '1 run', '2 runs'."""
     return f"{count} {what}{'s' * (count != 1)}"
+
+
+def listed(texts: Sequence[str]) -> str:
+    """Join texts: 'a, b and c'."""
+    return " and ".join(filter(None, (", ".join(texts[:-1]), *texts[-1:])))
 
 
 def extent(values: Collection[float], form: str = "") -> str:

@@ -52,7 +52,7 @@ def sentences(places: Places, *, task: str = "", algorithms: Sequence[str] = ())
 def pictures(
     places: Places, question: str, *, task: str = "", algorithms: Sequence[str] = ()
 ) -> Iterator[Picture]:
-    """Yield the figures that answer a question: survive, cost, heal or machine.
+    """Yield the figures that answer a question: hubs, survive, cost, heal or machine.
 
     Raises AnalysisError if there is no such question, or nothing can be read.
     """

@@ -1,13 +1,14 @@
 """Build the HTML page of a report.
 
-The page needs no script, font or network: its Content-Security-Policy forbids loading anything from
-elsewhere, so it looks the same offline. The most important figures are embedded; the others are
+The page needs no font or network: its Content-Security-Policy forbids loading anything from elsewhere,
+and every script but the page's own, so it looks the same offline. The most important figures are embedded; the others are
 files next to the page. Wide tables and figures scroll in their own frame.
 """
 
 from __future__ import annotations
 
 import base64
+import hashlib
 import html
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
@@ -28,11 +29,12 @@ h2 { font-size: 1.25rem; margin: 2.2rem 0 .5rem; border-bottom: 1px solid var(--
 h3 { font-size: 1.05rem; margin: 1.5rem 0 .35rem; } h4 { font-size: .95rem; margin: 1rem 0 .35rem; }
 p { margin: .4rem 0; max-width: 48rem; } .ran { max-width: none; }
 .soft, figcaption, .note { color: var(--soft); font-size: .88rem; }
-nav { display: flex; flex-wrap: wrap; gap: .3rem 1rem; padding: .3rem 0; }
+nav { display: flex; flex-wrap: wrap; gap: .1rem 1rem; font-size: .88rem; padding: .3rem 0; }
 a { color: var(--accent); }
 .answer { border-left: 4px solid #8d97a3; background: #f5f6f7; padding: .45rem .8rem;
   margin: .5rem 0; max-width: none; }
 header + section h2 { margin-top: .8rem; }
+.answer .details { display: block; font-size: .88rem; }
 .answer.good { border-color: #0072B2; background: #eef5fa; }
 .answer.bad { border-color: #D55E00; background: #fdf3ec; }
 .warn { border-left: 4px solid #D55E00; background: #fdf3ec; padding: .5rem .8rem; margin: .6rem 0;
@@ -72,26 +74,68 @@ td:first-child { min-width: clamp(10rem, 22vw, 18rem); }
 .lost1 { background: #fdeedd; } .lost2 { background: #fbd3a6; } .lost3 { background: #f0a35e; }
 .lost4 { background: #8f4308; color: #fff; }
 details { margin: .6rem 0; } summary { cursor: pointer; } code { font-size: .88em; }
+.choice { display: flex; gap: .5rem; align-items: center; margin: .4rem 0; }
+.choice select { min-width: 0; padding: .15rem; } select, button { font: inherit; }
+.choice[hidden] { display: none; }
+@media (min-width: 60rem) {  /* beside the heading, which leaves the first screen to the run */
+  .choice { margin: -2.75rem 0 .7rem auto; width: fit-content; max-width: 55%; }
+}
+@media (scripting: none) { .run[hidden] { display: block; } }
+.pair { display: flex; flex-wrap: wrap; gap: .8rem 2.5rem; align-items: flex-start; }
+.pair > * { flex: 1 1 22rem; max-width: 31rem; min-width: 0; } .pair h4 { display: none; }
+.pair .scroll { position: relative; overflow: hidden; }
+.cursor { position: absolute; width: 2px; margin-left: -1px; background: #1b1f24; opacity: .55; }
+.controls { display: flex; gap: .7rem; align-items: center; }
+.controls button { width: 4.6rem; padding: .25rem 0; border: 0; border-radius: .3rem;
+  background: var(--accent); color: #fff; cursor: pointer; }
+.controls input { flex: 1; min-width: 0; height: 2rem; accent-color: var(--accent); }
+.cycle { min-width: 5.2rem; white-space: nowrap; }
+.player svg { display: block; width: 100%; } .player p { margin: .15rem 0; }
+.status { min-height: 3em; font-size: .88rem; }
+.links { fill: none; stroke: #8a8a8a; stroke-width: .6; }
+.links.of-hubs { stroke: var(--accent); stroke-width: .9; }
+.live, .restarted, .replaced { --fill: #fff; } .live { --edge: #5a6470; }
+.hub, .node.hub { --fill: #0072B2; --edge: #0072B2; } .down { --fill: #ddd5d5; --edge: #ddd5d5; }
+.restarted, .node.restarted { --edge: #009E73; --width: 4px; }
+.replaced, .node.replaced { --edge: #E69F00; --width: 4px; }
+.node.crashed { --edge: #a0182d; --width: 2px; }
+.node circle { fill: var(--fill); stroke: var(--edge); stroke-width: var(--width, 1.2px); }
+.node path { display: none; stroke: #a0182d; stroke-width: 2.2; } .node.down path { display: inline; }
+.node text { font-size: 12px; text-anchor: middle; dominant-baseline: central; }
+.node.hub text { fill: #fff; font-weight: 600; }
+.legend { font-size: .8rem; text-align: center; } .legend span { white-space: nowrap; margin: 0 .3rem; }
+.legend span::before { content: ""; display: inline-block; box-sizing: border-box; width: 1.1em;
+  height: 1.1em; margin-right: .3em; vertical-align: -.2em; border-radius: 50%;
+  background: var(--fill); border: min(3px, var(--width, 1px)) solid var(--edge); }
+.legend .down::before { content: "×"; color: #a0182d; font-weight: 700; line-height: .85; vertical-align: 0; }
 @media print {
   body { max-width: none; font-size: 10pt; }
   figure, tr, .answer { break-inside: avoid; } h2, h3 { break-after: avoid; }
-  nav, .files, details:not([open]) { display: none; }
+  nav, .files, .choice, .cursor, .controls button, .controls input, details:not([open]) { display: none; }
   .pictures { grid-template-columns: 1fr 1fr; } .scroll { overflow: visible; }
 }
 """
 
-_POLICY = "default-src 'none'; img-src data: file: 'self'; style-src 'unsafe-inline'"
+_POLICY = (
+    "default-src 'none'; img-src data: file: 'self'; style-src 'unsafe-inline'; base-uri 'none'; "
+    "form-action 'none'; require-trusted-types-for 'script'"
+)
 """`file:` allows images next to a page that is opened from a disk, `'self'` those next to a page
 that is served."""
 
 
-def page(title: str, parts: Iterable[str]) -> str:
-    """Return the complete page. parts: HTML."""
+def page(title: str, parts: Iterable[str], script: str = "") -> str:
+    """Return the complete page. parts: HTML. script: JavaScript of this package, run at the end."""
+    policy = _POLICY
+    if script:
+        digest = base64.b64encode(hashlib.sha256(script.encode()).digest()).decode()
+        policy += f"; script-src 'sha256-{digest}'"
+        parts = [*parts, f"<script>{script}</script>"]
     return (
         "<!doctype html>\n"
         '<html lang="en"><head><meta charset="utf-8"><meta name="viewport" '
         'content="width=device-width, initial-scale=1"><meta http-equiv="Content-Security-Policy" '
-        f'content="{_POLICY}"><meta name="generator" content="healmpi-report">'
+        f'content="{policy}"><meta name="generator" content="healmpi-report">'
         f'<link rel="icon" href="data:,"><title>{escape(title)}</title><style>{_STYLE}</style>'
         "</head>\n"
         "<body>\n" + "\n".join(parts) + "\n</body></html>\n"
@@ -100,6 +144,15 @@ def page(title: str, parts: Iterable[str]) -> str:
 
 def escape(text: object) -> str:
     return html.escape(str(text))
+
+
+def answer(sentence: str, details: str = "", look: str = "") -> str:
+    """Return an answer box: one plain sentence, then the details, which are HTML.
+
+    look: 'good', 'bad' or ''
+    """
+    rest = f' <span class="details">{details}</span>' if details else ""
+    return f'<p class="answer {look}"><b>{escape(sentence)}</b>{rest}</p>'
 
 
 def picture(one: Picture, place: str, files: Mapping[str, bytes]) -> str:

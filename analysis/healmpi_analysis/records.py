@@ -299,7 +299,7 @@ def reduce_source(source: Source) -> Record:
         series=series,
         rank_seconds=clock.rank_seconds,
         class_accuracy=classes.astype(np.float64),
-        faults=faults.assign(was_hub=was_hub),
+        faults=faults.assign(was_hub=np.array(was_hub, bool)),
         rank_table=ranks,
         is_averaged="averaged_accuracy" in tables,
         **arrays,

@@ -14,16 +14,17 @@ import re
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from healmpi_analysis import page, sections, terminal
 from healmpi_analysis.contest import tables as contest_tables
 from healmpi_analysis.contest.results import Contest, contest_of
 from healmpi_analysis.folder import Folder
-from healmpi_analysis.groups import DETAILED, Task, chosen, group_records, split_tasks
+from healmpi_analysis.groups import DETAILED, Group, Task, chosen, group_records, split_tasks
+from healmpi_analysis.hubs.timeline import dullness, has_hubs
 from healmpi_analysis.metrics import final_distance
 from healmpi_analysis.records import Reading, Record, read_all, without_damaged
-from healmpi_analysis.sections import FIRST, HEADINGS, QUESTIONS, Result
+from healmpi_analysis.sections import FIRST, HEADINGS, HUBS, Result
 from healmpi_analysis.source import open_source
 from healmpi_analysis.tables import all_tables, run_table
 from healmpi_analysis.verdicts import Sentence, matrix, sentences
@@ -38,6 +39,9 @@ removes only these."""
 MOST_TUNED_GROUPS = 24
 """If algorithms are tuned for each race of a contest, each tuning is a group of its own. With more
 groups than this, a report by default answers only who is first, and has no further figures."""
+
+MOST_ANIMATED = 6
+"""Number of runs among which the first section lets the reader choose."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,19 +115,19 @@ def _write(reading: Reading, folder: Folder, name: str, wanted: Wanted, quiet: b
     makers = contest_tables.race_table, contest_tables.entry_table
     races = [make(contest) for make in makers] if contest else []
     draws, brief = wanted.figures, _is_brief(contest, wanted, len(groups))
-    wanted = _with_questions(wanted, contest, brief)
+    wanted = _with_questions(wanted, contest, brief, any(map(has_hubs, used)))
     tables = all_tables(groups, _distances(used)) if "all" in wanted.questions else []
     answers = sections.answer_table(results)
     labels = {run.path: group.label for group in groups for run in group.runs}
     runs = run_table(reading.records, labels)
     with folder:
         drawn = _draw_contest(folder, contest) if contest and draws else []
-        if wanted.figures:
-            _draw(folder, results, wanted, quiet)
+        hubs, script = _draw(folder, results, wanted, quiet) if wanted.figures else ("", "")
         for table in (*races, answers, *tables, runs):
             for ending, data in table.files().items() if len(table.frame) else ():
                 folder.save(f"tables/{table.name}.{ending}", data)
         bodies = {
+            HUBS: lambda: hubs,
             FIRST: lambda: sections.first(contest, races, drawn),
             "survive": lambda: sections.survival(results, found),
             "cost": lambda: sections.cost(results),
@@ -135,7 +139,7 @@ def _write(reading: Reading, folder: Folder, name: str, wanted: Wanted, quiet: b
         invalid = not valid and not wanted.include_invalid
         about = sections.runs(reading, used, groups, runs, invalid=invalid)
         parts = [
-            sections.header(name, wanted.questions, results, reading, used),
+            sections.header(name, wanted.questions, results, reading, used, contest),
             *(
                 page.section(question, heading, bodies[question]() or nothing)
                 for question, heading in HEADINGS.items()
@@ -143,7 +147,7 @@ def _write(reading: Reading, folder: Folder, name: str, wanted: Wanted, quiet: b
             ),
             page.section("runs", sections.RUNS, about),
         ]
-        folder.save(PAGE, page.page(name, parts))
+        folder.save(PAGE, page.page(name, parts, script))
         folder.swap()
     place = folder.out / PAGE
     answer = contest_tables.for_terminal(contest, races[0]) if contest else ""
@@ -158,11 +162,13 @@ def _is_brief(contest: Contest | None, wanted: Wanted, groups: int) -> bool:
     return groups > MOST_TUNED_GROUPS and contest_tables.is_tuned(contest)
 
 
-def _with_questions(wanted: Wanted, contest: Contest | None, brief: bool) -> Wanted:
+def _with_questions(wanted: Wanted, contest: Contest | None, brief: bool, hubs: bool) -> Wanted:
     """Fill in the questions that apply, unless the caller chose some."""
     if brief:
         return replace(wanted, questions=(FIRST, "all"), figures=False)
-    return replace(wanted, questions=wanted.questions or tuple(HEADINGS if contest else QUESTIONS))
+    applies = {HUBS: hubs and wanted.figures and wanted.detailed > 0, FIRST: contest is not None}
+    usual = tuple(question for question in HEADINGS if applies.get(question, True))
+    return replace(wanted, questions=wanted.questions or usual)
 
 
 def _evaluated(tasks: Sequence[Task]) -> tuple[list[Result], list[Sentence]]:
@@ -202,18 +208,58 @@ def _draw_contest(folder: Folder, contest: Contest) -> list[str]:
     return drawn
 
 
-def _draw(folder: Folder, results: Sequence[Result], wanted: Wanted, quiet: bool) -> None:
-    """Draw the wanted figures, save them as files and add their HTML to the results."""
+def _draw(
+    folder: Folder, results: Sequence[Result], wanted: Wanted, quiet: bool
+) -> tuple[str, str]:
+    """Draw the wanted figures, save them as files and add their HTML to the results.
+
+    Returns the HTML of the section on hubs and its script; both are empty without such figures.
+    """
     places = _places([one.task.name for one in results])
     pictures = _pictures(results, wanted)
+    of_hubs = []
     for question, result, one in terminal.progress(pictures, "drawing", "figure", quiet=quiet):
         place, drawn = f"{places[result.task.name]}/{one.name}", result.figures
         files = one.files()
         for ending, data in files.items():
             folder.save(f"{place}.{ending}", data)
+        if question == HUBS:
+            of_hubs.append(_OfHubs(result, one, place, files))
+            continue
         mine = drawn.setdefault(question, [])
         visible = len(mine) < sections.most_visible(question)
         mine.append(page.picture(one, place, files if visible else {}))
+    return _animated(of_hubs, len(results) > 1) if of_hubs else ("", "")
+
+
+class _OfHubs(NamedTuple):
+    """The picture of the hubs of a run. place, files: see page.picture."""
+
+    result: Result
+    picture: Picture
+    place: str
+    files: dict[str, bytes]
+
+    @property
+    def group(self) -> Group:
+        groups = self.result.task.groups
+        return next(one for one in groups if one.one_of_each_seed[0].path == self.picture.run)
+
+
+def _animated(drawn: Sequence[_OfHubs], several_tasks: bool) -> tuple[str, str]:
+    """Return the section on the most telling runs, and its script. The others go under `all`."""
+    from healmpi_analysis.hubs import section  # imports matplotlib
+
+    panels: list[tuple[str, str]] = []
+    for one in sorted(drawn, key=lambda one: dullness(one.group.one_of_each_seed[0])):
+        folded = len(panels) == MOST_ANIMATED
+        figure = page.picture(one.picture, one.place, {} if folded else one.files)
+        if folded:
+            one.result.figures.setdefault("all", []).append(figure)
+            continue
+        name = one.group.label + f" ({one.result.task.name})" * several_tasks
+        panels.append((name, section.panel(one.group.one_of_each_seed[0], one.picture, figure)))
+    return section.section(panels), section.script()
 
 
 def _pictures(results: Sequence[Result], wanted: Wanted) -> Iterator[tuple[str, Result, Picture]]:

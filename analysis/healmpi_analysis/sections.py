@@ -19,7 +19,7 @@ from pathlib import Path
 import numpy as np
 import pandas as pd
 
-from healmpi_analysis import __version__, formatting, page, verdicts
+from healmpi_analysis import __version__, answers, formatting, page, verdicts
 from healmpi_analysis.contest import tables as contest_tables
 from healmpi_analysis.contest.results import LOSES, WINS, Contest
 from healmpi_analysis.groups import Group, Task, differences
@@ -37,9 +37,10 @@ QUESTIONS = {
     "machine": "Can the measured times be trusted?",
     "all": "All figures and tables",
 }
-FIRST = "first"
-HEADINGS = {FIRST: contest_tables.TITLE} | QUESTIONS
-"""The question FIRST applies only to several algorithms in simulated time."""
+HUBS, FIRST = "hubs", "first"
+HEADINGS = {HUBS: "Who is hub, and who takes over?", FIRST: contest_tables.TITLE} | QUESTIONS
+"""The question HUBS applies only to runs with hubs (hubs/section.py), and FIRST only to several
+algorithms in simulated time."""
 
 RUNS = "Runs in this report"
 
@@ -74,13 +75,16 @@ def header(
     results: Sequence[Result],
     reading: Reading,
     used: Sequence[Record],
+    contest: Contest | None,
 ) -> str:
     """Return the header of the page. used: the runs in figures and tables."""
+    # The hubs come before the contest, whose answer must still be on the first screen.
+    winner = page.answer(answers.first(contest)) if contest and HUBS in questions else ""
     headings = {key: text for key, text in HEADINGS.items() if key in questions} | {"runs": RUNS}
     links = "".join(f'<a href="#{target}">{escape(text)}</a>' for target, text in headings.items())
     return (
         f'<header><h1>{escape(name)}</h1><p class="ran">{escape(_what_was_run(results, used))}</p>'
-        f"<nav>{links}</nav>{_problems(reading, used)}</header>"
+        f"<nav>{links}</nav>{_problems(reading, used)}{winner}</header>"
     )
 
 
@@ -138,8 +142,8 @@ def first(contest: Contest | None, tables: Sequence[formatting.Table], drawn: Se
         )
     races, entries = tables
     return (
-        f'<p class="answer">{escape(contest_tables.summary(contest))}</p>{_races(contest, races)}'
-        f'<p class="note">{escape(races.note)}</p>{page.pictures(drawn)}'
+        page.answer(answers.first(contest), escape(contest_tables.summary(contest)))
+        + f'{_races(contest, races)}<p class="note">{escape(races.note)}</p>{page.pictures(drawn)}'
         + page.fold(
             f"{entries.title}, with their settings",
             f'<div class="races">{page.table(entries)}</div>',
@@ -187,7 +191,7 @@ def most_important_first(found: Iterable[verdicts.Sentence]) -> list[verdicts.Se
 def survival(results: Sequence[Result], found: Sequence[verdicts.Sentence]) -> str:
     """Return the sentences of all tasks, then the matrix and figures of each task."""
     names = {one.task.score.name for one in results}
-    body = [_answers(found, len(results) > 1, names.pop() if len(names) == 1 else "score")]
+    body = [_answers(found, results, names.pop() if len(names) == 1 else "score")]
     for one in results:
         if one.cells:
             name, (shown, folded) = one.task.name, visible("survive", one.figures)
@@ -201,33 +205,33 @@ def survival(results: Sequence[Result], found: Sequence[verdicts.Sentence]) -> s
     return "".join(body) + (f'<p class="note">{escape(_matrix_note(cells))}</p>' if cells else "")
 
 
-def _answers(found: Sequence[verdicts.Sentence], several_tasks: bool, score: str) -> str:
+def _answers(found: Sequence[verdicts.Sentence], results: Sequence[Result], score: str) -> str:
     """Return the sentences as HTML. score: name of the main score."""
     if not found:
-        return (
-            '<p class="answer">There is no verdict on faults: no run had faults, or no '
-            f"{escape(score)} was measured.</p>"
+        return page.answer(
+            f"There is no verdict on faults: no run had faults, or no {score} was measured."
         )
-    texts = []
+    texts, by_name = [], {one.task.name: one for one in results}
+    looks = {verdicts.UNHARMED: "good", verdicts.FAILS: "bad", verdicts.LOSES: "bad"}
     for one in found:
         if one.verdict != verdicts.FEW:
-            task = f' <span class="soft">{escape(one.task)}</span>' if several_tasks else ""
-            opening, _, rest = one.text.partition(":")
-            others = f"<br>{escape(one.others)}" if one.others else ""
-            look = {verdicts.UNHARMED: "good", verdicts.FAILS: "bad", verdicts.LOSES: "bad"}.get(
-                one.verdict, ""
-            )
-            texts.append(
-                f'<p class="answer {look}">{escape(one.subject)}{task}<br><b>{escape(opening)}:</b>'
-                f"{escape(rest)}{others}</p>"
-            )
+            result = by_name[one.task]
+            subject = _subject(one.subject, one.task if len(results) > 1 else "")
+            details = "<br>".join([subject, *map(escape, filter(None, (one.text, one.others)))])
+            sentence = answers.survival(result.task, result.cells, one.scenario)
+            texts.append(page.answer(sentence, details, looks.get(one.verdict, "")))
     if len(texts) < len(found):
-        texts.append(
-            f'<p class="answer">Too few runs for a verdict: {len(found) - len(texts)} of '
-            f"{len(found)} scenarios have fewer than {FEWEST_SEEDS} seeds that were run both with "
-            "and without the fault. The table shows their numbers.</p>"
+        sentence = (
+            f"Too few runs for a verdict: {len(found) - len(texts)} of {len(found)} scenarios have "
+            f"fewer than {FEWEST_SEEDS} seeds that were run both with and without the fault."
         )
+        texts.append(page.answer(sentence, "The table shows their numbers."))
     return _folded(texts)
+
+
+def _subject(faults: str, task: str) -> str:
+    """Return the first line of the details of an answer. task: '' if the report has only one."""
+    return escape(faults) + (f' <span class="soft">{escape(task)}</span>' if task else "")
 
 
 def _folded(texts: Sequence[str]) -> str:
@@ -377,13 +381,13 @@ def answer_table(results: Sequence[Result]) -> formatting.Table:
 
 def cost(results: Sequence[Result]) -> str:
     """Return the sentences on costs, then the figures."""
-    found = {one.task.name: verdicts.cost_sentences(one.task, one.cells) for one in results}
-    several, lines = sum(map(bool, found.values())) > 1, []
-    for task, sentences in found.items():
-        where = f' <span class="soft">{escape(task)}</span>' if several else ""
-        for one in sentences:
-            subject, _, rest = one.partition(": ")
-            lines.append(f'<p class="answer">{escape(subject)}{where}<br>{escape(rest)}</p>')
+    several, lines = sum(bool(verdicts.cost_scenarios(one.cells)) for one in results) > 1, []
+    for one in results:
+        texts = verdicts.cost_sentences(one.task, one.cells)
+        for scenario, text in zip(verdicts.cost_scenarios(one.cells), texts, strict=True):
+            subject = _subject(text[: len(scenario)], one.task.name if several else "")
+            details = f"{subject}<br>{escape(text[len(scenario) :].removeprefix(': '))}"
+            lines.append(page.answer(answers.cost(one.task, one.cells, scenario), details))
     if lines:
         lines.append(
             '<p class="note">Everything that all nodes sent in a run; mean over seeds.</p>'

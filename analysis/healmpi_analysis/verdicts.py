@@ -326,6 +326,11 @@ def scenarios(cells: Sequence[Cell]) -> list[str]:
     )
 
 
+def of_scenario(cells: Sequence[Cell], scenario: str) -> list[Cell]:
+    """Return the cells that are compared in a scenario. Sentences are mainly about the first."""
+    return [cell for cell in cells if cell.scenario == scenario and not cell.central]
+
+
 def final_column(score: StoredScore) -> str:
     """Return the name of the column with the final score."""
     return column_of(score, [field.name for field in dataclasses.fields(Cell)])
@@ -357,7 +362,7 @@ def sentences(task: Task, cells: Sequence[Cell]) -> list[Sentence]:
     """Return one sentence per scenario with faults, mainly about the first algorithm."""
     found = []
     for scenario in scenarios(cells):
-        mine = [cell for cell in cells if cell.scenario == scenario and not cell.central]
+        mine = of_scenario(cells, scenario)
         if scenario == FAULT_FREE or not mine:
             continue
         deadly = any(cell.hubs_died for cell in mine)
@@ -542,21 +547,28 @@ def cost_sentences(task: Task, cells: Sequence[Cell]) -> list[str]:
     It is compared with the cheapest algorithm that survives or, if no run had faults, with the one
     that sent the least.
     """
+    return [
+        f"{capitalized(name)}: {_costs(of_scenario(cells, name), name == FAULT_FREE)}"
+        for name in cost_scenarios(cells)
+    ]
+
+
+def cost_scenarios(cells: Sequence[Cell]) -> list[str]:
+    """Return the scenario of each of the `cost_sentences`."""
     names = [name for name in scenarios(cells) if name != FAULT_FREE] or scenarios(cells)
-    found = []
-    for name in names:
-        mine = [cell for cell in cells if cell.scenario == name and not cell.central]
-        if mine:
-            found.append(f"{capitalized(name)}: {_costs(mine, name == FAULT_FREE)}")
-    return found
+    return [name for name in names if of_scenario(cells, name)]
 
 
-def _costs(cells: Sequence[Cell], fault_free: bool) -> str:
-    first = cells[0]
-    known = sorted(
+def cheapest_first(cells: Sequence[Cell], fault_free: bool) -> list[Cell]:
+    """Return the algorithms of a scenario that are shown to survive it, sorted by their bytes."""
+    return sorted(
         (cell for cell in cells if fault_free or cell.verdict in SURVIVORS),
         key=lambda cell: (cell.bytes, cell.score.worsening(0.0, cell.final)),
     )
+
+
+def _costs(cells: Sequence[Cell], fault_free: bool) -> str:
+    first, known = cells[0], cheapest_first(cells, fault_free)
     costs = f"{first.variant} sends {_sent(first)}"
     if not known:
         return f"{costs}. No algorithm is shown to survive."

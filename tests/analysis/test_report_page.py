@@ -28,10 +28,11 @@ from healmpi_analysis.figures import learning, time_until
 from healmpi_analysis.figures.catalogue import all_pictures
 from healmpi_analysis.figures.style import Palette, house_style
 from healmpi_analysis.groups import group_records
+from healmpi_analysis.hubs.section import script
 from healmpi_analysis.records import read_record, read_records
 from healmpi_analysis.report import make_report
 from healmpi_analysis.scenario import FAULT_FREE
-from healmpi_analysis.sections import QUESTIONS
+from healmpi_analysis.sections import HEADINGS, HUBS, QUESTIONS
 from healmpi_analysis.source import find_sources
 from launch import ROOT, finish, healmpi_mpi, python, sets, start_forked, wait_until
 from simulate import execute
@@ -144,13 +145,15 @@ def test_the_page_is_complete_and_readable_in_a_browser(report, tmp_path):
         assert seen["smallest_px"] >= 12
         # Figures are 5.2 in wide with text of 9 pt. At this width a letter is still about 8 px high.
         assert seen["narrowest_image"] >= 340
-        assert seen["headings"] == [*QUESTIONS.values(), "Runs in this report"]
+        assert seen["headings"] == [HEADINGS[HUBS], *QUESTIONS.values(), "Runs in this report"]
         assert seen["early"] == 0, "folded figures are loaded only when they are unfolded"
 
 
 def test_the_page_needs_nothing_from_outside(report):
     text = (report / "index.html").read_text()
-    assert "<script" not in text and not re.search(r'(?:src|href)="(?!data:|#|figures/)', text)
+    # The only script is the animation of the package, inside the page.
+    assert re.findall(r"<script.*?</script>", text, re.DOTALL) == [f"<script>{script()}</script>"]
+    assert not re.search(r'(?:src|href)="(?!data:|#|figures/)', text)
     assert all(
         (report / name).is_file() for name in re.findall(r'(?:src|href)="(figures/[^"]*)', text)
     )
@@ -582,7 +585,7 @@ def test_the_packages_install_alone_and_together(tmp_path):
     )
     shipped = {
         str(one.relative_to(ROOT / "analysis"))
-        for kind in ("py", "toml", "md")
+        for kind in ("py", "toml", "md", "js")
         for one in (ROOT / "analysis" / "healmpi_analysis").rglob(f"*.{kind}")
     }
     with zipfile.ZipFile(both) as wheel:

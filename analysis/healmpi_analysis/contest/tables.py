@@ -30,6 +30,7 @@ from healmpi_analysis.formatting import (
     NEVER,
     Column,
     Table,
+    listed,
     number,
     score_number,
     short,
@@ -66,7 +67,7 @@ def summary(contest: Contest) -> str:
         named.append(f"others in {rest}")
     if nobody := sum(not one.lead for one in results):
         named.append(f"nobody in {nobody}")
-    text = f"{races} to {goal(results)}, {_listed(named)}"
+    text = f"{races} to {goal(results)}, {listed(named)}"
     if unclear := sum(bool(one.lead and one.lead.unclear) for one in results):
         text += f" (unclear in {unclear})" if len(results) > 1 else " (unclear)"
     return f"{text}{_heal_in_all(results)}."
@@ -78,17 +79,13 @@ def _heal_in_all(results: Sequence[Result]) -> str:
         return ""
     found = []
     if counts.total() > counts[OPEN]:
-        found.append(_listed([f"{word} {counts[word]}" for word in (WINS, TIES, LOSES)]))
+        found.append(listed([f"{word} {counts[word]}" for word in (WINS, TIES, LOSES)]))
     if counts[OPEN]:
         duels = [one.duel for one in results if one.duel and one.standing == OPEN]
         ahead = sum(duel.first.is_heal and duel.factor > 1 for duel in duels)
         behind = sum(not duel.first.is_heal and duel.factor > 1 for duel in duels)
         found.append(f"is ahead in {ahead} and behind in {behind} that need more or longer runs")
     return f"; against the best baseline, HEAL {', and '.join(found)}"
-
-
-def _listed(texts: Sequence[str]) -> str:
-    return " and ".join(filter(None, (", ".join(texts[:-1]), texts[-1])))
 
 
 # Texts of single numbers.
@@ -313,7 +310,7 @@ def _not_hit(contest: Contest) -> str:
             if all(set(run.faults["kind"]) == {HIT_NOBODY} for run in entry.group.runs):
                 spared.setdefault(result.race.faults, set()).add(entry.name)
     return "".join(
-        f" '{faults}' hit no node of {_listed(sorted(names))}." for faults, names in spared.items()
+        f" '{faults}' hit no node of {listed(sorted(names))}." for faults, names in spared.items()
     )
 
 

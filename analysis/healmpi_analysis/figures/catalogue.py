@@ -15,9 +15,10 @@ from healmpi_analysis.figures.picture import Picture
 from healmpi_analysis.figures.style import house_style, looks_of
 from healmpi_analysis.groups import DETAILED, Group, by_ranks, is_central
 from healmpi_analysis.hubs.figure import hub_membership
-from healmpi_analysis.recovery import episodes
+from healmpi_analysis.hubs.timeline import dullness
 
 ANSWERS = {
+    "hubs": ("hub_membership",),
     "survive": ("survive",),
     "cost": ("costs", "load"),
     "heal": ("heal", "recovery", "topology"),
@@ -88,6 +89,7 @@ def makers(
 
 def _hit_first(groups: Sequence[Group], most: int) -> list[Group]:
     """Return at most `most` groups, in their order, preferring those whose hubs were hit."""
-    hit = [any(one.hubs for one in episodes(group.runs[0])) for group in groups]
-    order = sorted(range(len(groups)), key=lambda index: (not hit[index], index))
+    order = sorted(
+        range(len(groups)), key=lambda index: dullness(groups[index].one_of_each_seed[0])
+    )
     return [groups[index] for index in sorted(order[:most])]

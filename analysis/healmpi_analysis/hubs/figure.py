@@ -27,7 +27,7 @@ from healmpi_analysis.figures.style import (
 from healmpi_analysis.formatting import plural, score_number, with_unit
 from healmpi_analysis.groups import Group
 from healmpi_analysis.hubs.story import Story, story_of
-from healmpi_analysis.hubs.timeline import blocks, has_hubs, hubs_at
+from healmpi_analysis.hubs.timeline import blocks, has_hubs
 from healmpi_analysis.source import open_source
 
 TITLE = "Who is hub, cycle by cycle"
@@ -45,7 +45,7 @@ _STATES = {
 _EVENTS: dict[str, dict[str, Any]] = {
     "crashed": {"label": "crashes", "marker": "X", "color": FAULT},
     "restarted": {"label": "restarts", "marker": "^", "color": COLOURS[2]},
-    "replaced": {"label": "is replaced", "marker": "o", "color": COLOURS[4]},
+    "replaced": {"label": "joins anew", "marker": "o", "color": COLOURS[4]},
 }
 """Field of timeline.Block -> its mark."""
 
@@ -101,8 +101,9 @@ def picture_of(stories: Sequence[tuple[str, Story]]) -> Picture:
         _draw_score(bottom, story)
         _mark_crash(top, bottom, story)
     if handles := _legend(rows):
-        room: dict[str, Any] = {"columnspacing": 1.2, "handlelength": 1.2, "handletextpad": 0.5}
-        figure.legend(handles=handles, loc="outside lower center", ncols=4 * columns, **room)
+        room: dict[str, Any] = {"columnspacing": 1.0, "handlelength": 1.2, "handletextpad": 0.5}
+        room["ncols"] = len(handles) if len(handles) <= 5 * columns else 4
+        figure.legend(handles=handles, loc="outside lower center", **room)
     figure.align_ylabels()
     only = stories[0][1].run.path if len(stories) == 1 else None
     return Picture(figure, _caption(rows), "healing", TITLE, run=only)
@@ -111,11 +112,8 @@ def picture_of(stories: Sequence[tuple[str, Story]]) -> Picture:
 def rows_of(story: Story) -> Rows:
     """Choose the nodes to show, sorted by their time as hubs, and read their states."""
     run, timeline = story.run, story.timeline
-    ever = np.flatnonzero(timeline.cycles_as_hub)
-    # The nodes that the story names come first, then those that were hubs for longest.
-    named = [*timeline.victims, *(() if story.settled is None else hubs_at(run, story.settled))]
-    kept = ever[np.lexsort([-timeline.cycles_as_hub[ever], ~np.isin(ever, named)])]
-    kept = kept[:MOST_ROWS] if len(ever) > MOST_ROWS + 1 else kept
+    ever = story.hubs
+    kept = ever[:MOST_ROWS] if len(ever) > MOST_ROWS + 1 else ever
     others = np.setdiff1d(ever, kept)
     pieces = []
     with open_source(run.path) as source:
@@ -130,7 +128,7 @@ def rows_of(story: Story) -> Rows:
     lasting = again | np.roll(again, -1, axis=0)  # no node is a hub again in the first cycle
     # The hubs that crash are at the top, then their successors, then others as they became hubs.
     since = np.where(lasting.any(axis=0), lasting.argmax(axis=0), len(hub))[:-1]
-    since[np.isin(kept, named)] = -1
+    since[np.isin(kept, timeline.victims + story.successors)] = -1
     keys = [kept, since, ~np.isin(kept, timeline.victims)]
     order = [*np.lexsort(keys), *[len(kept)] * bool(len(others))]
     step = -(-len(hub) // MOST_COLUMNS)
@@ -176,7 +174,9 @@ def _draw_score(axes: Axes, story: Story) -> None:
     axes.set_ylabel(wrapped(name, 16))
     axes.margins(y=0.12)
     label_cycles(axes)
-    if len(run.main) and np.isfinite(last := values.iloc[-1]):
+    if run.main.empty:
+        axes.locator_params(axis="y", integer=True)
+    elif np.isfinite(last := values.iloc[-1]):
         place: dict[str, Any] = {"xycoords": axes.get_yaxis_transform(), "va": "center"}
         axes.annotate(f" {score_number(run.score, last, 3)}", (1, last), **place)
 

@@ -12,12 +12,16 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from healmpi_analysis.formatting import capitalized, plural, score_number
+from healmpi_analysis.formatting import capitalized, listed, plural, score_number
 from healmpi_analysis.hubs.timeline import Timeline, has_hubs, hubs_at, timeline_of
 from healmpi_analysis.records import Record
+from healmpi_analysis.recovery import episodes
+from healmpi_analysis.scenario import summary
 
 MOST_NAMED = 6
 """Of more nodes, a sentence gives only the number."""
+
+WHAT_HUBS_DO = "Hubs are the nodes that collect and average the models of the others."
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,14 +30,21 @@ class Story:
 
     - answer: one sentence with at most three numbers
     - details: sentences that name the nodes and the scores; they do not need the answer
-    - settled: index of the cycle in which the hubs had settled after the crash; None if they did not
+    - successors: ids of the hubs once they had settled after the crash
     """
 
     run: Record
     timeline: Timeline
     answer: str
     details: tuple[str, ...]
-    settled: int | None = None
+    successors: tuple[int, ...] = ()
+
+    @property
+    def hubs(self) -> np.ndarray:
+        """Ids of all nodes that were hubs: victims and successors, then by their time as hubs."""
+        cycles = self.timeline.cycles_as_hub
+        ever, told = np.flatnonzero(cycles), self.timeline.victims + self.successors
+        return ever[np.lexsort([-cycles[ever], ~np.isin(ever, told)])]
 
 
 def story_of(run: Record) -> Story:
@@ -45,8 +56,14 @@ def story_of(run: Record) -> Story:
         )
         if (run.faults["was_hub"] & (run.faults["kind"] == "churn")).any():
             answer = "No hub crashed, but churn replaced hubs by new nodes."
-        ending = [_at_the_end(last)] if has_hubs(run) else []
-        details = answer, *_other_crashes(run, timeline), *ending, *_scores(run, timeline)
+        ending = [_at_the_end(run, last)] if has_hubs(run) else []
+        details = (
+            answer,
+            *_other_crashes(run, timeline),
+            *ending,
+            *_other_faults(run),
+            *_scores(run, timeline),
+        )
         return Story(run, timeline, answer, details)
     row, cycle = timeline.row, run.cycles[timeline.row]
     settled = _settled(run, row)
@@ -56,25 +73,34 @@ def story_of(run: Record) -> Story:
     if more := np.count_nonzero(timeline.hubs_crashed) - 1:
         lines.append(f"Hubs also crashed in {plural(int(more), 'other cycle')}.")
     if last != hubs and (last or run.series["hubs"].iloc[row:].any()):
-        lines.append(_at_the_end(last))
+        lines.append(_at_the_end(run, last))
     answer = f"{_victims(timeline)} crashed in cycle {cycle}, and {briefly}."
-    return Story(run, timeline, answer, (*lines, *_scores(run, timeline)), settled)
+    return Story(
+        run, timeline, answer, (*lines, *_other_faults(run), *_scores(run, timeline)), hubs or ()
+    )
 
 
-def _nodes(ids: Sequence[int]) -> str:
+def averages_at_hubs(run: Record) -> bool:
+    """Whether WHAT_HUBS_DO applies to a run."""
+    return has_hubs(run) and bool(run.series["model_messages"].any())
+
+
+def named(ids: Sequence[int]) -> str:
     """Name nodes: 'node 3', 'nodes 0, 1 and 4', '20 nodes'."""
     if len(ids) == 1:
         return f"node {ids[0]}"
     if len(ids) > MOST_NAMED:
         return f"{len(ids)} nodes"
-    return f"nodes {', '.join(map(str, ids[:-1]))} and {ids[-1]}"
+    return f"nodes {listed([str(node) for node in ids])}"
 
 
 def _were_hubs(ids: Sequence[int]) -> str:
-    return f"{_nodes(ids)} {'was the hub' if len(ids) == 1 else 'were the hubs'}"
+    return f"{named(ids)} {'was the hub' if len(ids) == 1 else 'were the hubs'}"
 
 
-def _at_the_end(hubs: Sequence[int]) -> str:
+def _at_the_end(run: Record, hubs: Sequence[int]) -> str:
+    if len(hubs) > (intended := run.facts.hub_count) > 0:
+        return f"At the end, {named(hubs)} considered themselves hubs, instead of {intended}."
     return f"At the end, {_were_hubs(hubs) if hubs else 'there was no hub'}."
 
 
@@ -86,7 +112,7 @@ def _victims(timeline: Timeline) -> str:
 
 
 def _crash(timeline: Timeline) -> str:
-    who = _nodes(timeline.victims)
+    who = named(timeline.victims)
     if timeline.victims == timeline.before:
         who = {1: "it", 2: "both"}.get(len(timeline.victims), "all of them")
     elif len(timeline.victims) > MOST_NAMED:
@@ -119,19 +145,18 @@ def _what_followed(
         words = "the hubs had not settled again when the run ended"
         return words, f"{capitalized(words)}."
     cycles = int(run.cycles[settled] - run.cycles[row])
-    when = f"{plural(cycles, 'cycle')} later" if cycles else "in the same cycle"
+    when = f"within {plural(cycles, 'cycle')}" if cycles else "in the same cycle"
     new = [node for node in hubs if node not in timeline.before or node in timeline.victims]
     if not new:
-        return "the others carried on", f"{capitalized(_nodes(hubs))} carried on."
+        return "the others carried on", f"{capitalized(named(hubs))} carried on."
     if set(new) <= set(timeline.victims):
         back = "was back as a hub" if len(new) == 1 else "were back as hubs"
         who = "it" if len(new) == 1 else "they"
         if len(new) < len(timeline.victims):
             who = "one of them" if len(new) == 1 else "some of them"
-        return f"{who} {back} {when}", f"{capitalized(when)}, {_nodes(new)} {back}."
+        return f"{who} {back} {when}", f"{capitalized(when)}, {named(new)} {back}."
     who = "another node" if len(new) == 1 else "other nodes"
-    took = "had taken over" if cycles else "took over"
-    return f"{who} {took} {when}", f"{capitalized(when)}, {_nodes(new)} {took}."
+    return f"{who} took over {when}", f"{capitalized(when)}, {named(new)} took over."
 
 
 def _other_crashes(run: Record, timeline: Timeline) -> list[str]:
@@ -141,6 +166,12 @@ def _other_crashes(run: Record, timeline: Timeline) -> list[str]:
         return [f"There were {total} crashes of nodes in cycles {cycles[0]} to {cycles[-1]}."]
     count = int(timeline.crashed.sum())
     return [f"{plural(count, 'node')} crashed in cycle {cycle}." for cycle in cycles]
+
+
+def _other_faults(run: Record) -> list[str]:
+    """Return a sentence that names the faults, if they are not only crashes."""
+    kinds = {episode.kind for episode in episodes(run)} - {"crash"}
+    return [f"The faults were: {summary(run.scenario)}."] if kinds else []
 
 
 def _scores(run: Record, timeline: Timeline) -> list[str]:

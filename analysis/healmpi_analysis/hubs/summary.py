@@ -13,8 +13,8 @@ from healmpi_analysis.figures.style import house_style
 from healmpi_analysis.formatting import plural
 from healmpi_analysis.groups import group_records
 from healmpi_analysis.hubs.figure import picture_of
-from healmpi_analysis.hubs.story import Story, story_of
-from healmpi_analysis.hubs.timeline import dullness, has_hubs
+from healmpi_analysis.hubs.story import WHAT_HUBS_DO, Story, averages_at_hubs, story_of
+from healmpi_analysis.hubs.timeline import dullness
 from healmpi_analysis.records import read_all
 
 MOST_RUNS, WIDTH = 6, 80
@@ -60,8 +60,8 @@ def healing(places: str | Path | Iterable[str | Path], *, quiet: bool = True) ->
             names[run.path] = f"{group.label}{seed}{'' if run.valid else ' (not VALID)'}"
     stories = [(names[run.path], story_of(run)) for run in runs]
     lines = [line for name, story in stories for line in _lines(name, story)]
-    if any(map(has_hubs, runs)):
-        lines.insert(0, "Hubs are the nodes that collect and average the models of the others.")
+    if any(map(averages_at_hubs, runs)):
+        lines.insert(0, WHAT_HUBS_DO)
     if more := len(reading.records) - len(runs):
         lines.append(f"Not shown: {plural(more, 'more run')}.")
     with house_style():

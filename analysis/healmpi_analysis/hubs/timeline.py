@@ -12,9 +12,13 @@ from typing import NamedTuple
 
 import numpy as np
 
-from healmpi_analysis.records import Record
+from healmpi_analysis.records import CHURN, Record
+from healmpi_analysis.recovery import RESTART
 from healmpi_analysis.source import Source, open_source
 from healmpi_analysis.verdicts import all_hubs_died
+
+_ALWAYS = "always"
+"""The value of compute.availability with which no node is ever absent."""
 
 
 class Block(NamedTuple):
@@ -49,12 +53,25 @@ def blocks(source: Source) -> Iterator[Block]:
             np.vstack([row, table[:-1]]) for row, table in zip(last, tables, strict=True)
         )
         last = [table[-1] for table in tables]
-        changes = (
-            was_alive & ~alive,
-            alive & ~was_alive,
-            alive & was_alive & (incarnation > earlier),
-        )
-        yield Block(start, tables[0], alive, was_hub, *changes)
+        if source.facts.config.get("compute", {}).get("availability", _ALWAYS) == _ALWAYS:
+            # These tables also show the nodes of a rank that died unplanned, unlike the faults.
+            anew = alive & was_alive & (incarnation > earlier)
+            events = [was_alive & ~alive, alive & ~was_alive, anew]
+        else:
+            # An absent node is not alive either, but it has not crashed.
+            events = _logged(source, source.cycles[start:stop])
+        yield Block(start, tables[0], alive, was_hub, *events)
+
+
+def _logged(source: Source, cycles: np.ndarray) -> list[np.ndarray]:
+    """Return the crashes, restarts and replacements among the faults, each bool [cycles, nodes]."""
+    faults, nodes = source.faults(), source.facts.nodes
+    faults = faults[faults["cycle"].isin(cycles) & faults["node"].between(0, nodes - 1)]
+    found = np.zeros((3, len(cycles), nodes), bool)
+    for table, kind in zip(found, ("crash", RESTART, CHURN), strict=True):
+        mine = faults[faults["kind"] == kind]
+        table[np.searchsorted(cycles, mine["cycle"]), mine["node"].to_numpy(int)] = True
+    return list(found)
 
 
 def _at_first(source: Source, alive: np.ndarray) -> list[np.ndarray]:
@@ -62,9 +79,7 @@ def _at_first(source: Source, alive: np.ndarray) -> list[np.ndarray]:
 
     The nodes of a lost rank are never alive in the file, but they did not crash.
     """
-    faults = source.faults()
-    crashes = faults[(faults["kind"] == "crash") & (faults["cycle"] == source.cycles[0])]
-    crashed = np.isin(np.arange(len(alive)), crashes["node"])
+    crashed = _logged(source, source.cycles[:1])[0][0]
     return [np.zeros_like(alive), alive | crashed, np.zeros(len(alive), np.int32)]
 
 
