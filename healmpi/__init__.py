@@ -1,11 +1,56 @@
-"""healmpi: decentralized learning over MPI under node failures."""
+"""healmpi: decentralized learning over MPI under node failures.
 
-import os
+    result = healmpi.Experiment({"run.nodes": 20}, model=Net, train=train, test=test).run()
+
+Each name is loaded when it is first used, so the import needs neither numpy nor torch.
+"""
 
 from healmpi import aliases as aliases
 from healmpi.version import __version__ as __version__
 
-# By default, numpy's BLAS starts one thread per core when it is loaded. With one rank per core
-# these threads add up to thousands on a large machine and compete with training. healmpi hardly
-# uses BLAS through numpy, so one thread is enough. A value set by the user is kept.
-os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
+TYPE_CHECKING = False  # as in `typing`
+if TYPE_CHECKING:
+    from healmpi.api.experiment import Experiment
+    from healmpi.api.result import Result, plot
+    from healmpi.api.suite import Suite
+    from healmpi.api.world import rank
+    from healmpi.engine.guard import RunFailed
+    from healmpi.engine.stop_conditions import Stopped
+    from healmpi.results import ResultsError
+    from healmpi.settings import UsageError
+
+__all__ = [
+    "Experiment",
+    "Result",
+    "ResultsError",
+    "RunFailed",
+    "Stopped",
+    "Suite",
+    "UsageError",
+    "plot",
+    "rank",
+]
+
+_HOMES = {
+    "Experiment": "api.experiment",
+    "Result": "api.result",
+    "ResultsError": "results",
+    "RunFailed": "engine.guard",
+    "Stopped": "engine.stop_conditions",
+    "Suite": "api.suite",
+    "UsageError": "settings",
+    "plot": "api.result",
+    "rank": "api.world",
+}
+
+if not TYPE_CHECKING:  # a type checker would otherwise accept any name
+
+    def __getattr__(name):
+        from importlib import import_module
+
+        if name not in _HOMES:
+            raise AttributeError(f"module 'healmpi' has no attribute {name!r}")
+        return getattr(import_module(f"healmpi.{_HOMES[name]}"), name)
+
+    def __dir__():
+        return sorted({*globals(), *__all__})

@@ -58,14 +58,16 @@ class UsageError(ValueError):
     """A value from the user that cannot be used: name of the option, value, what is allowed.
 
     The message is "NAME = VALUE is not allowed: ALLOWED". ALLOWED is a limit, a whole sentence, or
-    a phrase that begins with "expected".
+    a phrase that begins with "expected". Without it, NAME is the whole message.
     """
 
-    def __init__(self, name: str, value: Any, allowed: str):
+    def __init__(self, name: str, value: Any = None, allowed: str | None = None):
         super().__init__(name, value, allowed)
 
     def __str__(self) -> str:
         name, value, allowed = self.args
+        if allowed is None:
+            return name
         return f"{name} = {value!r} is not allowed: {allowed}{_quotes_missing(value, allowed)}"
 
 

@@ -43,17 +43,6 @@ cores.
 
 
 @pytest.fixture(autouse=True)
-def _same_signal_handlers():
-    """Undo what `healmpi run` sets in this process. Its handlers would end pytest on a signal."""
-    numbers = signal.SIGINT, signal.SIGTERM, signal.SIGHUP
-    before = {number: signal.getsignal(number) for number in numbers}
-    yield
-    for number, handler in before.items():
-        if handler is not None and signal.getsignal(number) is not handler:
-            signal.signal(number, handler)
-
-
-@pytest.fixture(autouse=True)
 def _gpu(request):
     """Without a GPU, give a test that needs one a stand-in, also in the ranks that it starts."""
     with contextlib.ExitStack() as undo:

@@ -23,6 +23,7 @@ TOP = packages.ROOT
 ROOT, TESTS = TOP / "healmpi", TOP / "tests"
 
 COMPUTED_IMPORTS = {
+    "__init__.py": "the module of a public name, when that is first used",
     "aliases.py": "the module that a program asks for by an earlier name",
     "bench/benchmarks/__init__.py": "the files of its own folder",
     "cli/dispatch.py": "the file of the command, in its own folder",
@@ -40,7 +41,7 @@ SHARED = {
 # library -> folders and files that may import it
 ALLOWED_IMPORTERS = {
     "mpi4py": ("bench/", "transport/mpi/", "clocks/realtime/mpi.py", "clocks/simulated/idle_ranks.py"),
-    "torch": ("learning/", "bench/buffers.py"),
+    "torch": ("learning/", "api/result.py", "bench/buffers.py"),
     **dict.fromkeys(("cryptography", "libipld", "web3"), ("ledger/",)),
     "h5py": ("results/",),
     "tqdm": ("runs/progress.py",),

@@ -21,6 +21,7 @@ LAYERS = {
     "What users call": [
         ("", "__main__: python -m healmpi", "__init__: import healmpi"),
         ("", "cli: one file for each command", "aliases: names of earlier versions"),
+        ("", "api: Experiment, Suite, Result", ""),
         ("", "runs: prepare, execute, resume", ""),
         ("", "bench: benchmarks of MPI", ""),
     ],

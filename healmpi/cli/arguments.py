@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import argparse
 import contextlib
-import os
 import time
 from collections.abc import Callable
 from pathlib import Path
 
-from healmpi.engine import stop_conditions
+from healmpi.api import running
 from healmpi.engine.stop_conditions import Limits
 from healmpi.plugins.finding import path_of
 from healmpi.runs import process
@@ -91,16 +90,6 @@ def add_limits(parser: argparse.ArgumentParser, file: str) -> None:
 
 def limits_of(options: argparse.Namespace) -> Limits:
     """Return when to stop and to save. Raises UsageError."""
-    every, environment = options.checkpoint_every, dict(os.environ)
-    if every < 0:
-        raise UsageError(
-            "--checkpoint-every", every, "at least 0 (0 saves the state only when the run stops)"
-        )
-    left = stop_conditions.slurm_left(environment)
-    if left is not None and left <= 0:
-        end = f"{stop_conditions.SLURM_END}={environment[stop_conditions.SLURM_END]}"
-        process.note(f"{end} is in the past and is ignored")
     keep = getattr(options, "keep_state", False)  # suites have no such option
     used_s = time.time() - options.begun_at if options.rejoins else 0.0
-    deadline = stop_conditions.deadline(options.time_limit, environment, used_s)
-    return Limits(deadline, every, keep=keep)
+    return running.limits(options.time_limit, options.checkpoint_every, keep, used_s)

@@ -17,11 +17,11 @@ from collections.abc import Sequence
 from importlib import import_module
 from types import ModuleType
 
+from healmpi.api.hygiene import borrowed_process
 from healmpi.cli.arguments import AS_WRITTEN
 from healmpi.cli.run import EXAMPLES
 from healmpi.engine.stop_conditions import Rejoining
 from healmpi.network.urls import without_secrets
-from healmpi.plugins.finding import search_here
 from healmpi.results.commit import with_commit
 from healmpi.runs import process
 from healmpi.runs.process import STOPPED, VALID, complain
@@ -48,7 +48,7 @@ COMMANDS = (
 
 
 def main(given: Sequence[str] | None = None) -> int:
-    """Run a command and return its exit code.
+    """Run a command and return its exit code. The settings of the process are left as they were.
 
     - given: the arguments; None: those of sys.argv
     """
@@ -56,15 +56,17 @@ def main(given: Sequence[str] | None = None) -> int:
         guard_output()
         # Otherwise Python searches torch's objects for garbage when it ends: almost half a second.
         atexit.register(gc.freeze)
-    search_here()
     exit_file = None
     try:
-        options = _parsed(given)
-        exit_file = getattr(options, "exit_file", None)
-        with contextlib.suppress(OSError):
-            if exit_file is not None:
-                os.truncate(exit_file, 0)  # an earlier code must not remain if this job dies
-        return process.leave(_execute(options), exit_file)
+        with borrowed_process():
+            options = _parsed(given)
+            options.is_called = given is not None
+            exit_file = getattr(options, "exit_file", None)
+            with contextlib.suppress(OSError):
+                if exit_file is not None:
+                    os.truncate(exit_file, 0)  # an earlier code must not remain if this job dies
+            code = _execute(options)
+        return process.leave(code, exit_file)
     except Refused as error:  # raised on all ranks
         return process.leave(complain(error), exit_file)
     except BaseException as error:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import argparse
 from pathlib import Path
-from typing import TYPE_CHECKING
 
+from healmpi.api import running
 from healmpi.cli.arguments import (
     AS_WRITTEN,
     add_exit_file,
@@ -16,18 +16,14 @@ from healmpi.cli.arguments import (
     limits_of,
 )
 from healmpi.config.configuration import Config
-from healmpi.config.sections import REALTIME
 from healmpi.engine.guard import RunFailed
-from healmpi.engine.stop_conditions import Limits, Stopped
+from healmpi.engine.stop_conditions import Stopped
 from healmpi.plugins.finding import path_of
 from healmpi.runs import job_scripts, process, unused_options
 from healmpi.runs.options import Options
 from healmpi.runs.process import FAULT, STOPPED, VALID
 from healmpi.runs.ranks import Refused
 from healmpi.settings import UsageError
-
-if TYPE_CHECKING:
-    from healmpi.runs.output_path.owner import OutputPath
 
 EXAMPLES = """examples:
   healmpi run -o out.h5                8 nodes in one process, no MPI needed
@@ -116,20 +112,17 @@ def execute(options: argparse.Namespace) -> int:
     from healmpi.runs.progress import RunBar
 
     out = None if options.out is None else OutputPath(options.out)
-    resumed = out if options.resume else None
-    usual_nodes = ranks.of_first(lambda: _usual_nodes(options, ranks.size, resumed))
     with ranks.refuse_together():
-        config, limits = _resolved_run(options, usual_nodes, resumed)
-    table = config.to_table()
-    ranks.check_same(
-        {f"{title}.{name}": table[title][name] for title in table for name in table[title]}
-    )
+        how = Options(
+            options.force, options.resume, limits=limits_of(options), rejoins=options.rejoins
+        )
+        given = Config.load(options.file, options.overrides)
+    config = running.resolved(given, ranks, out, how)
     if options.dry_run:
         data = ranks.of_first(lambda: preparation.data_summary(config))
         return _show(config, data) if ranks.rank == 0 else VALID
     if out is None:
         raise Refused(str(UsageError("-o", "", "name a results file, for example -o out.h5")))
-    how = Options(options.force, options.resume, limits=limits, rejoins=options.rejoins)
     try:
         results, is_new = run_one.run(config, ranks, out, how, RunBar)
     except RunFailed as error:
@@ -142,32 +135,6 @@ def execute(options: argparse.Namespace) -> int:
             process.say(f"stopped {stop}. The state is saved; {again}")
         return STOPPED
     return process.exit_code_of(ranks, None if results is None else conclude(results, new=is_new))
-
-
-def _usual_nodes(options: argparse.Namespace, ranks: int, resumed: OutputPath | None) -> int:
-    """The number of ranks from which run.nodes = 0 takes its value. Raises UsageError."""
-    if resumed is None:
-        return ranks
-    return resumed.nodes(Config.load(options.file, options.overrides), ranks)
-
-
-def _resolved_run(
-    options: argparse.Namespace, ranks: int, resumed: OutputPath | None
-) -> tuple[Config, Limits]:
-    """Check the options. Raises UsageError."""
-    limits = limits_of(options)
-    config = Config.load(options.file, options.overrides).resolve(ranks).with_owners()
-    # A run that has begun with such options can be completed.
-    if resumed is None or not resumed.folder.has_begun():
-        unused_options.check_all(config)
-    if options.keep_state and config.clock.kind == REALTIME:
-        why = "because its ranks never pause together to save their state"
-        allowed = f"not possible with clock.kind = {REALTIME!r}, {why}"
-        raise UsageError("--keep-state", True, allowed)
-    if options.hosts is not None and config.clock.kind != REALTIME:
-        allowed = f"expected {REALTIME!r} with --hosts; the other clocks need MPI or one process"
-        raise config.clock.refusal("kind", allowed)
-    return config, limits
 
 
 def _left(out: Path | None) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 
+from healmpi.api import running
 from healmpi.cli.arguments import (
     AS_WRITTEN,
     add_exit_file,
@@ -96,9 +97,8 @@ def _tune(options: argparse.Namespace, ranks: Ranks, limits: Limits) -> int:
 
 
 def _experiments(options: argparse.Namespace, ranks: Ranks, limits: Limits) -> int:
-    with ranks.refuse_together():
-        suite = suites.load(options.file, options.overrides, ranks.size, options.only, options.out)
-    ranks.check_same({f"experiment {one.name}": one.config.hash() for one in suite.experiments})
+    given = options.file, options.overrides, ranks.size, options.only, options.out
+    suite = running.loaded_suite(lambda: suites.load(*given), ranks)
     if options.list:
         return _list(options) if ranks.rank == 0 else VALID
     from healmpi.runs import run_suite

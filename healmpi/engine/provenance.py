@@ -71,7 +71,7 @@ def collect(
     return facts
 
 
-_WITHOUT_EFFECT = ("cli", "runs", "bench", "suites")
+_WITHOUT_EFFECT = ("api", "cli", "runs", "bench", "suites")
 """Folders that do not affect results, except for `preparation.py`, which loads data and models."""
 
 
@@ -79,7 +79,7 @@ _WITHOUT_EFFECT = ("cli", "runs", "bench", "suites")
 def code() -> str:
     """SHA-256 of the source code that affects results, as hexadecimal digits.
 
-    This is all of healmpi except the command line, the benchmarks and the suites.
+    This is all of healmpi except the API, the command line, the benchmarks and the suites.
     """
     found, place = hashlib.sha256(), PACKAGE
     for path in sorted(path for pattern in ("*.py", "*.toml") for path in place.rglob(pattern)):

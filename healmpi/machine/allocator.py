@@ -26,6 +26,14 @@ def keep_freed_memory() -> bool:
     )
 
 
+def return_freed_memory() -> None:
+    """Undo `keep_freed_memory`, as far as glibc allows: its limits stay at their usual maximum."""
+    library = ctypes.CDLL(None)
+    if hasattr(library, "mallopt") and hasattr(library, "malloc_trim"):
+        library.mallopt(_TRIM_THRESHOLD, 2 * _LARGEST_MMAP_THRESHOLD)
+        library.malloc_trim(0)
+
+
 USUAL = gc.get_threshold()
 
 OBJECTS_BETWEEN = 100_000

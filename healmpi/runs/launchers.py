@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 
 LAUNCHERS = (
     ("OMPI_COMM_WORLD_RANK", "OMPI_COMM_WORLD_SIZE", "PMIX_SERVER_URI"),
@@ -31,6 +32,20 @@ def given_rank() -> int | None:
         if _number(rank) is not None and any(name.startswith(channel) for name in os.environ):
             return _number(rank)
     return None
+
+
+def in_notebook() -> bool:
+    """Whether this process is the kernel of a notebook."""
+    ipython = sys.modules.get("IPython")
+    return hasattr(ipython and ipython.get_ipython(), "kernel")
+
+
+def is_started_by_hand() -> bool:
+    """Whether this process has only inherited the variables of a launcher.
+
+    This holds for the kernel of a notebook, and for a program in the shell of `srun --pty`.
+    """
+    return in_notebook() or ("SLURM_PTY_PORT" in os.environ and os.isatty(0))
 
 
 def launched_size() -> tuple[str, int] | None:

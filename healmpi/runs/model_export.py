@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 from dataclasses import fields
 from itertools import chain
 from pathlib import Path
@@ -67,9 +68,41 @@ def network_of(results: Path, node: int | None = None) -> Any:
     """
     with global_generators.isolated():
         config, learner = _loaded(results, final_models.read(results, node))
-        # The learner's own network has hooks, and its tensors share one vector.
-        data, trained = learner.dataset, learner.flat.module
-        network = config.chosen.model.build(data.input_shape, learner.task.outputs(data))
+        return _filled(_blank(config, learner), learner.flat.module)
+
+
+class KeptNetwork:
+    """The network of a run that has just ended, from which copies with any weights can be made.
+
+    It needs no data, and does not call the function of the model again, whose variables may have
+    changed by then.
+    """
+
+    def __init__(self, config: Config, learner: Any):
+        self._flat = learner.flat
+        with global_generators.isolated():
+            self._blank = _blank(config, learner)
+
+    def with_weights(self, vector: Any) -> Any:
+        """Like `network_of`, for a float32 vector [size]. None if the network cannot be copied."""
+        try:
+            network = copy.deepcopy(self._blank)
+        except (RuntimeError, TypeError):  # as with torch.nn.utils.weight_norm, or a lock
+            return None
+        self._flat.constants.adopt(vector)
+        self._flat.vector.copy_(self._flat.vector.new_tensor(vector))
+        self._flat.reset_others()
+        return _filled(network, self._flat.module)
+
+
+def _blank(config: Config, learner: Any) -> Any:
+    """A new network. The learner's own has hooks, and its tensors share one vector."""
+    data = learner.dataset
+    return config.chosen.model.build(data.input_shape, learner.task.outputs(data))
+
+
+def _filled(network: Any, trained: Any) -> Any:
+    """The network, with the values of the trained one and in evaluation mode."""
     values = dict(chain(trained.named_parameters(), trained.named_buffers()))
     for name, one in chain(network.named_parameters(), network.named_buffers()):
         one.detach().copy_(values[name].detach())

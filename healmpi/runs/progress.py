@@ -6,21 +6,32 @@ would be visible only at the end.
 
 from __future__ import annotations
 
+import enum
+import functools
 import math
 import sys
+import threading
 from collections.abc import Sequence
+from importlib.util import find_spec
 from typing import Any
 
 from healmpi.config.configuration import Config
 from healmpi.engine.end_of_cycle import Progress
 from healmpi.machine import cores
 from healmpi.results.folder import PartsFolder
+from healmpi.runs.launchers import in_notebook
 from healmpi.runs.preparation import Prepared
 from healmpi.runs.ranks import Ranks
 from healmpi.runs.suite_file import Experiment, Suite
 from healmpi.settings import wrapped
 
 LINES_EVERY_S = 2.0
+
+
+class Show(enum.Enum):
+    """What is printed: the opening lines and the bar, the bar alone, or nothing."""
+
+    ALL, BAR, NOTHING = range(3)
 
 
 class _Lines:
@@ -35,19 +46,35 @@ class _Lines:
         sys.stderr.flush()
 
 
-def _bar(**options: Any):
-    """Return a tqdm bar on stderr. The options are passed to tqdm."""
-    from tqdm import tqdm
+@functools.cache
+def _kind(is_widget: bool) -> Any:
+    """A class of tqdm that leaves no thread behind, and does not set up multiprocessing."""
+    if is_widget:
+        from tqdm.notebook import tqdm
+    else:
+        from tqdm import tqdm
 
-    if sys.stderr.isatty():
-        return tqdm(file=sys.stderr, dynamic_ncols=True, mininterval=0.2, **options)
-    return tqdm(file=_Lines(), ncols=79, mininterval=LINES_EVERY_S, **options)
+    kind: Any = type("Bar", (tqdm,), {"monitor_interval": 0})
+    kind.set_lock(threading.RLock())
+    return kind
+
+
+def _bar(**options: Any):
+    """Return a tqdm bar on stderr, or a widget in a notebook. The options are passed to tqdm."""
+    options |= {"miniters": 0}  # only the monitor thread would lower it again
+    if in_notebook() and find_spec("ipywidgets"):
+        return _kind(True)(mininterval=0.2, **options)
+    if in_notebook() or sys.stderr.isatty():
+        return _kind(False)(file=sys.stderr, dynamic_ncols=True, mininterval=0.2, **options)
+    columns = 0 if options.get("desc") else 79  # 0: no bar, so that the name has room
+    return _kind(False)(file=_Lines(), ncols=columns, mininterval=LINES_EVERY_S, **options)
 
 
 class RunBar:
     """Shows the opening line and a progress bar on rank 0. Prints nothing on other ranks."""
 
-    def __init__(self, prepared: Prepared, ranks: Ranks, parts: PartsFolder):
+    def __init__(self, prepared: Prepared, ranks: Ranks, parts: PartsFolder, show: Show = Show.ALL):
+        self._show = show
         config = prepared.config
         self._config, self._ranks, self._parts = config, ranks, parts
         self._total = prepared.known_cycles
@@ -56,8 +83,14 @@ class RunBar:
 
     def start(self, done: int) -> None:
         """Print the opening lines and start the bar at `done` completed cycles."""
-        if self._ranks.rank != 0:
+        if self._ranks.rank != 0 or self._show is Show.NOTHING:
             return
+        if self._show is Show.ALL:
+            self._print_opening(done)
+        name = self._config.title if self._show is Show.BAR else None
+        self._bar = _bar(total=self._total, initial=done, unit="cycle", desc=name)
+
+    def _print_opening(self, done: int) -> None:
         print(wrapped(self._opening()), flush=True)
         if self._note:
             print(wrapped(self._note), flush=True)
@@ -69,7 +102,6 @@ class RunBar:
         total = self._total
         if done:
             print(f"continuing after {done}{f' of {total}' if total else ''} cycles", flush=True)
-        self._bar = _bar(total=total, initial=done, unit="cycle")
 
     def _opening(self) -> str:
         config, size, choices = self._config, self._ranks.size, self._config.chosen.choices
@@ -85,6 +117,8 @@ class RunBar:
 
     def watch(self, state: Progress) -> None:
         """Update the bar after a cycle."""
+        if self._bar is None:
+            return
         shown: dict[str, object] = {"live": state.live, "hubs": state.hubs}
         if state.score == state.score:
             shown[self._config.chosen.task.scores[0].name] = f"{state.score:.3f}"
@@ -119,8 +153,10 @@ def _sizes(config: Config) -> str:
 class SuiteBar:
     """A progress bar for the whole suite, on the rank that prints."""
 
-    def __init__(self, suite: Suite, todo: Sequence[Experiment], prints: bool):
-        self._suite, self._todo, self._prints = suite, todo, prints
+    def __init__(
+        self, suite: Suite, todo: Sequence[Experiment], prints: bool, show: Show = Show.ALL
+    ):
+        self._suite, self._todo, self._show = suite, todo, show if prints else Show.NOTHING
         self._bar: Any = None
         self._cost = self._step = self._shown = 0.0
         self._number = 0
@@ -128,12 +164,13 @@ class SuiteBar:
         self._reasons: set[str] = set()
 
     def __enter__(self) -> SuiteBar:
-        if self._prints:
+        if self._show is Show.ALL:
             skipped = len(self._suite.experiments) - len(self._todo)
             done = f", {skipped} of them done already" if skipped else ""
             print(
                 f"{self._suite.title}\n{len(self._suite.experiments)} experiments{done}", flush=True
             )
+        if self._show is not Show.NOTHING:
             total = sum(cost(one.config) for one in self._todo)
             # The unit is arbitrary, so only percentage and times are shown.
             layout = "{percentage:3.0f}%|{bar}| {elapsed}<{remaining} {desc}{postfix}"
@@ -163,6 +200,8 @@ class SuiteBar:
 
     def watch(self, state: Progress) -> None:
         """Update the bar after a cycle."""
+        if self._bar is None:
+            return
         score = "" if math.isnan(state.score) else f", {self._score} {state.score:.3f}"
         self._bar.set_postfix_str(f"cycle {state.cycle}{score}", refresh=False)
         self.skip(1)
@@ -178,7 +217,7 @@ class SuiteBar:
         self._advance(cost(experiment.config) - self._shown)
         self._shown = 0.0
         # Many experiments can fail for the same reason, such as a data file that cannot be used.
-        if failure is not None and failure not in self._reasons:
+        if self._show is Show.ALL and failure is not None and failure not in self._reasons:
             self._reasons.add(failure)
             self._bar.write(f"healmpi: {experiment.name} has failed: {failure}", file=sys.stderr)
 

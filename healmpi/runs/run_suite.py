@@ -23,7 +23,7 @@ from healmpi.runs.output_path.contents import Contents
 from healmpi.runs.output_path.owner import OutputPath
 from healmpi.runs.preparation import prepare
 from healmpi.runs.process import note
-from healmpi.runs.progress import SuiteBar
+from healmpi.runs.progress import Show, SuiteBar
 from healmpi.runs.ranks import Ranks, Refused
 from healmpi.runs.suite_file import Experiment, Suite
 from healmpi.settings import UsageError, plural
@@ -76,7 +76,13 @@ class Outcome:
 
 
 def run(
-    suite: Suite, ranks: Ranks, folder: Path, force: bool, limits: Limits, verify: bool = True
+    suite: Suite,
+    ranks: Ranks,
+    folder: Path,
+    force: bool,
+    limits: Limits,
+    verify: bool = True,
+    show: Show = Show.ALL,
 ) -> list[Outcome]:
     """Run the experiments that are not done.
 
@@ -85,6 +91,7 @@ def run(
     - force: replace files of other configurations
     - limits: when to stop and when to save
     - verify: whether to check the digests of existing files
+    - show: what the first rank prints
 
     Raises Refused if an existing file is in the way or the folder cannot be created. Also raises
     Stopped and StepTimeout.
@@ -99,7 +106,7 @@ def run(
     ranks.check_shared(folder)
     outcomes = [Outcome(one) for one in suite.experiments]
     todo = [one for one, state in zip(outcomes, states, strict=True) if state != DONE]
-    with SuiteBar(suite, [one.experiment for one in todo], ranks.rank == 0) as bar:
+    with SuiteBar(suite, [one.experiment for one in todo], ranks.rank == 0, show) as bar:
         runner = _Runner(ranks, folder, paths, force, limits, bar)
         for outcome in todo:
             runner.take(outcome)

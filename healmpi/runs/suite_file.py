@@ -33,7 +33,7 @@ import hashlib
 import itertools
 import re
 import tomllib
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from importlib import resources
 from pathlib import Path
@@ -100,7 +100,24 @@ def load(
 
     Raises UsageError.
     """
-    table = _read(name)
+    return from_table(name, read(name), folder_of(name), overrides, ranks, only, out)
+
+
+def from_table(
+    name: str,
+    table: dict[str, Any],
+    folder: Path | None,
+    overrides: Sequence[str],
+    ranks: int,
+    only: Sequence[str],
+    out: Path | None,
+    last: Callable[[dict[str, Any]], dict[str, Any]] = dict,
+) -> Suite:
+    """Like `load`, for the tables of a suite file.
+
+    - folder: where relative paths start
+    - last: changes the tables of each experiment, after everything else
+    """
     places, removed = _places(table), {}
     if only and name in earlier_names.REMOVED_EXPERIMENTS:
         removed = _places(tomllib.loads(earlier_names.REMOVED_EXPERIMENTS[name]))
@@ -109,7 +126,7 @@ def load(
         place = known[found]
         if tuned is not None:
             place = place.changed(tuning_file.sections_of(tuned.choice_for(place.labels)))
-        experiments.append(_experiment(called, *place, overrides, ranks, _folder_of(name)))
+        experiments.append(_experiment(called, *place, overrides, ranks, folder, last))
     return Suite(str(table.get("title", name)), tuple(experiments))
 
 
@@ -124,11 +141,11 @@ class Trials:
     def __init__(
         self, name: str, overrides: Sequence[str], ranks: int, only: Sequence[str], out: Path
     ):
-        table = _read(name)
+        table = read(name)
         places, found = _places(table), _tuning(table, out)
         if found is None:
             raise UsageError("--tune", True, f"the suite {name} has no table `tuning`")
-        self._base, self._context = found.base, (overrides, ranks, _folder_of(name))
+        self._base, self._context = found.base, (overrides, ranks, folder_of(name))
         self._first = {found.key(place.labels): place for place in reversed(places.values())}
         selected = (places[place] for place, _ in _matching(name, list(places), [], only))
         self.steps = {found.key(one.labels): found.steps_for(one.labels) for one in selected}
@@ -154,7 +171,7 @@ def _tuning(table: dict[str, Any], out: Path | None) -> tuning_file.Tuning | Non
     return tuning_file.read(table, {one.name: [v.label for v in one.values] for one in axes}, out)
 
 
-def _folder_of(name: str) -> Path | None:
+def folder_of(name: str) -> Path | None:
     """The folder to which paths in a suite file are relative."""
     return None if name in shipped() else path_of(name).parent
 
@@ -247,7 +264,8 @@ class _Axis(NamedTuple):
         return {"nodes": 1, "seed": 2}.get(self.name, 0)
 
 
-def _read(name: str) -> dict[str, Any]:
+def read(name: str) -> dict[str, Any]:
+    """The tables of an included suite or of a file. Raises UsageError."""
     path = SHIPPED / f"{name}.toml" if name in shipped() else path_of(name)
     allowed = f"expected a file ({{}}), or one of the included suites: {', '.join(shipped())}"
     return read_toml("SUITE", path, missing=allowed)
@@ -335,6 +353,7 @@ def _experiment(
     overrides: Sequence[str],
     ranks: int,
     folder: Path | None,
+    last: Callable[[dict[str, Any]], dict[str, Any]] = dict,
 ) -> Experiment:
     table = earlier_names.renamed(copy.deepcopy(base))
     for value in values:
@@ -345,7 +364,7 @@ def _experiment(
             inner.update(fields)
     table = overridden(table, overrides)
     try:
-        config = Config.from_table(table, folder)
+        config = Config.from_table(last(table), folder)
         if fixed := config.fixed_nodes:
             # The number of nodes in `base` does not apply here. With fewer nodes than ranks, the
             # first rank runs the experiment alone.

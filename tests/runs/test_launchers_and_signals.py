@@ -49,20 +49,7 @@ def run_here(given: list[str], capsys) -> tuple[int, str, str]:
     return code, shown.out, shown.err
 
 
-@pytest.fixture
-def own_signals():
-    """Restore signal handlers that commands replace."""
-    kept = {
-        number: signal.getsignal(number)
-        for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM)
-    }
-    yield
-    for number, handler in kept.items():
-        signal.signal(number, handler)
-
-
 @pytest.mark.slow
-@pytest.mark.usefixtures("own_signals")
 @pytest.mark.parametrize("variables", LEFT_BEHIND, ids=lambda one: " ".join(one))
 def test_commands_without_mpi_ignore_variables_of_launchers(
     variables, tmp_path, monkeypatch, capsys
@@ -78,7 +65,6 @@ def test_commands_without_mpi_ignore_variables_of_launchers(
     assert "there are no parts" in run_here(["merge", "b.h5"], capsys)[2]
 
 
-@pytest.mark.usefixtures("own_signals")
 @pytest.mark.parametrize("name", ["PMI_SIZE", "OMPI_COMM_WORLD_SIZE", "SLURM_STEP_NUM_TASKS"])
 def test_a_single_process_with_variables_of_several_ranks_is_rejected(
     name, tmp_path, monkeypatch, capsys

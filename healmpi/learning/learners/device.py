@@ -16,6 +16,7 @@ import numpy as np
 import torch
 from torch.nn.attention import SDPBackend, sdpa_kernel
 
+from healmpi.learning import torch_switches
 from healmpi.learning.learners.options import LearnerSettings
 
 TF32 = "TORCH_ALLOW_TF32_CUBLAS_OVERRIDE"
@@ -47,11 +48,9 @@ def find(settings: LearnerSettings) -> torch.device:
             f"(CUDA_VISIBLE_DEVICES={os.environ.get('CUDA_VISIBLE_DEVICES', '')!r}); use 'cpu'"
         )
         raise settings.refusal("device", allowed)
-    # For the same bits in each run, cuDNN must not select algorithms by their speed.
-    torch.backends.cudnn.deterministic, torch.backends.cudnn.benchmark = True, False
     # By default, torch allows TF32 for cuDNN's convolutions but not for matrix products. Here both
     # are allowed only if the variable is set.
-    torch.backends.cudnn.allow_tf32 = os.environ.get(TF32) == "1"
+    torch_switches.make_cudnn_repeatable(allow_tf32=os.environ.get(TF32) == "1")
     return torch.device("cuda", torch.cuda.current_device())
 
 

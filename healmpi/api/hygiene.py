@@ -1,0 +1,119 @@
+"""Lets a run share a process with its caller: neither sees the global settings of the other."""
+
+from __future__ import annotations
+
+import _thread
+import contextlib
+import gc
+import os
+import signal
+import sys
+import threading
+import traceback
+from collections.abc import Iterator, Mapping
+from types import FrameType
+from typing import Any
+
+import numpy as np
+
+from healmpi.machine import allocator, blas
+from healmpi.plugins import global_generators
+from healmpi.plugins.finding import search_here
+from healmpi.runs.process import SIGNALS
+
+
+@contextlib.contextmanager
+def borrowed_process() -> Iterator[None]:
+    """Context manager: set up this process for healmpi, and afterwards leave it as it was."""
+    with contextlib.ExitStack() as undo:
+        undo.callback(_set_handlers, {number: signal.getsignal(number) for number in SIGNALS})
+        undo.callback(_set_environment, dict(os.environ))
+        undo.callback(sys.path.__setitem__, slice(None), list(sys.path))
+        undo.callback(gc.set_threshold, *gc.get_threshold())
+        if not gc.get_freeze_count():
+            undo.callback(gc.unfreeze)
+        undo.enter_context(global_generators.isolated())
+        undo.enter_context(blas.one_thread())
+        undo.enter_context(_torch_switches())
+        search_here()
+        yield
+
+
+def _set_handlers(handlers: Mapping[signal.Signals, Any]) -> None:
+    for number, handler in handlers.items():
+        if handler is not None and signal.getsignal(number) is not handler:
+            signal.signal(number, handler)
+
+
+def _set_environment(variables: Mapping[str, str]) -> None:
+    for name in os.environ.keys() - variables.keys():
+        del os.environ[name]
+    os.environ.update(variables.items() - os.environ.items())
+
+
+@contextlib.contextmanager
+def _torch_switches() -> Iterator[None]:
+    """Context manager: restore torch's switches, without importing it if nothing else does."""
+    before = None
+    if "torch" in sys.modules:
+        from healmpi.learning import torch_switches
+
+        before = torch_switches.read()
+    try:
+        yield
+    finally:
+        if switches := sys.modules.get("healmpi.learning.torch_switches"):
+            switches.write(before or switches.BEFORE_ANY_RUN)
+
+
+@contextlib.contextmanager
+def like_a_command() -> Iterator[None]:
+    """Context manager: `borrowed_process`, and the settings with which a new process computes."""
+    with contextlib.ExitStack() as undo:
+        undo.enter_context(borrowed_process())
+        undo.callback(allocator.return_freed_memory)
+        undo.enter_context(np.errstate(all="warn", under="ignore"))
+        if "torch" in sys.modules:
+            from healmpi.learning import torch_switches
+
+            undo.enter_context(torch_switches.as_in_new_process())
+        undo.enter_context(_careful_interrupts())
+        yield
+
+
+DELICATE = ("healmpi.results.writer", "weakref", "_weakrefset")
+"""Modules in which an interrupt would leave half a cycle in a part, or in which Python drops it."""
+
+AGAIN_S = 0.01
+
+
+@contextlib.contextmanager
+def _careful_interrupts() -> Iterator[None]:
+    """Context manager: Ctrl-C raises KeyboardInterrupt, but not inside the DELICATE modules."""
+    is_main = threading.current_thread() is threading.main_thread()
+    if not is_main or signal.getsignal(signal.SIGINT) is not signal.default_int_handler:
+        yield
+        return
+    later: list[threading.Timer] = []
+
+    def interrupt(number: int, frame: FrameType | None) -> None:
+        places = (one for one, _ in traceback.walk_stack(frame))
+        is_delicate = any(
+            one.f_globals.get("__name__") in DELICATE or one.f_code.co_name == "__del__"
+            for one in places
+        )
+        while later:
+            later.pop().cancel()
+        if not is_delicate:
+            raise KeyboardInterrupt
+        later.append(threading.Timer(AGAIN_S, _thread.interrupt_main))
+        later[0].start()
+
+    signal.signal(signal.SIGINT, interrupt)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        if later:
+            later.pop().cancel()
+            raise KeyboardInterrupt

@@ -1,0 +1,73 @@
+"""The steps from options to results, for `Experiment` and `Suite` as for the command line.
+
+Functions that take `ranks` are called on all ranks together, and raise Refused for bad input.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from healmpi.config.configuration import Config
+from healmpi.config.sections import REALTIME
+from healmpi.engine import stop_conditions
+from healmpi.engine.stop_conditions import Limits
+from healmpi.runs import process, unused_options
+from healmpi.runs.options import Options
+from healmpi.runs.ranks import Ranks
+from healmpi.runs.suite_file import Suite
+from healmpi.settings import UsageError
+
+if TYPE_CHECKING:
+    from healmpi.runs.output_path.owner import OutputPath
+
+
+def limits(time_limit: str | None, every: int, keep: bool = False, used_s: float = 0.0) -> Limits:
+    """Return when to stop and to save. Raises UsageError.
+
+    - used_s: the part of the time limit that has passed
+    """
+    environment = dict(os.environ)
+    if type(every) is not int or every < 0:
+        raise UsageError(
+            "--checkpoint-every", every, "at least 0 (0 saves the state only when the run stops)"
+        )
+    left = stop_conditions.slurm_left(environment)
+    if left is not None and left <= 0:
+        end = f"{stop_conditions.SLURM_END}={environment[stop_conditions.SLURM_END]}"
+        process.note(f"{end} is in the past and is ignored")
+    return Limits(stop_conditions.deadline(time_limit, environment, used_s), every, keep=keep)
+
+
+def resolved(given: Config, ranks: Ranks, out: OutputPath | None, how: Options) -> Config:
+    """Resolve and check a configuration, and compare it between the ranks."""
+    resumed = out if how.resume else None
+    usual_nodes = ranks.of_first(
+        lambda: resumed.nodes(given, ranks.size) if resumed else ranks.size
+    )
+    with ranks.refuse_together():
+        config = given.resolve(usual_nodes).with_owners()
+        # A run that has begun with such options can be completed.
+        if resumed is None or not resumed.folder.has_begun():
+            unused_options.check_all(config)
+        if how.limits.keep and config.clock.kind == REALTIME:
+            why = "because its ranks never pause together to save their state"
+            allowed = f"not possible with clock.kind = {REALTIME!r}, {why}"
+            raise UsageError("--keep-state", True, allowed)
+        if ranks.job is not None and ranks.job.WORLD == "tcp" and config.clock.kind != REALTIME:
+            why = "the other clocks need MPI or one process"
+            raise config.clock.refusal("kind", f"expected {REALTIME!r} with --hosts; {why}")
+    table = config.to_table()
+    ranks.check_same(
+        {f"{title}.{name}": table[title][name] for title in table for name in table[title]}
+    )
+    return config
+
+
+def loaded_suite(load: Callable[[], Suite], ranks: Ranks) -> Suite:
+    """Load a suite, and compare it between the ranks."""
+    with ranks.refuse_together():
+        suite = load()
+    ranks.check_same({f"experiment {one.name}": one.config.hash() for one in suite.experiments})
+    return suite

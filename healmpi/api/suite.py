@@ -1,0 +1,208 @@
+"""A set of runs, from Python."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Literal
+
+from healmpi.api import call, inputs, running
+from healmpi.api.call import File
+from healmpi.api.inputs import Offering, Table
+from healmpi.api.result import Result, require
+from healmpi.engine.stop_conditions import Limits
+from healmpi.results import ResultsError
+from healmpi.runs import run_suite, suite_file
+from healmpi.runs.process import note
+from healmpi.runs.progress import Show
+from healmpi.runs.ranks import Refused, refresh
+from healmpi.settings import UsageError
+
+if TYPE_CHECKING:
+    import pandas
+
+
+class Suite:
+    """A set of experiments: one for each combination of the values of some options.
+
+    ```python
+    axes = {"algorithm": ["heal", "gossip"], "seed": [1, 2, 3]}
+    suite = healmpi.Suite({"base": {"run.nodes": 20}, "axes": axes}, model=Net, train=train)
+    suite.run().groupby("algorithm")["accuracy_mean"].mean()
+    ```
+
+    Args:
+        suite: The name of an included suite such as "S", the path of a suite file, or a
+            dictionary with the tables of such a file: `base`, `axes` and `exclude`.
+        overrides: A dictionary of options that are set in all experiments, like `--set`.
+
+    The other arguments are those of `Experiment`, and apply to all experiments.
+    """
+
+    def __init__(
+        self,
+        suite: Mapping[str, Any] | File,
+        overrides: Mapping[str, Any] | None = None,
+        *,
+        model: Callable[..., Any] | str | None = None,
+        train: Any = None,
+        test: Any = None,
+        rule: type | str | None = None,
+        topology: type | str | None = None,
+        average: type | str | None = None,
+        task: type | str | None = None,
+        partition: type | str | None = None,
+    ):
+        self._suite, self._overrides = inputs.plain(suite), inputs.plain(overrides)
+        code = zip(inputs.OPTIONS, (model, rule, topology, average, task, partition), strict=True)
+        self._objects = inputs.Objects(dict(code), train, test)
+
+    def run(
+        self,
+        out: File | None = None,
+        *,
+        only: str | Sequence[str] = (),
+        force: bool = False,
+        progress: bool = True,
+        checkpoint_every: int = 0,
+        time_limit: float | str | None = None,
+        world: Literal["auto", "local", "mpi"] = "auto",
+    ) -> pandas.DataFrame:
+        """Run the experiments that are not done yet. If one fails, the others still run.
+
+        Args:
+            out: The folder for the results files. With it, a second call continues the first.
+                Without it, nothing is left on disk.
+            only: Names of the experiments to run; `*` and `?` are wildcards.
+            force: Replace files that are damaged or belong to another configuration.
+
+        The other arguments are those of `Experiment.run`.
+
+        Returns:
+            A row for each experiment, indexed by its name. The columns are the axes, `valid`,
+            `reasons` (why it is not valid or has failed), the figures of merit, and `result`, which
+            holds its `Result`, or `None` if it has failed.
+
+        Raises:
+            UsageError: The suite cannot be used, or none of its experiments could start.
+            Stopped: The time limit is near, or the file STOP exists in `out`.
+        """
+        require("pandas", "Suite.run")
+        path, names = call.path_or_none("out", out), [only] if isinstance(only, str) else [*only]
+        saving = {"checkpoint_every": checkpoint_every, "time_limit": time_limit}
+        arguments = {"the call": "Suite.run", "out": path, "force": force, **saving}
+        with (
+            call.together(world, arguments) as ranks,
+            self._objects.offering() as offering,
+            contextlib.ExitStack() as stack,
+        ):
+            suite = running.loaded_suite(
+                lambda: self._load(offering, ranks.size, names, path), ranks
+            )
+            with ranks.refuse_together():
+                if path is None:
+                    trackers = max(one.config.results.trackers for one in suite.experiments)
+                    call.check_needs_out({**saving, "results.trackers": trackers})
+                limits = Limits() if path is None else call.limits(time_limit, checkpoint_every)
+            folder = path or stack.enter_context(call.temporary_folder(ranks))
+            show = Show.BAR if progress else Show.NOTHING
+            outcomes = run_suite.run(suite, ranks, folder, force, limits, show=show)
+            if all(one.refused for one in outcomes):
+                raise Refused(outcomes[0].failure)
+            with ranks.fail_together():
+                refresh(folder)
+                rows = [self._row(one, folder, is_temporary=path is None) for one in outcomes]
+        if failed := [one for one in outcomes if one.failure]:
+            first = f"{failed[0].experiment.name}: {failed[0].failure}"
+            note(f"{len(failed)} of {len(outcomes)} experiments have failed, first {first}")
+        return _frame(rows, [one.name for one in suite.experiments])
+
+    def _load(
+        self, offering: Offering, ranks: int, only: Sequence[str], out: Path | None
+    ) -> suite_file.Suite:
+        """Raises UsageError."""
+        if isinstance(self._suite, Mapping):
+            name, table, folder = "suite", _tables(self._suite, offering), None
+        elif isinstance(self._suite, str):
+            name = self._suite
+            table, folder = suite_file.read(name), suite_file.folder_of(name)
+        else:
+            allowed = "expected the name of a suite, the path of a TOML file, or a dictionary"
+            raise UsageError("suite", self._suite, allowed)
+        over = inputs.read(self._overrides, offering)[0]
+
+        def last(options: Table) -> Table:
+            return offering.with_objects(inputs.merged(options, over))
+
+        return suite_file.from_table(name, table, folder, (), ranks, only, out, last)
+
+    def _row(self, outcome: run_suite.Outcome, folder: Path, is_temporary: bool) -> dict[str, Any]:
+        experiment, result, reasons = outcome.experiment, None, outcome.failure
+        path = run_suite.result_path(experiment, folder)
+        if outcome.elsewhere and not path.exists():
+            reasons = "another process is running it"
+        elif reasons is None:
+            try:
+                result = Result(path, self._objects, is_temporary, is_new=not outcome.elsewhere)
+                reasons = "; ".join(result.reasons)
+            except ResultsError as error:
+                reasons = outcome.failure = str(error)
+        axes = _axes(experiment)
+        # An axis keeps its column if a figure has the same name, such as `hubs`.
+        figures = {
+            f"{name}_figure" if name in axes else name: value
+            for name, value in (result.figures if result else {}).items()
+        }
+        return axes | {"valid": not reasons, "reasons": reasons} | figures | {"result": result}
+
+    def __repr__(self) -> str:
+        given = [repr(one) for one in (self._suite, self._overrides) if one is not None]
+        return f"Suite({', '.join([*given, *self._objects.described()])})"
+
+
+def _tables(suite: Mapping[str, Any], offering: Offering) -> Table:
+    """A suite in which options may be flat and hold objects, as the tables of a file."""
+
+    def options(given: Any) -> Any:
+        return offering.table(given) if isinstance(given, Mapping) else given
+
+    def axis(name: str, values: Any) -> Any:
+        if isinstance(values, Mapping):
+            return {label: options(one) for label, one in values.items()}
+        if isinstance(values, list) and values and all(map(callable, values)):
+            labels = [getattr(one, "__name__", "").strip("<>") for one in values]
+            if "" in labels or len(set(labels)) < len(labels):
+                labels = [f"{label}{number}" for number, label in enumerate(labels, 1)]
+            option = inputs.OPTIONS.get(name, name)
+            return {
+                label: options({option: one}) for label, one in zip(labels, values, strict=True)
+            }
+        return values
+
+    table = dict(suite)
+    if "base" in table:
+        table["base"] = options(table["base"])
+    if isinstance(table.get("axes"), Mapping):
+        table["axes"] = {name: axis(name, values) for name, values in table["axes"].items()}
+    return table
+
+
+def _axes(experiment: suite_file.Experiment) -> dict[str, Any]:
+    """The value on each axis: that of its option if it is a list, else the name of the value."""
+    found: dict[str, Any] = {}
+    for axis, label in experiment.labels.items():
+        option, before = suite_file.SHORT.get(axis, (axis, axis.rpartition(".")[2]))
+        value = inputs.flat(experiment.config.to_table()).get(option)
+        given = label.removeprefix(before)
+        is_value = given == str(value) or (isinstance(value, float) and given == f"{value:g}")
+        is_count = axis in ("nodes", "seed") and given.isdecimal()
+        found[axis] = int(given) if is_count else value if is_value else label
+    return found
+
+
+def _frame(rows: Sequence[Mapping[str, Any]], names: Sequence[str]) -> pandas.DataFrame:
+    import pandas
+
+    frame = pandas.DataFrame(rows, index=pandas.Index(names, name="experiment"))
+    return frame[[*frame.columns.drop("result"), "result"]]
