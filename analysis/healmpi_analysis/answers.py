@@ -75,7 +75,7 @@ def cost(task: Task, cells: Sequence[Cell], scenario: str) -> str:
     )
     if not known or known == [first]:
         return f"{sends}."
-    best, which = known[0], "" if fault_free else " that survives"
+    best, which = known[0], "" if fault_free else " shown to survive"
     if best is first:
         return f"{sends}, and no other algorithm{which} sends less."
     cheapest = f"{best.variant}, the cheapest algorithm{which}"

@@ -96,9 +96,9 @@ def test_each_verdict_and_each_order_of_costs_has_its_sentence(folder):
     ):
         assert answers.survival(task, [replace(heal, **changes)], CRASH) == expected
     for share, expected in (
-        (2.0, "in a run, and no other algorithm that survives sends less."),
-        (0.25, "in a run, 4.0 times as much as gaia, the cheapest algorithm that survives."),
-        (0.0, "in a run, while gaia, the cheapest algorithm that survives, sends nothing."),
+        (2.0, "in a run, and no other algorithm shown to survive sends less."),
+        (0.25, "in a run, 4.0 times as much as gaia, the cheapest algorithm shown to survive."),
+        (0.0, "in a run, while gaia, the cheapest algorithm shown to survive, sends nothing."),
     ):
         survivor = replace(gaia, loss_high=0.0, bytes=share * heal.bytes)
         assert answers.cost(task, [heal, survivor], CRASH).endswith(expected)
