@@ -201,8 +201,8 @@ class ModelSection(Section):
     )
     factory: str = option(
         "",
-        "'module:function' of a custom model. function(input_shape, classes) returns a "
-        "torch.nn.Module.",
+        "'module:function' of a custom model. function() or function(input_shape, classes) returns "
+        "a torch.nn.Module.",
     )
     options: dict[str, Any] = option({}, "Options of the custom model, see docs/models.md.")
     initial: str = option(
