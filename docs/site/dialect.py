@@ -16,6 +16,11 @@ def on_config(config: MkDocsConfig) -> None:
     config.markdown_extensions.append(_Dialect())
 
 
+def on_page_content(html: str, **_: object) -> str:
+    """In a table, `\\|` stands for a bar, also in code."""
+    return re.sub(r"<td\b.*?</td>", lambda cell: cell[0].replace("\\|", "|"), html)
+
+
 def _anchor(title: str, separator: str) -> str:
     return re.sub(r"[^\w\- ]", "", title.strip().lower()).replace(" ", separator)
 

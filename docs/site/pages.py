@@ -10,6 +10,7 @@ import os
 import re
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 from urllib.parse import unquote
 
 from mkdocs.config.defaults import MkDocsConfig
@@ -56,6 +57,13 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
             files.append(File.generated(config, f"notebooks/{path.name}", abs_src_path=str(path)))
         waiting += _linked(path, text)
     return files
+
+
+def on_page_content(html: str, page: Any, **_: object) -> str:
+    """Show as code the names of arguments and attributes that docstrings list."""
+    if page.file.name != "api":
+        return html
+    return re.sub(r"<li>(\w+(?:, \w+)*): ", r"<li><code>\1</code>: ", html)
 
 
 def _linked(page: Path, text: str) -> Iterator[Path]:

@@ -104,7 +104,7 @@ def test_the_site_shows_linked_files_notebooks_and_docstrings(site):
     api = (site / "docs/api.html").read_text(encoding="utf-8")
     assert 'id="healmpi.node.Rule.begin"' in api and "<p>Start a round.</p>" in api
     # In its docstring, this list follows a line of text.
-    assert "<li>kind_messages, kind_bytes" in api
+    assert "<li><code>kind_messages, kind_bytes</code>: " in api
 
 
 LOOK = """
