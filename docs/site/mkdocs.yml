@@ -90,7 +90,8 @@ plugins:
           paths: [../.., ../../analysis]
           options:
             allow_inspection: false  # read the source, and import nothing
-            docstring_style: null
+            docstring_style: google
+            docstring_section_style: list
             filters: ["!^_"]
             heading_level: 3
             line_length: 72

@@ -97,7 +97,7 @@ def _notebook(path: Path, cells: list[dict]) -> str:
 
 def _docstring(link: re.Match[str]) -> str:
     """Replace a link from a Python name to its source with an instruction for mkdocstrings."""
-    public, module = link[1], link[2].replace("/", ".")
+    public, module = link[1], link[2].removesuffix("/__init__").replace("/", ".")
     name = public.rpartition(".")[2]
     return f"::: {module}.{name}\n    options: {{heading: {public}, toc_label: {name}}}\n"
 

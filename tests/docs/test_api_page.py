@@ -16,8 +16,7 @@ def test_the_page_has_the_public_names_of_both_packages():
     public = {
         f"{package.__name__}.{name}"
         for package in (healmpi, healmpi_analysis)
-        for name in getattr(package, "__all__", ())
-        if not name.startswith("_")
+        for name in package.__all__
     }
     assert public - NAMED == set()
 
@@ -39,5 +38,5 @@ def test_each_name_is_the_object_of_the_file_that_it_links_to():
     links = re.findall(r"\[`([\w.]+)\.(\w+)`\]\(\.\./(?:analysis/)?([\w/]+)\.py\)", PAGE)
     assert len(links) > 40
     for module, name, path in links:
-        home = import_module(path.replace("/", "."))
+        home = import_module(path.removesuffix("/__init__").replace("/", "."))
         assert getattr(import_module(module), name) is getattr(home, name)
