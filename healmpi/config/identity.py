@@ -150,6 +150,7 @@ class Identity:
                 what = name.removesuffix(DIGEST)
                 file = _FILES.get(what, f"the file of your {what}")
                 path = _first_changed(self.sources.get(f"{what}_file", ""), digest, known)
+                file = "the data set" if what == "samples" and not path else file
                 yield f"{file}{f', {path},' if path else ''} has changed since the run started"
 
 

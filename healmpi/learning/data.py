@@ -115,10 +115,6 @@ class Data:
         """
         return ()
 
-    def digest(self) -> str:
-        """A SHA-256 in hexadecimal of samples that do not come from `files`; '': none."""
-        return ""
-
     def summary(self) -> str:
         """One line that describes the samples without loading them; '' if they must be loaded."""
         return ""
@@ -161,6 +157,7 @@ class Dataset:
       each stands for, the same in all columns
     - may_lack_channel: whether samples have two axes, and a custom network gets the first axis of
       `input_shape` only if it fails without
+    - digest: SHA-256 in hexadecimal of samples that do not come from files; '': none
     """
 
     name: str
@@ -188,6 +185,7 @@ class Dataset:
     has_exact_labels: bool = False
     letters: np.ndarray | None = None
     may_lack_channel: bool = False
+    digest: str = ""
 
     def __post_init__(self) -> None:
         """Check the arrays. Raises ValueError."""
@@ -316,7 +314,7 @@ class Dataset:
             f"{len(self.test_y)} samples is not used"
         )
         kept = "input_shape", "mean", "std", "augment", "features", "origin", "is_running_text"
-        same = {name: getattr(self, name) for name in (*kept, "may_lack_channel")}
+        same = {name: getattr(self, name) for name in (*kept, "may_lack_channel", "digest")}
         source = f"{self.source}; {what}" if self.source else what
         return replace(found, **same, source=source, notes=self.notes).noting(*found.notes)
 

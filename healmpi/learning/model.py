@@ -107,7 +107,9 @@ class Model:
 
 
 def _tokens_hint(data: Dataset) -> str:
-    """Advice in case the samples are tokens that were read as numbers; '' if they cannot be."""
+    """Advice in case tokens were read as numbers, or the reverse; '' if that cannot be."""
+    if data.has_tokens and data.digest:
+        return ". Whole numbers are passed on as tokens, int64; if they are features, give floats"
     first = data.train_x[:100]
     if first.dtype != np.float32 or first.ndim != 2 or (first != np.floor(first)).any():
         return ""

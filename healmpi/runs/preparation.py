@@ -20,7 +20,7 @@ from healmpi.clocks.choose import clock_of
 from healmpi.clocks.lockstep.clock import Lockstep
 from healmpi.clocks.realtime.calibration import measured, with_network
 from healmpi.clocks.timeouts import Needs
-from healmpi.config.catalogue import Chosen
+from healmpi.config.catalogue import DIGEST, Chosen
 from healmpi.config.configuration import Config
 from healmpi.config.identity import Identity
 from healmpi.config.sections import REALTIME
@@ -29,6 +29,7 @@ from healmpi.engine.audit import Recomputed
 from healmpi.engine.end_of_cycle import wants_audit
 from healmpi.faults import plan
 from healmpi.learning.data import Data, Dataset
+from healmpi.learning.datasets import from_factory
 from healmpi.learning.datasets.user_files import UserData
 from healmpi.learning.learners.learner import Learner
 from healmpi.learning.models.huggingface.pretrained import trains_embeddings
@@ -138,7 +139,7 @@ def prepare(config: Config, ranks: Ranks) -> Prepared:
     gpu = ranks.local_rank() if config.learner.device == "cuda" else None
     with ranks.refuse_together():
         prepared, data_mark = _load_all(begun, config, nodes, gpu)
-    prepared = replace(prepared, sources=sources, code=code)
+    prepared = replace(prepared, sources={**sources, **prepared.sources}, code=code)
     learner = prepared.learner
     assert learner is not None
     _check_same_start(config, ranks, learner, data_mark, prepared.parts)
@@ -260,7 +261,9 @@ def _load_all(
     mark = 0
     for array in (data.train_y, data.test_y, data.mean, data.std):
         mark = zlib.crc32(array.tobytes(), mark)
-    return Prepared(begun, config, nodes, learner, parts, counts, Lockstep(), data=read), mark
+    sources = {f"samples{DIGEST}": data.digest} if data.digest else {}
+    prepared = Prepared(begun, config, nodes, learner, parts, counts, Lockstep(), sources, "", read)
+    return prepared, zlib.crc32(data.digest.encode(), mark)
 
 
 def _check_same_start(
@@ -400,7 +403,7 @@ def load(chosen: Chosen, seed: int) -> Dataset:
     """Load the data set. Errors of custom classes become UsageError."""
     choice = chosen.choices["data"]
     with choice.called(f"load({seed})", OSError, MemoryError):
-        data = chosen.data.load(seed)
+        data = from_factory.converted(chosen.data.load(seed), chosen.data, seed)
     if not isinstance(data, Dataset):
         found = type(data).__name__
         allowed = "its load(seed) must return a healmpi.learning.data.Dataset"
@@ -408,6 +411,8 @@ def load(chosen: Chosen, seed: int) -> Dataset:
     if choice.own or isinstance(chosen.data, UserData):
         try:
             data = soundness.checked(data, chosen.task)
+        except UsageError:  # from lazy samples
+            raise
         except ValueError as error:
             refusal = chosen.data.refused if isinstance(chosen.data, UserData) else choice.refusal
             raise refusal(str(error)) from error

@@ -22,6 +22,7 @@ from healmpi.config.sections import (
     TIMED,
 )
 from healmpi.faults import outages, plan, restarts
+from healmpi.learning.data import Data
 from healmpi.learning.datasets.in_python import InPython
 from healmpi.learning.datasets.npz_file import Npz
 from healmpi.network import profiles
@@ -36,7 +37,7 @@ def check_combination(draft: Draft, nodes: int, chosen: Chosen) -> None:
     The files of traces, network and machines are added to the choices.
     """
     run, evaluation = draft.sections["run"], draft.sections["evaluation"]
-    _check_clock(draft)
+    _check_clock(draft, chosen.data)
     if draft.has_budget:
         _check_budget(draft)
     if chosen.has_ledger:
@@ -71,7 +72,7 @@ def _in_effect(draft: Draft) -> dict[str, Any]:
     return found
 
 
-def _check_clock(draft: Draft) -> None:
+def _check_clock(draft: Draft, data: Data) -> None:
     """Raise UsageError for options without effect, or classes that need another clock."""
     kind, timed = draft.sections["clock"].kind, f"clock.kind is {' or '.join(map(repr, TIMED))}"
     no_time = f" unless {timed}; lockstep does not simulate time"
@@ -83,7 +84,7 @@ def _check_clock(draft: Draft) -> None:
     for (title, name), (by, values) in EFFECT.items():
         section = draft.sections[title]
         value = getattr(section, by)
-        if title == "data" and issubclass(draft.choices[title].chosen, InPython):
+        if title == "data" and isinstance(data, InPython):
             value = Npz.name
         if value not in values:
             unless = f" unless {title}.{by} is {' or '.join(map(repr, values))}"

@@ -21,6 +21,7 @@ from healmpi.config.catalogue import (
 from healmpi.config.resolution.draft import Draft, refuse_changed
 from healmpi.config.sections import DEFAULT_DATASET, UNSCALED
 from healmpi.learning.data import Data, located
+from healmpi.learning.datasets import from_factory
 from healmpi.learning.datasets.csv.file import Csv
 from healmpi.learning.datasets.in_python import InPython
 from healmpi.learning.datasets.npz_file import Npz
@@ -31,7 +32,7 @@ from healmpi.learning.models.files import Start
 from healmpi.learning.partition import Partition
 from healmpi.learning.targets import KINDS, TOKENS
 from healmpi.learning.task import Task, check
-from healmpi.plugins.finding import path_of
+from healmpi.plugins.finding import find, path_of
 from healmpi.settings import NoSettings, UsageError, pick, put_back, table_of
 
 
@@ -41,17 +42,28 @@ def resolve_data(draft: Draft) -> Data:
     name = section.dataset
     if name == AUTO:
         name = _usual_data(draft)
-    choice = draft.choose("data", DATASETS, Data, name, "dataset")
+    is_plain = bool(section.factory) and _names_plain_factory(section.factory)
+    choice = draft.choose("data", DATASETS, None if is_plain else Data, name, "dataset")
     draft.settle("data", choice, choice.settings, "dataset")
-    settings = located(choice.settings)
-    if issubclass(choice.chosen, InPython):
+    kind, settings = choice.chosen, located(choice.settings)
+    if is_plain:
+        kind = from_factory.data_class(choice.label, kind, settings)
+    if issubclass(kind, InPython):
         for option in ("file", "folder", "owner", "drop"):
             refuse_changed(section, option, ", since the data are given in Python")
         settings = pick(Npz.Settings, draft.sections)
-    with choice.called(f"{choice.chosen.__name__}(settings)"):
-        data: Data = choice.chosen(settings)
+    with choice.called(f"{kind.__name__}(settings)"):
+        data: Data = kind(settings)
     data.unscaled = section.scaling == UNSCALED
     return data
+
+
+def _names_plain_factory(text: str) -> bool:
+    """Whether `data.factory` names a function or the class of a torch Dataset, and no `Data`."""
+    try:
+        return from_factory.is_plain(find("data.factory", text))
+    except UsageError:
+        return False  # the search for a `Data` reports it
 
 
 def _usual_data(draft: Draft) -> str:

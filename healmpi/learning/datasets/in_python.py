@@ -125,9 +125,6 @@ class InPython(Npz):
     def files(self) -> tuple[Path, ...]:
         return ()
 
-    def digest(self) -> str:
-        return self.parts.digest()
-
     def samples(self) -> int:
         return sum(len(one.y) for one in self.parts.train)
 
@@ -142,7 +139,8 @@ class InPython(Npz):
         if isinstance(data.train_x, LazyRows) and not (self.unscaled or data.has_tokens):
             data = data.with_scaling()
         may_lack = data.train_x.ndim == 3 and not self.settings.channels
-        return replace(data, source=source, may_lack_channel=may_lack).noting(*self.parts.notes())
+        data = replace(data, source=source, may_lack_channel=may_lack, digest=self.parts.digest())
+        return data.noting(*self.parts.notes())
 
     def _given(self) -> Read:
         """The parts as the arrays of a file."""

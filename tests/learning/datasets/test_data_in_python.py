@@ -4,8 +4,8 @@ import numpy as np
 import pandas as pd
 import pytest
 import torch
-from support.python_data import Plain, given, overrides, table
-from support.simulate import bits, simulate
+from python_data import Plain, given, overrides, table
+from simulate import bits, simulate
 from torch import nn
 from torch.utils.data import ConcatDataset, Subset, TensorDataset
 
