@@ -20,6 +20,8 @@ nav:
   - Start:
       - Overview: README.md
       - A first experiment: docs/guide.md
+      - From Python: docs/python.md
+      - Tutorial notebook: docs/tutorial.ipynb
   - Concepts:
       - Nodes, cycles and hubs: docs/concepts.md
       - Algorithms: docs/algorithms.md
