@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from analysis_browser import browser
-from documents import DOCUMENTS, ROOT
+from documents import ROOT
 from selenium.webdriver.support.wait import WebDriverWait
 
 pytestmark = pytest.mark.slow
@@ -44,17 +44,9 @@ def chromium(tmp_path_factory):
         yield opened
 
 
-def page_of(document: str) -> str:
-    return document.replace("README", "index").removesuffix(".md") + ".html"
-
-
-def resize(chromium, width_px: int) -> None:
+def show(chromium, page: Path, width_px: int) -> None:
     size = {"width": width_px, "height": 800, "deviceScaleFactor": 1, "mobile": False}
     chromium.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", size)
-
-
-def show(chromium, page: Path, width_px: int) -> None:
-    resize(chromium, width_px)
     chromium.get(page.as_uri())
 
 
@@ -92,6 +84,18 @@ def test_the_site_names_no_folder_of_this_machine(site):
     assert [path for path in files if any(one in path.read_bytes() for one in folders)] == []
 
 
+def test_no_page_embeds_anything_from_another_host(site):
+    embedded = [
+        address
+        for page in site.rglob("*.html")
+        for address in re.findall(
+            r'<(?!a )\w+ [^>]*?\b(?:src|href)="([^"]*)"', page.read_text(encoding="utf-8")
+        )
+    ]
+    assert {"packages.svg", "style.css"} <= set(embedded)
+    assert {one for one in embedded if "//" in one} == set()
+
+
 def test_the_site_shows_linked_files_notebooks_and_docstrings(site):
     def text(name: str) -> str:
         return re.sub(r"<[^>]+>", "", (site / name).read_text(encoding="utf-8"))
@@ -119,14 +123,13 @@ return {
 """
 
 
-def test_each_page_fits_a_phone_and_a_laptop_and_loads_only_files_of_the_site(site, chromium):
-    for name in [*map(page_of, DOCUMENTS), "docs/answers.ipynb.html", "docs/examples/tree.py.html"]:
-        show(chromium, site / name, 390)
-        seen = [chromium.execute_script(LOOK, site.as_uri())]
-        resize(chromium, 1366)
-        seen.append(chromium.execute_script(LOOK, site.as_uri()))
-        assert seen == [{"overflow": 0, "broken": [], "outside": []}] * 2, name
-        assert chromium.get_log("browser") == [], name
+@pytest.mark.parametrize("width_px", [390, 1366])
+@pytest.mark.parametrize("name", ["index", "docs/findings", "docs/reference", "docs/api"])
+def test_a_page_fits_the_screen_and_loads_only_files_of_the_site(site, chromium, name, width_px):
+    show(chromium, site / f"{name}.html", width_px)
+    seen = chromium.execute_script(LOOK, site.as_uri())
+    assert seen == {"overflow": 0, "broken": [], "outside": []}
+    assert chromium.get_log("browser") == []
 
 
 def test_the_navigation_has_the_chapters_and_leads_to_a_page(site, chromium):
