@@ -47,8 +47,7 @@ def alone() -> Iterator[None]:
                 yield
             except Refused as error:
                 # The cause is the exception of the user's own code, if there was one.
-                cause = error.__context__ and error.__context__.__cause__
-                raise UsageError(str(error)) from cause
+                raise UsageError(str(error)) from error.__cause__
         except UsageError as error:
             words = re.findall(r"(?<![\w-])--?[a-z-]+", str(error))
             if used := [f"{flag} is {name}" for flag, name in ARGUMENTS.items() if flag in words]:

@@ -10,8 +10,8 @@ from healmpi.api import call, inputs, running
 from healmpi.api.call import File
 from healmpi.api.result import Result
 from healmpi.config.configuration import Config
-from healmpi.engine.guard import RunFailed
-from healmpi.engine.stop_conditions import Limits
+from healmpi.engine.guard import PRINTS_TRACEBACKS, RunFailed
+from healmpi.engine.stop_conditions import Limits, Stopped
 from healmpi.plugins.objects import is_of_session
 from healmpi.results.folder import PartsFolder
 from healmpi.runs import run_one
@@ -130,6 +130,8 @@ class Experiment:
             table = inputs.merged({"results": {"save_models": keeps_models}}, table)
             how = Options(force, resume, limits=limits)
             config = running.resolved(Config.from_table(table, folder), ranks, place, how)
+            # Among several ranks, another may end the job before this one has shown its error.
+            stack.callback(PRINTS_TRACEBACKS.reset, PRINTS_TRACEBACKS.set(ranks.size > 1))
             return self._execute(config, ranks, place, how, progress, is_temporary=path is None)
 
     def _execute(
@@ -150,6 +152,9 @@ class Experiment:
 
         try:
             written, is_new = run_one.run(config, ranks, out, how, display)
+        except Stopped as stop:
+            stop.add_note("The state is saved; resume=True continues the run")
+            raise
         except KeyboardInterrupt as interrupt:
             if not is_temporary:
                 interrupt.add_note(f"healmpi: {out.folder.left_behind()}")

@@ -7,12 +7,16 @@ from __future__ import annotations
 
 import traceback
 from collections.abc import Callable
+from contextvars import ContextVar
 from typing import TypeVar
 
 from healmpi.settings import Misuse, UsageError
 from healmpi.transport.interface import Transport, is_of_mpi
 
 Value = TypeVar("Value")
+
+PRINTS_TRACEBACKS = ContextVar("prints_tracebacks", default=True)
+"""False for a caller that gets the error as the cause of RunFailed."""
 
 
 class RunFailed(RuntimeError):
@@ -28,6 +32,7 @@ class Guard:
     def __init__(self, transport: Transport):
         self._transport = transport
         self._failure: str | None = None
+        self._cause: BaseException | None = None
 
     @property
     def failed(self) -> bool:
@@ -48,13 +53,15 @@ class Guard:
         try:
             work()
         except RunFailed as error:
-            self._failure = str(error)
+            self._failure, self._cause = str(error), error.__cause__
         except Exception as error:
             if is_of_mpi(error):
                 raise
             # The messages of these errors are complete without a traceback.
-            if not isinstance(error, OSError | MemoryError | Misuse | UsageError):
+            is_complete = isinstance(error, OSError | MemoryError | Misuse | UsageError)
+            if not is_complete and PRINTS_TRACEBACKS.get():
                 traceback.print_exc()
+            self._cause = error
             self._failure = f"rank {self._transport.rank}: {type(error).__name__}: {error}"
 
     def value(self, work: Callable[[], Value], otherwise: Value) -> Value:
@@ -71,4 +78,4 @@ class Guard:
         if first is not None:
             self._transport.give_up()
             self._transport.finish()
-            raise RunFailed(first)
+            raise RunFailed(first) from self._cause

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeVar
 
-from healmpi.engine.guard import RunFailed
+from healmpi.engine.guard import PRINTS_TRACEBACKS, RunFailed
 from healmpi.plugins.objects import is_of_session
 from healmpi.results.schema import ResultsError
 from healmpi.settings import Misuse, UsageError
@@ -136,20 +136,22 @@ class Ranks:
         - plain: errors that are reported by their message alone
         - faults: errors that are reported with rank and type
         """
-        sentence = None
+        sentence, cause = None, None
         try:
             yield
         except plain as error:
-            sentence = str(error)
+            sentence, cause = str(error), error.__cause__
         except faults as error:
             if is_of_mpi(error):
                 raise
-            if not isinstance(error, FAULTS):  # FAULTS need no traceback
+            if (
+                not isinstance(error, FAULTS) and PRINTS_TRACEBACKS.get()
+            ):  # FAULTS need no traceback
                 traceback.print_exc()
-            sentence = f"rank {self.rank}: {type(error).__name__}: {error}"
+            sentence, cause = f"rank {self.rank}: {type(error).__name__}: {error}", error
         first = next((one for one in self.allgather(sentence) if one is not None), None)
         if first is not None:
-            raise outcome(first)
+            raise outcome(first) from cause
 
 
 def refresh(folder: Path) -> None:

@@ -1,0 +1,176 @@
+"""A call leaves its process as it was, and the caller's settings do not change its bits."""
+
+from __future__ import annotations
+
+import contextlib
+import gc
+import os
+import random
+import signal
+import sys
+import threading
+from pathlib import Path
+
+import numpy as np
+import pytest
+import torch
+from launch import python, run_command
+
+import healmpi
+from healmpi.algorithms.epidemic import Epidemic
+from healmpi.cli import dispatch
+from healmpi.learning import torch_switches
+from healmpi.machine import blas
+
+SMALL = {"data.dataset": "synthetic", "data.samples": 100, "run.nodes": 4, "run.cycles": 2}
+SETS = [f"--set={name}={value}" for name, value in SMALL.items()]
+
+
+def state() -> dict:
+    return {
+        "signals": [signal.getsignal(number) for number in signal.valid_signals()],
+        "generators": [random.getstate(), np.random.get_state()[1].tolist(), torch.get_rng_state().tolist()],
+        "threads": threading.enumerate(),
+        "torch": [torch_switches.read(), torch.is_grad_enabled()],
+        "blas": [get() for get, _ in blas._loaded()],
+        "gc": [gc.get_threshold(), gc.get_freeze_count() > 0],
+        "imports": [list(sys.path), list(sys.meta_path)],
+        "hooks": [sys.excepthook, sys.unraisablehook, sys.stdout, sys.stderr],
+        "environment": dict(os.environ),
+    }  # fmt: skip
+
+
+@pytest.fixture
+def unusual(monkeypatch):
+    """Settings that differ from those of a run."""
+    monkeypatch.delenv(blas.VARIABLE, raising=False)
+    with contextlib.ExitStack() as undo:
+        undo.callback(torch_switches.write, torch_switches.read())
+        undo.callback(gc.set_threshold, *gc.get_threshold())
+        for get, put in blas._loaded():
+            undo.callback(put, get())
+            put(2)
+        torch.set_num_threads(3)
+        gc.set_threshold(1234)
+        yield
+
+
+def interrupted_in_cycle(cycle: int, error: type[BaseException] | None = None) -> type:
+    class Interrupted(Epidemic):
+        def begin(self, tick, now):
+            if now == cycle:
+                if error is not None:
+                    raise error
+                signal.raise_signal(signal.SIGINT)
+            return super().begin(tick, now)
+
+    return Interrupted
+
+
+def failing(error: type[BaseException] | None, raised: type[BaseException]) -> None:
+    rule = interrupted_in_cycle(2, error)
+    with pytest.raises(raised):
+        healmpi.Experiment(SMALL, {"run.algorithm": "epidemic"}, rule=rule).run()
+
+
+CALLS = {
+    "experiment": lambda: healmpi.Experiment(SMALL).run().model(),
+    "suite": lambda: healmpi.Suite({"base": SMALL, "axes": {"seed": [1]}}).run(),
+    "command": lambda: dispatch.main(["run", *SETS, "-o", "a.h5"]),
+    "error": lambda: failing(KeyError, healmpi.RunFailed),
+    "interrupt": lambda: failing(None, KeyboardInterrupt),
+}
+
+
+@pytest.mark.usefixtures("here", "unusual")
+@pytest.mark.parametrize("call", CALLS)
+def test_the_process_is_afterwards_as_before(call):
+    before = state()
+    CALLS[call]()
+    assert state() == before
+
+
+@pytest.mark.usefixtures("unusual")
+def test_the_settings_of_the_caller_do_not_reach_the_run():
+    seen = []
+
+    def network(input_shape, classes):
+        seen.extend(get() for get, _ in blas._loaded())
+        return torch.nn.Linear(input_shape[0], classes)
+
+    experiment = healmpi.Experiment(SMALL, model=network)
+    usual = experiment.run(progress=False)
+    torch_switches.write({"dtype": torch.float64, "matmul": "medium", "mkldnn": False})
+    with torch.inference_mode(), torch.autocast("cpu"), np.errstate(all="raise"):
+        before = state()
+        assert experiment.run(progress=False).curve.equals(usual.curve)
+        assert state() == before
+    assert set(seen) <= {1}
+
+
+def test_after_ctrl_c_the_cycles_can_be_merged_and_the_run_repeated(here):
+    options = SMALL | {"run.algorithm": "epidemic", "run.cycles": 9}
+    with pytest.raises(KeyboardInterrupt, match=r"healmpi merge a\.h5"):
+        healmpi.Experiment(options, rule=interrupted_in_cycle(3)).run("a.h5")
+    dispatch.main(["merge", "a.h5"])
+    merged = healmpi.Result.open("a.h5")
+    whole = healmpi.Experiment(options).run("a.h5", force=True)
+    assert not merged.valid and merged.curve.equals(whole.curve[:2])
+
+
+def test_ctrl_c_while_a_part_is_written_is_raised_afterwards(here, monkeypatch):
+    from healmpi.results.writer import PartWriter
+
+    commit = PartWriter._commit
+
+    def interrupted(self, written):
+        commit(self, written)
+        monkeypatch.setattr(PartWriter, "_commit", commit)
+        signal.raise_signal(signal.SIGINT)
+
+    monkeypatch.setattr(PartWriter, "_commit", interrupted)
+    endless = {"run.algorithm": "elevator", "run.cycles": 100_000, "results.flush_every": 2}
+    with pytest.raises(KeyboardInterrupt):
+        healmpi.Experiment(endless).run("a.h5")
+    dispatch.main(["merge", "a.h5"])
+    cycles = list(healmpi.Result.open("a.h5").curve.index)
+    assert len(cycles) >= 2 and cycles == list(range(1, len(cycles) + 1))
+
+
+def test_a_run_works_in_another_thread():
+    found = []
+    experiment = healmpi.Experiment({"run.algorithm": "elevator", "run.cycles": 2})
+    thread = threading.Thread(target=lambda: found.append(experiment.run()))
+    thread.start()
+    thread.join()
+    assert len(found) == 1
+
+
+@pytest.mark.parametrize(
+    "variables",
+    [
+        {"SLURM_JOB_ID": "7", "SLURM_NTASKS": "4", "SLURM_PROCID": "0"},
+        {"SLURM_STEP_NUM_TASKS": "4", "SLURM_PROCID": "3", "SLURM_JOB_END_TIME": "1"},
+    ],
+)
+def test_a_script_inside_an_allocation_runs_alone(variables, monkeypatch):
+    for name, value in variables.items():
+        monkeypatch.setenv(name, value)
+    assert healmpi.Experiment(SMALL).run().valid and healmpi.rank() == 0
+
+
+IMPORT = """
+import os, sys
+os.environ.pop("OPENBLAS_NUM_THREADS", None)
+before = dict(os.environ)
+import healmpi
+assert not {"numpy", "torch", "h5py", "mpi4py"} & sys.modules.keys() and os.environ == before
+assert set(healmpi.__all__) <= set(dir(healmpi))
+"""
+
+
+def test_the_import_loads_no_library_and_sets_no_variable(tmp_path):
+    done = run_command([python(), "-c", IMPORT], tmp_path, PYTHONNOUSERSITE="1")
+    assert done.code == 0, done
+    assert all(getattr(healmpi, name).__name__ == name for name in healmpi.__all__)
+    assert (Path(healmpi.__file__).parent / "py.typed").exists()
