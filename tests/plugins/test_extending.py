@@ -180,8 +180,9 @@ def test_the_page_quotes_its_example_of_a_rule_unchanged():
     assert (EXAMPLES / "pull.py").read_text() in blocks("python")
 
 
-def test_the_page_links_to_each_example():
-    linked = set(re.findall(r"\]\(examples/([^)]+)\)", DOCS))
+def test_the_pages_link_to_each_example():
+    pages = DOCS + (ROOT / "docs" / "results.md").read_text()
+    linked = set(re.findall(r"\]\(examples/([^)]+)\)", pages))
     assert linked == {path.name for path in EXAMPLES.iterdir() if path.suffix == ".py"} | {
         "suite.toml"
     }
