@@ -50,7 +50,7 @@ class Result:
     path: Path | None
 
     def __init__(self, path: Path, objects: Objects, is_temporary: bool, is_new: bool):
-        self._overview = found = overview.read(path, verify=not is_new)
+        self._overview = found = overview.read(path, is_new)
         self._objects, self._image = objects, path.read_bytes() if is_temporary else b""
         self._network: KeptNetwork | None = None
         self.valid, self.reasons, self.figures = not found.reasons, found.reasons, found.figures

@@ -67,8 +67,15 @@ def ending(path: Path, *, new: bool = False) -> tuple[str, tuple[list[str], list
 
     Raises ResultsError.
     """
+    return with_conclusion(path, lambda file: _describe(file, False), new=new)
+
+
+def with_conclusion(
+    path: Path, work: Callable[[Any], Value], *, new: bool = False
+) -> tuple[Value, tuple[list[str], list[FigureOfMerit]]]:
+    """Like `ending`, with what `work` reads from the open file in place of the summary."""
     opening = (lambda path, verify: open_file(path, "r")) if new else open_run
-    return _read(path, lambda file: (_describe(file, False), _conclusion(file)), opening=opening)
+    return _read(path, lambda file: (work(file), _conclusion(file)), opening=opening)
 
 
 def identity(path: Path, *, verify: bool = True) -> tuple[bool, Identity]:

@@ -38,29 +38,36 @@ class Overview(NamedTuple):
     crashes: dict[int, int]
 
 
-def read(path: Path, verify: bool = True) -> Overview:
-    """Read a results file of any version. Raises ResultsError."""
-    with info.open_run(path, verify) as file:
-        reasons, figures = info.conclusion(path, verify=False)
-        config, cycles = json.loads(file["config"].attrs["json"]), file["cycles"]
-        faults = zip(*(file["faults"][name][:] for name in ("cycle", "node", "kind")), strict=True)
-        return Overview(
-            printable(file.attrs.get("run_id", "")),
-            printable(file.attrs.get("title") or config.get("run", {}).get("algorithm", "")),
-            config,
-            reasons,
-            {one.name: one.value for one in figures},
-            scores_of(cycles)[0].name,
-            _curve(cycles),
-            int(cycles["cycle"][:].max(initial=0)),
-            Counter(int(cycle) for cycle, node, kind in faults if kind == b"crash" and node >= 0),
-        )
+def read(path: Path, new: bool = False) -> Overview:
+    """Read a results file of any version. Raises ResultsError.
+
+    - new: whether the file has just been written or checked
+    """
+    found, (reasons, figures) = info.with_conclusion(path, _course, new=new)
+    return found._replace(reasons=reasons, figures={one.name: one.value for one in figures})
 
 
 def run_id(path: Path) -> str:
     """The id of the run in a file. Raises ResultsError."""
     with info.open_run(path, False) as file:
         return printable(file.attrs.get("run_id", ""))
+
+
+def _course(file: Any) -> Overview:
+    """The overview without its verdict and figures."""
+    config, cycles = json.loads(file["config"].attrs["json"]), file["cycles"]
+    faults = zip(*(file["faults"][name][:] for name in ("cycle", "node", "kind")), strict=True)
+    return Overview(
+        printable(file.attrs.get("run_id", "")),
+        printable(file.attrs.get("title") or config.get("run", {}).get("algorithm", "")),
+        config,
+        [],
+        {},
+        scores_of(cycles)[0].name,
+        _curve(cycles),
+        int(cycles["cycle"][:].max(initial=0)),
+        Counter(int(cycle) for cycle, node, kind in faults if kind == b"crash" and node >= 0),
+    )
 
 
 def _curve(cycles: Any) -> dict[str, np.ndarray]:

@@ -40,6 +40,7 @@ def bits(path: str) -> tuple:
         return file["models/sha256"][:].tolist(), file["cycles/loss"][:].tobytes()
 
 
+@pytest.mark.slow
 def test_a_run_has_the_bits_and_the_figures_of_the_command_line(here, capsys):
     given = sets(*(f"{name}={value}" for name, value in SMALL.items()))
     assert dispatch.main(["run", *given, "-o", "cli.h5"]) == 0
@@ -96,6 +97,7 @@ def test_without_out_nothing_is_left_and_the_result_works_in_full(here, monkeypa
     assert torch.equal(opened.model()(X), last.model()(X))
 
 
+@pytest.mark.slow
 def test_the_model_is_that_of_export_model_until_the_file_is_replaced(here):
     result = run(SMALL, out="a.h5")
     assert dispatch.main(["export-model", "a.h5", "-o", "a.pt"]) == 0
@@ -158,6 +160,7 @@ def test_bad_input_raises_usage_error(options, how, message, here, capsys):
     assert capsys.readouterr() == ("", "") and not [*here.iterdir()]
 
 
+@pytest.mark.slow
 def test_an_error_has_the_sentence_of_the_command_line_and_its_cause(here, capsys):
     run(OVERLAY, out="a.h5")
     with pytest.raises(healmpi.UsageError, match="--force is force=True") as caught:
@@ -169,6 +172,7 @@ def test_an_error_has_the_sentence_of_the_command_line_and_its_cause(here, capsy
     assert isinstance(caught.value.__cause__, ZeroDivisionError)
 
 
+@pytest.mark.slow
 def test_a_stopped_run_can_be_resumed(here):
     Path("a.h5.stop").touch()
     with pytest.raises(healmpi.Stopped, match="after cycle 1"):

@@ -21,6 +21,7 @@ from healmpi.algorithms.epidemic import Epidemic
 from healmpi.cli import dispatch
 from healmpi.learning import torch_switches
 from healmpi.machine import blas
+from healmpi.plugins.objects import offered
 
 SMALL = {"data.dataset": "synthetic", "data.samples": 100, "run.nodes": 4, "run.cycles": 2}
 SETS = [f"--set={name}={value}" for name, value in SMALL.items()]
@@ -73,10 +74,17 @@ def failing(error: type[BaseException] | None, raised: type[BaseException]) -> N
         healmpi.Experiment(SMALL, {"run.algorithm": "epidemic"}, rule=rule).run()
 
 
+def interrupted_command() -> None:
+    with offered("rule.factory", interrupted_in_cycle(2)) as rule, pytest.raises(KeyboardInterrupt):
+        given = ["--set=run.algorithm=epidemic", f"--set=rule.factory={rule}"]
+        dispatch.main(["run", *SETS, *given, "-o", "a.h5"])
+
+
 CALLS = {
     "experiment": lambda: healmpi.Experiment(SMALL).run().model(),
     "suite": lambda: healmpi.Suite({"base": SMALL, "axes": {"seed": [1]}}).run(),
     "command": lambda: dispatch.main(["run", *SETS, "-o", "a.h5"]),
+    "interrupted command": interrupted_command,
     "error": lambda: failing(KeyError, healmpi.RunFailed),
     "interrupt": lambda: failing(None, KeyboardInterrupt),
 }
@@ -84,6 +92,7 @@ CALLS = {
 
 @pytest.mark.usefixtures("here", "unusual")
 @pytest.mark.parametrize("call", CALLS)
+@pytest.mark.slow
 def test_the_process_is_afterwards_as_before(call):
     before = state()
     CALLS[call]()
@@ -91,6 +100,7 @@ def test_the_process_is_afterwards_as_before(call):
 
 
 @pytest.mark.usefixtures("unusual")
+@pytest.mark.slow
 def test_the_settings_of_the_caller_do_not_reach_the_run():
     seen = []
 
@@ -108,6 +118,7 @@ def test_the_settings_of_the_caller_do_not_reach_the_run():
     assert set(seen) <= {1}
 
 
+@pytest.mark.slow
 def test_after_ctrl_c_the_cycles_can_be_merged_and_the_run_repeated(here):
     options = SMALL | {"run.algorithm": "epidemic", "run.cycles": 9}
     with pytest.raises(KeyboardInterrupt, match=r"healmpi merge a\.h5"):

@@ -40,6 +40,7 @@ def test_a_dictionary_a_file_and_the_command_line_give_the_same_suite(here, caps
     assert again["loss_mean"].equals(table["loss_mean"].iloc[2:])
 
 
+@pytest.mark.slow
 def test_an_included_suite_takes_overrides():
     suite = healmpi.Suite("S", {"run.cycles": 1, "run.nodes": 12})
     table = suite.run(only=["spambase-heal-none-s1"], progress=False)
