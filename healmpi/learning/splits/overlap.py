@@ -73,7 +73,7 @@ def overlap_of(*parts: Samples) -> Overlap | None:
     # The seed of the run must not decide whether data count as windows.
     rng, most = np.random.default_rng(0), max(2, _MOST_VALUES // first[0].size)
     if isinstance(first, LazyRows):
-        most = min(most, max(4 * _EVIDENCE, BLOCK_VALUES // first[0].size))
+        most = min(most, BLOCK_VALUES // first[0].size)
     share = min(count, most, _TRIED * math.sqrt(count)) / count
 
     def some(rows: int, wanted: float) -> np.ndarray:

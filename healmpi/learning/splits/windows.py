@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from healmpi.learning.lazy_rows import Samples, blocks, can_be_held
+from healmpi.learning.lazy_rows import LazyRows, Samples, blocks, can_be_held
 from healmpi.learning.splits.overlap import Edges, Overlap, are_among, hashes, overlap_of
 from healmpi.settings import UsageError, plural
 
@@ -31,6 +31,14 @@ _COPIED = 0.25
 _REPEATS = (
     "the samples are windows of a text that repeats itself, so test samples overlap training "
     "samples; the scores do not show how well a model predicts new text"
+)
+
+_LONGEST_LAZY = 2**14
+"""Most values of a lazy sample in which overlaps are sought. That takes a step for each value."""
+
+_UNCHECKED = (
+    f"samples of more than {_LONGEST_LAZY} values are not checked for overlaps; if training and "
+    "test samples are overlapping windows of one series, the scores are too good"
 )
 
 
@@ -59,6 +67,8 @@ def split_windows(
     - tested: how many of so many samples are test samples
     - order: a random permutation of the samples
     """
+    if _are_too_long(x):
+        return Parts(note=_UNCHECKED)
     if (overlap := overlap_of(x)) is None:
         return Parts()
     if not can_be_held(x):
@@ -104,6 +114,8 @@ def check_parts(train: Samples, test: Samples) -> Parts:
 
     Training samples that overlap test samples are left out. Raises ValueError if most do.
     """
+    if _are_too_long(train):
+        return Parts(note=_UNCHECKED)
     if (overlap := overlap_of(train, test)) is None:
         return Parts(note=_copies(train, test))
     if not can_be_held(train, test):
@@ -133,6 +145,11 @@ def check_parts(train: Samples, test: Samples) -> Parts:
         f"{what}, since they are windows of the same text; split the text before you cut it into "
         "windows, or give all samples as one part, which healmpi splits without overlap"
     )
+
+
+def _are_too_long(x: Samples) -> bool:
+    """Whether samples could be windows, but are too long to find out."""
+    return isinstance(x, LazyRows) and x.ndim in (2, 3) and x.size > _LONGEST_LAZY * len(x)
 
 
 def _left_out(count: int) -> str:

@@ -15,8 +15,10 @@ from simulate import bits, execute, simulate, until
 from torch import nn
 from torch.utils.data import ConcatDataset, Subset
 
+from healmpi.config.configuration import Config
 from healmpi.learning import lazy_rows
 from healmpi.learning.datasets.in_python import data_of
+from healmpi.runs.preparation import load
 from healmpi.runs.ranks import Refused
 
 X, Y = table()
@@ -33,6 +35,7 @@ def are_same(one, other):
 
 
 @pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.slow
 def test_each_epoch_reads_each_sample_once_and_draws_anew(kind):
     def reads(cycles):
         train = Noisy(X, Y)
@@ -55,6 +58,7 @@ def test_random_transforms_follow_the_seed_also_after_a_resume(kind):
         assert are_same(bits(options, stops=[1]), expected)
 
 
+@pytest.mark.slow
 def test_all_learners_get_the_same_transforms():
     found = []
     for kind in KINDS:
@@ -168,6 +172,14 @@ def test_windows_that_are_too_many_to_be_split_are_refused(monkeypatch):
         simulate(*options)
 
 
+@pytest.mark.parametrize("has_test", [False, True])
+def test_very_long_samples_are_not_searched_for_overlaps(has_test):
+    long = Plain(np.zeros((9, 20_000), np.float32), np.arange(9) % 2)
+    with given(long, long if has_test else None) as options:
+        data = load(Config.load(None, options).resolve(1).chosen, 1)
+    assert "not checked for overlaps" in " ".join(data.notes)
+
+
 def test_a_factory_may_be_a_dataset_or_return_one():
     assert are_same(bits(of_factory("Jittered")), bits(of_factory("Loads")))
     data = simulate(*of_factory("two_parts")).learner.dataset
@@ -178,6 +190,7 @@ def test_a_factory_may_be_a_dataset_or_return_one():
         simulate(*of_factory("fails"))
 
 
+@pytest.mark.slow
 def test_a_run_does_not_resume_with_other_samples(tmp_path, monkeypatch):
     options = of_factory("Jittered", **{"data.scaling": "none"})
     until(options, tmp_path / "run.h5", 1)
