@@ -1054,7 +1054,7 @@ def test_declared_sizes_are_checked_before_memory_is_allocated(good, tmp_path, m
 
     with pytest.raises(Damage, match="'node_count' is 2, too small for 1048576 nodes on 2 ranks"):
         claimed(total_nodes=2**20)
-    full, small = lambda path: types.SimpleNamespace(asynchronous=1000), lambda name: 9
+    full, small = lambda path: types.SimpleNamespace(free=1000), lambda name: 9
     for module, name, value in ((merge.shutil, "disk_usage", full), (merge.os, "sysconf", small)):
         with monkeypatch.context() as patch:
             patch.setattr(module, name, value)
