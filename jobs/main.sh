@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
 # The main job: HEAL learns handwritten digits on 8 MPI ranks, and both hubs crash in between.
-# It runs HEAL as published (heal), then healmpi's variant (heal+), and compares their accuracy.
+# It runs HEAL as published (heal), then healmpi's variant (heal+), and tells how both have healed.
 # In a checkout the first call installs healmpi. Both runs take about a minute on 2 cores.
-# Results: out/main-<time>.h5 and out/main-<time>-plus.h5
+# Results: out/main-<time>.h5 and out/main-<time>-plus.h5. The logs of the same names (.txt) have
+# all figures of merit, and out/main-<time>.png shows the healing.
 #   bash jobs/main.sh [--set section.field=value ...]
 # If you set run.algorithm, there is only one run.
 set -euo pipefail
@@ -15,22 +16,32 @@ if [ -e jobs/setup.sh ]; then bash jobs/setup.sh; else . jobs/site.sh; fi
 mkdir -p out
 results="out/main-$(date +%Y%m%d-%H%M%S)"
 
+files=() logs=()
+
+# job NAME ARGUMENT...: one run. Its log is shown only if the run has no valid result.
 job() {
-    bash jobs/launch.sh "$mpirun" -n 8 "$python" -m mpi4py -m healmpi run jobs/main.toml "$@"
+    local name=$1 code=0
+    shift
+    bash jobs/launch.sh "$mpirun" -n 8 "$python" -m mpi4py -m healmpi run jobs/main.toml \
+        -o "$name.h5" "$@" > "$name.txt" || code=$?
+    if [ "$code" != 0 ] || [ ! -e "$name.h5" ]; then cat "$name.txt"; exit "$code"; fi
+    files+=("$name.h5") logs+=("$name.txt")
 }
 
-job -o "$results.h5" "$@" | tee "$results.txt"
-case "$*" in *run.algorithm*) exit ;; esac
+job "$results" "$@"
+case "$*" in
+    *run.algorithm*) ;;
+    *) printf "\nThe same with heal+, healmpi's variant of HEAL:\n" >&2
+       job "$results-plus" --set run.algorithm=heal+ "$@" ;;
+esac
 
 echo
-echo "The same with heal+, healmpi's variant of HEAL:"
-job -o "$results-plus.h5" --set run.algorithm=heal+ "$@" > "$results-plus.txt"
-echo
-echo "     cycle  HEAL as published (heal)  healmpi's variant (heal+)"
-awk '$1 ~ /^[0-9]+$/ && $2 ~ /^[01]\.[0-9]+$/ && NF == 5 {
-    if (FNR == NR) published[$1] = $2
-    else if ($1 in published) printf "%10d %25s %26s\n", $1, published[$1], $2
-}' "$results.txt" "$results-plus.txt"
-echo
-echo "results: $results.h5, $results-plus.h5"
-echo "figures: healmpi-report $results.h5 $results-plus.h5 -o report"
+if "$python" -c 'import matplotlib, pandas' 2> /dev/null; then
+    "$python" -m healmpi_analysis healing "${files[@]}" -o "$results.png" -q
+else
+    cat "${logs[@]}"
+    echo "No picture: it needs healmpi's extra 'analysis'."
+fi
+echo "results, VALID: ${files[*]}"
+echo "all figures of merit: ${logs[*]}"
+echo "a report with an animation: $python -m healmpi_analysis ${files[*]} -o report"
