@@ -177,7 +177,17 @@ class Offering:
             self._data[repr(options)] = data_of(train, test, options)
         given = self._data[repr(options)]
         text = self._stack.enter_context(offered("data.factory", given.data, given.digest))
-        return merged(table, nested({**given.options, "data.factory": text}))
+        implied = {**given.options, "data.factory": text}
+        if _regresses_by_default(flat(table), given):
+            implied["task.scale_targets"] = False  # the user's network predicts in the user's unit
+        return merged(table, nested(implied))
+
+
+def _regresses_by_default(options: Mapping[str, Any], given: Given) -> bool:
+    """Whether the task is regression, and the user has not said how its targets are scaled."""
+    task = options.get("task.factory") or options.get("task.name", "auto")
+    name = given.data.task if task == "auto" else task
+    return name == "regression" and "task.scale_targets" not in options
 
 
 def read(options: Mapping[str, Any] | File | None, offering: Offering) -> tuple[Table, Path | None]:

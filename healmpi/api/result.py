@@ -6,9 +6,12 @@ import contextlib
 import importlib.util
 import shutil
 import tempfile
+import warnings
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
+
+import numpy as np
 
 from healmpi.api import call, labels
 from healmpi.api.call import File
@@ -30,6 +33,20 @@ def require(package: str, what: str) -> None:
     if importlib.util.find_spec(package) is None:
         message = f"{what} needs {package}; {installing('analysis')}"
         raise ModuleNotFoundError(message, name=package)
+
+
+def _surprise(facts: Mapping[str, Any]) -> str:
+    """A sentence if the outputs of a network are not what its targets suggest, else ''."""
+    if np.any(facts.get("target_mean", 0)) or np.any(np.subtract(facts.get("target_std", 1), 1)):
+        how = "multiply them by target_std and add target_mean, both in its healmpi_facts"
+        return f"the outputs of this model are scaled (task.scale_targets): {how}"
+    classes = facts.get("classes", [])
+    if all(name.removeprefix("-").isdecimal() for name in classes):
+        for place, name in enumerate(classes):
+            if int(name) != place:
+                where = 'its healmpi_facts["classes"] has the label of each output'
+                return f"output {place} of this model stands for the label {name}: {where}"
+    return ""
 
 
 class Result:
@@ -91,7 +108,9 @@ class Result:
         """Return a new module with the final weights, on the CPU and in eval mode.
 
         It takes the samples of `train` as they are. If healmpi has read or scaled the data itself,
-        it takes scaled samples, like the network of `healmpi export-model`.
+        it takes scaled samples, like the network of `healmpi export-model`. Its dictionary
+        `healmpi_facts` has the `mean` and `std` of that scaling, and the `classes` in the order of
+        the outputs. A warning says if outputs are scaled, or differ from the numbers of the labels.
 
         Args:
             node: Whose model to return. By default it is the average over the live nodes that are
@@ -100,6 +119,12 @@ class Result:
         Raises:
             UsageError: The run has kept no such model, or its data or code have changed since.
         """
+        network = self._final_network(node)
+        if surprise := _surprise(network.healmpi_facts):
+            warnings.warn(surprise, stacklevel=2)
+        return network
+
+    def _final_network(self, node: int | None) -> Any:
         from healmpi.runs.model_export import network_of
 
         with call.alone(), self._file() as path:

@@ -44,7 +44,7 @@ def export(results: Path, out: Path, node: int | None, force: bool) -> str:
     (found,) = learner.evaluate([model.vector])
     main = learner.task.scores[0]
     score = found.scores[0] if found.scores else found.accuracy
-    facts = files.facts_of(learner.dataset) | learner.task.facts() | {main.name: score}
+    facts = _facts(learner) | {main.name: score}
     is_pretrained = isinstance(config.chosen.model, HuggingFace) and not out.suffix
     if is_pretrained:
         learner.flat.module.config.problem_type = PROBLEMS.get(config.task.name)
@@ -98,7 +98,14 @@ class KeptNetwork:
 def _blank(config: Config, learner: Any) -> Any:
     """A new network. The learner's own has hooks, and its tensors share one vector."""
     data = learner.dataset
-    return config.chosen.model.build(data.input_shape, learner.task.outputs(data))
+    network = config.chosen.model.build(data.input_shape, learner.task.outputs(data))
+    vars(network)["healmpi_facts"] = _facts(learner)
+    return network
+
+
+def _facts(learner: Any) -> dict[str, Any]:
+    """What the inputs and outputs of the network mean."""
+    return files.facts_of(learner.dataset) | learner.task.facts()
 
 
 def _filled(network: Any, trained: Any) -> Any:

@@ -108,6 +108,37 @@ def test_the_model_is_that_of_export_model_until_the_file_is_replaced(here):
         result.model()
 
 
+def with_targets(y, outputs, **options) -> healmpi.Result:
+    options |= {"run.algorithm": "federated", "run.nodes": 4, "run.cycles": 3}
+    data = {"train": (X[:150], y[:150]), "test": (X[150:], y[150:])}
+    experiment = healmpi.Experiment(options, model=lambda: nn.Linear(4, outputs), **data)
+    return experiment.run(progress=False)
+
+
+def test_a_model_of_a_regression_has_the_reported_error_in_plain_torch():
+    y = 100 + 30 * X[:, :1]
+    result = with_targets(y, 1)
+    error = (result.model()(X[150:]) - y[150:]).square().mean().sqrt().item()
+    assert error == pytest.approx(result.figures["rmse_mean"], rel=1e-4)
+
+    result = with_targets(y, 1, **{"task.scale_targets": True})
+    with pytest.warns(UserWarning, match="outputs of this model are scaled"):
+        network = result.model()
+    (mean,), (std,) = (network.healmpi_facts[name] for name in ("target_mean", "target_std"))
+    error = (network(X[150:]) * std + mean - y[150:]).square().mean().sqrt().item()
+    assert error == pytest.approx(result.figures["rmse_mean"], rel=1e-4)
+
+
+def test_a_model_says_if_its_outputs_are_not_the_numbers_of_the_labels():
+    y = X[:, :3].argmax(1) + 1
+    result = with_targets(y, 3)
+    with pytest.warns(UserWarning, match="output 0 of this model stands for the label 1"):
+        network = result.model()
+    labels = torch.tensor([int(name) for name in network.healmpi_facts["classes"]])
+    accuracy = (labels[network(X[150:]).argmax(1)] == y[150:]).double().mean().item()
+    assert accuracy == pytest.approx(result.figures["accuracy_mean"])
+
+
 def test_an_invalid_run_is_a_result_with_its_reasons():
     class Diverges(nn.Linear):
         def forward(self, x):
