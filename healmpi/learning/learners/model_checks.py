@@ -334,7 +334,10 @@ class _Trial:
             out = self._module(x.clone())  # a copy, since the module may change it in place
         except (Exception, SystemExit) as error:
             allowed = f"its module must be able to {verb} {samples}"
-            raise self._model.refusal(f"{allowed} ({error_text(error)})") from error
+            allowed += f" ({error_text(error)})"
+            if len(x) == 1 and self._module.training:
+                allowed += "; choose a learner.batch_size that leaves no node a single sample"
+            raise self._model.refusal(allowed) from error
         if self._shape is not None:
             found, wanted = shape_of(out), (len(x), *self._shape)
             allowed = f"in {mode} mode its module must return the shape {wanted} for {samples}"

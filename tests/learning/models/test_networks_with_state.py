@@ -584,6 +584,7 @@ def test_a_rejected_network_gives_exit_code_2_and_no_file(tmp_path):
     assert (
         done.code == 2
         and "a batch of 1 sample (at node 0, which has" in done.err
+        and "choose a learner.batch_size" in done.err
         and "Traceback" not in done.err
     ), done
     assert not list(tmp_path.glob("one.h5*"))
