@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs what is missing and runs the tests, under Open MPI and MPICH. Times are for 2 cores.
-#   bash jobs/test.sh                           all tests: about 20 minutes
-#   bash jobs/test.sh fast                      linter, types, quick tests: about 2 minutes
+#   bash jobs/test.sh                           all tests: about 25 minutes
+#   bash jobs/test.sh fast                      linter, types, quick tests: under 3 minutes
 #   bash jobs/test.sh soak [MINUTES]            random runs; failures are printed with their seed
 #   bash jobs/test.sh soak damage [MINUTES]     damaged files, which all commands must handle
 #   bash jobs/test.sh documents [FILE ...]      the commands of the documentation: 5 minutes

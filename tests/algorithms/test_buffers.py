@@ -238,6 +238,7 @@ def loaded_whole(shape, classes) -> nn.Module:
 
 
 @pytest.mark.parametrize("kind", ["serial", "vmap"])
+@pytest.mark.slow
 def test_a_head_on_a_frozen_backbone_learns_as_in_torch(kind):
     learner = "learner.optimizer=sgd", "learner.learning_rate=0.1", "learner.weight_decay=0"
     more = f"learner.kind={kind}", "learner.batch_size=200", *learner

@@ -54,6 +54,7 @@ STORIES = [
 
 
 @pytest.mark.parametrize("rows, hub_count, answer, details", STORIES)
+@pytest.mark.slow
 def test_the_story_says_what_the_tables_say(
     tmp_path, monkeypatch, rows, hub_count, answer, details
 ):

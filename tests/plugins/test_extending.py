@@ -324,6 +324,7 @@ def test_introductions_renew_views_and_keep_them_distinct(inside):
     )
 
 
+@pytest.mark.slow
 def test_each_pull_request_is_answered_with_a_model(inside):
     done = simulate(*[one for one in RUNS["pull"] if one not in HARD])
     by_name = {

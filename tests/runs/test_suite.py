@@ -382,11 +382,19 @@ def test_the_option_list_shows_experiments_and_their_states(tmp_path):
     assert not list(tmp_path.glob("*.h5"))
 
 
+@pytest.mark.slow
 def test_the_memory_of_a_run_is_freed_before_the_next_one(tmp_path):
+    def alive():
+        gc.unfreeze()  # get_objects leaves out what the suite has frozen
+        found = [one for one in gc.get_objects() if issubclass(type(one), (Host, Dataset))]
+        gc.freeze()
+        return found
+
+    of_other_tests = alive()
     suite = suites.load(written(tmp_path), only=["heal-*"])
     outcomes = run_suite.run(suite, Ranks(), tmp_path / "out", force=False, limits=Limits(None))
     assert len(outcomes) == 4 and not any(one.failure for one in outcomes)
-    assert not [one for one in gc.get_objects() if isinstance(one, (Host, Dataset))]
+    assert {id(one) for one in alive()} <= {id(one) for one in of_other_tests}
 
 
 def test_a_results_file_that_cannot_be_read_at_the_end_counts_as_failed(tmp_path):

@@ -62,6 +62,7 @@ CASES = {
 
 
 @pytest.mark.parametrize("case", CASES)
+@pytest.mark.slow
 def test_arrays_and_datasets_give_the_bits_of_an_npz_file(tmp_path, case):
     x, y, options, model = CASES[case]
     np.savez(tmp_path / "data.npz", x=x, y=y)

@@ -51,6 +51,7 @@ def test_each_epoch_reads_each_sample_once_and_draws_anew(kind):
 
 
 @pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.slow
 def test_random_transforms_follow_the_seed_also_after_a_resume(kind):
     with given(Noisy(X, Y), Noisy(*table(20, 1)), {"learner.kind": kind}) as options:
         expected = bits(options)

@@ -351,6 +351,7 @@ def test_in_a_suite_the_first_rank_runs_the_other_clocks_alone(tmp_path):
         (["-o", "x.h5", "--host-timeout", "nan"], "expected 2 to 86400 seconds"),
     ],
 )
+@pytest.mark.slow
 def test_wrong_usage_is_rejected(more, words, tmp_path):
     done = healmpi("run", "--hosts", listed(1), *more, cwd=tmp_path)
     assert done.code == 2 and words in done.err and not list(tmp_path.iterdir())
