@@ -7,8 +7,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
 from healmpi.learning.datasets.csv import dialect
-from healmpi.learning.datasets.csv.columns import is_header
 from healmpi.learning.datasets.csv.dialect import DoubtfulNumbers, Line, Table, TableError
+from healmpi.learning.datasets.tables.columns import is_header
 
 _HEAD, _LEAST = 1000, 20
 """Number of lines in the head of the joined table, and the minimum taken from each file."""

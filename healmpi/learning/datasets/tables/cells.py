@@ -11,8 +11,8 @@ from collections.abc import Iterable, Sequence
 import numpy as np
 
 from healmpi.learning.datasets.csv import dialect
-from healmpi.learning.datasets.csv.columns import Columns, CsvSettings, other_width
 from healmpi.learning.datasets.csv.dialect import MISSING, Line, Table
+from healmpi.learning.datasets.tables.columns import Columns, CsvSettings, other_width
 from healmpi.learning.targets import CLASSES, FLAGS, NUMBERS
 from healmpi.settings import UsageError
 

@@ -6,8 +6,8 @@ from collections.abc import Mapping, Sequence
 
 import numpy as np
 
-from healmpi.learning.datasets.csv.cells import Texts
-from healmpi.learning.datasets.csv.columns import FEWEST_COUNTED, Columns
+from healmpi.learning.datasets.tables.cells import Texts
+from healmpi.learning.datasets.tables.columns import FEWEST_COUNTED, Columns
 from healmpi.learning.splits.labels import plain
 
 _HEADER_LINES = 2

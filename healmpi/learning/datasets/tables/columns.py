@@ -15,8 +15,9 @@ from dataclasses import dataclass
 from typing import ClassVar, NamedTuple
 
 from healmpi.learning.data import test_fraction_option
-from healmpi.learning.datasets.csv import dialect, roles
+from healmpi.learning.datasets.csv import dialect
 from healmpi.learning.datasets.csv.dialect import MISSING, Line, Table
+from healmpi.learning.datasets.tables import roles
 from healmpi.learning.datasets.user_files import (
     drop_option,
     file_option,

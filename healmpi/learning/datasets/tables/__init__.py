@@ -1,0 +1,1 @@
+"""What all formats of tables share. reader.py converts a table to a data set."""

@@ -1,0 +1,130 @@
+"""Converts a table with one row per sample to a data set.
+
+columns.py decides which column contains the labels, and cells.py reads the cells. All other columns
+are features: numbers, booleans, or texts, which become one feature for each different text
+(one-hot). A unit is removed if all cells of a column have it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+import numpy as np
+
+from healmpi.learning import uncorrected_data
+from healmpi.learning.data import (
+    Dataset,
+    split,
+)
+from healmpi.learning.datasets.tables import (
+    description,
+    features,
+    lost_lines,
+    selection,
+    targets,
+)
+from healmpi.learning.datasets.tables.samples import Samples
+from healmpi.learning.datasets.tables.selection import ALL_DIFFERENT
+from healmpi.learning.datasets.user_files import UserFiles
+from healmpi.learning.targets import FLAGS, NUMBERS
+from healmpi.settings import plural
+
+_TOKENIZE = "to learn from sentences, save their tokens in an npz file (see docs/models.md)"
+
+
+def dataset_of(
+    samples: Samples, name: str, seed: int, found: UserFiles, rows: Sequence[int]
+) -> Dataset:
+    """Create the data set.
+
+    - name: `Dataset.name`
+    - rows: number of lines of each file
+    """
+    header = lost_lines.further_header(samples.columns, samples.values, samples.texts, rows)
+    if header and not uncorrected_data.tolerates(header):
+        way = samples.settings.extended("keep", [samples.columns.label])
+        raise samples.settings.unusable(f"{header}; remove the line, or set {way} to use it")
+    if (
+        file := lost_lines.totals(samples.columns, samples.values, samples.texts, rows)
+    ) is not None:
+        total = f"the last line of {found.files[file].path.name} has the sums of the other lines"
+        if not uncorrected_data.tolerates(total):
+            raise samples.settings.unusable(f"{total}; remove it")
+    parts = selection.parts(samples)
+    owners, names = selection.owners(samples)
+    if samples.settings.folder:
+        files = np.repeat(np.arange(len(rows)), rows)
+        if names and found.owners:
+            allowed = "the folder already has one file per owner; leave this option empty"
+            raise samples.settings.refusal("owner", allowed)
+        if found.owners:
+            names = found.owners
+            owners = np.array([names.index(one.owner) for one in found.files])[files]
+        if found.files[0].is_test is not None:
+            parts = np.array([one.is_test for one in found.files], np.int64)[files]
+    selection.check_roles(samples)
+
+    # Remove columns before samples, so that an empty column does not remove all samples.
+    columns, useless = samples.columns, selection.useless(samples)
+    left = [*columns.left, *found.left, *(f"{samples.title(at)} {useless[at]}" for at in useless)]
+    taken = [at for at in range(len(columns.features)) if at not in useless]
+    used = np.full(len(samples.values), True)
+    for assigned, why in (
+        (owners, "without an owner"),
+        (parts, "in neither the training nor the test part"),
+    ):
+        if assigned is not None:
+            left += _counted(used & (assigned < 0), why)
+            used &= assigned >= 0
+    samples.values = samples.values[used]
+    whole = selection.whole(samples, taken)
+    unlabelled = np.isnan(samples.values[:, len(columns.features) :]).any(axis=1)
+    left += _counted(unlabelled, "without a label")
+    left += _counted(~whole & ~unlabelled, "with empty cells")
+    notes = description.notes(
+        samples, useless, whole, None if owners is None else owners[used], names
+    )
+    samples.values, used[used] = samples.values[whole], whole
+    owners, parts = (None if one is None else one[used] for one in (owners, parts))
+    said, there = f"left out: {', '.join(left)}", plural(len(samples.values), "sample")
+    way = f"; {_TOKENIZE}" if ALL_DIFFERENT in useless.values() else ""
+    samples.settings.require(taken, f"no feature column remains; {said}{way}")
+    samples.settings.require(
+        len(samples.values) > 1, f"{there} left; at least 2 are needed; {said}"
+    )
+
+    hot = []
+    if samples.wanted in (NUMBERS, FLAGS):
+        y, labels = targets.numbers_or_flags(samples)
+    elif hot := targets.one_hot(samples, taken):
+        last = samples.values[:, -1] == samples.texts[columns.label].names.index("1")
+        y = np.column_stack([samples.values[:, hot], last]).argmax(axis=1)
+        labels = tuple(columns.names[-len(hot) - 1 :])
+        taken = taken[: -len(hot)]
+    else:
+        y, labels = targets.classes(samples)
+        same = targets.repeated(samples, taken, y)
+        left += [f"{samples.title(at)} with a copy of the labels" for at in same]
+        taken = [at for at in taken if at not in same]
+    source = description.phrases(samples, taken, len(hot))
+    source += [f"left out: {', '.join(left)}"] if left else []
+    x, origin = features.encoded(samples, taken)
+    del samples.values  # free memory before the data are copied again
+    has_both = parts is None or len(np.unique(parts)) > 1
+    samples.settings.require(has_both, "the training part or the test part has no samples")
+    classes = 0 if y.dtype == np.float32 else len(labels) or len(hot) + 1
+    share, is_test = samples.settings.test_fraction, None if parts is None else parts > 0
+    said = "; ".join(source)
+    how = share, seed, labels, said, owners, names, is_test
+    data = split(name, x, y, classes, *how, letters=features.letters(samples, taken))
+    if columns.guess and not hot:
+        notes.insert(0, f"the labels are {columns.title(columns.label)}: {columns.guess}")
+    named, is_exact = features.names(samples, taken), columns.label in columns.kept
+    data = replace(data, features=named, origin=origin, has_exact_labels=is_exact)
+    return data.noting(*notes)
+
+
+def _counted(left: np.ndarray, why: str) -> list[str]:
+    """A phrase that counts the samples marked in `left`, bool [samples]; [] if there are none."""
+    return [f"{plural(int(left.sum()), 'sample')} {why}"] if left.any() else []

@@ -1,0 +1,217 @@
+"""Chooses the rows and columns of a table that are used, and finds their owners and parts.
+
+Columns that only number or name the samples or repeat the labels are left out, and so are samples
+with empty cells. If something is ambiguous, the file is rejected and the error names the option
+that resolves the ambiguity. A column that clearly assigns samples to the training or test part
+determines the split. Any other column that seems to give a sample's part, fold or client
+(roles.py) counts as ambiguous, unless `data.owner` names it.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+
+import numpy as np
+
+from healmpi.learning import uncorrected_data
+from healmpi.learning.datasets.tables import roles, targets
+from healmpi.learning.datasets.tables.cells import Texts
+from healmpi.learning.datasets.tables.columns import (
+    FEWEST_COUNTED,
+    Columns,
+)
+from healmpi.learning.datasets.tables.samples import Samples
+from healmpi.learning.datasets.user_files import in_order
+
+_MOST_DIFFERENT = 0.75
+"""Ratio of different texts to samples from which a column would only tell the samples apart."""
+
+ALL_DIFFERENT = "with a different text in nearly every sample"
+
+
+def owners(samples: Samples) -> tuple[np.ndarray | None, tuple[str, ...]]:
+    """The owner of each sample, int64 [samples] with -1 for unknown, and the owners' names."""
+    columns, place = samples.columns, samples.columns.owner
+    if place is None:
+        return None, ()
+    codes, names = samples.values[:, columns.features.index(place)], samples.texts[place].names
+    if place not in columns.kept and not all(map(str.isdecimal, names)):
+        targets.check_spelling(samples, place, codes[~np.isnan(codes)])
+    # pandas writes whole numbers as 3.0 if a cell is empty.
+    names = [re.sub(r"^(\d+)[.,]0+$", r"\1", name) for name in names]
+    owners = sorted({*names}, key=in_order)
+    places = np.array([*map(owners.index, names), -1])
+    return places[np.where(np.isnan(codes), -1, codes).astype(np.int64)], tuple(owners)
+
+
+def parts(samples: Samples) -> np.ndarray | None:
+    """The part of each sample: 1 for test, 0 for training, -1 for neither.
+
+    The column that assigns the parts is stored as `columns.part`. Returns None if there is no
+    such column.
+    """
+    for at, place in enumerate(samples.columns.features):
+        name, column = samples.columns.name(place), samples.values[:, at]
+        if place in samples.columns.kept or place == samples.columns.owner:
+            continue
+        if place in samples.texts:
+            known = dict(enumerate(samples.texts[place].names))
+        elif roles.may_have_role(name):
+            known = {int(one): one for one in _samples_by_value(column, None)}
+        else:
+            continue
+        if parts := roles.parts(name, known.values()):
+            test = "test" if "test" in parts.values() else "val"
+            found = np.full(len(column), -1)
+            for code, value in known.items():
+                if parts[value] in ("train", test):
+                    found[column == code] = parts[value] == test
+            samples.columns = samples.columns._replace(part=place)
+            return found
+    return None
+
+
+def check_roles(samples: Samples) -> None:
+    """Raise UsageError if columns assign samples to a part or client.
+
+    The features are checked, and so is the label column unless `has_known_label` is set.
+    """
+    columns, found = samples.columns, dict[int, str]()
+    known = columns.labels if columns.has_known_label else []
+    for at, place in enumerate([*columns.features, *columns.labels]):
+        name, column = columns.name(place), samples.values[:, at]
+        if place in (*columns.kept, *known, columns.owner, columns.part):
+            continue
+        if place not in columns.labels and _is_own_id(column, name):
+            continue
+        texts = samples.texts.get(place)
+        counts = dict.fromkeys(texts.names, 1) if texts else {}
+        if roles.may_have_role(name):
+            counts = _samples_by_value(column, texts)
+        if what := roles.role(name, counts):
+            found[place] = what
+    if not found:
+        return
+    listed = ", ".join(f"{columns.title(place)} names {what}" for place, what in found.items())
+    them = "them" if len(found) > 1 else "it"
+    ways = [f"{samples.settings.extended('drop', found)} to leave {them} out"]
+    if features := [place for place in found if place != columns.label]:
+        use = "to use them as features" if len(features) > 1 else "to use it as a feature"
+        ways.append(f"{samples.settings.extended('keep', features)} {use}")
+    parts = roles.PART, roles.FOLD
+    clients = [place for place, what in found.items() if what not in parts]
+    if columns.owner is None and len(clients) == 1:
+        way = f"data.owner = {clients[0] + 1} with data.partition = 'natural'"
+        ways.append(f"{way} to give each owner a node")
+    if columns.label in found:
+        number = columns.label + 1
+        ways.append(f"data.label = {number} to use column {number} as labels")
+    raise samples.settings.unusable(f"{listed}; set {', or '.join(ways)}")
+
+
+def useless(samples: Samples) -> dict[int, str]:
+    """Features without information, by their index in `values`, and the reason."""
+    columns, numbers, others = samples.columns, dict[int, str](), dict[int, str]()
+    for at, place in enumerate(columns.features):
+        column, is_kept = samples.values[:, at], place in columns.kept
+        if place == columns.owner:
+            others[at] = "with the sample owners"
+        elif place == columns.part:
+            others[at] = "with the train/test split (which is applied)"
+        elif place in samples.texts:
+            if len(samples.texts[place].names) < 2:
+                others[at] = "with a constant value"
+            elif not is_kept and _is_own_id(column, columns.name(place)):
+                others[at] = "with sample names"
+            elif (
+                not is_kept
+                and _are_all_different(column, samples.texts[place])
+                and not uncorrected_data.tolerates(f"{samples.title(at)} {ALL_DIFFERENT} is used")
+            ):
+                others[at] = ALL_DIFFERENT
+        elif np.isnan(column).all():
+            numbers[at] = "with only empty cells"
+        elif not is_kept and _counts(column, place, columns):
+            numbers[at] = "with sample ids"
+        elif not is_kept and _may_be_id(column, place, columns):
+            raise samples.settings.unusable(
+                f"{columns.title(place)} could be a sample id or a feature; "
+                f"set {samples.settings.extended('drop', [place])} to leave it out, "
+                f"or {samples.settings.extended('keep', [place])} to use it as a feature"
+            )
+    return numbers | others
+
+
+def whole(samples: Samples, taken: Sequence[int]) -> np.ndarray:
+    """For each sample, whether all its cells are filled: bool [samples].
+
+    Raises UsageError if fewer than half of the samples are left.
+    """
+    labels = range(len(samples.columns.features), samples.values.shape[1])
+    empty = np.isnan(samples.values[:, [*taken, *labels]])
+    whole, holes = ~empty.any(axis=1), empty.sum(axis=0)[: len(taken)]
+    if 2 * whole.sum() < len(whole) and holes.any():
+        place = samples.columns.features[taken[holes.argmax()]]
+        raise samples.settings.unusable(
+            f"only {whole.sum()} of {len(whole)} samples have no empty cell; "
+            f"{samples.columns.title(place)} has the most empty cells; "
+            f"set {samples.settings.extended('drop', [place])} to leave it out"
+        )
+    return whole
+
+
+def _samples_by_value(column: np.ndarray, texts: Texts | None) -> dict[str, int]:
+    """Number of samples for each text or whole number; empty if there are other numbers."""
+    there = column[~np.isnan(column)]
+    if (there != np.floor(there)).any():
+        return {}
+    found, sizes = np.unique(there, return_counts=True)
+    names = [texts.names[int(one)] if texts else str(int(one)) for one in found.tolist()]
+    return dict(zip(names, sizes.tolist(), strict=True))
+
+
+def _is_own_id(column: np.ndarray, name: str) -> bool:
+    """Whether a column is named like an id and has a different whole number for each sample.
+
+    The numbers can also be indices of texts.
+    """
+    there = column[~np.isnan(column)]
+    return roles.like_id(name) and len(there) > 1 and _share_of_different(there) == 1
+
+
+def _are_all_different(column: np.ndarray, texts: Texts) -> bool:
+    """Whether the texts of a column are names or sentences, not categories."""
+    filled = np.count_nonzero(~np.isnan(column))
+    return len(texts.names) >= max(FEWEST_COUNTED, _MOST_DIFFERENT * filled)
+
+
+def _share_of_different(column: np.ndarray) -> float:
+    """Ratio of distinct values to samples; 0 unless all values are whole numbers."""
+    return len(np.unique(column)) / len(column) if (column == np.floor(column)).all() else 0.0
+
+
+def _counts(column: np.ndarray, place: int, columns: Columns) -> bool:
+    """Whether a column numbers the samples.
+
+    Such a column counts up from 0 or 1, line by line. The order does not matter if the column is
+    named like an id, or if it is the first column of a table without a header.
+    """
+    if _is_own_id(column, columns.name(place)):
+        return True
+    if len(column) < FEWEST_COUNTED or np.isnan(column).any():
+        return False
+    if column[0] in (0, 1) and (np.diff(column) == 1).all():
+        return True
+    if columns.names and roles.is_id(columns.names[place]):
+        return _share_of_different(column) > 0.9
+    if columns.names or place or column.min() not in (0, 1):
+        return False
+    return np.array_equal(np.sort(column), np.arange(len(column)) + column.min())
+
+
+def _may_be_id(column: np.ndarray, place: int, columns: Columns) -> bool:
+    """Whether an unnamed first column has large whole numbers that are nearly all different."""
+    if columns.names or place or len(column) < 5 * FEWEST_COUNTED or np.isnan(column).any():
+        return False
+    return column.min() >= 1000 and _share_of_different(column) > 0.9
