@@ -19,14 +19,13 @@ from healmpi.config.catalogue import (
     NamedFile,
 )
 from healmpi.config.resolution.draft import Draft, refuse_changed
-from healmpi.config.sections import DEFAULT_DATASET, UNSCALED
+from healmpi.config.resolution.readers import reader_of
+from healmpi.config.sections import UNSCALED
 from healmpi.learning.data import Data, located
 from healmpi.learning.datasets import from_factory
 from healmpi.learning.datasets.csv.file import Csv
 from healmpi.learning.datasets.in_python import InPython
 from healmpi.learning.datasets.npz_file import Npz
-from healmpi.learning.datasets.text import Text
-from healmpi.learning.datasets.user_files import user_files
 from healmpi.learning.model import CustomModel, Model
 from healmpi.learning.models.files import Start
 from healmpi.learning.partition import Partition
@@ -41,7 +40,8 @@ def resolve_data(draft: Draft) -> Data:
     section = draft.sections["data"]
     name = section.dataset
     if name == AUTO:
-        name = _usual_data(draft)
+        task = TASKS.get(draft.sections["task"].name)
+        name = reader_of(section, wants_tokens=task is not None and task.targets == TOKENS)
     is_plain = bool(section.factory) and _names_plain_factory(section.factory)
     choice = draft.choose("data", DATASETS, None if is_plain else Data, name, "dataset")
     draft.settle("data", choice, choice.settings, "dataset")
@@ -64,29 +64,6 @@ def _names_plain_factory(text: str) -> bool:
         return from_factory.is_plain(find("data.factory", text))
     except UsageError:
         return False  # the search for a `Data` reports it
-
-
-def _usual_data(draft: Draft) -> str:
-    """The data set that reads `data.file` or `data.folder`, else the default one."""
-    section, task = draft.sections["data"], TASKS.get(draft.sections["task"].name)
-    file, is_text = section.file, task is not None and task.targets == TOKENS
-    if section.folder and not file:
-        try:
-            found = user_files(section, (".npz", ".csv", ".tsv", ".txt", ".json"))
-        except UsageError:
-            return DEFAULT_DATASET
-        file = found.files[0].path.name
-        is_text |= not found.left and ".txt" in file.lower()
-    if not file:
-        return DEFAULT_DATASET
-    kind = _kind_of(file)
-    return Text.name if is_text and kind == Csv.name else kind
-
-
-def _kind_of(file: str) -> str:
-    """The data set that reads files with this name."""
-    ends = {suffix: name for name, kind in DATASETS.items() for suffix in kind.suffixes}
-    return ends[max((suffix for suffix in ends if file.lower().endswith(suffix)), key=len)]
 
 
 def resolve_task(draft: Draft, data: Data) -> Task:

@@ -1,0 +1,64 @@
+"""Picks the data set that reads `data.file` or `data.folder`, if `data.dataset` is 'auto'.
+
+A file goes to the data set with the longest of `Data.suffixes` that its name has. A folder goes to
+the first of `_LAYOUTS` that it has, else to the reader of its files. Only names are looked at.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from healmpi.config.catalogue import DATASETS
+from healmpi.config.sections import DEFAULT_DATASET
+from healmpi.learning.datasets.user_files import user_files
+from healmpi.plugins.finding import path_of
+from healmpi.settings import UsageError
+
+_TABLE, _TEXT = "csv", "text"
+
+_LAYOUTS: dict[str, Callable[[Path], bool]] = {}
+"""Data sets that are whole folders, each with a function that says whether a folder is one."""
+
+_ENDINGS = (
+    ".npz",
+    ".csv",
+    ".tsv",
+    ".txt",
+    ".json",
+)
+"""Endings of the files in other folders. The first one that occurs decides."""
+
+
+def reader_of(section: Any, wants_tokens: bool) -> str:
+    """The name of the data set for the section `data`; the default one without file and folder.
+
+    - wants_tokens: whether the task predicts tokens, so that a text is no table
+    """
+    if section.file:
+        name = _of_file(section.file)
+    elif section.folder:
+        name = _of_folder(section)
+    else:
+        return DEFAULT_DATASET
+    return _TEXT if wants_tokens and name == _TABLE else name
+
+
+def _of_file(file: str) -> str:
+    ends = {suffix: name for name, kind in DATASETS.items() for suffix in kind.suffixes}
+    return ends[max((suffix for suffix in ends if file.lower().endswith(suffix)), key=len)]
+
+
+def _of_folder(section: Any) -> str:
+    folder = path_of(section.folder)
+    for name, is_one in _LAYOUTS.items():
+        if folder.is_dir() and is_one(folder):
+            return name
+    try:
+        found = user_files(section, _ENDINGS)
+    except UsageError:
+        return _TABLE  # it takes any ending, and reports a missing or empty folder
+    file = found.files[0].path.name
+    name = _of_file(file)
+    return _TEXT if name == _TABLE and not found.left and ".txt" in file.lower() else name
