@@ -86,7 +86,7 @@ MODULES = {
     "learning.datasets.csv_cells": "learning.datasets.tables.cells",
     "learning.datasets.csv_columns": "learning.datasets.tables.columns",
     "learning.datasets.csv_file": "learning.datasets.csv.file",
-    "learning.datasets.csv_folder": "learning.datasets.csv.folder",
+    "learning.datasets.csv_folder": "learning.datasets.tables.joined",
     "learning.datasets.csv_losses": "learning.datasets.tables.lost_lines",
     "learning.datasets.csv_roles": "learning.datasets.tables.roles",
     "learning.datasets.idx": "learning.datasets.mnist",

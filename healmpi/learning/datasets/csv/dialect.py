@@ -140,11 +140,16 @@ class Table(NamedTuple):
 
         Raises ValueError.
         """
-        if unit and cell.strip().casefold() not in MISSING:
-            cell, there = quantity(cell)
-            if there != unit:
-                raise ValueError(f"{cell!r} is not a number in {unit}")
-        return number(cell, self.decimal)
+        return number_in(cell, unit, self.decimal)
+
+
+def number_in(cell: str, unit: str, decimal: str) -> float:
+    """Like `number`, for a cell that must have this unit, if one is given."""
+    if unit and cell.strip().casefold() not in MISSING:
+        cell, there = quantity(cell)
+        if there != unit:
+            raise ValueError(f"{cell!r} is not a number in {unit}")
+    return number(cell, decimal)
 
 
 def quantity(cell: str) -> tuple[str, str]:
@@ -191,21 +196,27 @@ def opened(path: Path, decimal: str = "") -> Iterator[Table]:
 
     Raises TableError, also while lines are read.
     """
+    with text_of(path) as text:
+        start = list(_start(text))
+        for line, (mark, what) in itertools.product(start, _NO_TABLE.items()):
+            if mark.match(line):
+                raise TableError(f"a table; it is {what}")
+        separator = _separator(start)
+        head = _without_titles(list(split(start, separator, strict=False)))
+        if not decimal:
+            decimal = _decimal(head, separator)
+        first = head[0].number if head else 1
+        every = split(itertools.chain(start, text), separator)
+        lines = (line for line in every if line.number >= first)
+        yield Table(separator, decimal, tuple(head), lines)
+
+
+@contextlib.contextmanager
+def text_of(path: Path) -> Iterator[io.TextIOWrapper]:
+    """Context manager: the text in a file. Raises TableError, also while it is read."""
     try:
         with path.open("rb") as raw, unpacked(raw) as stream:
-            text = _text(stream)
-            start = list(_start(text))
-            for line, (mark, what) in itertools.product(start, _NO_TABLE.items()):
-                if mark.match(line):
-                    raise TableError(f"a table; it is {what}")
-            separator = _separator(start)
-            head = _without_titles(list(_split(iter(start), separator, strict=False)))
-            if not decimal:
-                decimal = _decimal(head, separator)
-            first = head[0].number if head else 1
-            every = _split(itertools.chain(start, text), separator, strict=True)
-            lines = (line for line in every if line.number >= first)
-            yield Table(separator, decimal, tuple(head), lines)
+            yield _text(stream)
     except UnicodeDecodeError as error:
         raise TableError(f"text in UTF-8, UTF-16 or Windows-1252 ({error.reason})") from error
     except csv.Error as error:
@@ -259,14 +270,19 @@ def _text(stream: Stream) -> io.TextIOWrapper:
     return io.TextIOWrapper(stream, "utf-8-sig", errors="healmpi_windows", newline="")
 
 
+def line_of(text: io.TextIOWrapper) -> str:
+    """Read the rest of a line. Raises TableError if it is too long."""
+    line = text.readline(LONGEST_LINE)
+    if len(line) == LONGEST_LINE:
+        raise TableError(f"lines of less than {LONGEST_LINE} characters")
+    return line
+
+
 def _start(text: io.TextIOWrapper) -> Iterator[str]:
     """Read the first lines."""
     characters = 0
     for _ in range(_HEAD_LINES):
-        line = text.readline(LONGEST_LINE)
-        if len(line) == LONGEST_LINE:
-            raise TableError(f"lines of less than {LONGEST_LINE} characters")
-        if not line:
+        if not (line := line_of(text)):
             return
         yield line
         characters += len(line)
@@ -277,15 +293,25 @@ def _start(text: io.TextIOWrapper) -> Iterator[str]:
 # Split lines into columns.
 
 
-def _split(text: Iterable[str], separator: str, strict: bool) -> Iterator[Line]:
-    """All lines that are not empty. Raises csv.Error."""
+def split(
+    text: Iterable[str], separator: str, skipped: int = 0, until: int = 0, strict: bool = True
+) -> Iterator[Line]:
+    """All lines that are not empty. Raises TableError.
+
+    - skipped: the number of lines of the file before `text`
+    - until: if not 0, stop once the line with this number is read, and add a Line without cells
+      that has the number of the last line read
+    """
     if separator == " ":
         text = (line.replace("\t", " ").strip() for line in text)
     reader = csv.reader(
         text, delimiter=separator, skipinitialspace=separator != "\t", strict=strict
     )
     while True:
-        before = reader.line_num
+        before = skipped + reader.line_num
+        if 0 < until <= before:
+            yield Line(before, [])
+            return
         try:
             cells = next(reader)
         except StopIteration:
@@ -297,7 +323,7 @@ def _split(text: Iterable[str], separator: str, strict: bool) -> Iterator[Line]:
         # Excel can write the separator into the first line, as in "sep=;". It also writes
         # separators where cells have been cleared.
         if any(map(str.strip, cells)) and not (before == 0 and cells[0].startswith("sep=")):
-            yield Line(reader.line_num, cells)
+            yield Line(skipped + reader.line_num, cells)
 
 
 def _separator(start: Sequence[str]) -> str:
@@ -312,7 +338,7 @@ def _separator(start: Sequence[str]) -> str:
 
     def share(separator: str) -> float:
         try:
-            lines = [line.cells for line in _split(iter(start), separator, strict=False)]
+            lines = [line.cells for line in split(start, separator, strict=False)]
         except TableError:  # the whole line is one cell, which is too long for the csv module
             return -1.0
         width = _usual(lines)

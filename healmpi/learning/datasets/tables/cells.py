@@ -1,4 +1,4 @@
-"""Reads the cells of a csv file: numbers, numbers with a unit, and texts."""
+"""Reads the cells of a table: numbers, numbers with a unit, and texts."""
 
 from __future__ import annotations
 
@@ -6,13 +6,14 @@ import itertools
 import re
 import unicodedata
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 
 import numpy as np
 
 from healmpi.learning.datasets.csv import dialect
-from healmpi.learning.datasets.csv.dialect import MISSING, Line, Table
+from healmpi.learning.datasets.csv.dialect import MISSING
 from healmpi.learning.datasets.tables.columns import Columns, CsvSettings, other_width
+from healmpi.learning.datasets.tables.table import LARGEST, Block, Coded, OtherWidth, Request, Table
 from healmpi.learning.targets import CLASSES, FLAGS, NUMBERS
 from healmpi.settings import UsageError
 
@@ -27,10 +28,6 @@ _BOUNDS = frozenset("<>≤≥")
 
 _MOST_LABELS = 100_000
 """Reading stops with an error if there are more distinct labels than this."""
-
-_CELLS_AT_ONCE = 2**18
-
-_LARGEST = float(np.finfo(np.float32).max)
 
 _MOST_SLIPS = 10
 """A column with units counts as numeric if at most one in this many cells is a text."""
@@ -48,14 +45,18 @@ class Texts:
         self.lines: list[int | str] = []
         self._codes: dict[str, int] = {}
 
-    def codes(self, cells: Iterable[str], lines: Sequence[Line]) -> list[int]:
-        """The index of each cell's text in `names`; -1 for an empty cell."""
-        return [
-            self._codes[cell] if cell in self._codes else self._new(cell, line)
-            for cell, line in zip(cells, lines, strict=True)
-        ]
+    def codes(self, column: Coded, block: Block) -> np.ndarray:
+        """The index of each cell's text in `names`, float64; NaN for an empty cell."""
+        found = np.zeros(len(column.names))
+        for code, row in _first_rows(column):
+            cell = column.names[code]
+            found[code] = (
+                self._codes[cell] if cell in self._codes else self._new(cell, block.line(row))
+            )
+        found[found < 0] = np.nan
+        return found[column.codes]
 
-    def _new(self, cell: str, line: Line) -> int:
+    def _new(self, cell: str, line: int | str) -> int:
         # Differences in spaces and in the encoding of accents are not visible.
         name = " ".join(unicodedata.normalize("NFC", cell).split())
         if name.casefold() in MISSING:
@@ -65,7 +66,7 @@ class Texts:
         else:
             code = self._codes[name] = len(self.names)
             self.names.append(name)
-            self.lines.append(line.number)
+            self.lines.append(line)
         self._codes[cell] = code
         return code
 
@@ -111,28 +112,38 @@ class CellReader:
                 if place in self.numbers:
                     raise self._no_targets(place, known)
                 texts[place] = Texts()
-        places, width = [*self.columns.features, *self.columns.labels], self.columns.width
+        try:
+            return self._values(texts, units, marks), texts, units, marks
+        except OtherWidth as error:
+            problem = other_width(error.line, error.width, self.table.separator)
+            raise self.settings.unusable(problem) from error
+
+    def _values(
+        self, texts: dict[int, Texts], units: dict[int, str], marks: Counter[str]
+    ) -> np.ndarray:
+        """The first result of `read`. Fills `texts` and `marks`."""
+        places = [*self.columns.features, *self.columns.labels]
+        index = {place: at for at, place in enumerate(places)}
+        numbers = [place for place in places if place not in texts and place not in units]
+        request = Request(self.columns.width, bool(self.columns.names), numbers, [*texts, *units])
+        runs = _runs([index[place] for place in numbers])
         values, count = np.empty((0, len(places))), 0
-        lines = itertools.islice(self.table.lines, 1 if self.columns.names else 0, None)
-        while block := list(itertools.islice(lines, max(1, _CELLS_AT_ONCE // width))):
-            rows = [line.cells for line in block]
-            if set(map(len, rows)) != {width}:
-                rows = [self._whole_line(line, width) for line in block]
-            if count + len(block) > len(values):
+        for block in self.table.blocks(request):
+            rows = slice(count, count := count + len(block.lines))
+            if count > len(values):
                 # Resize in place: the system then moves memory pages instead of copying them.
-                values.resize((count + max(len(block), count // 8), len(places)), refcheck=False)
-            cells: list[tuple[str, ...]] = list(zip(*rows, strict=True))
-            for at, place in enumerate(places):
-                there = values[count : count + len(block), at]
+                values.resize((max(count, len(values) * 9 // 8), len(places)), refcheck=False)
+            for here, there in runs:
+                values[rows, there] = block.numbers[:, here]
+            for place in sorted(block.texts, key=index.__getitem__):
                 if place in texts:
-                    there[:] = texts[place].codes(cells[place], block)
-                    there[there < 0] = np.nan
+                    values[rows, index[place]] = texts[place].codes(block.texts[place], block)
                     self._check_texts(place, texts[place])
                 else:
                     unit = units.get(place, "")
-                    there[:] = self._numbers(place, cells[place], block, marks, unit)
-            count += len(block)
-        return values[:count], texts, units, marks
+                    values[rows, index[place]] = self._numbers(place, block, marks, unit)
+        values.resize((count, len(places)), refcheck=False)
+        return values
 
     def _no_targets(self, place: int, cells: Sequence[str]) -> UsageError:
         """The error for a column of texts that was taken for numbers to predict."""
@@ -205,7 +216,7 @@ class CellReader:
             for line in self.table.head:
                 cell = line.cells[place].strip() if len(line.cells) > place else ""
                 if cell in others and _has_mark(cell, other):
-                    raise self._bad_number(place, cell, line)
+                    raise self._bad_number(place, cell, line.number)
         measured = sum(bool(_MEASURED.match(cell)) for cell in others)
         self.settings.require(
             len(others) <= _FEW_TEXTS or 2 * measured <= len(others),
@@ -213,12 +224,6 @@ class CellReader:
             f"{others[0]!r}; set {self.settings.extended('drop', [place])} to leave it out",
         )
         return True
-
-    def _whole_line(self, line: Line, width: int) -> list[str]:
-        """The cells of a line, without surplus empty ones. Raises UsageError for another width."""
-        if len(line.cells) < width or any(cell.strip() for cell in line.cells[width:]):
-            raise self.settings.unusable(other_width(line, width, self.table.separator))
-        return line.cells[:width]
 
     def _check_texts(self, place: int, texts: Texts) -> None:
         title, count = self.columns.title(place), len(texts.names)
@@ -236,46 +241,33 @@ class CellReader:
                 f"set {self.settings.extended('drop', [place])} to leave it out",
             )
 
-    def _numbers(
-        self,
-        place: int,
-        cells: Sequence[str],
-        lines: Sequence[Line],
-        marks: Counter[str],
-        unit: str = "",
-    ) -> np.ndarray:
-        """The numbers of a column's cells: float64.
+    def _numbers(self, place: int, block: Block, marks: Counter[str], unit: str) -> np.ndarray:
+        """The numbers of a column that a block has as texts: float64.
 
         - marks: counts the cells with a mark for a missing number
         - unit: the unit that all cells must have
 
         Raises UsageError if a cell is not a number.
         """
-        # float() would read 1_2 as 12.
-        if not unit and self.table.decimal != "," and "_" not in "".join(cells):
+        column = block.texts[place]
+        values, sizes = np.empty(len(column.names)), np.bincount(column.codes)
+        for code, row in _first_rows(column):
+            cell = column.names[code]
             try:
-                values = np.fromiter(map(float, cells), np.float64, len(cells))
-                if np.abs(values).max() <= _LARGEST:
-                    return values
+                value = self.table.number(cell, unit)
             except ValueError:
-                pass
-        values = np.empty(len(cells))
-        for at, cell in enumerate(cells):
-            try:
-                values[at] = self.table.number(cell, unit)
-            except ValueError:
+                value = np.inf
                 if cell.strip().casefold() in dialect.NO_NUMBER:
-                    values[at] = np.nan
-                    marks[cell.strip()] += 1
-                    continue
-                values[at] = np.inf
-            if abs(values[at]) > _LARGEST:
-                raise self._bad_number(place, cell, lines[at], unit)
-        return values
+                    value = np.nan
+                    marks[cell.strip()] += int(sizes[code])
+            if abs(value) > LARGEST:
+                raise self._bad_number(place, cell, block.line(row), unit)
+            values[code] = value
+        return values[column.codes]
 
-    def _bad_number(self, place: int, cell: str, line: Line, unit: str = "") -> UsageError:
+    def _bad_number(self, place: int, cell: str, line: int | str, unit: str = "") -> UsageError:
         """The error for a cell that is not a number."""
-        where, text = f"line {line.number}, {self.columns.title(place)}", cell.strip()
+        where, text = f"line {line}, {self.columns.title(place)}", cell.strip()
         other = "," if self.table.decimal != "," else "."
         if not unit and _has_mark(text, other):
             this, usual = ("comma", "point") if other == "," else ("point", "comma")
@@ -297,6 +289,24 @@ class CellReader:
         return self.settings.unusable(
             f"{where}: {text!r} is not {what}; {way}, or empty the cell to leave out the sample"
         )
+
+
+def _first_rows(column: Coded) -> list[tuple[int, int]]:
+    """Each code that a column uses and its first row, in the order of the rows."""
+    rows = len(column.codes)
+    first = np.full(len(column.names), rows)
+    np.minimum.at(first, column.codes, np.arange(rows))
+    first = np.sort(first[first < rows])
+    return list(zip(column.codes[first].tolist(), first.tolist(), strict=True))
+
+
+def _runs(places: Sequence[int]) -> list[tuple[slice, slice]]:
+    """Runs of consecutive numbers, as slices of the list and of the numbers. They copy fast."""
+    starts = [at for at, place in enumerate(places) if not at or places[at - 1] != place - 1]
+    return [
+        (slice(start, end), slice(places[start], places[end - 1] + 1))
+        for start, end in itertools.pairwise([*starts, len(places)])
+    ]
 
 
 def _has_mark(text: str, mark: str) -> bool:

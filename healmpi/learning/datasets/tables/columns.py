@@ -16,8 +16,9 @@ from typing import ClassVar, NamedTuple
 
 from healmpi.learning.data import test_fraction_option
 from healmpi.learning.datasets.csv import dialect
-from healmpi.learning.datasets.csv.dialect import MISSING, Line, Table
+from healmpi.learning.datasets.csv.dialect import MISSING, Line
 from healmpi.learning.datasets.tables import roles
+from healmpi.learning.datasets.tables.table import Table
 from healmpi.learning.datasets.user_files import (
     drop_option,
     file_option,
@@ -409,6 +410,8 @@ def _names_samples(name: str, cells: Sequence[str], table: Table) -> bool:
 
 def is_header(table: Table, names: Sequence[str]) -> bool:
     """Whether the first line contains names of columns. Raises TableError if it may be a sample."""
+    if table.has_names:
+        return True
     filled = [at for at, name in enumerate(names) if name.casefold() not in MISSING]
     texts = [at for at in filled if not dialect.is_number(names[at], table.decimal)]
     body = [line.cells for line in table.head[1:] if len(line.cells) >= len(names)]

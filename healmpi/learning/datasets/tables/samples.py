@@ -5,11 +5,11 @@ from __future__ import annotations
 from healmpi.learning.data import (
     Data,
 )
-from healmpi.learning.datasets.csv.dialect import Table
 from healmpi.learning.datasets.tables.cells import CellReader
 from healmpi.learning.datasets.tables.columns import (
     ColumnFinder,
 )
+from healmpi.learning.datasets.tables.table import Table
 from healmpi.settings import plural
 
 

@@ -1,14 +1,16 @@
-"""Reads several csv files with the same columns as one table, such as one file per hospital."""
+"""Reads several files with the same columns as one table, such as one file per hospital."""
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterable, Iterator, Sequence
+import functools
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 from healmpi.learning.datasets.csv import dialect
-from healmpi.learning.datasets.csv.dialect import DoubtfulNumbers, Line, Table, TableError
+from healmpi.learning.datasets.csv.dialect import DoubtfulNumbers, Line, TableError
 from healmpi.learning.datasets.tables.columns import is_header
+from healmpi.learning.datasets.tables.table import Block, OtherWidth, Request, Table
 
 _HEAD, _LEAST = 1000, 20
 """Number of lines in the head of the joined table, and the minimum taken from each file."""
@@ -17,19 +19,16 @@ _HEAD, _LEAST = 1000, 20
 class JoinedTables:
     """Several files as one table. The header comes from the first file.
 
+    - table_of: reads the head of one file, with a decimal mark or ''
     - rows: number of lines that were read from each file, excluding its header
     """
 
-    def __init__(self, paths: Sequence[Path]):
+    def __init__(self, paths: Sequence[Path], table_of: Callable[[Path, str], Table]):
         self.rows = [0] * len(paths)
-        self._paths = paths
+        self._paths, self._table_of = paths, table_of
 
-    @contextlib.contextmanager
-    def opened(self, decimal: str = "") -> Iterator[Table]:
-        """Context manager: like `dialect.opened`. The order of columns may differ between files.
-
-        Raises TableError, also while lines are read.
-        """
+    def table(self, decimal: str = "") -> Table:
+        """The joined table. The order of columns may differ between files. Raises TableError."""
         heads, decimal = self._heads(decimal)
         orders = self._orders(heads)
         count = max(_LEAST, _HEAD // len(heads))
@@ -38,7 +37,8 @@ class JoinedTables:
             for place, head in enumerate(heads)
             for line in self._own(place, head.head[:count], orders)
         ]
-        yield Table(heads[0].separator, decimal, tuple(first), self._lines(decimal, orders))
+        blocks = functools.partial(self._blocks, decimal, orders)
+        return heads[0]._replace(head=tuple(first), blocks=blocks, decimal=decimal)
 
     def _heads(self, decimal: str) -> tuple[list[Table], str]:
         """The head of each file, and their common decimal mark."""
@@ -46,12 +46,10 @@ class JoinedTables:
         for path in self._paths:
             with _naming(path):
                 try:
-                    with dialect.opened(path, decimal) as table:
-                        heads.append(table)
+                    heads.append(self._table_of(path, decimal))
                 except DoubtfulNumbers as error:
                     doubt = error
-                    with dialect.opened(path, ".") as table:
-                        heads.append(table._replace(decimal=""))
+                    heads.append(self._table_of(path, ".")._replace(decimal=""))
                 if not heads[-1].head:
                     raise TableError("a table; it is empty")
             marks.setdefault(heads[-1].decimal, path.name)
@@ -89,25 +87,33 @@ class JoinedTables:
             for one in names
         ]
 
-    def _lines(self, decimal: str, orders: Sequence[Sequence[int]]) -> Iterator[Line]:
-        """The lines of all files, starting with the header if there is one."""
+    def _blocks(
+        self, decimal: str, orders: Sequence[Sequence[int]], request: Request
+    ) -> Iterator[Block]:
+        """The samples of all files."""
         for place, path in enumerate(self._paths):
-            with _naming(path), dialect.opened(path, decimal) as table:
-                for line in self._own(place, table.lines, orders):
-                    self.rows[place] += 1
-                    yield line
-            if orders and not place:
-                self.rows[0] -= 1
+            order = orders[place] if orders else ()
+            if not _is_moved(order):
+                order = range(request.width)
+            numbers, texts = ([order[at] for at in one] for one in (request.numbers, request.texts))
+            has_header = request.has_header and (bool(orders) or not place)
+            back, self.rows[place] = {own: at for at, own in enumerate(order)}, 0
+            own = Request(request.width, has_header, numbers, texts)
+            with _naming(path):
+                for block in self._table_of(path, decimal).blocks(own):
+                    self.rows[place] += len(block.lines)
+                    moved = {back[at]: one for at, one in block.texts.items()}
+                    yield block._replace(texts=moved, file=path.name)
 
     def _own(
-        self, place: int, lines: Iterable[Line], orders: Sequence[Sequence[int]]
+        self, place: int, lines: Sequence[Line], orders: Sequence[Sequence[int]]
     ) -> Iterator[Line]:
         """The lines of a file with the columns in the order of the first file.
 
         Only the first file keeps its header. The file name is added to each line number.
         """
         name, order = self._paths[place].name, orders[place] if orders else ()
-        moved = [*order] != [*range(len(order))]
+        moved = _is_moved(order)
         for at, (number, cells) in enumerate(lines):
             if moved and len(cells) != len(order):
                 raise TableError(f"{len(order)} columns in line {number}; it has {len(cells)}")
@@ -115,10 +121,17 @@ class JoinedTables:
                 yield Line(f"{number} of {name}", [cells[one] for one in order] if moved else cells)
 
 
+def _is_moved(order: Sequence[int]) -> bool:
+    return [*order] != [*range(len(order))]
+
+
 @contextlib.contextmanager
 def _naming(path: Path) -> Iterator[None]:
     """Context manager: add the file name to the message of a TableError."""
     try:
         yield
+    except OtherWidth as error:
+        line = Line(f"{error.line.number} of {path.name}", error.line.cells)
+        raise OtherWidth(line, error.width) from error
     except TableError as error:
         raise type(error)(f"{error} (in {path.name})") from error

@@ -1,0 +1,48 @@
+"""The base class of data sets that are tables in a file, or in the files of a folder."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import ClassVar
+
+from healmpi.learning.data import Dataset
+from healmpi.learning.datasets.csv.dialect import DoubtfulNumbers, TableError
+from healmpi.learning.datasets.tables.columns import CsvSettings
+from healmpi.learning.datasets.tables.joined import JoinedTables
+from healmpi.learning.datasets.tables.reader import dataset_of
+from healmpi.learning.datasets.tables.samples import Samples
+from healmpi.learning.datasets.tables.table import Table
+from healmpi.learning.datasets.user_files import UserData
+from healmpi.settings import Section
+
+
+class TableData(UserData):
+    """A table with one row per sample. A format implements `table`."""
+
+    Settings: ClassVar[type[Section]] = CsvSettings
+
+    settings: CsvSettings
+
+    def table(self, path: Path, decimal: str) -> Table:
+        """The table in one file.
+
+        - decimal: the decimal mark of numbers in texts; empty: detect it
+
+        Raises TableError.
+        """
+        raise NotImplementedError
+
+    def load(self, seed: int) -> Dataset:
+        """Load the features as float32."""
+        found = self.found()
+        paths, decimal = [one.path for one in found.files], self.settings.decimal
+        joined = JoinedTables(paths, self.table)
+        try:
+            table = joined.table(decimal) if self.settings.folder else self.table(paths[0], decimal)
+            return dataset_of(Samples(self, table), self.name, seed, found, joined.rows)
+        except DoubtfulNumbers as error:
+            raise self.settings.refusal(
+                "decimal", f"the decimal mark is ambiguous: {error}; use '.' or ','"
+            ) from error
+        except TableError as error:
+            raise self.refused(f"expected {error}") from error
