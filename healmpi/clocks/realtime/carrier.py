@@ -16,6 +16,7 @@ from healmpi.clocks import timeouts
 from healmpi.clocks.realtime.clock import RealTimeClock
 from healmpi.clocks.realtime.incidents import Observations
 from healmpi.clocks.realtime.round_trips import RoundTrips
+from healmpi.clocks.realtime.silences import Silences
 from healmpi.messages import Message
 from healmpi.pace import Pace
 from healmpi.transport.interface import Channel, Facts
@@ -118,19 +119,17 @@ class ChannelCarrier(Carrier):
         self._trips = RoundTrips(self.all, self._heard)
         self._sent, self._received = [0] * self.size, [0] * self.size
         self._is_running = False  # whether the run's time passes
-        # The tick of the last poll, and the tick since which this rank has polled regularly.
-        self._now = self._listens_since = 0
-        self._silence = timeouts.silence(self.pace, self._trips.round_ns)
-        self._back_at = [0] * self.size  # when the last silence of each rank ended
+        shortest = timeouts.silence(self.pace, self._trips.round_ns)
+        self._silences = Silences(self.observed, shortest)
         counts = self.facts.counts
         counts.update(messages_crossed=0, messages_late=0, messages_held=0)
         counts.update(round_trip_us=clock.round_trip, round_trip_most_us=clock.round_trip)
 
     def begin(self, tick: int) -> None:
         others = set(range(self.size)) - {self.rank} - self.observed.noticed.keys()
-        self.observed.heard |= dict.fromkeys(others, tick)
+        self._silences.begin(tick, others)
         self._trips.begin(self._watch, tick, max(self._clock.round_trip, self._trips.slowest()))
-        self._is_running, self._now, self._listens_since = True, tick, tick
+        self._is_running = True
         trip = self._trips.reference
         self.facts.counts.update(
             clock_offset_us=trip.offset // 1000, clock_error_us=-(-trip.took // 2000)
@@ -153,9 +152,8 @@ class ChannelCarrier(Carrier):
         self._channel.send(rank, MESSAGE, encode(message, due))
 
     def receive(self, put: Put) -> bool:
-        before, self._now, dead, taken = self._now, self._watch.now(), self.all.dead, 0
-        if self._now - before > self._silence // 2:
-            self._listens_since = self._now
+        dead, taken = self.all.dead, 0
+        self._silences.polled(self._watch.now())
         while taken < AT_A_TIME and (found := self._channel.receive(MESSAGE)) is not None:
             rank, buffer = found
             taken += 1
@@ -180,21 +178,14 @@ class ChannelCarrier(Carrier):
         if self._is_running:
             counts, is_model = self.facts.counts, type(message.payload) is np.ndarray
             counts["messages_crossed"] += 1
-            if self._now - message.tick > timeouts.on_time(self.pace, is_model):
-                is_held = message.tick < self._back_at[rank]
+            if self._silences.now - message.tick > timeouts.on_time(self.pace, is_model):
+                is_held = self._silences.has_held(rank, message.tick)
                 counts["messages_held" if is_held else "messages_late"] += 1
 
     def _heard(self, rank: int) -> None:
         """Note that something has arrived from a rank, and whether this ends a silence."""
-        if not self._is_running:
-            return
-        observed, now = self.observed, self._now
-        since = max(observed.heard.get(rank, now), self._listens_since)
-        observed.heard[rank] = now
-        if now - since >= self._silence:
-            self._back_at[rank] = now
+        if self._is_running and self._silences.heard(rank):
             self._trips.forget(rank)
-            observed.silent[rank] = max(observed.silent.get(rank, (0, 0)), (now - since, since))
 
     def _is_receiving(self) -> bool:
         """Whether a message has arrived only in part."""

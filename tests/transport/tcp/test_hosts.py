@@ -129,11 +129,28 @@ def test_learning_continues_when_the_host_with_all_hubs_dies(hosts, tmp_path):
     assert trace in (tmp_path / "r" / "index.html").read_text()
 
 
+def across_the_cut(path, rank, least_us):
+    """How many messages between rank 2 and the others took this long, by a rank's journal."""
+    received = [
+        one for one in entries(PartsFolder(path).journal(rank)) if one.code is Code.RECEIVED
+    ]
+    return sum(
+        (source >= 8) != (one.node >= 8) and one.tick - sent >= least_us
+        for one in received
+        for source, sent in zip(one.more[::5], one.more[2::5], strict=True)
+    )
+
+
 def test_a_host_that_is_cut_off_returns_or_counts_as_dead_after_the_timeout(hosts, tmp_path):
-    timing = "clock.slack_ms=30", "clock.period_s=0.25", "run.cycles=36"
+    """The run that returns must outlast the start of the other, its timeout and its end."""
+    timing = "clock.slack_ms=30", "clock.period_s=0.25"
     started = {
-        name: hosts.start([*real(name, *timing), "--host-timeout", timeout], tmp_path, port=port)
-        for name, port, timeout in (("back.h5", 7001, "60"), ("gone.h5", 7002, "3"))
+        name: hosts.start(
+            [*real(name, *timing, f"run.cycles={cycles}"), "--host-timeout", timeout],
+            tmp_path,
+            port=port,
+        )
+        for name, port, timeout, cycles in (("gone.h5", 7002, "3", 36), ("back.h5", 7001, "60", 56))
     }
     for name in started:
         realtime_runs.wait_for_start(tmp_path / name)
@@ -146,7 +163,9 @@ def test_a_host_that_is_cut_off_returns_or_counts_as_dead_after_the_timeout(host
         assert realtime_runs.complaints(tmp_path / name) == []
 
     assert "rank 2 on h3 was silent for" in ended["back.h5"][0].out
-    assert of_ranks(tmp_path / "back.h5", "messages_held").all()
+    # Nodes that have given up on a rank just before the cut send it nothing.
+    waited = [across_the_cut(tmp_path / "back.h5", rank, 2_500_000) for rank in range(3)]
+    assert any(waited) and (of_ranks(tmp_path / "back.h5", "messages_held") >= waited).all()
     assert figures(tmp_path / "back.h5")["live_nodes"] == 12
 
     assert cut_off.code == 1 and "2 of the 3 ranks are silent" in cut_off.err
