@@ -18,7 +18,7 @@ case "$what" in run | test | lowest) ;; *) echo "jobs/setup.sh: the argument '$w
 
 "$python" -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "healmpi needs Python 3.11 or newer; PYTHON=... names another interpreter" >&2; exit 2; }
 
-place=.venv versions=constraints.txt extras=openmpi,ledger,analysis
+place=.venv versions=constraints.txt extras=openmpi,ledger,analysis,tables,images
 [ "$what" = run ] || extras=openmpi,test
 [ "$what" != lowest ] || place=.venv-lowest versions=.venv-lowest/constraints.txt
 
@@ -105,8 +105,9 @@ if [ "$what" = test ] && command -v npm > /dev/null && ! done_already .venv ipfs
 if ! done_already "$place" "$what"; then
     install_torch
     "${install[@]}" --editable ".[$extras]"
-    # Tests compare averages with those of ByzFL and Flower, which need none of their dependencies.
-    if [ "$what" != run ]; then "${install[@]}" --no-deps byzfl==0.0.11 flwr==1.42.0 || true; fi
+    # Tests compare averages with those of ByzFL and Flower, and partitions with those of Flower
+    # Datasets. Their dependencies are not needed, or would replace newer versions.
+    if [ "$what" != run ]; then "${install[@]}" --no-deps byzfl==0.0.11 flwr==1.42.0 flwr-datasets==0.6.1 seaborn==0.13.2 || true; fi
     # A short run compiles the modules that every run imports.
     "$place/bin/python" -m healmpi run --set data.dataset=synthetic --set run.cycles=1 --force -o "$place/first.h5" > /dev/null 2>&1 || true
     rm -f "$place/first.h5"
