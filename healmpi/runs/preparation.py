@@ -40,7 +40,7 @@ from healmpi.messages import Kind, put_in_force
 from healmpi.node import Overlay
 from healmpi.overlay.static import Graph
 from healmpi.overlay.topology import Start
-from healmpi.runs import trackers
+from healmpi.runs import dry_run, trackers
 from healmpi.runs.process import note, say
 from healmpi.runs.ranks import Ranks
 from healmpi.settings import UsageError
@@ -460,12 +460,14 @@ def data_summary(config: Config) -> str:
     """Describe the data set in one line, for `--dry-run`, and print its notes.
 
     If its files are missing, or a custom data set fails to load, the line reports that instead.
-    Raises UsageError if the run cannot use the data.
+    Raises UsageError if the run cannot use the data, or another of its files.
     """
+    dry_run.check_files(config)
     if not config.learns:
         return "none: this run trains no models"
     chosen = config.chosen
-    if not chosen.partition.needs_owners and (known := chosen.data.summary()):
+    needs_samples = chosen.partition.needs_owners or dry_run.has_weights(config)
+    if not needs_samples and (known := chosen.data.summary()):
         return known
     own, missing = chosen.choices["data"].own, chosen.data_files() is None
     try:
@@ -475,6 +477,7 @@ def data_summary(config: Config) -> str:
             return f"not read: {error}"
         raise
     data = _distributed(config, data)[0]
+    dry_run.check_weights(config, data)
     for text in data.notes:
         note(text)
     return data.summary()

@@ -1,0 +1,57 @@
+"""A dry run refuses the files that a run refuses, in the same words."""
+
+from __future__ import annotations
+
+import pytest
+import torch
+
+from healmpi.config.configuration import Config
+from healmpi.runs import preparation
+from healmpi.runs.ranks import Ranks, Refused
+from healmpi.settings import UsageError
+
+DATA = "data.dataset=spambase", "model.name=logistic"
+TIMED = "clock.kind=virtual"
+
+
+@pytest.fixture(autouse=True)
+def files(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "good.csv").write_text("node,from,to\n0,1,2\n")
+    (tmp_path / "bad.csv").write_text("node,from,to\n0,1,oops\n")
+    (tmp_path / "far.csv").write_text("node,from,to\n99,1,2\n")
+    (tmp_path / "cut.pt").write_bytes(b"PK")
+    for name, features in (("good.pt", 57), ("other.pt", 5)):
+        torch.save(torch.nn.Sequential(torch.nn.Linear(features, 2)).state_dict(), name)
+
+
+def resolved(*options: str) -> Config:
+    return Config.load(None, [*DATA, *options]).resolve()
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        (TIMED, "compute.availability=bad.csv"),
+        (TIMED, "compute.availability=far.csv"),
+        (TIMED, "compute.availability=missing.csv"),
+        ("model.start=cut.pt",),
+        ("model.start=other.pt",),
+    ],
+)
+def test_a_dry_run_refuses_a_file_as_the_run_does(options):
+    with pytest.raises(Refused) as run:
+        preparation.prepare(resolved(*options), Ranks())
+    with pytest.raises(UsageError, match=options[-1].partition("=")[0]) as dry:
+        preparation.data_summary(resolved(*options))
+    assert str(dry.value) == str(run.value)
+
+
+def test_a_dry_run_refuses_a_folder_without_the_keys_of_the_ledger():
+    with pytest.raises(UsageError, match=r"ledger\.keys.*node-0\.pem cannot be read"):
+        preparation.data_summary(resolved("ledger.kind=log", "ledger.keys=."))
+
+
+def test_a_dry_run_accepts_usable_files():
+    config = resolved(TIMED, "compute.availability=good.csv", "model.start=good.pt")
+    assert "4597 samples" in preparation.data_summary(config)
