@@ -1,18 +1,20 @@
 """Samples that are read when they are needed, by their indices. Uses only numpy.
 
 A source may draw from the global generators, as random transforms do. So each read has a seed, and
-leaves the generators as they were.
+leaves the generators as they were. `FixedRows`, such as those of a memory map, draw nothing.
 """
 
 from __future__ import annotations
 
 import functools
 import math
+import mmap
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, replace
-from typing import Any, NoReturn
+from dataclasses import dataclass
+from typing import Any
 
 import numpy as np
+from numpy.lib.mixins import NDArrayOperatorsMixin
 
 from healmpi.plugins import global_generators
 
@@ -21,6 +23,9 @@ BLOCK_VALUES = 2**21
 
 MOST_HELD_VALUES = 2**26
 """Largest number of values that are read at once for work that cannot be done by blocks."""
+
+LEAST_MAPPED_BYTES = 2**24
+"""Smaller data are read into memory, where learners are faster."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -58,7 +63,7 @@ class LazyRows:
         """The number of its values."""
         return math.prod(self.shape)
 
-    def __array__(self, *arguments: Any, **named: Any) -> NoReturn:
+    def __array__(self, *arguments: Any, **named: Any) -> np.ndarray:
         raise TypeError("these samples are read lazily; select some of them, as in x[:100]")
 
     def __getitem__(self, rows: int | slice | np.ndarray) -> np.ndarray:
@@ -81,16 +86,106 @@ class LazyRows:
     def mapped(self, change: Callable[[np.ndarray], np.ndarray]) -> LazyRows:
         """The samples after a change, which takes and returns an array of any number of them."""
         source, like = self.source, change(np.zeros((1, *self.sample_shape), self.dtype))
-        return LazyRows(lambda rows: change(source(rows)), self.indices, like.shape[1:], like.dtype)
+        shape = like.shape[1:]
+        return type(self)(lambda rows: change(source(rows)), self.indices, shape, like.dtype)
+
+    def part(self, rows: slice | np.ndarray) -> LazyRows:
+        """Some of the samples, without reading them."""
+        return type(self)(self.source, self.indices[rows], self.sample_shape, self.dtype)
+
+
+@dataclass(frozen=True, eq=False)
+class FixedRows(LazyRows, NDArrayOperatorsMixin):
+    """Lazy samples that are the same in each read. A run has the bits that the array would give.
+
+    Custom code may treat them as a read-only array; most of numpy's functions then read them all.
+
+    - known: `extremes`, if they need not be computed
+    """
+
+    known: np.ndarray | None = None
+
+    def read(self, rows: slice | np.ndarray, seed: int) -> np.ndarray:
+        return self.source(self.indices[rows])
+
+    def __getitem__(self, key: Any) -> np.ndarray:
+        rows, *rest = key if isinstance(key, tuple) else (key,)
+        if isinstance(rows, int | np.integer):
+            return self.read(np.array([rows]), 0)[(0, *rest)]
+        if not rest and (isinstance(rows, slice) or np.ndim(rows) == 1):
+            return self.read(rows, 0)
+        if isinstance(rows, slice) and all(isinstance(one, int | slice) for one in rest):
+            every, x = (slice(None), *rest), self.part(rows)
+            return np.concatenate([x[:0][every], *(one[every].copy() for one in blocks(x, len(x)))])
+        return self[:][key]
+
+    def __array__(self, dtype: Any = None, copy: Any = None) -> np.ndarray:
+        return np.asarray(self[:], dtype)
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("_") or not hasattr(np.ndarray, name):
+            raise AttributeError(name)
+        return getattr(self[:], name)
+
+    @functools.cached_property
+    def extremes(self) -> np.ndarray:
+        """The least and the largest value of each feature, as two samples."""
+        return extremes(self) if self.known is None else self.known
+
+    @functools.cached_property
+    def maxima(self) -> np.ndarray:
+        return self.extremes[1:]
+
+    def min(self, *arguments: Any, **named: Any) -> Any:
+        """As for an array. Without arguments it goes by blocks, once."""
+        return self[:].min(*arguments, **named) if arguments or named else self.extremes.min()
+
+    def max(self, *arguments: Any, **named: Any) -> Any:
+        """As for an array. Without arguments it goes by blocks, once."""
+        return self[:].max(*arguments, **named) if arguments or named else self.extremes.max()
 
 
 Samples = np.ndarray | LazyRows
 """Samples [samples, ...], in memory or not."""
 
 
-def selected(x: Samples, rows: np.ndarray) -> Samples:
-    """Some of the samples. Lazy ones stay lazy. rows: indices, or a boolean for each sample."""
-    return replace(x, indices=x.indices[rows]) if isinstance(x, LazyRows) else x[rows]
+def fixed(array: np.ndarray) -> FixedRows:
+    """The rows of an array, such as a memory map, which is not copied."""
+    plain = np.asarray(array)
+    return FixedRows(plain.__getitem__, np.arange(len(plain)), plain.shape[1:], plain.dtype)
+
+
+def unread(x: Any) -> Any:
+    """`fixed(x)` if x is a view of a large memory map with several axes; else x."""
+    if not isinstance(x, np.ndarray) or x.ndim < 2 or x.nbytes < LEAST_MAPPED_BYTES:
+        return x
+    base: Any = x
+    while getattr(base, "base", None) is not None:
+        base = base.base
+    return fixed(x) if isinstance(getattr(base, "obj", base), mmap.mmap) else x
+
+
+def is_drawn(x: Samples) -> bool:
+    """Whether samples are lazy and may differ from read to read."""
+    return isinstance(x, LazyRows) and not isinstance(x, FixedRows)
+
+
+def selected(x: Any, rows: slice | np.ndarray) -> Any:
+    """Some of the samples or targets. Lazy ones and large memory maps are not read.
+
+    - rows: indices, or a boolean for each sample
+    """
+    x = unread(x)
+    return x.part(rows) if isinstance(x, LazyRows) else x[rows]
+
+
+def extremes(x: Samples) -> np.ndarray:
+    """The least and the largest value of each feature, as two samples."""
+    found = x[:1][[0, 0]]
+    for block in blocks(x, len(x)):
+        found[0] = np.minimum(found[0], block.min(axis=0))
+        found[1] = np.maximum(found[1], block.max(axis=0))
+    return found
 
 
 def changed(x: Samples, change: Callable[[np.ndarray], np.ndarray]) -> Samples:
@@ -102,14 +197,14 @@ def blocks(x: Samples, rows: int) -> Iterator[np.ndarray]:
     """All samples, `rows` at a time. Blocks of large lazy samples have fewer."""
     if isinstance(x, LazyRows):
         rows = max(1, min(rows, BLOCK_VALUES // math.prod(x.sample_shape)))
-    for first in range(0, len(x), rows):
+    for first in range(0, len(x), max(1, rows)):
         part = slice(first, first + rows)
         yield x.read(part, first) if isinstance(x, LazyRows) else x[part]
 
 
 def can_be_held(*parts: Samples) -> bool:
-    """Whether the lazy ones among these samples are few enough to be read at once."""
-    return sum(x.size for x in parts if isinstance(x, LazyRows)) <= MOST_HELD_VALUES
+    """Whether these samples may be read at once: fixed ones always, other lazy ones if few."""
+    return sum(x.size for x in parts if is_drawn(x)) <= MOST_HELD_VALUES
 
 
 def joined(parts: Sequence[Samples]) -> Samples:
@@ -132,4 +227,5 @@ def joined(parts: Sequence[Samples]) -> Samples:
             )
         return found
 
-    return LazyRows(source, np.arange(firsts[-1]), shape, dtype)
+    kind = LazyRows if any(map(is_drawn, parts)) else FixedRows
+    return kind(source, np.arange(firsts[-1]), shape, dtype)

@@ -1,0 +1,62 @@
+"""How much memory this process can still get, and whether an error says that it got none."""
+
+from __future__ import annotations
+
+import math
+import re
+import resource
+from pathlib import Path
+
+_GROUPS = Path("/sys/fs/cgroup")
+
+_FAILED = re.compile(r"can't allocate memory|not enough memory|out of memory|bad_alloc", re.I)
+"""What torch says in a RuntimeError."""
+
+
+def available_bytes() -> float:
+    """The least of what the machine, control groups and `ulimit` leave; infinite if unknown."""
+    machine, own = _kilobytes("/proc/meminfo"), _kilobytes("/proc/self/status")
+    swap = machine.get("SwapFree", 0)
+    found = [machine.get("MemAvailable", math.inf) + swap]
+    found += [limit + swap - own.get("RssAnon", 0) for limit in _limits_of_groups()]
+    for kind, used in ((resource.RLIMIT_DATA, "VmData"), (resource.RLIMIT_AS, "VmSize")):
+        if (limit := resource.getrlimit(kind)[0]) != resource.RLIM_INFINITY:
+            found.append(limit - own.get(used, 0))
+    return max(0, min(found))
+
+
+def is_lack(error: BaseException | None) -> bool:
+    """Whether an error, or one that caused it, says that memory could not be allocated."""
+    while error is not None:
+        if isinstance(error, MemoryError):
+            return True
+        if isinstance(error, RuntimeError) and _FAILED.search(str(error)):
+            return True
+        error = error.__cause__
+    return False
+
+
+def size_text(count: float) -> str:
+    """A number of bytes for a message."""
+    return f"{count / 1e9:.1f} GB" if count >= 1e9 else f"{count / 1e6:.0f} MB"
+
+
+def _kilobytes(path: str) -> dict[str, int]:
+    """The sizes in a file of /proc, in bytes."""
+    found = re.findall(r"^(\w+):\s+(\d+) kB$", _text(Path(path)), re.MULTILINE)
+    return {name: 1024 * int(number) for name, number in found}
+
+
+def _limits_of_groups() -> list[int]:
+    """The limits of this process's control group and those above it, as Slurm sets them."""
+    found = re.search(r"^0::/(.*)$", _text(Path("/proc/self/cgroup")), re.MULTILINE)
+    group = Path(found[1] if found else "")
+    texts = (_text(_GROUPS / one / "memory.max").strip() for one in (group, *group.parents))
+    return [int(text) for text in texts if text.isdecimal()]
+
+
+def _text(path: Path) -> str:
+    try:
+        return path.read_text(encoding="ascii", errors="replace")
+    except OSError:
+        return ""  # another system than Linux, or no such limit
