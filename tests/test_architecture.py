@@ -35,7 +35,16 @@ COMPUTED_IMPORTS = {
 # Modules of healmpi/results that the analysis package uses.
 SHARED = {
     f"healmpi.results.{name}"
-    for name in ("schema", "integrity", "reader", "part_integrity", "parts", "scores", "commit")
+    for name in (
+        "schema",
+        "integrity",
+        "reader",
+        "part_integrity",
+        "parts",
+        "scores",
+        "commit",
+        "hosting",
+    )
 }
 
 # library -> folders and files that may import it

@@ -21,6 +21,7 @@ import pandas as pd
 
 from healmpi_analysis import terminal
 from healmpi_analysis.errors import AnalysisError, Damage, TooManyOpen, Unreachable
+from healmpi_analysis.results.hosting import as_index, of_ranks
 from healmpi_analysis.results.schema import STEPS
 from healmpi_analysis.results.scores import OWN, StoredScore, sent_bytes
 from healmpi_analysis.scenario import flatten, scenario_of
@@ -458,8 +459,9 @@ class _Clock:
     def __init__(self, facts: Facts, ranks: pd.DataFrame):
         hosting = ranks[ranks["node_count"] > 0].sort_values("first_node")
         self._ranks = hosting.index.to_numpy(np.int64)
-        blocks = hosting[["first_node", "node_count"]].to_numpy(np.int64)
-        self._nodes = [slice(first, first + count) for first, count in blocks]
+        first, count = ranks[["first_node", "node_count"]].to_numpy(np.int64).T.tolist()
+        hosted = of_ranks(facts.provenance, facts.nodes, first, count)
+        self._nodes = [as_index(hosted[rank]) for rank in self._ranks]
         phases = facts.phases
         algorithm = [one for one, name in enumerate(phases) if name not in NOT_THE_ALGORITHM]
         self._phases = {"elapsed": algorithm, "wall_elapsed": list(range(len(phases)))}

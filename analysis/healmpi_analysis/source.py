@@ -550,7 +550,7 @@ class PartsSource(Source):
         if not self.facts.kinds and name in BY_KIND:
             return np.zeros((stop - start, self.facts.nodes, 0), np.int64)
         place, block = f"cycles/{name}", None
-        for part in self._run.parts:
+        for part in self._run.with_nodes:
             with damage_of(part.path, place):
                 rows = self._run.file(part)[place][start:stop]
                 reader.check_range(place, column(place), rows)
@@ -568,7 +568,7 @@ class PartsSource(Source):
     def view_cycles(self) -> np.ndarray:
         with damage_of(self._path, "overlay/cycle"):
             run = self._run
-            if not all("overlay/views" in run.file(part) for part in run.parts):
+            if not all("overlay/views" in run.file(part) for part in run.with_nodes):
                 return np.empty(0, np.int64)
             # The first part may contain views of more cycles than the others.
             recorded = min(part.committed["views"] for part in run.parts)
@@ -578,7 +578,7 @@ class PartsSource(Source):
     def views(self, index: int) -> np.ndarray:
         with damage_of(self._path, "overlay/views"):
             block = np.full((self.facts.nodes, self.facts.view_size), -1, np.int32)
-            for part in self._run.parts:
+            for part in self._run.with_nodes:
                 block[part.nodes] = self._run.file(part)["overlay/views"][index]
             return block
 

@@ -47,14 +47,15 @@ from healmpi.network.machines import (
     traced_absences,
 )
 from healmpi.transport.clock import TICKS_IN_S, Clock
-from healmpi.transport.interface import Job, Transport, blocks, rank_of_nodes
+from healmpi.transport.interface import Job, Transport
+from healmpi.transport.placement import Placement, placed
 
 
 def clock_of(
     config: Config,
     model_size: int,
     sizes: Sequence[int],
-    ranks: int = 1,
+    placement: Placement,
     needs: Sequence[Needs] = (Needs(),),
     buffers: int = 0,
 ) -> Clock:
@@ -71,15 +72,14 @@ def clock_of(
         return Lockstep()
     chosen, links, machines = config.chosen, _links(config, model_size), _machines(config)
     load = timeouts.load_of(config, model_size, buffers, sizes)
+    hosted = placement.hosted
     slowest = Needs(*map(max, zip(*needs, strict=True))) if config.clock.kind == REALTIME else None
     pace, period, phases, timeless = timeouts.durations_of(
-        config, load, links, machines, slowest, ranks
+        config, load, links, machines, slowest, max(map(len, hosted))
     )
     timing = pace, period, phases, links, machines.work, _absences(config, period)
     if slowest is None:
-        lookahead = (
-            1 if links is None else links.shortest(blocks(config.run.nodes, ranks)) or period
-        )
+        lookahead = 1 if links is None else links.shortest(hosted) or period
         return SimulatedClock(*timing, lookahead, timeless)
     return RealTimeClock(
         *timing,
@@ -130,7 +130,7 @@ def host_of(clock: Clock) -> Callable[..., Host]:
 def transport_of(
     clock: Clock,
     job: Job | None,
-    nodes: int,
+    nodes: int | Placement,
     model_size: int,
     average: Average,
     timeout_s: float,
@@ -140,6 +140,7 @@ def transport_of(
     """The transport between all nodes of a run.
 
     - job: None for a single process
+    - nodes: their placement, or their number if it is the usual one
     - model_size: number of floats that are sent as a model
     - timeout_s: maximum wait for other ranks
     - wire_checks: see transport/wire_checks.py
@@ -148,8 +149,7 @@ def transport_of(
     """
     if isinstance(clock, RealTimeClock):
         carrier = Carrier(clock) if job is None else _carrier(clock, job, timeout_s, wire_checks)
-        rank_of = rank_of_nodes(nodes, carrier.size)
-        return RealTimeTransport(clock, rank_of.__getitem__, model_size, average, carrier)
+        return RealTimeTransport(clock, placed(nodes, carrier.size), model_size, average, carrier)
     # Importing a module for MPI initializes MPI.
     options = nodes, model_size, average, timeout_s, wire_checks
     if isinstance(clock, SimulatedClock):

@@ -133,18 +133,18 @@ def durations_of(
     links: Links | None,
     machines: Machines,
     needs: Needs | None,
-    ranks: int,
+    hosted: int,
 ) -> Durations:
     """The durations of a run in simulated or real time. Raises UsageError.
 
-    needs: the longest times of all ranks in real time; None in simulated time
+    - needs: the longest times of all ranks in real time; None in simulated time
+    - hosted: largest number of nodes on a rank
     """
     chosen, patience = config.chosen, config.clock.patience
     pace = _network_pace(config, links, load)
     pace = pace._replace(work=machines.waited_for(patience, load.samples))
     training, way = machines.waited_for(1.0 - patience, load.samples), 0
     if needs is not None:
-        hosted = math.ceil(config.run.nodes / ranks)
         pace = _in_real_time(config, pace, needs, hosted)
         training = max(training, needs.work)
         way = way_of(needs.round_trip) + hosted * needs.transfer

@@ -32,7 +32,7 @@ class RankKiller(Protocol):
 
     def __call__(self) -> None: ...
 
-    def with_node(self, node: int) -> range:
+    def with_node(self, node: int) -> Sequence[int]:
         """All nodes on the same rank as this node."""
 
     def is_first_survivor(self, live: Sequence[int]) -> bool:
@@ -90,7 +90,7 @@ class FaultInjector:
         restarted = self._restart(self.restarts.take_due(cycle))
         due = self._plan.due(cycle, self._surroundings(cycle, restarted))
         self.restarts.add(cycle, due)
-        if self._population.hosted.start == 0:
+        if 0 in self._population.hosted:
             for kind, text in plan.remarks(cycle, due):
                 self._recorder.fault(tick, -1, kind, text)
         first = min(boundary.live, default=0)
@@ -192,7 +192,8 @@ class FaultInjector:
         return [] if links is None else links.region_names()
 
     def crash(self, node: int, kind: str, detail: str) -> None:
-        hosted, together = node in self._population.hosted, range(node, node + 1)
+        hosted = node in self._population.hosted
+        together: Sequence[int] = (node,)
         if self._rank_killer is not None:
             together = self._rank_killer.with_node(node)
             self._killed.append((node, kind, detail))

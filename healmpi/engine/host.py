@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import time
 from abc import ABC, abstractmethod
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -42,7 +43,7 @@ class Host(ABC):
     """Runs the nodes of one rank.
 
     - transport: connects this rank with the others; the host puts the fault boundary around it
-    - hosted: ids of the nodes on this rank, consecutive
+    - hosted: ids of the nodes on this rank, ascending
     - learner: trains and evaluates models; None if only the overlay runs
     - saver: saves checkpoints; None if there are none
 
@@ -56,7 +57,7 @@ class Host(ABC):
         self,
         config: Config,
         transport: Transport,
-        hosted: range,
+        hosted: Sequence[int],
         learner: Learner | None,
         saver: Saver | None,
     ):

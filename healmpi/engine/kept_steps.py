@@ -25,6 +25,7 @@ def count_steps(
     for node, tick in sorted(pair for part in used for pair in part if pair[0] in lineages):
         lineages[node].shared(tick)
     found = np.array([(one.steps_trained, one.steps_kept, one.steps_open) for one in mine])
+    found = found.reshape(-1, 3)  # also on a rank without nodes
     for one in mine:
         one.used, one.steps_trained, one.steps_kept = [], 0, 0
     return {"steps_trained": found[:, 0], "steps_kept": found[:, 1], "steps_open": found[:, 2]}

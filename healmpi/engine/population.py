@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Collection, Set
+from collections.abc import Collection, Sequence, Set
 from typing import Any
 
 import numpy as np
@@ -30,7 +30,7 @@ from healmpi.settings import Misuse
 class Population:
     """The nodes of one rank.
 
-    hosted: their ids, consecutive
+    hosted: their ids, ascending
     learner: None if only the overlay runs
 
     topology: the topology of the run
@@ -40,7 +40,11 @@ class Population:
     """
 
     def __init__(
-        self, config: Config, hosted: range, learner: Learner | None, transport: FaultBoundary
+        self,
+        config: Config,
+        hosted: Sequence[int],
+        learner: Learner | None,
+        transport: FaultBoundary,
     ):
         self._config, self._learner, self._transport = config, learner, transport
         self.hosted, self.topology = hosted, config.chosen.topology
@@ -249,7 +253,9 @@ class Population:
 
     def models(self) -> np.ndarray | None:
         """The models of these nodes, float32 [nodes, size]; None without learning."""
-        return np.stack(self._models()) if self._learner else None
+        if self._learner is None:
+            return None
+        return np.array(self._models(), np.float32).reshape(-1, self._learner.size)
 
     def digests(self) -> list[str]:
         """SHA-256 of each node's model; empty without learning."""

@@ -11,6 +11,7 @@ nodes.
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
@@ -42,7 +43,7 @@ class Times:
     at_work: nodes that have begun a cycle and not completed it
     """
 
-    def __init__(self, nodes: range):
+    def __init__(self, nodes: Sequence[int]):
         self._nodes = nodes
         self.at_work: set[int] = set()
         self.clear()
@@ -92,7 +93,7 @@ class Times:
                 else (np.nan, np.nan)
                 for one in taken
             ]
-        )
+        ).reshape(-1, 2)
         return {
             name: np.array([table.get(node, missing) for node in self._nodes]) / TICKS_IN_S
             for name, (table, missing) in tables.items()
@@ -147,7 +148,7 @@ class Evaluations:
 class Recorder:
     """What happens on one rank in the current cycle.
 
-    - nodes: ids of the nodes on this rank, consecutive
+    - nodes: ids of the nodes on this rank, ascending
     - kinds: kinds of messages of the run
     - model_size: number of floats that are sent as a model
     - classes: number of classes of the data; 0 without learning
@@ -156,7 +157,7 @@ class Recorder:
 
     def __init__(
         self,
-        nodes: range,
+        nodes: Sequence[int],
         kinds: Sequence[Kind],
         view_size: int,
         model_size: int,
@@ -198,23 +199,27 @@ class Recorder:
             found += np.round(models.sum(axis=1) * (scale - 1.0))
         return found
 
+    @functools.cached_property
+    def _index(self) -> dict[int, int]:
+        return {node: index for index, node in enumerate(self._nodes)}
+
     def index(self, node: int) -> int:
-        return node - self._nodes.start
+        return self._index[node]
 
     def handled(self, node: int, seconds: float) -> None:
         """Add the time that a node took to handle an event and send messages. Called very often."""
-        self._handled_s[node - self._nodes.start] += seconds
+        self._handled_s[self._index[node]] += seconds
 
     def worked(self, results: Sequence[TrainResult]) -> None:
         """Add the wall time of trainings. In simulated time a node may get the result later."""
-        places = [one.node - self._nodes.start for one in results]
+        places = [self._index[one.node] for one in results]
         self.seconds[places, TRAIN] += [one.seconds for one in results]
 
     def trained_now(self, results: Sequence[TrainResult]) -> None:
         """Record that nodes received the results of their training."""
-        first, trained, loss = self._nodes.start, self.trained, self.train_loss
+        index, trained, loss = self._index, self.trained, self.train_loss
         for one in results:
-            trained[one.node - first], loss[one.node - first] = True, one.loss
+            trained[index[one.node]], loss[index[one.node]] = True, one.loss
 
     def fault(self, tick: int, node: int, kind: str, detail: str) -> None:
         self.faults.append(FaultRow(self.cycle, tick, node, kind, detail))
@@ -234,7 +239,7 @@ class Recorder:
 
     def spread(self, phase: int, seconds: float) -> None:
         """Divide time of the rank equally among its nodes."""
-        self.seconds[:, phase] += seconds / len(self._nodes)
+        self.seconds[:, phase] += seconds / max(1, len(self._nodes))
 
     def group_seconds(self, seconds_of: dict[int, float]) -> None:
         for node, seconds in seconds_of.items():

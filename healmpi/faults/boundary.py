@@ -11,6 +11,7 @@ for a crashed node. The boundary also counts all traffic: sent, accepted and dro
 
 from __future__ import annotations
 
+import functools
 import math
 import random
 from array import array
@@ -98,8 +99,10 @@ class Traffic:
     a list. The numpy tables are views of the same memory.
     """
 
-    def __init__(self, hosted: range, kinds: Sequence[Kind], model_size: int):
-        self._first, self._kinds, self._model_size = hosted.start, list(kinds), model_size
+    def __init__(self, hosted: Sequence[int], kinds: Sequence[Kind], model_size: int):
+        self._hosted, self._kinds, self._model_size = hosted, list(kinds), model_size
+        # Messages are computed instead of sent only for nodes with consecutive ids.
+        self._first = hosted[0] if hosted else 0
         self._width = kind_count()  # numbers of kinds are below it
         shape = len(hosted), self._width
         self._out, self._into, self._lost, self._bytes_out, self._bytes_in = counts = [
@@ -110,13 +113,18 @@ class Traffic:
             for name, one in zip(TABLES, counts, strict=True)
         }
 
+    @functools.cached_property
+    def _row(self) -> dict[int, int]:
+        """Where the counters of each node begin."""
+        return {node: index * self._width for index, node in enumerate(self._hosted)}
+
     def clear(self) -> None:
         for table in self._tables.values():
             table[:] = 0
 
     def sent(self, node: int, actions: Sequence[Action]) -> None:
         """Count the messages among the actions of a node."""
-        out, size, row = self._out, self._bytes_out, (node - self._first) * self._width
+        out, size, row = self._out, self._bytes_out, self._row[node]
         for action in actions:
             if type(action) is Message:
                 place, payload = row + action[0], action[5]
@@ -125,7 +133,7 @@ class Traffic:
 
     def accepted(self, node: int, messages: Sequence[Message]) -> None:
         """Count messages that a node received."""
-        into, size, row = self._into, self._bytes_in, (node - self._first) * self._width
+        into, size, row = self._into, self._bytes_in, self._row[node]
         for message in messages:
             place, payload = row + message.kind, message.payload
             into[place] += 1
@@ -167,7 +175,7 @@ class Traffic:
 
     def dropped(self, message: Message) -> None:
         """Count a message that did not reach its target."""
-        self._lost[(message.target - self._first) * self._width + message.kind] += 1
+        self._lost[self._row[message.target] + message.kind] += 1
 
     def reduction(self, node: int, members: int) -> None:
         """Count a completed reduction as its point-to-point equivalent.
@@ -175,7 +183,7 @@ class Traffic:
         That is a model to and from each other member. The bytes are those that the reduction moves:
         2 (m - 1) / m of a model for m members, both sent and received.
         """
-        place = (node - self._first) * self._width + GROUP_REDUCTION
+        place = self._row[node] + GROUP_REDUCTION
         moved = 8 * self._model_size * (members - 1) // members
         self._out[place] += members - 1
         self._into[place] += members - 1

@@ -154,7 +154,7 @@ class Links:
         """Rates of the uplinks and of the downlinks; empty if there is no limit."""
         return self._up or [rate for row in self._rate for rate in row], self._down
 
-    def shortest(self, blocks: Sequence[range]) -> int:
+    def shortest(self, blocks: Sequence[Sequence[int]]) -> int:
         """The smallest latency between nodes of different blocks, in ticks; 0 for one block."""
         regions = [{self.region[node] for node in block} for block in blocks]
         pairs = (

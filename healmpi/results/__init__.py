@@ -5,6 +5,7 @@
     reader          opens results files, and checks whether they match their schema version
     part_integrity  finds how much of a rank's part is undamaged
     parts           reads the parts of a run
+    hosting         records which rank has hosted which node
     folder          names, locks and deletes the files in OUT.h5.parts
     preflight       checks before the run whether OUT can be written
     rows            data that a rank passes to the writer, cycle by cycle

@@ -209,7 +209,7 @@ def _write_again(path: Path, known: Part, target: Path) -> None:
     with open_part(path) as file:
         attrs, config = known.attrs, plain_attributes(file["config"])
         kinds = [_Kind(name, name in attrs["kinds_carrying_models"]) for name in attrs["kinds"]]
-        nodes, partition = range(known.first, known.first + known.count), partition_of(file)
+        nodes, partition = known.hosted, partition_of(file)
         units, higher = attrs["score_units"], attrs["scores_to_maximize"]
         scores = [(n, unit, n in higher) for n, unit in zip(attrs["scores"], units, strict=True)]
         writer = PartWriter(

@@ -17,6 +17,7 @@ import numpy as np
 from h5py import h5ds, h5s
 
 from healmpi.results import integrity, verdict
+from healmpi.results.hosting import as_index
 from healmpi.results.integrity import set_attributes
 from healmpi.results.parts import FINISHED, Part, Run
 from healmpi.results.reader import open_file
@@ -239,7 +240,7 @@ def _fill(
             np.full((stop - start, *table.shape[1:]), column.missing, table.dtype)
             for table, column in zip(made, columns, strict=True)
         ]
-        for part in run.parts:
+        for part in run.with_nodes:
             file = run.file(part)
             for block, column in zip(blocks, columns, strict=True):
                 if block.size:
@@ -327,13 +328,15 @@ def _write_partition(group: Group, run: Run) -> None:
     group.put("node_offsets", offsets)
     group.put("test_counts", _test_counts(run))
     counts, indices = group.create("label_counts"), group.create("sample_indices")
-    for part in run.parts:
+    for part in run.with_nodes:
         source = run.file(part)
         if "partition" not in source:
             continue
         found = source["partition/sample_indices"][:]
         reserve(group.file, 2 * found.nbytes + 8 * part.count * classes)
-        indices[offsets[part.first] : offsets[part.first + part.count]] = found
+        for nodes in _runs(part.hosted):
+            start, stop = offsets[nodes.start], offsets[nodes.stop]
+            indices[start:stop], found = found[: stop - start], found[stop - start :]
         counts[part.nodes] = source["partition/label_counts"][:]
     _fill_lost(counts, run, 0)
 
@@ -343,11 +346,18 @@ def _fill_lost(table: h5py.Dataset, run: Run, value: float) -> None:
 
     They must be written: otherwise the table would claim to be much longer than its data.
     """
-    starts = [0, *(part.first + part.count for part in run.parts)]
-    for start, stop in zip(starts, [*(part.first for part in run.parts), run.nodes], strict=True):
+    there = [nodes for part in run.parts for nodes in _runs(part.hosted)]
+    there.sort(key=lambda nodes: nodes.start)
+    starts = [0, *(nodes.stop for nodes in there)]
+    for start, stop in zip(starts, [*(nodes.start for nodes in there), run.nodes], strict=True):
         if stop > start and table.size:
             reserve(table.file, (stop - start) * (table.nbytes // run.nodes) // 64)
             table[start:stop] = value
+
+
+def _runs(nodes: Sequence[int]) -> list[range]:
+    """Ascending ids as ranges of consecutive ones."""
+    return [nodes] if isinstance(nodes, range) else [range(node, node + 1) for node in nodes]
 
 
 def _write_models(group: Group, run: Run) -> None:
@@ -371,7 +381,7 @@ def _write_models(group: Group, run: Run) -> None:
 
 def _fill_models(table: h5py.Dataset, run: Run) -> None:
     step = max(1, BLOCK_BYTES // (4 * table.shape[1]))
-    for part in run.parts:
+    for part in run.with_nodes:
         source = run.file(part)
         if part.state != FINISHED or "models/parameters" not in source:
             table[part.nodes] = np.nan
@@ -379,7 +389,7 @@ def _fill_models(table: h5py.Dataset, run: Run) -> None:
         for start in range(0, part.count, step):
             block = source["models/parameters"][start : start + step]
             reserve(table.file, block.nbytes)
-            table[part.first + start : part.first + start + len(block)] = block
+            table[as_index(part.hosted[start : start + step])] = block
     _fill_lost(table, run, np.nan)
 
 

@@ -26,7 +26,7 @@ from typing import Any
 import h5py
 import numpy as np
 
-from . import Damage, ResultsError, Unreachable
+from . import Damage, ResultsError, Unreachable, hosting
 from .integrity import BLOCK_BYTES, Opened, Wrong, damage_of, is_utf8, plain_objects, storable
 from .part_integrity import (
     END_ATTRIBUTES,
@@ -83,6 +83,7 @@ class Part:
 
     - attrs: attributes of the root as plain values, arrays as tuples; END_ATTRIBUTES are included
       only if the part is finished
+    - hosted: ids of its nodes, ascending
     - facts: facts about the rank
     - sources: SHA-256 of custom files
     - committed: number of valid rows for each entry of COMMITTED
@@ -96,6 +97,7 @@ class Part:
 
     path: Path
     attrs: dict[str, Any]
+    hosted: Sequence[int]
     facts: dict[str, str | int | float]
     sources: dict[str, str]
     committed: dict[str, int]
@@ -113,7 +115,7 @@ class Part:
 
     @property
     def first(self) -> int:
-        """The first hosted node."""
+        """The first hosted node; -1 if there is none."""
         return self.attrs["first_node"]
 
     @property
@@ -122,9 +124,9 @@ class Part:
         return self.attrs["node_count"]
 
     @property
-    def nodes(self) -> slice:
-        """The hosted nodes as a range of rows."""
-        return slice(self.first, self.first + self.count)
+    def nodes(self) -> slice | list[int]:
+        """The hosted nodes as an index of rows."""
+        return hosting.as_index(self.hosted)
 
     @property
     def state(self) -> int:
@@ -312,13 +314,14 @@ def _examined(found: Found, path: Path, verify: bool) -> Part:
     file, attrs = found["/"], plain_attributes(found["/"])
     exact, minor = attrs["schema_version"] == SCHEMA_VERSION, minor_of(attrs["schema_version"])
     _add_earlier_attributes(found, attrs, minor)
+    provenance = plain_attributes(file["provenance"])
+    hosted = _hosted(attrs, provenance)
     _check_attributes(attrs, exact)
     config = plain_attributes(file["config"])
     for place, why in configuration("config", config.get("json"), attrs["config_hash"]):
         raise Wrong(place, why)
     if not isinstance(config.get("toml"), str):
         raise Wrong("config", "attribute 'toml' is missing or not a string")
-    provenance = plain_attributes(file["provenance"])
     if exact:
         _check_facts("provenance", provenance)
     _check_tables(found, attrs, exact, minor)
@@ -343,13 +346,14 @@ def _examined(found: Found, path: Path, verify: bool) -> Part:
     return Part(
         path=path,
         attrs={name: one for name, one in attrs.items() if finished or name not in END_ATTRIBUTES},
+        hosted=hosted,
         facts=facts,
         sources={name: str(one) for name, one in provenance.items() if name.endswith("_sha256")},
         committed=committed,
         last_cycle=last_cycle(found, committed["cycles"]),
         finished=finished,
         damage=damage,
-        alike=_alike(found, attrs, finished) if exact else {},
+        alike=_alike(found, attrs, provenance, finished) if exact else {},
     )
 
 
@@ -365,8 +369,11 @@ def plain_attributes(one: h5py.Group) -> dict[str, Any]:
     return found
 
 
-def _alike(found: Found, attrs: dict[str, Any], finished: bool) -> dict[str, Any]:
+def _alike(
+    found: Found, attrs: dict[str, Any], provenance: Mapping[str, Any], finished: bool
+) -> dict[str, Any]:
     alike = {name: attrs[name] for name in ("title", "scenario")}
+    alike[hosting.RANK_OF_NODES] = provenance.get(hosting.RANK_OF_NODES)
     alike["a partition"] = "partition" in found
     if "partition" in found:
         tested = found["partition/test_counts"][:].tolist()
@@ -410,12 +417,17 @@ def _add_earlier_attributes(found: Found, attrs: dict[str, Any], minor: int) -> 
 # Check attributes. These functions raise Wrong.
 
 
-def _check_attributes(attrs: Mapping[str, Any], exact: bool) -> None:
-    """Check the attributes of the root.
-
-    - exact: whether the part is of this schema version
-    """
+def _hosted(attrs: Mapping[str, Any], provenance: Mapping[str, Any]) -> Sequence[int]:
+    """Check the attributes about ranks and nodes. Returns the nodes of the part."""
     total = _whole(attrs, "total_nodes", 1, 2**31 - 1)
+    if hosting.RANK_OF_NODES in provenance:
+        ranks = _whole(attrs, "ranks", 1, MOST_RANKS)
+        nodes = (hosting.recorded(provenance, total, ranks) or [])[
+            _whole(attrs, "rank", 0, ranks - 1)
+        ]
+        for name, value in ("first_node", nodes[0] if nodes else -1), ("node_count", len(nodes)):
+            _whole(attrs, name, value, value)
+        return nodes
     ranks = _whole(attrs, "ranks", 1, min(MOST_RANKS, total))  # each rank hosts at least one node
     _whole(attrs, "rank", 0, ranks - 1)
     first = _whole(attrs, "first_node", 0, total - 1)
@@ -426,8 +438,16 @@ def _check_attributes(attrs: Mapping[str, Any], exact: bool) -> None:
         raise Wrong(
             "/", f"attribute 'node_count' is {count}, too small for {total} nodes on {ranks} ranks"
         )
+    return range(first, first + count)
+
+
+def _check_attributes(attrs: Mapping[str, Any], exact: bool) -> None:
+    """Check the other attributes of the root.
+
+    - exact: whether the part is of this schema version
+    """
     for name in ("view_size", "hub_count"):
-        _whole(attrs, name, 0, max(total, WIDEST_VIEW))
+        _whole(attrs, name, 0, max(attrs["total_nodes"], WIDEST_VIEW))
     needed = ("title", "scenario") if exact else ()
     for name in {"config_hash", "run_id", *needed, *({"title", "scenario"} & attrs.keys())}:
         if not isinstance(attrs.get(name), str):
@@ -558,7 +578,7 @@ def _check_end(found: Found, attrs: Mapping[str, Any]) -> None:
     for one in PART_TABLES["models"]:
         if one.name == "sha256" or f"models/{one.name}" in found:
             table = _once(found, "models", one)
-            if len(table) != attrs["node_count"] or 0 in table.shape:
+            if len(table) != attrs["node_count"] or 0 in table.shape[1:]:
                 raise Wrong(
                     f"models/{one.name}",
                     f"has the shape {table.shape}, but there are {attrs['node_count']} nodes",
@@ -730,6 +750,11 @@ class Run:
         return self.parts[0]
 
     @property
+    def with_nodes(self) -> list[Part]:
+        """The parts that have nodes. The others lack the tables with a value for each node."""
+        return [part for part in self.parts if part.count]
+
+    @property
     def last_cycle(self) -> int:
         """Number of the last cycle that all parts contain; a very small number if there is none."""
         return int(self.cycles[-1]) if len(self.cycles) else int(np.iinfo(np.int32).min)
@@ -885,7 +910,8 @@ def _check_places(parts: Sequence[Part]) -> None:
     """Check that ranks and their blocks of nodes ascend without overlap."""
     end, rank = 0, -1
     for part in parts:
-        if not (rank < part.rank and end <= part.first):
+        is_recorded = not isinstance(part.hosted, range)
+        if not (rank < part.rank and (is_recorded or end <= part.first)):
             place = f"nodes {part.first} to {part.first + part.count - 1} as rank {part.rank}"
             raise ResultsError(f"{part.path} hosts {place}, which does not match the other parts")
         end, rank = part.first + part.count, part.rank

@@ -29,7 +29,7 @@ from typing import Any, TypeVar
 import h5py
 import numpy as np
 
-from . import Damage, ResultsError, TooManyOpen, Unreachable, integrity, printable
+from . import Damage, ResultsError, TooManyOpen, Unreachable, hosting, integrity, printable
 from .integrity import Wrong, damage_of
 from .schema import (
     PART_SCHEMA,
@@ -522,7 +522,11 @@ def _orders(found: Found) -> Problems:
     first, count = (ranks[name][:].astype(np.int64) for name in ("first_node", "node_count"))
     there = count > 0
     ends = first[there] + count[there]
-    if (first[there] < 0).any() or (ends > nodes).any() or (first[there][1:] < ends[:-1]).any():
+    hosted = hosting.recorded(found["/provenance"].attrs, nodes, len(first))
+    if hosted is not None:
+        if any(count[rank] != len(hosted[rank]) for rank in np.flatnonzero(there)):
+            yield "/ranks/node_count", f"does not match provenance/{hosting.RANK_OF_NODES}"
+    elif (first[there] < 0).any() or (ends > nodes).any() or (first[there][1:] < ends[:-1]).any():
         yield "/ranks/first_node", "and node_count do not assign a block of nodes to each rank"
     width = found["/groups/members"].shape[1]
     if (found["/groups/size"][:] > width).any():

@@ -1,4 +1,4 @@
-"""Copies the rows of parts into a new part, of this schema version and for any block of nodes.
+"""Copies the rows of parts into a new part, of this schema version and for any nodes.
 
 Merging needs this for parts of earlier versions. Resuming needs it for them too, and for another
 number of ranks. Rows that belong to no node (hub groups, faults, hits by class) go to the part that
@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 import h5py
 import numpy as np
 
+from healmpi.results.hosting import as_index, heir
 from healmpi.results.parts import Part, open_part
 from healmpi.results.rows import CycleRows, FaultRow, GroupRow
 from healmpi.results.schema import CYCLE_COLUMNS, FAULT_COLUMNS, GROUP_COLUMNS, SIMULATED
@@ -32,7 +33,7 @@ class Layout(NamedTuple):
     - tested: number of test samples of each class, int [classes]
     """
 
-    nodes: range
+    nodes: Sequence[int]
     kinds: Sequence[str]
     tested: np.ndarray
 
@@ -47,7 +48,7 @@ def copy_rows(parts: Sequence[Part], writer: PartWriter, layout: Layout) -> None
     groups: dict[int, list[GroupRow]] = defaultdict(list)
     faults: dict[int, list[FaultRow]] = defaultdict(list)
     for part in parts:
-        if part.first in layout.nodes:
+        if heir(part.hosted) in layout.nodes:
             with open_part(part.path) as file:
                 for group in _groups(file, part.committed):
                     groups[group.cycle].append(group)
@@ -88,12 +89,14 @@ def features_of(file: h5py.File) -> int | None:
 class _Block(NamedTuple):
     """Some cycles of a part.
 
+    - nodes: those of its nodes that the new part has
     - of_nodes: the columns of schema.CYCLE_COLUMNS, [cycles, nodes, ...]
     - of_all: columns with one value for each cycle
     - hits: int64 [cycles, classes]
     - views: cycle -> int32 [nodes, size of a view]
     """
 
+    nodes: list[int]
     of_nodes: dict[str, np.ndarray]
     of_all: dict[str, np.ndarray]
     hits: np.ndarray
@@ -101,13 +104,16 @@ class _Block(NamedTuple):
 
 
 def _block(part: Part, rows: slice, layout: Layout) -> _Block:
-    first, count = part.first, rows.stop - rows.start
-    mine = slice(max(layout.nodes.start - first, 0), min(layout.nodes.stop - first, part.count))
+    count, wanted = rows.stop - rows.start, set(layout.nodes)
+    places = [place for place, node in enumerate(part.hosted) if node in wanted]
+    nodes, mine = [part.hosted[place] for place in places], as_index(places)
     with open_part(part.path) as file:
         group, of_nodes = file["cycles"], {}
         for one in CYCLE_COLUMNS:
             width = len(part.attrs["scores"]) if "score" in one.dims else 0
-            shape = count, mine.stop - mine.start, *[width] * (len(one.dims) - 2)
+            if not nodes:
+                continue
+            shape = count, len(nodes), *[width] * (len(one.dims) - 2)
             is_there = one.name in group
             values = (
                 group[one.name][rows, mine] if is_there else np.full(shape, one.missing, one.dtype)
@@ -125,14 +131,16 @@ def _block(part: Part, rows: slice, layout: Layout) -> _Block:
             }.items()
         }
         hits = np.zeros((count, len(layout.tested)), np.int64)
-        if "class_hits" in group and first in layout.nodes:
+        if "class_hits" in group and heir(part.hosted) in wanted:
             # A correction can change the test set. The accuracies by class stay as they were.
             before = file["partition/test_counts"][:]
             hits = group["class_hits"][rows] * layout.tested // np.maximum(before, 1)
         recorded = file["overlay/cycle"][: part.committed["views"]]
-        places = np.flatnonzero(np.isin(recorded, of_all["cycle"])).tolist()
-        views = {int(recorded[at]): file["overlay/views"][at, mine] for at in places}
-    return _Block(of_nodes, of_all, hits, views)
+        views = {
+            int(recorded[at]): file["overlay/views"][at, mine] if nodes else np.zeros(0)
+            for at in np.flatnonzero(np.isin(recorded, of_all["cycle"])).tolist()
+        }
+    return _Block(nodes, of_nodes, of_all, hits, views)
 
 
 def _by_kind(values: np.ndarray, before: Sequence[str], kinds: Sequence[str]) -> np.ndarray:
@@ -147,18 +155,24 @@ def _by_kind(values: np.ndarray, before: Sequence[str], kinds: Sequence[str]) ->
 def _cycles(blocks: Sequence[_Block]) -> Iterator[CycleRows]:
     """The rows of the same cycles of several parts, joined."""
     first, hits = blocks[0], sum(block.hits for block in blocks)
+    some = [block for block in blocks if block.nodes]
+    order = np.argsort([node for block in some for node in block.nodes])
     joined = {
-        name: np.concatenate([block.of_nodes[name] for block in blocks], axis=1)
-        for name in first.of_nodes
+        one.name: np.concatenate([block.of_nodes[one.name] for block in some], axis=1)[:, order]
+        if some
+        else np.zeros((len(first.hits), 0))
+        for one in CYCLE_COLUMNS
     }
     for row, cycle in enumerate(first.of_all["cycle"].tolist()):
         columns: dict[str, Any] = {name: values[row] for name, values in joined.items()}
         simulated = {name: columns.pop(name) for name in SIMULATED}
-        views = [block.views[cycle] for block in blocks if cycle in first.views]
+        views = np.zeros((0, 0), np.int32) if cycle in first.views else None
+        if some and views is not None:
+            views = np.concatenate([block.views[cycle] for block in some])[order]
         yield CycleRows(
             **{name: values[row].item() for name, values in first.of_all.items()},
             class_hits=np.asarray(hits)[row],
-            views=np.concatenate(views) if views else None,
+            views=views,
             simulated=simulated,
             **columns,
         )

@@ -15,6 +15,7 @@ import h5py
 import numpy as np
 
 from healmpi.faults.kinds import ATTACK_ENDED, RESTART, Byzantine
+from healmpi.results.hosting import as_index, of_ranks
 from healmpi.results.integrity import Opened
 from healmpi.results.schema import (
     COMPUTED_DIFFERENTLY,
@@ -257,6 +258,7 @@ def _unfinished(file: h5py.File) -> list[str]:
     last, found = alive[-1] != 0, []
     states, survived = file["ranks/state"][:], file["ranks/survivors_finished"][:] != 0
     first, count = file["ranks/first_node"][:], file["ranks/node_count"][:]
+    hosted = of_ranks(file["provenance"].attrs, len(last), first.tolist(), count.tolist())
     for what, ended in (
         ("did not finish despite having live nodes", states == RANK_STATES.index("unfinished")),
         (
@@ -265,9 +267,7 @@ def _unfinished(file: h5py.File) -> list[str]:
         ),
     ):
         ranks = [
-            rank
-            for rank in np.flatnonzero(ended).tolist()
-            if last[first[rank] : first[rank] + count[rank]].any()
+            rank for rank in np.flatnonzero(ended).tolist() if last[as_index(hosted[rank])].any()
         ]
         if ranks:
             found.append(f"{_named('rank', ranks)} {what}")

@@ -29,6 +29,7 @@ from h5py import h5d, h5p, h5s
 
 from healmpi.config.configuration import hash_of
 from healmpi.messages import Kind
+from healmpi.results.hosting import RANK_OF_NODES
 from healmpi.results.integrity import (
     FAULTS,
     Damage,
@@ -287,7 +288,7 @@ class PartWriter:
     ):
         """Create the file, write everything that is known before the first cycle, and flush it.
 
-        - nodes: ids of the hosted nodes, consecutive
+        - nodes: ids of the hosted nodes; consecutive, unless `provenance` has hosting.RANK_OF_NODES
         - total_nodes: number of nodes of the run
         - title: name of the run
         - scenario: its faults in one sentence
@@ -301,7 +302,8 @@ class PartWriter:
         Raises ValueError if the nodes are not consecutive, FileExistsError if the part exists, and
         OSError if it cannot be written.
         """
-        if list(nodes) != list(range(nodes[0], nodes[0] + len(nodes))):
+        first = nodes[0] if nodes else -1
+        if RANK_OF_NODES not in provenance and [*nodes] != [*range(first, first + len(nodes))]:
             raise ValueError(f"the nodes of a rank must have consecutive ids, not {list(nodes)}")
         path.parent.mkdir(exist_ok=True)
         self._count, self._flush_every = len(nodes), flush_every
@@ -314,7 +316,7 @@ class PartWriter:
             self._file.close()
             self._path.unlink()
             raise
-        attrs = {"rank": rank, "ranks": ranks, "first_node": nodes[0], "node_count": len(nodes), "total_nodes": total_nodes,
+        attrs = {"rank": rank, "ranks": ranks, "first_node": first, "node_count": len(nodes), "total_nodes": total_nodes,
                  "view_size": view_size, "hub_count": hub_count, "config_hash": config_hash, "run_id": run_id,
                  "title": title, "scenario": scenario, "kinds": text_array([kind.name for kind in kinds]),
                  "kinds_carrying_models": text_array([kind.name for kind in kinds if kind.carries_model]),
@@ -566,7 +568,7 @@ class PartWriter:
         assert len(indices) == len(label_counts) == self._count
         return (
             self._store("partition/node_offsets", np.cumsum([0, *map(len, indices)]))
-            | self._store("partition/sample_indices", np.concatenate(indices))
+            | self._store("partition/sample_indices", np.concatenate(indices) if indices else [])
             | self._store("partition/label_counts", label_counts)
             | self._store("partition/test_counts", test_counts)
         )
@@ -715,7 +717,7 @@ class DeadPart:
         shutil.copyfile(path, copy)
         os.replace(copy, path)
         part = examine(path)
-        self._path, self._nodes = path, range(part.first, part.first + part.count)
+        self._path, self._nodes = path, part.hosted
         with open_file(path, "r") as file:
             first = 1 - json.loads(file["config"].attrs["json"])["run"]["warmup_cycles"]
             wanted = min(part.committed["cycles"], max(0, last_cycle - first + 1))
@@ -724,7 +726,7 @@ class DeadPart:
                 zip(COMMITTED, max(one for one in counts if one[0] <= wanted), strict=True)
             )
             kept = self.rows["cycles"]
-            alive = file["cycles/alive"][kept - 1] if kept else np.ones(part.count)
+            alive = file["cycles/alive"][kept - 1] if kept and part.count else np.ones(part.count)
         self.last_cycle = first + kept - 1
         self.live_nodes = [node for node, is_up in zip(self._nodes, alive, strict=True) if is_up]
 

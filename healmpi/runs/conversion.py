@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import contextlib
 import sys
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -23,9 +24,10 @@ from healmpi.clocks.realtime import journal
 from healmpi.engine.checkpoints import checkpoint, migrations, redistribution
 from healmpi.engine.checkpoints.checkpoint import Index, Unusable
 from healmpi.engine.checkpoints.redistribution import Source, has_died
-from healmpi.results import rewriting
+from healmpi.results import hosting, rewriting
 from healmpi.results.folder import PartsFolder
-from healmpi.results.integrity import FAULTS, first_line
+from healmpi.results.hosting import RANK_OF_NODES
+from healmpi.results.integrity import FAULTS, Wrong, first_line
 from healmpi.results.parts import Part, open_part, plain_attributes
 from healmpi.results.schema import COMPUTED_DIFFERENTLY, DIFFERENT_FROM, EARLIER, SCHEMA_VERSION
 from healmpi.runs import computation, rank_part
@@ -41,11 +43,16 @@ State = dict[str, Any]
 DATA_DIFFER = "the samples are split or read differently"
 
 
-def is_needed(index: Index, schema: str, ranks: int) -> bool:
-    """Whether this run can use a checkpoint only after a conversion. schema: that of its parts."""
+def is_needed(index: Index, schema: str, ranks: int, sources: Mapping[str, str]) -> bool:
+    """Whether this run can use a checkpoint only after a conversion.
+
+    - schema: that of the checkpoint's parts
+    - sources: those of this run, see Identity
+    """
+    is_moved = index.sources.get(RANK_OF_NODES) != sources.get(RANK_OF_NODES)
     there = index.ranks, index.version, index.computation, index.healmpi, schema
     here = ranks, checkpoint.VERSION, computation.VERSION, __version__, SCHEMA_VERSION
-    return there != here
+    return is_moved or there != here
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,11 +75,15 @@ class Conversion:
 
 def read(prepared: Prepared, folder: PartsFolder, index: Index) -> Conversion:
     """Build the state of this rank. Nothing is written. Raises Unusable."""
-    nodes = prepared.nodes
-    before = blocks(prepared.config.run.nodes, index.ranks)
-    mine = [
-        rank for rank, one in enumerate(before) if one.start < nodes.stop and nodes.start < one.stop
-    ]
+    nodes, count = prepared.nodes, prepared.config.run.nodes
+    try:
+        recorded = hosting.recorded(index.sources, count, index.ranks)
+    except Wrong:
+        raise Unusable(folder.index, "it is damaged (the ranks of the nodes do not fit)") from None
+    before: Sequence[Sequence[int]] = recorded or blocks(count, index.ranks)
+    # A rank without nodes needs only what all ranks share, and any state has that.
+    wanted = set(nodes) or {0}
+    mine = [rank for rank, one in enumerate(before) if not wanted.isdisjoint(one or (0,))]
     # A rank may need a thousandth of a state, so only what it uses is read into memory.
     states = {rank: checkpoint.read_state(folder, index, rank, mapped=True) for rank in mine}
     parts = [checkpoint.part_of(folder, index, rank, states[rank]["rows"]) for rank in mine]
@@ -116,7 +127,7 @@ def _data_differ(prepared: Prepared, parts: list[Part]) -> bool:
             if there != here:
                 why = f"this version reads the data differently: the {what} was {there}"
                 raise Unusable(part.path.parent, f"{why} but is now {here}")
-        same = map(np.array_equal, indices, prepared.parts[part.nodes])
+        same = map(np.array_equal, indices, (prepared.parts[node] for node in part.hosted))
         differ |= not (all(same) and np.array_equal(tested, now[2]))
     return differ
 
@@ -146,9 +157,11 @@ def write(
             length = _write_journal(prepared, folder, new.journal(ranks.rank), taken)
             saved["host"]["real_time"] = saved["host"]["real_time"][0], length
         digest = checkpoint.write_state(new, index.step, ranks.rank, saved)
+    placement = {name: one for name, one in prepared.sources.items() if name == RANK_OF_NODES}
     converted = replace(
         index,
         ranks=ranks.size,
+        sources=index.sources | placement,
         states=tuple(ranks.of_all(digest)),
         version=checkpoint.VERSION,
         computation=computation.VERSION,

@@ -19,7 +19,6 @@ from healmpi.runs.preparation import Prepared
 from healmpi.runs.ranks import Ranks
 from healmpi.settings import UsageError, table_of
 from healmpi.transport.interface import Facts
-from healmpi.transport.interface import blocks as nodes_of_ranks
 
 RECORD_BYTES, INPUT_BYTES = 370, 115
 """Size of a record without inputs in its file, and of an input. Small numbers take a little less."""
@@ -80,8 +79,9 @@ class LedgerRun:
 
         saved: the state of this rank, if the run resumes
         """
-        public = self._ranks.of_all([records.public_text(key) for key in self._keys.values()])
-        run = records.Run(self._description([key for some in public for key in some], run_id))
+        mine = [(node, records.public_text(key)) for node, key in self._keys.items()]
+        public = sorted(pair for some in self._ranks.of_all(mine) for pair in some)
+        run = records.Run(self._description([key for _, key in public], run_id))
         self._folder = LedgerFolder(self._path, run)
         if saved is None:
             self._ranks.of_first(self._create)
@@ -146,7 +146,7 @@ class LedgerRun:
         """
         if not self._ranks.leads:
             return {}
-        hosted = nodes_of_ranks(self._folder.run.nodes, self._ranks.size)
+        hosted = self._prepared.placement.hosted
         try:
             for node in (node for rank in self._ranks.dead for node in hosted[rank]):
                 self._folder.log(node).cut()

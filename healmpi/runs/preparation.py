@@ -45,7 +45,7 @@ from healmpi.runs.process import note, say
 from healmpi.runs.ranks import Ranks
 from healmpi.settings import UsageError
 from healmpi.transport.clock import Clock
-from healmpi.transport.interface import blocks
+from healmpi.transport.placement import Placement, placed
 
 _started: float | None = time.perf_counter()
 """When this module was imported. For the first run of a process, start-up time counts from here."""
@@ -62,7 +62,7 @@ class Prepared:
     """A run that is ready to start.
 
     - begun: time.perf_counter() when its preparation began
-    - nodes: the nodes that this rank hosts
+    - placement, rank: where the nodes are, and which rank this is
     - parts: int64 indices of the training samples of each node; empty if nothing is learnt
     - label_counts: int64 [nodes, classes]
     - clock: defines the length of ticks
@@ -73,7 +73,8 @@ class Prepared:
 
     begun: float
     config: Config
-    nodes: range
+    placement: Placement
+    rank: int
     learner: Learner | None
     parts: tuple[np.ndarray, ...]
     label_counts: np.ndarray | None
@@ -81,6 +82,11 @@ class Prepared:
     sources: Mapping[str, str] = field(default_factory=dict)
     code: str = ""
     data: Mapping[str, Any] = field(default_factory=dict)
+
+    @property
+    def nodes(self) -> Sequence[int]:
+        """The nodes that this rank hosts."""
+        return self.placement.hosted[self.rank]
 
     @property
     def identity(self) -> Identity:
@@ -128,17 +134,17 @@ def prepare(config: Config, ranks: Ranks) -> Prepared:
     if config.faults.real:
         with ranks.refuse_together():
             _check_tolerates_deaths(ranks)
-    nodes = blocks(config.run.nodes, ranks.size)[ranks.rank]
+    place = placed(config.run.nodes, ranks.size), ranks.rank
     # Only one rank computes the digests of the data. The samples of all ranks are compared below.
     sources, code = ranks.of_first(lambda: (config.identity().sources, provenance.code()))
     if not config.learns:
-        prepared = Prepared(begun, config, nodes, None, (), None, Lockstep(), sources, code)
+        prepared = Prepared(begun, config, *place, None, (), None, Lockstep(), sources, code)
         return _in_time(prepared, ranks)
     if notice := config.chosen.model.notice():
         note(notice)
     gpu = ranks.local_rank() if config.learner.device == "cuda" else None
     with ranks.refuse_together():
-        prepared, data_mark = _load_all(begun, config, nodes, gpu)
+        prepared, data_mark = _load_all(begun, config, *place, gpu)
     prepared = replace(prepared, sources={**sources, **prepared.sources}, code=code)
     learner = prepared.learner
     assert learner is not None
@@ -202,10 +208,10 @@ def without_clock(config: Config) -> Prepared:
     Raises UsageError.
     """
     begun, config = time.perf_counter(), config.with_owners()
-    nodes = range(config.run.nodes)
+    place = placed(config.run.nodes, 1), 0
     if config.learns:
-        return _load_all(begun, config, nodes)[0]
-    return Prepared(begun, config, nodes, None, (), None, Lockstep())
+        return _load_all(begun, config, *place)[0]
+    return Prepared(begun, config, *place, None, (), None, Lockstep())
 
 
 def _in_time(prepared: Prepared, ranks: Ranks) -> Prepared:
@@ -221,7 +227,7 @@ def _in_time(prepared: Prepared, ranks: Ranks) -> Prepared:
     sizes = [len(part) for part in prepared.parts]
     with ranks.refuse_together():
         buffers = prepared.learner.buffers if prepared.learner else 0
-        clock = clock_of(config, prepared.model_size, sizes, ranks.size, needs, buffers)
+        clock = clock_of(config, prepared.model_size, sizes, prepared.placement, needs, buffers)
     audits_now = clock.pace.asynchronous or not config.chosen.rule.keeps_record
     if prepared.learner and audits_now and wants_audit(config, prepared.vector_size):
         config = config.with_average(Recomputed(config.chosen.average))
@@ -229,13 +235,13 @@ def _in_time(prepared: Prepared, ranks: Ranks) -> Prepared:
 
 
 def _load_all(
-    begun: float, config: Config, nodes: range, gpu: int | None = None
+    begun: float, config: Config, placement: Placement, rank: int, gpu: int | None = None
 ) -> tuple[Prepared, int]:
     """Load data and model. Returns the run and a checksum of the data.
 
     - gpu: which GPU of the machine to use; None: do not select one
     """
-    chosen, seed = config.chosen, config.run.seed
+    chosen, seed, nodes = config.chosen, config.run.seed, placement.hosted[rank]
     data, parts = _distributed(config, load(chosen, seed))
     counts = np.zeros((len(parts), 0), np.int64)
     if data.has_classes and chosen.task.is_classification:
@@ -262,7 +268,9 @@ def _load_all(
     for array in (data.train_y, data.test_y, data.mean, data.std):
         mark = zlib.crc32(array.tobytes(), mark)
     sources = {f"samples{DIGEST}": data.digest} if data.digest else {}
-    prepared = Prepared(begun, config, nodes, learner, parts, counts, Lockstep(), sources, "", read)
+    prepared = Prepared(
+        begun, config, placement, rank, learner, parts, counts, Lockstep(), sources, "", read
+    )
     return prepared, zlib.crc32(data.digest.encode(), mark)
 
 

@@ -13,6 +13,7 @@ from healmpi.engine import provenance
 from healmpi.engine.end_of_cycle import RankResult
 from healmpi.faults import plan
 from healmpi.results.folder import PartsFolder
+from healmpi.results.hosting import as_index
 from healmpi.results.writer import Partition, PartWriter
 from healmpi.runs import computation
 from healmpi.runs.preparation import Prepared
@@ -84,7 +85,7 @@ def partition(prepared: Prepared) -> Partition | None:
     nodes = prepared.nodes
     if prepared.label_counts is None or prepared.learner is None:
         return None
-    counts = prepared.label_counts[nodes.start : nodes.stop]
+    counts = prepared.label_counts[as_index(nodes)]
     return [prepared.parts[node] for node in nodes], counts, prepared.learner.tested
 
 

@@ -265,7 +265,7 @@ def _transport(prepared: Prepared, ranks: Ranks) -> Transport:
     return transport_of(
         prepared.clock,
         ranks.job,
-        config.run.nodes,
+        prepared.placement,
         prepared.vector_size,
         config.chosen.average.among_hubs,
         config.limits.step_timeout_s,
@@ -306,6 +306,7 @@ def _host(
     try:
         with ranks.fail_together((Exception,)):
             if in_arrays:
+                assert isinstance(nodes, range)
                 return overlay_only.OverlayOnlyHost(config, transport, nodes, sink, watch, saver)
             host = host_of(transport.clock)
             return host(config, transport, nodes, learner, sink, watch, saver, *real_time)

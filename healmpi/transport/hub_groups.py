@@ -32,6 +32,7 @@ class Reduction:
     - ranks: ranks of the group, ascending
     - members_at: number of members on each of these ranks
     - hosted: members on this rank
+    - by_rank: the members in the order of their ranks
     - vectors: member on this rank -> float32 [size]
     - missing: members on this rank that do not take part
     - refused: members whose vectors contain NaN or infinity. Other ranks see only slices, so the
@@ -47,6 +48,7 @@ class Reduction:
     ranks: tuple[int, ...]
     members_at: tuple[int, ...]
     hosted: tuple[int, ...]
+    by_rank: tuple[int, ...]
     stage: Stage = Stage.SCATTER
     vectors: dict[int, np.ndarray] = field(default_factory=dict)
     missing: set[int] = field(default_factory=set)
@@ -69,7 +71,8 @@ class Reduction:
         ranks = tuple(sorted(at))
         hosted = tuple(member for member in members if rank_of(member) == rank)
         counts = tuple(at[one] for one in ranks)
-        return cls(epoch, members, weights, reused, ranks, counts, hosted)
+        by_rank = tuple(sorted(members, key=rank_of))
+        return cls(epoch, members, weights, reused, ranks, counts, hosted, by_rank)
 
     @property
     def counted(self) -> tuple[int, ...]:

@@ -94,7 +94,7 @@ def simulate_config(
     transport = transport_of(
         prepared.clock,
         ranks.job,
-        config.run.nodes,
+        prepared.placement,
         prepared.vector_size,
         average,
         280.0,

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from healmpi.clocks.lockstep.driver import LockstepDriver
 from healmpi.config.configuration import Config
 from healmpi.engine.driver import Driver
@@ -21,7 +23,7 @@ class LockstepHost(Host):
         self,
         config: Config,
         transport: Transport,
-        hosted: range,
+        hosted: Sequence[int],
         learner: Learner | None,
         sink: Sink,
         watch: Watch,

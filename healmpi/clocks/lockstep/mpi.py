@@ -16,6 +16,7 @@ from healmpi.messages import Message
 from healmpi.node import NEVER, Action, EnterGroup
 from healmpi.transport.interface import FAILED, TickEnd, source_of
 from healmpi.transport.mpi.transport import MPI, MpiRank
+from healmpi.transport.placement import Placement
 from healmpi.transport.wire import NOTICE
 
 
@@ -26,7 +27,7 @@ class MpiTransport(MpiRank):
 
     def __init__(
         self,
-        nodes: int,
+        nodes: int | Placement,
         model_size: int,
         average: Average,
         timeout_s: float,

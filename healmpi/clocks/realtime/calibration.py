@@ -20,7 +20,7 @@ def measured(learner: Learner | None, nodes: Sequence[int]) -> Needs:
 
     The state of the learner is restored afterwards.
     """
-    if learner is None:
+    if learner is None or not nodes:
         return Needs()
     together = learner.kind != "serial"
     jobs = [

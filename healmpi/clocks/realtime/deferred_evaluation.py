@@ -43,7 +43,7 @@ class DeferredEvaluation(EndOfCycle):
 
     def _seconds_per_model(self) -> float:
         """Seconds to evaluate one model, measured before the run's time begins."""
-        if self._learner is None:
+        if self._learner is None or not self._population.hosted:
             return 0.0
         started = time.perf_counter()
         self._learner.evaluate([self._learner.initial(self._population.hosted[0])])

@@ -12,7 +12,7 @@ When it resumes, newcomers replace the nodes of those ranks, as in churn.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from healmpi.clocks import timeouts
@@ -31,7 +31,7 @@ from healmpi.engine.recorder import Sink
 from healmpi.engine.stop_conditions import GO_ON, REJOIN, SAVE, Saver
 from healmpi.faults.kinds import Byzantine, Churn
 from healmpi.learning.learners.learner import Learner
-from healmpi.transport.interface import blocks, nothing
+from healmpi.transport.interface import nothing
 
 
 class RealTimeHost(Host):
@@ -48,7 +48,7 @@ class RealTimeHost(Host):
         self,
         config: Config,
         transport: RealTimeTransport,
-        hosted: range,
+        hosted: Sequence[int],
         learner: Learner | None,
         sink: Sink,
         watch: Watch,
@@ -68,7 +68,7 @@ class RealTimeHost(Host):
         self._returning: list[int] = []  # nodes of ranks that had died, until they are replaced
         self._injector.on_restart = self._driver.restart
         if config.faults.real:
-            place = transport.rank, transport.size, config.run.nodes
+            place = transport.rank, transport.placement
             self._injector.kill_ranks_with(RankKiller(*place, self._clock.watch, journal))
         if journal is not None:
             self._injector.on_newcomer = lambda node, tick, cycle, known: journal.put(
@@ -89,7 +89,7 @@ class RealTimeHost(Host):
 
     def _lost_nodes(self) -> set[int]:
         """The nodes of the ranks that have died."""
-        of_ranks = blocks(self._config.run.nodes, self._inner.size)
+        of_ranks = self._inner.placement.hosted
         return {node for rank in self._inner.ranks.dead for node in of_ranks[rank]}
 
     # Pauses.

@@ -24,6 +24,7 @@ from healmpi.node import NEVER, Action, EnterGroup, GroupReport
 from healmpi.pace import Pace
 from healmpi.transport.clock import TICKS_IN_S
 from healmpi.transport.interface import FAILED, Seconds, TickEnd, TransportBase, nothing
+from healmpi.transport.placement import Placement
 from healmpi.transport.timed_queue import TimedQueue
 from healmpi.transport.wire import NOTICE
 
@@ -40,7 +41,6 @@ LONGEST_REST_S = 0.01
 class RealTimeTransport(TransportBase):
     """The transport of one rank in real time, see transport.interface.Transport.
 
-    - rank_of: node -> rank
     - model_size: number of floats in a model
     - average: how hubs average
     """
@@ -50,13 +50,14 @@ class RealTimeTransport(TransportBase):
     def __init__(
         self,
         clock: RealTimeClock,
-        rank_of: Callable[[int], int],
+        placement: Placement,
         model_size: int,
         average: Average,
         carrier: Carrier,
     ):
         super().__init__(average)
-        self.clock = clock
+        self.clock, self.placement = clock, placement
+        rank_of = placement.rank_of.__getitem__
         self.seconds, self.facts, self._precision = Seconds(), carrier.facts, clock.precision
         self.rank, self.size = carrier.rank, carrier.size
         self.idle_work: Callable[[], bool] = nothing

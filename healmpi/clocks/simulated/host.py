@@ -27,7 +27,7 @@ class SimulatedHost(Host):
         self,
         config: Config,
         transport: Transport,
-        hosted: range,
+        hosted: Sequence[int],
         learner: Learner | None,
         sink: Sink,
         watch: Watch,

@@ -15,6 +15,7 @@ from healmpi.messages import Message
 from healmpi.node import NEVER, Action, EnterGroup
 from healmpi.transport.interface import FAILED, TickEnd
 from healmpi.transport.mpi.transport import MpiRank
+from healmpi.transport.placement import Placement
 from healmpi.transport.timed_queue import TimedQueue
 from healmpi.transport.wire import NOTICE
 
@@ -25,7 +26,7 @@ class SimulatedMpiTransport(InTime, MpiRank):
     def __init__(
         self,
         clock: SimulatedClock,
-        nodes: int,
+        nodes: int | Placement,
         model_size: int,
         average: Average,
         timeout_s: float,

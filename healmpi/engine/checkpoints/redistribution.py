@@ -15,13 +15,15 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
+from healmpi.results.hosting import heir
+
 State = dict[str, Any]
 
 
 class Source(NamedTuple):
     """The saved state of a host, and the nodes that it had."""
 
-    nodes: range
+    nodes: Sequence[int]
     state: State
 
 
@@ -30,7 +32,7 @@ def has_died(state: State) -> bool:
     return "facts_of_death" in state
 
 
-def state_for(nodes: range, sources: Sequence[Source]) -> State:
+def state_for(nodes: Sequence[int], sources: Sequence[Source]) -> State:
     """The state of a host with these nodes. See Host.state and its subclasses.
 
     - sources: by ascending rank, all that had one of the nodes; at least one of them has not died
@@ -38,7 +40,7 @@ def state_for(nodes: range, sources: Sequence[Source]) -> State:
     Raises LookupError, TypeError or ValueError if they are not states of one run.
     """
     states = [state for _, state in sources if not has_died(state)]
-    inherited = [state for theirs, state in sources if theirs.start in nodes]
+    inherited = [state for theirs, state in sources if heir(theirs) in nodes]
     counts = _counts(map(_counts_of, inherited))
     first = states[0]
     if "overlay" in first:  # engine/overlay_only.py: each rank has the state of all nodes
@@ -72,14 +74,14 @@ def state_for(nodes: range, sources: Sequence[Source]) -> State:
     return found | {"transport": (*_boundary(nodes, states), transport)}
 
 
-def _tables(nodes: range, tables: Sequence[Mapping[int, Any] | None]) -> Any:
+def _tables(nodes: Sequence[int], tables: Sequence[Mapping[int, Any] | None]) -> Any:
     """The entries of these nodes in tables by node; None if there are no such tables."""
     if tables[0] is None:
         return None
     return {node: one for table in tables for node, one in (table or {}).items() if node in nodes}
 
 
-def _boundary(nodes: range, states: Sequence[State]) -> tuple[Any, Any, Any]:
+def _boundary(nodes: Sequence[int], states: Sequence[State]) -> tuple[Any, Any, Any]:
     """FaultBoundary.state and Attackers.state, without the transport."""
     alive, losses, attackers, _ = zip(*(state["transport"] for state in states), strict=True)
     live, crashing, _ = alive[0]
@@ -122,14 +124,14 @@ def _counts(tables: Iterable[Mapping[str, Any]]) -> dict[str, Any]:
 # Simulated and real time.
 
 
-def _schedule(nodes: range, states: Sequence[Any]) -> Any:
+def _schedule(nodes: Sequence[int], states: Sequence[Any]) -> Any:
     """EventSchedule.state, and the nodes that are at work."""
     schedules, at_work = zip(*states, strict=True)
     tables = tuple(_tables(nodes, same) for same in zip(*schedules, strict=True))
     return tables, {node for some in at_work for node in some if node in nodes}
 
 
-def _queue(nodes: range, states: Sequence[Any]) -> Any:
+def _queue(nodes: Sequence[int], states: Sequence[Any]) -> Any:
     """TimedQueue.state. The messages to a node were all on one rank, so they keep their order."""
     return [
         [(due, message) for mail in heaps for due, message in mail if message.target in nodes]
@@ -137,7 +139,7 @@ def _queue(nodes: range, states: Sequence[Any]) -> Any:
     ]
 
 
-def _links(nodes: range, states: Sequence[Any]) -> Any:
+def _links(nodes: Sequence[int], states: Sequence[Any]) -> Any:
     """Links.state. Streams and losses belong to the sender."""
     if states[0] is None:
         return None
@@ -149,7 +151,7 @@ def _links(nodes: range, states: Sequence[Any]) -> Any:
     )
 
 
-def _groups(nodes: range, states: Sequence[Any]) -> Any:
+def _groups(nodes: Sequence[int], states: Sequence[Any]) -> Any:
     """SimulatedGroups.state. All ranks of a group know the same about its members."""
     entered: dict[int, dict[int, int]] = {}
     rejected: dict[int, set[int]] = {}
@@ -169,7 +171,9 @@ def _groups(nodes: range, states: Sequence[Any]) -> Any:
     return entered, found, rejected
 
 
-def _in_real_time(nodes: range, states: Sequence[Any], inherited: Sequence[Any]) -> tuple[Any, ...]:
+def _in_real_time(
+    nodes: Sequence[int], states: Sequence[Any], inherited: Sequence[Any]
+) -> tuple[Any, ...]:
     """RealTimeTransport.state, without its counters.
 
     - inherited: the states of the ranks whose punctuality this rank continues to record
@@ -183,7 +187,7 @@ def _in_real_time(nodes: range, states: Sequence[Any], inherited: Sequence[Any])
     return *in_transit, (lateness, *blind)
 
 
-def _real_groups(nodes: range, states: Sequence[Any]) -> Any:
+def _real_groups(nodes: Sequence[int], states: Sequence[Any]) -> Any:
     """RealTimeGroups.state. In a pause all ranks of a group have the vectors of all who entered."""
     views: dict[int, list[Any]] = {}
     for groups in states:

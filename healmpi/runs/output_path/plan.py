@@ -58,7 +58,7 @@ def to_resume(
     if index is None and replaced is not None and replaced.complete:
         _announce_repetition(mine, folder.out, replaced.identity.cycles)
     schema = SCHEMA_VERSION if parts is None else parts.schema
-    converts = index is not None and conversion.is_needed(index, schema, ranks)
+    converts = index is not None and conversion.is_needed(index, schema, ranks, mine.sources)
     # Without a checkpoint, the same run starts again and writes the same rows, so the old parts can
     # be removed. They can also be removed if they are unreadable.
     discards = options.force or not other

@@ -145,10 +145,13 @@ class MpiGroupBackend:
         rows = self._checked(
             collectives.received.reshape(len(reduction.members), -1),
             "the model of node",
-            reduction.members,
+            reduction.by_rank,
         )
+        row_of = dict(zip(reduction.by_rank, rows, strict=True))
         sums = functools.partial(self._gather_sums, collectives) if self._average.measures else None
-        averaged = self._average(list(rows), reduction.counted, sums)
+        averaged = self._average(
+            [row_of[one] for one in reduction.members], reduction.counted, sums
+        )
         if self._sliced:
             self._start_gather(reduction, averaged)
         else:
@@ -257,7 +260,6 @@ class MpiGroupBackend:
             )
             offsets = _offsets(send_counts)
 
-        # A rank hosts consecutive ids, so data received in rank order are in node order.
         own = lengths[reduction.ranks.index(self._rank)]
         receive_counts = [count * own for count in reduction.members_at]
         collectives.received = np.empty(len(reduction.members) * own, np.float32)

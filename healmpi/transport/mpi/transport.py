@@ -45,12 +45,12 @@ from healmpi.transport.interface import (  # noqa: E402
     TransportBase,
     WireFault,
     nothing,
-    rank_of_nodes,
 )
 from healmpi.transport.membership import Membership  # noqa: E402
 from healmpi.transport.mpi.channel import DEAD, MpiChannel  # noqa: E402
 from healmpi.transport.mpi.hub_groups import MpiGroupBackend  # noqa: E402
 from healmpi.transport.mpi.steps import OPEN_MPI, Steps  # noqa: E402
+from healmpi.transport.placement import Placement, placed  # noqa: E402
 from healmpi.transport.wire_checks import WireChecks  # noqa: E402
 
 WORLD = "mpi"
@@ -62,6 +62,7 @@ START_S = 600.0
 class MpiRank(TransportBase):
     """Base class of the MPI transports in lockstep and in simulated time.
 
+    - nodes: their placement, or their number if it is the usual one
     - put: receives each message for a node of this rank, with the tick in which it is due
     - average: how hubs average
     - timeout_s: maximum wait for a step to close
@@ -73,7 +74,7 @@ class MpiRank(TransportBase):
 
     def __init__(
         self,
-        nodes: int,
+        nodes: int | Placement,
         put: Callable[[int, Message], None],
         average: Average,
         timeout_s: float,
@@ -87,7 +88,7 @@ class MpiRank(TransportBase):
         self.seconds, self.facts = Seconds(), Facts()
         self.idle_work: Callable[[], bool] = nothing
         self.idle_ranks: Any = None
-        self._rank_of = rank_of_nodes(nodes, self.size)
+        self._rank_of = placed(nodes, self.size).rank_of
         checks = WireChecks(self.rank, self.facts) if wire_checks else None
         self._backend = MpiGroupBackend(
             self._groups_parent, self.facts, self._average, self._patience, checks

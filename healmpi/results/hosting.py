@@ -1,0 +1,58 @@
+"""Records which rank has hosted which node, if they were not blocks in the order of the ranks.
+
+With `data.local` a rank hosts the nodes whose files it has found: any nodes, or none.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from .integrity import Wrong
+
+RANK_OF_NODES = "rank_of_nodes"
+"""Name of the record in the group `provenance`, and among the sources of a checkpoint."""
+
+
+def record(rank_of: Sequence[int]) -> dict[str, str]:
+    """The facts that `recorded` reads. rank_of: the rank of each node."""
+    return {RANK_OF_NODES: " ".join(map(str, rank_of))}
+
+
+def recorded(facts: Mapping[str, Any], nodes: int, ranks: int) -> list[list[int]] | None:
+    """The nodes of each rank, ascending; None if the facts have no record. Raises Wrong."""
+    if RANK_OF_NODES not in facts:
+        return None
+    words = str(facts[RANK_OF_NODES]).split()
+    if len(words) != nodes or not all(one.isdecimal() and int(one[:9]) < ranks for one in words):
+        what = f"does not name one of {ranks} ranks for each of {nodes} nodes"
+        raise Wrong("provenance", f"attribute {RANK_OF_NODES!r} {what}")
+    hosted: list[list[int]] = [[] for _ in range(ranks)]
+    for node, word in enumerate(words):
+        hosted[int(word[:9])].append(node)
+    return hosted
+
+
+def of_ranks(
+    facts: Mapping[str, Any], nodes: int, first: Sequence[int], count: Sequence[int]
+) -> list[Sequence[int]]:
+    """The nodes of each rank of a results file; none if its part is lost. Raises Wrong.
+
+    - first, count: the tables `first_node` and `node_count`
+    """
+    if (hosted := recorded(facts, nodes, len(first))) is not None:
+        return [some if there else [] for some, there in zip(hosted, count, strict=True)]
+    return [range(one, one + many) for one, many in zip(first, count, strict=True)]
+
+
+def heir(before: Sequence[int]) -> int:
+    """The node whose new rank takes over the counters and records of a rank with these nodes."""
+    return before[0] if before else 0
+
+
+def as_index(nodes: Sequence[int]) -> slice | list[int]:
+    """Ascending ids as an index into arrays and HDF5 tables: a slice, if they are consecutive."""
+    if not nodes:
+        return slice(0, 0)
+    is_block = nodes[-1] - nodes[0] + 1 == len(nodes)
+    return slice(nodes[0], nodes[-1] + 1) if is_block else list(nodes)
