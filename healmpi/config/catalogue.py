@@ -19,8 +19,9 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import hashlib
 import tomllib
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, fields
 from importlib import resources
 from pathlib import Path
@@ -32,6 +33,7 @@ from healmpi.algorithms.averaging import Average
 from healmpi.algorithms.participation import MODEL_REQUEST, participation_of
 from healmpi.learning import datasets, models, tasks
 from healmpi.learning.data import Data
+from healmpi.learning.datasets.images.image_folder import ImageFolder
 from healmpi.learning.learners.kinds import LEARNERS as LEARNERS
 from healmpi.learning.learners.kinds import LearnerKind
 from healmpi.learning.model import Model
@@ -282,6 +284,14 @@ class Chosen:
         ):
             files = [file_source(path) for path in paths]
             if files and all(one.sha256 for one in files):
+                if what == "samples" and isinstance(self.data, ImageFolder):
+                    files = [_as_one(self.data.root(), files)]
                 found[f"{what}_file"] = ", ".join(one.file for one in files)
                 found[f"{what}{DIGEST}"] = " ".join(one.sha256 for one in files)
         return found
+
+
+def _as_one(folder: Path, files: Sequence[Source]) -> Source:
+    """A folder, and one digest of its many files. Their names count, since they give the classes."""
+    named = [(Path(one.file).relative_to(folder).as_posix(), one.sha256) for one in files]
+    return Source(str(folder), hashlib.sha256(ascii(named).encode()).hexdigest())

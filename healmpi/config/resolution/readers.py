@@ -6,19 +6,25 @@ the first of `_LAYOUTS` that it has, else to the reader of its files. Only names
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 from healmpi.config.catalogue import DATASETS
 from healmpi.config.sections import DEFAULT_DATASET
+from healmpi.learning.datasets.images.cifar import is_cifar_folder
+from healmpi.learning.datasets.images.layout import is_image_folder
 from healmpi.learning.datasets.user_files import user_files
 from healmpi.plugins.finding import path_of
 from healmpi.settings import UsageError
 
 _TABLE, _TEXT = "csv", "text"
 
-_LAYOUTS: dict[str, Callable[[Path], bool]] = {}
+_LAYOUTS: dict[str, Callable[[Path], bool]] = {
+    "cifar": is_cifar_folder,
+    "images": is_image_folder,  # last, since other data can come with images
+}
 """Data sets that are whole folders, each with a function that says whether a folder is one."""
 
 _ENDINGS = (
@@ -53,8 +59,9 @@ def _of_file(file: str) -> str:
 def _of_folder(section: Any) -> str:
     folder = path_of(section.folder)
     for name, is_one in _LAYOUTS.items():
-        if folder.is_dir() and is_one(folder):
-            return name
+        with contextlib.suppress(OSError):  # the reader reports what it cannot open
+            if folder.is_dir() and is_one(folder):
+                return name
     try:
         found = user_files(section, _ENDINGS)
     except UsageError:
