@@ -12,14 +12,16 @@ import os.path
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
 
 import numpy as np
 
 from healmpi import streams
-from healmpi.learning import uncorrected_data
+from healmpi.learning import census, uncorrected_data
+from healmpi.learning.census import Census, Sites
 from healmpi.learning.lazy_rows import LazyRows, Samples, blocks, selected
-from healmpi.learning.splits.windows import Parts, split_windows
+from healmpi.learning.peers import ALONE, Peers
+from healmpi.learning.splits.windows import Parts, refuse_windows, split_windows
 from healmpi.learning.targets import CLASSES, IGNORED
 from healmpi.plugins.finding import path_of
 from healmpi.settings import NoSettings, Section, SectionType, UsageError, option, plural
@@ -70,6 +72,8 @@ class Data:
     - keeps_tokens: whether whole numbers are tokens, which stay int64; set before `load`
     - suffixes: if only `data.file` is set, files with these suffixes are read as this data set; ''
       stands for all other files
+    - reads_locally: whether `load` can work with `data.local` (docs/local.md)
+    - peers: the ranks with which `load` must then agree; set before `load`
 
     Shipped data sets are in `learning/datasets/`.
     """
@@ -80,8 +84,10 @@ class Data:
     model: ClassVar[str] = "mlp"
     task: ClassVar[str] = "classification"
     suffixes: ClassVar[tuple[str, ...]] = ()
+    reads_locally: ClassVar[bool] = False
 
     settings: Any
+    peers: Peers = ALONE
     wanted: str = CLASSES
     unscaled: bool = False
     keeps_tokens: bool = False
@@ -158,6 +164,9 @@ class Dataset:
     - may_lack_channel: whether samples have two axes, and a custom network gets the first axis of
       `input_shape` only if it fails without
     - digest: SHA-256 in hexadecimal of samples that do not come from files; '': none
+    - sites: set if each owner has files of its own. With `data.local` the arrays have only the
+      samples of this rank's owners and of a public test file, so they can be empty
+    - census: with `data.local`, the numbers of the samples of all owners; else None
     """
 
     name: str
@@ -186,13 +195,16 @@ class Dataset:
     letters: np.ndarray | None = None
     may_lack_channel: bool = False
     digest: str = ""
+    sites: Sites | None = None
+    census: Census | None = None
 
     def __post_init__(self) -> None:
         """Check the arrays. Raises ValueError."""
         train, test = (self.train_x, self.train_y), (self.test_x, self.test_y)
         for part, (x, y) in (("train", train), ("test", test)):
             is_like = x.dtype == self.train_x.dtype and x.shape[1:] == self.train_x.shape[1:]
-            if x.dtype not in (np.uint8, np.float32, np.int64) or not (is_like and x.size):
+            is_filled = x.size or self.census is not None
+            if x.dtype not in (np.uint8, np.float32, np.int64) or not (is_like and is_filled):
                 raise ValueError(
                     f"{part}_x is {x.dtype} {x.shape}; it must be a non-empty uint8 or float32 array (int64 for "
                     "tokens), with the same type and sample shape in the training and test parts"
@@ -203,7 +215,7 @@ class Dataset:
                     f"{part}_y must be int64 for classes or float32 for numbers, with an entry for "
                     f"each of {len(x)} samples; it is {y.dtype} {y.shape}"
                 )
-            if y.dtype == np.float32:
+            if y.dtype == np.float32 or not len(y):
                 if not np.isfinite(y).all():
                     raise ValueError(f"all values of {part}_y must be finite numbers")
                 continue
@@ -230,9 +242,21 @@ class Dataset:
                 raise ValueError(f"only tokens have extras, and only {EXTRAS}; there is {name!r}")
             for part, x, extras in parts:
                 one = np.asarray(extras.get(name, ()))
-                if one.shape != x.shape or one.dtype.kind not in "biu" or one.min() < 0:
+                if one.shape != x.shape or one.dtype.kind not in "biu" or one.min(initial=0) < 0:
                     allowed = f"whole numbers from 0 in the shape of {part}_x, {x.shape}"
                     raise ValueError(f"{part}_extras must have {name!r}: {allowed}")
+
+    @property
+    def peers(self) -> Peers:
+        """The ranks that have the samples of the other owners."""
+        return self.sites.peers if self.sites else ALONE
+
+    @property
+    def sizes(self) -> tuple[int, int]:
+        """The numbers of training samples and of test samples, on all ranks together."""
+        if self.census is None:
+            return len(self.train_y), len(self.test_y)
+        return int(self.census.train.sum()), int(self.census.test.sum()) + self.census.public
 
     @property
     def is_lazy(self) -> bool:
@@ -259,7 +283,7 @@ class Dataset:
     def has_ignored(self) -> bool:
         """Whether some targets do not count."""
         parts = self.train_y, self.test_y
-        return self.train_y.dtype == np.int64 and any(y.min() == IGNORED for y in parts)
+        return self.train_y.dtype == np.int64 and any(y.min(initial=0) == IGNORED for y in parts)
 
     @property
     def has_classes(self) -> bool:
@@ -308,10 +332,12 @@ class Dataset:
         samples = self.train_x, self.train_y, self.classes
         seed = streams.whole(seed, "validation")
         owners, more = (self.owners, self.owner_names), (self.train_extras, self.letters)
-        found = split(self.name, *samples, fraction, seed, self.labels, "", *owners, None, *more)
+        how = fraction, seed, self.labels, "", *owners, None, *more
+        with self.peers.together():
+            found = split(self.name, *samples, *how, self.sites, measures=False)
         what = (
-            f"scores are computed on {len(found.test_y)} validation samples; the test part with "
-            f"{len(self.test_y)} samples is not used"
+            f"scores are computed on {found.sizes[1]} validation samples; the test part with "
+            f"{self.sizes[1]} samples is not used"
         )
         kept = "input_shape", "mean", "std", "augment", "features", "origin", "is_running_text"
         same = {name: getattr(self, name) for name in (*kept, "may_lack_channel", "digest")}
@@ -326,6 +352,7 @@ class Dataset:
             test_y=self.test_y[rows],
             test_owners=None if self.test_owners is None else self.test_owners[rows],
             test_extras={name: one[rows] for name, one in self.test_extras.items()},
+            census=self.census and self.census.tested_on(self.test_y[rows]),
         )
 
     def noting(self, *notes: str) -> Dataset:
@@ -334,7 +361,13 @@ class Dataset:
 
     def with_scaling(self) -> Dataset:
         """A copy that is scaled by the moments of its training samples, which are all read."""
-        mean, std = moments(self.train_x, per_feature=self.train_x.ndim == 2)
+        per_feature = self.train_x.ndim == 2
+        if self.sites is None or self.owners is None:
+            mean, std = moments(self.train_x, per_feature)
+        else:
+            how = self.train_x, self.owners, per_feature
+            mean, variance = census.moments(self.peers, "sums of features", *how)
+            mean, std = _for_scaling(mean, np.sqrt(variance))
         return replace(self, mean=mean, std=std)
 
     def without_scaling(self) -> Dataset:
@@ -356,8 +389,10 @@ class Dataset:
         source = "; ".join(filter(None, (owners, self.source)))
         if self.has_classes:
             sizes = self.class_sizes(self.train_y) + self.class_sizes(self.test_y)
+            if self.census is not None:
+                sizes = self.census.classes
             return summary(self.name, sizes.tolist(), self.input_shape, self.labels, source)
-        count = len(self.train_y) + len(self.test_y)
+        count = sum(self.sizes)
         if self.train_x.dtype == self.train_y.dtype == np.int64:
             what = f"{self.input_shape[0]} tokens, {self.classes} different tokens"
         elif self.train_y.dtype == np.int64:
@@ -366,6 +401,7 @@ class Dataset:
         else:
             targets = math.prod(self.train_y.shape[1:])
             flags = all(np.isin(y, (0, 1)).all() for y in (self.train_y, self.test_y))
+            flags = flags if self.census is None else self.census.are_flags
             kind, rest = ("binary label", "to predict") if flags else ("number", "to predict")
             what = f"{_shape_text(self.input_shape)}, {plural(targets, kind)} {rest}"
             if self.labels:
@@ -424,6 +460,8 @@ def split(
     is_test: np.ndarray | None = None,
     extras: Mapping[str, np.ndarray] | None = None,
     letters: np.ndarray | None = None,
+    sites: Sites | None = None,
+    measures: bool = True,
 ) -> Dataset:
     """Create a data set with a random test part. Neither part is ever empty.
 
@@ -436,10 +474,16 @@ def split(
     - is_test: bool [samples], whether each sample is in the test part; None: choose at random
     - extras: the arrays that come with tokens, see Dataset
     - letters: as in Dataset
+    - sites: as in Dataset; the samples of an owner follow each other, in the order of `sites`
+    - measures: whether to compute the scaling
     """
     note = ""
     if is_test is not None:
         test, train = np.flatnonzero(is_test), np.flatnonzero(~is_test)
+    elif sites and sites.peers.is_local:
+        assert owners is not None
+        refuse_windows(sites.peers, as_written(x, letters), owners, owner_names)
+        train, test = _own_at_random(sites, owners, len(owner_names), test_fraction, seed)
     else:
         order = streams.generator(seed, "split").permutation(len(y))
         rows = as_written(x, letters)
@@ -459,9 +503,10 @@ def split(
         else:
             train, test = parts.train, parts.test
     samples = selected(x, train), y[train], selected(x, test), y[test]
-    found = dataset(name, *samples, classes, labels, source)
+    owned = None if owners is None else Owned(owner_names, owners[train], owners[test], sites)
+    found = dataset(name, *samples, classes, labels, source, owned, measures)
     more = [{name: one[rows] for name, one in (extras or {}).items()} for rows in (train, test)]
-    found = replace(
+    return replace(
         found,
         train_extras=more[0],
         test_extras=more[1],
@@ -469,12 +514,13 @@ def split(
         is_drawn=is_test is None,
         letters=letters,
     )
-    return found if owners is None else found.owned_by(owner_names, owners[train], owners[test])
 
 
 def as_written(x: Samples, letters: np.ndarray | None) -> Samples:
     """Samples with one number for each one-hot column. letters: as in Dataset."""
-    return x if letters is None else np.broadcast_to(letters, x.shape)[x[:] > 0].reshape(len(x), -1)
+    if letters is None or not len(x):
+        return x
+    return np.broadcast_to(letters, x.shape)[x[:] > 0].reshape(len(x), -1)
 
 
 def _at_random(
@@ -496,9 +542,37 @@ def _at_random(
     return order[~first], order[first]
 
 
+def _own_at_random(
+    sites: Sites, owners: np.ndarray, count: int, test_fraction: float, seed: int
+) -> tuple[np.ndarray, np.ndarray]:
+    """This rank's training and test samples in the split of all, which needs only their numbers."""
+    order = np.array(sites.order or range(count))
+    everyone = np.repeat(order, census.sizes(sites.peers, owners, count)[order])
+    is_here = np.isin(everyone, owners)
+    if not np.array_equal(everyone[is_here], owners):
+        raise ValueError("the samples must be in the order of their owners")
+    drawn = streams.generator(seed, "split").permutation(len(everyone))
+    train, test = _at_random(drawn, test_fraction, everyone)
+    places = np.cumsum(is_here) - 1
+    return places[train[is_here[train]]], places[test[is_here[test]]]
+
+
 def tested(samples: int, test_fraction: float) -> int:
     """How many of `samples` go to the test part. With two or more, neither part is empty."""
     return max(0, min(max(1, round(samples * test_fraction)), samples - 1))
+
+
+class Owned(NamedTuple):
+    """The owners of the samples of two parts.
+
+    - names, train, test: the arguments of `Dataset.owned_by`; -1: a public test sample
+    - sites: as in Dataset
+    """
+
+    names: Sequence[str]
+    train: np.ndarray
+    test: np.ndarray | None
+    sites: Sites | None = None
 
 
 def dataset(
@@ -510,20 +584,31 @@ def dataset(
     classes: int,
     labels: Sequence[str] = (),
     source: str = "",
+    owned: Owned | None = None,
+    measures: bool = True,
 ) -> Dataset:
-    """Create a data set from its two parts. The arguments are those of Dataset.
+    """Create a data set from its two parts. The arguments are those of Dataset and `split`.
 
     Lazy samples are not read, so they are scaled only after `Dataset.with_scaling`.
     """
-    images = train_x.ndim > 2
-    if train_x.dtype == np.int64 or isinstance(train_x, LazyRows):
-        mean, std = np.zeros((), np.float32), np.ones((), np.float32)
-    else:
-        mean, std = moments(train_x, per_feature=not images)
     shape = (1, *train_x.shape[1:]) if train_x.ndim == 3 else train_x.shape[1:]
-    return Dataset(
-        name, train_x, train_y, test_x, test_y, classes, shape, mean, std, tuple(labels), source
-    )
+    parts = train_x, train_y, test_x, test_y
+    unscaled = np.zeros((), np.float32), np.ones((), np.float32)
+    known = name, *parts, classes, shape, *unscaled, tuple(labels), source
+    if owned is None:
+        data = Dataset(*known)
+    elif owned.sites is None or not owned.sites.peers.is_local:
+        data = Dataset(*known, sites=owned.sites).owned_by(*owned[:3])
+    else:
+        names, owners, peers = tuple(owned.names), owned.train, owned.sites.peers
+        others = np.full(len(test_y), -1) if owned.test is None else owned.test
+        has_classes = train_y.ndim == 1 and train_y.dtype == np.int64
+        counts = census.take(
+            peers, names, classes * has_classes, (train_y, owners), (test_y, others)
+        )
+        data = Dataset(*known, owners, names, others, sites=owned.sites, census=counts)
+    is_read = train_x.dtype != np.int64 and not isinstance(train_x, LazyRows)
+    return data.with_scaling() if is_read and measures else data
 
 
 def moments(x: Samples, per_feature: bool) -> tuple[np.ndarray, np.ndarray]:
@@ -542,6 +627,10 @@ def moments(x: Samples, per_feature: bool) -> tuple[np.ndarray, np.ndarray]:
     else:
         mean = _row_mean(x, lambda block: block, per_feature)
         std = np.sqrt(_row_mean(x, lambda block: (block - mean) ** 2, per_feature))
+    return _for_scaling(mean, std)
+
+
+def _for_scaling(mean: np.ndarray, std: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     # A constant feature carries no information. Dividing by 1 makes it 0 instead of NaN.
     std = np.where(std.astype(np.float32) > 0, std, 1.0)
     return mean.astype(np.float32), std.astype(np.float32)

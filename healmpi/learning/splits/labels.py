@@ -7,6 +7,7 @@ for the same classes.
 from __future__ import annotations
 
 import itertools
+import math
 import re
 import unicodedata
 from collections.abc import Iterable, Sequence
@@ -40,6 +41,13 @@ def compare(data: Dataset) -> list[str]:
         owners = _counts(data, data.train_y, data.owners, len(data.owner_names))
         if data.test_owners is not None:
             owners += _counts(data, data.test_y, data.test_owners, len(owners))
+    if data.census is not None:
+        assert data.test_owners is not None
+        # Each rank has the samples of a public test file.
+        public = _counts(data, data.test_y, np.where(data.test_owners < 0, 0, -1), 1)[0]
+        parts[1] -= public
+        parts, owners = (data.peers.total("numbers of samples", one) for one in (parts, owners))
+        parts[1] += public
     titles = [f"the samples of {name}" for name in data.owner_names]
     if not data.has_exact_labels:
         if not data.is_drawn:
@@ -52,8 +60,8 @@ def compare(data: Dataset) -> list[str]:
 
 def _counts(data: Dataset, y: np.ndarray, groups: np.ndarray, count: int) -> np.ndarray:
     """Number of samples with each label: int64 [count, labels]. groups: -1 for none."""
-    rows, labels = (np.arange(len(y)), y) if data.has_classes else np.nonzero(y.reshape(len(y), -1))
-    width = data.classes or y[0].size
+    width = data.classes or math.prod(y.shape[1:])
+    rows, labels = (np.arange(len(y)), y) if data.has_classes else np.nonzero(y.reshape(-1, width))
     found = np.bincount((groups[rows] + 1) * width + labels, minlength=(count + 1) * width)
     return found.reshape(-1, width)[1:]
 

@@ -7,6 +7,7 @@ from dataclasses import replace
 import numpy as np
 
 from healmpi.learning import uncorrected_data
+from healmpi.learning.census import rows_by_owner
 from healmpi.learning.data import Dataset, as_written
 from healmpi.learning.lazy_rows import selected
 from healmpi.learning.splits import labels, windows
@@ -28,7 +29,9 @@ def checked(data: Dataset, task: Task) -> Dataset:
 
 
 def _checked(data: Dataset, task: Task) -> Dataset:
-    if not data.is_drawn:
+    if not data.is_drawn and data.census is not None:
+        data = data.noting(*_compare_own_parts(data))
+    elif not data.is_drawn:
         rows = (as_written(x, data.letters) for x in (data.train_x, data.test_x))
         parts = windows.check_parts(*rows)
         if parts.train is not None and not uncorrected_data.tolerates(uncorrected_data.OVERLAPS):
@@ -39,6 +42,28 @@ def _checked(data: Dataset, task: Task) -> Dataset:
     if has_flags or (data.has_classes and task.is_classification):
         data = data.noting(*labels.compare(data))
     return data
+
+
+def _compare_own_parts(data: Dataset) -> list[str]:
+    """Notes on each owner's training and test samples. Raises ValueError if they overlap."""
+    assert data.owners is not None and data.test_owners is not None
+    notes = {}
+    for owner, rows in rows_by_owner(data.owners):
+        name, tested = data.owner_names[owner], np.isin(data.test_owners, (owner, -1))
+        if not tested.any():
+            continue
+        both = selected(data.train_x, rows), selected(data.test_x, tested)
+        try:
+            parts = windows.check_parts(*(as_written(x, data.letters) for x in both))
+        except ValueError as error:
+            raise ValueError(f"{name}: {error}") from error
+        if parts.train is not None:
+            raise ValueError(
+                f"test samples overlap training samples of {name}; split the text before you cut "
+                "it into windows"
+            )
+        notes[owner] = f"{name}: {parts.note}" if parts.note else ""
+    return [*data.peers.merged("checks", notes).values()]
 
 
 def _trained_on(data: Dataset, rows: np.ndarray) -> Dataset:

@@ -7,12 +7,14 @@ is the end of each long text and some short texts; training samples that reach i
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 import numpy as np
 
-from healmpi.learning.lazy_rows import LazyRows, Samples, blocks, can_be_held
+from healmpi.learning.census import rows_by_owner
+from healmpi.learning.lazy_rows import LazyRows, Samples, blocks, can_be_held, selected
+from healmpi.learning.peers import Peers
 from healmpi.learning.splits.overlap import Edges, Overlap, are_among, hashes, overlap_of
 from healmpi.settings import UsageError, plural
 
@@ -107,6 +109,23 @@ def split_windows(
         f"whole texts{_left_out(int((is_left & ~is_test).sum()))}"
     )
     return Parts(np.flatnonzero(~is_left), np.flatnonzero(is_test), note)
+
+
+def refuse_windows(peers: Peers, x: Samples, owners: np.ndarray, names: Sequence[str]) -> None:
+    """Raise UsageError if an owner's samples are windows. To join them, a rank would need all."""
+    own = (
+        names[owner]
+        for owner, rows in rows_by_owner(owners)
+        if not _are_too_long(x) and overlap_of(selected(x, rows)) is not None
+    )
+    if found := peers.union("checks", own):
+        raise UsageError(
+            "data.local",
+            True,
+            f"the samples of {', '.join(found)} are overlapping windows, so they cannot be split "
+            "at random; give each owner a training file and a test file, or set data.test_file, "
+            "and leave data.validation_fraction at 0",
+        )
 
 
 def check_parts(train: Samples, test: Samples) -> Parts:

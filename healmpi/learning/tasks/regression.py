@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 import numpy as np
 
+from healmpi.learning import census
 from healmpi.learning.targets import NUMBERS
 from healmpi.learning.task import Score, Task, refuse_data
 from healmpi.settings import Section, option
@@ -46,11 +47,19 @@ class Regression(Task):
         if data.train_y.dtype != np.float32 or data.train_y.ndim < 2:
             raise refuse_data(self, data, "numbers as targets")
         train = data.train_y.astype(np.float64)
-        self._variance = data.test_y.astype(np.float64).var(axis=0)
-        if self.settings.scale_targets:
-            self._scale_by(train.mean(axis=0), train.std(axis=0))
-        else:
+        known = data.census
+        self._variance = (
+            known.test_variance if known else data.test_y.astype(np.float64).var(axis=0)
+        )
+        if not self.settings.scale_targets:
             self._scale_by(np.zeros(train.shape[1:]), np.ones(train.shape[1:]))
+        elif known:
+            self._scale_by(known.target_mean, known.target_std)
+        elif data.sites and data.owners is not None:
+            mean, variance = census.moments(data.peers, "sums of targets", train, data.owners)
+            self._scale_by(mean, np.sqrt(variance))
+        else:
+            self._scale_by(train.mean(axis=0), train.std(axis=0))
 
     def for_own_tests(self, data: Dataset, rows: np.ndarray) -> Task | None:
         """R2 compares with the variance of the node's own targets. A single one has none."""

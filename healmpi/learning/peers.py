@@ -1,0 +1,132 @@
+"""Lets the ranks that read data of their own agree, by counts and sums. Uses only numpy.
+
+Without `data.local` one process reads all files, and each function returns what it was given. So a
+reader has one way to decide for both cases.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any, NamedTuple, TypeVar
+
+import numpy as np
+
+from healmpi.settings import Misuse, UsageError, error_text
+
+Value = TypeVar("Value")
+Key = TypeVar("Key", int, str)
+
+_VALUE, _IDLE, _DONE = range(3)
+
+
+class _Word(NamedTuple):
+    """What a rank contributes to an exchange.
+
+    - topic: what the value is; for _DONE, the depth of the block that the rank has left
+    - value: for _DONE, its error, else whether it was interrupted
+    """
+
+    kind: int
+    topic: str | int = ""
+    value: Any = None
+
+
+class _Interrupted(BaseException):
+    """Another rank has left the block. No handler of a reader may take this for its own error."""
+
+
+class Peers:
+    """The ranks that read one data set, each its own files.
+
+    All of them must call the same methods in the same order, inside `together`. Each call names its
+    topic, which says what is revealed (docs/local.md).
+
+    - exchange: sends a picklable value to all ranks, and returns those of all; None: this process
+      reads all files
+    """
+
+    def __init__(self, exchange: Callable[[Any], Iterable[Any]] | None = None):
+        self._exchange, self._depth = exchange, 0
+
+    @property
+    def is_local(self) -> bool:
+        """Whether the samples of other owners may be absent, as with `data.local`."""
+        return self._exchange is not None
+
+    def gather(self, topic: str, value: Value) -> list[Value]:
+        """The value of each rank. What is made of them must not depend on their order."""
+        if self._exchange is None:
+            return [value]
+        if not self._depth:
+            raise Misuse(f"the ranks can agree on {topic} only while they load the data")
+        words = [one for one in self._exchange(_Word(_VALUE, topic, value)) if one.kind != _IDLE]
+        if any(one.kind == _DONE for one in words):
+            raise _Interrupted
+        if len(topics := sorted({one.topic for one in words})) > 1:
+            raise UsageError(f"the ranks read their files differently: {' and '.join(topics)}")
+        return [one.value for one in words]
+
+    def total(self, topic: str, counts: Any) -> Any:
+        """The sum of whole numbers, or of arrays of them. Floats need an order, see `merged`."""
+        return sum(self.gather(topic, counts))
+
+    def any(self, topic: str, flags: Any) -> Any:
+        """Whether a flag is set on any rank; for an array, each of its flags."""
+        return np.any(self.gather(topic, flags), axis=0)
+
+    def all(self, topic: str, flags: Any) -> Any:
+        """Whether a flag is set on all ranks; for an array, each of its flags."""
+        return np.all(self.gather(topic, flags), axis=0)
+
+    def union(self, topic: str, items: Iterable[Any]) -> list[Any]:
+        """The different items of all ranks, sorted. Neither their order nor number is sent."""
+        return sorted({item for own in self.gather(topic, sorted({*items})) for item in own})
+
+    def merged(self, topic: str, own: Mapping[Key, Value]) -> dict[Key, Value]:
+        """The values of all files or owners, in the order of their keys."""
+        found = {key: value for one in self.gather(topic, own) for key, value in one.items()}
+        return {key: found[key] for key in sorted(found)}
+
+    @contextlib.contextmanager
+    def together(self, is_idle: bool = False) -> Iterator[None]:
+        """Context manager: if the block fails on any rank, all raise the first rank's error.
+
+        Blocks can be nested.
+
+        - is_idle: whether this rank has no file. It then skips what the others do in the block
+        """
+        if self._exchange is None:
+            yield
+            return
+        self._depth += 1
+        own: Exception | None = None
+        is_cut_short = False
+        try:
+            yield
+        except _Interrupted:
+            is_cut_short = True
+        except Exception as error:
+            own = error
+        finally:
+            depth, self._depth = self._depth, self._depth - 1
+        sent = own if own is None or isinstance(own, UsageError) else UsageError(error_text(own))
+        word = (
+            _Word(_IDLE) if is_idle and own is None else _Word(_DONE, depth, sent or is_cut_short)
+        )
+        # This ends, since a rank that sees _DONE leaves its blocks.
+        while True:
+            words = [one for one in self._exchange(word) if one.kind != _IDLE]
+            if any(one.kind == _DONE and one.topic < depth for one in words):
+                raise _Interrupted
+            if all(one[:2] == (_DONE, depth) for one in words):
+                break
+        errors = [one.value for one in words if isinstance(one.value, UsageError)]
+        if errors:
+            raise own if own is not None and str(sent) == str(errors[0]) else errors[0]
+        if any(one.value for one in words):
+            raise UsageError("the ranks read their files differently")
+
+
+ALONE = Peers()
+"""The peers of a process that reads all files."""
