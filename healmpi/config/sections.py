@@ -26,6 +26,7 @@ from healmpi.config.catalogue import (
     TOPOLOGIES,
 )
 from healmpi.faults import plan
+from healmpi.learning.augmentation import augment_option
 from healmpi.learning.tasks.classification import Classification
 from healmpi.network import machines, profiles
 from healmpi.settings import LENGTH, NOTHING, RECORD, Section, assemble, field_names, option
@@ -149,6 +150,7 @@ class DataSection(Section):
             UNSCALED: "no scaling; custom models get integers from npz files unchanged, as tokens",
         },
     )
+    augment: str = augment_option()
 
 
 @dataclass(frozen=True, slots=True)

@@ -28,6 +28,7 @@ from healmpi.engine import budget, provenance
 from healmpi.engine.audit import Recomputed
 from healmpi.engine.end_of_cycle import wants_audit
 from healmpi.faults import plan
+from healmpi.learning.augmentation import augmented
 from healmpi.learning.data import Data, Dataset
 from healmpi.learning.datasets import from_factory
 from healmpi.learning.datasets.user_files import UserData
@@ -437,6 +438,7 @@ def _distributed(config: Config, data: Dataset) -> tuple[Dataset, tuple[np.ndarr
     Raises UsageError if the data do not fit the configuration.
     """
     chosen, seed = config.chosen, config.run.seed
+    data = augmented(data, config.data.augment)
     if config.data.validation_fraction:
         if len(data.train_y) < 2:
             raise config.data.refusal(
