@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-import re
 import unicodedata
 from collections import Counter
 from collections.abc import Sequence
@@ -12,25 +11,15 @@ import numpy as np
 
 from healmpi.learning.datasets.csv import dialect
 from healmpi.learning.datasets.csv.dialect import MISSING
+from healmpi.learning.datasets.tables import kinds, slips
 from healmpi.learning.datasets.tables.columns import Columns, CsvSettings, other_width
+from healmpi.learning.datasets.tables.decisions import Question
 from healmpi.learning.datasets.tables.table import LARGEST, Block, Coded, OtherWidth, Request, Table
 from healmpi.learning.targets import CLASSES, FLAGS, NUMBERS
 from healmpi.settings import UsageError
 
-MOST_TEXTS = 100
-"""Largest number of different texts in a feature column."""
-
-_FEW_TEXTS = 10
-
-_MEASURED = re.compile(r"[^\w]?\s*[+-]?\d")  # starts like 5 kg, 5 %, $5, 5.1.2024
-
-_BOUNDS = frozenset("<>≤≥")
-
 _MOST_LABELS = 100_000
 """Reading stops with an error if there are more distinct labels than this."""
-
-_MOST_SLIPS = 10
-"""A column with units counts as numeric if at most one in this many cells is a text."""
 
 
 class Texts:
@@ -56,6 +45,22 @@ class Texts:
         found[found < 0] = np.nan
         return found[column.codes]
 
+    def sizes(self, column: np.ndarray) -> dict[str, int]:
+        """The number of cells with each text, in a column of what `codes` returns."""
+        found = np.bincount(column[~np.isnan(column)].astype(np.int64), minlength=len(self.names))
+        return dict(zip(self.names, found.tolist(), strict=True))
+
+    def rename(self, column: np.ndarray, names: Sequence[str], empty: str = "") -> None:
+        """Give each text a new name, and change the column to match. Equal names are joined.
+
+        - names: the new names; '' makes a text an empty cell
+        - empty: the name that empty cells get
+        """
+        lines, self.names, self.lines, self._codes = [*self.lines, 0], [], [], {}
+        found = np.array([*map(self._new, [*names, empty], lines)], np.float64)
+        found[found < 0] = np.nan
+        column[:] = found[np.nan_to_num(column, nan=-1).astype(np.int64)]
+
     def _new(self, cell: str, line: int | str) -> int:
         # Differences in spaces and in the encoding of accents are not visible.
         name = " ".join(unicodedata.normalize("NFC", cell).split())
@@ -75,6 +80,8 @@ class CellReader:
     """Reads all samples of a table.
 
     - wanted: the kind of targets, one of `targets.KINDS`
+    - doubts: after `read`, `kinds.Kind.doubt` by column
+    - questions: after `read`, those about cells that are no numbers
     """
 
     def __init__(
@@ -83,6 +90,8 @@ class CellReader:
         self.settings, self.table, self.columns = settings, table, columns
         several = wanted == FLAGS and len(columns.labels) > 1
         self.numbers = columns.labels if wanted == NUMBERS or several else []
+        self.doubts, self.questions = dict[int, str](), list[Question]()
+        self._slips: dict[int, dict[str, int | str]] = {}
 
     def read(self) -> tuple[np.ndarray, dict[int, Texts], dict[int, str], Counter[str]]:
         """Read all samples.
@@ -95,28 +104,59 @@ class CellReader:
         - the unit of each column that has one
         - for each mark of a missing number, such as '-', the number of cells that contain it
         """
-        body = self.table.head[1:] if self.columns.names else self.table.head
+        columns, decimal = self.columns, self.table.decimal
         texts, units, marks = dict[int, Texts](), dict[int, str](), Counter[str]()
+        declared = {columns.owner, columns.part, *columns.categories, *columns.dates}
         if not self.numbers:
-            texts[self.columns.label] = Texts()
-        if self.columns.owner is not None:
-            texts[self.columns.owner] = Texts()
-        for place in [*self.columns.features, *self.numbers]:
-            if place in texts:
-                continue
-            known = [line.cells[place].strip() for line in body if len(line.cells) > place]
-            known = [cell for cell in known if cell.casefold() not in MISSING]
-            if unit := self._unit(place, known):
-                units[place] = unit
-            elif self._is_of_texts(place, known):
-                if place in self.numbers:
-                    raise self._no_targets(place, known)
+            texts[columns.label] = Texts()
+        for place in [*columns.features, *self.numbers]:
+            if place in declared:
                 texts[place] = Texts()
+                continue
+            known = [
+                one for one in columns.head(self.table, place) if not self._is_mark(place, one)
+            ]
+            kind = kinds.kind_of(known, decimal, place in columns.kept)
+            if kind.unit:
+                units[place] = kind.unit
+            elif kind.is_text and place in self.numbers:
+                raise self._no_targets(place, known)
+            elif kind.is_text:
+                texts[place], self.doubts[place] = Texts(), kind.doubt
         try:
-            return self._values(texts, units, marks), texts, units, marks
+            values = self._values(texts, units, marks)
         except OtherWidth as error:
             problem = other_width(error.line, error.width, self.table.separator)
             raise self.settings.unusable(problem) from error
+        for place, column in zip([*columns.features, *columns.labels], values.T, strict=True):
+            if place in columns.missing:
+                self._empty_marks(place, column, texts.get(place), marks)
+            if found := self._slips.get(place):
+                how = found, column, decimal, units.get(place, "")
+                self.questions.append(slips.question(self.settings, columns, place, *how))
+        return values, texts, units, marks
+
+    def _is_mark(self, place: int, cell: str) -> bool:
+        """Whether `data.missing` says that a cell is a gap."""
+        marks = self.columns.missing.get(place)
+        return marks is not None and (
+            " ".join(cell.casefold().split()) in marks
+            or (dialect.is_number(cell, self.table.decimal) and self.table.number(cell) in marks)
+        )
+
+    def _empty_marks(
+        self, place: int, column: np.ndarray, texts: Texts | None, marks: Counter[str]
+    ) -> None:
+        """Empty the cells of a column that `data.missing` names, and count them in `marks`."""
+        if texts is not None:
+            found = {one: n for one, n in texts.sizes(column).items() if self._is_mark(place, one)}
+            texts.rename(column, ["" if name in found else name for name in texts.names])
+            marks.update(found)
+            return
+        for mark in self.columns.missing[place]:
+            if isinstance(mark, float) and (are_gaps := column == mark).any():
+                marks[repr(mark).removesuffix(".0")] += int(are_gaps.sum())
+                column[are_gaps] = np.nan
 
     def _values(
         self, texts: dict[int, Texts], units: dict[int, str], marks: Counter[str]
@@ -154,77 +194,6 @@ class CellReader:
             "to predict text labels"
         )
 
-    def _unit(self, place: int, cells: Sequence[str]) -> str:
-        """The unit that all numbers of a feature column have; empty if there is none.
-
-        Raises UsageError if nearly all cells are numbers, but in different units.
-        """
-        by_unit: dict[str, list[str]] = {}
-        for cell in cells:
-            bare, unit = dialect.quantity(cell)
-            unit = unit if unit == "/" or dialect.is_number(bare, self.table.decimal) else "text"
-            by_unit.setdefault(unit, []).append(cell)
-        first = {unit: there[0] for unit, there in by_unit.items()}
-        others = by_unit.pop("text", [])
-        texts, counts = len(others), {unit: len(there) for unit, there in by_unit.items()}
-        if 0 < _MOST_SLIPS * texts <= len(cells) and all(
-            cell.casefold() in dialect.NO_NUMBER for cell in others
-        ):
-            texts = 0
-            del first["text"]
-        if (
-            not any(counts)
-            or _MOST_SLIPS * texts > len(cells)
-            or all(unit and unit[0] in _BOUNDS for unit in counts)
-        ):
-            return ""  # a column of only bounds, such as <5 and >=5, contains categories
-        usual = max(counts, key=lambda unit: counts[unit])
-        if len(first) == 1 and usual != "/":
-            return usual
-        if not usual and (len({*cells}) > _FEW_TEXTS or texts):
-            return ""  # a mistake, which is reported with its line
-        if place in self.columns.kept:
-            return ""
-        if "/" in first:
-            why = f"{first['/']!r} can be a fraction, a date or two numbers"
-        else:
-            why = f"it contains both {first.pop(usual)!r} and {next(iter(first.values()))!r}"
-        raise self.settings.unusable(
-            f"{self.columns.title(place)} has numbers in several units: {why}; "
-            f"set {self.settings.extended('drop', [place])} to leave it out, "
-            f"or {self.settings.extended('keep', [place])} to treat its values as categories"
-        )
-
-    def _is_of_texts(self, place: int, cells: Sequence[str]) -> bool:
-        """Whether a feature column contains texts.
-
-        A text among numbers is a mistake, unless the column has few different texts that occur
-        repeatedly.
-        """
-        counts = Counter(cells)
-        others = [cell for cell in counts if not dialect.is_number(cell, self.table.decimal)]
-        texts = sum(counts[cell] for cell in others)
-        if not others or (
-            2 * texts <= len(cells)
-            and (len(counts) > _FEW_TEXTS or min(counts[cell] for cell in others) < 2)
-        ):
-            return False
-        if place in self.columns.kept:
-            return True
-        if self.table.decimal and len(others) < len(counts):
-            other = "," if self.table.decimal != "," else "."
-            for line in self.table.head:
-                cell = line.cells[place].strip() if len(line.cells) > place else ""
-                if cell in others and _has_mark(cell, other):
-                    raise self._bad_number(place, cell, line.number)
-        measured = sum(bool(_MEASURED.match(cell)) for cell in others)
-        self.settings.require(
-            len(others) <= _FEW_TEXTS or 2 * measured <= len(others),
-            f"{self.columns.title(place)} has numbers with units, signs or dates, such as "
-            f"{others[0]!r}; set {self.settings.extended('drop', [place])} to leave it out",
-        )
-        return True
-
     def _check_texts(self, place: int, texts: Texts) -> None:
         title, count = self.columns.title(place), len(texts.names)
         if place == self.columns.label:
@@ -233,13 +202,6 @@ class CellReader:
                 f"{title} is used as the label column, but has more than {_MOST_LABELS} different "
                 "values; set data.label to another column",
             )
-        elif place != self.columns.owner:
-            self.settings.require(
-                count <= MOST_TEXTS,
-                f"{title} has more than {MOST_TEXTS} different texts: "
-                f"{', '.join(map(repr, texts.names[:3]))} ...; "
-                f"set {self.settings.extended('drop', [place])} to leave it out",
-            )
 
     def _numbers(self, place: int, block: Block, marks: Counter[str], unit: str) -> np.ndarray:
         """The numbers of a column that a block has as texts: float64.
@@ -247,7 +209,7 @@ class CellReader:
         - marks: counts the cells with a mark for a missing number
         - unit: the unit that all cells must have
 
-        Raises UsageError if a cell is not a number.
+        A cell that is no number becomes NaN, and is kept for a question.
         """
         column = block.texts[place]
         values, sizes = np.empty(len(column.names)), np.bincount(column.codes)
@@ -257,38 +219,17 @@ class CellReader:
                 value = self.table.number(cell, unit)
             except ValueError:
                 value = np.inf
-                if cell.strip().casefold() in dialect.NO_NUMBER:
+                if cell.strip().casefold() in dialect.NO_NUMBER or self._is_mark(place, cell):
                     value = np.nan
                     marks[cell.strip()] += int(sizes[code])
             if abs(value) > LARGEST:
-                raise self._bad_number(place, cell, block.line(row), unit)
+                value, found = np.nan, self._slips.setdefault(place, {})
+                if self._is_mark(place, cell):
+                    marks[cell.strip()] += int(sizes[code])
+                elif len(found) <= slips.MOST_MARKS:
+                    found.setdefault(cell.strip(), block.line(row))
             values[code] = value
         return values[column.codes]
-
-    def _bad_number(self, place: int, cell: str, line: int | str, unit: str = "") -> UsageError:
-        """The error for a cell that is not a number."""
-        where, text = f"line {line}, {self.columns.title(place)}", cell.strip()
-        other = "," if self.table.decimal != "," else "."
-        if not unit and _has_mark(text, other):
-            this, usual = ("comma", "point") if other == "," else ("point", "comma")
-            has = f"{text!r} has a decimal {this}"
-            if self.table.decimal and not self.settings.decimal:
-                return self.settings.unusable(
-                    f"{where}: decimal points and commas are mixed; {has}, other numbers have a "
-                    f"decimal {usual}; write all numbers in the same way"
-                )
-            way = f"set data.decimal = {other!r} to read decimal {this}s"
-            return self.settings.unusable(f"{where}: {has}; {way}")
-        what = f"a number in {unit} like the others" if unit else "a number"
-        if not unit and dialect.is_number(cell, self.table.decimal):
-            what = "finite in float32"
-        if place in self.numbers:
-            way = "set data.label to another column"
-        else:
-            way = f"set {self.settings.extended('drop', [place])} to leave out the column"
-        return self.settings.unusable(
-            f"{where}: {text!r} is not {what}; {way}, or empty the cell to leave out the sample"
-        )
 
 
 def _first_rows(column: Coded) -> list[tuple[int, int]]:
@@ -307,8 +248,3 @@ def _runs(places: Sequence[int]) -> list[tuple[slice, slice]]:
         (slice(start, end), slice(places[start], places[end - 1] + 1))
         for start, end in itertools.pairwise([*starts, len(places)])
     ]
-
-
-def _has_mark(text: str, mark: str) -> bool:
-    """Whether a text is a number with this decimal mark, such as 36,7."""
-    return text.count(mark) == 1 and dialect.is_number(text, mark)

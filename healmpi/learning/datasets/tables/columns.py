@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import json
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import ClassVar, NamedTuple
 
@@ -18,6 +18,8 @@ from healmpi.learning.data import test_fraction_option
 from healmpi.learning.datasets.csv import dialect
 from healmpi.learning.datasets.csv.dialect import MISSING, Line
 from healmpi.learning.datasets.tables import roles
+from healmpi.learning.datasets.tables.dates import ORDERS
+from healmpi.learning.datasets.tables.decisions import Question, undecided
 from healmpi.learning.datasets.tables.table import Table
 from healmpi.learning.datasets.user_files import (
     drop_option,
@@ -40,6 +42,8 @@ _FEWEST_NAMED = 50
 
 FEWEST_COUNTED = 10
 """With fewer samples, a column can contain 1, 2, 3 ... by chance."""
+
+FILL = "fill"
 
 
 class UnusableFile(UsageError):
@@ -72,6 +76,43 @@ class CsvSettings(Section):
         "several units. If the label column is listed, labels that differ only in their "
         "spelling count as different classes.",
     )
+    split: str | int = option(
+        "",
+        "Tables: column that assigns each sample to the training or test part, by words such as "
+        "train and test, or by yes and no if it is named like is_test. With 'fold=3', the samples "
+        "with that value are the test part. Empty: a column that clearly does so, if there is one.",
+    )
+    categories: tuple[str | int, ...] = option(
+        (),
+        "Tables: columns that hold categories, even if these are numbers or very many. The 100 most "
+        "frequent ones that occur at least twice get a feature each; the others share one.",
+    )
+    dates: tuple[str | int, ...] = option(
+        (),
+        "Tables: columns that hold dates or times, even if these are few, or digits such as "
+        "20240131 or seconds since 1970. Their features are the time in UTC, and month, weekday and "
+        "hour where they vary.",
+    )
+    date_order: str = option(
+        "",
+        "Tables: order of day, month and year in a column whose dates, such as 01/02/2024, fit "
+        "several orders. Empty: such a column is rejected.",
+        choices=("", *ORDERS),
+    )
+    missing: tuple[str | int | float, ...] = option(
+        (),
+        "Tables: further marks for gaps, in features and labels: -999 for all columns, or "
+        "'glucose=0' for one.",
+    )
+    gaps: str = option(
+        "drop",
+        "Tables: what becomes of a sample that lacks a feature. One without a label is left out.",
+        choices=("drop", FILL),
+        meanings={
+            "drop": "it is left out",
+            FILL: "a number becomes the mean of the training samples, a category one of its own",
+        },
+    )
     decimal: str = option(
         "",
         "'csv': decimal separator, '.' or ','. Empty: detected from the file.",
@@ -89,7 +130,7 @@ class CsvSettings(Section):
             raise self.unusable(problem)
 
     def extended(self, name: str, places: Iterable[int]) -> str:
-        """The option `drop` or `keep` with `places` added, as the user would write it."""
+        """An option that lists columns, with `places` added, as the user would write it."""
         given = [*getattr(self, name), *(place + 1 for place in places)]
         return f"data.{name} = {json.dumps(given, ensure_ascii=False)}"
 
@@ -109,6 +150,9 @@ class Columns(NamedTuple):
     - guess: why the label column is only a guess; empty if it is not
     - has_known_label: whether `data.label` or a name in `roles.LABEL_NAMES` identifies the
       label column, as opposed to a guess such as the last column
+    - categories, dates: the columns that these options name; they are also in `kept`
+    - missing: by column, the marks of `data.missing`: texts in lower case, and numbers
+    - dropped: the columns that `data.drop` names
     """
 
     width: int
@@ -121,6 +165,10 @@ class Columns(NamedTuple):
     has_known_label: bool
     owner: int | None = None
     part: int | None = None
+    categories: frozenset[int] = frozenset()
+    dates: frozenset[int] = frozenset()
+    missing: Mapping[int, Sequence[str | float]] = {}
+    dropped: frozenset[int] = frozenset()
 
     @property
     def label(self) -> int:
@@ -134,6 +182,16 @@ class Columns(NamedTuple):
     def title(self, place: int) -> str:
         """The name of a column for messages."""
         return title_of(self.names, place)
+
+    def named(self, place: int) -> str | int:
+        """How an option names a column."""
+        return _named(self.names, place)
+
+    def head(self, table: Table, place: int) -> list[str]:
+        """The first cells of a column that are not empty."""
+        body = table.head[1:] if self.names else table.head
+        cells = (line.cells[place].strip() for line in body if len(line.cells) > place)
+        return [cell for cell in cells if cell.casefold() not in MISSING]
 
 
 class ColumnFinder:
@@ -167,6 +225,7 @@ class ColumnFinder:
         label = self.settings.label
         chosen = label if isinstance(label, tuple) else (label,)
         given = [*chosen, *self.settings.drop, *self.settings.keep]
+        given += [*self.settings.categories, *self.settings.dates]
         if {*given}.isdisjoint({*names} - {""}) and not is_header(self.table, names):
             names = []
         dropped = {self._place(names, width, "drop", one) for one in self.settings.drop}
@@ -177,8 +236,14 @@ class ColumnFinder:
         owner = None
         if self.settings.owner != "":
             owner = self._place(names, width, "owner", self.settings.owner)
+        part = None
+        if self.settings.split != "":
+            part = self._place(
+                names, width, "split", column_and_value(self.settings.split, names)[0]
+            )
         if self.settings.label in ("", ()):
-            found, guess = self._label(names, width, dropped | self._assigning(names, owner), empty)
+            assigning = self._assigning(names, owner) | ({part} if part is not None else set())
+            found, guess = self._label(names, width, dropped | assigning, empty)
             labels = [found]
         else:
             labels = [self._place(names, width, "label", one) for one in chosen]
@@ -187,15 +252,61 @@ class ColumnFinder:
         if owner in dropped or owner in labels:
             allowed = "the owner column cannot also be in data.label or data.drop"
             raise self.settings.refusal("owner", allowed)
+        if part is not None and part in (*dropped, *labels, owner):
+            allowed = "this column cannot also be in data.label, data.owner or data.drop"
+            raise self.settings.refusal("split", allowed)
+        categories, times = (
+            self._features(names, width, name, {*labels, owner, part}) - dropped
+            for name in ("categories", "dates")
+        )
+        if both := categories & times:
+            allowed = f"{title_of(names, min(both))} cannot also be in data.categories"
+            raise self.settings.refusal("dates", allowed)
+        kept |= categories | times
         left = [title_of(names, at) for at in sorted(dropped)]
         features = [at for at in range(width) if at not in labels and at not in dropped]
-        for place in [at for at in features if names and at not in kept and at != owner]:
+        for place in [
+            at for at in features if names and at not in kept and at not in (owner, part)
+        ]:
             if _names_samples(names[place], _column(self.table, place), self.table):
                 left.append(f"{title_of(names, place)} with sample names")
                 features.remove(place)
         is_named = bool(names) and names[labels[0]].casefold() in roles.LABEL_NAMES
         known = is_named or self.settings.label not in ("", ())
-        return Columns(width, names, labels, features, kept, left, guess, known, owner)
+        more = owner, part, categories, times, self._missing(names, width, {owner, part})
+        return Columns(
+            width, names, labels, features, kept, left, guess, known, *more, frozenset(dropped)
+        )
+
+    def _features(
+        self, names: Sequence[str], width: int, name: str, others: set[int | None]
+    ) -> frozenset[int]:
+        """The columns that an option lists. Raises UsageError if one is among `others`."""
+        found = {self._place(names, width, name, one) for one in getattr(self.settings, name)}
+        for place in sorted(found.intersection(others))[:1]:
+            raise self.settings.refusal(
+                name,
+                f"expected columns of features, but {title_of(names, place)} has the labels, owners "
+                "or parts; data.label chooses the labels",
+            )
+        return frozenset(found)
+
+    def _missing(
+        self, names: Sequence[str], width: int, assigning: set[int | None]
+    ) -> dict[int, list[str | float]]:
+        """`Columns.missing`. Marks for all columns do not apply to those in `assigning`."""
+        found: dict[int, list[str | float]] = {}
+        for entry in map(str, self.settings.missing):
+            column, mark = column_and_value(entry, names)
+            places = [at for at in range(width) if at not in assigning]
+            if mark is not None:
+                places = [self._place(names, width, "missing", column)]
+            mark = " ".join((entry if mark is None else mark).casefold().split())
+            marks = (one for one in (".", ",") if dialect.is_number(mark, one))
+            numbers = [dialect.number(mark, one) for one in marks if mark not in ("true", "false")]
+            for place in places:
+                found.setdefault(place, []).extend([mark, *numbers[:1]])
+        return found
 
     def _assigning(self, names: Sequence[str], owner: int | None) -> set[int]:
         """Owner and part columns, as far as the first lines show. They cannot be the labels."""
@@ -251,17 +362,17 @@ class ColumnFinder:
             called = [at for at in called if names[at].casefold() != "y"]
         if len(called) > 1:
             listed = " and ".join(repr(names[at]) for at in called)
-            raise self.settings.refusal(
-                "label",
-                f"{listed} could each be the label column; set data.label to one of them",
-            )
+            problem = f"{listed} could each be the label column"
+            raise self._which_label(problem, "set data.label to one of them", names, called[-1])
         numbers = self.wanted == NUMBERS
         if not names and not numbers and len(there) > 2 and self._is_first_of_texts(there[0]):
-            raise self.settings.refusal(
-                "label",
+            problem = (
                 f"the file has no header, and the labels could be in column {there[0] + 1} or "
-                f"column {there[-1] + 1}; set data.label to the column number",
+                f"column {there[-1] + 1}"
             )
+            are_last = _may_be_classes(self.table, there[-1])
+            ways = "set data.label to the column number"
+            raise self._which_label(problem, ways, names, there[-1 if are_last else 0])
         label, guess = (called[0], "") if called else self._likely_label(names, there)
         self.settings.require(
             label not in empty,
@@ -312,7 +423,15 @@ class ColumnFinder:
         possible = others if known else [*others, last]
         listed = " and ".join(title_of(names, at) for at in possible)
         ways = " or ".join(f"data.label = {at + 1}" for at in possible)
-        raise self.settings.unusable(f"{listed} may contain the labels; set {ways} to choose one")
+        problem = f"{listed} may contain the labels"
+        raise self._which_label(problem, f"set {ways} to choose one", names, possible[0], "")
+
+    def _which_label(
+        self, problem: str, ways: str, names: Sequence[str], place: int, option: str = "label"
+    ) -> UsageError:
+        """The error that asks for the label column, and proposes one."""
+        answer, effect = {"label": _named(names, place)}, f"{title_of(names, place)} as labels"
+        return undecided(self.settings, Question(problem, ways, answer, effect, option))
 
     def _is_first_of_texts(self, place: int) -> bool:
         """Whether a column contains classes as texts.
@@ -361,6 +480,20 @@ class ColumnFinder:
 
 def title_of(names: Sequence[str], place: int) -> str:
     return f"column {place + 1}" + (f" ({names[place]})" if names and names[place] else "")
+
+
+def _named(names: Sequence[str], place: int) -> str | int:
+    return names[place] if names and names[place] and names.count(names[place]) == 1 else place + 1
+
+
+def column_and_value(given: str | int, names: Sequence[str]) -> tuple[str | int, str | None]:
+    """Split 'column=value'. The value is None if there is none. Names may contain '=' too."""
+    if isinstance(given, int) or given in names or "=" not in given:
+        return given, None
+    cuts = [at for at, letter in enumerate(given) if letter == "="]
+    cut = next((at for at in cuts if given[:at] in names), cuts[0])
+    column = given[:cut].strip()
+    return int(column) if column.isdecimal() and column not in names else column, given[cut + 1 :]
 
 
 def other_width(line: Line, width: int, separator: str) -> str:

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 
 import numpy as np
 
-from healmpi.learning.datasets.tables import lost_lines
+from healmpi.learning.datasets.tables import lost_lines, text_columns
 from healmpi.learning.datasets.tables.samples import Samples
 from healmpi.learning.datasets.tables.selection import ALL_DIFFERENT
 from healmpi.learning.targets import FLAGS, NUMBERS
+
+_MANY_LOST = 0.05
+"""Share of the samples from which those with gaps get a note."""
 
 _SHOWN_FEATURES, _SHOWN_TEXTS, _LONGEST_NAME = 12, 5, 40
 """Limits for the description of the data: features listed, texts per feature, length of a name."""
@@ -28,22 +32,49 @@ def notes(
     - owners, names: the owner of each sample, and the owners' names
     """
     columns = samples.columns
+    unused = _unused_dates(samples)
     notes = [
         f"{samples.title(at)} {why} is left out; set "
         f"{samples.settings.extended('keep', [columns.features[at]])} to make each text a feature"
         for at, why in useless.items()
-        if why == ALL_DIFFERENT
+        if why == ALL_DIFFERENT and columns.features[at] not in unused
     ]
+    if unused:
+        notes.append(
+            f"the dates or times in {', '.join(map(columns.title, unused))} are not read as such; "
+            f"set {samples.settings.extended('dates', unused)} to make features of their time"
+        )
     doubts = (
         lost_lines.misspelled(columns.title(place), samples.texts[place])
         for at, place in enumerate(columns.features)
         if place in samples.texts and place not in columns.kept and at not in useless
     )
     notes += [*filter(None, doubts)][:_SHOWN_TEXTS]
+    lost = [] if owners is None else [lost_lines.lost("owner", names, owners, whole)]
     if samples.wanted not in (NUMBERS, FLAGS):
         labels = samples.texts[columns.label].names
-        notes.append(lost_lines.lost("class", labels, samples.values[:, -1], whole))
-    return notes if owners is None else [*notes, lost_lines.lost("owner", names, owners, whole)]
+        lost.insert(0, lost_lines.lost("class", labels, samples.values[:, -1], whole))
+    labelled = ~np.isnan(samples.values[:, len(columns.features) :]).any(axis=1)
+    count = int((labelled & ~whole).sum())
+    if not any(lost) and count > max(1, _MANY_LOST * len(whole)):
+        lost.append(
+            f"empty cells remove {count} of {len(whole)} samples; set data.gaps = 'fill' to keep them"
+        )
+    return notes + lost
+
+
+def _unused_dates(samples: Samples) -> list[int]:
+    """Columns with dates in their first lines that are categories, numbers or left out."""
+    columns, found = samples.columns, []
+    for place in sorted({*range(columns.width)} - columns.kept - columns.dropped):
+        if place in (*columns.labels, columns.owner, columns.part):
+            continue
+        digits = re.search("date|datum", columns.name(place), re.IGNORECASE) is not None
+        if digits or place in samples.texts or place not in columns.features:
+            cells = [*dict.fromkeys(columns.head(samples.table, place))]
+            if len(cells) > 1 and text_columns.are_dates(cells[:_SHOWN_FEATURES], digits=digits):
+                found.append(place)
+    return found
 
 
 def phrases(samples: Samples, taken: Sequence[int], hot: int) -> list[str]:
@@ -75,6 +106,8 @@ def phrases(samples: Samples, taken: Sequence[int], hot: int) -> list[str]:
         found.append(f"features: {', '.join(shown)}{more}")
     elif spread:
         found.append(f"one-hot encoded: {', '.join(spread)}")
+    if times := [at for at in taken if columns.features[at] in samples.times]:
+        found.append(f"dates: {', '.join(_date(samples, at) for at in times)}")
     if samples.units:
         listed = [f"{columns.title(place)} in {unit}" for place, unit in samples.units.items()]
         found.append(f"numbers with a unit: {', '.join(listed)}")
@@ -82,3 +115,10 @@ def phrases(samples: Samples, taken: Sequence[int], hot: int) -> list[str]:
         cells = ", ".join(f"{count} with {mark!r}" for mark, count in samples.marks.items())
         found.append(f"read as empty cells: {cells}")
     return found
+
+
+def _date(samples: Samples, at: int) -> str:
+    """How a column of times was read, and its features."""
+    order = samples.times[samples.columns.features[at]]
+    features = " + ".join(["time", *samples.cycles(at)])
+    return f"{samples.title(at)}{f' written {order}' if order else ''} as {features}"

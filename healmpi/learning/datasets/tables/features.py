@@ -9,6 +9,7 @@ import numpy as np
 from healmpi.learning.data import (
     origins,
 )
+from healmpi.learning.datasets.tables import dates
 from healmpi.learning.datasets.tables.samples import Samples
 
 
@@ -18,26 +19,39 @@ def names(samples: Samples, taken: Sequence[int]) -> tuple[str, ...]:
     for at in taken if samples.columns.names else ():
         place = samples.columns.features[at]
         name, texts = samples.columns.names[place], samples.texts.get(place)
-        found += [f"{name}={text}" for text in sorted(texts.names)] if texts else [name]
+        if place in samples.times:
+            found += dates.names(name, samples.cycles(at))
+        else:
+            found += [f"{name}={text}" for text in sorted(texts.names)] if texts else [name]
     return tuple(found)
 
 
 def encoded(samples: Samples, taken: Sequence[int]) -> tuple[np.ndarray, np.ndarray]:
     """The features, float32 [samples, features], and `Dataset.origin`.
 
-    A column of texts becomes a feature for each text.
+    A column of texts becomes a feature for each text. Gaps in numbers stay NaN.
     """
     texts = [samples.texts.get(samples.columns.features[at]) for at in taken]
-    widths = [len(one.names) if one else 1 for one in texts]
+    cycles = {
+        at: samples.cycles(at) for at in taken if samples.columns.features[at] in samples.times
+    }
+    widths = [
+        len(one.names) if one else 1 + 2 * len(cycles.get(at, ()))
+        for at, one in zip(taken, texts, strict=True)
+    ]
     x = np.empty((len(samples.values), sum(widths)), np.float32)
     origin, end = np.zeros(sum(widths)), 0
     for at, one, width in zip(taken, texts, widths, strict=True):
         column, start, end = samples.values[:, at], end, end + width
         if one:
             x[:, start:end] = column[:, None] == np.argsort(one.names, kind="stable")
-        else:
-            origin[start] = 0.0 if samples.unscaled else origins(column[:, None])[0]
-            x[:, start] = column - origin[start]
+            continue
+        if at in cycles:
+            found = dates.features(column, cycles[at])
+            column, x[:, start + 1 : end] = found[:, 0], found[:, 1:]
+        if not samples.unscaled and len(there := column[~np.isnan(column)]):
+            origin[start] = origins(there[:, None])[0]
+        x[:, start] = column - origin[start]
     return x, origin
 
 

@@ -8,6 +8,7 @@ from typing import ClassVar
 from healmpi.learning.data import Dataset
 from healmpi.learning.datasets.csv.dialect import DoubtfulNumbers, TableError
 from healmpi.learning.datasets.tables.columns import CsvSettings
+from healmpi.learning.datasets.tables.decisions import Question, decided, undecided
 from healmpi.learning.datasets.tables.joined import JoinedTables
 from healmpi.learning.datasets.tables.reader import dataset_of
 from healmpi.learning.datasets.tables.samples import Samples
@@ -34,6 +35,9 @@ class TableData(UserData):
 
     def load(self, seed: int) -> Dataset:
         """Load the features as float32."""
+        return decided(self, lambda data: data._load(seed))
+
+    def _load(self, seed: int) -> Dataset:
         found = self.found()
         paths, decimal = [one.path for one in found.files], self.settings.decimal
         joined = JoinedTables(paths, self.table)
@@ -41,8 +45,11 @@ class TableData(UserData):
             table = joined.table(decimal) if self.settings.folder else self.table(paths[0], decimal)
             return dataset_of(Samples(self, table), self.name, seed, found, joined.rows)
         except DoubtfulNumbers as error:
-            raise self.settings.refusal(
-                "decimal", f"the decimal mark is ambiguous: {error}; use '.' or ','"
-            ) from error
+            problem = f"the decimal mark is ambiguous: {error}"
+            # Where semicolons separate the columns, 1.234 is mostly a thousand, too.
+            mark = "," if "." in str(error).partition(" can mean")[0] else "."
+            effect = f"{mark!r} as the decimal mark"
+            question = Question(problem, "use '.' or ','", {"decimal": mark}, effect, "decimal")
+            raise undecided(self.settings, question) from error
         except TableError as error:
             raise self.refused(f"expected {error}") from error

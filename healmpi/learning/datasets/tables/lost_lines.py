@@ -126,5 +126,5 @@ def lost(what: str, names: Sequence[str], codes: np.ndarray, used: np.ndarray) -
     more = f" and {len(found) - _SHOWN} more" if found[_SHOWN:] else ""
     return (
         f"empty cells remove {', '.join(found[:_SHOWN])}{more}; fill the cells, or add their "
-        "column to data.drop"
+        "column to data.drop; data.gaps = 'fill' fills them"
     )

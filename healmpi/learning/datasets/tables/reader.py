@@ -12,7 +12,7 @@ from dataclasses import replace
 
 import numpy as np
 
-from healmpi.learning import uncorrected_data
+from healmpi.learning import gaps, uncorrected_data
 from healmpi.learning.data import (
     Dataset,
     split,
@@ -62,6 +62,11 @@ def dataset_of(
             names = found.owners
             owners = np.array([names.index(one.owner) for one in found.files])[files]
         if found.files[0].is_test is not None:
+            if samples.settings.split != "":
+                allowed = (
+                    "the folder already has a training and a test part; leave this option empty"
+                )
+                raise samples.settings.refusal("split", allowed)
             parts = np.array([one.is_test for one in found.files], np.int64)[files]
     selection.check_roles(samples)
 
@@ -94,6 +99,7 @@ def dataset_of(
         len(samples.values) > 1, f"{there} left; at least 2 are needed; {said}"
     )
 
+    filled = selection.name_gaps(samples, taken)
     hot = []
     if samples.wanted in (NUMBERS, FLAGS):
         y, labels = targets.numbers_or_flags(samples)
@@ -108,8 +114,10 @@ def dataset_of(
         left += [f"{samples.title(at)} with a copy of the labels" for at in same]
         taken = [at for at in taken if at not in same]
     source = description.phrases(samples, taken, len(hot))
+    source += [f"{plural(filled, 'gap')} filled"] if filled else []
     source += [f"left out: {', '.join(left)}"] if left else []
     x, origin = features.encoded(samples, taken)
+    named = features.names(samples, taken)
     del samples.values  # free memory before the data are copied again
     has_both = parts is None or len(np.unique(parts)) > 1
     samples.settings.require(has_both, "the training part or the test part has no samples")
@@ -117,10 +125,15 @@ def dataset_of(
     share, is_test = samples.settings.test_fraction, None if parts is None else parts > 0
     said = "; ".join(source)
     how = share, seed, labels, said, owners, names, is_test
-    data = split(name, x, y, classes, *how, letters=features.letters(samples, taken))
+    data = split(
+        name, x, y, classes, *how, letters=features.letters(samples, taken), measures=not filled
+    )
+    if filled:
+        full = gaps.filled(data.train_x, data.test_x, data.sites, data.owners)
+        data = replace(data, train_x=full["train_x"], test_x=full["test_x"]).with_scaling()
     if columns.guess and not hot:
         notes.insert(0, f"the labels are {columns.title(columns.label)}: {columns.guess}")
-    named, is_exact = features.names(samples, taken), columns.label in columns.kept
+    is_exact = columns.label in columns.kept
     data = replace(data, features=named, origin=origin, has_exact_labels=is_exact)
     return data.noting(*notes)
 

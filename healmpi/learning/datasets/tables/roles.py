@@ -9,6 +9,7 @@ import re
 from collections.abc import Collection, Mapping
 
 from healmpi.learning.datasets.user_files import part_of
+from healmpi.learning.splits.labels import plain
 
 LABEL_NAMES = frozenset(
     {
@@ -139,11 +140,19 @@ def parts(name: str, values: Collection[str]) -> dict[str, str]:
         return found
     called = "".join(_words(name))
     # A column called `train` can also be about trains.
-    if called in FLAGS - {"train"} and len(found) == 2 and {*map(str.casefold, found)} <= _TRUTHS:
-        yes = "train" if "train" in called else "test"
-        no = "test" if yes == "train" else "train"
-        return {value: yes if value.casefold() in _YES else no for value in values}
-    return {}
+    return flags(name, values) if called in FLAGS - {"train"} else {}
+
+
+def flags(name: str, values: Collection[str]) -> dict[str, str]:
+    """Like `parts`, for a column of yes and no whose name says which part yes stands for."""
+    called, truths = "".join(_words(name)), {value: plain(value) for value in values}
+    named = {part_of(word) for word in _words(name)} - {""}
+    if called in FLAGS:
+        named = {"train" if "train" in called else "test"}
+    if len(named) != 1 or len(truths) != 2 or not {*truths.values()} <= _TRUTHS:
+        return {}
+    yes, no = ("train", "test") if "train" in named else ("test", "train")
+    return {value: yes if truth in _YES else no for value, truth in truths.items()}
 
 
 def role(name: str, counts: Mapping[str, int]) -> str:

@@ -10,7 +10,8 @@ determines the split. Any other column that seems to give a sample's part, fold 
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+import shlex
+from collections.abc import Mapping, Sequence
 
 import numpy as np
 
@@ -19,10 +20,15 @@ from healmpi.learning.datasets.tables import roles, targets
 from healmpi.learning.datasets.tables.cells import Texts
 from healmpi.learning.datasets.tables.columns import (
     FEWEST_COUNTED,
+    FILL,
     Columns,
+    column_and_value,
 )
+from healmpi.learning.datasets.tables.decisions import Question, undecided
 from healmpi.learning.datasets.tables.samples import Samples
-from healmpi.learning.datasets.user_files import in_order
+from healmpi.learning.datasets.tables.text_columns import EMPTY
+from healmpi.learning.datasets.user_files import in_order, part_of
+from healmpi.learning.splits.labels import plain
 
 _MOST_DIFFERENT = 0.75
 """Ratio of different texts to samples from which a column would only tell the samples apart."""
@@ -51,6 +57,13 @@ def parts(samples: Samples) -> np.ndarray | None:
     The column that assigns the parts is stored as `columns.part`. Returns None if there is no
     such column.
     """
+    if (chosen := samples.columns.part) is not None:
+        column, names = (
+            samples.values[:, samples.columns.features.index(chosen)],
+            samples.texts[chosen].names,
+        )
+        named = _named_parts(samples, chosen)
+        return _assigned(column, {code: named[name] for code, name in enumerate(names)})
     for at, place in enumerate(samples.columns.features):
         name, column = samples.columns.name(place), samples.values[:, at]
         if place in samples.columns.kept or place == samples.columns.owner:
@@ -62,14 +75,42 @@ def parts(samples: Samples) -> np.ndarray | None:
         else:
             continue
         if parts := roles.parts(name, known.values()):
-            test = "test" if "test" in parts.values() else "val"
-            found = np.full(len(column), -1)
-            for code, value in known.items():
-                if parts[value] in ("train", test):
-                    found[column == code] = parts[value] == test
             samples.columns = samples.columns._replace(part=place)
-            return found
+            return _assigned(column, {code: parts[value] for code, value in known.items()})
     return None
+
+
+def _assigned(column: np.ndarray, parts: Mapping[int, str]) -> np.ndarray:
+    """The result of `parts`, from the part that each value of a column stands for."""
+    test = "test" if "test" in parts.values() else "val"
+    found = np.full(len(column), -1)
+    for code, part in parts.items():
+        if part in ("train", test):
+            found[column == code] = part == test
+    return found
+
+
+def _named_parts(samples: Samples, place: int) -> dict[str, str]:
+    """The part for each text in the column that `data.split` names. Raises UsageError."""
+    columns, texts = samples.columns, samples.texts[place].names
+    value = column_and_value(samples.settings.split, columns.names)[1]
+    if value is not None:
+        found = {one: "test" if plain(one) == plain(value) else "train" for one in texts}
+    else:
+        found = roles.flags(columns.name(place), texts) or {
+            one: part_of(re.sub(r"[\W\d_]", "", one)) for one in texts
+        }
+    if "train" in found.values() and {*found.values()} & {"test", "val"}:
+        return found
+    some = sorted(texts, key=in_order)
+    there = ", ".join(map(repr, some[:5])) + " ..." * (len(some) > 5)
+    allowed = (
+        f"expected a column with both parts, but {columns.title(place)} has {there or 'nothing'}"
+    )
+    if len(some) > 1:
+        way = f"data.split={columns.named(place)}={some[-1]}"
+        allowed += f"; name the value of the test part, as in --set {shlex.quote(way)}"
+    raise samples.settings.refusal("split", allowed)
 
 
 def check_roles(samples: Samples) -> None:
@@ -107,7 +148,15 @@ def check_roles(samples: Samples) -> None:
     if columns.label in found:
         number = columns.label + 1
         ways.append(f"data.label = {number} to use column {number} as labels")
-    raise samples.settings.unusable(f"{listed}; set {', or '.join(ways)}")
+    answer: dict[str, object] = {"drop": tuple(map(columns.named, found))}
+    effect = "left out"
+    if len(found) == 1 and columns.part is None and not samples.settings.folder:
+        ((place, what),) = found.items()
+        if what == roles.PART:
+            answer, effect = {"split": columns.named(place)}, "the training and test parts"
+        elif what == roles.FOLD:
+            ways.append(f"data.split = '{columns.named(place)}=VALUE' to test on one fold")
+    raise undecided(samples.settings, Question(listed, f"set {', or '.join(ways)}", answer, effect))
 
 
 def useless(samples: Samples) -> dict[int, str]:
@@ -120,7 +169,8 @@ def useless(samples: Samples) -> dict[int, str]:
         elif place == columns.part:
             others[at] = "with the train/test split (which is applied)"
         elif place in samples.texts:
-            if len(samples.texts[place].names) < 2:
+            is_filled = samples.settings.gaps == FILL and bool(np.isnan(column).any())
+            if len(samples.texts[place].names) + is_filled < 2:
                 others[at] = "with a constant value"
             elif not is_kept and _is_own_id(column, columns.name(place)):
                 others[at] = "with sample names"
@@ -135,30 +185,48 @@ def useless(samples: Samples) -> dict[int, str]:
         elif not is_kept and _counts(column, place, columns):
             numbers[at] = "with sample ids"
         elif not is_kept and _may_be_id(column, place, columns):
-            raise samples.settings.unusable(
-                f"{columns.title(place)} could be a sample id or a feature; "
+            ways = (
                 f"set {samples.settings.extended('drop', [place])} to leave it out, "
                 f"or {samples.settings.extended('keep', [place])} to use it as a feature"
             )
+            problem = f"{columns.title(place)} could be a sample id or a feature"
+            answer = {"drop": (columns.named(place),)}
+            raise undecided(samples.settings, Question(problem, ways, answer, "left out"))
     return numbers | others
 
 
 def whole(samples: Samples, taken: Sequence[int]) -> np.ndarray:
-    """For each sample, whether all its cells are filled: bool [samples].
+    """For each sample, whether it has all the cells that it needs: bool [samples].
 
     Raises UsageError if fewer than half of the samples are left.
     """
     labels = range(len(samples.columns.features), samples.values.shape[1])
-    empty = np.isnan(samples.values[:, [*taken, *labels]])
+    taken = () if samples.settings.gaps == FILL else taken
+    empty = np.isnan(samples.values)[:, [*taken, *labels]]
     whole, holes = ~empty.any(axis=1), empty.sum(axis=0)[: len(taken)]
     if 2 * whole.sum() < len(whole) and holes.any():
         place = samples.columns.features[taken[holes.argmax()]]
-        raise samples.settings.unusable(
+        problem = (
             f"only {whole.sum()} of {len(whole)} samples have no empty cell; "
-            f"{samples.columns.title(place)} has the most empty cells; "
-            f"set {samples.settings.extended('drop', [place])} to leave it out"
+            f"{samples.columns.title(place)} has the most empty cells"
         )
+        ways = (
+            f"set {samples.settings.extended('drop', [place])} to leave it out, "
+            "or data.gaps = 'fill' to fill the gaps"
+        )
+        raise undecided(samples.settings, Question(problem, ways, {"gaps": FILL}, "gaps filled"))
     return whole
+
+
+def name_gaps(samples: Samples, taken: Sequence[int]) -> int:
+    """Give gaps in columns of texts a category of their own. Returns the number of all gaps."""
+    count = 0
+    for at in taken if samples.settings.gaps == FILL else ():
+        column, texts = samples.values[:, at], samples.texts.get(samples.columns.features[at])
+        count += (gaps := int(np.isnan(column).sum()))
+        if texts and gaps:
+            texts.rename(column, texts.names, EMPTY)
+    return count
 
 
 def _samples_by_value(column: np.ndarray, texts: Texts | None) -> dict[str, int]:

@@ -203,5 +203,7 @@ def check_spelling(samples: Samples, place: int, codes: np.ndarray) -> None:
 
 
 def _bare(name: str) -> str:
-    """A text without case, punctuation and spaces."""
-    return re.sub(r"[\W_]", "", unicodedata.normalize("NFKC", name).casefold()) or name
+    """A text without case, punctuation and spaces. A number keeps its sign."""
+    text = unicodedata.normalize("NFKC", name).casefold().replace("−", "-")
+    sign = "-" if re.match(r"\W*-\d", text) else ""
+    return sign + re.sub(r"[\W_]", "", text) or name

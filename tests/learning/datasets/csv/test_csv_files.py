@@ -170,10 +170,10 @@ BAD_CSV = {
         {},
         r"line 402, column 1 \(size\): '7' is not a number in cm like the others",
     ),
-    "dates": (
-        "day,kind\n" + "".join(f"{n + 1}.5.2024,{'xy'[n % 2]}\n" for n in range(30)),
+    "codes": (
+        "day,kind\n" + "".join(f"{n + 1}th,{'xy'[n % 2]}\n" for n in range(30)),
         {},
-        r"column 1 \(day\) has numbers with units, signs or dates, such as '1\.5\.2024'; set data\.drop = \[1\] to leave it out",
+        r"column 1 \(day\) has numbers with units, signs or dates, such as '1th'; set data\.drop = \[1\] to leave it out",
     ),
     "a column of labels that is empty": (
         "a,b,label\n1,2,\n3,4,\n",

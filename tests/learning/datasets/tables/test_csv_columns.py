@@ -276,7 +276,8 @@ def test_all_columns_that_assign_samples_are_in_one_message(tmp_path):
         f"{tmp_path / 'set.csv'}: column 1 (Hospital) names the hospital of a sample, column 4 "
         '(fold) names the cross-validation fold of a sample; set data.drop = ["Note", 1, 4] to leave '
         "them out, or data.keep = [1, 4] to use them as features, or data.owner = 1 with data.partition = "
-        "'natural' to give each owner a node"
+        "'natural' to give each owner a node\n"
+        """To go on (left out), add:\n  --set 'data.drop=["Note", "Hospital", "fold"]'"""
     )
 
 

@@ -1,0 +1,219 @@
+"""Reads dates and times of day, in ISO and national forms, and makes features of them.
+
+A time is a number of seconds since 1970. One with a zone is converted to UTC, so it does not matter
+how a format writes the same moment. A time of day alone counts as one on 1 January 1970.
+
+dateutil and pandas guess the order of day and month from single cells. Here the column decides.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Sequence
+from datetime import UTC, date, datetime
+
+import numpy as np
+
+ORDERS = {"dmy": "day, month, year", "mdy": "month, day, year", "ymd": "year, month, day"}
+
+CYCLES = {"month": 12, "weekday": 7, "hour": 24}
+"""What repeats in time, with the number of its values."""
+
+_DAY = 86_400
+_EPOCH = date(1970, 1, 1).toordinal()
+_FIRST_SHORT_YEAR = 69  # as in POSIX: 69 is 1969, and 68 is 2068
+
+_MONTHS = {
+    name: number
+    for number, names in enumerate(
+        (
+            "jan january januar jän jänner janv janvier ene enero gen gennaio januari janeiro",
+            "feb february februar févr février febrero febbraio februari fev fevereiro",
+            "mar march mär mrz märz mars marzo mrt maart março",
+            "apr april avr avril abr abril aprile",
+            "may mai mayo mag maggio mei maio",
+            "jun june juni juin junio giu giugno junho",
+            "jul july juli juil juillet julio lug luglio julho",
+            "aug august août ago agosto augustus",
+            "sep sept september septembre septiembre set settembre setembro",
+            "oct october okt oktober octobre octubre ott ottobre out outubro",
+            "nov november novembre noviembre novembro",
+            "dec december dez dezember déc décembre dic diciembre dicembre dezembro",
+        ),
+        1,
+    )
+    for name in names.split()
+}
+
+_FILLERS = re.compile(
+    r"\b(?:(?:mon|tues?|wed(?:nes)?|thu(?:rs?)?|fri|sat(?:ur)?|sun)(?:day)?|of|at|de|um|uhr"
+    r"|(?:mon|diens|donners|frei|sams|sonn)tag|mittwoch)\b|(?<=\d)(?:st|nd|rd|th|er)\b"
+)
+
+_ZONES = {
+    "z": 0,
+    "utc": 0,
+    "gmt": 0,
+    "wet": 0,
+    "west": 1,
+    "bst": 1,
+    "cet": 1,
+    "cest": 2,
+    "mez": 1,
+    "mesz": 2,
+    "eet": 2,
+    "eest": 3,
+    "msk": 3,
+    "jst": 9,
+    "kst": 9,
+    "aest": 10,
+    "aedt": 11,
+    "est": -5,
+    "edt": -4,
+    "cst": -6,
+    "cdt": -5,
+    "mst": -7,
+    "mdt": -6,
+    "pst": -8,
+    "pdt": -7,
+}
+"""Hours ahead of UTC."""
+
+_CLOCK = re.compile(
+    r"(?:(?<=\d)[t:_]|(?<![\d:]))(?P<hour>\d\d?):(?P<minute>[0-5]\d)"
+    r"(?::(?P<second>[0-5]\d|60)(?:[.,](?P<fraction>\d+))?)?(?![\d:])"
+    rf"\s*(?:(?P<half>[ap])\.?m\b\.?)?\s*(?:(?P<zone>{'|'.join(_ZONES)})\b)?"
+    r"\s*(?:(?P<sign>[+-])(?P<hours>[01]?\d):?(?P<minutes>[0-5]\d)?(?![\d:]))?"
+)
+_THREE = re.compile(r"(\d{1,4})([-/.]) ?(\d\d?)\2 ?(\d{1,4})")
+_YEAR_FIRST = re.compile(r"([12]\d{3})(?:[-/]|[年년] ?)(\d\d?)(?:[月월] ?(?:(\d\d?)[日일]?)?)?")
+_MONTH_FIRST = re.compile(r"(\d\d?)/([12]\d{3})")
+_COMPACT = re.compile(r"((?:1[89]|2[01])\d\d)(\d\d)(\d\d)(?:T?(\d\d)(\d\d)(\d\d)Z?)?")
+
+
+def seconds(text: str, order: str, digits: bool = False) -> float:
+    """The time in a text; NaN if it has none.
+
+    - order: one of ORDERS; it matters only if the text does not show its own
+    - digits: whether digits alone are a time: 20240131, or seconds or milliseconds since 1970
+    """
+    try:
+        if text[4:5] == text[7:8] == "-":
+            return _iso(text)
+    except ValueError:
+        pass  # it may have a zone's name, or PM
+    try:
+        if digits and (found := _COMPACT.fullmatch(text)):
+            return _iso("{}-{}-{}T{}:{}:{}".format(*found.groups("00")))
+        if digits and re.fullmatch(r"\d{9,10}(\.\d+)?|\d{12,13}", text):
+            return float(text) / (1000 if float(text) >= 1e11 else 1)
+        return _national(text.casefold(), order)
+    except ValueError:
+        return math.nan
+
+
+def is_date(text: str, digits: bool = False) -> bool:
+    """Whether a text is a time in any of ORDERS."""
+    return any(not math.isnan(seconds(text, order, digits)) for order in ORDERS)
+
+
+def readings(texts: Sequence[str], digits: bool = False) -> dict[str, np.ndarray]:
+    """For each of ORDERS, the times in the texts: float64 [texts], NaN where there is none."""
+    first = np.array([seconds(text, "dmy", digits) for text in texts])
+    found = {order: first.copy() for order in ORDERS}
+    for at, text in enumerate(texts):
+        if not text[:4].isdecimal():
+            for order in ("mdy", "ymd"):
+                found[order][at] = seconds(text, order, digits)
+    return found
+
+
+def _iso(text: str) -> float:
+    found = datetime.fromisoformat(text)
+    return found.replace(tzinfo=found.tzinfo or UTC).timestamp()
+
+
+def _national(text: str, order: str) -> float:
+    """Like `seconds`, for a text in lower case. Raises ValueError."""
+    time = micro = 0
+    if clock := _CLOCK.search(text):
+        text = f"{text[: clock.start()]} {text[clock.end() :]}"
+        time, micro = _time_of_day(clock), int(f"{clock['fraction'] or ''}000000"[:6])
+    text = _FILLERS.sub("", text).strip(" ,.")
+    days = date(*_day(text, order)).toordinal() - _EPOCH if text or not clock else 0
+    return ((days * _DAY + time) * 10**6 + micro) / 10**6
+
+
+def _time_of_day(clock: re.Match[str]) -> int:
+    """Seconds after midnight in UTC. Raises ValueError."""
+    hour, rest = int(clock["hour"]), 60 * int(clock["minute"]) + int(clock["second"] or 0)
+    if 3600 * hour + rest > _DAY or (clock["half"] and hour > 12):
+        raise ValueError("no time of day")
+    if clock["half"]:
+        hour = hour % 12 + 12 * (clock["half"] == "p")
+    ahead = 3600 * int(clock["hours"] or 0) + 60 * int(clock["minutes"] or 0)
+    zone = 3600 * _ZONES.get(clock["zone"], 0) + (-ahead if clock["sign"] == "-" else ahead)
+    return 3600 * hour + rest - zone
+
+
+def _day(text: str, order: str) -> tuple[int, int, int]:
+    """Year, month and day. Raises ValueError."""
+    if found := _THREE.fullmatch(text):
+        cells = found[1], found[3], found[4]
+        if len(found[1]) == 4:
+            order = "ymd"
+        elif found[2] == "." and len(found[4]) < 4 and len(text) < 8:
+            raise ValueError("a version, such as 1.2.10")
+        year, month, day = (cells[order.index(one)] for one in "ymd")
+        return _year(year), int(month), int(day)
+    if found := _YEAR_FIRST.fullmatch(text):
+        return int(found[1]), int(found[2]), int(found[3] or 1)
+    if found := _MONTH_FIRST.fullmatch(text):
+        return int(found[2]), int(found[1]), 1
+    (word,), numbers = re.findall(r"[^\d\s,./-]+", text), re.findall(r"\d+", text)
+    if word not in _MONTHS or not numbers or (len(numbers) == 1 and len(numbers[0]) != 4):
+        raise ValueError("no month with a year")
+    day, year = ["1", *numbers] if len(numbers) == 1 else numbers
+    if len(day) == 4:
+        day, year = year, day
+    return _year(year), _MONTHS[word], int(day[:3])
+
+
+def _year(text: str) -> int:
+    if len(text) not in (2, 4):
+        raise ValueError("no year")
+    return int(text) + (0 if len(text) == 4 else 1900 if int(text) >= _FIRST_SHORT_YEAR else 2000)
+
+
+# Features.
+
+
+def positions(times: np.ndarray, cycle: str) -> np.ndarray:
+    """Where times lie in one of CYCLES: int64, from 0 for January, Monday and midnight."""
+    whole = np.floor(times).astype(np.int64)
+    if cycle == "month":
+        return whole.astype("datetime64[s]").astype("datetime64[M]").astype(np.int64) % 12
+    return (whole // _DAY + 3) % 7 if cycle == "weekday" else whole // 3600 % 24
+
+
+def names(name: str, cycles: Sequence[str]) -> list[str]:
+    """The names of what `features` returns."""
+    return [name, *(f"{name}:{cycle}:{wave}" for cycle in cycles for wave in ("sin", "cos"))]
+
+
+def features(times: np.ndarray, cycles: Sequence[str]) -> np.ndarray:
+    """The days since 1970, and a point on a circle for each cycle, so that December is by January.
+
+    - times: float64 [samples]; NaN: unknown, as are its features
+
+    Returns float64 [samples, 1 + 2 * len(cycles)].
+    """
+    found, known = np.full((len(times), 1 + 2 * len(cycles)), np.nan), ~np.isnan(times)
+    found[:, 0] = times / _DAY
+    for at, cycle in enumerate(cycles):
+        angles = 2 * np.pi * np.arange(CYCLES[cycle]) / CYCLES[cycle]
+        # Rounding hides the last bits, in which the sines of two machines can differ.
+        circle = np.column_stack([np.sin(angles), np.cos(angles)]).round(6) + 0.0
+        found[known, 1 + 2 * at : 3 + 2 * at] = circle[positions(times[known], cycle)]
+    return found
