@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from healmpi.config.resolution.draft import Draft
-from healmpi.config.resolution.learning import resolve_data, resolve_task
+from healmpi.config.resolution.learning import resolve_data, resolve_model, resolve_task
 from healmpi.plugins.finding import file_source
 
 _KNOWN: dict[str, int] = {}
@@ -18,10 +18,10 @@ def count_owners(sections: Mapping[str, Any]) -> int:
     """Load the data set and return its number of owners; 0 if it has none. Raises UsageError."""
     draft, seed = Draft(sections), sections["run"].seed
     data = resolve_data(draft)
-    resolve_task(draft, data)
+    resolve_model(draft, data, resolve_task(draft, data))
     with draft.choices["data"].called(f"load({seed})", OSError, MemoryError):
         files = [file_source(path).sha256 for path in map(Path, data.files())]
-        mark = repr((type(data), data.settings, data.wanted, files))
+        mark = repr((type(data), data.settings, data.wanted, data.pretrained, files))
         if mark not in _KNOWN or not files:
             _KNOWN[mark] = len(data.load(seed).owner_names)
     return _KNOWN[mark]

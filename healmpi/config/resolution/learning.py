@@ -25,9 +25,13 @@ from healmpi.learning.data import Data, located
 from healmpi.learning.datasets import from_factory
 from healmpi.learning.datasets.csv.file import Csv
 from healmpi.learning.datasets.in_python import InPython
+from healmpi.learning.datasets.leaf import Leaf
 from healmpi.learning.datasets.npz_file import Npz
+from healmpi.learning.datasets.tables.file import TableData
 from healmpi.learning.model import CustomModel, Model
 from healmpi.learning.models.files import Start
+from healmpi.learning.models.gpt import Gpt
+from healmpi.learning.models.huggingface.model import HuggingFace
 from healmpi.learning.partition import Partition
 from healmpi.learning.targets import KINDS, TOKENS
 from healmpi.learning.task import Task, check
@@ -85,14 +89,33 @@ def resolve_task(draft: Draft, data: Data) -> Task:
     return task
 
 
-def resolve_model(draft: Draft, data: Data) -> Model:
-    """The model, not yet built."""
+def resolve_model(draft: Draft, data: Data, task: Task) -> Model:
+    """The model, not yet built. The data set is told what it reads."""
+    model = _model(draft, data, task)
+    reads_tokens = model.reads_tokens or (data.unscaled and isinstance(model, CustomModel))
+    data.keeps_tokens = task.targets == TOKENS or reads_tokens
+    data.pretrained = model.settings.pretrained if isinstance(model, HuggingFace) else ""
+    return model
+
+
+def _usual_model(draft: Draft, data: Data, task: Task) -> str:
+    """The model that 'auto' stands for."""
+    if not isinstance(data, (TableData, Leaf)):
+        return data.model
+    if draft.sections["model"].pretrained:
+        return HuggingFace.name
+    return Gpt.name if task.targets == TOKENS and data.model == Data.model else data.model
+
+
+def _model(draft: Draft, data: Data, task: Task) -> Model:
     name, dataset = draft.sections["model"].name, draft.choices["data"]
     if name == AUTO and not draft.sections["model"].factory and data.model not in MODELS:
         raise dataset.refusal(
             f"its `model` attribute is {data.model!r}; expected one of {', '.join(MODELS)}"
         )
-    choice = draft.choose("model", MODELS, None, data.model if name == AUTO else name)
+    choice = draft.choose(
+        "model", MODELS, None, _usual_model(draft, data, task) if name == AUTO else name
+    )
     draft.settle("model", choice, choice.settings)
     if choice.own:
         has_settings = not isinstance(choice.settings, NoSettings)

@@ -21,8 +21,6 @@ from healmpi.config.resolution.learning import (
 )
 from healmpi.config.sections import NO_LEDGER, SECTIONS
 from healmpi.faults import plan, restarts
-from healmpi.learning.model import CustomModel
-from healmpi.learning.targets import TOKENS
 from healmpi.settings import UsageError, defaults_of
 
 DEFAULT_NODES = 8
@@ -53,12 +51,10 @@ def resolve(
 
     data = resolve_data(draft)
     task = resolve_task(draft, data)
-    model, partition = resolve_model(draft, data), resolve_partition(draft)
+    model, partition = resolve_model(draft, data, task), resolve_partition(draft)
     learner, spares_embeddings = resolve_learner(draft, task, model)
     with draft.choices["rule"].called("check_learner"):
         rule.check_learner(rule_settings, learner.plain_rate(task))
-    reads_tokens = model.reads_tokens or (data.unscaled and isinstance(model, CustomModel))
-    data.keeps_tokens = task.targets == TOKENS or reads_tokens
     model.start = resolve_start(draft)
 
     parts = topology, rule, rule_settings, average, data, partition, model, learner, task
