@@ -52,7 +52,7 @@ ALLOWED_IMPORTERS = {
     "mpi4py": ("bench/", "transport/mpi/", "clocks/realtime/mpi.py", "clocks/simulated/idle_ranks.py"),
     "torch": ("learning/", "api/result.py", "bench/buffers.py"),
     **dict.fromkeys(("cryptography", "libipld", "web3"), ("ledger/",)),
-    "h5py": ("results/",),
+    "h5py": ("results/", "learning/datasets/other_formats/advice.py"),
     "tqdm": ("runs/progress.py",),
 }  # fmt: skip
 PURE = (

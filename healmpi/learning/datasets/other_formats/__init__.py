@@ -1,0 +1,1 @@
+"""Formats that no reader takes: what a file is, and how its samples get into healmpi."""
