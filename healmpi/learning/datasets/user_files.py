@@ -82,17 +82,26 @@ def user_files(settings: Any, endings: Sequence[str]) -> UserFiles:
         )
     used = [name for name in names if _bare(name, ending)]
     left = [str(name) for name in names if name not in used]
-    parts = [_part_and_rest(_bare(name, ending)) for name in used]
+    return in_parts([(_bare(name, ending), found[name]) for name in used], folder, left)
+
+
+def in_parts(named: Sequence[tuple[str, Path]], folder: Path, left: Sequence[str]) -> UserFiles:
+    """Files with the part and the owner that their names state.
+
+    - named: for each file its name without ending, and its path
+    - left: names of files that are left out
+    """
+    parts, left = [_part_and_rest(name) for name, _ in named], [*left]
     there = {part for part, _ in parts}
     if "train" not in there or len(there - {""}) < 2:
-        files = [UserFile(found[one], _bare(one, ending)) for one in used]
+        files = [UserFile(path, name) for name, path in named]
         return UserFiles(tuple(files), tuple(left))
     files, test = [], "test" if "test" in there else "val"
-    for name, (part, rest) in zip(used, parts, strict=True):
+    for (_, path), (part, rest) in zip(named, parts, strict=True):
         if part in ("train", test):
-            files.append(UserFile(found[name], rest, part == test))
+            files.append(UserFile(path, rest, part == test))
         else:
-            left.append(str(name))
+            left.append(str(path.relative_to(folder)))
     return UserFiles(tuple(files), tuple(left))
 
 
