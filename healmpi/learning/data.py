@@ -1,15 +1,14 @@
 """The interface of data sets, and functions that split, scale and check them. Uses only numpy.
 
-Samples stay in the type in which they are stored. Every rank loads the whole data set but trains on
-a small part of it, so only `Dataset.scaled` creates floats. Samples may also be read only when they
-are needed (lazy_rows.py); their targets are always in memory.
+Samples stay in the type in which they are stored; only `Dataset.scaled` creates floats. They may
+also be read only when they are needed (lazy_rows.py), as may targets that are tokens.
 """
 
 from __future__ import annotations
 
 import math
 import os.path
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
@@ -17,9 +16,9 @@ from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
 import numpy as np
 
 from healmpi import streams
-from healmpi.learning import census, uncorrected_data
+from healmpi.learning import census, lazy_rows, uncorrected_data
 from healmpi.learning.census import Census, Sites
-from healmpi.learning.lazy_rows import LazyRows, Samples, blocks, selected
+from healmpi.learning.lazy_rows import FixedRows, LazyRows, Samples, blocks, may_vary, selected
 from healmpi.learning.peers import ALONE, Peers
 from healmpi.learning.splits.windows import Parts, refuse_windows, split_windows
 from healmpi.learning.targets import CLASSES, IGNORED
@@ -129,6 +128,10 @@ class Data:
         """A rough number of training samples, without loading them. Used to estimate costs."""
         return 10_000
 
+    def test_samples(self) -> int:
+        """The most test samples that are scored unless `data.test_samples` is set; 0: all."""
+        return 0
+
 
 @dataclass(frozen=True, slots=True)
 class Dataset:
@@ -139,7 +142,7 @@ class Dataset:
       [samples, features]; LazyRows can stand for these arrays
     - train_y, test_y: targets, as the task needs them (targets.py): classes, int64 [samples] with
       0 <= y < classes; tokens, int64 [samples, positions], with IGNORED where none counts; or
-      numbers, float32 [samples, ...]
+      numbers, float32 [samples, ...]; FixedRows can stand for tokens, and for the extras
     - classes: number of classes, or of different tokens; 0: the targets are numbers
     - input_shape: shape of a scaled sample, for example (57,) or (1, 28, 28)
     - mean, std: float32, scalars for images, else [features]; computed from the training samples;
@@ -219,7 +222,9 @@ class Dataset:
                 if not np.isfinite(y).all():
                     raise ValueError(f"all values of {part}_y must be finite numbers")
                 continue
-            if y.ndim == 2 and y.min() == IGNORED and not len(y := y[y != IGNORED]):
+            if isinstance(y, FixedRows) and y.known is not None:
+                continue  # a share of targets that were checked
+            if y.ndim == 2 and y.min() == IGNORED and not len(y := _counting_extremes(y)):
                 raise ValueError(f"{part}_y must have a target that is not {IGNORED}")
             if y.min() < 0 or y.max() >= self.classes:
                 allowed = (
@@ -241,7 +246,8 @@ class Dataset:
             if name not in EXTRAS or not self.has_tokens:
                 raise ValueError(f"only tokens have extras, and only {EXTRAS}; there is {name!r}")
             for part, x, extras in parts:
-                one = np.asarray(extras.get(name, ()))
+                one: Any = extras.get(name, ())
+                one = one if isinstance(one, FixedRows) else np.asarray(one)
                 if one.shape != x.shape or one.dtype.kind not in "biu" or one.min(initial=0) < 0:
                     allowed = f"whole numbers from 0 in the shape of {part}_x, {x.shape}"
                     raise ValueError(f"{part}_extras must have {name!r}: {allowed}")
@@ -264,9 +270,9 @@ class Dataset:
         return isinstance(self.train_x, LazyRows)
 
     @property
-    def has_lazy_part(self) -> bool:
-        """Whether the training samples or the test samples are lazy."""
-        return self.is_lazy or isinstance(self.test_x, LazyRows)
+    def may_vary(self) -> bool:
+        """Whether the training or the test samples may differ from read to read."""
+        return may_vary(self.train_x) or may_vary(self.test_x)
 
     @property
     def has_tokens(self) -> bool:
@@ -349,9 +355,9 @@ class Dataset:
         return replace(
             self,
             test_x=selected(self.test_x, rows),
-            test_y=self.test_y[rows],
+            test_y=selected(self.test_y, rows),
             test_owners=None if self.test_owners is None else self.test_owners[rows],
-            test_extras={name: one[rows] for name, one in self.test_extras.items()},
+            test_extras={name: selected(one, rows) for name, one in self.test_extras.items()},
             census=self.census and self.census.tested_on(self.test_y[rows]),
         )
 
@@ -407,6 +413,16 @@ class Dataset:
             if self.labels:
                 what += f": {_listed([label[:_LONGEST_LABEL] for label in self.labels])}"
         return _line(f"{self.name}: {count} samples of {what}", source)
+
+
+def _counting_extremes(y: np.ndarray) -> np.ndarray:
+    """Some of the targets other than IGNORED, among them the least and the largest."""
+
+    def of_block(block: np.ndarray) -> np.ndarray:
+        found = block[block != IGNORED]
+        return np.array([found.min(), found.max()]) if len(found) else found
+
+    return lazy_rows.gathered(of_block, y)
 
 
 def summary(
@@ -502,10 +518,13 @@ def split(
             train, test = _at_random(order, test_fraction, owners)
         else:
             train, test = parts.train, parts.test
-    samples = selected(x, train), y[train], selected(x, test), y[test]
+    samples = selected(x, train), selected(y, train), selected(x, test), selected(y, test)
     owned = None if owners is None else Owned(owner_names, owners[train], owners[test], sites)
     found = dataset(name, *samples, classes, labels, source, owned, measures)
-    more = [{name: one[rows] for name, one in (extras or {}).items()} for rows in (train, test)]
+    more = [
+        {name: selected(one, rows) for name, one in (extras or {}).items()}
+        for rows in (train, test)
+    ]
     return replace(
         found,
         train_extras=more[0],
@@ -589,7 +608,7 @@ def dataset(
 ) -> Dataset:
     """Create a data set from its two parts. The arguments are those of Dataset and `split`.
 
-    Lazy samples are not read, so they are scaled only after `Dataset.with_scaling`.
+    Lazy samples that may vary are not read, so they are scaled only after `Dataset.with_scaling`.
     """
     shape = (1, *train_x.shape[1:]) if train_x.ndim == 3 else train_x.shape[1:]
     parts = train_x, train_y, test_x, test_y
@@ -607,7 +626,7 @@ def dataset(
             peers, names, classes * has_classes, (train_y, owners), (test_y, others)
         )
         data = Dataset(*known, owners, names, others, sites=owned.sites, census=counts)
-    is_read = train_x.dtype != np.int64 and not isinstance(train_x, LazyRows)
+    is_read = train_x.dtype != np.int64 and not may_vary(train_x)
     return data.with_scaling() if is_read and measures else data
 
 
@@ -640,8 +659,20 @@ def _row_mean(
     x: Samples, term: Callable[[np.ndarray], np.ndarray], per_feature: bool
 ) -> np.ndarray:
     total = np.zeros(math.prod(x.shape[1:]))
-    for rows in blocks(x, _ROWS_AT_ONCE):
-        total += term(rows.reshape(len(rows), -1).astype(np.float64)).sum(axis=0)
+    step = max(1, lazy_rows.BLOCK_VALUES // len(total))
+    groups: Iterable[Samples] = (
+        blocks(x, _ROWS_AT_ONCE)
+        if may_vary(x)
+        else (selected(x, slice(at, at + _ROWS_AT_ONCE)) for at in range(0, len(x), _ROWS_AT_ONCE))
+    )
+    for group in groups:
+        part = np.zeros(len(total))
+        for rows in blocks(group, step):
+            terms = term(rows.reshape(len(rows), -1).astype(np.float64))
+            # numpy adds row after row, so the blocks of a group do not change the bits of its sum.
+            terms[0] += part
+            part = terms.sum(axis=0)
+        total += part
     total /= len(x)
     return total if per_feature else np.asarray(total.mean())
 

@@ -11,7 +11,7 @@ import math
 import mmap
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, TypeVar
 
 import numpy as np
 from numpy.lib.mixins import NDArrayOperatorsMixin
@@ -23,6 +23,11 @@ BLOCK_VALUES = 2**21
 
 MOST_HELD_VALUES = 2**26
 """Largest number of values that are read at once for work that cannot be done by blocks."""
+
+_CACHED_VALUES = 2**17
+"""Number of values that fit into the processor's cache, where several steps on them are fastest."""
+
+Value = TypeVar("Value")
 
 LEAST_MAPPED_BYTES = 2**24
 """Smaller data are read into memory, where learners are faster."""
@@ -36,12 +41,12 @@ class LazyRows:
     that none of them reads all samples by accident.
 
     - source: returns a new array with the samples that have these indices, int64 [samples]
-    - indices: int64 [samples], the index of each row in the source
+    - indices: int64 [samples] or a range, the index of each row in the source
     - sample_shape, dtype: of the samples that the source returns
     """
 
     source: Callable[[np.ndarray], np.ndarray]
-    indices: np.ndarray
+    indices: np.ndarray | range
     sample_shape: tuple[int, ...]
     dtype: np.dtype[Any]
 
@@ -69,9 +74,24 @@ class LazyRows:
     def __getitem__(self, rows: int | slice | np.ndarray) -> np.ndarray:
         return self.read(np.array([rows]), 0)[0] if isinstance(rows, int) else self.read(rows, 0)
 
+    def in_source(self, rows: slice | np.ndarray) -> np.ndarray:
+        """The indices of some rows in the source."""
+        every = self.indices
+        if not isinstance(every, range):
+            return every[rows]
+        if isinstance(rows, slice):
+            return np.arange(every[rows].start, every[rows].stop, every[rows].step)
+        rows = np.asarray(rows)
+        rows = np.flatnonzero(rows) if rows.dtype == bool else rows.astype(np.int64, copy=False)
+        least, most = rows.min(initial=0), rows.max(initial=-1)
+        if least < -len(every) or most >= len(every):
+            raise IndexError(f"the rows {least} to {most} are not all among {len(every)} samples")
+        rows = rows % len(every) if least < 0 else rows
+        return rows if every == range(len(every)) else every.start + every.step * rows
+
     def read(self, rows: slice | np.ndarray, seed: int) -> np.ndarray:
         """Some samples, as a new array. seed: of the global generators, 0 to 2^63 - 1."""
-        if not len(indices := self.indices[rows]):
+        if not len(indices := self.in_source(rows)):
             return np.empty((0, *self.sample_shape), self.dtype)
         with global_generators.isolated():
             global_generators.seed_all(seed)
@@ -91,7 +111,8 @@ class LazyRows:
 
     def part(self, rows: slice | np.ndarray) -> LazyRows:
         """Some of the samples, without reading them."""
-        return type(self)(self.source, self.indices[rows], self.sample_shape, self.dtype)
+        indices = self.indices[rows] if isinstance(rows, slice) else self.in_source(rows)
+        return type(self)(self.source, indices, self.sample_shape, self.dtype)
 
 
 @dataclass(frozen=True, eq=False)
@@ -106,7 +127,10 @@ class FixedRows(LazyRows, NDArrayOperatorsMixin):
     known: np.ndarray | None = None
 
     def read(self, rows: slice | np.ndarray, seed: int) -> np.ndarray:
-        return self.source(self.indices[rows])
+        indices = self.in_source(rows)
+        return (
+            self.source(indices) if len(indices) else np.empty((0, *self.sample_shape), self.dtype)
+        )
 
     def __getitem__(self, key: Any) -> np.ndarray:
         rows, *rest = key if isinstance(key, tuple) else (key,)
@@ -115,8 +139,7 @@ class FixedRows(LazyRows, NDArrayOperatorsMixin):
         if not rest and (isinstance(rows, slice) or np.ndim(rows) == 1):
             return self.read(rows, 0)
         if isinstance(rows, slice) and all(isinstance(one, int | slice) for one in rest):
-            every, x = (slice(None), *rest), self.part(rows)
-            return np.concatenate([x[:0][every], *(one[every].copy() for one in blocks(x, len(x)))])
+            return gathered(lambda block: block[(slice(None), *rest)], self.part(rows))
         return self[:][key]
 
     def __array__(self, dtype: Any = None, copy: Any = None) -> np.ndarray:
@@ -137,12 +160,12 @@ class FixedRows(LazyRows, NDArrayOperatorsMixin):
         return self.extremes[1:]
 
     def min(self, *arguments: Any, **named: Any) -> Any:
-        """As for an array. Without arguments it goes by blocks, once."""
-        return self[:].min(*arguments, **named) if arguments or named else self.extremes.min()
+        """As for an array. The least of all values is sought by blocks, once."""
+        return (self[:] if arguments or "axis" in named else self.extremes).min(*arguments, **named)
 
     def max(self, *arguments: Any, **named: Any) -> Any:
-        """As for an array. Without arguments it goes by blocks, once."""
-        return self[:].max(*arguments, **named) if arguments or named else self.extremes.max()
+        """As for an array. The largest of all values is sought by blocks, once."""
+        return (self[:] if arguments or "axis" in named else self.extremes).max(*arguments, **named)
 
 
 Samples = np.ndarray | LazyRows
@@ -152,7 +175,7 @@ Samples = np.ndarray | LazyRows
 def fixed(array: np.ndarray) -> FixedRows:
     """The rows of an array, such as a memory map, which is not copied."""
     plain = np.asarray(array)
-    return FixedRows(plain.__getitem__, np.arange(len(plain)), plain.shape[1:], plain.dtype)
+    return FixedRows(plain.__getitem__, range(len(plain)), plain.shape[1:], plain.dtype)
 
 
 def unread(x: Any) -> Any:
@@ -165,7 +188,7 @@ def unread(x: Any) -> Any:
     return fixed(x) if isinstance(getattr(base, "obj", base), mmap.mmap) else x
 
 
-def is_drawn(x: Samples) -> bool:
+def may_vary(x: Samples) -> bool:
     """Whether samples are lazy and may differ from read to read."""
     return isinstance(x, LazyRows) and not isinstance(x, FixedRows)
 
@@ -181,10 +204,9 @@ def selected(x: Any, rows: slice | np.ndarray) -> Any:
 
 def extremes(x: Samples) -> np.ndarray:
     """The least and the largest value of each feature, as two samples."""
-    found = x[:1][[0, 0]]
-    for block in blocks(x, len(x)):
-        found[0] = np.minimum(found[0], block.min(axis=0))
-        found[1] = np.maximum(found[1], block.max(axis=0))
+    found = x[:1].repeat(2, axis=0)
+    for least, most in by_blocks(lambda block: (block.min(axis=0), block.max(axis=0)), x):
+        found[0], found[1] = np.minimum(found[0], least), np.maximum(found[1], most)
     return found
 
 
@@ -202,9 +224,33 @@ def blocks(x: Samples, rows: int) -> Iterator[np.ndarray]:
         yield x.read(part, first) if isinstance(x, LazyRows) else x[part]
 
 
+def rowwise(change: Callable[..., np.ndarray], *parts: Any) -> Any:
+    """What a function makes of arrays or FixedRows of one length; it treats each row by itself."""
+    if not any(isinstance(x, LazyRows) for x in parts):
+        return change(*parts)
+    like = change(*(x[:1] for x in parts))
+
+    def source(rows: np.ndarray) -> np.ndarray:
+        return change(*(x[rows] for x in parts))
+
+    return FixedRows(source, range(len(parts[0])), like.shape[1:], like.dtype)
+
+
+def by_blocks(work: Callable[..., Value], *parts: Any) -> Iterator[Value]:
+    """The result of a function for each block of rows of arrays or lazy rows of one length."""
+    step = max(1, _CACHED_VALUES // max(1, *(math.prod(x.shape[1:]) for x in parts)))
+    for first in range(0, max(1, len(parts[0])), step):
+        yield work(*(x[first : first + step] for x in parts))
+
+
+def gathered(work: Callable[..., np.ndarray], *parts: Any) -> np.ndarray:
+    """The results of `by_blocks` as one array."""
+    return np.concatenate([*by_blocks(lambda *block: work(*block).copy(), *parts)])
+
+
 def can_be_held(*parts: Samples) -> bool:
     """Whether these samples may be read at once: fixed ones always, other lazy ones if few."""
-    return sum(x.size for x in parts if is_drawn(x)) <= MOST_HELD_VALUES
+    return sum(x.size for x in parts if may_vary(x)) <= MOST_HELD_VALUES
 
 
 def joined(parts: Sequence[Samples]) -> Samples:
@@ -223,9 +269,9 @@ def joined(parts: Sequence[Samples]) -> Samples:
         for place in np.unique(places):
             x, rows = parts[place], indices[places == place] - firsts[place]
             found[places == place] = (
-                x.source(x.indices[rows]) if isinstance(x, LazyRows) else x[rows]
+                x.source(x.in_source(rows)) if isinstance(x, LazyRows) else x[rows]
             )
         return found
 
-    kind = LazyRows if any(map(is_drawn, parts)) else FixedRows
-    return kind(source, np.arange(firsts[-1]), shape, dtype)
+    kind = LazyRows if any(map(may_vary, parts)) else FixedRows
+    return kind(source, range(firsts[-1]), shape, dtype)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import math
 import re
 import resource
@@ -9,8 +10,14 @@ from pathlib import Path
 
 _GROUPS = Path("/sys/fs/cgroup")
 
+_NEGLIGIBLE_BYTES = 2**24
+
 _FAILED = re.compile(r"can't allocate memory|not enough memory|out of memory|bad_alloc", re.I)
 """What torch says in a RuntimeError."""
+
+
+class Foreseen(MemoryError):
+    """A lack of memory that was found before anything was allocated."""
 
 
 def available_bytes() -> float:
@@ -25,10 +32,16 @@ def available_bytes() -> float:
     return max(0, min(found))
 
 
+def require(count: float, what: str) -> None:
+    """Raise MemoryError unless so many bytes are available, before the system kills the process."""
+    if count > _NEGLIGIBLE_BYTES and count > (available := available_bytes()):
+        raise Foreseen(f"{what} would take {_text_of(count)}, but {_text_of(available)} are free")
+
+
 def is_lack(error: BaseException | None) -> bool:
     """Whether an error, or one that caused it, says that memory could not be allocated."""
     while error is not None:
-        if isinstance(error, MemoryError):
+        if isinstance(error, MemoryError) or getattr(error, "errno", 0) == errno.ENOMEM:
             return True
         if isinstance(error, RuntimeError) and _FAILED.search(str(error)):
             return True
@@ -36,7 +49,7 @@ def is_lack(error: BaseException | None) -> bool:
     return False
 
 
-def size_text(count: float) -> str:
+def _text_of(count: float) -> str:
     """A number of bytes for a message."""
     return f"{count / 1e9:.1f} GB" if count >= 1e9 else f"{count / 1e6:.0f} MB"
 

@@ -1,4 +1,5 @@
-"""Reads a data set from an npz file, as numpy.savez and numpy.savez_compressed write it.
+"""Reads a data set from an npz file, as numpy.savez and numpy.savez_compressed write it,
+or from npy files with the names of the arrays (npy_files.py).
 
     x, y                               all samples; a random part becomes the test set. Also X and
                                        Y, images and labels, data and target ...
@@ -11,13 +12,13 @@ can come with it (npz_texts.py). The array of samples has the shape
 [samples, features], [samples, rows, columns] or [samples, channels, rows, columns]; the channels
 may also come last. Images of type uint8 keep their type, tokens become int64, and everything else
 becomes float32. Labels are whole numbers, texts or booleans, one per sample, or one-hot. Pickled
-objects are never loaded, so a file cannot run code.
+objects are never loaded, so a file cannot run code. Large samples stay on disk unless they are
+compressed.
 """
 
 from __future__ import annotations
 
 import functools
-import re
 import zipfile
 import zlib
 from collections.abc import Mapping, Sequence
@@ -40,9 +41,11 @@ from healmpi.learning.data import (
     split,
     test_fraction_option,
 )
-from healmpi.learning.datasets import npz_texts
-from healmpi.learning.datasets.csv import dialect
+from healmpi.learning.datasets import array_files, npy_files, npz_texts
+from healmpi.learning.datasets.array_files import NPY, Arrays
+from healmpi.learning.datasets.array_names import LABELS, SAMPLES, TOKEN_IDS, by_part
 from healmpi.learning.datasets.npz_texts import Part
+from healmpi.learning.datasets.other_formats.advice import what_is
 from healmpi.learning.datasets.user_files import (
     UserData,
     UserFiles,
@@ -52,29 +55,17 @@ from healmpi.learning.datasets.user_files import (
     in_order,
     owner_option,
 )
-from healmpi.learning.lazy_rows import LazyRows, Samples
+from healmpi.learning.lazy_rows import FixedRows, LazyRows, Samples
 from healmpi.learning.targets import FLAGS, IGNORED, NUMBERS, TOKENS
+from healmpi.machine import memory
+from healmpi.plugins.finding import path_of
 from healmpi.settings import Section, UsageError, option, plural
-
-SAMPLES = (
-    *("x", "data", "image", "images", "feature", "features"),
-    *("input", "inputs", "sample", "samples"),
-)
-TOKEN_IDS = ("token", "tokens", "input_ids")
-LABELS = ("y", "label", "labels", "target", "targets", "class", "classes")
-"""Names of arrays, in lower case. Upper case is accepted as well."""
-
-PARTS = {"": "", "train": "train", "training": "train", "test": "test", "testing": "test"}
-PARTS |= dict.fromkeys(("val", "valid", "validation", "dev"), "val")
-"""Prefixes and suffixes of these names, and the part that they refer to."""
-
-_PART = "|".join(filter(None, PARTS))
-_NAME = re.compile(
-    rf"(?P<before>{_PART})?_?(?P<what>{'|'.join((*SAMPLES, *TOKEN_IDS, *LABELS, *EXTRAS))})_?(?P<behind>{_PART})?"
-)
 
 FIRST, LAST = "first", "last"
 _CHANNELS = (1, 3, 4)  # usual numbers of channels
+
+_MOST_MAPS = 256
+"""A file with less than this part of a folder's bytes is read, since each map keeps a file open."""
 
 _UNREADABLE = (OSError, EOFError, ValueError, RuntimeError, zipfile.BadZipFile, zlib.error)
 
@@ -111,7 +102,7 @@ class Read(NamedTuple):
 
 
 class Npz(UserData):
-    """Custom arrays in an npz file."""
+    """Custom arrays in an npz file, or in npy files."""
 
     @dataclass(frozen=True, slots=True)
     class Settings(Section):
@@ -139,9 +130,25 @@ class Npz(UserData):
 
     name: ClassVar[str] = "npz"
     suffixes: ClassVar[tuple[str, ...]] = (".npz", ".npy")
-    endings = (".npz",)
+    endings = (".npz", NPY)
     images: ClassVar[bool] = True
     settings: Settings
+
+    def found(self) -> UserFiles:
+        """The files. Of the npy files that belong together, one stands for all."""
+        found = super().found()
+        if self.settings.folder and npy_files.is_npy(found.files[0].path):
+            return npy_files.in_folder(path_of(self.settings.folder), found)
+        return found
+
+    def files(self) -> tuple[Path, ...]:
+        return tuple(path for one in self.found().files for path in self._paths(one.path).values())
+
+    def _paths(self, path: Path) -> dict[str, Path]:
+        """The npy files that a file stands for, by the names of their arrays; else the file."""
+        if not npy_files.is_npy(path) or (path.is_file() and array_files.is_archive(path)):
+            return {"": path}
+        return npy_files.beside(path, str(self.settings.owner))
 
     def load(self, seed: int) -> Dataset:
         """Load the samples: uint8 images keep their type, tokens become int64, the rest float32."""
@@ -168,7 +175,7 @@ class Npz(UserData):
             y, labels = self._classes(pairs, y)
         x, classes = [part.x for part in parts], len(labels)
         if self.wanted == TOKENS:
-            classes = 1 + max(int(one[:].max()) for one in (*x, *y))
+            classes = 1 + max(int(_whole(one).max()) for one in (*x, *y))
 
         said = f"samples: {' and '.join(pair.x for pair in pairs)}"
         said += f", with {', '.join(pairs[0].extras)}" if are_texts and pairs[0].extras else ""
@@ -206,15 +213,20 @@ class Npz(UserData):
         Returns the array names for each part, the arrays by name, and the names of unused arrays
         and files.
         """
+        paths = [self._paths(one.path) for one in found.files]
+        sizes = [sum(path.stat().st_size for path in one.values()) for one in paths]
+        # A class that changes what `load` returns may rely on arrays.
+        is_large = sum(sizes) >= lazy_rows.LEAST_MAPPED_BYTES and type(self).load is Npz.load
+        maps = [is_large and size * _MOST_MAPS >= sum(sizes) for size in sizes]
         if not self.settings.folder:
-            return self._read_file(found.files[0].path, labels_only)
+            return self._read_file(paths[0], labels_only, maps[0])
         if found.owners and self.settings.owner != "":
             allowed = "the folder already has one file per owner; leave this option empty"
             raise self.settings.refusal("owner", allowed)
         parts: dict[int, list[dict[str, np.ndarray]]] = {}
         left = dict.fromkeys(found.left)
-        for one in found.files:
-            pairs, arrays, others = self._read_file(one.path, labels_only)
+        for one, its_paths, is_mapped in zip(found.files, paths, maps, strict=True):
+            pairs, arrays, others = self._read_file(its_paths, labels_only, is_mapped)
             left |= dict.fromkeys(others)
             is_one = one.is_test is None or len(pairs) == 1
             self.require(is_one, f"expected training or test samples in {one.path.name}, not both")
@@ -231,41 +243,60 @@ class Npz(UserData):
                     "expected arrays of the same type and shape in all files; those in "
                     f"{one.path.name} differ from those in {found.files[0].path.name}",
                 )
-        named, joined = [], dict[str, np.ndarray]()
+        named, joined = [], dict[str, Any]()
         for place, part in sorted(parts.items()):
             names = {name: f"{name} (test)" if place else name for name in part[0]}
             named.append(Names(**names))
-            joined |= {names[name]: np.concatenate([own[name] for own in part]) for name in names}
+            joined |= {names[name]: lazy_rows.joined([own[name] for own in part]) for name in names}
         return named, joined, [*left]
 
     def _read_file(
-        self, path: Path, labels_only: bool
+        self, paths: Mapping[str, Path], labels_only: bool, is_mapped: bool
     ) -> tuple[list[Names], dict[str, np.ndarray], list[str]]:
-        """Read the arrays of one file. The result has the same form as that of `_read`."""
-        if not zipfile.is_zipfile(path):
+        """Read the arrays of one file. The result has the same form as that of `_read`.
+
+        - paths: as `_paths` returns them
+        - is_mapped: whether samples, and tokens to predict, stay on disk if they can
+        """
+        for name, path in paths.items():
             with path.open("rb") as raw:
                 begin = raw.read(64)
-            what = dialect.what_begins_with(begin) or "in a different format"
-            if begin.startswith(b"\x93NUMPY"):
-                what = "a single array from numpy.save; save samples and labels with "
-                what += "numpy.savez(FILE, x=..., y=...)"
-            raise self.refused(f"expected an npz file written by numpy.savez; this is {what}")
+            is_single = begin.startswith(array_files.MAGIC)
+            if not (is_single if name else zipfile.is_zipfile(path)):
+                what = what_is(path) or "in a different format"
+                if is_single:
+                    what = f"a single array from numpy.save; give its name the ending {NPY}"
+                if name:
+                    raise self.refused(f"expected a file from numpy.save; {path.name} is {what}")
+                raise self.refused(f"expected an npz file written by numpy.savez; this is {what}")
         try:
-            with np.load(path, allow_pickle=False) as stored:
-                names = [name for name in stored.files if name not in map(str, self.settings.drop)]
-                pairs = self._positional(stored, names) or self._pairs(names)
+            with array_files.opened(paths) as stored:
+                names = [name for name in stored.names if name not in map(str, self.settings.drop)]
+                pairs = self._positional(stored, names) or self._pairs(names, "" not in paths)
                 pairs = self._with_extras(self._with_owners(pairs, names), names)
                 used = [name for pair in pairs for name in (pair[1:2] if labels_only else pair)]
-                arrays = {name: self._array(stored, name) for name in used if name}
-                return pairs, arrays, [name for name in stored.files if name not in used]
+                large = {name for pair in pairs for name in (pair.x, *pair.extras.values())}
+                large |= {pair.y for pair in pairs if self.wanted == TOKENS}
+                # Splitting the samples copies them.
+                copies = 2 if len(pairs) == 1 and not labels_only else 1
+                arrays: dict[str, Any] = {}
+                for name in filter(None, dict.fromkeys(used)):
+                    found = None
+                    if is_mapped and name in large and (header := stored.header(name)):
+                        found = stored.mapped(name, header, verify=not labels_only)
+                    if found is None or found.ndim < 2:
+                        arrays[name] = self._array(stored, name, copies)
+                    else:
+                        arrays[name] = lazy_rows.fixed(found)
+                return pairs, arrays, [name for name in stored.names if name not in used]
         except UsageError:
             raise
         except _UNREADABLE as error:
             raise self.refused(f"expected a readable, complete file ({error})") from error
 
-    def _pairs(self, found: Sequence[str]) -> list[Names]:
-        samples = _by_part(found, SAMPLES) or _by_part(found, TOKEN_IDS)
-        labels = _by_part(found, LABELS)
+    def _pairs(self, found: Sequence[str], are_files: bool) -> list[Names]:
+        samples = by_part(found, SAMPLES) or by_part(found, TOKEN_IDS)
+        labels = by_part(found, LABELS)
         if self.wanted == TOKENS and not labels:
             labels = samples
         several = [names for one in (samples, labels) for names in one.values() if len(names) > 1]
@@ -280,6 +311,11 @@ class Npz(UserData):
             raise self.settings.refusal("drop", allowed)
         pairs = {part: Names(samples[part][0], labels[part][0]) for part in parts}
         main = pairs.get("") or pairs.get("train")
+        if main is None and are_files:
+            raise self.refused(
+                "expected samples and labels, as in x.npy with y.npy beside it, or x_train.npy with "
+                "y_train.npy; a single array is enough only for task.name = 'next-token'"
+            )
         if main is None:
             raise self.refused(
                 "expected arrays named (x, y), (images, labels), (data, target) or (x_train, "
@@ -288,17 +324,25 @@ class Npz(UserData):
         other = pairs.get("test") or pairs.get("val")
         return [main, other] if other else [main]
 
-    def _positional(self, stored: Mapping[str, np.ndarray], names: Sequence[str]) -> list[Names]:
+    def _positional(self, stored: Arrays, names: Sequence[str]) -> list[Names]:
         """If the only arrays are arr_0 and arr_1, the one with more axes contains the samples."""
         if sorted(names) != ["arr_0", "arr_1"]:
             return []
-        y, x = sorted(["arr_1", "arr_0"], key=lambda name: self._array(stored, name).ndim)
+        y, x = sorted(
+            ["arr_1", "arr_0"],
+            key=lambda name: len((stored.header(name) or self._array(stored, name, 1)).shape),
+        )
         return [Names(x, y)]
 
-    def _array(self, stored: Mapping[str, np.ndarray], name: str) -> np.ndarray:
+    def _array(self, stored: Arrays, name: str, copies: int) -> np.ndarray:
+        """An array in memory. copies: how often it will be there, at least."""
+        if header := stored.header(name):
+            memory.require(copies * header.nbytes, f"the array {name}")
         try:
-            array = stored[name]
+            array = stored.read(name)
         except ValueError as error:
+            if header:
+                raise
             how = "save texts with array.astype(str), and numbers as numbers"
             raise self.refused(f"{name} cannot be read without pickle ({error}); {how}") from error
         if not isinstance(array, np.ndarray) or array.dtype.kind not in "buifUS":
@@ -325,9 +369,9 @@ class Npz(UserData):
         """Add the names of the arrays that come with tokens to each pair."""
         pairs = [*pairs]
         for kind in EXTRAS:
-            named = _by_part(found, (kind,))
+            named = by_part(found, (kind,))
             for place, pair in enumerate(pairs):
-                part = next(iter(_by_part([pair.x], (*SAMPLES, *TOKEN_IDS))), "")
+                part = next(iter(by_part([pair.x], (*SAMPLES, *TOKEN_IDS))), "")
                 # The training part can do without its name.
                 others = () if place else ("", "train")
                 names = next((named[one] for one in (part, *others) if one in named), [""])
@@ -395,7 +439,7 @@ class Npz(UserData):
         )
 
     def _are_tokens(self, pairs: Sequence[Names], x: Sequence[Samples]) -> bool:
-        tokens = self.keeps_tokens or bool(_by_part([pairs[0].x], TOKEN_IDS))
+        tokens = self.keeps_tokens or bool(by_part([pairs[0].x], TOKEN_IDS))
         return tokens and x[0].ndim == 2 and all(part.dtype.kind in "iu" for part in x)
 
     def _extras(
@@ -441,10 +485,7 @@ class Npz(UserData):
         if self._are_tokens(pairs, x):
             as_tokens = functools.partial(np.ascontiguousarray, dtype=np.int64)
             return [lazy_rows.changed(part, as_tokens) for part in x], 0.0
-        found = [
-            lazy_rows.changed(part, functools.partial(self._floats, pair.x))
-            for pair, part in zip(pairs, x, strict=True)
-        ]
+        found = [self._float_rows(pair.x, part) for pair, part in zip(pairs, x, strict=True)]
         is_precise = x[0].dtype != np.float32 and x[0].dtype.itemsize >= 4
         if x[0].ndim == 2 and is_precise and not self.unscaled:
             taken = origins(_extremes(x[0]) if isinstance(x[0], LazyRows) else x[0].astype(float))
@@ -453,13 +494,24 @@ class Npz(UserData):
             return found, taken
         return found, 0.0
 
-    def _floats(self, name: str, x: np.ndarray) -> np.ndarray:
+    def _float_rows(self, name: str, x: Samples) -> Samples:
+        """Samples as float32. Those of a map are checked now, others when they are read."""
+        if not isinstance(x, FixedRows):
+            return lazy_rows.changed(x, functools.partial(self._floats, name))
+        first = 0
+        for block in lazy_rows.blocks(x, len(x)) if x.dtype.kind == "f" else ():
+            first += len(self._floats(name, block, first))
+        return x.mapped(functools.partial(np.ascontiguousarray, dtype=np.float32))
+
+    def _floats(self, name: str, x: np.ndarray, first: int = 0) -> np.ndarray:
+        """Numbers as float32, which must be finite. first: the index of the first row."""
         with np.errstate(over="ignore"):
             values = np.ascontiguousarray(x, np.float32)
         if not np.isfinite(values).all():
             place = tuple(int(at) for at in np.argwhere(~np.isfinite(values))[0])
+            where = f"{name}{[first + place[0], *place[1:]]}"
             raise self.refused(
-                f"expected numbers that are finite in float32; {name}{list(place)} is {x[place]}"
+                f"expected numbers that are finite in float32; {where} is {x[place]}"
             )
         return values
 
@@ -481,7 +533,7 @@ class Npz(UserData):
             return parts, 0
         if self.wanted == TOKENS:
             parts = self._next_tokens(pairs, parts)
-            kept = [np.any(part.y != IGNORED, axis=1) for part in parts]
+            kept = [npz_texts.has_target(part.y) for part in parts]
         else:
             kept = npz_texts.has_class([part.y for part in parts], are_texts)
         if not all(map(np.all, kept)) and uncorrected_data.tolerates(
@@ -568,6 +620,11 @@ class Npz(UserData):
         return parts, names
 
 
+def _whole(x: Any) -> Any:
+    """Samples that have the methods of an array."""
+    return x[:] if lazy_rows.may_vary(x) else x
+
+
 def _channels_first(x: np.ndarray) -> np.ndarray:
     return np.ascontiguousarray(np.moveaxis(x, -1, 1))
 
@@ -584,7 +641,7 @@ def _extremes(x: LazyRows) -> np.ndarray:
     """All that `origins` needs of each feature: its least, largest and worst rounded value."""
     found = np.zeros((0, x.shape[1]))
     for block in lazy_rows.blocks(x, len(x)):
-        both = np.concatenate([found, block])
+        both = np.concatenate([found, block], dtype=np.float64)
         worst = np.abs(both.astype(np.float32) - both).argmax(axis=0)
         found = np.stack([both.min(axis=0), both.max(axis=0), both[worst, range(len(worst))]])
     return found
@@ -593,16 +650,3 @@ def _extremes(x: LazyRows) -> np.ndarray:
 def _type(array: np.ndarray) -> object:
     """Type and shape of an array's entries. Strings of any length count as one type."""
     return array.dtype.kind if array.dtype.kind in "US" else array.dtype, array.shape[1:]
-
-
-def _by_part(found: Sequence[str], words: Sequence[str]) -> dict[str, list[str]]:
-    """The arrays whose name contains one of `words`, by part.
-
-    The rest of the name determines the part.
-    """
-    parts: dict[str, list[str]] = {}
-    for name in found:
-        match = _NAME.fullmatch(name.lower())
-        if match and match["what"] in words and not (match["before"] and match["behind"]):
-            parts.setdefault(PARTS[match["before"] or match["behind"] or ""], []).append(name)
-    return parts

@@ -13,6 +13,7 @@ import numpy as np
 
 from healmpi.learning import lazy_rows, padding
 from healmpi.learning.data import EXTRAS, MASK
+from healmpi.learning.lazy_rows import FixedRows, by_blocks, rowwise, selected
 from healmpi.learning.targets import IGNORED
 
 
@@ -32,9 +33,9 @@ class Part(NamedTuple):
         """The samples for which `kept` is true."""
         if kept.all():
             return self
-        extras = {name: one[kept] for name, one in self.extras.items()}
+        extras = {name: selected(one, kept) for name, one in self.extras.items()}
         owners = None if self.owners is None else self.owners[kept]
-        return Part(lazy_rows.selected(self.x, kept), self.y[kept], extras, owners)
+        return Part(selected(self.x, kept), selected(self.y, kept), extras, owners)
 
 
 def extra(kind: str, name: str, array: np.ndarray, tokens: np.ndarray) -> np.ndarray:
@@ -46,10 +47,11 @@ def extra(kind: str, name: str, array: np.ndarray, tokens: np.ndarray) -> np.nda
     most, allowed = (1, "0 or 1") if kind == MASK else (2**31 - 1, "whole numbers from 0")
     if array.dtype.kind in "US":
         raise ValueError(f"expected {allowed} in {name}; it is {array.dtype}")
-    values = array.astype(np.int8) if array.dtype == bool else array
-    if len(wrong := values[~((values >= 0) & (values <= most) & (values == np.floor(values)))]):
-        raise ValueError(f"expected {allowed} in {name}; it contains {wrong[0]}")
-    return array.astype(bool if kind == MASK else np.int32)
+    if array.dtype != bool:
+        for wrong in by_blocks(lambda v: v[~((v >= 0) & (v <= most) & (v == np.floor(v)))], array):
+            if len(wrong):
+                raise ValueError(f"expected {allowed} in {name}; it contains {wrong[0]}")
+    return rowwise(lambda values: values.astype(bool if kind == MASK else np.int32), array)
 
 
 def unused_note(names: Sequence[str]) -> str:
@@ -65,8 +67,8 @@ def unused_note(names: Sequence[str]) -> str:
 
 def masks_for(token: int, parts: list[np.ndarray]) -> list[np.ndarray]:
     """The attention masks of texts that are padded with a token, which may occur in them, too."""
-    side = padding.side_of(np.concatenate(parts), token, is_text_too=True) or padding.RIGHT
-    return [~padding.run_of(tokens == token, side) for tokens in parts]
+    side = padding.side_of(lazy_rows.joined(parts), token, is_text_too=True) or padding.RIGHT
+    return [padding.outside_run(tokens, token, side) for tokens in parts]
 
 
 def next_tokens(part: Part, x_name: str, y_name: str) -> Part:
@@ -74,11 +76,13 @@ def next_tokens(part: Part, x_name: str, y_name: str) -> Part:
 
     Labels that repeat the tokens, as Hugging Face writes them, are shifted by one position.
     """
-    tokens, labels = part.x[:], part.y
+    tokens, labels = part.x if isinstance(part.x, FixedRows) else part.x[:], part.y
     for name, array in ((x_name, tokens), (y_name, labels)):
         what = f"{array.dtype} with the shape {array.shape}"
         if array.dtype.kind in "iu" and array.ndim == 2:
-            if (array if array is tokens else array[array != IGNORED]).min(initial=0) >= 0:
+            if array.dtype.kind == "u" or array.min(initial=0) >= 0:
+                continue
+            if array is not tokens and all(by_blocks(_are_targets, array)):
                 continue
             what = f"negative in places (down to {array.min()})"
         raise ValueError(
@@ -90,15 +94,37 @@ def next_tokens(part: Part, x_name: str, y_name: str) -> Part:
             f"expected a next token for each position; {x_name} has the shape {tokens.shape} but "
             f"{y_name} has {labels.shape}"
         )
-    real = part.extras.get(MASK, np.ones(tokens.shape, bool))
-    labels = labels.astype(np.int64)
-    if not (tokens == labels)[real & (labels != IGNORED)].all():
+    real = part.extras.get(MASK, padding.unpadded(tokens))
+    is_repeated = labels is tokens or all(by_blocks(_repeat, labels, tokens, real))
+    labels = rowwise(lambda y: y.astype(np.int64), labels)
+    if not is_repeated:
         return part._replace(y=padding.without_padding(tokens, labels, real))
     if tokens.shape[1] < 2:
         raise ValueError(f"expected at least two tokens per sample; {x_name} has one")
-    targets = np.where(real[:, :-1] & real[:, 1:], labels[:, 1:], IGNORED)
-    extras = {name: one[:, :-1] for name, one in part.extras.items()}
-    return Part(tokens[:, :-1], targets, extras, part.owners)
+    targets = rowwise(lambda y: y[:, 1:], labels)
+    if MASK in part.extras:
+        targets = rowwise(lambda y, on: np.where(on[:, :-1] & on[:, 1:], y, IGNORED), targets, real)
+    extras = {name: rowwise(_without_last, one) for name, one in part.extras.items()}
+    return Part(rowwise(_without_last, tokens), targets, extras, part.owners)
+
+
+def _are_targets(labels: np.ndarray) -> bool:
+    return bool(((labels >= 0) | (labels == IGNORED)).all())
+
+
+def _repeat(labels: np.ndarray, tokens: np.ndarray, real: np.ndarray) -> bool:
+    return bool((tokens == labels)[real & (labels.astype(np.int64) != IGNORED)].all())
+
+
+def _without_last(rows: np.ndarray) -> np.ndarray:
+    return rows[:, :-1]
+
+
+def has_target(targets: np.ndarray) -> np.ndarray:
+    """Whether each text has a target that is not IGNORED: bool [samples]."""
+    if targets.min(initial=0) != IGNORED:
+        return np.ones(len(targets), bool)
+    return lazy_rows.gathered(lambda y: np.any(y != IGNORED, axis=1), targets)
 
 
 def has_class(labels: list[np.ndarray], are_texts: bool) -> list[np.ndarray]:

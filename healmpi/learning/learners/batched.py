@@ -86,12 +86,12 @@ class BatchedLearner(Learner):
         super().__init__(given, device.find(given.settings))
         dataset, shards, sizes = given.dataset, given.shards, [*given.sizes.values()]
         # The serial learner creates the initial models.
-        start = SerialLearner(given._replace(shards={}))
+        start = self._start = SerialLearner(given._replace(shards={}))
         self.size, self.places, self.model_hashes = start.size, start.places, start.model_hashes
         self.initial, self.newcomer = start.initial, start.newcomer  # type: ignore[method-assign]
 
         # The samples of all nodes are in one table, node by node, unless they are lazy.
-        is_held = shards and not dataset.is_lazy
+        is_held = shards and not self._reads_batches
         rows = np.concatenate(list(shards.values())) if is_held else np.empty(0, np.int64)
         self._table = _Table(dataset, dataset.train_x[rows], dataset.train_y[rows], self._device)
         firsts = itertools.accumulate((len(shard) for shard in shards.values()), initial=0)
@@ -109,6 +109,10 @@ class BatchedLearner(Learner):
         most = models_at_a_time(widths, self._batches.rows, self._device.type == "cpu")
         self._net = Perceptrons(widths, max(1, min(len(shards), most)), self._device)
         self._optimizer = Optimizer(given.settings, self._net)
+
+    def keep_share(self) -> None:
+        super().keep_share()
+        self._start.dataset = self._start._given_data = self.dataset
 
     def is_independent_of_batch(self) -> bool:
         """Whether a node's result has the same bits regardless of the nodes trained with it.
@@ -136,7 +140,7 @@ class BatchedLearner(Learner):
             cycle = job.cycle if self._settings.is_scheduled else 0
             shared = self._counts[job.node], job.correction is None, has_state, cycle
             groups.setdefault(shared, []).append(place)
-        if not self.dataset.is_lazy:
+        if not self._reads_batches:
             wanted = {(job.node, job.poison) for job in jobs if job.poison}
             self._poison(wanted - self._poisoned.keys())
         results: dict[int, TrainResult] = {}
@@ -197,7 +201,7 @@ class BatchedLearner(Learner):
         keys = streams.keys(
             self._seed, "batches", [(job.node, job.incarnation, job.cycle) for job in jobs]
         )
-        is_lazy = self.dataset.is_lazy
+        is_lazy = self._reads_batches
         shards = [(0, self.samples_of(job.node)) if is_lazy else self._rows_of(job) for job in jobs]
         passes = self._batches.passes(shards, batches, _NO_SAMPLE if is_lazy else self._table.count)
         total = torch.zeros(len(jobs), device=self._device)

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, TypeVar
 import numpy as np
 
 from healmpi import streams
-from healmpi.learning import lazy_rows
+from healmpi.learning import lazy_rows, share
 from healmpi.learning.data import Dataset
 from healmpi.learning.lazy_rows import LazyRows
 from healmpi.learning.poisoning import backdoor_test_set, poisoned_rows
@@ -37,6 +37,9 @@ A language model has one output for each token of its vocabulary, at each positi
 
 MOST_LAZY_INPUTS = 2**24
 """Largest number of values of lazy test samples that are read at a time, 64 MB."""
+
+MOST_HELD_BYTES = 2**26
+"""If a rank's share of mapped samples is no larger as tensors, it is read once and kept."""
 
 Value = TypeVar("Value")
 
@@ -159,6 +162,7 @@ class Learner:
         self.dataset, self.task, self._settings = given.dataset, given.task, given.settings
         self._seed, self._cycles, self._device = given.seed, given.cycles, device
         self._shards = dict(given.shards)
+        self._reads_batches = _reads_batches(self.dataset, sum(map(len, self._shards.values())))
         self.tested = self._class_sizes(self.dataset.test_y)
         # The data as the task has seen them; `dataset` may get the form that a network needs.
         self._given_data, self._own_tasks = given.dataset, dict[int, Task | None]()
@@ -178,6 +182,19 @@ class Learner:
         # The prefix must match OWN in results/scores.py.
         own = main._replace(name=f"own_{main.name}"[:LONGEST_SCORE_NAME])
         return (*self.task.scores, *([] if self.own_tests is None else [own]))
+
+    def keep_share(self) -> None:
+        """Forget the training samples that no node of this rank has, if they are in memory."""
+        if self.dataset.is_lazy or not self._shards:
+            return
+        rows = np.unique(np.concatenate([*self._shards.values()]))
+        if len(rows) == len(self.dataset.train_y):
+            return
+        for node in self.own_tests or ():
+            self._own_task(node)  # a custom task may look at all samples
+        is_same = self._given_data is self.dataset
+        self.dataset = share.with_only(self.dataset, rows)
+        self._given_data = self.dataset if is_same else share.with_only(self._given_data, rows)
 
     def samples_of(self, node: int) -> int:
         """Number of the node's training samples."""
@@ -223,8 +240,10 @@ class Learner:
         """
         data, rows = self.dataset, self._shards[job.node][places]
         assert isinstance(data.train_x, LazyRows)
-        seed = streams.whole(self._seed, "transforms", job.node, job.incarnation, job.cycle, step)
-        x = data.train_x.read(rows, seed)
+        place = job.node, job.incarnation, job.cycle, step
+        x = data.train_x.read(
+            rows, streams.whole(self._seed, "transforms", *place) if data.may_vary else 0
+        )
         return poisoned_rows(data, x, data.train_y[rows], job.poison, places)
 
     def train(self, jobs: Sequence[TrainJob]) -> list[TrainResult]:
@@ -295,18 +314,25 @@ class Learner:
         """
         if self.own_tests is None:
             return None
+        task, rows = self._own_task(node)
+        if task is None:
+            return float("nan")
+        x, y = (lazy_rows.selected(one, rows) for one in (self.dataset.test_x, self.dataset.test_y))
+        (found,) = self._evaluations([model], x, y, task)
+        return found.scores[0] if found.scores else found.accuracy
+
+    def _own_task(self, node: int) -> tuple[Task | None, np.ndarray]:
+        """The task that scores a node on its own test samples, and those that have a target."""
+        assert self.own_tests is not None
         rows, data = self.own_tests[node], self.dataset
-        if data.test_y.dtype == np.int64 and data.test_y.ndim == 2:
-            rows = rows[np.any(data.test_y[rows] != IGNORED, axis=1)]
+        if data.test_y.ndim == 2 and data.has_ignored:
+            own = lazy_rows.selected(data.test_y, rows)
+            rows = rows[lazy_rows.gathered(lambda y: np.any(y != IGNORED, axis=1), own)]
         if node not in self._own_tasks and len(rows):
             with global_generators.isolated():
                 global_generators.seed_all(1, False)
                 self._own_tasks[node] = self.task.for_own_tests(self._given_data, rows)
-        if (task := self._own_tasks.get(node)) is None:
-            return float("nan")
-        x = lazy_rows.selected(data.test_x, rows)
-        (found,) = self._evaluations([model], x, data.test_y[rows], task)
-        return found.scores[0] if found.scores else found.accuracy
+        return self._own_tasks.get(node), rows
 
     def _test_rows(self, x: lazy_rows.Samples, part: slice) -> np.ndarray:
         """Some test samples. Random transforms draw the same numbers in each evaluation."""
@@ -333,6 +359,13 @@ class Learner:
         raise NotImplementedError
 
 
+def _reads_batches(data: Dataset, count: int) -> bool:
+    """Whether each batch is read when it is needed. count: number of samples of the rank."""
+    # Tokens and their targets have 8 bytes each.
+    size = count * math.prod(data.train_x.shape[1:]) * (16 if data.has_tokens else 4)
+    return lazy_rows.may_vary(data.train_x) or (data.is_lazy and size > MOST_HELD_BYTES)
+
+
 def evaluation_batch(task: Task, data: Dataset) -> int:
     """Number of test samples that are evaluated at a time. It is the same on every rank."""
     outputs = math.prod(task.output_shape(data) or (1,))
@@ -341,7 +374,7 @@ def evaluation_batch(task: Task, data: Dataset) -> int:
 
 def read_at_a_time(data: Dataset) -> int:
     """Like `evaluation_batch`, for a network with few outputs."""
-    if not isinstance(data.test_x, LazyRows):
+    if not lazy_rows.may_vary(data.test_x):
         return EVALUATION_BATCH
     return max(1, min(EVALUATION_BATCH, MOST_LAZY_INPUTS // math.prod(data.input_shape)))
 

@@ -105,14 +105,14 @@ class SerialLearner(Learner):
         first = None
         if dataset.has_tokens:
             first = self._build(streams.whole(self._seed, "init common"))
-        if first is not None and dataset.has_lazy_part:
+        if first is not None and dataset.may_vary:
             check_lazy_tokens(model, first)
         elif first is not None:
             self._inputs = Inputs(dataset, model, first, uses_vmap=self.kind == "vmap")
             self._inputs.connect(first)
             self.dataset, self.remark = self._inputs.data, "; ".join(self._inputs.remarks)
-        self._has_ignored = self.dataset.has_ignored
-        held = () if dataset.is_lazy else self._shards
+        self._has_ignored, self._is_lazy = self.dataset.has_ignored, dataset.is_lazy
+        held = () if self._reads_batches else self._shards
         self._samples = {node: self._training_samples(node) for node in held}
         # Shipped networks use only torch's generator.
         self._any_generator = self._custom or dataset.augment is not None
@@ -149,6 +149,11 @@ class SerialLearner(Learner):
         is_plain = self._device.type == "cpu" and settings.precision == "float32"
         if isinstance(module, WithoutAutograd) and self.task.is_classification and is_plain:
             self._gradient_of = module.backward
+
+    def keep_share(self) -> None:
+        super().keep_share()
+        if self._inputs is not None:
+            self._inputs.data = self.dataset
 
     # Models.
 
@@ -325,7 +330,7 @@ class SerialLearner(Learner):
             self._settings.batch_size,
             _orders(self.samples_of(job.node), key, self._settings),
         )
-        if not self.dataset.is_lazy:
+        if job.node in self._samples:
             return _batches(self._shard_of(job), orders, size)
         batches = (order[at : at + size] for order in orders for at in range(0, len(order), size))
         return (self._tensors(*self._read_batch(job, *step)) for step in enumerate(batches))
@@ -399,20 +404,24 @@ class SerialLearner(Learner):
         scaled = torch.from_numpy(self.dataset.scaled(x))
         return Samples(scaled.to(self._device), torch.from_numpy(y.copy()).to(self._device))
 
-    # Another rank can do a job: it has the same data and computes the same bits.
+    # Another rank can do a job: it gets the samples, unless they are lazy, and computes the same
+    # bits.
 
     def pack_job(self, job: TrainJob) -> Any:
         """Everything that another rank needs for a job, as plain data for `train_packed`."""
         incarnation, state = self._states.get(job.node, (0, None))
-        return tuple(job), self._shards[job.node], incarnation, optimizers.as_arrays(state)
+        shard, samples = self._shards[job.node], None
+        if not self._is_lazy:
+            job, samples = job._replace(poison=""), poisoned(self.dataset, shard, job.poison)
+        return tuple(job), shard, samples, incarnation, optimizers.as_arrays(state)
 
     def train_packed(self, packed: Any) -> Any:
         """Do a job for another rank. Returns plain data for its `unpack_result`."""
-        fields, shard, incarnation, state = packed
+        fields, shard, samples, incarnation, state = packed
         job = TrainJob(*fields)
         self._shards[job.node] = shard
-        if not self.dataset.is_lazy:
-            self._samples[job.node] = self._training_samples(job.node)
+        if samples is not None:
+            self._samples[job.node] = self._tensors(*samples)
         if state is not None:
             self._states[job.node] = incarnation, optimizers.as_tensors(state, self._device)
         (result,) = self.train([job])
@@ -445,7 +454,9 @@ class SerialLearner(Learner):
                 for name, mean in means_of(task, *piece).items():
                     # Sums are in float64, so that they do not depend on the size of the test set.
                     sums[row][name] = sums[row].get(name, 0.0) + mean * weight
-        count = int((y != IGNORED).sum()) if self._has_ignored else len(y)
+        count = len(y)
+        if self._has_ignored:
+            count = sum(lazy_rows.by_blocks(lambda some: int((some != IGNORED).sum()), y))
         return [
             _evaluation(task, {name: np.asarray(total / count) for name, total in one.items()})
             for one in sums
@@ -489,7 +500,8 @@ class SerialLearner(Learner):
         if self._custom:
             # The module may change its input, which the next model needs, too.
             return self.flat.module(x.clone())
-        return torch.cat([self.flat.module(part) for part in x.split(FORWARD_BATCH)])
+        parts = [self.flat.module(part) for part in x.split(FORWARD_BATCH)]
+        return parts[0] if len(parts) == 1 else torch.cat(parts)
 
 
 def _evaluation(task: Task, means: Mapping[str, np.ndarray]) -> Evaluation:

@@ -17,8 +17,10 @@ from torch import nn
 
 from healmpi.learning import padding, uncorrected_data
 from healmpi.learning.data import MASK, POSITIONS, TYPES, Dataset
+from healmpi.learning.lazy_rows import by_blocks, gathered, joined, rowwise, selected
 from healmpi.learning.model import Model, arguments_of
 from healmpi.learning.models.huggingface import pad_tokens
+from healmpi.learning.padding import Rows, is_all
 from healmpi.learning.targets import IGNORED
 from healmpi.plugins.finding import path_of
 
@@ -30,14 +32,14 @@ class _Texts(NamedTuple):
     - extras: the extras besides the mask
     """
 
-    tokens: np.ndarray
-    targets: np.ndarray
-    real: np.ndarray
-    extras: dict[str, np.ndarray]
+    tokens: Rows
+    targets: Rows
+    real: Rows
+    extras: dict[str, Rows]
 
 
 def check_lazy_tokens(model: Model, module: nn.Module) -> None:
-    """Raise UsageError unless a network can take lazy tokens as they are, without `Inputs`."""
+    """Raise UsageError unless a network can take varying tokens as they are, without `Inputs`."""
     if pad_tokens.network_in(module) is not None or MASK in arguments_of(module):
         raise model.refusal(padding.NOT_IN_LAZY_TOKENS)
 
@@ -56,29 +58,37 @@ class Inputs:
         self._model, self._by_position = model, data.has_position_targets
         self._is_network = pad_tokens.is_network(module)
         network = pad_tokens.network_in(module)
-        texts, self._pad = self._with_padding(data, network)
+        given = _together(data)
+        texts, self._pad = self._with_padding(data, given, network)
         if self._is_network and model.name and not self._by_position:
             texts = _with_end_as_padding(network, texts)
         if self._is_network:
             self._pad = self._pad_of(network, texts)
-            texts = texts._replace(tokens=np.where(texts.real, texts.tokens, self._pad))
+            if not is_all(texts.real):
+                fill = functools.partial(_filled, self._pad)
+                texts = texts._replace(tokens=rowwise(fill, texts.tokens, texts.real))
             self._check_sizes(network.config.get_text_config(), texts)
         # A custom network may rely on the side that its author has padded.
-        if (self._is_network or model.reads_tokens) and not texts.real.all():
+        if (self._is_network or model.reads_tokens) and not is_all(texts.real):
             texts = self._moved(texts, network)
         extras = self._taken(module, texts, data)
         self._names = tuple(extras)
-        x = np.stack([texts.tokens, *extras.values()], axis=1) if extras else texts.tokens
-        count, augment = len(data.train_y), data.augment
-        parts = np.split(texts.targets, [count]) if self._by_position else []
-        if any((part == IGNORED).all() for part in parts):
+        x = texts.tokens
+        if extras:
+            x = rowwise(lambda *planes: np.stack(planes, axis=1), x, *extras.values())
+        train, test = slice(len(data.train_y)), slice(len(data.train_y), None)
+        parts, augment = [selected(texts.targets, rows) for rows in (train, test)], data.augment
+        if self._by_position and any(len(y) and all(by_blocks(_is_ignored, y)) for y in parts):
             raise model.refusal("expected training and test samples with a target besides padding")
+        if x is given.tokens and texts.targets is given.targets:
+            self.data = replace(data, train_extras={}, test_extras={})
+            return
         self.data = replace(
             data,
-            train_x=x[:count],
-            train_y=texts.targets[:count],
-            test_x=x[count:],
-            test_y=texts.targets[count:],
+            train_x=selected(x, train),
+            train_y=parts[0],
+            test_x=selected(x, test),
+            test_y=parts[1],
             train_extras={},
             test_extras={},
             augment=functools.partial(self._augmented, augment) if augment and extras else augment,
@@ -98,22 +108,19 @@ class Inputs:
 
     # Find the padding.
 
-    def _with_padding(self, data: Dataset, network: Any) -> tuple[_Texts, int]:
+    def _with_padding(self, data: Dataset, given: _Texts, network: Any) -> tuple[_Texts, int]:
         """The texts with their padding marked, and the pad token or NO_TOKEN."""
-        tokens = np.concatenate([data.train_x[:], data.test_x[:]])
-        targets = np.concatenate([data.train_y, data.test_y])
-        extras = {
-            name: np.concatenate([one, data.test_extras[name]])
-            for name, one in data.train_extras.items()
-        }
+        (tokens, targets, real), extras = given[:3], dict(given.extras)
         if MASK in extras:
-            real = extras.pop(MASK) != 0
+            real = rowwise(lambda mask: mask != 0, extras.pop(MASK))
         elif data.is_running_text or data.has_characters:
-            real = np.ones(tokens.shape, bool)
+            pass
         elif padding.are_next_tokens(tokens, targets) and not data.has_ignored:
             # The last token of a text is only a target.
-            whole = self._by_pad_token(np.hstack([tokens, targets[:, -1:]]), targets, network)
-            real, targets = whole[:, :-1], np.where(whole[:, 1:], targets, IGNORED)
+            longer = rowwise(lambda x, y: np.hstack([x, y[:, -1:]]), tokens, targets)
+            if not is_all(whole := self._by_pad_token(longer, targets, network)):
+                real = rowwise(lambda kept: kept[:, :-1], whole)
+                targets = rowwise(lambda y, kept: _filled(IGNORED, y, kept[:, 1:]), targets, whole)
         else:
             real = self._by_pad_token(tokens, targets, network)
         if self._by_position:
@@ -121,7 +128,7 @@ class Inputs:
         pad = padding.filler(tokens, real)
         return _Texts(tokens, targets, real, extras), pad_tokens.NO_TOKEN if pad is None else pad
 
-    def _by_pad_token(self, tokens: np.ndarray, targets: np.ndarray, network: Any) -> np.ndarray:
+    def _by_pad_token(self, tokens: Rows, targets: Rows, network: Any) -> Rows:
         """Where texts without a mask have no padding. Raises UsageError if that is in doubt."""
         pads, limits, ends = list[int](), list[int](), list[int]()
         if network is not None:
@@ -131,27 +138,27 @@ class Inputs:
             pads += pad_tokens.configured(network, "pad")
             limits += pad_tokens.configured(network, "bos", "eos", "sep")
             ends = pad_tokens.configured(network, "eos")
-        real, suspect = np.ones(tokens.shape, bool), padding.suspect(tokens)
+        real, suspect = padding.unpadded(tokens), padding.suspect(tokens)
         # What follows the end of a text is padding, even if no pad token is named.
         named = pads + [one for one in ends if one == suspect or padding.only_fills(tokens, one)]
         for token in [suspect] if suspect in named else named:
-            if token not in limits and not self._by_position and (tokens == token).any():
-                real = tokens != token
+            if token not in limits and not self._by_position and padding.contains(tokens, token):
+                real = rowwise(functools.partial(np.not_equal, token), tokens)
             elif side := padding.side_of(tokens, token, is_text_too=token in limits):
-                real = ~padding.run_of(tokens == token, side)
-            if not real.all():
+                real = padding.outside_run(tokens, token, side)
+            if not is_all(real):
                 break
         if suspect is not None and suspect not in named:
             self._doubt(suspect, tokens, targets, pads)
         return real
 
-    def _doubt(self, token: int, tokens: np.ndarray, targets: np.ndarray, pads: list[int]) -> None:
+    def _doubt(self, token: int, tokens: Rows, targets: Rows, pads: list[int]) -> None:
         """Report texts that look padded with a token that nothing names. Raises UsageError."""
         is_right = padding.side_of(tokens, token, is_text_too=True) == padding.RIGHT
         if (
             self._by_position
             and is_right
-            and (targets[tokens[:, -1] == token, -1] == IGNORED).all()
+            and all(by_blocks(lambda x, y: _is_ignored(y[x[:, -1] == token, -1]), tokens, targets))
         ):
             return  # the labels leave the padding out
         if uncorrected_data.tolerates(f"the token {token} looks like padding but counts as text"):
@@ -175,16 +182,18 @@ class Inputs:
         """
         if known := pad_tokens.configured(network, "pad"):
             return known[0]
-        if texts.real.all():
+        if is_all(texts.real):
             return pad_tokens.NO_TOKEN
-        size = getattr(network.config.get_text_config(), "vocab_size", texts.tokens.max() + 2)
-        last = np.zeros(0) if self._by_position else padding.last_tokens(texts.tokens, texts.real)
+        size = getattr(network.config.get_text_config(), "vocab_size", 0) or texts.tokens.max() + 2
+        last = np.zeros(0)
+        if not self._by_position:
+            last = gathered(padding.last_tokens, texts.tokens, texts.real)
         free = np.setdiff1d(np.arange(size), last)
         if self._pad in free:
             return self._pad
         if not len(free):
             raise self._model.refusal("the model has no pad token, and every token ends a text")
-        unused = np.setdiff1d(free, texts.tokens)
+        unused = functools.reduce(np.setdiff1d, by_blocks(np.unique, texts.tokens), free)
         token = int((unused if len(unused) else free)[-1])
         self.remarks.append(
             "the model has no pad token, and the data have none that differs from the ends of "
@@ -212,30 +221,34 @@ class Inputs:
                 return texts
             if getattr(summary, "summary_type", "") == "last":
                 side = padding.LEFT
-        order = padding.order_for(texts.real, side, closes_gaps=network is None)
-        move = functools.partial(np.take_along_axis, indices=order, axis=1)
+        order = rowwise(lambda real: padding.order_for(real, side, network is None), texts.real)
+
+        def move(rows: Rows) -> Rows:
+            return rowwise(functools.partial(np.take_along_axis, axis=1), rows, order)
+
         targets = move(texts.targets) if self._by_position else texts.targets
         extras = {name: move(one) for name, one in texts.extras.items()}
         return _Texts(move(texts.tokens), targets, move(texts.real), extras)
 
-    def _taken(self, module: nn.Module, texts: _Texts, data: Dataset) -> dict[str, np.ndarray]:
+    def _taken(self, module: nn.Module, texts: _Texts, data: Dataset) -> dict[str, Rows]:
         """The extras that the network gets. A remark names those that it lacks."""
         arguments = arguments_of(module)
-        # A network that predicts the next token does not look ahead at the padding.
-        is_causal = self._by_position and padding.are_next_tokens(texts.tokens, texts.targets)
-        harmless = padding.run_of(~texts.real, padding.RIGHT) if is_causal else False
-        needs_mask = not (texts.real | harmless).all()
+        needs_mask = not is_all(texts.real)
+        if needs_mask and self._by_position and padding.are_next_tokens(*texts[:2]):
+            # A network that predicts the next token does not look ahead at the padding.
+            needs_mask = not all(by_blocks(_is_padded_behind, texts.real))
         if self._is_network:
-            gets_mask = not texts.real.all() or (data.augment is not None and not self._by_position)
+            gets_mask = not is_all(texts.real) or (
+                data.augment is not None and not self._by_position
+            )
         else:
             gets_mask = (
-                MASK in data.train_extras or not texts.real.all() or arguments.get(MASK, False)
+                MASK in data.train_extras or not is_all(texts.real) or arguments.get(MASK, False)
             )
         offered = ({MASK: texts.real} if gets_mask else {}) | texts.extras
-        matters = {MASK: needs_mask} | {name: one.any() for name, one in texts.extras.items()}
+        matters = {MASK: needs_mask} | {name: one.max() > 0 for name, one in texts.extras.items()}
         if POSITIONS in matters:
-            usual = texts.extras[POSITIONS] == np.arange(texts.real.shape[1])
-            matters[POSITIONS] = not usual[texts.real].all()
+            matters[POSITIONS] = not all(by_blocks(_are_usual, texts.extras[POSITIONS], texts.real))
         if lost := [name for name in offered if matters[name] and name not in arguments]:
             how = "" if self._model.reads_tokens else "; add such an argument to its forward"
             self.remarks.append(f"the model takes no {' or '.join(lost)}, so it runs without{how}")
@@ -250,6 +263,31 @@ class Inputs:
         if MASK in extras:
             extras[MASK] = torch.where(tokens == x[:, 0], extras[MASK], tokens != self._pad)
         return torch.stack([tokens, *extras.values()], dim=1), y
+
+
+def _together(data: Dataset) -> _Texts:
+    """The training and the test samples, as if they had no padding."""
+    tokens: Rows = joined([data.train_x, data.test_x])
+    extras = {
+        name: joined([one, data.test_extras[name]]) for name, one in data.train_extras.items()
+    }
+    return _Texts(tokens, joined([data.train_y, data.test_y]), padding.unpadded(tokens), extras)
+
+
+def _filled(token: int, rows: np.ndarray, real: np.ndarray) -> np.ndarray:
+    return np.where(real, rows, token)
+
+
+def _is_ignored(targets: np.ndarray) -> bool:
+    return bool((targets == IGNORED).all())
+
+
+def _is_padded_behind(real: np.ndarray) -> bool:
+    return bool((real | padding.run_of(~real, padding.RIGHT)).all())
+
+
+def _are_usual(positions: np.ndarray, real: np.ndarray) -> bool:
+    return bool((positions == np.arange(real.shape[1]))[real].all())
 
 
 def _with_end_as_padding(network: Any, texts: _Texts) -> _Texts:

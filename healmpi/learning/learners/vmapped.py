@@ -294,7 +294,7 @@ class VmapLearner(SerialLearner):
         places, weights = self._places(jobs)
         shares, is_lazy = (
             torch.tensor(weights[:, in_slots], device=self._device),
-            self.dataset.is_lazy,
+            self._reads_batches,
         )
 
         def table_of(parts: list[Samples], places: np.ndarray) -> tuple[Samples, torch.Tensor]:

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from healmpi.learning.lazy_rows import BLOCK_VALUES, LazyRows, Samples
+from healmpi.learning.lazy_rows import BLOCK_VALUES, Samples, may_vary
 
 _BASE, _WORD = 0x9E3779B97F4A7C15, 2**64
 
@@ -72,7 +72,7 @@ def overlap_of(*parts: Samples) -> Overlap | None:
         return None  # images, not one-hot letters
     # The seed of the run must not decide whether data count as windows.
     rng, most = np.random.default_rng(0), max(2, _MOST_VALUES // first[0].size)
-    if isinstance(first, LazyRows):
+    if may_vary(first):
         most = min(most, BLOCK_VALUES // first[0].size)
     share = min(count, most, _TRIED * math.sqrt(count)) / count
 

@@ -9,7 +9,7 @@ import numpy as np
 from healmpi.learning import uncorrected_data
 from healmpi.learning.census import rows_by_owner
 from healmpi.learning.data import Dataset, as_written
-from healmpi.learning.lazy_rows import selected
+from healmpi.learning.lazy_rows import FixedRows, LazyRows, Samples, selected
 from healmpi.learning.splits import labels, windows
 from healmpi.learning.targets import FLAGS
 from healmpi.learning.task import Task
@@ -32,7 +32,7 @@ def _checked(data: Dataset, task: Task) -> Dataset:
     if not data.is_drawn and data.census is not None:
         data = data.noting(*_compare_own_parts(data))
     elif not data.is_drawn:
-        rows = (as_written(x, data.letters) for x in (data.train_x, data.test_x))
+        rows = (_compared(data, x) for x in (data.train_x, data.test_x))
         parts = windows.check_parts(*rows)
         if parts.train is not None and not uncorrected_data.tolerates(uncorrected_data.OVERLAPS):
             data = _trained_on(data, parts.train)
@@ -42,6 +42,13 @@ def _checked(data: Dataset, task: Task) -> Dataset:
     if has_flags or (data.has_classes and task.is_classification):
         data = data.noting(*labels.compare(data))
     return data
+
+
+def _compared(data: Dataset, x: Samples) -> Samples:
+    """Samples as they are compared. Mapped running text is never read at once for that."""
+    if data.is_running_text and isinstance(x, FixedRows):
+        return LazyRows(x.source, x.indices, x.sample_shape, x.dtype)
+    return as_written(x, data.letters)
 
 
 def _compare_own_parts(data: Dataset) -> list[str]:
@@ -68,9 +75,12 @@ def _compare_own_parts(data: Dataset) -> list[str]:
 
 def _trained_on(data: Dataset, rows: np.ndarray) -> Dataset:
     """A copy with only these training samples."""
-    extras = {name: one[rows] for name, one in data.train_extras.items()}
+    extras = {name: selected(one, rows) for name, one in data.train_extras.items()}
     found = replace(
-        data, train_x=selected(data.train_x, rows), train_y=data.train_y[rows], train_extras=extras
+        data,
+        train_x=selected(data.train_x, rows),
+        train_y=selected(data.train_y, rows),
+        train_extras=extras,
     )
     if data.owners is None:
         return found

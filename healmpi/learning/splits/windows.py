@@ -13,7 +13,7 @@ from typing import NamedTuple
 import numpy as np
 
 from healmpi.learning.census import rows_by_owner
-from healmpi.learning.lazy_rows import LazyRows, Samples, blocks, can_be_held, selected
+from healmpi.learning.lazy_rows import Samples, can_be_held, gathered, may_vary, selected
 from healmpi.learning.peers import Peers
 from healmpi.learning.splits.overlap import Edges, Overlap, are_among, hashes, overlap_of
 from healmpi.settings import UsageError, plural
@@ -168,7 +168,7 @@ def check_parts(train: Samples, test: Samples) -> Parts:
 
 def _are_too_long(x: Samples) -> bool:
     """Whether samples could be windows, but are too long to find out."""
-    return isinstance(x, LazyRows) and x.ndim in (2, 3) and x.size > _LONGEST_LAZY * len(x)
+    return may_vary(x) and x.ndim in (2, 3) and x.size > _LONGEST_LAZY * len(x)
 
 
 def _left_out(count: int) -> str:
@@ -179,7 +179,7 @@ def _copies(train: Samples, test: Samples) -> str:
     """A note if many test texts are training texts as well; else ''."""
     if train.dtype != np.int64 or train.ndim != 2:
         return ""
-    found = (np.concatenate([*map(hashes, blocks(x, len(x)))]) for x in (test, train))
+    found = (gathered(hashes, x) for x in (test, train))
     count = int(are_among(*found).sum())
     what = f"{count} of the {len(test)} test samples are training samples too"
     return f"{what}, so the scores are too good" if count >= _COPIED * len(test) else ""

@@ -252,10 +252,11 @@ def test_an_unusable_npz_file_is_rejected_with_the_reason(tmp_path, arrays, text
 
 def test_other_files_than_npz_are_rejected(tmp_path):
     np.save(tmp_path / "one.npy", LABELS)
+    (tmp_path / "one.npy").rename(tmp_path / "one.npz")
     (tmp_path / "text.npz").write_text("x, y")
     (tmp_path / "pointer.npz").write_text("version https://git-lfs.github.com/spec/v1\n")
     for name, what in (
-        ("one.npy", "a single array"),
+        ("one.npz", "a single array"),
         ("text.npz", "in a different format"),
         ("pointer.npz", "a Git LFS pointer"),
     ):

@@ -10,6 +10,7 @@ from typing import Any
 import numpy as np
 
 from healmpi.learning.data import Dataset
+from healmpi.learning.lazy_rows import gathered
 from healmpi.plugins import global_generators
 from healmpi.settings import error_text
 
@@ -25,7 +26,7 @@ def too_long(network: Any, data: Dataset) -> str:
     table = getattr(getattr(network.base_model, "embeddings", None), "position_embeddings", None)
     if (padding := getattr(table, "padding_idx", None)) is not None:
         # RoBERTa and its relatives count from the pad token's number on, and skip the padding.
-        used = max(int((x[:] != padding).sum(axis=1).max()) for x in (data.train_x, data.test_x))
+        used = positions - int(_counts(data, padding).min())
         if used > longest - padding - 1 or positions > longest:
             longest -= padding + 1
     if positions > longest:
@@ -41,7 +42,7 @@ def failure(network: Any, data: Dataset) -> str:
     end = getattr(config, "eos_token_id", None)
     if config.is_encoder_decoder and isinstance(end, int):
         # The classifiers of T5 and BART read their output at this token.
-        counts = np.concatenate([(x[:] == end).sum(axis=1) for x in (data.train_x, data.test_x)])
+        counts = _counts(data, end)
         if not 0 < counts.min() == counts.max():
             return (
                 f"this model needs its end token, {end}, in each sample, and equally often; "
@@ -53,3 +54,9 @@ def failure(network: Any, data: Dataset) -> str:
     except Exception as error:  # networks raise many kinds
         return f"expected a model that can read these samples ({error_text(error)})"
     return ""
+
+
+def _counts(data: Dataset, token: int) -> np.ndarray:
+    """How often each sample has a token."""
+    parts = data.train_x, data.test_x
+    return np.concatenate([gathered(lambda rows: (rows == token).sum(axis=1), x) for x in parts])

@@ -71,7 +71,9 @@ class HuggingFace(Model):
         self._has_characters = False
         self._folder = Folder.named(settings.pretrained)
         self._base = self._folder.base()
+        # The samples, until a network has been tried on them. A rank must not keep them all.
         self._data: Dataset | None = None
+        self._labels: tuple[str, ...] = ()
         self.is_assembled = False
         """Whether the network has an adapter of its folder, or weights that were rearranged."""
         self.is_strict = True
@@ -108,13 +110,14 @@ class HuggingFace(Model):
 
     def expect(self, data: Dataset, task: Task) -> None:
         super().expect(data, task)
-        if data.has_lazy_part:
+        if data.may_vary:
             raise self.refusal(NOT_IN_LAZY_TOKENS)
         self._predicts_tokens = data.train_y.ndim == 2 and data.train_y.dtype == np.int64
-        self._tokens = 1 + max(int(data.train_x[:].max()), int(data.test_x[:].max()))
+        parts: tuple[Any, ...] = data.train_x, data.test_x
+        self._tokens = 1 + max(int(x.max(initial=0)) for x in parts)
         if self._predicts_tokens:
             self._tokens = max(self._tokens, data.classes)
-        self._has_characters, self._data = data.has_characters, data
+        self._has_characters, self._labels, self._data = data.has_characters, data.labels, data
 
     def build(self, input_shape: tuple[int, ...], classes: int) -> nn.Module:
         """Load the network. It maps int64 [batch, positions] to logits.
@@ -136,6 +139,7 @@ class HuggingFace(Model):
             network.register_forward_hook(logits_of)
             if self._data is not None and (why := limits.failure(network, self._data)):
                 raise self.settings.refusal("pretrained", why)
+        self._data = None
         return network
 
     def _load(self, classes: int) -> pretrained.Loaded:
@@ -147,7 +151,7 @@ class HuggingFace(Model):
         if not self.settings.pretrained:
             raise self.settings.refusal("pretrained", "expected the folder or the name of a model")
         outputs = None if self._predicts_tokens else classes
-        names = self._data.labels if self._data is not None else ()
+        names = self._labels
         whole = self.is_strict and self.start is None  # model.start replaces all weights
         try:
             loaded = pretrained.load(self._folder, self._base, outputs, names, whole)
