@@ -29,9 +29,12 @@ from healmpi.learning.datasets.tables.samples import Samples
 from healmpi.learning.datasets.tables.text_columns import EMPTY
 from healmpi.learning.datasets.user_files import in_order, part_of
 from healmpi.learning.splits.labels import plain
+from healmpi.learning.targets import CLASSES
 
 _MOST_DIFFERENT = 0.75
 """Ratio of different texts to samples from which a column would only tell the samples apart."""
+
+_SHOWN = 10
 
 ALL_DIFFERENT = "with a different text in nearly every sample"
 
@@ -198,17 +201,23 @@ def useless(samples: Samples) -> dict[int, str]:
 def whole(samples: Samples, taken: Sequence[int]) -> np.ndarray:
     """For each sample, whether it has all the cells that it needs: bool [samples].
 
-    Raises UsageError if fewer than half of the samples are left.
+    Raises UsageError if fewer than half of the samples are left, or only one class.
     """
     labels = range(len(samples.columns.features), samples.values.shape[1])
     taken = () if samples.settings.gaps == FILL else taken
     empty = np.isnan(samples.values)[:, [*taken, *labels]]
     whole, holes = ~empty.any(axis=1), empty.sum(axis=0)[: len(taken)]
-    if 2 * whole.sum() < len(whole) and holes.any():
-        place = samples.columns.features[taken[holes.argmax()]]
+    label = samples.values[:, -1]
+    kinds = [len(np.unique(label[rows])) for rows in (~np.isnan(label), whole)]
+    is_one_left = samples.wanted == CLASSES and kinds[0] > 1 == kinds[1] and whole.sum() > 1
+    if (2 * whole.sum() < len(whole) or is_one_left) and holes.any():
+        most, *others = np.argsort(-holes, kind="stable")[:_SHOWN].tolist()
+        place = samples.columns.features[taken[most]]
+        also = [samples.title(taken[at]) for at in others if 4 * holes[at] > len(whole)]
         problem = (
-            f"only {whole.sum()} of {len(whole)} samples have no empty cell; "
-            f"{samples.columns.title(place)} has the most empty cells"
+            f"only {whole.sum()} of {len(whole)} samples have no empty cell"
+            f"{', all of one class' * is_one_left}; {samples.columns.title(place)} has the most "
+            f"empty cells{', then ' * bool(also)}{', '.join(also)}"
         )
         ways = (
             f"set {samples.settings.extended('drop', [place])} to leave it out, "

@@ -7,12 +7,15 @@ from collections.abc import Mapping
 import numpy as np
 
 from healmpi.learning.datasets.csv import dialect
-from healmpi.learning.datasets.tables import kinds
+from healmpi.learning.datasets.tables import dates, kinds
 from healmpi.learning.datasets.tables.columns import Columns, CsvSettings
 from healmpi.learning.datasets.tables.decisions import Question
 
 MOST_MARKS = 5
 """Largest number of different texts in a column that may all be marks for gaps."""
+
+_FEW = 10
+"""A text among so few whole numbers is rather a category than a gap, as in 2, 3, 4, more."""
 
 _REPEATED = 3
 """Whole numbers may be codes if they occur this many times on average."""
@@ -36,7 +39,7 @@ def question(
     Raises UsageError if no option helps.
     """
     text, line = next(iter(slips.items()))
-    where, dropped = f"line {line}, {columns.title(place)}", {"drop": (columns.named(place),)}
+    where = f"line {line}, {columns.title(place)}"
     what = f"a number in {unit} like the others" if unit else "a number"
     if not unit and dialect.is_number(text, decimal):
         what = "finite in float32"
@@ -58,14 +61,19 @@ def question(
                 f"{where}: decimal points and commas are mixed; {text!r} has a decimal {this}, "
                 f"other numbers have a decimal {usual}"
             )
-    if len(slips) <= MOST_MARKS:
+    named, there = (columns.named(place),), numbers[~np.isnan(numbers)]
+    different = np.inf if unit or (there % 1).any() else len(np.unique(there))
+    are_marks, is_label = len(slips) <= MOST_MARKS, place in columns.labels
+    if not is_label and not len(there) and all(map(dates.is_date, slips)):
+        return Question(problem, ways, {"dates": named}, "dates")  # its first lines are empty
+    are_codes = _REPEATED * different <= len(there) and (different <= _FEW or not are_marks)
+    if not is_label and are_codes:
+        return Question(problem, ways, {"categories": named}, "categories")
+    if are_marks:
         return as_gaps(problem, ways, columns, place, [*slips])
-    if place in columns.labels:
+    if is_label:
         raise settings.unusable(f"{problem}; {ways}")
-    there = numbers[~np.isnan(numbers)]
-    if not (unit or (there % 1).any()) and _REPEATED * len(np.unique(there)) <= len(there):
-        return Question(problem, ways, {"categories": (columns.named(place),)}, "categories")
-    return Question(problem, ways, dropped, "left out")
+    return Question(problem, ways, {"drop": named}, "left out")
 
 
 def as_gaps(problem: str, ways: str, columns: Columns, place: int, texts: list[str]) -> Question:
