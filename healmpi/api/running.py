@@ -43,6 +43,9 @@ def limits(time_limit: str | None, every: int, keep: bool = False, used_s: float
 def resolved(given: Config, ranks: Ranks, out: OutputPath | None, how: Options) -> Config:
     """Resolve and check a configuration, and compare it between the ranks."""
     resumed = out if how.resume else None
+    ranks.check_same({"data.local": given.data.local})
+    with ranks.refuse_together():
+        given = given.with_local_files(ranks.rank, ranks.of_all)
     usual_nodes = ranks.of_first(
         lambda: resumed.nodes(given, ranks.size) if resumed else ranks.size
     )

@@ -101,7 +101,8 @@ def execute(options: argparse.Namespace) -> int:
     if options.dry_run and options.world == "auto" and not process.launched():
         from healmpi.runs.preparation import data_summary
 
-        config = Config.load(options.file, options.overrides).resolve().with_owners()
+        given = Config.load(options.file, options.overrides).with_local_files(is_preview=True)
+        config = given.resolve().with_owners()
         unused_options.check_all(config)
         return _show(config, data_summary(config))
     key_file = key_file_of(options, lambda out: out.with_name(f".{out.name}.key"))
@@ -119,7 +120,11 @@ def execute(options: argparse.Namespace) -> int:
         given = Config.load(options.file, options.overrides)
     config = running.resolved(given, ranks, out, how)
     if options.dry_run:
-        data = ranks.of_first(lambda: preparation.data_summary(config))
+        if config.data.local:
+            with ranks.refuse_together():
+                data = preparation.data_summary(config, ranks)
+        else:
+            data = ranks.of_first(lambda: preparation.data_summary(config))
         return _show(config, data) if ranks.rank == 0 else VALID
     if out is None:
         raise Refused(str(UsageError("-o", "", "name a results file, for example -o out.h5")))

@@ -34,6 +34,7 @@ from healmpi.algorithms.participation import MODEL_REQUEST, participation_of
 from healmpi.learning import datasets, models, tasks
 from healmpi.learning.data import Data
 from healmpi.learning.datasets.images.image_folder import ImageFolder
+from healmpi.learning.datasets.local_files import LocalFiles
 from healmpi.learning.learners.kinds import LEARNERS as LEARNERS
 from healmpi.learning.learners.kinds import LearnerKind
 from healmpi.learning.model import Model
@@ -211,6 +212,8 @@ class Chosen:
     """Whether the weight decay is 0 by default, in place of the task's."""
     restarts_ask: bool = False
     """Whether nodes that restart can ask others for a model."""
+    local: LocalFiles | None = None
+    """With `data.local`, the files of all ranks."""
 
     @property
     def kinds(self) -> tuple[Kind, ...]:
@@ -283,6 +286,11 @@ class Chosen:
             ("base", self.model.base_files()),
         ):
             files = [file_source(path) for path in paths]
+            if what == "samples" and self.local is not None:
+                # Each rank has computed the digests of its own. Others, such as a test file, follow.
+                own = {str(one.path) for one in self.local.found.files}
+                others = [one for one in files if one.file not in own]
+                files = [Source(*one) for one in self.local.digests.items()] + others
             if files and all(one.sha256 for one in files):
                 if what == "samples" and isinstance(self.data, ImageFolder):
                     files = [_as_one(self.data.root(), files)]

@@ -22,10 +22,11 @@ from healmpi.config import earlier_names
 from healmpi.config.catalogue import ALGORITHMS, CUSTOM, Chosen, name_of
 from healmpi.config.data_owners import count_owners
 from healmpi.config.identity import Identity, text_of
-from healmpi.config.resolution import steps
+from healmpi.config.resolution import local, steps
 from healmpi.config.resolution.averages import AVERAGED
 from healmpi.config.sections import SECTIONS
 from healmpi.faults import plan
+from healmpi.learning.datasets.local_files import NO_FILES, LocalFiles
 from healmpi.plugins.finding import beside, path_of
 from healmpi.settings import (
     Section,
@@ -53,6 +54,7 @@ class Config:
     - sections: the sections by title
     - _chosen: what the options name, once `resolve` has been called
     - _folder: folder of the configuration file; relative paths may refer to it
+    - _local: with `data.local`, the files of all ranks, once `with_local_files` has been called
     """
 
     sections: dict[str, Any] = field(
@@ -60,6 +62,7 @@ class Config:
     )
     _chosen: Chosen | None = field(default=None, compare=False, repr=False)
     _folder: Path | None = field(default=None, compare=False, repr=False)
+    _local: LocalFiles | None = field(default=None, compare=False, repr=False)
 
     def __getattr__(self, title: str) -> Any:
         name = earlier_names.SECTIONS.get(title, title)
@@ -112,9 +115,32 @@ class Config:
         the data set. If each owner in the data gets a node, `with_owners` completes the work.
         """
         with beside(self._folder):
+            if self.data.local:
+                given = self if self._local else self.with_local_files()
+                return Config(*steps.resolve(given.sections, ranks, 0, given._local), self._folder)
             if steps.has_node_per_owner(self.sections):
                 return _AwaitingOwners(self, ranks)
             return Config(*steps.resolve(self.sections, ranks), self._folder)
+
+    def with_local_files(
+        self, rank: int = 0, allgather: local.Allgather | None = None, is_preview: bool = False
+    ) -> Config:
+        """A copy that knows the files of all ranks, if `data.local` is set. It is not resolved yet.
+
+        Called on all ranks together, which all raise UsageError or none.
+
+        - allgather: None for a single process
+        - is_preview: whether the run will have further ranks, whose files are unknown
+        """
+        if not self.data.local:
+            return self
+        with beside(self._folder):
+            sections, files = local.survey(self.sections, rank, allgather or (lambda one: [one]))
+        return Config(sections, None, self._folder, files._replace(is_preview=is_preview))
+
+    def without_local_files(self) -> Config:
+        """A copy of a stored configuration that can be resolved where its local files are not."""
+        return Config(self.sections, None, self._folder, NO_FILES)
 
     def with_owners(self) -> Config:
         """The resolved configuration, with a node for each owner in the data if it asks for that.

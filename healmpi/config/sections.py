@@ -134,6 +134,12 @@ class DataSection(Section):
         "How training samples are distributed to nodes.",
         **_choices(PARTITIONS, custom="a custom one, given in `partition.factory`"),
     )
+    local: bool = option(
+        False,
+        "Each rank reads only the files that it finds in `folder`, or its `file`, and each file is "
+        "a node. No sample leaves its rank, see docs/local.md. `{rank}` and `{host}` in the path "
+        "stand for the rank and its host name.",
+    )
     validation_fraction: float = option(
         0.0,
         "Share of the training samples that is held out to choose hyperparameters. All scores are "

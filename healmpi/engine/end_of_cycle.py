@@ -165,6 +165,12 @@ class EndOfCycle(ABC):
     def _evaluate_models(self, both: Models, evaluations: Evaluations) -> None:
         """Evaluate these models. evaluations: receives the results."""
         assert self._learner is not None
+        if not both:
+            return
+        census = self._learner.dataset.census
+        if census is not None and not census.public:
+            self._evaluate_at_home(both, evaluations)
+            return
         tested, index = self._learner.tested, self._recorder.index
         models = {node: held for node, (held, _) in both.items()}
         known = {id(model): found for model, found in self._evaluated}
@@ -180,6 +186,20 @@ class EndOfCycle(ABC):
                 models, self._learner.evaluate([*models.values()], with_trigger=True), strict=True
             ):
                 evaluations.backdoor_success[index(node)] = backdoor_success(found.hits, tested)
+
+    def _evaluate_at_home(self, both: Models, evaluations: Evaluations) -> None:
+        """Evaluate the models of each node on its own test samples, since there are no others."""
+        learner = self._learner
+        assert learner is not None
+        for node, (held, average) in both.items():
+            found = learner.on_own_tests(node, held)
+            averaged = found if average is held else learner.on_own_tests(node, average)
+            assert found is not None and averaged is not None, "each node has test samples"
+            index = [self._recorder.index(node)]
+            evaluations.add_averaged(index, [averaged])
+            found = found._replace(scores=(*found.scores, *found.scores[:1]))
+            crc = zlib.crc32(learner.completed(held).data)
+            evaluations.add(index, [found], np.array([found.accuracy]), [crc])
 
     def _add_held(
         self, models: dict[int, np.ndarray], found: list[Evaluation], evaluations: Evaluations

@@ -12,6 +12,9 @@ from healmpi.results.info import identity_of, open_run
 from healmpi.results.verdict import byzantine_nodes
 from healmpi.settings import UsageError
 
+NETWORK_FACTS = "network_facts"
+"""Attribute of `provenance` with `data.local`, see runs/local_data.py:facts."""
+
 
 class FinalModel(NamedTuple):
     """A final model.
@@ -21,6 +24,7 @@ class FinalModel(NamedTuple):
     - identity: identity of the run
     - folder: the folder that held the run's custom files; None: it had none
     - computation: version of the computation that made it; None: not recorded
+    - network_facts: with `data.local`, what is needed to build the network without data; else ''
     """
 
     vector: np.ndarray
@@ -28,6 +32,7 @@ class FinalModel(NamedTuple):
     identity: Identity
     folder: Path | None
     computation: int | None
+    network_facts: str = ""
 
 
 def read(path: Path, node: int | None) -> FinalModel:
@@ -69,7 +74,12 @@ def read(path: Path, node: int | None) -> FinalModel:
             vector, origin = _average(models, np.flatnonzero(chosen))
         facts = file["provenance"].attrs
         return FinalModel(
-            vector, origin, identity_of(file), folder_of(facts), facts.get("computation")
+            vector,
+            origin,
+            identity_of(file),
+            folder_of(facts),
+            facts.get("computation"),
+            str(facts.get(NETWORK_FACTS, "")),
         )
 
 

@@ -24,7 +24,7 @@ from healmpi.results.folder import PartsFolder
 from healmpi.results.integrity import FAULTS, Opened, attribute_of, first_line, printable
 from healmpi.results.reader import open_file, open_results
 from healmpi.results.schema import GROUP_OUTCOMES, FigureOfMerit, ResultsError, figures_of
-from healmpi.results.scores import goals_of, main_values, scores_of
+from healmpi.results.scores import TESTED_ON, goals_of, main_values, scores_of
 from healmpi.settings import UsageError, plural, wrapped
 
 SHOWN_CYCLES = 10
@@ -228,6 +228,8 @@ def _data(file: h5py.File) -> list[str]:
     """Describe the data set and its majority-class baseline. Older versions record neither."""
     facts = _facts(file["provenance"])
     lines = [f"data: {facts['data_read']}"] if facts.get("data_read") else []
+    if TESTED_ON in facts:
+        lines.append(f"all scores are computed on {facts[TESTED_ON]}")
     if "majority_accuracy" in facts:
         share = float(facts["majority_accuracy"])
         lines.append(f"always choosing the most frequent class has accuracy {share:.4f}")

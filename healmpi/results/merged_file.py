@@ -41,7 +41,7 @@ from healmpi.results.schema import (
     figures_of,
     fixed,
 )
-from healmpi.results.scores import goals_of, scores_of
+from healmpi.results.scores import OWN_SAMPLES, TESTED_ON, goals_of, scores_of
 from healmpi.results.writer import (
     BLOCK_BYTES,
     CHECKED,
@@ -193,6 +193,8 @@ def _write_cycles(group: Group, run: Run) -> None:
     ]
     _fill(group, made, run, CYCLE_COLUMNS, "cycles")
     accuracy = made[[column.name for column in CYCLE_COLUMNS].index("accuracy")]
+    if first["provenance"].attrs.get(TESTED_ON) == OWN_SAMPLES:
+        tested = np.zeros_like(tested)  # nodes are asked different samples, so this stays NaN
     _fill_classes(group.create(CLASS_ACCURACY), accuracy, tested, run)
 
 

@@ -59,6 +59,9 @@ ACCURACY = StoredScore("accuracy", "1", True)
 OWN = "own_"
 """Name prefix of the main score measured on the test samples of the owners that a node holds."""
 
+TESTED_ON, OWN_SAMPLES = "tested_on", "each node's own test samples"
+"""Attribute of `provenance` with `data.local`, and its value if there is no common test set."""
+
 ACCURACY_TARGETS = ("0.85", "0.90", "0.95")
 
 

@@ -19,6 +19,7 @@ from healmpi.learning.models.huggingface.model import HuggingFace
 from healmpi.learning.targets import TOKENS
 from healmpi.plugins import global_generators
 from healmpi.results import final_models
+from healmpi.runs import local_data
 from healmpi.runs.preparation import without_clock
 from healmpi.runs.process import note
 from healmpi.runs.stored_config import rebuilt
@@ -43,10 +44,13 @@ def export(results: Path, out: Path, node: int | None, force: bool) -> str:
         raise UsageError("-o", str(out), "the file exists already; --force replaces it")
     model = final_models.read(results, node)
     config, learner = _loaded(results, model)
-    (found,) = learner.evaluate([model.vector])
-    main = learner.task.scores[0]
-    score = found.scores[0] if found.scores else found.accuracy
-    facts = _facts(learner) | {main.name: score}
+    facts, scored = _facts(learner), "not scored, since the samples stay with their owners"
+    if not config.data.local:
+        (found,) = learner.evaluate([model.vector])
+        name = learner.task.scores[0].name
+        facts[name] = found.scores[0] if found.scores else found.accuracy
+        part = "validation" if config.data.validation_fraction else "test"
+        scored = f"{name} {facts[name]:.4g} on the {part} samples"
     is_pretrained = isinstance(config.chosen.model, HuggingFace) and not out.suffix
     if is_pretrained:
         learner.flat.module.config.problem_type = PROBLEMS.get(config.task.name)
@@ -56,8 +60,7 @@ def export(results: Path, out: Path, node: int | None, force: bool) -> str:
     elif is_pretrained:
         for path in Folder.named(config.chosen.model.settings.pretrained).tokenizer_files():
             (out / path.name).write_bytes(path.read_bytes())
-    part = "validation" if config.data.validation_fraction else "test"
-    return f"wrote {out}: {model.origin}, {main.name} {score:.4g} on the {part} samples"
+    return f"wrote {out}: {model.origin}, {scored}"
 
 
 def _write_tokenizer(out: Path, config: Config, network: Any) -> None:
@@ -144,7 +147,11 @@ def _loaded(results: Path, model: final_models.FinalModel) -> tuple[Config, Any]
             config.chosen.model.is_strict = False
         if notice := config.chosen.model.notice():
             note(notice)
-        learner: Any = without_clock(config).learner
+        learner: Any
+        if config.data.local:
+            learner = local_data.learner_without_samples(config, results, model.network_facts)
+        else:
+            learner = without_clock(config).learner
     for doubt in doubts:
         note(f"the score can mislead, since the data are read as in version 0.1: {doubt}")
     if len(model.vector) != learner.size:
@@ -159,7 +166,7 @@ def _loaded(results: Path, model: final_models.FinalModel) -> tuple[Config, Any]
 
 def _config(results: Path, model: final_models.FinalModel) -> Config:
     """The configuration of the run, for this machine. Raises UsageError if a file has changed."""
-    config = rebuilt(results, model.identity, model.folder)
+    config = rebuilt(results, model.identity, model.folder, needs_samples=False)
     lacks_base = config.model.lora_rank and "base_sha256" not in model.identity.sources
     if lacks_base and "base_sha256" in config.identity().sources:
         allowed = (
@@ -172,4 +179,4 @@ def _config(results: Path, model: final_models.FinalModel) -> Config:
     common = {one.name for one in fields(LearnerSettings)}
     options = {name: one for name, one in table["learner"].items() if name in common}
     table["learner"] = {**options, "kind": "serial", "device": "cpu"}
-    return Config.from_table(table, model.folder).resolve()
+    return Config.from_table(table, model.folder).without_local_files().resolve()

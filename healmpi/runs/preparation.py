@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import re
@@ -29,19 +30,21 @@ from healmpi.engine.audit import Recomputed
 from healmpi.engine.end_of_cycle import wants_audit
 from healmpi.faults import plan
 from healmpi.learning.augmentation import augmented
+from healmpi.learning.census import rows_by_owner
 from healmpi.learning.data import Data, Dataset
-from healmpi.learning.datasets import from_factory
+from healmpi.learning.datasets import from_factory, local_loading
 from healmpi.learning.datasets.user_files import UserData
 from healmpi.learning.learners.learner import Learner
 from healmpi.learning.models.huggingface.pretrained import trains_embeddings
 from healmpi.learning.partition import checked, label_counts
+from healmpi.learning.peers import Peers
 from healmpi.learning.splits import soundness
 from healmpi.machine import allocator
 from healmpi.messages import Kind, put_in_force
 from healmpi.node import Overlay
 from healmpi.overlay.static import Graph
 from healmpi.overlay.topology import Start
-from healmpi.runs import dry_run, trackers
+from healmpi.runs import dry_run, local_data, trackers
 from healmpi.runs.process import note, say
 from healmpi.runs.ranks import Ranks
 from healmpi.settings import UsageError
@@ -135,9 +138,15 @@ def prepare(config: Config, ranks: Ranks) -> Prepared:
     if config.faults.real:
         with ranks.refuse_together():
             _check_tolerates_deaths(ranks)
-    place = placed(config.run.nodes, ranks.size), ranks.rank
-    # Only one rank computes the digests of the data. The samples of all ranks are compared below.
-    sources, code = ranks.of_first(lambda: (config.identity().sources, provenance.code()))
+    code = ranks.of_first(provenance.code)
+    if config.data.local:
+        with ranks.refuse_together():
+            place = local_data.placement(config, ranks), ranks.rank
+        sources: Mapping[str, str] = local_data.sources(config, ranks, place[0])
+    else:
+        place = placed(config.run.nodes, ranks.size), ranks.rank
+        # Only one rank computes the digests of the data. All compare their samples below.
+        sources = ranks.of_first(lambda: config.identity().sources)
     if not config.learns:
         prepared = Prepared(begun, config, *place, None, (), None, Lockstep(), sources, code)
         return _in_time(prepared, ranks)
@@ -145,7 +154,7 @@ def prepare(config: Config, ranks: Ranks) -> Prepared:
         note(notice)
     gpu = ranks.local_rank() if config.learner.device == "cuda" else None
     with ranks.refuse_together():
-        prepared, data_mark = _load_all(begun, config, *place, gpu)
+        prepared, data_mark = _load_all(begun, config, place[0], ranks, gpu)
     prepared = replace(prepared, sources={**sources, **prepared.sources}, code=code)
     learner = prepared.learner
     assert learner is not None
@@ -182,8 +191,10 @@ def say_data(prepared: Prepared) -> None:
     data = prepared.data.get("data_read", _printed)
     if data != _printed:
         say(f"data: {data}")
-        for text in prepared.learner.dataset.notes if prepared.learner else ():
-            note(text)
+        if prepared.learner is not None:
+            read = prepared.learner.dataset
+            for text in (*read.notes, *local_data.notes(prepared.config, read)):
+                note(text)
     _printed = data
 
 
@@ -211,7 +222,7 @@ def without_clock(config: Config) -> Prepared:
     begun, config = time.perf_counter(), config.with_owners()
     place = placed(config.run.nodes, 1), 0
     if config.learns:
-        return _load_all(begun, config, *place)[0]
+        return _load_all(begun, config, place[0], Ranks())[0]
     return Prepared(begun, config, *place, None, (), None, Lockstep())
 
 
@@ -236,23 +247,25 @@ def _in_time(prepared: Prepared, ranks: Ranks) -> Prepared:
 
 
 def _load_all(
-    begun: float, config: Config, placement: Placement, rank: int, gpu: int | None = None
+    begun: float, config: Config, placement: Placement, ranks: Ranks, gpu: int | None = None
 ) -> tuple[Prepared, int]:
     """Load data and model. Returns the run and a checksum of the data.
 
     - gpu: which GPU of the machine to use; None: do not select one
     """
-    chosen, seed, nodes = config.chosen, config.run.seed, placement.hosted[rank]
-    data, parts = _distributed(config, load(chosen, seed))
-    counts = np.zeros((len(parts), 0), np.int64)
+    chosen, seed, nodes = config.chosen, config.run.seed, placement.hosted[ranks.rank]
+    data, parts = _distributed(config, load(chosen, seed, ranks))
+    census, counts = data.census, np.zeros((len(parts), 0), np.int64)
     if data.has_classes and chosen.task.is_classification:
-        counts = label_counts(data.train_y, parts, data.classes)
+        counts = census.train_classes if census else label_counts(data.train_y, parts, data.classes)
     # torch takes seconds to import, so everything that is cheap to check has been checked before.
     if gpu is not None:
         from healmpi.learning.learners.device import take_gpu
 
         take_gpu(gpu)
     shards, sizes = {node: parts[node] for node in nodes}, [len(part) for part in parts]
+    if census:
+        shards = dict(rows_by_owner(data.owners))  # type: ignore[arg-type]
     what = chosen.model, data, shards, sizes, chosen.task, config.run.cycles
     learner = chosen.learner.make(seed, config.model.initial, *what)
     if chosen.partition.needs_owners and data.owners is not None and data.test_owners is not None:
@@ -261,16 +274,19 @@ def _load_all(
             for node, part in shards.items()
         }
     read: dict[str, Any] = {"data_read": data.summary(), "class_names": class_names(data)}
-    if data.has_classes:
+    if census:
+        read |= local_data.facts(learner, LONGEST_ATTRIBUTE)
+    elif data.has_classes:
         largest = data.class_sizes(data.test_y).max()
         read["majority_accuracy"] = round(float(largest / len(data.test_y)), 4)
     # Distinguishes data sets without reading all samples.
     mark = 0
-    for array in (data.train_y, data.test_y, data.mean, data.std):
+    targets = (census.train, census.test) if census else (data.train_y, data.test_y)
+    for array in (*targets, data.mean, data.std):
         mark = zlib.crc32(array.tobytes(), mark)
     sources = {f"samples{DIGEST}": data.digest} if data.digest else {}
     prepared = Prepared(
-        begun, config, placement, rank, learner, parts, counts, Lockstep(), sources, "", read
+        begun, config, placement, ranks.rank, learner, parts, counts, Lockstep(), sources, "", read
     )
     return prepared, zlib.crc32(data.digest.encode(), mark)
 
@@ -408,8 +424,26 @@ def _listed(kinds: Any) -> str:
 # Data.
 
 
-def load(chosen: Chosen, seed: int) -> Dataset:
-    """Load the data set. Errors of custom classes become UsageError."""
+def load(chosen: Chosen, seed: int, ranks: Ranks | None = None) -> Dataset:
+    """Load the data set. Errors of custom classes become UsageError.
+
+    - ranks: with `data.local`, they all call this together; None: a single process
+    """
+    if chosen.local is None:
+        data = _checked_data(chosen, seed)
+    else:
+        ranks = ranks or Ranks()
+        peers = chosen.data.peers = Peers(ranks.of_all)
+        has_files = bool(chosen.local.hosted[ranks.rank])
+        data = local_loading.loaded(peers, lambda: _checked_data(chosen, seed), has_files)
+    if type(chosen.data).augment is not Data.augment:
+        data = replace(data, augment=chosen.data.augment)
+    if chosen.model.start is not None:
+        data = chosen.model.start.adapt(data)
+    return data.without_scaling() if chosen.data.unscaled else data
+
+
+def _checked_data(chosen: Chosen, seed: int) -> Dataset:
     choice = chosen.choices["data"]
     with choice.called(f"load({seed})", OSError, MemoryError):
         data = from_factory.converted(chosen.data.load(seed), chosen.data, seed)
@@ -425,11 +459,7 @@ def load(chosen: Chosen, seed: int) -> Dataset:
         except ValueError as error:
             refusal = chosen.data.refused if isinstance(chosen.data, UserData) else choice.refusal
             raise refusal(str(error)) from error
-    if type(chosen.data).augment is not Data.augment:
-        data = replace(data, augment=chosen.data.augment)
-    if chosen.model.start is not None:
-        data = chosen.model.start.adapt(data)
-    return data.without_scaling() if chosen.data.unscaled else data
+    return data
 
 
 def _distributed(config: Config, data: Dataset) -> tuple[Dataset, tuple[np.ndarray, ...]]:
@@ -440,7 +470,7 @@ def _distributed(config: Config, data: Dataset) -> tuple[Dataset, tuple[np.ndarr
     chosen, seed = config.chosen, config.run.seed
     data = augmented(data, config.data.augment)
     if config.data.validation_fraction:
-        if len(data.train_y) < 2:
+        if data.sizes[0] < 2:
             raise config.data.refusal(
                 "validation_fraction", "expected 0 with a single training sample"
             )
@@ -449,7 +479,10 @@ def _distributed(config: Config, data: Dataset) -> tuple[Dataset, tuple[np.ndarr
     if not by_class and plan.poisonings(config.fault_events()):
         allowed = "these attacks need class labels, but the samples of this task have none"
         raise UsageError("faults: behaviour", "flipped labels or a backdoor", allowed)
-    chosen.rule.check_samples(chosen.rule_settings, len(data.train_y))
+    chosen.rule.check_samples(chosen.rule_settings, data.sizes[0])
+    if chosen.local is not None:
+        local_data.check(config, data)
+        return data, local_data.parts(data)
     return data, _parts(chosen, data, config.run.nodes, seed)
 
 
@@ -466,13 +499,16 @@ def _parts(chosen: Chosen, data: Dataset, nodes: int, seed: int) -> tuple[np.nda
         raise choice.refusal(f"its assign(data, nodes, rng) must {error}") from error
 
 
-def data_summary(config: Config) -> str:
+def data_summary(config: Config, ranks: Ranks | None = None) -> str:
     """Describe the data set in one line, for `--dry-run`, and print its notes.
 
     If its files are missing, or a custom data set fails to load, the line reports that instead.
     Raises UsageError if the run cannot use the data, or another of its files.
+
+    - ranks: as for `load`; some errors are then Refused
     """
-    dry_run.check_files(config)
+    with ranks.refuse_together() if ranks else contextlib.nullcontext():
+        dry_run.check_files(config)
     if not config.learns:
         return "none: this run trains no models"
     chosen = config.chosen
@@ -481,15 +517,16 @@ def data_summary(config: Config) -> str:
         return known
     own, missing = chosen.choices["data"].own, chosen.data_files() is None
     try:
-        data = load(chosen, config.run.seed)
+        data = load(chosen, config.run.seed, ranks)
     except (UsageError, OSError) as error:
-        if own or missing:
+        if (own or missing) and chosen.local is None:
             return f"not read: {error}"
         raise
     data = _distributed(config, data)[0]
     dry_run.check_weights(config, data)
-    for text in data.notes:
-        note(text)
+    if ranks is None or ranks.rank == 0:
+        for text in (*data.notes, *local_data.notes(config, data)):
+            note(text)
     return data.summary()
 
 

@@ -372,6 +372,11 @@ def _experiment(
         if not config.run.nodes:
             allowed = "a suite must set the number of nodes, so that it does not depend on the number of ranks"
             raise UsageError("run.nodes", 0, allowed)
+        if config.data.local and ranks > 1:
+            allowed = (
+                "expected false in a suite on several ranks; use `healmpi run` for each experiment"
+            )
+            raise config.data.refusal("local", allowed)
         config = config.resolve(ranks)
         unused_options.check_general(config)
         return Experiment(name, labels, config)

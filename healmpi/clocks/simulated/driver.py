@@ -31,7 +31,9 @@ class SimulatedDriver(EventDriver):
         self._sharing: WorkStealing | None = None
         idle_ranks = self._transport.idle_ranks
         # With batched training, a single training is too short to be worth sending to another rank.
-        if idle_ranks is not None and self._learner is not None and not context.is_batched:
+        # A job takes its samples along, which data.local forbids.
+        may_share = not (context.is_batched or context.config.data.local)
+        if idle_ranks is not None and self._learner is not None and may_share:
             from healmpi.clocks.simulated.idle_ranks import WorkStealing  # it needs MPI
 
             learner = cast("SerialLearner", self._learner)

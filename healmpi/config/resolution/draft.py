@@ -9,6 +9,7 @@ from typing import Any
 
 from healmpi.config.catalogue import ALGORITHMS, AUTO, CUSTOM, Choice, own
 from healmpi.config.sections import SECTIONS
+from healmpi.learning.datasets.local_files import LocalFiles
 from healmpi.settings import Section, UsageError, full_name, pick, put_back, table_of, title_of
 
 
@@ -16,11 +17,12 @@ class Draft:
     """A configuration that is being resolved. The given sections are not changed.
 
     - sections: the sections by title, with the values that have been filled in so far
+    - local: with `data.local`, the files of all ranks
     - choices: what the options name, as far as it is known
     """
 
-    def __init__(self, sections: Mapping[str, Any]):
-        self.sections = dict(sections)
+    def __init__(self, sections: Mapping[str, Any], local: LocalFiles | None = None):
+        self.sections, self.local = dict(sections), local
         self.choices: dict[str, Choice] = {}
 
     @property

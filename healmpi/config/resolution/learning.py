@@ -5,6 +5,7 @@ The objects are created, but no file with samples or weights is opened.
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 from healmpi.config.catalogue import (
@@ -28,6 +29,7 @@ from healmpi.learning.datasets.in_python import InPython
 from healmpi.learning.datasets.leaf import Leaf
 from healmpi.learning.datasets.npz_file import Npz
 from healmpi.learning.datasets.tables.file import TableData
+from healmpi.learning.datasets.user_files import UserData
 from healmpi.learning.model import CustomModel, Model
 from healmpi.learning.models.files import Start
 from healmpi.learning.models.gpt import Gpt
@@ -56,8 +58,12 @@ def resolve_data(draft: Draft) -> Data:
         for option in ("file", "folder", "owner", "drop"):
             refuse_changed(section, option, ", since the data are given in Python")
         settings = pick(Npz.Settings, draft.sections)
+    if draft.local is not None:
+        settings = replace(settings, file="", folder=draft.local.folder)
     with choice.called(f"{kind.__name__}(settings)"):
         data: Data = kind(settings)
+    if draft.local is not None and isinstance(data, UserData):
+        data.of_all_ranks = draft.local.found
     data.unscaled = section.scaling == UNSCALED
     return data
 

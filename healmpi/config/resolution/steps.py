@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from healmpi.config.catalogue import CUSTOM, Choice, Chosen
+from healmpi.config.resolution import local
 from healmpi.config.resolution.algorithm import resolve_rule, resolve_topology, topology_choice
 from healmpi.config.resolution.averages import resolve_average
 from healmpi.config.resolution.checks import check_combination
@@ -21,23 +22,27 @@ from healmpi.config.resolution.learning import (
 )
 from healmpi.config.sections import NO_LEDGER, SECTIONS
 from healmpi.faults import plan, restarts
+from healmpi.learning.datasets.local_files import LocalFiles
 from healmpi.settings import UsageError, defaults_of
 
 DEFAULT_NODES = 8
 
 
 def resolve(
-    sections: Mapping[str, Any], ranks: int, owners: int = 0
+    sections: Mapping[str, Any], ranks: int, owners: int = 0, files: LocalFiles | None = None
 ) -> tuple[dict[str, Any], Chosen]:
     """The sections with all values filled in, and the objects that they name.
 
     - ranks: number of MPI processes
     - owners: number of owners in the data if `has_node_per_owner`, else 0
+    - files: with `data.local`, the files of all ranks
 
     Raises UsageError.
     """
-    draft = Draft(sections)
+    draft = Draft(sections, files)
     choice = topology_choice(draft)
+    if files is not None:  # a rank may have no file, and so no node
+        owners, ranks = local.nodes_of(draft, files, choice.chosen.fixed_nodes), 1
     nodes = _nodes(draft.sections["run"].nodes, choice, ranks, owners)
     draft.set("run", nodes=nodes)
     if draft.has_budget:  # what is ignored must not distinguish runs
@@ -60,7 +65,9 @@ def resolve(
     parts = topology, rule, rule_settings, average, data, partition, model, learner, task
     has_ledger = draft.sections["ledger"].kind != NO_LEDGER
     asks = bool(rule.kinds) and restarts.may_ask(plan.events_of(draft.sections["faults"]))
-    chosen = Chosen(*parts, draft.choices, has_ledger, spares_embeddings, asks)
+    chosen = Chosen(*parts, draft.choices, has_ledger, spares_embeddings, asks, files)
+    if files is not None:
+        local.check(draft, chosen)
     check_combination(draft, nodes, chosen)
     return draft.sections, chosen
 

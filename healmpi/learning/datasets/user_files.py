@@ -7,7 +7,7 @@ and test, or both parts for each owner, such as hospital-1-train.csv.
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any, ClassVar, NamedTuple
 
@@ -26,11 +26,13 @@ class UserFile(NamedTuple):
 
     - owner: who owns its samples; '': unknown
     - is_test: whether its samples are the test part; None: the file is not assigned to a part
+    - is_here: False if another rank reads it (`data.local`), so that `path` must not be opened
     """
 
     path: Path
     owner: str = ""
     is_test: bool | None = None
+    is_here: bool = True
 
 
 class UserFiles(NamedTuple):
@@ -67,12 +69,21 @@ def user_files(settings: Any, endings: Sequence[str]) -> UserFiles:
     folder = path_of(settings.folder)
     if not folder.is_dir():
         raise settings.refusal("folder", "expected an existing folder")
-    found = {
-        path.relative_to(folder): path
-        for path in (*folder.glob("*"), *folder.glob("*/*"))
-        if path.is_file()
-        and not any(part.startswith(".") for part in path.relative_to(folder).parts)
-    }
+    return assigned(settings, folder, names_in(folder), endings)
+
+
+def names_in(folder: Path) -> list[Path]:
+    """The files in a folder and its direct subfolders, relative to it, without hidden ones."""
+    paths = (*folder.glob("*"), *folder.glob("*/*"))
+    names = (path.relative_to(folder) for path in paths if path.is_file())
+    return [name for name in names if not any(part.startswith(".") for part in name.parts)]
+
+
+def assigned(
+    settings: Any, folder: Path, there: Iterable[Path], endings: Sequence[str]
+) -> UserFiles:
+    """Like `user_files`, for a folder with the files `there`. Only their names are looked at."""
+    found = {name: folder / name for name in sorted(there)}
     names = sorted(found, key=lambda name: in_order(name.as_posix()))
     ending = next((one for one in endings if any(_bare(name, one) for name in names)), None)
     if ending is None:
@@ -133,16 +144,18 @@ class UserData(Data):
     """Base class of data sets that are read from `data.file` or `data.folder`.
 
     - endings: endings of the files in a folder, see `user_files`
+    - of_all_ranks: with `data.local`, the files that the ranks have found
     """
 
     endings: ClassVar[Sequence[str]] = ()
+    of_all_ranks: UserFiles | None = None
 
     def found(self) -> UserFiles:
         """The file, or all files of the folder. Raises UsageError."""
-        return user_files(self.settings, self.endings)
+        return self.of_all_ranks or user_files(self.settings, self.endings)
 
     def files(self) -> tuple[Path, ...]:
-        return tuple(one.path for one in self.found().files)
+        return tuple(one.path for one in self.found().files if one.is_here)
 
     def refused(self, allowed: str) -> UsageError:
         """The error for files that cannot be used."""
