@@ -69,6 +69,7 @@ class Data:
     - wanted: the kind of targets that the task needs, one of `targets.KINDS`; set before `load`
     - unscaled: whether `data.scaling` is 'none', so that values must not change; set before `load`
     - keeps_tokens: whether whole numbers are tokens, which stay int64; set before `load`
+    - pretrained: `model.pretrained` if the run uses it, for its tokenizer; set before `load`
     - suffixes: if only `data.file` is set, files with these suffixes are read as this data set; ''
       stands for all other files
     - reads_locally: whether `load` can work with `data.local` (docs/local.md)
@@ -90,6 +91,7 @@ class Data:
     wanted: str = CLASSES
     unscaled: bool = False
     keeps_tokens: bool = False
+    pretrained: str = ""
 
     def __init__(self, settings: Any):
         self.settings = settings
@@ -118,6 +120,10 @@ class Data:
 
         Raises UsageError if a file is missing.
         """
+        return ()
+
+    def tokenizer_files(self) -> tuple[Path, ...]:
+        """Like `files`, for a tokenizer that is not among them."""
         return ()
 
     def summary(self) -> str:
@@ -167,6 +173,7 @@ class Dataset:
     - may_lack_channel: whether samples have two axes, and a custom network gets the first axis of
       `input_shape` only if it fails without
     - digest: SHA-256 in hexadecimal of samples that do not come from files; '': none
+    - encoding: how texts became samples, for the users of an exported model
     - sites: set if each owner has files of its own. With `data.local` the arrays have only the
       samples of this rank's owners and of a public test file, so they can be empty
     - census: with `data.local`, the numbers of the samples of all owners; else None
@@ -198,6 +205,7 @@ class Dataset:
     letters: np.ndarray | None = None
     may_lack_channel: bool = False
     digest: str = ""
+    encoding: Mapping[str, Any] = field(default_factory=dict)
     sites: Sites | None = None
     census: Census | None = None
 
@@ -346,7 +354,7 @@ class Dataset:
             f"{self.sizes[1]} samples is not used"
         )
         kept = "input_shape", "mean", "std", "augment", "features", "origin", "is_running_text"
-        same = {name: getattr(self, name) for name in (*kept, "may_lack_channel", "digest")}
+        same = {name: getattr(self, name) for name in (*kept, "may_lack_channel", "digest", "encoding")}
         source = f"{self.source}; {what}" if self.source else what
         return replace(found, **same, source=source, notes=self.notes).noting(*found.notes)
 

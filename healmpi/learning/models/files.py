@@ -53,6 +53,7 @@ def facts_of(data: Dataset) -> dict[str, Any]:
         mean, std = np.broadcast_arrays(data.mean + data.origin, data.std)
         facts |= {"mean": mean.tolist(), "std": std.tolist()}
     names = data.labels or map(str, range(data.classes))
+    facts |= data.encoding
     return facts | {"classes" if data.classes else "targets": list(names)}
 
 
