@@ -216,7 +216,7 @@ def whole(samples: Samples, taken: Sequence[int]) -> np.ndarray:
         also = [samples.title(taken[at]) for at in others if 4 * holes[at] > len(whole)]
         problem = (
             f"only {whole.sum()} of {len(whole)} samples have no empty cell"
-            f"{', all of one class' * is_one_left}; {samples.columns.title(place)} has the most "
+            f"{', all of one class' if is_one_left else ''}; {samples.columns.title(place)} has the most "
             f"empty cells{', then ' * bool(also)}{', '.join(also)}"
         )
         ways = (
