@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
 import numpy as np
 
 from healmpi import streams
-from healmpi.learning import census, lazy_rows, uncorrected_data
+from healmpi.learning import census, gaps, lazy_rows, uncorrected_data
 from healmpi.learning.census import Census, Sites
 from healmpi.learning.lazy_rows import FixedRows, LazyRows, Samples, blocks, may_vary, selected
 from healmpi.learning.peers import ALONE, Peers
@@ -177,6 +177,7 @@ class Dataset:
     - sites: set if each owner has files of its own. With `data.local` the arrays have only the
       samples of this rank's owners and of a public test file, so they can be empty
     - census: with `data.local`, the numbers of the samples of all owners; else None
+    - train_gaps: bool in the shape of train_x, the values that `with_gaps_filled` has put in
     """
 
     name: str
@@ -208,6 +209,7 @@ class Dataset:
     encoding: Mapping[str, Any] = field(default_factory=dict)
     sites: Sites | None = None
     census: Census | None = None
+    train_gaps: np.ndarray | None = None
 
     def __post_init__(self) -> None:
         """Check the arrays. Raises ValueError."""
@@ -337,24 +339,31 @@ class Dataset:
     def with_validation(self, fraction: float, seed: int) -> Dataset:
         """A copy whose test part is replaced by a validation set, split off the training samples.
 
-        Samples are scaled as before.
+        Samples are scaled as before. Gaps are filled anew, from the remaining samples.
 
         - fraction: share of the training samples to split off; with owners, it applies to each
           owner
         - seed: seed of the run
         """
-        samples = self.train_x, self.train_y, self.classes
+        x = self.train_x
+        if self.train_gaps is not None:
+            x = np.where(self.train_gaps, np.float32("nan"), x[:])
+        samples = x, self.train_y, self.classes
         seed = streams.whole(seed, "validation")
         owners, more = (self.owners, self.owner_names), (self.train_extras, self.letters)
         how = fraction, seed, self.labels, "", *owners, None, *more
         with self.peers.together():
             found = split(self.name, *samples, *how, self.sites, measures=False)
+            if self.train_gaps is not None:
+                found = found.with_gaps_filled()
         what = (
             f"scores are computed on {found.sizes[1]} validation samples; the test part with "
             f"{self.sizes[1]} samples is not used"
         )
         kept = "input_shape", "mean", "std", "augment", "features", "origin", "is_running_text"
-        same = {name: getattr(self, name) for name in (*kept, "may_lack_channel", "digest", "encoding")}
+        same = {
+            name: getattr(self, name) for name in (*kept, "may_lack_channel", "digest", "encoding")
+        }
         source = f"{self.source}; {what}" if self.source else what
         return replace(found, **same, source=source, notes=self.notes).noting(*found.notes)
 
@@ -372,6 +381,10 @@ class Dataset:
     def noting(self, *notes: str) -> Dataset:
         """A copy with more notes. Empty and repeated ones are skipped."""
         return replace(self, notes=tuple(dict.fromkeys(filter(None, (*self.notes, *notes)))))
+
+    def with_gaps_filled(self) -> Dataset:
+        """A copy in which each NaN is the mean of that feature in the training samples."""
+        return replace(self, **gaps.filled(self.train_x, self.test_x, self.sites, self.owners))
 
     def with_scaling(self) -> Dataset:
         """A copy that is scaled by the moments of its training samples, which are all read."""

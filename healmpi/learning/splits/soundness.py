@@ -81,6 +81,7 @@ def _trained_on(data: Dataset, rows: np.ndarray) -> Dataset:
         train_x=selected(data.train_x, rows),
         train_y=selected(data.train_y, rows),
         train_extras=extras,
+        train_gaps=None if data.train_gaps is None else data.train_gaps[rows],
     )
     if data.owners is None:
         return found
