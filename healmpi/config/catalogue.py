@@ -284,6 +284,7 @@ class Chosen:
             ("samples", self.data_files() or ()),
             ("pretrained", self.model.files()),
             ("base", self.model.base_files()),
+            ("tokenizer", self.data.tokenizer_files()),
         ):
             files = [file_source(path) for path in paths]
             if what == "samples" and self.local is not None:

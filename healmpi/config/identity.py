@@ -35,6 +35,7 @@ _FILES = {
     "samples": "the data file",
     "pretrained": "the file of model.pretrained",
     "base": "the file that the adapter in model.pretrained relies on",
+    "tokenizer": "the file of the tokenizer",
     "network": "the file of network.profile",
     "absences": "the file of compute.availability",
     "trace": "the trace in faults.plan",

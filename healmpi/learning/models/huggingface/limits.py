@@ -30,7 +30,8 @@ def too_long(network: Any, data: Dataset) -> str:
         if used > longest - padding - 1 or positions > longest:
             longest -= padding + 1
     if positions > longest:
-        return f"the samples have {positions} tokens, but this model reads at most {longest}"
+        way = f"; set data.context = {longest}" if "context" in data.encoding else ""
+        return f"the samples have {positions} tokens, but this model reads at most {longest}{way}"
     return ""
 
 
