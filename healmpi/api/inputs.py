@@ -13,7 +13,8 @@ import numpy as np
 
 from healmpi.api.call import File
 from healmpi.config import earlier_names
-from healmpi.learning.datasets.in_python import Given, data_of
+from healmpi.learning.datasets.arrow.flower import is_from_flower
+from healmpi.learning.datasets.in_python import Given, InPython, data_of
 from healmpi.plugins.finding import path_of
 from healmpi.plugins.objects import offered
 from healmpi.settings import UsageError, read_toml
@@ -157,28 +158,33 @@ class Offering:
     def with_objects(self, table: Table) -> Table:
         """The tables, with the options that name the objects and those that the data imply."""
         options: Table = {}
+        partitioner = self._objects.code.get("partition")
+        partitioner = partitioner if is_from_flower(partitioner, "Partitioner") else None
         for argument, value in self._objects.code.items():
             if argument not in OPTIONS:
                 raise UsageError(
                     argument, value, f"unknown argument; known are {', '.join(OPTIONS)}"
                 )
             is_name = isinstance(value, str) and ":" not in value and argument in NAMED
-            if value is not None:
+            if value is not None and value is not partitioner:
                 options[(NAMED if is_name else OPTIONS)[argument]] = value
         table = merged(table, self.table(options))
         train, test = self._objects.train, self._objects.test
         if train is None:
             if test is not None:
                 raise UsageError("train", None, "expected training samples, since test is given")
+            if partitioner is not None:
+                how = "for files, name the partitioner in data.partitioner"
+                raise UsageError("train", None, f"expected the table to divide; {how}")
             return table
         # The data are read once for all experiments of a suite that distribute them alike.
         options = {name: one for name, one in flat(table).items() if name in IMPLIED}
         if repr(options) not in self._data:
-            self._data[repr(options)] = data_of(train, test, options)
+            self._data[repr(options)] = data_of(train, test, options, partitioner)
         given = self._data[repr(options)]
         text = self._stack.enter_context(offered("data.factory", given.data, given.digest))
         implied = {**given.options, "data.factory": text}
-        if _regresses_by_default(flat(table), given):
+        if issubclass(given.data, InPython) and _regresses_by_default(flat(table), given):
             implied["task.scale_targets"] = False  # the user's network predicts in the user's unit
         return merged(table, nested(implied))
 

@@ -21,7 +21,9 @@ def count_owners(sections: Mapping[str, Any]) -> int:
     resolve_model(draft, data, resolve_task(draft, data))
     with draft.choices["data"].called(f"load({seed})", OSError, MemoryError):
         files = [file_source(path).sha256 for path in map(Path, data.files())]
-        mark = repr((type(data), data.settings, data.wanted, data.pretrained, files))
+        mark = repr(
+            (type(data), sections["data"], data.settings, data.wanted, data.pretrained, files)
+        )
         if mark not in _KNOWN or not files:
             _KNOWN[mark] = len(data.load(seed).owner_names)
     return _KNOWN[mark]

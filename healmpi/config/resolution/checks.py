@@ -23,6 +23,8 @@ from healmpi.config.sections import (
 )
 from healmpi.faults import outages, plan, restarts
 from healmpi.learning.data import Data
+from healmpi.learning.datasets.arrow.custom import CustomTable
+from healmpi.learning.datasets.arrow.file import Tables
 from healmpi.learning.datasets.in_python import InPython
 from healmpi.learning.datasets.npz_file import Npz
 from healmpi.network import profiles
@@ -86,6 +88,8 @@ def _check_clock(draft: Draft, data: Data) -> None:
         value = getattr(section, by)
         if title == "data" and isinstance(data, InPython):
             value = Npz.name
+        if title == "data" and isinstance(data, CustomTable):
+            value = Tables.name
         if value not in values:
             unless = f" unless {title}.{by} is {' or '.join(map(repr, values))}"
             refuse_changed(section, name, unless)

@@ -24,7 +24,8 @@ from healmpi.config.resolution.readers import reader_of
 from healmpi.config.sections import UNSCALED
 from healmpi.learning.data import Data, located
 from healmpi.learning.datasets import from_factory
-from healmpi.learning.datasets.csv.file import Csv
+from healmpi.learning.datasets.arrow.base import ArrowSettings
+from healmpi.learning.datasets.arrow.custom import CustomTable
 from healmpi.learning.datasets.in_python import InPython
 from healmpi.learning.datasets.leaf import Leaf
 from healmpi.learning.datasets.npz_file import Npz
@@ -34,7 +35,7 @@ from healmpi.learning.model import CustomModel, Model
 from healmpi.learning.models.files import Start
 from healmpi.learning.models.gpt import Gpt
 from healmpi.learning.models.huggingface.model import HuggingFace
-from healmpi.learning.partition import Partition
+from healmpi.learning.partition import Natural, Partition
 from healmpi.learning.targets import KINDS, TOKENS
 from healmpi.learning.task import Task, check
 from healmpi.plugins.finding import find, path_of
@@ -64,6 +65,10 @@ def resolve_data(draft: Draft) -> Data:
         data: Data = kind(settings)
     if draft.local is not None and isinstance(data, UserData):
         data.of_all_ranks = draft.local.found
+    if isinstance(data, CustomTable):
+        for option in ("file", "folder", "sheet"):
+            refuse_changed(section, option, ", since the table is given in Python")
+        data.table_settings = pick(ArrowSettings, draft.sections)
     data.unscaled = section.scaling == UNSCALED
     return data
 
@@ -85,7 +90,7 @@ def resolve_task(draft: Draft, data: Data) -> Task:
     draft.settle("task", choice, choice.settings)
     with choice.called(f"{choice.chosen.__name__}(settings)"):
         task = choice.chosen(choice.settings)
-    if not task.targets and isinstance(data, (Csv, Npz)):
+    if not task.targets and isinstance(data, (TableData, CustomTable, Npz)):
         how = (
             "how to read the targets in the data file; expected one of "
             f"{', '.join(map(repr, KINDS))}"
@@ -106,7 +111,7 @@ def resolve_model(draft: Draft, data: Data, task: Task) -> Model:
 
 def _usual_model(draft: Draft, data: Data, task: Task) -> str:
     """The model that 'auto' stands for."""
-    if not isinstance(data, (TableData, Leaf)):
+    if not isinstance(data, (TableData, CustomTable, Leaf)):
         return data.model
     if draft.sections["model"].pretrained:
         return HuggingFace.name
@@ -155,6 +160,13 @@ def resolve_start(draft: Draft) -> Start | None:
 def partition_choice(draft: Draft) -> Choice:
     """The class of the partition. Its name is in the section `data`, its factory is not."""
     data, section = draft.sections["data"], draft.sections["partition"]
+    if data.partitioner:
+        why = "since data.partitioner divides the samples"
+        refuse_changed(section, "factory", f", {why}")
+        if data.partition != Natural.name:
+            refuse_changed(data, "partition", f" or {Natural.name!r}, {why}")
+        draft.set("data", partition=Natural.name)
+        data = draft.sections["data"]
     if section.factory:
         if data.partition != CUSTOM:
             refuse_changed(data, "partition", " or 'custom' if partition.factory is set")

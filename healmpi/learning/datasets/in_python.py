@@ -15,6 +15,7 @@ import numpy as np
 
 from healmpi.learning import lazy_rows
 from healmpi.learning.data import Data, Dataset
+from healmpi.learning.datasets.arrow import given
 from healmpi.learning.datasets.npz_file import LAST, Names, Npz, Read
 from healmpi.learning.datasets.python_shards import Shard, check_alike, is_per_node, shards_of
 from healmpi.learning.datasets.python_values import digest_of
@@ -36,29 +37,42 @@ class Given(NamedTuple):
     digest: str
 
 
-def data_of(train: Any, test: Any = None, options: Mapping[str, Any] = {}) -> Given:
+def data_of(
+    train: Any, test: Any = None, options: Mapping[str, Any] = {}, partitioner: Any = None
+) -> Given:
     """Check data that are given in Python, and read their targets. Raises UsageError.
 
-    - train, test: in one of the forms of python_shards.py; without `test`, a share of `train` is
-      held out
+    - train, test: in one of the forms of python_shards.py or arrow/given.py; without `test`, a
+      share of `train` is held out
     - options: the options that the user has set, by their full names, such as 'run.nodes'
+    - partitioner: one of Flower Datasets that divides `train`; None: there is none
     """
+    if partitioner is not None or given.has_tables(train):
+        tables = given.class_of(train, test, partitioner)
+        return Given(tables, _unset(_for_nodes(tables.nodes, options), options), tables.digest)
     parts = Parts.of(train, test)
-    implied: dict[str, Any] = {"data.scaling": "none"}
-    if parts.is_per_node:
-        nodes = len(parts.train)
-        why = f"since train is a list with the samples of each of {nodes} nodes"
-        for name, wanted, same in (
-            ("run.nodes", nodes, 0),
-            ("data.partition", "natural", "natural"),
-            ("partition.factory", "", ""),
-        ):
-            if options.get(name, wanted) not in (wanted, same):
-                raise UsageError(name, options[name], f"expected {wanted!r}, {why}")
-        implied |= {"run.nodes": nodes, "data.partition": "natural"}
+    implied = {"data.scaling": "none"} | _for_nodes(len(parts.train) * parts.is_per_node, options)
     members = {"parts": parts, "task": parts.task(), "__module__": __name__}
-    added = {name: value for name, value in implied.items() if name not in options}
-    return Given(type("Data", (InPython,), members), added, parts.digest())
+    return Given(type("Data", (InPython,), members), _unset(implied, options), parts.digest())
+
+
+def _for_nodes(nodes: int, options: Mapping[str, Any]) -> dict[str, Any]:
+    """The options that the samples of each of so many nodes imply. Raises UsageError."""
+    if not nodes:
+        return {}
+    why = f"since train is a list with the samples of each of {nodes} nodes"
+    for name, wanted, same in (
+        ("run.nodes", nodes, 0),
+        ("data.partition", "natural", "natural"),
+        ("partition.factory", "", ""),
+    ):
+        if options.get(name, wanted) not in (wanted, same):
+            raise UsageError(name, options[name], f"expected {wanted!r}, {why}")
+    return {"run.nodes": nodes, "data.partition": "natural"}
+
+
+def _unset(implied: Mapping[str, Any], options: Mapping[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in implied.items() if name not in options}
 
 
 class Parts(NamedTuple):

@@ -1,0 +1,55 @@
+"""Reads tables from Parquet, Arrow and JSON Lines files, workbooks, and folders of them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import ClassVar
+
+from healmpi.learning.data import existing_file
+from healmpi.learning.datasets.arrow import folders, formats
+from healmpi.learning.datasets.arrow.base import ArrowData, ArrowSettings, Named
+from healmpi.learning.datasets.arrow.piece import Piece
+from healmpi.plugins.finding import path_of
+from healmpi.settings import option
+
+
+class Tables(ArrowData):
+    """Custom data in Parquet, Arrow, JSON Lines or a workbook, or saved by Hugging Face."""
+
+    @dataclass(frozen=True, slots=True)
+    class Settings(ArrowSettings):
+        """Options of 'table'."""
+
+        sheet: str | int = option(
+            "",
+            "'table': the sheet of a workbook, by name or by number from 1. Empty: the only one "
+            "that is visible and has cells.",
+        )
+
+    name: ClassVar[str] = "table"
+    suffixes: ClassVar[tuple[str, ...]] = (*formats.ENDINGS, ".jsonl.gz", ".ndjson.gz")
+    endings = (*formats.ENDINGS, ".json")
+    settings: Settings
+
+    def named(self) -> tuple[Named, Sequence[str]]:
+        settings = self.settings
+        if settings.file and settings.folder:
+            raise settings.refusal("folder", "set either data.file or data.folder, not both")
+        if (folder := self._folder()) is not None:
+            return folders.tables_in(folder)
+        if settings.folder:
+            raise settings.refusal("folder", "expected an existing folder")
+        return [("", existing_file(settings))], ()
+
+    def piece(self, path: Path) -> Piece:
+        settings, folder = self.settings, self._folder()
+        label = settings.label if isinstance(settings.label, tuple) else (settings.label,)
+        piece = formats.read(path, settings.sheet, [*label, *settings.drop, *settings.keep])
+        return piece if folder is None else folders.with_keys(piece, path.relative_to(folder))
+
+    def _folder(self) -> Path | None:
+        """The folder, if an option names one. Spark gives folders names such as sales.parquet."""
+        path = path_of(self.origin())
+        return path if self.origin() and path.is_dir() else None

@@ -1,0 +1,52 @@
+"""Reads a file in the format that its first bytes reveal, whatever its name."""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Collection
+from pathlib import Path
+
+from healmpi.learning.datasets.arrow import json_lines, workbooks
+from healmpi.learning.datasets.arrow.piece import Piece, library
+from healmpi.learning.datasets.csv.dialect import TableError
+from healmpi.settings import UsageError, error_text
+
+ENDINGS = (
+    *(".parquet", ".pq", ".arrow", ".arrows", ".feather", ".ipc", ".jsonl", ".ndjson"),
+    *(".xlsx", ".xlsm", ".xlsb", ".xls", ".ods"),
+)
+"""Endings of the files, in the order of preference in a folder."""
+
+_WORKBOOKS = b"PK\x03\x04", b"\xd0\xcf\x11\xe0"
+
+
+def read(path: Path, sheet: str | int = "", named: Collection[str | int] = ()) -> Piece:
+    """The table in a file. Raises TableError and UsageError.
+
+    - sheet, named: see `workbooks.read`
+    """
+    pa = library("pyarrow")
+    try:
+        with path.open("rb") as file:
+            begin = file.read(64)
+        if begin.startswith(_WORKBOOKS):
+            return workbooks.read(path, sheet, named)
+        if sheet != "":
+            raise UsageError("data.sheet", sheet, f"expected '', since {path.name} is no workbook")
+        if begin.startswith(b"version https://git-lfs"):
+            raise TableError("a table; this is a Git LFS pointer, so run 'git lfs pull'")
+        if begin.startswith(b"PAR1"):
+            with library("pyarrow.parquet").ParquetFile(pa.OSFile(str(path))) as file:
+                table = file.read(use_threads=False)
+        elif begin.startswith(b"ARROW1"):
+            table = pa.ipc.open_file(pa.memory_map(str(path))).read_all()
+        elif begin.startswith(b"\xff\xff\xff\xff"):
+            table = pa.ipc.open_stream(pa.memory_map(str(path))).read_all()
+        else:
+            return json_lines.read(path)
+        table.validate(full=True)  # wrong offsets in a damaged file would crash the process
+    except MemoryError:
+        raise
+    except (pa.ArrowException, OSError, EOFError, UnicodeError, zlib.error) as error:
+        raise TableError(f"a readable, complete file ({error_text(error)})") from error
+    return Piece(table)

@@ -1,0 +1,64 @@
+"""What must be known about the labels of a table before its columns are handed on."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+import numpy as np
+
+from healmpi.learning.data import Dataset
+from healmpi.learning.datasets.arrow import values
+from healmpi.learning.datasets.arrow.piece import Piece
+from healmpi.learning.datasets.tables import roles
+from healmpi.learning.datasets.tables.columns import CsvSettings
+
+
+def declared(piece: Piece, settings: CsvSettings) -> str:
+    """The label column if `data.label`, its name or its type clearly says so; else ''.
+
+    Raises UsageError if several columns have the type ClassLabel and nothing decides.
+    """
+    names = piece.table.column_names
+    if settings.label not in ("", ()):
+        label = settings.label
+        label = label[0] if isinstance(label, tuple) and len(label) == 1 else label
+        return next(iter(chosen(piece, [label])), "")
+    others = chosen(piece, [*settings.drop, settings.owner])
+    free = [name for name in names if name not in others]
+    if called := [name for name in free if name.casefold() in roles.LABEL_NAMES]:
+        return called[0] if len(called) == 1 else ""
+    typed = [name for name in free if piece.classes(name)]
+    if len(typed) > 1:
+        listed = " and ".join(map(repr, typed))
+        allowed = f"{listed} could each be the label column; set data.label to one of them"
+        raise settings.refusal("label", allowed)
+    return next(iter(typed), "")
+
+
+def chosen(piece: Piece, given: Sequence[object]) -> list[str]:
+    """The names of the columns that options give by name or by number."""
+    names = piece.table.column_names
+    found = (one if one in names else dict(enumerate(names, 1)).get(one) for one in given)  # type: ignore[call-overload]
+    return [str(name) for name in found if name]
+
+
+def are_hidden(test: Piece, train: Piece, label: str) -> bool:
+    """Whether a test part has no labels: its column is absent, empty, or -1 unlike any label."""
+    if test.table.column_names.count(label) != 1:
+        return label not in test.table.column_names
+    if not values.is_single(test.table[label].type):
+        return bool(test.table[label].null_count == len(test.table))
+    found = {*values.texts(values.cells(test.table[label].unique()))} - {""}
+    if found != {"-1"} or test.classes(label):
+        return found <= {"-1"}
+    return "-1" not in values.texts(values.cells(train.table[label].unique()))
+
+
+def with_names(data: Dataset, classes: Sequence[str]) -> Dataset:
+    """The data with the names of a ClassLabel column in place of its numbers."""
+    is_numbered = all(label.isdecimal() and int(label) < len(classes) for label in data.labels)
+    if not (classes and is_numbered and data.train_y.dtype == np.int64):
+        return data
+    named = tuple(classes[int(label)] for label in data.labels)
+    return replace(data, labels=named, has_exact_labels=True)

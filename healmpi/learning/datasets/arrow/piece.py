@@ -1,0 +1,79 @@
+"""The table of one file, and what its metadata say about its columns."""
+
+from __future__ import annotations
+
+import importlib
+import json
+import re
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+from healmpi.learning.datasets.csv.dialect import TableError
+from healmpi.settings import installing
+
+_UNNAMED_INDEX = re.compile(r"__index_level_\d+__")
+
+
+class Piece(NamedTuple):
+    """The table of one file, owner or part.
+
+    - table: a pyarrow Table
+    - rows: the number of each row, for messages; None: they count from 1
+    - has_names: whether the names of the columns are the user's
+    - left: what was left out, for the description of the data
+    """
+
+    table: Any
+    rows: Sequence[int] | None = None
+    has_names: bool = True
+    left: tuple[str, ...] = ()
+
+    def feature(self, name: str) -> dict[str, Any]:
+        """How Hugging Face describes a column, or the entries of its lists; empty if it does not."""
+        found = _metadata(self.table, b"huggingface")
+        for key in ("info", "features", name):
+            found = found.get(key) if isinstance(found, dict) else None
+        found = found[0] if isinstance(found, list) and found else found
+        found = found.get("feature", found) if isinstance(found, dict) else None
+        return found if isinstance(found, dict) else {}
+
+    def classes(self, name: str) -> list[str]:
+        """The names that the numbers of a ClassLabel column stand for; else empty."""
+        import pyarrow as pa
+
+        feature = self.feature(name)
+        if feature.get("_type") != "ClassLabel":
+            return []
+        kind = self.table.schema.types[self.table.column_names.index(name)]
+        is_numbered = pa.types.is_integer(getattr(kind, "value_type", kind))
+        return [*map(str, feature.get("names") or ())] if is_numbered else []
+
+
+def library(module: str, extra: str = "tables") -> Any:
+    """Import a module of an extra. Raises TableError."""
+    try:
+        return importlib.import_module(module)
+    except ImportError as error:
+        package = module.partition(".")[0].replace("_", "-")
+        raise TableError(f"the package {package} for these data; {installing(extra)}") from error
+
+
+def without_index(piece: Piece) -> Piece:
+    """A piece without the unnamed index of pandas, and with a named one in front.
+
+    pandas stores its index behind the columns, where it would be taken for the labels.
+    """
+    table, names = piece.table, piece.table.column_names
+    stated = _metadata(table, b"pandas")
+    index = stated.get("index_columns", ()) if isinstance(stated, dict) else ()
+    kept = [at for at, name in enumerate(names) if not _UNNAMED_INDEX.fullmatch(name)]
+    kept.sort(key=lambda at: names[at] not in index)
+    left = ("the index of pandas",) * (len(kept) < len(names))
+    return piece._replace(table=table.select(kept), left=(*piece.left, *left))
+
+
+def _metadata(table: Any, key: bytes) -> Any:
+    try:
+        return json.loads((table.schema.metadata or {}).get(key, b"{}"))
+    except ValueError:
+        return {}  # the columns can be read without
