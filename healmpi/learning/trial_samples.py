@@ -14,16 +14,16 @@ from healmpi.learning.data import Dataset
 def trial_samples(data: Dataset, count: int) -> tuple[np.ndarray, np.ndarray]:
     """At most `count` training samples in their stored form, and their targets, as new arrays."""
     if data.census is None:
-        return np.array(data.train_x[:count]), np.array(data.train_y[:count])
-    return made_up(data, min(count, data.sizes[0]))
+        return data.train_x[:count].copy(), data.train_y[:count].copy()
+    return _made_up(data, min(count, data.sizes[0]))
 
 
 def trial_test_samples(data: Dataset, count: int) -> np.ndarray:
     """Like `trial_samples`, for test samples without their targets."""
-    return data.test_x[:count] if data.census is None else made_up(data, count)[0]
+    return data.test_x[:count] if data.census is None else _made_up(data, count)[0]
 
 
-def made_up(data: Dataset, count: int) -> tuple[np.ndarray, np.ndarray]:
+def _made_up(data: Dataset, count: int) -> tuple[np.ndarray, np.ndarray]:
     """Random samples and targets with the shapes, types and scale of those of the data set."""
     rng = streams.generator(0, "trial samples")
     x, y = ((count, *one.shape[1:]) for one in (data.train_x, data.train_y))

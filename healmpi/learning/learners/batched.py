@@ -119,7 +119,7 @@ class BatchedLearner(Learner):
 
         This is tested on this machine with the shapes of this run.
         """
-        evaluated = min(read_at_a_time(self.dataset), len(self.dataset.test_y))
+        evaluated = min(read_at_a_time(self.dataset), self.dataset.sizes[1])
         return independent_of_batch(
             self._net.widths,
             tuple(self._batches.all_row_counts()),

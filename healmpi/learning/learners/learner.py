@@ -164,6 +164,8 @@ class Learner:
         self._shards = dict(given.shards)
         self._reads_batches = _reads_batches(self.dataset, sum(map(len, self._shards.values())))
         self.tested = self._class_sizes(self.dataset.test_y)
+        if len(self.tested) and (census := self.dataset.census) is not None:
+            self.tested = census.classes - census.train_classes.sum(axis=0)
         # The data as the task has seen them; `dataset` may get the form that a network needs.
         self._given_data, self._own_tasks = given.dataset, dict[int, Task | None]()
         # For each node, the incarnation and its optimizer state.
@@ -314,12 +316,18 @@ class Learner:
         """
         if self.own_tests is None:
             return None
+        found = self.on_own_tests(node, model)
+        if found is None:
+            return float("nan")
+        return found.scores[0] if found.scores else found.accuracy
+
+    def on_own_tests(self, node: int, model: np.ndarray) -> Evaluation | None:
+        """The result of a model on the test samples of the node's owners; None if there are none."""
         task, rows = self._own_task(node)
         if task is None:
-            return float("nan")
+            return None
         x, y = (lazy_rows.selected(one, rows) for one in (self.dataset.test_x, self.dataset.test_y))
-        (found,) = self._evaluations([model], x, y, task)
-        return found.scores[0] if found.scores else found.accuracy
+        return self._evaluations([model], x, y, task)[0]
 
     def _own_task(self, node: int) -> tuple[Task | None, np.ndarray]:
         """The task that scores a node on its own test samples, and those that have a target."""

@@ -44,6 +44,7 @@ from healmpi.learning.model import CustomModel, shape_of
 from healmpi.learning.models.flat import FlatModel
 from healmpi.learning.targets import IGNORED
 from healmpi.learning.task import Task
+from healmpi.learning.trial_samples import trial_samples, trial_test_samples
 from healmpi.plugins import digests, global_generators
 from healmpi.plugins.digests import is_installed
 from healmpi.plugins.finding import file_source
@@ -123,8 +124,8 @@ def check(
     shape = task.output_shape(dataset)
 
     largest = max(one.size for one in batches)
-    x = torch.from_numpy(dataset.scaled(dataset.train_x[:largest])).to(device)
-    y = torch.from_numpy(dataset.train_y[:largest]).to(device)
+    stored, targets = trial_samples(dataset, largest)
+    x, y = (torch.from_numpy(one).to(device) for one in (dataset.scaled(stored), targets))
     moving: frozenset[str] = frozenset()
     if not all(one.requires_grad for one in module.parameters()):
         first = _Trial(model, other.to(device), task, shape)
@@ -132,8 +133,8 @@ def check(
     del other
     trial = _Trial(model, module.to(device), task, shape, moving)
     unused = trial.unused(batches, x, y) | moving
-    evaluated = parts_of(len(dataset.test_y), evaluation_batch(task, dataset))
-    x = torch.from_numpy(dataset.scaled(dataset.test_x[: max(evaluated)])).to(device)
+    evaluated = parts_of(dataset.sizes[1], evaluation_batch(task, dataset))
+    x = torch.from_numpy(dataset.scaled(trial_test_samples(dataset, max(evaluated)))).to(device)
     trial.evaluate(x, evaluated)
     return unused
 

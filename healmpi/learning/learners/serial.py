@@ -50,6 +50,7 @@ from healmpi.learning.models.flat import FlatModel
 from healmpi.learning.poisoning import poisoned
 from healmpi.learning.targets import IGNORED
 from healmpi.learning.task import Task, means_of
+from healmpi.learning.trial_samples import trial_samples
 from healmpi.plugins import global_generators
 from healmpi.settings import UsageError, error_text
 
@@ -205,13 +206,13 @@ class SerialLearner(Learner):
         data, count = self.dataset, min(self._settings.batch_size, max(sizes.values()))
         self.flat.module.train()
         global_generators.seed_all(1, self._device.type == "cuda")
-        self._by_autograd(*self._tensors(data.train_x[:count].copy(), data.train_y[:count]))
+        self._by_autograd(*self._tensors(*trial_samples(data, count)))
 
     def _check_task(self) -> None:
         """Try a custom task before the run. Raises UsageError."""
         data, count = self.dataset, self._settings.batch_size
         module = self._build(streams.whole(self._seed, "init common")).to(self._device)
-        batch = self._tensors(data.train_x[:count].copy(), data.train_y[:count])
+        batch = self._tensors(*trial_samples(data, count))
         with global_generators.isolated():
             global_generators.seed_all(1, self._device.type == "cuda")
             task_checks.try_task(self.task, module, *batch)
@@ -240,7 +241,7 @@ class SerialLearner(Learner):
 
         data, count, found = self.dataset, self._settings.batch_size, []
         for _ in range(2):
-            x, y = self._tensors(data.train_x[:count].copy(), data.train_y[:count])
+            x, y = self._tensors(*trial_samples(data, count))
             if data.has_tokens and x.ndim == 3:
                 x = x[:, 0]
             with global_generators.isolated():

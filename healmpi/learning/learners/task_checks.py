@@ -15,6 +15,7 @@ from healmpi.learning.learners import ignored_targets
 from healmpi.learning.model import shape_of
 from healmpi.learning.targets import IGNORED
 from healmpi.learning.task import Task, means_of
+from healmpi.learning.trial_samples import trial_samples
 from healmpi.plugins import global_generators
 from healmpi.settings import UsageError, error_text
 
@@ -79,7 +80,7 @@ def sees_its_targets(module: nn.Module, data: Dataset, device: torch.device) -> 
 
     Such a network learns to copy them, and has a low perplexity even on random text.
     """
-    x, y = data.train_x[:100], data.train_y[:100]
+    x, y = trial_samples(data, 100)
     if not (data.has_position_targets and padding.are_next_tokens(_tokens(x), y)):
         return False
     # The outputs for the first half of a text's targets must not depend on its second half.

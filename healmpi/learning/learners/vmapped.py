@@ -39,6 +39,7 @@ from healmpi.learning.learners.learner import (
 from healmpi.learning.learners.options import LearnerSettings, VmapSettings
 from healmpi.learning.learners.serial import Samples, SerialLearner
 from healmpi.learning.targets import IGNORED
+from healmpi.learning.trial_samples import trial_samples
 from healmpi.plugins import global_generators
 from healmpi.settings import UsageError, error_text
 
@@ -134,7 +135,7 @@ class VmapLearner(SerialLearner):
 
         # The trial uses the same samples on every rank, so that all ranks report the same error.
         count, data = min(settings.batch_size, max(given.sizes.values())), self.dataset
-        batch = self._tensors(data.train_x[:count].copy(), data.train_y[:count])
+        batch = self._tensors(*trial_samples(data, count))
         start = vector.clone()
         # With a layer of zeros, as in LoRA, most gradients would be zero in the trial.
         noise = streams.generator(0, "vmap trial").normal(0, 0.01, trained).astype(np.float32)
