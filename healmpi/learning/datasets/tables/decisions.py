@@ -42,7 +42,7 @@ class Undecided(UsageError):
 
     def __str__(self) -> str:
         file, questions, _ = self.args
-        return f"{file}: " + "; ".join(f"{one.problem}; {one.ways}" for one in questions)
+        return f"{file}: " + "; ".join(text for one in questions for text in one[:2] if text)
 
 
 def undecided(settings: Any, *questions: Question) -> Undecided:

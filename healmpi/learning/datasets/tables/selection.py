@@ -210,13 +210,14 @@ def whole(samples: Samples, taken: Sequence[int]) -> np.ndarray:
     label = samples.values[:, -1]
     kinds = [len(np.unique(label[rows])) for rows in (~np.isnan(label), whole)]
     is_one_left = samples.wanted == CLASSES and kinds[0] > 1 == kinds[1] and whole.sum() > 1
-    if (2 * whole.sum() < len(whole) or is_one_left) and holes.any():
+    are_few = 2 * whole.sum() < len(whole)
+    if (are_few or is_one_left) and holes.any():
         most, *others = np.argsort(-holes, kind="stable")[:_SHOWN].tolist()
         place = samples.columns.features[taken[most]]
         also = [samples.title(taken[at]) for at in others if 4 * holes[at] > len(whole)]
         problem = (
             f"only {whole.sum()} of {len(whole)} samples have no empty cell"
-            f"{', all of one class' if is_one_left else ''}; {samples.columns.title(place)} has the most "
+            f"{'' if are_few else ', all of one class'}; {samples.columns.title(place)} has the most "
             f"empty cells{', then ' * bool(also)}{', '.join(also)}"
         )
         ways = (

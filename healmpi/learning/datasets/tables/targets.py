@@ -20,6 +20,7 @@ from healmpi.learning.datasets.tables.columns import (
     FEWEST_OF_A_CLASS,
     MANY_CLASSES,
 )
+from healmpi.learning.datasets.tables.decisions import Question, undecided
 from healmpi.learning.datasets.tables.samples import Samples
 from healmpi.learning.targets import FLAGS
 
@@ -163,10 +164,17 @@ def classes(samples: Samples) -> tuple[np.ndarray, tuple[str, ...]]:
     try:
         return numbered(known[codes.astype(np.int64)])
     except ValueError as error:
-        raise samples.settings.refusal(
-            "file",
-            f"{error} (the labels come from {title}; set data.label to use another column)",
-        ) from error
+        problem = f"{error} (the labels come from {title}; set data.label to use another column)"
+        others = [one for one in columns.features if one not in (columns.owner, columns.part)]
+        if columns.has_known_label or all(numeric) or len(names) <= MANY_CLASSES:
+            raise samples.settings.refusal("file", problem) from error
+        # The last column has names or dates.
+        answer, effect = (
+            {"label": columns.named(others[-1])},
+            f"{columns.title(others[-1])} as labels",
+        )
+        question = Question(problem, "", answer, effect, "file")
+        raise undecided(samples.settings, question) from error
 
 
 def check_spelling(samples: Samples, place: int, codes: np.ndarray) -> None:

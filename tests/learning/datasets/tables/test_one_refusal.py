@@ -100,3 +100,11 @@ def test_the_options_work_for_any_mix_of_troublesome_columns(tmp_path, seed):
     assert sum(data.sizes) > 0.8 * ROWS and data.classes == 2
     used = {name for name in names if any(one.startswith(name) for one in data.features)}
     assert used == {*names} - {"who's $it", "dose", "client", "train"}
+
+
+def test_a_last_column_of_dates_is_not_proposed_as_the_labels(tmp_path):
+    days = [*map(OTHERS["day"], range(ROWS))]
+    (tmp_path / "set.csv").write_text(table("heat,day", [1.5, 2.25, 7], days, rows=ROWS))
+    with pytest.raises(UsageError) as refusal:
+        read(f"data.file={tmp_path / 'set.csv'}")
+    assert str(refusal.value).endswith("""--set task.name=regression --set 'data.label="heat"\'""")
