@@ -4,9 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import secrets
-import socket
-import time
 import traceback
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
@@ -17,7 +14,7 @@ from healmpi.engine.guard import PRINTS_TRACEBACKS, RunFailed
 from healmpi.plugins.objects import is_of_session
 from healmpi.results.schema import ResultsError
 from healmpi.settings import Misuse, UsageError
-from healmpi.transport.interface import FOLDER_S, Job, is_of_mpi
+from healmpi.transport.interface import Job, is_of_mpi
 
 Value = TypeVar("Value")
 
@@ -68,26 +65,6 @@ class Ranks:
         if len(found) < self.size:
             raise ConnectionError(f"rank {self.dead[0]} has ended before the run began")
         return found
-
-    def check_shared(self, folder: Path) -> None:
-        """Raise Refused on all ranks if one of them does not see rank 0's files in the folder."""
-        if self.size == 1:
-            return
-        with contextlib.ExitStack() as undo:
-            name = ""
-            # If the folder cannot be written, later checks report that.
-            with contextlib.suppress(OSError):
-                if self.rank == 0:
-                    path = folder / f".healmpi-{secrets.token_hex(8)}"
-                    path.touch()
-                    undo.callback(path.unlink, missing_ok=True)
-                    name = path.name
-            name = self.of_all(name)[0]
-            found = self.of_all((socket.gethostname(), not name or _appears(folder, name)))
-        if blind := [*dict.fromkeys(host for host, sees in found if not sees)]:
-            what = f"the files that {found[0][0]} writes there cannot be seen on {', '.join(blind[:10])}"
-            allowed = f"expected a folder that all hosts share, with the same path: {what}"
-            raise Refused(str(UsageError("-o", str(folder), allowed)))
 
     def of_first(self, attempt: Callable[[], Value]) -> Value:
         """Call `attempt` on the first rank, and return its result on all.
@@ -158,14 +135,3 @@ def refresh(folder: Path) -> None:
     """Renew NFS's cache of a folder that another host has changed."""
     with contextlib.suppress(OSError):
         os.listdir(folder)
-
-
-def _appears(folder: Path, name: str) -> bool:
-    """Whether a file that another host has written is in the folder within FOLDER_S."""
-    deadline = time.monotonic() + FOLDER_S
-    while not (folder / name).exists():
-        if time.monotonic() > deadline:
-            return False
-        time.sleep(0.05)
-        refresh(folder)
-    return True

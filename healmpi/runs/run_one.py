@@ -88,7 +88,7 @@ def run(
 
     Raises what `execute` raises.
     """
-    out.check(ranks, options)
+    out.check(config, ranks, options)
     if options.resume:
         config = out.continued(config, ranks)
         if not options.rejoins and ranks.of_first(lambda: out.look().is_done(config)):
@@ -229,9 +229,7 @@ def _run(
                 real = RealTimeRun(prepared, ranks, folder, run_id, writer, *more)
                 if real.journal is not None:
                     until_merged.callback(real.journal.close)  # also if the run is stopped
-        saver = StateSaver(
-            ranks, folder, writer, options.limits, prepared, run_id, saved, capability
-        )
+        saver = StateSaver(ranks, out, writer, options.limits, prepared, run_id, saved, capability)
         if real is not None:
             saver.of_dead = real.states_of_dead
         host = _host(prepared, ranks, transport, real or writer.append, watch, saver, saved)

@@ -18,7 +18,7 @@ from healmpi.results.info import open_run
 from healmpi.results.schema import ResultsError
 from healmpi.runs import computation, run_one
 from healmpi.runs.options import Options
-from healmpi.runs.output_path import contents
+from healmpi.runs.output_path import contents, disks
 from healmpi.runs.output_path.contents import Contents
 from healmpi.runs.output_path.owner import OutputPath
 from healmpi.runs.preparation import prepare
@@ -103,7 +103,7 @@ def run(
     )
     suite = replace(suite, experiments=tuple(experiments))
     states = ranks.of_first(lambda: _states(suite, folder, paths, force, verify))
-    ranks.check_shared(folder)
+    disks.found_at(folder, ranks)
     outcomes = [Outcome(one) for one in suite.experiments]
     todo = [one for one, state in zip(outcomes, states, strict=True) if state != DONE]
     with SuiteBar(suite, [one.experiment for one in todo], ranks.rank == 0, show) as bar:

@@ -14,9 +14,9 @@ from typing import Any
 from healmpi.engine.checkpoints import checkpoint
 from healmpi.engine.guard import RunFailed
 from healmpi.engine.stop_conditions import Limits, Stopper
-from healmpi.results.folder import PartsFolder
 from healmpi.results.writer import PartWriter
 from healmpi.runs import computation
+from healmpi.runs.output_path.owner import OutputPath
 from healmpi.runs.preparation import Prepared
 from healmpi.runs.ranks import Ranks
 from healmpi.version import __version__
@@ -37,7 +37,7 @@ class StateSaver:
     def __init__(
         self,
         ranks: Ranks,
-        folder: PartsFolder,
+        out: OutputPath,
         writer: PartWriter,
         limits: Limits,
         prepared: Prepared,
@@ -45,7 +45,8 @@ class StateSaver:
         saved: dict[str, Any] | None,
         capability: str,
     ):
-        self._ranks, self._folder, self._writer = ranks, folder, writer
+        self._ranks, self._folder, self._writer = ranks, out.folder, writer
+        self._disks = out.disks
         self._prepared, self._run_id = prepared, run_id
         self._begun = time.perf_counter()
         self._startup_s = self._begun - prepared.begun
@@ -83,6 +84,11 @@ class StateSaver:
                 self._commit(step, cycle, [digest for _, digest in sorted(digests.items())])
         if not any(ranks.allgather(commits or None)):
             raise RunFailed(f"a rank has died while the state after cycle {cycle} was being saved")
+        if self._disks.apart:
+            # Only now may the older states go, since rank 0's index decides which ones are needed.
+            with ranks.fail_together():
+                if self._disks.keeps_other(ranks.rank):
+                    self._commit(step, cycle, [digest for _, digest in sorted(digests.items())])
         self._kept = cycle
         took_s = time.perf_counter() - started
         self._saving_s += took_s

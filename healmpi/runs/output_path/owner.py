@@ -7,11 +7,15 @@
     finish      merge the parts into the results file
 
 Only the first rank reads the files, once. It reads them again only if they have changed.
+
+With `data.local`, hosts may have folders of their own. The first rank that sees such a folder locks
+and clears it, and its parts go to rank 0 at the end.
 """
 
 from __future__ import annotations
 
 import contextlib
+import socket
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -19,6 +23,7 @@ from typing import Any
 
 from healmpi.config.configuration import Config
 from healmpi.config.identity import MAY_CHANGE
+from healmpi.config.sections import REALTIME
 from healmpi.engine.checkpoints import checkpoint
 from healmpi.engine.checkpoints.checkpoint import Index
 from healmpi.engine.stop_conditions import stop_path
@@ -27,7 +32,7 @@ from healmpi.results.folder import PartsFolder, refusal, refusing
 from healmpi.runs import conversion
 from healmpi.runs.conversion import Conversion
 from healmpi.runs.options import Options
-from healmpi.runs.output_path import contents
+from healmpi.runs.output_path import contents, disks
 from healmpi.runs.output_path.contents import Contents
 from healmpi.runs.output_path.plan import Plan, to_resume
 from healmpi.runs.preparation import Prepared
@@ -49,15 +54,16 @@ class OutputPath:
         self.path = path
         self.folder = PartsFolder(path)
         self.stop_file = stop_path(path)
+        self.disks = disks.Disks()
         self._found: Contents | None = None
         self._stamp: list[object] = []
         self._is_verified = False
         self._lock = contextlib.ExitStack()
-        self._has_lock = False
+        self._has_lock = self._sends_journals = False
 
     # What is there.
 
-    def check(self, ranks: Ranks, options: Options) -> None:
+    def check(self, config: Config, ranks: Ranks, options: Options) -> None:
         """Refuse a path that cannot be written, or that not all ranks see."""
 
         def on_first() -> None:
@@ -68,7 +74,8 @@ class OutputPath:
             preflight.check_output(self.path, options.force or options.resume, 0)
 
         ranks.of_first(on_first)
-        ranks.check_shared(self.path.parent)
+        self.disks = disks.found_at(self.path.parent, ranks, _why_shared(config, ranks))
+        self._sends_journals = config.clock.kind == REALTIME and bool(config.results.journal_mb)
 
     def look(self, verify: bool = True) -> Contents:
         """What is there now. verify: whether to check the digests of the results file."""
@@ -120,6 +127,9 @@ class OutputPath:
             if not plan.converts:
                 return plan, self._state(plan.index, ranks)
             with ranks.refuse_together():
+                if self.disks.apart:
+                    why = "without a shared folder, it needs the ranks and version that wrote it"
+                    raise checkpoint.Unusable(self.folder.path, why)
                 return plan, conversion.read(prepared, self.folder, plan.index)
         except Refused:
             if options.force:
@@ -138,9 +148,9 @@ class OutputPath:
             saved = checkpoint.read_state(self.folder, index, ranks.rank)
         rows = ranks.of_all(saved["rows"])
         with ranks.refuse_together():
-            if self._found is not None and ranks.rank == 0:
-                examined = self._found.parts.examined if self._found.parts else {}
-                for rank, needed in enumerate(rows):
+            examined = self._found.parts.examined if self._found and self._found.parts else {}
+            for rank, needed in enumerate(rows):
+                if self.disks.keeper(rank) == ranks.rank:
                     known = examined.get(self.folder.part(rank))
                     checkpoint.part_of(self.folder, index, rank, needed, known)
         return saved
@@ -159,7 +169,23 @@ class OutputPath:
                     with self.folder.alone():
                         self._clear(plan, _needed_bytes(prepared, ranks))
                         self._lock.enter_context(self.folder.hold(options.force))
+                elif self.disks.keeps_other(ranks.rank):
+                    self._lock_other(prepared, ranks, options, plan)
             yield
+
+    def _lock_other(self, prepared: Prepared, ranks: Ranks, options: Options, plan: Plan) -> None:
+        """Clear and lock a folder that rank 0 does not see. Raises UsageError."""
+        try:
+            if plan.index is not None or plan.only_merges:
+                self.folder.path.mkdir(exist_ok=True)
+            else:
+                if options.resume:  # what lies here may belong to another run
+                    plan = replace(self._to_resume(prepared, ranks.size, options), index=None)
+                with self.folder.alone():
+                    self._clear(plan, _needed_bytes(prepared, ranks))
+            self._lock.enter_context(self.folder.hold(options.force))
+        except UsageError as error:
+            raise refusal(self.path, f"on {socket.gethostname()}: {error.args[-1]}") from None
 
     def _clear(self, plan: Plan, size: int) -> None:
         """Check that the plan is still possible, and only then delete. Raises UsageError."""
@@ -178,11 +204,27 @@ class OutputPath:
 
     def finish(self, ranks: Ranks, options: Options, plan: Plan) -> Path | None:
         """Merge the parts. Returns the results file on the first live rank. Raises RunFailed."""
+        keep, folder, results = options.limits.keep, self.folder, None
+        if not plan.only_merges:
+            self.disks.send_to_first(ranks, folder.part)
+            if self._sends_journals:
+                self.disks.send_to_first(ranks, folder.journal)
         with ranks.fail_together():
-            if not ranks.leads:
-                return None
-            keep = options.limits.keep
-            return merge.merge(self.path, remove_parts=not keep, force=plan.replaces, note=note)
+            if ranks.leads:
+                results = merge.merge(
+                    self.path, remove_parts=not keep, force=plan.replaces, note=note
+                )
+        # The results are written, so a file that cannot be deleted does no harm.
+        with contextlib.suppress(OSError):
+            if keep and ranks.rank == 0:
+                for rank in self.disks.apart:  # these ranks will continue their own parts
+                    folder.part(rank).unlink()
+            elif not keep and self.disks.keeps_other(ranks.rank):
+                folder.remove()
+                for journal in folder.journals_there():
+                    journal.unlink()
+                folder.journals.rmdir()
+        return results
 
     def remove_merged_parts(self, config: Config, verify: bool) -> None:
         """Remove the parts of a run that is done. Raises OSError.
@@ -198,6 +240,17 @@ class OutputPath:
             parts is not None and parts.ended and not config.identity().difference(parts.identity)
         ):
             self.folder.remove()
+
+
+def _why_shared(config: Config, ranks: Ranks) -> str | None:
+    """The end of the message for hosts without a shared folder; None if the run needs none."""
+    if not config.data.local:
+        return ""
+    if config.chosen.has_ledger:
+        return "; the ledger is kept there"
+    if ranks.job is not None and ranks.job.tolerates_deaths():
+        return "; if a host dies, the others complete its results there; plain mpirun needs none"
+    return None
 
 
 def _needed_bytes(prepared: Prepared, ranks: Ranks) -> int:
