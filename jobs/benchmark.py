@@ -17,6 +17,7 @@ Each group of measurements is a file in jobs/benchmarks/costs, whose head says h
 - crowds: time and memory of Elevator with up to a million nodes.
 - codecs: packing and unpacking a model, compared with a copy.
 - ledger: CIDs and proofs, compared with SHA-256.
+- memory: time and memory of runs on files of 100 MB and 1 GB.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ from benchmarks.costs.common import machine
 
 GROUPS = (
     *("floor", "device", "scaling", "algorithms", "clock"),
-    *("messaging", "crowds", "codecs", "ledger"),
+    *("messaging", "crowds", "codecs", "ledger", "memory"),
 )
 
 KEYS = {name: name for name in GROUPS} | {"algorithms": "presets"}

@@ -8,6 +8,7 @@ from typing import Any
 
 from healmpi.config.resolution.draft import Draft
 from healmpi.config.resolution.learning import resolve_data, resolve_model, resolve_task
+from healmpi.learning import lack_of_memory
 from healmpi.plugins.finding import file_source
 
 _KNOWN: dict[str, int] = {}
@@ -25,5 +26,6 @@ def count_owners(sections: Mapping[str, Any]) -> int:
             (type(data), sections["data"], data.settings, data.wanted, data.pretrained, files)
         )
         if mark not in _KNOWN or not files:
-            _KNOWN[mark] = len(data.load(seed).owner_names)
+            with lack_of_memory.of_samples(data):
+                _KNOWN[mark] = len(data.load(seed).owner_names)
     return _KNOWN[mark]

@@ -147,6 +147,12 @@ class DataSection(Section):
         low=0.0,
         high=0.9,
     )
+    test_samples: int = option(
+        0,
+        "Largest number of test samples that are scored, a random choice that depends on the seed. "
+        "0: all; for 'tokens', as many as have 65,536 tokens.",
+        low=0,
+    )
     scaling: str = option(
         "standard",
         "How features are scaled.",

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import TypeVar
 
+from healmpi.machine import memory
 from healmpi.settings import Misuse, UsageError
 from healmpi.transport.interface import Transport, is_of_mpi
 
@@ -59,10 +60,16 @@ class Guard:
                 raise
             # The messages of these errors are complete without a traceback.
             is_complete = isinstance(error, OSError | MemoryError | Misuse | UsageError)
-            if not is_complete and PRINTS_TRACEBACKS.get():
+            is_lack = memory.is_lack(error) and not isinstance(error, UsageError)
+            if not (is_complete or is_lack) and PRINTS_TRACEBACKS.get():
                 traceback.print_exc()
             self._cause = error
             self._failure = f"rank {self._transport.rank}: {type(error).__name__}: {error}"
+            if is_lack:
+                self._failure += (
+                    "; memory has run out: use a smaller model or learner.batch_size, more ranks, "
+                    "or more memory for each"
+                )
 
     def value(self, work: Callable[[], Value], otherwise: Value) -> Value:
         """The result of `work`, or `otherwise` if it fails or something has failed before."""

@@ -1,4 +1,4 @@
-"""Lets a rank forget the training samples of the nodes of other ranks. Uses only numpy.
+"""Keeps a rank from holding more samples than those of its nodes. Uses only numpy.
 
 All samples keep their indices, so shards, owners and classes stay as they are.
 """
@@ -11,7 +11,16 @@ from typing import Any
 import numpy as np
 
 from healmpi.learning.data import Dataset
-from healmpi.learning.lazy_rows import FixedRows, extremes
+from healmpi.learning.lazy_rows import FixedRows, extremes, unread
+
+
+def left_on_disk(data: Dataset) -> Dataset:
+    """The data with lazy rows for large memory maps, so that learners do not copy them."""
+    names = ("train_x", "test_x", *(("train_y", "test_y") if data.has_position_targets else ()))
+    found = {name: unread(getattr(data, name)) for name in names}
+    if all(one is getattr(data, name) for name, one in found.items()):
+        return data
+    return replace(data, **found)
 
 
 def with_only(data: Dataset, rows: np.ndarray) -> Dataset:

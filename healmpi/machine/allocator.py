@@ -26,6 +26,12 @@ def keep_freed_memory() -> bool:
     )
 
 
+def return_once() -> None:
+    """Give back what is free now, such as the memory that reading the data has needed."""
+    if trim := getattr(ctypes.CDLL(None), "malloc_trim", None):
+        trim(0)
+
+
 def return_freed_memory() -> None:
     """Undo `keep_freed_memory`, as far as glibc allows: its limits stay at their usual maximum."""
     library = ctypes.CDLL(None)

@@ -35,7 +35,9 @@ def available_bytes() -> float:
 def require(count: float, what: str) -> None:
     """Raise MemoryError unless so many bytes are available, before the system kills the process."""
     if count > _NEGLIGIBLE_BYTES and count > (available := available_bytes()):
-        raise Foreseen(f"{what} would take {_text_of(count)}, but {_text_of(available)} are free")
+        raise Foreseen(
+            f"{what} would take at least {_text_of(count)}, but {_text_of(available)} are free"
+        )
 
 
 def is_lack(error: BaseException | None) -> bool:

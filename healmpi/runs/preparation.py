@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import json
 import os
 import re
@@ -29,6 +30,7 @@ from healmpi.engine import budget, provenance
 from healmpi.engine.audit import Recomputed
 from healmpi.engine.end_of_cycle import wants_audit
 from healmpi.faults import plan
+from healmpi.learning import lack_of_memory, lazy_rows, share
 from healmpi.learning.augmentation import augmented
 from healmpi.learning.census import rows_by_owner
 from healmpi.learning.data import Data, Dataset
@@ -38,7 +40,7 @@ from healmpi.learning.learners.learner import Learner
 from healmpi.learning.models.huggingface.pretrained import trains_embeddings
 from healmpi.learning.partition import checked, label_counts
 from healmpi.learning.peers import Peers
-from healmpi.learning.splits import soundness
+from healmpi.learning.splits import scored, soundness
 from healmpi.machine import allocator
 from healmpi.messages import Kind, put_in_force
 from healmpi.node import Overlay
@@ -156,6 +158,7 @@ def prepare(config: Config, ranks: Ranks) -> Prepared:
     with ranks.refuse_together():
         prepared, data_mark = _load_all(begun, config, place[0], ranks, gpu)
     prepared = replace(prepared, sources={**sources, **prepared.sources}, code=code)
+    allocator.return_once()
     learner = prepared.learner
     assert learner is not None
     _check_same_start(config, ranks, learner, data_mark, prepared.parts)
@@ -254,7 +257,9 @@ def _load_all(
     - gpu: which GPU of the machine to use; None: do not select one
     """
     chosen, seed, nodes = config.chosen, config.run.seed, placement.hosted[ranks.rank]
-    data, parts = _distributed(config, load(chosen, seed, ranks))
+    with lack_of_memory.of_samples(chosen.data):
+        data, parts = _distributed(config, load(chosen, seed, ranks))
+    _check_vocabulary(config, data, parts)
     census, counts = data.census, np.zeros((len(parts), 0), np.int64)
     if data.has_classes and chosen.task.is_classification:
         counts = census.train_classes if census else label_counts(data.train_y, parts, data.classes)
@@ -267,7 +272,8 @@ def _load_all(
     if census:
         shards = dict(rows_by_owner(data.owners))  # type: ignore[arg-type]
     what = chosen.model, data, shards, sizes, chosen.task, config.run.cycles
-    learner = chosen.learner.make(seed, config.model.initial, *what)
+    with lack_of_memory.of_learner(chosen.data, data):
+        learner = chosen.learner.make(seed, config.model.initial, *what)
     if chosen.partition.needs_owners and data.owners is not None and data.test_owners is not None:
         learner.own_tests = {
             node: np.flatnonzero(np.isin(data.test_owners, data.owners[part]))
@@ -283,12 +289,21 @@ def _load_all(
     mark = 0
     targets = (census.train, census.test) if census else (data.train_y, data.test_y)
     for array in (*targets, data.mean, data.std):
-        mark = zlib.crc32(array.tobytes(), mark)
+        for block in lazy_rows.by_blocks(np.ascontiguousarray, array) if array.ndim else [array]:
+            mark = zlib.crc32(block, mark)
+    with lack_of_memory.of_samples(chosen.data):
+        learner.keep_share()
     sources = {f"samples{DIGEST}": data.digest} if data.digest else {}
     prepared = Prepared(
         begun, config, placement, ranks.rank, learner, parts, counts, Lockstep(), sources, "", read
     )
     return prepared, zlib.crc32(data.digest.encode(), mark)
+
+
+def _check_vocabulary(config: Config, data: Dataset, parts: Sequence[np.ndarray]) -> None:
+    if config.learner.device == "cpu":
+        batch = min(config.learner.batch_size, max(map(len, parts)))
+        lack_of_memory.check_vocabulary(config.chosen.data, data, config.chosen.task, batch)
 
 
 def _check_same_start(
@@ -298,7 +313,9 @@ def _check_same_start(
     start, parameters = learner.newcomer(0, 0).data, repr(learner.model_hashes).encode()
     mine = {
         "data": data_mark,
-        "partition": zlib.crc32(np.concatenate(parts).data),
+        "partition": functools.reduce(
+            lambda mark, part: zlib.crc32(part.tobytes(), mark), parts, 0
+        ),
         "capability": provenance.capability(),
         "model": (learner.size, zlib.crc32(start), zlib.crc32(parameters)),
         "learner": learner.kind,
@@ -445,12 +462,15 @@ def load(chosen: Chosen, seed: int, ranks: Ranks | None = None) -> Dataset:
 
 def _checked_data(chosen: Chosen, seed: int) -> Dataset:
     choice = chosen.choices["data"]
+    if not choice.own:
+        lack_of_memory.foresee(chosen.data)
     with choice.called(f"load({seed})", OSError, MemoryError):
         data = from_factory.converted(chosen.data.load(seed), chosen.data, seed)
     if not isinstance(data, Dataset):
         found = type(data).__name__
         allowed = "its load(seed) must return a healmpi.learning.data.Dataset"
         raise choice.refusal(f"{allowed}, not {found}")
+    data = share.left_on_disk(data)
     if choice.own or isinstance(chosen.data, UserData):
         try:
             data = soundness.checked(data, chosen.task)
@@ -475,6 +495,7 @@ def _distributed(config: Config, data: Dataset) -> tuple[Dataset, tuple[np.ndarr
                 "validation_fraction", "expected 0 with a single training sample"
             )
         data = data.with_validation(config.data.validation_fraction, seed)
+    data = scored.limited(data, config.data.test_samples or chosen.data.test_samples(), seed)
     by_class = data.has_classes and chosen.task.is_classification
     if not by_class and plan.poisonings(config.fault_events()):
         allowed = "these attacks need class labels, but the samples of this task have none"
@@ -517,12 +538,15 @@ def data_summary(config: Config, ranks: Ranks | None = None) -> str:
         return known
     own, missing = chosen.choices["data"].own, chosen.data_files() is None
     try:
-        data = load(chosen, config.run.seed, ranks)
+        with lack_of_memory.of_samples(chosen.data):
+            data = load(chosen, config.run.seed, ranks)
     except (UsageError, OSError) as error:
         if (own or missing) and chosen.local is None:
             return f"not read: {error}"
         raise
-    data = _distributed(config, data)[0]
+    with lack_of_memory.of_samples(chosen.data):
+        data, parts = _distributed(config, data)
+    _check_vocabulary(config, data, parts)
     dry_run.check_weights(config, data)
     if ranks is None or ranks.rank == 0:
         for text in (*data.notes, *local_data.notes(config, data)):
