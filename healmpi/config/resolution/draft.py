@@ -146,6 +146,8 @@ def refuse_changed(section: Any, name: str, why: str) -> None:
 
     - why: end of the message, after the default
     """
-    default = next(item.default for item in dataclasses.fields(section) if item.name == name)
+    item = next(item for item in dataclasses.fields(section) if item.name == name)
+    is_table = item.default_factory is not dataclasses.MISSING
+    default = {} if is_table else item.default
     if getattr(section, name) != default:
         raise section.refusal(name, f"expected {default!r}{why}")
