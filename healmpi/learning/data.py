@@ -37,7 +37,7 @@ _SHOWN_CLASSES = 10
 
 _LONGEST_LABEL = 40
 
-_FEW_CLASSES = 20
+FEW_CLASSES = 20
 """Up to this number of classes, labels are accepted even with only one or two samples per class.
 
 With more classes and so few samples of each, the column probably does not contain labels.
@@ -701,7 +701,7 @@ def _row_mean(
 # Checks for files from users.
 
 
-def origins(x: np.ndarray) -> np.ndarray:
+def origins(x: np.ndarray, peers: Peers = ALONE) -> np.ndarray:
     """Offsets to subtract from features in float64 before they become float32.
 
     - x: float64 [samples, features], finite
@@ -709,19 +709,35 @@ def origins(x: np.ndarray) -> np.ndarray:
     Returns float64 [features], with 0 where float32 is precise enough. A typical case is a time in
     seconds since 1970: float32 would round it to two minutes.
     """
-    low, high = x.min(axis=0), x.max(axis=0)
+    low, high = x.min(axis=0, initial=np.inf), x.max(axis=0, initial=-np.inf)
+    # If all values are crowded, so are those of each rank. Only then are extremes revealed.
+    is_wide = np.maximum(np.abs(low), np.abs(high)) <= (_FLOAT32_ROOM - 1) * (high - low)
+    rounded = ~peers.any("checks", is_wide)
+    for feature in np.flatnonzero(rounded):
+        rounded[feature] = (x[:, feature].astype(np.float32) != x[:, feature]).any()
+    rounded = peers.any("checks", rounded)
+    if not rounded.any():
+        return np.zeros(x.shape[1])
+    found = np.array(peers.gather("extremes", np.where(rounded, [low, high], 0.0)))
+    low, high = found[:, 0].min(axis=0), found[:, 1].max(axis=0)
     crowded = (high > low) & (np.maximum(np.abs(low), np.abs(high)) > _FLOAT32_ROOM * (high - low))
-    for feature in np.flatnonzero(crowded):
-        crowded[feature] = (x[:, feature].astype(np.float32) != x[:, feature]).any()
     return np.where(crowded, low, 0.0)
 
 
-def imprecision(y: np.ndarray) -> str:
-    """An error message if float32 cannot distinguish the targets `y`, [samples, ...]; else ''."""
-    rows = y.reshape(len(y), -1).astype(np.float64)
-    for column in rows.T[origins(rows) != 0]:
-        if np.abs(column.astype(np.float32) - column).max() > _ROUNDED_SHARE * column.std():
-            low, high = column.min(), column.max()
+def imprecision(y: np.ndarray, peers: Peers = ALONE, files: np.ndarray | None = None) -> str:
+    """An error message if float32 cannot distinguish the targets `y`, [samples, ...]; else ''.
+
+    - files: with `data.local`, a number for the file of each sample
+    """
+    rows = y.reshape(len(y), math.prod(y.shape[1:])).astype(np.float64)
+    files = np.zeros(len(y), np.int64) if files is None else files
+    for column in rows.T[origins(rows, peers) != 0]:
+        deviation = np.sqrt(census.moments(peers, "sums of targets", column, files)[1])
+        error = np.abs(column.astype(np.float32) - column)
+        if peers.any("checks", (error > _ROUNDED_SHARE * deviation).any()):
+            own = column.min(initial=np.inf), column.max(initial=-np.inf)
+            lows, highs = zip(*peers.gather("extremes", own), strict=True)
+            low, high = min(lows), max(highs)
             return (
                 f"the numbers to predict, {low:.12g} to {high:.12g}, are too close to each other for "
                 f"float32; subtract {low:.12g} from them"
@@ -729,21 +745,30 @@ def imprecision(y: np.ndarray) -> str:
     return ""
 
 
-def numbered(labels: np.ndarray) -> tuple[np.ndarray, tuple[str, ...]]:
+def numbered(
+    labels: np.ndarray, peers: Peers = ALONE, count: int = 0
+) -> tuple[np.ndarray, tuple[str, ...]]:
     """Convert labels to classes 0, 1 and so on.
 
     - labels: texts, booleans or numbers, [samples]
+    - count: with `data.local`, the number of samples of all ranks
 
     Returns int64 [samples] and the names of the classes, in the order of the sorted labels. Raises
     ValueError with a message that says what was expected.
     """
     distinct, classes = np.unique(labels, return_inverse=True)
+    count = count or len(labels)
     if distinct.dtype.kind == "f":
         whole = np.isfinite(distinct) & (distinct == np.floor(distinct))
         if not whole.all():
             raise ValueError(
                 f"labels must be text or whole numbers, but one is {distinct[~whole][0]:g}; {PREDICTS}"
             )
+    if peers.is_local:
+        _refuse_measurements(distinct, count)
+        peers.gather("checks", None)  # no rank sends its labels if one has measurements
+        every = np.unique(np.concatenate(peers.gather("categories and classes", distinct)))
+        distinct, classes = every, np.searchsorted(every, distinct)[classes]
     names = tuple(str(int(one) if distinct.dtype.kind == "f" else one) for one in distinct)
     if len(names) < 2:
         raise ValueError(f"expected labels with at least two classes; all labels are {names[0]!r}")
@@ -751,11 +776,15 @@ def numbered(labels: np.ndarray) -> tuple[np.ndarray, tuple[str, ...]]:
         raise ValueError(
             f"expected at most {MOST_CLASSES} different labels; there are {len(names)}"
         )
-    if len(names) > max(_FEW_CLASSES, len(labels) / 3):
-        there = f"there are {len(names)} different values in {len(labels)} samples"
+    _refuse_measurements(distinct, count)
+    return classes.astype(np.int64).reshape(-1), names
+
+
+def _refuse_measurements(distinct: np.ndarray, count: int) -> None:
+    if len(distinct) > max(FEW_CLASSES, count / 3):
+        there = f"there are {len(distinct)} different values in {count} samples"
         advice = f"; {PREDICTS}" if distinct.dtype.kind in "iuf" else ""
         raise ValueError(f"the labels look like measurements, not classes: {there}{advice}")
-    return classes.astype(np.int64).reshape(-1), names
 
 
 # Options that several data sets share.

@@ -56,7 +56,7 @@ def resolve_data(draft: Draft) -> Data:
     if is_plain:
         kind = from_factory.data_class(choice.label, kind, settings)
     if issubclass(kind, InPython):
-        for option in ("file", "folder", "owner", "drop"):
+        for option in ("file", "folder", "test_file", "owner", "drop"):
             refuse_changed(section, option, ", since the data are given in Python")
         settings = pick(Npz.Settings, draft.sections)
     if draft.local is not None:

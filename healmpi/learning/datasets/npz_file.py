@@ -29,11 +29,13 @@ from typing import Any, ClassVar, NamedTuple
 import numpy as np
 
 from healmpi.learning import lazy_rows, uncorrected_data
+from healmpi.learning.census import Sites
 from healmpi.learning.data import (
     EXTRAS,
     MASK,
     PREDICTS,
     Dataset,
+    Owned,
     dataset,
     imprecision,
     numbered,
@@ -54,6 +56,7 @@ from healmpi.learning.datasets.user_files import (
     folder_option,
     in_order,
     owner_option,
+    test_file_option,
 )
 from healmpi.learning.lazy_rows import FixedRows, LazyRows, Samples
 from healmpi.learning.targets import FLAGS, IGNORED, NUMBERS, TOKENS
@@ -101,6 +104,17 @@ class Read(NamedTuple):
     owners: tuple[str, ...]
 
 
+class _Layout(NamedTuple):
+    """What a file has.
+
+    - parts: for training (0) and test (1), the `_type` of each array
+    - left: names of unused arrays
+    """
+
+    parts: dict[int, dict[str, object]]
+    left: list[str]
+
+
 class Npz(UserData):
     """Custom arrays in an npz file, or in npy files."""
 
@@ -111,6 +125,7 @@ class Npz(UserData):
         title: ClassVar[str] = "data"
         file: str = file_option()
         folder: str = folder_option()
+        test_file: str = test_file_option()
         owner: str | int = owner_option()
         drop: tuple[str | int, ...] = drop_option()
         channels: str = option(
@@ -132,17 +147,19 @@ class Npz(UserData):
     suffixes: ClassVar[tuple[str, ...]] = (".npz", ".npy")
     endings = (".npz", NPY)
     images: ClassVar[bool] = True
+    reads_locally: ClassVar[bool] = True
     settings: Settings
 
     def found(self) -> UserFiles:
         """The files. Of the npy files that belong together, one stands for all."""
         found = super().found()
-        if self.settings.folder and npy_files.is_npy(found.files[0].path):
+        if self.settings.folder and not self.of_all_ranks and npy_files.is_npy(found.files[0].path):
             return npy_files.in_folder(path_of(self.settings.folder), found)
         return found
 
     def files(self) -> tuple[Path, ...]:
-        return tuple(path for one in self.found().files for path in self._paths(one.path).values())
+        here = (one.path for one in self.files_to_read().files if one.is_here)
+        return tuple(path for one in here for path in self._paths(one).values())
 
     def _paths(self, path: Path) -> dict[str, Path]:
         """The npy files that a file stands for, by the names of their arrays; else the file."""
@@ -152,11 +169,11 @@ class Npz(UserData):
 
     def load(self, seed: int) -> Dataset:
         """Load the samples: uint8 images keep their type, tokens become int64, the rest float32."""
-        found = self.found()
+        found = self.files_to_read()
         read = Read(*self._read(found, labels_only=False), found.owners)
-        return self._from_arrays(self.name, read, seed)
+        return self._from_arrays(self.name, read, seed, self.sites(found))
 
-    def _from_arrays(self, name: str, read: Read, seed: int) -> Dataset:
+    def _from_arrays(self, name: str, read: Read, seed: int, sites: Sites | None = None) -> Dataset:
         pairs, arrays, left, _ = read
         owners, names = self._owners(pairs, arrays, read.owners)
         x = [self._samples(pair, arrays) for pair in pairs]
@@ -166,13 +183,16 @@ class Npz(UserData):
         sizes = " and ".join(f"{p.x} has {one.shape[1:]}" for p, one in zip(pairs, x, strict=True))
         self.require(x[0].shape[1:] == x[-1].shape[1:], f"expected samples of equal shape; {sizes}")
         are_texts = self._are_tokens(pairs, x)
+        if self.peers.is_local and (are_texts or self.wanted == TOKENS):
+            why = "since the padding of tokens is found by looking at the samples of all owners"
+            raise UsageError("data.local", True, f"expected false with arrays of tokens, {why}")
         extras = self._extras(pairs, arrays, are_texts)
         parts = [*map(Part, x, self._targets(pairs, arrays), extras, owners)]
         parts, unlabelled = self._with_targets(pairs, parts, are_texts)
         y = [part.y for part in parts]
         labels: tuple[str, ...] = ()
         if self.wanted not in (NUMBERS, FLAGS, TOKENS):
-            y, labels = self._classes(pairs, y)
+            y, labels = self._classes(pairs, y, owners[-1])
         x, classes = [part.x for part in parts], len(labels)
         if self.wanted == TOKENS:
             classes = 1 + max(int(_whole(one).max()) for one in (*x, *y))
@@ -186,12 +206,12 @@ class Npz(UserData):
         said += f"; left out: {', '.join(left)}" if left else ""
         (x, origin), first, last = self._stored(pairs, x), parts[0], parts[-1]
         if len(pairs) == 2:
-            data = dataset(name, x[0], y[0], x[1], y[1], classes, labels, said)
+            owned = None if first.owners is None else Owned(names, first.owners, last.owners, sites)
+            data = dataset(name, x[0], y[0], x[1], y[1], classes, labels, said, owned)
             data = replace(data, train_extras=first.extras, test_extras=last.extras)
-            data = data if first.owners is None else data.owned_by(names, first.owners, last.owners)
         else:
             how = self.settings.test_fraction, seed, labels, said, first.owners, names
-            data = split(name, x[0], y[0], classes, *how, extras=first.extras)
+            data = split(name, x[0], y[0], classes, *how, extras=first.extras, sites=sites)
         unused = [name for name in left if name not in self.settings.drop] if are_texts else []
         return replace(data, origin=origin).noting(npz_texts.unused_note(unused))
 
@@ -201,7 +221,7 @@ class Npz(UserData):
             pairs, arrays, _ = self._read(self.found(), labels_only=True)
         except UsageError:
             return 0
-        return max(arrays[pairs[0].y].shape, default=0)
+        return max(arrays[pairs[0].y].shape, default=0) if pairs else 0
 
     # Select the arrays.
 
@@ -213,36 +233,44 @@ class Npz(UserData):
         Returns the array names for each part, the arrays by name, and the names of unused arrays
         and files.
         """
-        paths = [self._paths(one.path) for one in found.files]
+        here = {at: one for at, one in enumerate(found.files) if one.is_here}
+        paths = [self._paths(one.path) for one in here.values()]
         sizes = [sum(path.stat().st_size for path in one.values()) for one in paths]
         # A class that changes what `load` returns may rely on arrays.
         is_large = sum(sizes) >= lazy_rows.LEAST_MAPPED_BYTES and type(self).load is Npz.load
         maps = [is_large and size * _MOST_MAPS >= sum(sizes) for size in sizes]
-        if not self.settings.folder:
+        if not (self.settings.folder or found.files[1:]):
             return self._read_file(paths[0], labels_only, maps[0])
         if found.owners and self.settings.owner != "":
             allowed = "the folder already has one file per owner; leave this option empty"
             raise self.settings.refusal("owner", allowed)
         parts: dict[int, list[dict[str, np.ndarray]]] = {}
-        left = dict.fromkeys(found.left)
-        for one, its_paths, is_mapped in zip(found.files, paths, maps, strict=True):
-            pairs, arrays, others = self._read_file(its_paths, labels_only, is_mapped)
-            left |= dict.fromkeys(others)
+        layouts: dict[int, _Layout] = {}
+        numbers = found.owner_numbers
+        for (at, one), its_paths, is_mapped in zip(here.items(), paths, maps, strict=True):
+            pairs, arrays, others = self._read_file(
+                its_paths, labels_only, is_mapped, one.is_public
+            )
+            layouts[at] = _Layout({}, others)
             is_one = one.is_test is None or len(pairs) == 1
             self.require(is_one, f"expected training or test samples in {one.path.name}, not both")
             for place, pair in enumerate(pairs):
                 x, y = (arrays[name] for name in ((pair.y,) * 2 if labels_only else pair[:2]))
-                owner = found.owners.index(one.owner) if found.owners else -1
-                own = {"x": x, "y": y, "owner": arrays.get(pair.owner, np.full(len(y), owner))}
+                own = {
+                    "x": x,
+                    "y": y,
+                    "owner": arrays.get(pair.owner, np.full(len(y), numbers[at])),
+                }
                 own |= {kind: arrays[name] for kind, name in pair.extras.items() if name in arrays}
-                part = parts.setdefault(place if one.is_test is None else int(one.is_test), [])
-                part.append(own)
-                types = [{name: _type(a) for name, a in each.items()} for each in (part[0], own)]
-                self.require(
-                    types[0] == types[1],
-                    "expected arrays of the same type and shape in all files; those in "
-                    f"{one.path.name} differ from those in {found.files[0].path.name}",
-                )
+                number = place if one.is_test is None else int(one.is_test)
+                parts.setdefault(number, []).append(own)
+                layouts[at].parts[number] = {name: _type(array) for name, array in own.items()}
+        if not labels_only:
+            layouts = self.peers.merged("columns", layouts)
+            self._check_layouts(found, layouts)
+        left = dict.fromkeys(
+            [*found.left, *(name for one in layouts.values() for name in one.left)]
+        )
         named, joined = [], dict[str, Any]()
         for place, part in sorted(parts.items()):
             names = {name: f"{name} (test)" if place else name for name in part[0]}
@@ -250,13 +278,32 @@ class Npz(UserData):
             joined |= {names[name]: lazy_rows.joined([own[name] for own in part]) for name in names}
         return named, joined, [*left]
 
+    def _check_layouts(self, found: UserFiles, layouts: Mapping[int, _Layout]) -> None:
+        """Raise UsageError unless the arrays of the files can be joined."""
+        first, tested = dict[int, int](), set[str]()
+        for at, layout in layouts.items():
+            for part, types in layout.parts.items():
+                other = first.setdefault(part, at)
+                self.require(
+                    types == layouts[other].parts[part],
+                    "expected arrays of the same type and shape in all files; those in "
+                    f"{found.files[at].path.name} differ from those in {found.files[other].path.name}",
+                )
+            tested |= {found.files[at].owner} if 1 in layout.parts else set()
+        if self.peers.is_local and tested - {""}:
+            lacking = ", ".join(one for one in found.owners if one not in tested)
+            self.require(
+                not lacking, f"expected a test part of each owner or none; {lacking} has none"
+            )
+
     def _read_file(
-        self, paths: Mapping[str, Path], labels_only: bool, is_mapped: bool
+        self, paths: Mapping[str, Path], labels_only: bool, is_mapped: bool, is_public: bool = False
     ) -> tuple[list[Names], dict[str, np.ndarray], list[str]]:
         """Read the arrays of one file. The result has the same form as that of `_read`.
 
         - paths: as `_paths` returns them
         - is_mapped: whether samples, and tokens to predict, stay on disk if they can
+        - is_public: whether it is `data.test_file`, whose samples need no owners
         """
         for name, path in paths.items():
             with path.open("rb") as raw:
@@ -272,8 +319,12 @@ class Npz(UserData):
         try:
             with array_files.opened(paths) as stored:
                 names = [name for name in stored.names if name not in map(str, self.settings.drop)]
-                pairs = self._positional(stored, names) or self._pairs(names, "" not in paths)
-                pairs = self._with_extras(self._with_owners(pairs, names), names)
+                pairs = self._positional(stored, names) or self._pairs(
+                    names, "" not in paths, is_public
+                )
+                pairs = self._with_extras(
+                    pairs if is_public else self._with_owners(pairs, names), names
+                )
                 used = [name for pair in pairs for name in (pair[1:2] if labels_only else pair)]
                 large = {name for pair in pairs for name in (pair.x, *pair.extras.values())}
                 large |= {pair.y for pair in pairs if self.wanted == TOKENS}
@@ -294,7 +345,7 @@ class Npz(UserData):
         except _UNREADABLE as error:
             raise self.refused(f"expected a readable, complete file ({error})") from error
 
-    def _pairs(self, found: Sequence[str], are_files: bool) -> list[Names]:
+    def _pairs(self, found: Sequence[str], are_files: bool, is_public: bool = False) -> list[Names]:
         samples = by_part(found, SAMPLES) or by_part(found, TOKEN_IDS)
         labels = by_part(found, LABELS)
         if self.wanted == TOKENS and not labels:
@@ -310,6 +361,8 @@ class Npz(UserData):
             allowed = f"several arrays could be the samples or the labels; add all but one of these to data.drop: {listed}"
             raise self.settings.refusal("drop", allowed)
         pairs = {part: Names(samples[part][0], labels[part][0]) for part in parts}
+        if is_public and "test" in pairs:
+            return [pairs["test"]]
         main = pairs.get("") or pairs.get("train")
         if main is None and are_files:
             raise self.refused(
@@ -386,7 +439,7 @@ class Npz(UserData):
         - names: names of the files' owners; used only with `data.folder`
         """
         found = [arrays[pair.owner] if pair.owner else None for pair in pairs]
-        if self.settings.folder and self.settings.owner == "":
+        if (self.settings.folder or self.settings.test_file) and self.settings.owner == "":
             return (found, tuple(names)) if names else ([None, None], ())
         if found[0] is None:
             return found, ()
@@ -488,7 +541,8 @@ class Npz(UserData):
         found = [self._float_rows(pair.x, part) for pair, part in zip(pairs, x, strict=True)]
         is_precise = x[0].dtype != np.float32 and x[0].dtype.itemsize >= 4
         if x[0].ndim == 2 and is_precise and not self.unscaled:
-            taken = origins(_extremes(x[0]) if isinstance(x[0], LazyRows) else x[0].astype(float))
+            known = _extremes(x[0]) if isinstance(x[0], LazyRows) else x[0].astype(float)
+            taken = origins(known, self.peers)
             if taken.any():
                 found = [lazy_rows.changed(part, functools.partial(_less, taken)) for part in x]
             return found, taken
@@ -534,6 +588,12 @@ class Npz(UserData):
         if self.wanted == TOKENS:
             parts = self._next_tokens(pairs, parts)
             kept = [npz_texts.has_target(part.y) for part in parts]
+        elif self.peers.is_local:
+            is_marked = any(one.y.dtype.kind in "if" and (one.y == IGNORED).any() for one in parts)
+            self.require(
+                not is_marked, f"expected no label {IGNORED} with data.local; remove these samples"
+            )
+            return parts, 0
         else:
             kept = npz_texts.has_class([part.y for part in parts], are_texts)
         if not all(map(np.all, kept)) and uncorrected_data.tolerates(
@@ -561,7 +621,8 @@ class Npz(UserData):
                 f"expected 0 or 1 for each label of a sample with task.name = 'multi-label'; {name} "
                 f"contains {wrong[0]}"
             )
-        values, reason = self._floats(name, y), imprecision(y)
+        files = arrays[pair.owner] + 1 if self.peers.is_local else None
+        values, reason = self._floats(name, y), imprecision(y, self.peers, files)
         self.require(not reason, reason)
         return values
 
@@ -602,21 +663,27 @@ class Npz(UserData):
         return y
 
     def _classes(
-        self, pairs: Sequence[Names], labels: Sequence[np.ndarray]
+        self, pairs: Sequence[Names], labels: Sequence[np.ndarray], owners: np.ndarray | None
     ) -> tuple[list[np.ndarray], tuple[str, ...]]:
-        """The classes of each part, int64 [samples], and their names."""
+        """The classes of each part, int64 [samples], and their names.
+
+        - owners: those of the last part
+        """
+        public = int((owners < 0).sum()) if self.peers.is_local and owners is not None else 0
+        count = self.peers.total("numbers of samples", sum(map(len, labels)) - public) + public
         types = " and ".join(f"{p.y} is {y.dtype}" for p, y in zip(pairs, labels, strict=True))
         is_same = len({one.dtype.kind in "US" for one in labels}) == 1
         self.require(is_same, f"expected labels of one type; {types}")
         try:
-            classes, names = numbered(np.concatenate(labels))
+            classes, names = numbered(np.concatenate(labels), self.peers, count)
         except ValueError as error:
             raise self.refused(f"{error} ({' and '.join(pair.y for pair in pairs)})") from error
         parts = np.split(classes, [len(labels[0])])[: len(labels)]
         allowed = (
             f"expected the same classes in both parts; no label of {pairs[-1].y} is in {pairs[0].y}"
         )
-        self.require(np.isin(parts[-1], parts[0]).any(), allowed)
+        has = [np.bincount(part, minlength=len(names)) > 0 for part in parts]
+        self.require(self.peers.any("categories and classes", has).all(axis=0).any(), allowed)
         return parts, names
 
 

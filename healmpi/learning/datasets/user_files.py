@@ -11,6 +11,7 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any, ClassVar, NamedTuple
 
+from healmpi.learning.census import Sites
 from healmpi.learning.data import Data, existing_file
 from healmpi.plugins.finding import path_of
 from healmpi.settings import UsageError, option
@@ -27,12 +28,14 @@ class UserFile(NamedTuple):
     - owner: who owns its samples; '': unknown
     - is_test: whether its samples are the test part; None: the file is not assigned to a part
     - is_here: False if another rank reads it (`data.local`), so that `path` must not be opened
+    - is_public: whether it is `data.test_file`, which has no owner and comes last
     """
 
     path: Path
     owner: str = ""
     is_test: bool | None = None
     is_here: bool = True
+    is_public: bool = False
 
 
 class UserFiles(NamedTuple):
@@ -44,8 +47,20 @@ class UserFiles(NamedTuple):
     @property
     def owners(self) -> tuple[str, ...]:
         """The names of all owners, in the order of the files; empty if a file has no owner."""
-        names = tuple(dict.fromkeys(one.owner for one in self.files))
+        names = tuple(dict.fromkeys(one.owner for one in self.files if not one.is_public))
         return () if "" in names else names
+
+    @property
+    def owner_numbers(self) -> list[int]:
+        """For each file, the index of its owner in `owners`; -1 if it has none."""
+        numbers = {name: at for at, name in enumerate(self.owners)}
+        return [numbers.get(one.owner, -1) for one in self.files]
+
+    def name(self, at: int) -> str:
+        """The name of a file for messages; with its folder if the name alone is not unique."""
+        path = self.files[at].path
+        is_unique = sum(one.path.name == path.name for one in self.files) == 1
+        return path.name if is_unique else f"{path.parent.name}/{path.name}"
 
 
 def part_of(word: str) -> str:
@@ -154,8 +169,36 @@ class UserData(Data):
         """The file, or all files of the folder. Raises UsageError."""
         return self.of_all_ranks or user_files(self.settings, self.endings)
 
+    def files_to_read(self) -> UserFiles:
+        """`found`, followed by `data.test_file` if it is set. Raises UsageError."""
+        found = self.found()
+        if not getattr(self.settings, "test_file", ""):
+            return found
+        public = existing_file(self.settings, "test_file")
+        files = [
+            one for one in found.files if not one.is_here or one.path.resolve() != public.resolve()
+        ]
+        if not files:
+            raise self.settings.refusal("test_file", "expected another file than the training file")
+        if tested := [one.path.name for one in files if one.is_test]:
+            allowed = f"the folder already has a test part, {tested[0]}; leave this option empty"
+            raise self.settings.refusal("test_file", allowed)
+        trained = (one._replace(is_test=False) for one in files)
+        return found._replace(files=(*trained, UserFile(public, is_test=True, is_public=True)))
+
+    def sites(self, found: UserFiles) -> Sites | None:
+        """`Dataset.sites` for these files; None unless they have owners. Raises UsageError."""
+        if not found.owners:
+            return None
+        pairs = zip(found.files, found.owner_numbers, strict=True)
+        order = [owner for one, owner in pairs if not one.is_test]
+        if self.peers.is_local and len({*order}) < len(order):
+            twice = found.owners[max(order, key=order.count)]
+            raise self.refused(f"expected one training file of each owner; {twice} has several")
+        return Sites(self.peers, tuple(order))
+
     def files(self) -> tuple[Path, ...]:
-        return tuple(one.path for one in self.found().files if one.is_here)
+        return tuple(one.path for one in self.files_to_read().files if one.is_here)
 
     def refused(self, allowed: str) -> UsageError:
         """The error for files that cannot be used."""
@@ -187,6 +230,16 @@ def folder_option() -> Any:
         "Folder with a csv, npz or text file for each owner of samples, or with training and test "
         "files, such as those of LEAF. For 'mnist' and 'fashion-mnist': folder with their four idx or idx.gz files, or "
         "torchvision's root folder; empty: the folders used by Debian's packages.",
+        path=True,
+    )
+
+
+def test_file_option() -> Any:
+    """The option `data.test_file`."""
+    return option(
+        "",
+        "Tables, 'npz', 'text': file with the test samples, in the format of the data. All other "
+        "samples are then used for training. With `local`, each rank needs a copy of it.",
         path=True,
     )
 
