@@ -66,7 +66,14 @@ def replay(out: Path) -> Report:
 
 
 def _prepared(out: Path, head: dict[str, Any]) -> Prepared:
-    config = Config.from_table(head["config"]).resolve()
+    given = Config.from_table(head["config"])
+    try:
+        config = given.resolve()
+    except UsageError as error:
+        if not given.data.local:
+            raise
+        allowed = "a run with data.local can be replayed only where the files of all owners are"
+        raise UsageError("OUT.h5", str(out), f"{allowed} ({error})") from None
     if any(event.kind == Byzantine.name for event in config.fault_events()):
         allowed = "a run with Byzantine nodes cannot be replayed, because their changes to models are not recorded"
         raise UsageError("OUT.h5", str(out), allowed)
