@@ -52,7 +52,7 @@ def is_image_folder(folder: Path) -> bool:
         for one in filter(_is_image, _files(root, depth=6)):
             count += 1
             folders.add(one[:-1])
-            if not others or (len(folders) > 1 and count > 2 * len(others)):
+            if not near or (len(folders) > 1 and count > 2 * len(others)):
                 return True
     return False
 

@@ -99,6 +99,13 @@ def test_figures_do_not_hide_the_data_beside_them(tmp_path, file, reader):
     assert configured(f"data.folder={tmp_path}").data.dataset == reader
 
 
+@pytest.mark.parametrize("file", ["labelled.csv", "Bonn.txt"])
+def test_one_folder_of_figures_is_not_a_data_set(tmp_path, file):
+    plain_images(tmp_path, "figures")
+    (tmp_path / file).touch()
+    assert configured(f"data.folder={tmp_path}").data.dataset == "csv"
+
+
 @pytest.mark.parametrize(
     ("places", "more", "reason"),
     [
