@@ -133,7 +133,7 @@ MODULES = {
     "simulated.network": "network.profiles",
     "simulated.transport": "clocks.simulated.transport transport.timed_queue",
     "suite": "runs.suite_file",
-    "tables": "learning.datasets.csv.dialect",
+    "tables": "learning.datasets.csv.dialect learning.datasets.csv.packed",
     "transport.clock": "clocks.lockstep.clock clocks.simulated.clock clocks.realtime.clock clocks.timeouts",
     "transport.hub_groups": "clocks.lockstep.hub_groups",
     "transport.local": "clocks.lockstep.transport",

@@ -10,13 +10,12 @@ import itertools
 import json
 import math
 import re
-import zlib
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from healmpi.learning.datasets.csv import dialect
+from healmpi.learning.datasets.csv import dialect, packed
 
 LARGEST_MB, MOST_ROWS = 64, 200_000
 """Limits of a file after decompression. Every rank reads it."""
@@ -60,16 +59,16 @@ def read(path: Path) -> tuple[Outage, ...]:
         return _read(path, found.st_ino, found.st_size, found.st_mtime_ns)
     except dialect.DoubtfulNumbers as error:
         raise ValueError(f"{error}; write one number with more or fewer decimals") from None
-    except dialect.TableError as error:
+    except (dialect.TableError, packed.ArchiveError) as error:
         raise ValueError(f"expected {error}") from None
-    except (OSError, EOFError, zlib.error) as error:
+    except OSError as error:
         raise ValueError(f"it cannot be read ({error})") from None
 
 
 @functools.lru_cache(maxsize=4)
 def _read(path: Path, *changes: int) -> tuple[Outage, ...]:
     """Cached, since each run of a suite needs the file. changes: they change with the file."""
-    with path.open("rb") as raw, dialect.unpacked(raw) as stream:
+    with path.open("rb") as raw, packed.unpacked(raw) as stream:
         data = stream.read(LARGEST_MB * 10**6 + 1)
     if len(data) > LARGEST_MB * 10**6:
         raise ValueError(f"it has more than {LARGEST_MB} MB; keep only the part that you need")

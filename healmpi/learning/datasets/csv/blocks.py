@@ -1,8 +1,11 @@
-"""Reads a csv file as a Table, a block of lines at a time."""
+"""Reads a csv file as a Table, a block of lines at a time.
+
+A library parses a block if it is plain (libraries.py). Python's csv module reads all others, and
+finds the mistakes. Both get the same lines, so nothing but the time depends on which one ran.
+"""
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import io
 import itertools
@@ -11,61 +14,110 @@ from pathlib import Path
 
 import numpy as np
 
-from healmpi.learning.datasets.csv import dialect
+from healmpi.learning.datasets.csv import dialect, libraries
 from healmpi.learning.datasets.csv.dialect import Line
 from healmpi.learning.datasets.tables.table import LARGEST, Block, Coded, OtherWidth, Request, Table
 
-_FIRST_CELLS = 2**18  # of the first block
-_CHARACTERS = 2**21  # of each further block
+_CHARACTERS, _MOST_CHARACTERS, _CHARACTERS_PER_COLUMN = 2**21, 2**23, 2**12
+"""The size of a block. It is larger for a wide table, where each column takes some time."""
+
+_FEWEST_PARSED = 2**14
+"""Python reads a block with fewer characters."""
+
+_AS_NAN = dict.fromkeys(libraries.GAPS, "nan")
 
 
-def table_of(path: Path, decimal: str = "") -> Table:
+def table_of(
+    path: Path, decimal: str = "", separator: str = "", dropped: Sequence[str | int] = ()
+) -> Table:
     """The table in a csv file. The arguments are those of `dialect.opened`. Raises TableError."""
-    with dialect.opened(path, decimal) as found:
+    with dialect.opened(path, decimal, separator, dropped) as found:
         first = found.head[0].number if found.head else 1
         blocks = functools.partial(_blocks, path, found.separator, found.decimal, first)
-        return Table(found.head, blocks, found.decimal, found.separator)
+        return Table(found.head, blocks, found.decimal, found.separator, found.has_names)
 
 
 def _blocks(
     path: Path, separator: str, decimal: str, first: int, request: Request
 ) -> Iterator[Block]:
     """The samples. first: the number of the table's first line, below any titles."""
+    size = min(max(_CHARACTERS, _CHARACTERS_PER_COLUMN * request.width), _MOST_CHARACTERS)
+    odd = set[int]()  # columns of numbers that the library could not read as numbers
     with dialect.text_of(path) as text:
-        every = (line for line in dialect.split(text, separator) if line.number >= first)
-        count = max(1, _FIRST_CELLS // request.width)
-        lines = list(itertools.islice(every, request.has_header, request.has_header + count))
-        if not lines:
-            return
-        yield _block_of(lines, request, decimal)
-        before = lines[-1].number
-        while part := text.read(_CHARACTERS) + dialect.line_of(text):
-            own = io.StringIO(part, newline="").readlines()
-            # A quoted cell can go on beyond the part.
-            more = itertools.chain(own, text)
-            lines = list(dialect.split(more, separator, before, until=before + len(own)))
-            before = lines.pop().number
-            if lines:
-                yield _block_of(lines, request, decimal)
+        start = list(itertools.islice(dialect.lines_of(text), first))
+        above = [0, *(line.number for line in dialect.split(start, separator))]
+        before = above[-1] if request.has_header else max(above[:-1], default=0)
+        part = "".join(start[before:])
+        while part := part + text.read(size) + dialect.line_of(text):
+            if block := _by_library(part, before, separator, decimal, request, odd):
+                before += len(block.lines)
+                yield block
+            else:
+                own = io.StringIO(part, newline="").readlines()
+                more = itertools.chain(
+                    own, dialect.lines_of(text)
+                )  # a quoted cell can go on beyond the part
+                lines = list(dialect.split(more, separator, before, until=before + len(own)))
+                before = lines.pop().number
+                lines = [line for line in lines if not dialect.is_comment(line, request.width)]
+                if lines:
+                    yield _by_python(lines, decimal, request, odd)
+            part = ""
 
 
-def _block_of(lines: Sequence[Line], request: Request, decimal: str) -> Block:
-    """The block of lines that Python has split. Raises OtherWidth."""
+def _by_library(
+    part: str, before: int, separator: str, decimal: str, request: Request, odd: set[int]
+) -> Block | None:
+    """The block of the lines in `part`, if they are plain. before: the number of lines above."""
+    if len(part) < _FEWEST_PARSED:
+        return None
+    plain = [at for at, place in enumerate(request.numbers) if place not in odd]
+    own = request._replace(
+        numbers=[request.numbers[at] for at in plain], texts=[*request.texts, *odd]
+    )
+    if (found := libraries.parsed(part, separator, decimal, own)) is None:
+        return None
+    numbers, texts = found
+    if odd:
+        numbers = np.zeros((len(numbers), len(request.numbers)))
+        numbers[:, plain] = found[0]
+        for at, place in enumerate(request.numbers):
+            if place in odd and (values := _floats(texts[place].names, decimal)) is not None:
+                numbers[:, at] = values[texts.pop(place).codes]
+    return Block(range(before + 1, before + 1 + len(numbers)), numbers, texts)
+
+
+def _by_python(lines: Sequence[Line], decimal: str, request: Request, odd: set[int]) -> Block:
+    """The block of lines that Python has split. Adds to `odd`. Raises OtherWidth."""
     rows, width = [line.cells for line in lines], request.width
     if set(map(len, rows)) != {width}:
         for line in lines:
-            if len(line.cells) < width or any(map(str.strip, line.cells[width:])):
+            if not dialect.has_width(line, width):
                 raise OtherWidth(line, width)
-    cells = list(zip(*rows, strict=False))
+    cells, numbers = list(zip(*rows, strict=False)), {*request.numbers}
+    is_strict = not libraries.suits_arrow(len(rows))
 
     def column(place: int) -> np.ndarray | Coded:
-        # float() would read 1_2 as 12.
-        if place in numbers and decimal != "," and "_" not in "".join(cells[place]):
-            with contextlib.suppress(ValueError):
-                values = np.fromiter(map(float, cells[place]), np.float64, len(rows))
-                if np.abs(values).max() <= LARGEST:
-                    return values
-        return Coded.of(cells[place])
+        if place not in numbers:
+            return Coded.of(cells[place])
+        values = _floats(cells[place], decimal)
+        if values is None or (is_strict and (decimal == "," or np.isnan(values).any())):
+            odd.add(place)
+        return Coded.of(cells[place]) if values is None else values
 
-    numbers = {*request.numbers}
     return Block.of(request, [line.number for line in lines], column)
+
+
+def _floats(cells: Sequence[str], decimal: str) -> np.ndarray | None:
+    """Cells as float64, if all are plain numbers or gaps; else None."""
+    joined = "".join(cells)
+    # float() would read 1_2 as 12.
+    if "_" in joined or (decimal == "," and "." in joined):
+        return None
+    if decimal == ",":
+        cells = [cell.replace(",", ".") for cell in cells]
+    try:
+        values = np.fromiter(map(float, map(_AS_NAN.get, cells, cells)), np.float64, len(cells))
+    except ValueError:
+        return None
+    return None if (np.abs(values) > LARGEST).any() else values

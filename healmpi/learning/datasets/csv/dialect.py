@@ -1,8 +1,8 @@
 """Reads text tables (csv) as written by spreadsheets, databases and data repositories.
 
 Columns are separated by commas, semicolons, tabs, bars or spaces. Numbers have a decimal point or a
-decimal comma. The text is UTF-8, UTF-16 or Windows-1252, plain or gzipped, whatever the name of the
-file. Python's csv module splits the lines (RFC 4180).
+decimal comma. The text is UTF-8, UTF-16 or Windows-1252, plain or compressed (packed.py), and can
+be in ARFF (arff.py). Python's csv module splits the lines (RFC 4180).
 
 `csv.Sniffer` does not find the separator: it misreads tables with units, decimal commas or spaces.
 """
@@ -12,18 +12,17 @@ from __future__ import annotations
 import codecs
 import contextlib
 import csv
-import gzip
+import functools
 import io
 import itertools
 import math
 import re
-import zlib
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-Stream = io.BufferedReader | gzip.GzipFile
+from healmpi.learning.datasets.csv import arff, packed
 
 SEPARATORS = {",": "commas", ";": "semicolons", "\t": "tabs", "|": "bars", " ": "spaces"}
 
@@ -31,6 +30,13 @@ LONGEST_LINE = 2**26
 """Limit on the length of a line, in characters. A line with 20,000 columns has about 200,000."""
 
 _HEAD_LINES, _HEAD_CHARACTERS = 200, 2**20  # used to detect separator and decimal mark
+
+_FIRST_BYTES = 2**17  # used to detect the format
+
+_FITTING, _RAGGED = 0.9, 0.8
+"""A separator fits if this share of the lines has the same width, and does not fit below that."""
+
+_COMMENT = re.compile(r"[#%]+(\s|$)|%")
 
 _JSON = "a JSON file; save it as csv, for example with pandas' to_csv(index=False)"
 _HTML = "a web page; download the data file itself"
@@ -42,8 +48,6 @@ _NO_TEXT = {
     b"PAR1": "a Parquet file; save it as csv, for example with pandas' to_csv(index=False)",
     b"\x89HDF": "an HDF5 file; save its table as csv, or its arrays as npz",
     b"\x93NUMPY": "a numpy array; save samples and labels with numpy.savez, or as csv",
-    b"BZh": "compressed with bzip2; decompress it, or use gzip",
-    b"\xfd7zXZ": "compressed with xz; decompress it, or use gzip",
     b"<!doctype html": _HTML,
     b"<html": _HTML,
     b'{"': _JSON,
@@ -52,9 +56,6 @@ _NO_TEXT = {
 }
 
 _NO_TABLE = {
-    re.compile(r"@relation\s", re.IGNORECASE): (
-        "an ARFF file; save it as csv, or remove all lines up to @data"
-    ),
     re.compile(r"[+-]?[\d.]+( \d+:[^\s:]+)+\s*$"): (
         "in libsvm format; save it as npz, for example with scikit-learn's load_svmlight_file"
     ),
@@ -79,6 +80,10 @@ _GROUPED = {
     ",": re.compile(r"[+-]?\d{1,3}(?:[. \u00a0\u2009\u202f'’]\d{3})+(?:,\d*)?"),
 }
 """For each decimal mark: the pattern of a number with a thousands separator."""
+
+_PLAIN = re.compile(r"-?[0-9]+(?:\.[0-9]+)?")
+_POINTED = re.compile(r"-?[0-9]+\.(?:[0-9]{1,2}|[0-9]{4,})")
+"""The most usual numbers, and those that surely have a decimal point. Testing them is quick."""
 
 _MARKED = re.compile(r"[+-]?[\d \u00a0\u2009\u202f'’]*(?:[.,]\d+)+(?:[eE][+-]?\d+)?")
 _DOUBTFUL = re.compile(r"[+-]?[1-9]\d{0,2}[.,]\d{3}")
@@ -122,16 +127,18 @@ class Line(NamedTuple):
 class Table(NamedTuple):
     """An open table.
 
-    - separator: one of SEPARATORS
+    - separator: the character between columns
     - decimal: the decimal mark; '' if the first lines do not contain one
     - head: the first non-empty lines, excluding any titles above the table
     - lines: all lines; they can be read only once
+    - has_names: whether the format says that the first line has the names of the columns
     """
 
     separator: str
     decimal: str
     head: tuple[Line, ...]
     lines: Iterator[Line]
+    has_names: bool = False
 
     def number(self, cell: str, unit: str = "") -> float:
         """The number in a cell; NaN if the cell is empty.
@@ -159,6 +166,8 @@ def quantity(cell: str) -> tuple[str, str]:
     1/2 gives ('1/2', '/'). Without a unit the result is the cell and ''. The first element of the
     result is not necessarily a valid number.
     """
+    if _PLAIN.fullmatch(cell):
+        return cell, ""
     text = cell.strip()
     if _FRACTION.fullmatch(text):
         return text, "/"
@@ -174,6 +183,8 @@ def number(cell: str, decimal: str) -> float:
 
     Raises ValueError.
     """
+    if decimal != "," and _PLAIN.fullmatch(cell):
+        return float(cell)
     text = cell.strip().replace("−", "-")
     if text.casefold() in MISSING:
         return float("nan")
@@ -189,47 +200,51 @@ def number(cell: str, decimal: str) -> float:
 
 
 @contextlib.contextmanager
-def opened(path: Path, decimal: str = "") -> Iterator[Table]:
+def opened(
+    path: Path, decimal: str = "", separator: str = "", dropped: Sequence[str | int] = ()
+) -> Iterator[Table]:
     """Context manager: open the table in a file.
 
     - decimal: decimal mark, '.' or ','; empty: detect it
+    - separator: the character between columns; empty: detect it
+    - dropped: columns that will not be used, by name or number from 1
 
     Raises TableError, also while lines are read.
     """
     with text_of(path) as text:
-        start = list(_start(text))
+        is_arff = isinstance(getattr(text.buffer, "raw", None), arff.Translated)
+        start = list(_start(text, is_arff))
         for line, (mark, what) in itertools.product(start, _NO_TABLE.items()):
             if mark.match(line):
                 raise TableError(f"a table; it is {what}")
-        separator = _separator(start)
+        separator = separator if separator and not is_arff else _separator(start)
         head = _without_titles(list(split(start, separator, strict=False)))
-        if not decimal:
-            decimal = _decimal(head, separator)
+        width = _usual([line.cells for line in head])
+        head[1:] = [line for line in head[1:] if not is_comment(line, width)]
+        decimal = decimal or ("." if is_arff else _decimal(head, separator, _places(head, dropped)))
         first = head[0].number if head else 1
-        every = split(itertools.chain(start, text), separator)
+        every = split(itertools.chain(start, lines_of(text)), separator)
         lines = (line for line in every if line.number >= first)
-        yield Table(separator, decimal, tuple(head), lines)
+        yield Table(separator, decimal, tuple(head), lines, is_arff)
 
 
 @contextlib.contextmanager
 def text_of(path: Path) -> Iterator[io.TextIOWrapper]:
     """Context manager: the text in a file. Raises TableError, also while it is read."""
     try:
-        with path.open("rb") as raw, unpacked(raw) as stream:
-            yield _text(stream)
+        with path.open("rb") as raw, packed.unpacked(raw) as stream:
+            first = stream.read(_FIRST_BYTES)
+            stream.seek(0)
+            with _text(stream, first[:64]) as text:
+                yield arff.as_csv(lines_of(text)) if arff.is_arff(first) else text
     except UnicodeDecodeError as error:
         raise TableError(f"text in UTF-8, UTF-16 or Windows-1252 ({error.reason})") from error
     except csv.Error as error:
         raise TableError(f"a valid csv table ({error})") from error
-    except (OSError, EOFError, zlib.error) as error:
+    except (packed.ArchiveError, arff.ArffError) as error:
+        raise TableError(str(error)) from error
+    except OSError as error:
         raise TableError(f"a readable, complete file ({error})") from error
-
-
-def unpacked(raw: io.BufferedReader) -> Stream:
-    """The contents of a file, decompressed if it is gzipped."""
-    packed = raw.read(2) == b"\x1f\x8b"
-    raw.seek(0)
-    return gzip.GzipFile(fileobj=raw, mode="rb") if packed else raw
 
 
 def what_begins_with(begin: bytes) -> str:
@@ -259,8 +274,7 @@ def _one_byte_each(error: UnicodeError) -> tuple[str, int]:
 codecs.register_error("healmpi_windows", _one_byte_each)
 
 
-def _text(stream: Stream) -> io.TextIOWrapper:
-    begin = stream.peek(64)[:64]
+def _text(stream: Any, begin: bytes) -> io.TextIOWrapper:
     if what := what_begins_with(begin):
         raise TableError(f"a text file with one line per sample; it is {what}")
     if begin.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
@@ -278,15 +292,18 @@ def line_of(text: io.TextIOWrapper) -> str:
     return line
 
 
-def _start(text: io.TextIOWrapper) -> Iterator[str]:
-    """Read the first lines."""
-    characters = 0
-    for _ in range(_HEAD_LINES):
-        if not (line := line_of(text)):
-            return
+def lines_of(text: io.TextIOWrapper) -> Iterator[str]:
+    """Read the remaining lines. Raises TableError if one is too long."""
+    return iter(functools.partial(line_of, text), "")
+
+
+def _start(text: io.TextIOWrapper, is_arff: bool) -> Iterator[str]:
+    """Read the first lines. The many lines that declare the columns in ARFF do not count."""
+    count = characters = 0
+    for line in lines_of(text):
         yield line
-        characters += len(line)
-        if characters > _HEAD_CHARACTERS:
+        count, characters = count + (not is_arff or line != "\n"), characters + len(line)
+        if count == _HEAD_LINES or characters > _HEAD_CHARACTERS:
             return
 
 
@@ -304,6 +321,7 @@ def split(
     """
     if separator == " ":
         text = (line.replace("\t", " ").strip() for line in text)
+    csv.field_size_limit(max(csv.field_size_limit(), LONGEST_LINE))  # a cell can be a document
     reader = csv.reader(
         text, delimiter=separator, skipinitialspace=separator != "\t", strict=strict
     )
@@ -317,8 +335,9 @@ def split(
         except StopIteration:
             return
         except csv.Error as error:
+            name = SEPARATORS.get(separator, repr(separator))
             raise TableError(
-                f"columns separated by {SEPARATORS[separator]} in line {before + 1} ({error})"
+                f"columns separated by {name} in line {before + 1} ({error})"
             ) from error
         # Excel can write the separator into the first line, as in "sep=;". It also writes
         # separators where cells have been cleared.
@@ -326,39 +345,83 @@ def split(
             yield Line(skipped + reader.line_num, cells)
 
 
+def has_width(line: Line, width: int) -> bool:
+    """Whether a line has so many cells, not counting further empty ones."""
+    return len(line.cells) >= width and not any(map(str.strip, line.cells[width:]))
+
+
+def is_comment(line: Line, width: int) -> bool:
+    """Whether a line within or below a table with so many columns is a comment."""
+    return bool(_COMMENT.match(line.cells[0])) and not has_width(line, width)
+
+
 def _separator(start: Sequence[str]) -> str:
     """Detect the separator.
 
     The best separator yields the most cells that are numbers and the fewest that contain another
-    separator. In a tie, the first in SEPARATORS wins.
+    separator. In a tie, the first in SEPARATORS wins. But one that gives no table, as the spaces
+    and commas within sentences do, loses to one that does.
     """
-    declared = re.fullmatch(r'"?sep=(.)"?\s*', start[0].lstrip("\ufeff")) if start else None
-    if declared and declared[1] in SEPARATORS:
+    declared = re.fullmatch(r'"?sep=([^"\r])"?\s*', start[0].lstrip("\ufeff")) if start else None
+    if declared:
         return declared[1]
+    text = "".join(start)
+    tables = {
+        one: list(split(start, one, strict=False))
+        for one in SEPARATORS
+        if one in text or (one == " " and "\t" in text)
+    }
+    tables = {
+        one: lines for one, lines in tables.items() if _usual(line.cells for line in lines) > 1
+    }
+    if len(tables) == 1 and " " not in tables:
+        return next(iter(tables))
+    shares = {one: _share(tables[one], one) if one in tables else -1.0 for one in SEPARATORS}
+    best, *others = sorted(shares, key=lambda one: -shares[one])
+    if best in tables and _fit(start, tables[best], best) >= _RAGGED:
+        return best
+    top = next((line.number for line in _without_titles(tables.get(best, []))), len(start))
+    fitting = (
+        one
+        for one in others
+        if one in tables
+        and one != " "
+        and all(line.number <= top for line in _without_titles(tables[one])[:1])
+        and _fit(start, tables[one], one) >= _FITTING
+    )
+    return next(fitting, best)
 
-    def share(separator: str) -> float:
-        try:
-            lines = [line.cells for line in split(start, separator, strict=False)]
-        except TableError:  # the whole line is one cell, which is too long for the csv module
-            return -1.0
-        width = _usual(lines)
-        if width < 2:
-            return -1.0
-        cells = [cell for line in lines if len(line) == width for cell in line]
-        plain = [quantity(cell)[0] for cell in cells]
-        numbers = [is_number(cell, ".") or is_number(cell, ",") for cell in plain]
-        others = SEPARATORS.keys() - {separator, " "}
-        pairs = zip(cells, numbers, strict=True)
-        unsplit = sum(not known and not others.isdisjoint(cell) for cell, known in pairs)
-        if separator == " ":
-            # Penalize splitting "5 kg", which is one cell.
-            units = (not cell[:1].isdecimal() and quantity(f"1{cell}")[1] != "" for cell in cells)
-            unsplit += 2 * sum(units)
-        filled = sum(bool(cell.strip()) for line in lines for cell in line)
-        return (sum(numbers) - unsplit) / filled
 
-    shares = {separator: share(separator) for separator in SEPARATORS}
-    return max(shares, key=lambda one: shares[one])
+def _share(lines: Sequence[Line], separator: str) -> float:
+    """The share of cells that are numbers, less the share of those with another separator."""
+    width, others, points = (
+        _usual(line.cells for line in lines),
+        SEPARATORS.keys() - {separator, " "},
+        0,
+    )
+    cells = Counter(cell for line in lines if len(line.cells) == width for cell in line.cells)
+    for cell, count in cells.items():
+        plain = quantity(cell)[0]
+        if is_number(plain, ".") or is_number(plain, ","):
+            points += count
+        elif not others.isdisjoint(cell):
+            points -= count
+        if separator == " " and not cell[:1].isdecimal() and quantity(f"1{cell}")[1]:
+            points -= 2 * count  # "5 kg" is one cell
+    return points / sum(bool(cell.strip()) for line in lines for cell in line.cells)
+
+
+def _fit(start: Sequence[str], lines: list[Line], separator: str) -> float:
+    """The share of samples with the usual width; 0 if quotes do not enclose whole cells."""
+    body = _without_titles(lines)[1:]
+    try:
+        # The last line can end within quotes.
+        list(split(start[: lines[-2].number if lines[1:] else 0], separator))
+    except TableError:
+        return 0.0
+    width = _usual(line.cells for line in body)
+    fits = [has_width(line, width) for line in body if not is_comment(line, width)]
+    return sum(fits) / len(fits) if fits else 1.0
 
 
 def _usual(lines: Iterable[Sequence[str]]) -> int:
@@ -383,11 +446,44 @@ def _without_titles(head: list[Line]) -> list[Line]:
     return head[filled.index(True) :] if is_table else head
 
 
-def _decimal(head: Sequence[Line], separator: str) -> str:
-    """Detect the decimal mark. Raises TableError if it is ambiguous."""
-    marks: set[str] = set()
+def _places(head: Sequence[Line], columns: Sequence[str | int]) -> set[int]:
+    """The indices of columns that are given by name or number from 1, as far as they exist."""
+    names = [cell.strip() for line in head[:1] for cell in line.cells]
+    if len(names) + 1 == _usual(line.cells for line in head[1:]) and head[1].cells[-1].strip():
+        names.insert(0, "")  # R writes no name for the column of row names
+    return {
+        names.index(one) if one in names else int(one) - 1
+        for one in columns
+        if one in names or str(one).isdecimal()
+    }
+
+
+def _decimal(head: Sequence[Line], separator: str, dropped: set[int]) -> str:
+    """Detect the decimal mark. Raises TableError if it is ambiguous.
+
+    - dropped: columns that count only if the others show no mark
+    """
+    marks, doubtful = _marks(cell for line in head for cell in line.cells)
+    if len(marks) > 1 and dropped:
+        used = (cell for line in head for at, cell in enumerate(line.cells) if at not in dropped)
+        marks = _marks(used)[0] or marks
+    if len(marks) == 1:
+        return marks.pop()
+    if not marks and ("," in doubtful or ("." in doubtful and separator == ";")):
+        cell = doubtful.get(",") or doubtful["."]
+        raise DoubtfulNumbers(
+            f"{cell!r} can mean {re.sub('[.,]', '', cell)} or {cell.replace(',', '.')}"
+        )
+    return "." if marks or doubtful else ""
+
+
+def _marks(cells: Iterable[str]) -> tuple[set[str], dict[str, str]]:
+    """The decimal marks that cells surely have, and for each mark the first cell that may have it."""
+    different = dict.fromkeys(cells)
+    others = list(itertools.filterfalse(_POINTED.fullmatch, different))
+    marks = {"."} if len(others) < len(different) else set()
     doubtful: dict[str, str] = {}
-    for cell in dict.fromkeys(quantity(cell)[0].strip() for line in head for cell in line.cells):
+    for cell in (quantity(cell)[0].strip() for cell in others):
         if not _MARKED.fullmatch(cell):
             continue
         found = re.findall("[.,]", cell)
@@ -397,11 +493,4 @@ def _decimal(head: Sequence[Line], separator: str) -> str:
             marks.add(found[-1])
         elif _GROUPED[other := "," if found[0] == "." else "."].fullmatch(cell):
             marks.add(other)  # such as 1.234.567, but not a date
-    if len(marks) == 1:
-        return marks.pop()
-    if not marks and ("," in doubtful or ("." in doubtful and separator == ";")):
-        cell = doubtful.get(",") or doubtful["."]
-        raise DoubtfulNumbers(
-            f"{cell!r} can mean {re.sub('[.,]', '', cell)} or {cell.replace(',', '.')}"
-        )
-    return "." if marks or doubtful else ""
+    return marks, doubtful

@@ -5,12 +5,12 @@ dialect.py detects separators and number formats. The package `tables` does the 
 
 from __future__ import annotations
 
-import zlib
 from pathlib import Path
 from typing import ClassVar
 
-from healmpi.learning.datasets.csv import dialect
+from healmpi.learning.datasets.csv import packed
 from healmpi.learning.datasets.csv.blocks import table_of
+from healmpi.learning.datasets.tables.columns import SEPARATOR_NAMES
 from healmpi.learning.datasets.tables.file import TableData
 from healmpi.learning.datasets.tables.table import Table
 from healmpi.settings import UsageError
@@ -19,14 +19,15 @@ _HEAD_BYTES = 2**20  # read to estimate the number of lines
 
 
 class Csv(TableData):
-    """Custom data in a csv file, plain or gzipped, with one line per sample."""
+    """Custom data in a csv file, plain or compressed, with one line per sample."""
 
     name: ClassVar[str] = "csv"
     suffixes: ClassVar[tuple[str, ...]] = ("",)
-    endings = (".csv", ".tsv", ".txt", ".data", "")
+    endings = (".csv", ".tsv", ".csv.zip", ".csv.bz2", ".csv.xz", ".txt", ".data", ".arff", "")
 
     def table(self, path: Path, decimal: str) -> Table:
-        return table_of(path, decimal)
+        separator = SEPARATOR_NAMES.get(self.settings.separator, self.settings.separator)
+        return table_of(path, decimal, separator, self.settings.drop)
 
     def samples(self) -> int:
         """Estimate the number of lines from the first ones.
@@ -35,9 +36,9 @@ class Csv(TableData):
         """
         try:
             paths = self.files()
-            with paths[0].open("rb") as raw, dialect.unpacked(raw) as stream:
+            with paths[0].open("rb") as raw, packed.unpacked(raw) as stream:
                 lines = stream.read(_HEAD_BYTES).count(b"\n")
                 read = raw.tell()
             return lines * sum(path.stat().st_size for path in paths) // max(1, read)
-        except (UsageError, OSError, EOFError, zlib.error):
+        except (UsageError, OSError, packed.ArchiveError):
             return 0

@@ -46,6 +46,10 @@ FEWEST_COUNTED = 10
 FILL = "fill"
 
 
+SEPARATOR_NAMES = {"tab": "\t", "\\t": "\t", "space": " ", "comma": ",", "semicolon": ";"}
+"""Values of `data.separator` that stand for a character."""
+
+
 class UnusableFile(UsageError):
     """A file that cannot be read as it is. The message gives the problem, then a remedy."""
 
@@ -113,12 +117,27 @@ class CsvSettings(Section):
             FILL: "a number becomes the mean of the training samples, a category one of its own",
         },
     )
+    separator: str = option(
+        "",
+        "'csv': what separates the columns: 'tab', 'space' (any number of spaces and tabs), "
+        "'comma', 'semicolon', or any single character. Empty: detected from the file.",
+    )
     decimal: str = option(
         "",
         "'csv': decimal separator, '.' or ','. Empty: detected from the file.",
         choices=("", ".", ","),
     )
     test_fraction: float = test_fraction_option()
+
+    def __post_init__(self) -> None:
+        Section.__post_init__(self)
+        letter = SEPARATOR_NAMES.get(self.separator, self.separator)
+        if len(letter) > 1 or letter in ('"', "\r", "\n", "\0"):
+            raise self.refusal(
+                "separator",
+                "expected 'tab', 'space', 'comma', 'semicolon', or one character other than a "
+                "double quote or a line break",
+            )
 
     def unusable(self, problem: str) -> UnusableFile:
         """The error for a file that cannot be read as it is."""
@@ -220,7 +239,7 @@ class ColumnFinder:
         self.settings.require(
             width > 1,
             f"line {first.number} has one column; at least two are needed, separated by "
-            "commas, semicolons or tabs",
+            "commas, semicolons or tabs, or by the character in data.separator",
         )
         label = self.settings.label
         chosen = label if isinstance(label, tuple) else (label,)

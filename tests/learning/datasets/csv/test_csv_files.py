@@ -191,11 +191,6 @@ BAD_CSV = {
         {},
         "a Git LFS pointer; run 'git lfs pull' to download",
     ),
-    "ARFF": (
-        "% flowers\n@relation iris\n@attribute a numeric\n@data\n1,x\n2,y\n",
-        {},
-        "an ARFF file; .* remove all lines up to @data",
-    ),
     "libsvm": ("+1 1:0.5 3:2\n-1 2:1\n", {}, "in libsvm format; save it as npz"),
     "a column without content in a header": (
         "case,1,2,group,note\n" + "".join(f"p{n},1,2,{'xy'[n % 2]},\n" for n in range(20)),

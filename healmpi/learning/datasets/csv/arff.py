@@ -1,0 +1,103 @@
+"""Translates Weka's format ARFF to csv, line by line, so that the lines keep their numbers.
+
+The line `@data` becomes the names of the columns. Other declarations and comments become empty.
+"""
+
+from __future__ import annotations
+
+import io
+import re
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+_VALUE = r"""'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*\""""
+_ATTRIBUTE = re.compile(rf"@attribute\s+({_VALUE}|[^\s{{]+)\s*(.*)", re.IGNORECASE)
+_CELL = re.compile(rf"[ \t]*({_VALUE}|[^,\t%]*) *(,|\t[ \t]*,?|%.*|$)")
+_ENTRY = re.compile(rf"\s*(\d+)\s+({_VALUE}|[^,]*?)\s*(?:,|$)")
+_SPECIAL = re.compile(r"""['"%\t{]""")
+
+
+class ArffError(ValueError):
+    """An ARFF file is malformed. The message completes "expected ..."."""
+
+
+def is_arff(begin: bytes) -> bool:
+    """Whether a file that begins with these bytes is in ARFF."""
+    lines = map(bytes.strip, begin.removeprefix(b"\xef\xbb\xbf").splitlines())
+    first = next((line for line in lines if line and not line.startswith(b"%")), b"")
+    return first.lower().split()[:1] == [b"@relation"]
+
+
+def as_csv(lines: Iterable[str]) -> io.TextIOWrapper:
+    """The csv text for the lines of an ARFF file. Reading it raises ArffError."""
+    return io.TextIOWrapper(io.BufferedReader(Translated(lines)), "utf-8", newline="")
+
+
+class Translated(io.RawIOBase):
+    """The bytes behind `as_csv`."""
+
+    def __init__(self, lines: Iterable[str]):
+        self._lines, self._rest = _csv_lines(lines), bytearray()
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        while len(self._rest) < len(buffer) and (line := next(self._lines, None)) is not None:
+            self._rest += f"{line}\n".encode()
+        count = min(len(buffer), len(self._rest))
+        buffer[:count] = self._rest[:count]
+        del self._rest[:count]
+        return count
+
+
+def _csv_lines(lines: Iterable[str]) -> Iterator[str]:
+    numbered, names, zeros = enumerate(map(str.strip, lines), 1), list[str](), list[str]()
+    for number, line in numbered:
+        if line.lower().startswith("@data"):
+            yield ",".join(names)
+            break
+        if found := _ATTRIBUTE.match(line):
+            if found[2].lower().startswith("relational"):
+                raise ArffError(f"a table; line {number} declares a table within each sample")
+            names.append(_quoted(found[1]))
+            # In a sparse line, a missing category is the first one.
+            zeros.append(_cells(found[2].strip("{}"), number)[0] if found[2][:1] == "{" else "0")
+        yield "sep=," if number == 1 else ""
+    else:
+        raise ArffError("an ARFF file with a line '@data'")
+    for number, line in numbered:
+        if line.startswith("{"):
+            yield ",".join(_sparse(line, zeros, number))
+        else:
+            yield ",".join(_cells(line, number)) if _SPECIAL.search(line) else line
+
+
+def _cells(line: str, number: int) -> list[str]:
+    """The cells of a line, in csv's quotes."""
+    cells, at = [], 0
+    while found := _CELL.match(line, at):
+        cells.append(_quoted(found[1].strip()))
+        if found[2][:1] in ("", "%"):
+            return cells
+        at = found.end()
+    raise ArffError(f"values separated by commas in line {number}")
+
+
+def _sparse(line: str, zeros: list[str], number: int) -> list[str]:
+    """The cells of a line that lists only those that are not 0, as in {1 2.5, 4 yes}."""
+    cells, inner, at = zeros.copy(), line[1 : line.rfind("}")].strip(), 0
+    while at < len(inner) and (found := _ENTRY.match(inner, at)) and int(found[1]) < len(cells):
+        cells[int(found[1])], at = _quoted(found[2]), found.end()
+    if at < len(inner) or not line.endswith("}") or "}" in re.sub(_VALUE, "", inner):
+        raise ArffError(
+            f"pairs of a column from 0 to {len(cells) - 1} and a value in line {number}"
+        )
+    return cells
+
+
+def _quoted(value: str) -> str:
+    """A value of ARFF as a cell of csv."""
+    if re.fullmatch(_VALUE, value):
+        value = re.sub(r"\\(.)", lambda found: " " if found[1] in "nrt" else found[1], value[1:-1])
+    return '"' + value.replace('"', '""') + '"'
