@@ -29,6 +29,7 @@ nav:
       - Transcripts: docs/transcripts.md
   - How to:
       - Your data: docs/data.md
+      - Data that stay with their owners: docs/local.md
       - Your model: docs/models.md
       - Your algorithm: docs/extending.md
       - Faults: docs/faults.md
