@@ -10,13 +10,13 @@ from typing import Any
 
 from healmpi.config.configuration import Config
 from healmpi.learning import uncorrected_data
-from healmpi.learning.datasets.sentences import encoding
+from healmpi.learning.data import Dataset
+from healmpi.learning.datasets.sentences.tokenizer import OWN, Tokenizer
 from healmpi.learning.learners.options import LearnerSettings
 from healmpi.learning.models import files
 from healmpi.learning.models.huggingface import pad_tokens
 from healmpi.learning.models.huggingface.folders import Folder
 from healmpi.learning.models.huggingface.model import HuggingFace
-from healmpi.learning.targets import TOKENS
 from healmpi.plugins import global_generators
 from healmpi.results import final_models
 from healmpi.runs import local_data
@@ -56,20 +56,18 @@ def export(results: Path, out: Path, node: int | None, force: bool) -> str:
         learner.flat.module.config.problem_type = PROBLEMS.get(config.task.name)
     files.write(out, learner.flat.module, facts)
     if is_pretrained and "tokenizer" in facts:
-        _write_tokenizer(out, config, learner.flat.module)
+        _write_tokenizer(out, learner.dataset, learner.flat.module)
     elif is_pretrained:
         for path in Folder.named(config.chosen.model.settings.pretrained).tokenizer_files():
             (out / path.name).write_bytes(path.read_bytes())
     return f"wrote {out}: {model.origin}, {scored}"
 
 
-def _write_tokenizer(out: Path, config: Config, network: Any) -> None:
+def _write_tokenizer(out: Path, data: Dataset, network: Any) -> None:
     """Save the tokenizer of the run, so that it pads and truncates as the run did."""
-    named = encoding.tokenizer_of(config.chosen.data)
-    assert named is not None
-    tokenizer = named.load()
-    if config.chosen.data.wanted != TOKENS:
-        tokenizer.model_max_length = config.chosen.data.settings.context
+    tokenizer = Tokenizer(OWN, data.encoding["tokenizer"]).load()
+    if not data.has_position_targets:
+        tokenizer.model_max_length = data.encoding["context"]
     for pad in pad_tokens.configured(network, "pad")[:1]:
         tokenizer.pad_token = tokenizer.convert_ids_to_tokens(pad) or tokenizer.pad_token
     tokenizer.save_pretrained(out)

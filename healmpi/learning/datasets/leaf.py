@@ -2,13 +2,14 @@
 
     {"users": ["ann"], "num_samples": [2], "user_data": {"ann": {"x": [...], "y": [...]}}}
 
-A sample is either a list of numbers with a class, as in FEMNIST, or a text whose target is the next
-character, as in Shakespeare.
+A sample is a list of numbers with a class, as in FEMNIST; a text whose target is the next character,
+as in Shakespeare; a text with a class, as in Sent140; or the name of an image file, as in CelebA.
 """
 
 from __future__ import annotations
 
 import json
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, ClassVar
@@ -21,11 +22,23 @@ from healmpi.learning.data import (
     split,
     test_fraction_option,
 )
+from healmpi.learning.datasets.images import decoding
+from healmpi.learning.datasets.sentences import encoding
+from healmpi.learning.datasets.sentences.options import (
+    context_option,
+    refuse_unused,
+    tokenizer_option,
+)
 from healmpi.learning.datasets.user_files import UserData, file_option, folder_option, in_order
 from healmpi.learning.targets import FLAGS, NUMBERS, TOKENS
 from healmpi.settings import Section, UsageError
 
 _IMAGE = (28, 28)  # FEMNIST's images are lists of 784 numbers
+
+_FIELDS, _TWEET = (5, 6), 4
+"""A sample of Sent140 has an id, a date, a query, a user and the tweet, and may name its part."""
+
+_PHOTOS = "img_align_celeba"
 
 
 class Leaf(UserData):
@@ -38,6 +51,9 @@ class Leaf(UserData):
         title: ClassVar[str] = "data"
         file: str = file_option()
         folder: str = folder_option()
+        context: int = context_option()
+        tokenizer: str = tokenizer_option()
+        image_size: tuple[int, ...] = decoding.image_size_option()
         test_fraction: float = test_fraction_option()
 
     name: ClassVar[str] = "leaf"
@@ -46,8 +62,11 @@ class Leaf(UserData):
     images: ClassVar[bool] = True
     settings: Settings
 
+    def tokenizer_files(self) -> tuple[Path, ...]:
+        return encoding.tokenizer_files(self)
+
     def load(self, seed: int) -> Dataset:
-        """Load the samples of all users: float32, or tokens."""
+        """Load the samples of all users: float32, tokens or pixels."""
         found = self.found()
         users = [
             (name, bool(one.is_test), x, y)
@@ -69,10 +88,38 @@ class Leaf(UserData):
         is_test = np.repeat([in_test for _, in_test, *_ in users], sizes)
         x, y = (np.concatenate([user[part] for user in users]) for part in (2, 3))
         x, y, labels = self._tokens(x, y) if is_text else self._classes(x, y)
-        source = f"left out: {', '.join(found.left)}" if found.left else ""
-        samples, share = (x, y, len(labels)), self.settings.test_fraction
+        left = f"left out: {', '.join(found.left)}" if found.left else ""
         test = is_test if is_test.any() else None
-        return split(self.name, *samples, share, seed, labels, source, owners, names, test)
+
+        def parted(rows: Any, extras: Any = None, said: str = "") -> Dataset:
+            source = "; ".join(filter(None, (said, left)))
+            how = self.settings.test_fraction, seed, labels, source, owners, names, test, extras
+            return split(self.name, rows, y, len(labels), *how)
+
+        strings = x[:, 0].tolist() if x.dtype == object else []
+        are_images = all(Path(one).suffix.lower() in decoding.ENDINGS for one in strings)
+        if not are_images:
+            return encoding.dataset_of_texts(self, [strings], parted)
+        refuse_unused(self.settings, ", since the samples are no sentences")
+        if not strings:
+            return parted(x)
+        paths = self._photos(found.files[0].path, strings)
+        size = self.settings.image_size
+        pixels, said = decoding.pixels(paths, strings.__getitem__, size, self.refused)
+        return decoding.read_once(parted(pixels, said=said))
+
+    def _photos(self, file: Path, names: Sequence[str]) -> list[Path]:
+        """The image files with these names: beside the JSON file, or where LEAF keeps them."""
+        here = file.absolute().parent
+        inner = ("", _PHOTOS, f"raw/{_PHOTOS}")
+        folders = [outer / one for outer in (here, here.parent) for one in inner]
+        folder = next((one for one in folders if (one / names[0]).is_file()), here / _PHOTOS)
+        if missing := [name for name in names if not (folder / name).is_file()]:
+            raise self.refused(
+                f"the samples are names of image files, but {len(missing)} of {len(names)} are "
+                f"missing, such as {missing[0]}; put them into the folder {folder}"
+            )
+        return [folder / name for name in names]
 
     def _users(self, path: Path) -> list[tuple[str, np.ndarray, np.ndarray]]:
         """Name, samples and targets of each user in a file."""
@@ -80,17 +127,42 @@ class Leaf(UserData):
         try:
             found = []
             for name, samples in json.loads(path.read_bytes())["user_data"].items():
-                x, y = _array(samples["x"]), _array(samples["y"])
-                if not len(x) == len(y) == y.size or x.ndim != 2 or x.dtype != y.dtype:
+                for part in "xy":
+                    self._refuse_null(f"{path.name}, user {name}", part, samples[part])
+                y = _array(samples["y"])
+                strings = _strings(samples["x"]) if y.dtype == np.float32 else []
+                x = np.array(strings, object)[:, None] if strings else _array(samples["x"])
+                is_like = bool(strings) or x.dtype == y.dtype
+                if not len(x) == len(y) == y.size or x.ndim != 2 or not is_like:
                     raise ValueError(f"x is {x.dtype} {x.shape} and y {y.dtype} {y.shape}")
+                for part, one in (("x", x), ("y", y)):
+                    self._refuse_infinite(f"{path.name}, user {name}", part, one)
                 found.append((name, x, y))
             return found
-        except (OSError, ValueError, TypeError, KeyError, AttributeError) as error:
+        except UsageError:
+            raise
+        except (OSError, ValueError, TypeError, KeyError, AttributeError, OverflowError) as error:
             where = f"{path.name}, user {name}" if name else path.name
             raise self.refused(
                 "expected a JSON file in LEAF's format, where each user in user_data has a list x of equally long "
                 f"samples and a list y ({where}: {type(error).__name__}: {error})"
             ) from error
+
+    def _refuse_null(self, where: str, part: str, samples: list[Any]) -> None:
+        for number, sample in enumerate(samples, 1):
+            if sample is None or (isinstance(sample, list) and None in sample):
+                raise self._gap(where, number, f"{part} contains null")
+
+    def _refuse_infinite(self, where: str, part: str, samples: np.ndarray) -> None:
+        if samples.dtype == np.float32 and len(wrong := np.argwhere(~np.isfinite(samples))):
+            what = f"{part} contains {samples[tuple(wrong[0])]} as float32"
+            raise self._gap(where, wrong[0, 0] + 1, what)
+
+    def _gap(self, where: str, number: int, what: str) -> UsageError:
+        return self.refused(
+            f"expected finite numbers or texts ({where}, sample {number}: {what}); correct the "
+            "value, or remove the sample from x and y"
+        )
 
     def _classes(
         self, x: np.ndarray, y: np.ndarray
@@ -116,11 +188,20 @@ class Leaf(UserData):
         return tokens[:, :-1], targets, tuple(map(chr, known))
 
 
+def _strings(samples: list[Any]) -> list[str]:
+    """The text or file name of each sample; empty if the samples are something else."""
+    found = [
+        one[_TWEET] if isinstance(one, list) and len(one) in _FIELDS else one for one in samples
+    ]
+    return found if all(isinstance(one, str) for one in found) else []
+
+
 def _array(values: list[Any]) -> np.ndarray:
     """Numbers as float32, texts as the codes of their characters: uint32 [texts, characters]."""
     found = np.array(values)
     if found.dtype.kind != "U":
-        return found.astype(np.float32)
+        with np.errstate(over="ignore"):
+            return found.astype(np.float32)
     if found.ndim > 1 or len({*map(len, values)}) > 1:
         raise ValueError("samples are texts of different lengths, or lists of texts")
     return found.view(np.uint32).reshape(len(found), -1)

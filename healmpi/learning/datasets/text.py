@@ -27,7 +27,8 @@ from healmpi.learning.data import (
     test_fraction_option,
     tested,
 )
-from healmpi.learning.datasets.csv.dialect import what_begins_with
+from healmpi.learning.datasets.other_formats.advice import what_is
+from healmpi.learning.datasets.sentences.options import context_option, tokenizer_option
 from healmpi.learning.datasets.user_files import (
     UserData,
     UserFile,
@@ -61,18 +62,8 @@ class _Texts(Data):
         """Options of 'shakespeare' and 'text'."""
 
         title: ClassVar[str] = "data"
-        context: int = option(
-            64,
-            "'shakespeare', 'text': number of tokens per sample. The model predicts the next token at each position.",
-            low=1,
-            high=1_000_000,
-        )
-        tokenizer: str = option(
-            "",
-            "'shakespeare', 'text': folder, tokenizer.json file or name of a Hugging Face tokenizer. "
-            "A tokenizer given by name is downloaded if necessary. Empty: each character is a token.",
-            path=True,
-        )
+        context: int = context_option()
+        tokenizer: str = tokenizer_option()
         test_fraction: float = test_fraction_option()
 
     task: ClassVar[str] = "next-token"
@@ -152,7 +143,7 @@ class Text(_Texts, UserData):
                 "encoding", "expected an encoding that Python knows, such as 'cp1252'"
             ) from error
         except UnicodeDecodeError as error:
-            if what := what_begins_with(content[:64]):
+            if what := what_is(path):
                 raise self._unusable(path, f"expected a text file; it is {what}") from error
             line = content.count(b"\n", 0, error.start) + 1
             raise self._unusable(

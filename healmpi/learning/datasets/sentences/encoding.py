@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -29,6 +30,11 @@ def tokenizer_of(data: Data) -> Tokenizer | None:
     if data.settings.tokenizer:
         return Tokenizer(OWN, data.settings.tokenizer)
     return Tokenizer(OF_MODEL, data.pretrained) if data.pretrained else None
+
+
+def tokenizer_files(data: Data) -> tuple[Path, ...]:
+    """`Data.tokenizer_files`."""
+    return named.files() if (named := tokenizer_of(data)) else ()
 
 
 def dataset_of_texts(

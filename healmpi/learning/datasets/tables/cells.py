@@ -107,7 +107,7 @@ class CellReader:
         columns, decimal = self.columns, self.table.decimal
         texts, units, marks = dict[int, Texts](), dict[int, str](), Counter[str]()
         declared = {columns.owner, columns.part, *columns.categories, *columns.dates}
-        if not self.numbers:
+        if columns.labels and not self.numbers:
             texts[columns.label] = Texts()
         for place in [*columns.features, *self.numbers]:
             if place in declared:

@@ -17,6 +17,11 @@ from typing import ClassVar, NamedTuple
 from healmpi.learning.data import test_fraction_option
 from healmpi.learning.datasets.csv import dialect
 from healmpi.learning.datasets.csv.dialect import MISSING, Line
+from healmpi.learning.datasets.sentences.options import (
+    context_option,
+    text_option,
+    tokenizer_option,
+)
 from healmpi.learning.datasets.tables import roles
 from healmpi.learning.datasets.tables.dates import ORDERS
 from healmpi.learning.datasets.tables.decisions import Question, undecided
@@ -27,7 +32,7 @@ from healmpi.learning.datasets.user_files import (
     folder_option,
     owner_option,
 )
-from healmpi.learning.targets import CLASSES, FLAGS, NUMBERS
+from healmpi.learning.targets import CLASSES, FLAGS, NUMBERS, TOKENS
 from healmpi.settings import Section, UsageError, option
 
 MANY_CLASSES, FEWEST_OF_A_CLASS = 20, 5
@@ -72,6 +77,9 @@ class CsvSettings(Section):
         "'regression' or 'multi-label' predicts. Empty: the column called label, class, target, "
         "species or similar, else the last one.",
     )
+    text: str | int | tuple[str | int, ...] = text_option()
+    context: int = context_option()
+    tokenizer: str = tokenizer_option()
     drop: tuple[str | int, ...] = drop_option()
     keep: tuple[str | int, ...] = option(
         (),
@@ -172,6 +180,8 @@ class Columns(NamedTuple):
     - categories, dates: the columns that these options name; they are also in `kept`
     - missing: by column, the marks of `data.missing`: texts in lower case, and numbers
     - dropped: the columns that `data.drop` names
+    - sentences: the columns of texts that are learnt from (sentence_columns.py); not in `features`
+    - unused: the columns that are left out for their sake
     """
 
     width: int
@@ -188,11 +198,13 @@ class Columns(NamedTuple):
     dates: frozenset[int] = frozenset()
     missing: Mapping[int, Sequence[str | float]] = {}
     dropped: frozenset[int] = frozenset()
+    sentences: tuple[int, ...] = ()
+    unused: tuple[int, ...] = ()
 
     @property
     def label(self) -> int:
-        """The first label column."""
-        return self.labels[0]
+        """The first label column; -1 if the texts are their own targets."""
+        return self.labels[0] if self.labels else -1
 
     def name(self, place: int) -> str:
         """The name of a column; '' if it has none."""
@@ -204,7 +216,7 @@ class Columns(NamedTuple):
 
     def named(self, place: int) -> str | int:
         """How an option names a column."""
-        return _named(self.names, place)
+        return named(self.names, place)
 
     def head(self, table: Table, place: int) -> list[str]:
         """The first cells of a column that are not empty."""
@@ -222,8 +234,8 @@ class ColumnFinder:
     def __init__(self, settings: CsvSettings, table: Table, wanted: str = CLASSES):
         self.settings, self.table, self.wanted = settings, table, wanted
 
-    def find(self) -> Columns:
-        """Assign the roles. Raises UsageError if the file is ambiguous."""
+    def header(self) -> tuple[list[str], int]:
+        """The names of the columns, if they have any, and their number. Raises UsageError."""
         self.settings.require(self.table.head, "the file is empty")
         first = self.table.head[0]
         names = [cell.strip() for cell in first.cells]
@@ -237,16 +249,31 @@ class ColumnFinder:
             del names[0]  # numpy.savetxt with spaces between columns
         width = len(names)
         self.settings.require(
-            width > 1,
+            width > 1 or self.wanted == TOKENS,
             f"line {first.number} has one column; at least two are needed, separated by "
             "commas, semicolons or tabs, or by the character in data.separator",
         )
-        label = self.settings.label
-        chosen = label if isinstance(label, tuple) else (label,)
-        given = [*chosen, *self.settings.drop, *self.settings.keep]
+        given = [
+            *listed(self.settings.label),
+            *listed(self.settings.text),
+            *self.settings.drop,
+            *self.settings.keep,
+        ]
         given += [*self.settings.categories, *self.settings.dates]
         if {*given}.isdisjoint({*names} - {""}) and not is_header(self.table, names):
             names = []
+        return names, width
+
+    def places(self, names: Sequence[str], width: int, name: str) -> list[int]:
+        """The columns that an option names. Raises UsageError."""
+        given = listed(getattr(self.settings, name))
+        if name == "split":
+            given = tuple(column_and_value(one, names)[0] for one in given)
+        return [self._place(names, width, name, one) for one in given]
+
+    def find(self, sentences: Sequence[int] = ()) -> Columns:
+        """Assign the roles of all other columns. Raises UsageError if the file is ambiguous."""
+        names, width = self.header()
         dropped = {self._place(names, width, "drop", one) for one in self.settings.drop}
         kept = {self._place(names, width, "keep", one) for one in self.settings.keep}
         body = [line.cells for line in (self.table.head[1:] if names else self.table.head)]
@@ -260,12 +287,20 @@ class ColumnFinder:
             part = self._place(
                 names, width, "split", column_and_value(self.settings.split, names)[0]
             )
-        if self.settings.label in ("", ()):
+        if self.wanted == TOKENS:
+            labels, guess = list[int](), ""
+            if listed(self.settings.label):
+                raise self.settings.refusal(
+                    "label", "expected '', since the next token is predicted"
+                )
+        elif self.settings.label in ("", ()):
             assigning = self._assigning(names, owner) | ({part} if part is not None else set())
-            found, guess = self._label(names, width, dropped | assigning, empty)
+            found, guess = self._label(
+                names, width, {*dropped, *assigning, *sentences}, empty, bool(sentences)
+            )
             labels = [found]
         else:
-            labels = [self._place(names, width, "label", one) for one in chosen]
+            labels = self.places(names, width, "label")
             guess = ""
             self._check_labels(labels)
         if owner in dropped or owner in labels:
@@ -283,18 +318,32 @@ class ColumnFinder:
             raise self.settings.refusal("dates", allowed)
         kept |= categories | times
         left = [title_of(names, at) for at in sorted(dropped)]
-        features = [at for at in range(width) if at not in labels and at not in dropped]
+        features = [
+            at
+            for at in range(width)
+            if at not in dropped and at not in labels and at not in sentences
+        ]
         for place in [
             at for at in features if names and at not in kept and at not in (owner, part)
         ]:
             if _names_samples(names[place], _column(self.table, place), self.table):
                 left.append(f"{title_of(names, place)} with sample names")
                 features.remove(place)
-        is_named = bool(names) and names[labels[0]].casefold() in roles.LABEL_NAMES
+        is_named = bool(names and labels) and names[labels[0]].casefold() in roles.LABEL_NAMES
         known = is_named or self.settings.label not in ("", ())
         more = owner, part, categories, times, self._missing(names, width, {owner, part})
         return Columns(
-            width, names, labels, features, kept, left, guess, known, *more, frozenset(dropped)
+            width,
+            names,
+            labels,
+            features,
+            kept,
+            left,
+            guess,
+            known,
+            *more,
+            frozenset(dropped),
+            tuple(sentences),
         )
 
     def _features(
@@ -366,13 +415,13 @@ class ColumnFinder:
         raise self.settings.unusable(other_width(line, named, self.table.separator))
 
     def _label(
-        self, names: Sequence[str], width: int, dropped: set[int], empty: set[int]
+        self, names: Sequence[str], width: int, dropped: set[int], empty: set[int], has_texts: bool
     ) -> tuple[int, str]:
         """The index of the label column, and why it is only a guess ('' if it is certain)."""
         unnamed = {at for at in empty if not (names and names[at])}
         there = sorted({*range(width)} - dropped - unnamed)
         self.settings.require(
-            len(there) > 1,
+            len(there) + has_texts > 1,
             f"at least two columns are needed, not counting empty columns and those in data.drop; found {len(there)}",
         )
         called = [at for at in there if names and names[at].casefold() in roles.LABEL_NAMES]
@@ -393,6 +442,7 @@ class ColumnFinder:
             ways = "set data.label to the column number"
             raise self._which_label(problem, ways, names, there[-1 if are_last else 0])
         label, guess = (called[0], "") if called else self._likely_label(names, there)
+        guess = guess if len(there) > 1 else ""
         self.settings.require(
             label not in empty,
             f"{title_of(names, label)} is named like a label, but is empty; "
@@ -449,7 +499,7 @@ class ColumnFinder:
         self, problem: str, ways: str, names: Sequence[str], place: int, option: str = "label"
     ) -> UsageError:
         """The error that asks for the label column, and proposes one."""
-        answer, effect = {"label": _named(names, place)}, f"{title_of(names, place)} as labels"
+        answer, effect = {"label": named(names, place)}, f"{title_of(names, place)} as labels"
         return undecided(self.settings, Question(problem, ways, answer, effect, option))
 
     def _is_first_of_texts(self, place: int) -> bool:
@@ -465,7 +515,7 @@ class ColumnFinder:
 
     def _place(self, names: Sequence[str], width: int, name: str, chosen: str | int) -> int:
         """The index of the column that an option names. Raises UsageError."""
-        value = chosen if name != "label" else None
+        value = chosen if name not in ("label", "text") else None
         if isinstance(chosen, str):
             if names.count(chosen) == 1:
                 return names.index(chosen)
@@ -497,11 +547,16 @@ class ColumnFinder:
         return chosen - 1
 
 
+def listed(value: str | int | tuple[str | int, ...]) -> tuple[str | int, ...]:
+    """The columns in an option that takes one or several."""
+    return value if isinstance(value, tuple) else (value,) * (value != "")
+
+
 def title_of(names: Sequence[str], place: int) -> str:
     return f"column {place + 1}" + (f" ({names[place]})" if names and names[place] else "")
 
 
-def _named(names: Sequence[str], place: int) -> str | int:
+def named(names: Sequence[str], place: int) -> str | int:
     return names[place] if names and names[place] and names.count(names[place]) == 1 else place + 1
 
 

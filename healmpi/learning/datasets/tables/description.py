@@ -35,11 +35,17 @@ def notes(
     unused = _unused_dates(samples)
     notes = [
         f"{samples.title(at)} {why} is left out; set "
-        f"{samples.settings.extended('keep', [columns.features[at]])} to make each text a feature"
+        f"{samples.settings.extended('keep', [columns.features[at]])} to make each text a feature, "
+        f"or data.text = {columns.named(columns.features[at])!r} to learn from its words instead"
         for at, why in useless.items()
         if why == ALL_DIFFERENT and columns.features[at] not in unused
     ]
-    if unused:
+    if columns.unused:
+        notes.append(
+            f"only the texts are learnt from, so {_some([*map(columns.title, columns.unused)])} "
+            f"{'is' if len(columns.unused) == 1 else 'are'} left out"
+        )
+    elif unused and not columns.sentences:
         notes.append(
             f"the dates or times in {', '.join(map(columns.title, unused))} are not read as such; "
             f"set {samples.settings.extended('dates', unused)} to make features of their time"
@@ -51,7 +57,7 @@ def notes(
     )
     notes += [*filter(None, doubts)][:_SHOWN_TEXTS]
     lost = [] if owners is None else [lost_lines.lost("owner", names, owners, whole)]
-    if samples.wanted not in (NUMBERS, FLAGS):
+    if columns.labels and samples.wanted not in (NUMBERS, FLAGS):
         labels = samples.texts[columns.label].names
         lost.insert(0, lost_lines.lost("class", labels, samples.values[:, -1], whole))
     labelled = ~np.isnan(samples.values[:, len(columns.features) :]).any(axis=1)
@@ -61,6 +67,11 @@ def notes(
             f"empty cells remove {count} of {len(whole)} samples; set data.gaps = 'fill' to keep them"
         )
     return notes + lost
+
+
+def _some(titles: Sequence[str]) -> str:
+    more = len(titles) - _SHOWN_FEATURES
+    return ", ".join(titles[:_SHOWN_FEATURES]) + f" and {more} more" * (more > 0)
 
 
 def _unused_dates(samples: Samples) -> list[int]:
@@ -89,6 +100,9 @@ def phrases(samples: Samples, taken: Sequence[int], hot: int) -> list[str]:
     found = [f"label: {f'columns {last - hot} to {last}, one-hot' if hot else label}"]
     if columns.guess and not hot:
         found.append(columns.guess)
+    if columns.sentences:
+        text = f"text: {' and '.join(map(columns.title, columns.sentences))}"
+        return [*found, text] if columns.labels else [text]
     shown = []
     for at in taken[: _SHOWN_FEATURES if columns.names else 0]:
         place = columns.features[at]

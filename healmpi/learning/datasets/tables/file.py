@@ -7,6 +7,7 @@ from typing import ClassVar
 
 from healmpi.learning.data import Dataset
 from healmpi.learning.datasets.csv.dialect import DoubtfulNumbers, TableError
+from healmpi.learning.datasets.sentences import encoding
 from healmpi.learning.datasets.tables.columns import CsvSettings
 from healmpi.learning.datasets.tables.decisions import Question, decided, undecided
 from healmpi.learning.datasets.tables.joined import JoinedTables
@@ -32,6 +33,9 @@ class TableData(UserData):
         Raises TableError.
         """
         raise NotImplementedError
+
+    def tokenizer_files(self) -> tuple[Path, ...]:
+        return encoding.tokenizer_files(self)
 
     def load(self, seed: int) -> Dataset:
         """Load the features as float32."""

@@ -7,21 +7,23 @@ are features: numbers, booleans, or texts, which become one feature for each dif
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 import numpy as np
 
-from healmpi.learning import gaps, uncorrected_data
+from healmpi.learning import uncorrected_data
 from healmpi.learning.data import (
     Dataset,
     split,
 )
+from healmpi.learning.datasets.sentences import encoding
 from healmpi.learning.datasets.tables import (
     description,
     features,
     lost_lines,
     selection,
+    sentence_columns,
     targets,
 )
 from healmpi.learning.datasets.tables.samples import Samples
@@ -29,8 +31,6 @@ from healmpi.learning.datasets.tables.selection import ALL_DIFFERENT
 from healmpi.learning.datasets.user_files import UserFiles
 from healmpi.learning.targets import FLAGS, NUMBERS
 from healmpi.settings import plural
-
-_TOKENIZE = "to learn from sentences, save their tokens in an npz file (see docs/models.md)"
 
 
 def dataset_of(
@@ -75,6 +75,9 @@ def dataset_of(
     left = [*columns.left, *found.left, *(f"{samples.title(at)} {useless[at]}" for at in useless)]
     taken = [at for at in range(len(columns.features)) if at not in useless]
     used = np.full(len(samples.values), True)
+    if columns.sentences:
+        taken, used = [], sentence_columns.have_text(samples.sentences)
+        left += _counted(~used, "without a text")
     for assigned, why in (
         (owners, "without an owner"),
         (parts, "in neither the training nor the test part"),
@@ -93,15 +96,18 @@ def dataset_of(
     samples.values, used[used] = samples.values[whole], whole
     owners, parts = (None if one is None else one[used] for one in (owners, parts))
     said, there = f"left out: {', '.join(left)}", plural(len(samples.values), "sample")
-    way = f"; {_TOKENIZE}" if ALL_DIFFERENT in useless.values() else ""
-    samples.settings.require(taken, f"no feature column remains; {said}{way}")
+    way = "; data.text names a column of texts" if ALL_DIFFERENT in useless.values() else ""
+    samples.settings.require(taken or columns.sentences, f"no feature column remains; {said}{way}")
     samples.settings.require(
         len(samples.values) > 1, f"{there} left; at least 2 are needed; {said}"
     )
 
     filled = selection.name_gaps(samples, taken)
     hot = []
-    if samples.wanted in (NUMBERS, FLAGS):
+    labels: tuple[str, ...]
+    if not columns.labels:
+        y, labels = np.zeros((len(samples.values), 1), np.float32), ()  # the texts have the targets
+    elif samples.wanted in (NUMBERS, FLAGS):
         y, labels = targets.numbers_or_flags(samples)
     elif hot := targets.one_hot(samples, taken):
         last = samples.values[:, -1] == samples.texts[columns.label].names.index("1")
@@ -125,12 +131,18 @@ def dataset_of(
     share, is_test = samples.settings.test_fraction, None if parts is None else parts > 0
     said = "; ".join(source)
     how = share, seed, labels, said, owners, names, is_test
-    data = split(
-        name, x, y, classes, *how, letters=features.letters(samples, taken), measures=not filled
-    )
+
+    def parted(x: np.ndarray, extras: Mapping[str, np.ndarray]) -> Dataset:
+        letters = features.letters(samples, taken) if taken else None
+        return split(name, x, y, classes, *how, extras, letters, measures=not filled)
+
+    if columns.sentences:
+        texts = [column[used].tolist() for column in samples.sentences]
+        data = encoding.dataset_of_texts(samples.data, texts, parted)
+    else:
+        data = parted(x, {})
     if filled:
-        full = gaps.filled(data.train_x, data.test_x, data.sites, data.owners)
-        data = replace(data, train_x=full["train_x"], test_x=full["test_x"]).with_scaling()
+        data = data.with_gaps_filled().with_scaling()
     if columns.guess and not hot:
         notes.insert(0, f"the labels are {columns.title(columns.label)}: {columns.guess}")
     is_exact = columns.label in columns.kept

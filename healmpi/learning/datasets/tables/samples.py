@@ -5,11 +5,8 @@ from __future__ import annotations
 import numpy as np
 
 from healmpi.learning.data import Data
-from healmpi.learning.datasets.tables import dates
+from healmpi.learning.datasets.tables import dates, sentence_columns
 from healmpi.learning.datasets.tables.cells import CellReader
-from healmpi.learning.datasets.tables.columns import (
-    ColumnFinder,
-)
 from healmpi.learning.datasets.tables.decisions import undecided
 from healmpi.learning.datasets.tables.table import Table
 from healmpi.learning.datasets.tables.text_columns import TextColumns
@@ -23,11 +20,12 @@ class Samples:
     - values: float64 [samples, features and labels]; NaN: empty cell
     - texts, units, marks: as `CellReader.read` returns them
     - times: the columns whose values are times (dates.py), with their order of day and month
+    - sentences: the cells of `columns.sentences`, in all lines
     """
 
     def __init__(self, data: Data, table: Table):
         self.settings, self.wanted, self.unscaled = data.settings, data.wanted, data.unscaled
-        self.table, self.columns = table, ColumnFinder(data.settings, table, data.wanted).find()
+        self.table, self.columns = table, sentence_columns.columns_of(data, table)
         reader = CellReader(data.settings, table, self.columns, data.wanted)
         self.values, self.texts, self.units, self.marks = reader.read()
         there = plural(len(self.values), "sample")
@@ -38,6 +36,7 @@ class Samples:
                 found.convert(place, self.values[:, at], reader.doubts.get(place, ""))
         if questions := [*found.questions, *reader.questions]:
             raise undecided(self.settings, *questions)
+        self.data, self.sentences = data, sentence_columns.read(table, self.columns)
         self.times = found.times
         self.columns.kept.update(self.times)  # they are no ids, even if they all differ
 

@@ -73,6 +73,8 @@ class TextColumns:
             ways += f"{extended('keep', [place])} to treat its values as categories"
         else:
             ways += f"{extended('categories', [place])} to use its most frequent values"
+        if 2 * sum(name.count(" ") > 1 for name in sizes) > len(sizes):
+            ways += f", or data.text = {named[0]!r} to learn from its words instead"
         problem, usual = f"{self.columns.title(place)} {doubt}", frequent(sizes)
         if sum(sizes[name] for name in usual) >= _TELLING * sum(sizes.values()):
             effect = "categories" if len(usual) == len(sizes) else "categories, rare ones pooled"
