@@ -76,7 +76,10 @@ class TextColumns:
         if 2 * sum(name.count(" ") > 1 for name in sizes) > len(sizes):
             ways += f", or data.text = {named[0]!r} to learn from its words instead"
         problem, usual = f"{self.columns.title(place)} {doubt}", frequent(sizes)
-        if sum(sizes[name] for name in usual) >= _TELLING * sum(sizes.values()):
+        words = [one for one in sizes if not any(dialect.is_number(one, mark) for mark in ".,")]
+        if len(sizes) > MOST_TEXTS and 0 < len(words) <= slips.MOST_MARKS:
+            self.questions.append(slips.as_gaps(problem, ways, self.columns, place, words))
+        elif sum(sizes[name] for name in usual) >= _TELLING * sum(sizes.values()):
             effect = "categories" if len(usual) == len(sizes) else "categories, rare ones pooled"
             self.questions.append(Question(problem, ways, {"categories": named}, effect))
         else:

@@ -95,7 +95,7 @@ def test_the_whole_column_decides_the_order_of_day_and_month(tmp_path):
         text = table("day,label", [one.strftime(form) for one in cells], "xy", rows=len(cells))
         return csv(tmp_path, text, **options).load(1).train_x.tobytes()
 
-    with pytest.raises(UsageError, match=r"'02/02/2024' can|'01/12/2024' can|can be 2024-"):
+    with pytest.raises(UsageError, match=r"can be 2024-\d\d-\d\d or 2024-.*data\.date_order"):
         written("%m/%d/%Y", days)
     for form, order in (("%m/%d/%Y", "mdy"), ("%d/%m/%Y", "dmy")):
         assert written(form, days, date_order=order) == written("%F", days)

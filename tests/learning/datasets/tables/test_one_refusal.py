@@ -31,6 +31,7 @@ TROUBLES = {
     "seen": lambda n: "0000-00-00" if n == 99 else f"2024-{n % 12 + 1:02}-{n % 28 + 1:02}",
     "doors": lambda n: "more" if n > 210 else 2 + n % 3,
     "died": lambda n: f"2024-03-{n % 28 + 1:02}" if n > 210 else "",
+    "level": lambda n: "none" if n % 2 == 0 or n == 1 else n / 4,
     "client": lambda n: f"c{n % 4}",
     "train": lambda n: int(n % 5 > 0),
     "größe": lambda n: f"{n % 14}th",
@@ -78,6 +79,11 @@ def test_the_options_keep_what_the_user_has_set_and_name_the_task(tmp_path):
     names, given = ["who's $it", "income", "age"], 'data.drop=["income"]'
     said, data = followed(tmp_path, names, given, label=lambda n: n / 7)
     assert data.features == ("age",) and not data.has_classes and "2 decisions" in said
+
+
+def test_numbers_among_many_marks_stay_numbers(tmp_path):
+    said, data = followed(tmp_path, ["level", "age"], label=lambda n: n % 3)
+    assert "'none' as a gap" in said and data.features == ("level", "age")
 
 
 def test_a_fault_that_no_option_mends_is_in_the_same_refusal(tmp_path):
