@@ -9,7 +9,9 @@ import numpy as np
 import pytest
 from data_files import csv, table
 
+from healmpi.config.configuration import Config
 from healmpi.learning.datasets.tables import dates
+from healmpi.runs.preparation import load
 from healmpi.settings import UsageError
 
 TIMES = [datetime(2023, 11, 20, 6, 30) + timedelta(hours=37 * n) for n in range(60)]
@@ -86,6 +88,16 @@ def test_all_forms_of_a_column_give_the_same_bits(tmp_path, form):
     zoned = [one.replace(tzinfo=UTC).astimezone(timezone(timedelta(hours=-7))) for one in TIMES]
     cells = zoned if form == "zone" else [one.strftime(form) for one in TIMES]
     assert read(tmp_path, cells).train_x.tobytes() == read(tmp_path, TIMES).train_x.tobytes()
+
+
+@pytest.mark.slow
+def test_typed_timestamps_with_a_zone_give_the_bits_of_their_text(tmp_path):
+    arrow, parquet = pytest.importorskip("pyarrow"), pytest.importorskip("pyarrow.parquet")
+    days = arrow.array([one.replace(tzinfo=UTC) for one in TIMES], arrow.timestamp("ns", "+05:30"))
+    columns = {"a": [1.5, 2.5, 7] * 20, "day": days, "label": [*"xy"] * 30}
+    parquet.write_table(arrow.table(columns), tmp_path / "set.parquet")
+    found = load(Config.load(None, [f"data.file={tmp_path}/set.parquet"]).resolve().chosen, 1)
+    assert found.train_x.tobytes() == read(tmp_path, TIMES).train_x.tobytes()
 
 
 def test_the_whole_column_decides_the_order_of_day_and_month(tmp_path):

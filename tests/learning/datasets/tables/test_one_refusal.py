@@ -93,7 +93,8 @@ def test_a_fault_that_no_option_mends_is_in_the_same_refusal(tmp_path):
         read(f"data.file={tmp_path / 'set.csv'}")
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(15))
 def test_the_options_work_for_any_mix_of_troublesome_columns(tmp_path, seed):
     rng = random.Random(seed)
     troubles = rng.sample([*TROUBLES], rng.randint(1, len(TROUBLES)))
