@@ -18,6 +18,7 @@ Each group of measurements is a file in jobs/benchmarks/costs, whose head says h
 - codecs: packing and unpacking a model, compared with a copy.
 - ledger: CIDs and proofs, compared with SHA-256.
 - memory: time and memory of runs on files of 100 MB and 1 GB.
+- tables: reading a csv file of 200 MB, compared with pandas.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ from benchmarks.costs.common import machine
 
 GROUPS = (
     *("floor", "device", "scaling", "algorithms", "clock"),
-    *("messaging", "crowds", "codecs", "ledger", "memory"),
+    *("messaging", "crowds", "codecs", "ledger", "memory", "tables"),
 )
 
 KEYS = {name: name for name in GROUPS} | {"algorithms": "presets"}
