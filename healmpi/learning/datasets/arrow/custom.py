@@ -12,7 +12,7 @@ from typing import Any, ClassVar
 from healmpi.learning.data import Data, Dataset
 from healmpi.learning.datasets.arrow import flower, libraries, values
 from healmpi.learning.datasets.arrow.base import ArrowData, ArrowSettings, Named
-from healmpi.learning.datasets.arrow.piece import Piece, library
+from healmpi.learning.datasets.arrow.piece import Piece, from_extra
 from healmpi.learning.datasets.csv.dialect import TableError
 from healmpi.settings import UsageError, error_text
 
@@ -99,7 +99,8 @@ def pieces_of(value: Any) -> dict[str, Piece]:
 
 def piece_of(value: Any) -> Piece:
     """A copy of a table of any library. Raises TableError."""
-    pa = library("pyarrow")
+    with from_extra():
+        import pyarrow as pa
     if not (is_table(value) or isinstance(value, Mapping)):
         raise TableError(f"{_FORMS}, not {type(value).__name__}")
     if isinstance(value, pa.Table):

@@ -11,7 +11,8 @@ from __future__ import annotations
 import json
 import re
 import urllib.parse
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -64,6 +65,7 @@ def tables_in(folder: Path) -> tuple[list[tuple[str, Path]], list[str]]:
     used = {
         name: text[: -len(ending)] for name, text in bare.items() if text.lower().endswith(ending)
     }
+    _check_shards(used.values())
     names = [_table_name(text) for text in used.values()]
     if names != [*used.values()]:
         names = _without_common_folder(names)
@@ -82,6 +84,14 @@ def with_keys(piece: Piece, name: Path) -> Piece:
             cell = pa.scalar(None if value == _NO_VALUE else value, pa.string())
             table = table.add_column(0, key, pa.repeat(cell, len(table)))
     return piece._replace(table=table)
+
+
+def _check_shards(names: Iterable[str]) -> None:
+    """Raise TableError if names such as train-00001-of-00002 show that a shard is missing."""
+    found = filter(None, (re.fullmatch(r"(.*)-\d+-of-(\d+)(?:-[0-9a-f]+)?", one) for one in names))
+    for (name, wanted), there in Counter((one[1], int(one[2])) for one in found).items():
+        if there != wanted:
+            raise TableError(f"{wanted} shards of {Path(name).name}; the folder has {there}")
 
 
 def _table_name(name: str) -> str:

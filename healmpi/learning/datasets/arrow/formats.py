@@ -7,7 +7,7 @@ from collections.abc import Collection
 from pathlib import Path
 
 from healmpi.learning.datasets.arrow import json_lines, workbooks
-from healmpi.learning.datasets.arrow.piece import Piece, library
+from healmpi.learning.datasets.arrow.piece import Piece, from_extra
 from healmpi.learning.datasets.csv.dialect import TableError
 from healmpi.settings import UsageError, error_text
 
@@ -25,7 +25,9 @@ def read(path: Path, sheet: str | int = "", named: Collection[str | int] = ()) -
 
     - sheet, named: see `workbooks.read`
     """
-    pa = library("pyarrow")
+    with from_extra():
+        import pyarrow as pa
+        import pyarrow.parquet as pq
     try:
         with path.open("rb") as file:
             begin = file.read(64)
@@ -36,7 +38,7 @@ def read(path: Path, sheet: str | int = "", named: Collection[str | int] = ()) -
         if begin.startswith(b"version https://git-lfs"):
             raise TableError("a table; this is a Git LFS pointer, so run 'git lfs pull'")
         if begin.startswith(b"PAR1"):
-            with library("pyarrow.parquet").ParquetFile(pa.OSFile(str(path))) as file:
+            with pq.ParquetFile(pa.OSFile(str(path))) as file:
                 table = file.read(use_threads=False)
         elif begin.startswith(b"ARROW1"):
             table = pa.ipc.open_file(pa.memory_map(str(path))).read_all()

@@ -9,7 +9,7 @@ import zlib
 from pathlib import Path
 from typing import Any
 
-from healmpi.learning.datasets.arrow.piece import Piece, library
+from healmpi.learning.datasets.arrow.piece import Piece, from_extra
 from healmpi.learning.datasets.arrow.values import column_of
 from healmpi.learning.datasets.csv import dialect
 from healmpi.learning.datasets.csv.dialect import TableError
@@ -30,7 +30,9 @@ def has_records(path: Path) -> bool:
 
 def read(path: Path) -> Piece:
     """The records of a file; absent keys are empty cells. Raises TableError and OSError."""
-    pa, reader = library("pyarrow"), library("pyarrow.json")
+    with from_extra():
+        import pyarrow as pa
+        import pyarrow.json as reader
     content = _content(path)
     if not re.match(rb"\s*\[", content):
         try:

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import importlib
+import contextlib
 import json
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 
 from healmpi.learning.datasets.csv.dialect import TableError
@@ -49,12 +49,13 @@ class Piece(NamedTuple):
         return [*map(str, feature.get("names") or ())] if is_numbered else []
 
 
-def library(module: str, extra: str = "tables") -> Any:
-    """Import a module of an extra. Raises TableError."""
+@contextlib.contextmanager
+def from_extra(extra: str = "tables") -> Iterator[None]:
+    """Context manager for imports: a missing package is a TableError."""
     try:
-        return importlib.import_module(module)
+        yield
     except ImportError as error:
-        package = module.partition(".")[0].replace("_", "-")
+        package = str(error.name).partition(".")[0].replace("_", "-")
         raise TableError(f"the package {package} for these data; {installing(extra)}") from error
 
 

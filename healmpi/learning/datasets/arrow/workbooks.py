@@ -5,12 +5,15 @@ A formula gives the value that was saved with it. A cell with an error, such as 
 
 from __future__ import annotations
 
+import re
+import zipfile
 from collections import Counter
 from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import Any
+from xml.etree import ElementTree
 
-from healmpi.learning.datasets.arrow.piece import Piece, library
+from healmpi.learning.datasets.arrow.piece import Piece, from_extra
 from healmpi.learning.datasets.arrow.values import column_of, text_of
 from healmpi.learning.datasets.csv.dialect import Line, TableError
 from healmpi.learning.datasets.tables.columns import is_header
@@ -18,6 +21,9 @@ from healmpi.learning.datasets.tables.table import Table
 from healmpi.settings import UsageError, plural
 
 _HEAD = 200
+
+_NO_VALUE = re.compile(rb'<c r="(\w+)"(?![^>]*t="str")[^>]*><f[^>]*>[^<]*</f>(?:<v ?/>|<v></v>)?</c>')
+"""A cell with a formula and no value. The value of the type str can be the empty text."""
 
 
 def read(path: Path, sheet: str | int, named: Collection[str | int]) -> Piece:
@@ -28,12 +34,18 @@ def read(path: Path, sheet: str | int, named: Collection[str | int]) -> Piece:
 
     Raises TableError and UsageError.
     """
-    pa, calamine = library("pyarrow"), library("python_calamine")
+    with from_extra():
+        import pyarrow as pa
+        import python_calamine as calamine
     try:
         with path.open("rb") as file, calamine.load_workbook(file) as book:
-            cells = _chosen(book, sheet, path).to_python(skip_empty_area=False)
+            chosen = _chosen(book, sheet, path)
+            cells = chosen.to_python(skip_empty_area=False)
     except calamine.CalamineError as error:
         raise TableError(f"a complete workbook without a password ({error})") from error
+    if cell := _formula_without_value(path, chosen.name):
+        how = "open the workbook in Excel or LibreOffice, and save it"
+        raise TableError(f"formulas with their values; the formula in {cell} has none, so {how}")
     rows = [(number, row) for number, row in enumerate(cells, 1) if _filled(row)]
     if not rows:
         raise TableError("a table; the sheet is empty")
@@ -52,6 +64,21 @@ def read(path: Path, sheet: str | int, named: Collection[str | int]) -> Piece:
     table = pa.table(columns, names if has_names else [""] * width)
     left = (f"{plural(titles, 'row')} above the table",) if titles else ()
     return Piece(table, [number for number, _ in rows], has_names, left)
+
+
+def _formula_without_value(path: Path, sheet: str) -> str:
+    """The first cell of an xlsx file whose formula was never computed, as programs write them."""
+    try:
+        with zipfile.ZipFile(path) as book:
+            sheets = ElementTree.fromstring(book.read("xl/workbook.xml")).iterfind(".//{*}sheet")
+            keys = next(one.attrib for one in sheets if one.get("name") == sheet)
+            key = next(value for name, value in keys.items() if name.endswith("}id"))
+            links = ElementTree.fromstring(book.read("xl/_rels/workbook.xml.rels"))
+            target = next(one.attrib["Target"] for one in links if one.get("Id") == key)
+            found = _NO_VALUE.search(book.read(target[1:] if target[0] == "/" else f"xl/{target}"))
+    except (zipfile.BadZipFile, KeyError, StopIteration, ElementTree.ParseError):
+        return ""  # another kind of workbook
+    return found[1].decode() if found else ""
 
 
 def _filled(row: Sequence[Any]) -> int:
