@@ -46,6 +46,7 @@ class Hub(ArrowData):
         )
 
     name: ClassVar[str] = "huggingface"
+    reads_locally: ClassVar[bool] = False
     settings: Settings
 
     def origin(self) -> str:
@@ -82,13 +83,13 @@ class Hub(ArrowData):
         from filelock import FileLock
 
         # Ranks that find no hub must not wait for it one after another.
-        trouble = self._trouble(datasets)
+        commit, trouble = self._commit(datasets)
         record.parent.mkdir(parents=True, exist_ok=True)
         # The wait ends with the download of another process, or with that process.
         with FileLock(record.with_suffix(".lock")):
             if found := _recorded(record):
                 return found
-            splits = self._splits_of_library(trouble)
+            splits = self._splits_of_library(commit, record.parent / commit, trouble)
             files = [
                 (name, one["filename"]) for name, rows in splits.items() for one in rows.cache_files
             ]
@@ -98,15 +99,15 @@ class Hub(ArrowData):
                 os.replace(record.with_suffix(".new"), record)
         return [(str(name), Path(path)) for name, path in files]
 
-    def _trouble(self, datasets: Any) -> str:
-        """Why the hub cannot be asked; '' if it can. Raises UsageError if it lacks the data set."""
+    def _commit(self, datasets: Any) -> tuple[str, str]:
+        """The commit to download, or why the hub cannot be asked. Raises UsageError."""
         from huggingface_hub import HfApi, errors
 
         settings, hub = self.settings, datasets.config.HF_ENDPOINT
         if datasets.config.HF_HUB_OFFLINE:
-            return "HF_HUB_OFFLINE forbids a download"
+            return "", "HF_HUB_OFFLINE forbids a download"
         try:
-            HfApi(hub).dataset_info(
+            info = HfApi(hub).dataset_info(
                 settings.name, revision=settings.revision or None, timeout=ANSWER_S
             )
         except errors.RevisionNotFoundError as error:
@@ -116,20 +117,24 @@ class Hub(ArrowData):
             how = "for a private or gated one, run 'hf auth login'"
             raise self.refused(f"expected a data set that {hub} has; {how}") from error
         except Exception as error:  # its HTTP library has exceptions of its own
-            return f"{hub} cannot be reached ({_short(error)})"
-        return ""
+            return "", f"{hub} cannot be reached ({_short(error)})"
+        return str(info.sha), ""
 
-    def _splits_of_library(self, trouble: str) -> Any:
-        """The DatasetDict; only from the cache if there is trouble."""
+    def _splits_of_library(self, commit: str, folder: Path, trouble: str) -> Any:
+        """The DatasetDict; only from the library's usual cache if there is trouble.
+
+        After any error the library takes whichever revision its cache has. So each commit gets a
+        cache of its own in `folder`.
+        """
         settings = self.settings
         with libraries.datasets(is_offline=bool(trouble)) as datasets:
             try:
-                # Without the hub, the library would take whichever revision it has.
                 self.require(not (trouble and settings.revision), "")
                 return datasets.load_dataset(
                     settings.name,
                     settings.subset or None,
-                    revision=settings.revision or None,
+                    revision=commit or None,
+                    cache_dir=None if trouble else str(folder),
                     keep_in_memory=False,
                 )
             except Exception as error:  # the readers of many formats raise many kinds

@@ -5,13 +5,12 @@ from __future__ import annotations
 import codecs
 import json
 import re
-import zlib
 from pathlib import Path
 from typing import Any
 
 from healmpi.learning.datasets.arrow.piece import Piece, from_extra
 from healmpi.learning.datasets.arrow.values import column_of
-from healmpi.learning.datasets.csv import dialect
+from healmpi.learning.datasets.csv import packed
 from healmpi.learning.datasets.csv.dialect import TableError
 
 _HEAD_BYTES = 2**20
@@ -24,7 +23,7 @@ def has_records(path: Path) -> bool:
     """Whether a file starts like records in JSON. False if it cannot be read."""
     try:
         return bool(_RECORDS.match(_content(path, _HEAD_BYTES)))
-    except (OSError, EOFError, zlib.error):
+    except (OSError, ValueError):
         return False
 
 
@@ -49,7 +48,7 @@ def read(path: Path) -> Piece:
 
 
 def _content(path: Path, size: int = -1) -> bytes:
-    with path.open("rb") as raw, dialect.unpacked(raw) as stream:
+    with path.open("rb") as raw, packed.unpacked(raw) as stream:
         return stream.read(size).removeprefix(codecs.BOM_UTF8)
 
 

@@ -22,7 +22,9 @@ from healmpi.settings import UsageError, plural
 
 _HEAD = 200
 
-_NO_VALUE = re.compile(rb'<c r="(\w+)"(?![^>]*t="str")[^>]*><f[^>]*>[^<]*</f>(?:<v ?/>|<v></v>)?</c>')
+_NO_VALUE = re.compile(
+    rb'<c r="(\w+)"(?![^>]*t="str")[^>]*><f[^>]*>[^<]*</f>(?:<v ?/>|<v></v>)?</c>'
+)
 """A cell with a formula and no value. The value of the type str can be the empty text."""
 
 
