@@ -125,7 +125,10 @@ class Experiment:
                     call.check_needs_out({**saving, "results.trackers": trackers})
                 else:
                     limits = call.limits(time_limit, checkpoint_every, keep_state)
-            place = OutputPath(path or stack.enter_context(call.temporary_folder(ranks)) / "run.h5")
+            place = OutputPath(
+                path or stack.enter_context(call.temporary_folder(ranks)) / "run.h5",
+                is_read_by_all=True,
+            )
             keeps_models = ranks.of_first(lambda: not resume or _has_models(place))
             table = inputs.merged({"results": {"save_models": keeps_models}}, table)
             how = Options(force, resume, limits=limits)

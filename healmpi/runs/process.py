@@ -285,6 +285,8 @@ def _facts(options: argparse.Namespace) -> dict[str, str]:
         if name not in ("file", "overrides", "begun_at", "exit_file", "is_called"):
             title = {"command": "the command", "out": "-o"}.get(name, f"--{name.replace('_', '-')}")
             found[title] = value
+    if options.command == "run" and options.out is not None:
+        found["-o"] = options.out.name  # whether its folder is the same: output_path/disks.py
     return comparable(found)
 
 

@@ -18,10 +18,10 @@ def homes(tmp_path):
     """A folder for each hospital, and one with the files of all."""
     rng = np.random.default_rng(0)
     for name in OWNERS:
-        rows = "".join(f"{a:.3f},{b:.3f},{int(a > b)}\n" for a, b in rng.normal(size=(40, 2)))
+        x = rng.normal(size=(40, 2))
         for home in (name, "all"):
             (tmp_path / home / "hospitals").mkdir(parents=True, exist_ok=True)
-            (tmp_path / home / "hospitals" / f"{name}.csv").write_text(f"a,b,label\n{rows}")
+            np.savez(tmp_path / home / "hospitals" / name, x=x, y=x.argmax(axis=1))
     return tmp_path
 
 

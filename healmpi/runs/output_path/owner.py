@@ -48,10 +48,12 @@ class OutputPath:
 
     Creating this object does not access the file system. Methods that take `ranks` are called on
     all ranks together, and raise Refused instead of UsageError.
+
+    - is_read_by_all: all ranks open the results file after the run
     """
 
-    def __init__(self, path: Path):
-        self.path = path
+    def __init__(self, path: Path, is_read_by_all: bool = False):
+        self.path, self._is_read_by_all = path, is_read_by_all
         self.folder = PartsFolder(path)
         self.stop_file = stop_path(path)
         self.disks = disks.Disks()
@@ -74,8 +76,22 @@ class OutputPath:
             preflight.check_output(self.path, options.force or options.resume, 0)
 
         ranks.of_first(on_first)
-        self.disks = disks.found_at(self.path.parent, ranks, _why_shared(config, ranks))
+        self.disks = disks.found_at(self.path.parent, ranks, self._why_shared(config, ranks))
         self._sends_journals = config.clock.kind == REALTIME and bool(config.results.journal_mb)
+
+    def _why_shared(self, config: Config, ranks: Ranks) -> str | None:
+        """The end of the message for hosts without a shared folder; None if the run needs none."""
+        if not config.data.local:
+            return ""
+        if config.chosen.has_ledger:
+            return "; the ledger is kept there"
+        if ranks.job is not None and ranks.job.tolerates_deaths():
+            return "; if a host dies, the others complete its part there; plain mpirun needs none"
+        return (
+            "; all ranks read the results; `healmpi run` needs none"
+            if self._is_read_by_all
+            else None
+        )
 
     def look(self, verify: bool = True) -> Contents:
         """What is there now. verify: whether to check the digests of the results file."""
@@ -240,17 +256,6 @@ class OutputPath:
             parts is not None and parts.ended and not config.identity().difference(parts.identity)
         ):
             self.folder.remove()
-
-
-def _why_shared(config: Config, ranks: Ranks) -> str | None:
-    """The end of the message for hosts without a shared folder; None if the run needs none."""
-    if not config.data.local:
-        return ""
-    if config.chosen.has_ledger:
-        return "; the ledger is kept there"
-    if ranks.job is not None and ranks.job.tolerates_deaths():
-        return "; if a host dies, the others complete its results there; plain mpirun needs none"
-    return None
 
 
 def _needed_bytes(prepared: Prepared, ranks: Ranks) -> int:
