@@ -24,6 +24,9 @@ GAPS = ("", "?", "NA", "N/A", "n/a", "#N/A", "nan", "NaN", "null", "NULL", "\\N"
 _ARROW_CHARACTERS, _ARROW_ROWS = 2**19, 100
 """The least text for pyarrow, which is slow to import and takes some time for each column."""
 
+_CACHED_BYTES, _BYTES_PER_COLUMN = 2**18, 2**12
+"""How much pyarrow parses at once. It is half again as fast if that fits into the cache."""
+
 _LINE_FEED, _RETURN, _QUOTE = b'\n\r"'
 
 
@@ -43,7 +46,7 @@ def parsed(part: str, separator: str, decimal: str, request: Request) -> Parsed 
             numbers, texts = _by_numpy(part, separator, decimal, request)
     except ValueError:
         return None
-    # There are fewer rows if a line is empty, or if a cell has several lines.
+    # There are fewer rows if a line is empty.
     if len(numbers) != rows or _may_have_empty_line(numbers, texts):
         return None
     if (
@@ -81,8 +84,9 @@ def _single_spaced(part: str) -> str:
 
 
 def _plain_lines(raw: bytes, separator: str) -> int:
-    """The number of lines; 0 unless all end with a line feed, and quotes enclose whole cells."""
+    """The number of lines; 0 unless all end with a line feed, and quotes enclose one-line cells."""
     letters = np.frombuffer(raw, np.uint8)
+    is_end = letters == _LINE_FEED
     if _RETURN in raw and (letters[np.flatnonzero(letters == _RETURN) + 1] != _LINE_FEED).any():
         return 0
     if _QUOTE in raw:
@@ -92,7 +96,9 @@ def _plain_lines(raw: bytes, separator: str) -> int:
         before, behind = letters[quotes[::2] - 1], letters[quotes[1::2] + 1]
         if len(quotes) % 2 or not (is_edge[before].all() and is_edge[behind].all()):
             return 0
-    return int(np.count_nonzero(letters == _LINE_FEED)) if raw[0] not in b"\r\n" else 0
+        if (np.searchsorted(quotes, np.flatnonzero(is_end)) % 2).any():
+            return 0
+    return int(np.count_nonzero(is_end)) if raw[0] not in b"\r\n" else 0
 
 
 def _may_have_empty_line(numbers: np.ndarray, texts: dict[int, Coded]) -> bool:
@@ -115,7 +121,7 @@ def _by_arrow(raw: bytes, separator: str, decimal: str, request: Request) -> Par
         pa.py_buffer(raw),
         csv.ReadOptions(
             use_threads=False,  # the other cores belong to other ranks
-            block_size=len(raw) + 1,
+            block_size=max(_CACHED_BYTES, _BYTES_PER_COLUMN * request.width),
             column_names=[*map(str, range(request.width))],
         ),
         csv.ParseOptions(delimiter=separator),
@@ -127,7 +133,7 @@ def _by_arrow(raw: bytes, separator: str, decimal: str, request: Request) -> Par
             decimal_point=decimal or ".",
         ),
     )
-    (batch,) = table.to_batches()
+    (batch,) = table.combine_chunks().to_batches()
     count = len(request.numbers)
     numbers = np.empty((len(batch), 0))
     if count:

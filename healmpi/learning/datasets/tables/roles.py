@@ -5,6 +5,7 @@ Columns that assign samples to a part or client are neither features nor labels.
 
 from __future__ import annotations
 
+import itertools
 import re
 from collections.abc import Collection, Mapping
 
@@ -135,8 +136,9 @@ def parts(name: str, values: Collection[str]) -> dict[str, str]:
 
     The result is empty unless the column clearly assigns samples to parts.
     """
-    found = {value: part_of(re.sub(r"[\W\d_]", "", value)) for value in values}
-    if "train" in found.values() and "" not in found.values() and len({*found.values()}) > 1:
+    named = ((value, part_of(re.sub(r"[\W\d_]", "", value))) for value in values)
+    found = dict(itertools.takewhile(lambda pair: pair[1], named))
+    if "train" in found.values() and len(found) == len({*values}) and len({*found.values()}) > 1:
         return found
     called = "".join(_words(name))
     # A column called `train` can also be about trains.

@@ -78,6 +78,8 @@ def parsed(request, monkeypatch) -> Counter:
         pytest.importorskip("pyarrow")
     monkeypatch.setattr(libraries, "_ARROW_CHARACTERS", 0)
     monkeypatch.setattr(libraries, "_ARROW_ROWS", 0 if request.param == "arrow" else 10**9)
+    monkeypatch.setattr(libraries, "_CACHED_BYTES", 150)
+    monkeypatch.setattr(libraries, "_BYTES_PER_COLUMN", 0)
     monkeypatch.setattr(blocks, "_MOST_CHARACTERS", 300)
     monkeypatch.setattr(blocks, "_FEWEST_PARSED", 0)
     counts, original = Counter(), libraries.parsed
