@@ -26,6 +26,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import numpy as np
+from image_files import striped_folder
 from launch import ENVIRONMENT, ROOT, Done, finish
 
 DOCUMENTS = (
@@ -119,6 +120,7 @@ def own_data(folder: Path) -> None:
         ill = draw.integers(0, 2, 80)
         table = np.column_stack([draw.random(80) + ill, draw.integers(20, 90, 80), ill])
         save(folder / "hospitals" / f"{place}.csv", table, header="marker,age,ill")
+    striped_folder(folder / "pets", 40, 16)
     (folder / "book.txt").write_text("The hub waits, and the hub averages.\n" * 100)
     rows = [f"{'cheap pills' if one else 'see you'} today,{one}\n" for one in spam]
     (folder / "mails.csv").write_text("text,spam\n" + "".join(rows))

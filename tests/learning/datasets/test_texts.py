@@ -112,7 +112,7 @@ def test_a_test_part_of_its_own_is_taken_as_it_is(tmp_path, names):
             {},
             "line 2 has the byte 0xe9; set data.encoding to the file's encoding",
         ),
-        (b"PK\x03\x04\xff" * 99, {}, "a text file; it is an Excel"),
+        (b"PK\x03\x04\xff" * 99, {}, "a text file; it is an incomplete zip archive"),
         (b"x" * 99, {"tokenizer": "./no/folder"}, "an existing file or folder, or the name of a"),
         (
             b"x" * 99,

@@ -9,6 +9,8 @@ from pathlib import Path
 from healmpi.learning.datasets.arrow import json_lines, workbooks
 from healmpi.learning.datasets.arrow.piece import Piece, from_extra
 from healmpi.learning.datasets.csv.dialect import TableError
+from healmpi.learning.datasets.other_formats.advice import what_is
+from healmpi.learning.datasets.other_formats.recognition import format_of
 from healmpi.settings import UsageError, error_text
 
 ENDINGS = (
@@ -35,8 +37,6 @@ def read(path: Path, sheet: str | int = "", named: Collection[str | int] = ()) -
             return workbooks.read(path, sheet, named)
         if sheet != "":
             raise UsageError("data.sheet", sheet, f"expected '', since {path.name} is no workbook")
-        if begin.startswith(b"version https://git-lfs"):
-            raise TableError("a table; this is a Git LFS pointer, so run 'git lfs pull'")
         if begin.startswith(b"PAR1"):
             with pq.ParquetFile(pa.OSFile(str(path))) as file:
                 table = file.read(use_threads=False)
@@ -44,6 +44,8 @@ def read(path: Path, sheet: str | int = "", named: Collection[str | int] = ()) -
             table = pa.ipc.open_file(pa.memory_map(str(path))).read_all()
         elif begin.startswith(b"\xff\xff\xff\xff"):
             table = pa.ipc.open_stream(pa.memory_map(str(path))).read_all()
+        elif format_of(path).kind not in ("", "json"):
+            raise TableError(f"a table; it is {what_is(path)}")
         else:
             return json_lines.read(path)
         table.validate(full=True)  # wrong offsets in a damaged file would crash the process

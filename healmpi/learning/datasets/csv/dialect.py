@@ -23,6 +23,8 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from healmpi.learning.datasets.csv import arff, packed
+from healmpi.learning.datasets.other_formats.advice import what_is
+from healmpi.learning.datasets.other_formats.recognition import kind_of
 
 SEPARATORS = {",": "commas", ";": "semicolons", "\t": "tabs", "|": "bars", " ": "spaces"}
 
@@ -37,30 +39,6 @@ _FITTING, _RAGGED = 0.9, 0.8
 """A separator fits if this share of the lines has the same width, and does not fit below that."""
 
 _COMMENT = re.compile(r"[#%]+(\s|$)|%")
-
-_JSON = "a JSON file; save it as csv, for example with pandas' to_csv(index=False)"
-_HTML = "a web page; download the data file itself"
-_SHEET = "open it and save the sheet as csv"
-
-_NO_TEXT = {
-    b"PK\x03\x04": f"an Excel or OpenDocument workbook, or another zip archive; {_SHEET}",
-    b"\xd0\xcf\x11\xe0": f"an Excel workbook; {_SHEET}",
-    b"PAR1": "a Parquet file; save it as csv, for example with pandas' to_csv(index=False)",
-    b"\x89HDF": "an HDF5 file; save its table as csv, or its arrays as npz",
-    b"\x93NUMPY": "a numpy array; save samples and labels with numpy.savez, or as csv",
-    b"<!doctype html": _HTML,
-    b"<html": _HTML,
-    b'{"': _JSON,
-    b"[{": _JSON,
-    b"version https://git-lfs": "a Git LFS pointer; run 'git lfs pull' to download the file itself",
-}
-
-_NO_TABLE = {
-    re.compile(r"[+-]?[\d.]+( \d+:[^\s:]+)+\s*$"): (
-        "in libsvm format; save it as npz, for example with scikit-learn's load_svmlight_file"
-    ),
-}
-"""Patterns of lines that reveal a format other than a table, and a description of that format."""
 
 MISSING = frozenset({"", "?", "na", "n/a", "#n/a", "nan", "null", "\\n"})
 """Cell contents that mean a missing value, in lower case."""
@@ -214,9 +192,6 @@ def opened(
     with text_of(path) as text:
         is_arff = isinstance(getattr(text.buffer, "raw", None), arff.Translated)
         start = list(_start(text, is_arff))
-        for line, (mark, what) in itertools.product(start, _NO_TABLE.items()):
-            if mark.match(line):
-                raise TableError(f"a table; it is {what}")
         separator = separator if separator and not is_arff else _separator(start)
         head = _without_titles(list(split(start, separator, strict=False)))
         width = _usual([line.cells for line in head])
@@ -234,6 +209,8 @@ def text_of(path: Path) -> Iterator[io.TextIOWrapper]:
     try:
         with path.open("rb") as raw, packed.unpacked(raw) as stream:
             first = stream.read(_FIRST_BYTES)
+            if kind_of(first, path.name) and (what := what_is(path)):
+                raise TableError(f"a text file with one line per sample; it is {what}")
             stream.seek(0)
             with _text(stream, first[:64]) as text:
                 yield arff.as_csv(lines_of(text)) if arff.is_arff(first) else text
@@ -241,17 +218,12 @@ def text_of(path: Path) -> Iterator[io.TextIOWrapper]:
         raise TableError(f"text in UTF-8, UTF-16 or Windows-1252 ({error.reason})") from error
     except csv.Error as error:
         raise TableError(f"a valid csv table ({error})") from error
+    except packed.ManyFiles as error:
+        raise TableError(f"{error}; it is {what_is(path)}") from error
     except (packed.ArchiveError, arff.ArffError) as error:
         raise TableError(str(error)) from error
     except OSError as error:
         raise TableError(f"a readable, complete file ({error})") from error
-
-
-def what_begins_with(begin: bytes) -> str:
-    """The unsupported format that a file's first bytes reveal, with advice; '' if there is none."""
-    return next(
-        (what for mark, what in _NO_TEXT.items() if begin.lower().startswith(mark.lower())), ""
-    )
 
 
 def is_number(cell: str, decimal: str) -> bool:
@@ -275,8 +247,6 @@ codecs.register_error("healmpi_windows", _one_byte_each)
 
 
 def _text(stream: Any, begin: bytes) -> io.TextIOWrapper:
-    if what := what_begins_with(begin):
-        raise TableError(f"a text file with one line per sample; it is {what}")
     if begin.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
         return io.TextIOWrapper(stream, "utf-16", newline="")
     if b"\0" in begin:

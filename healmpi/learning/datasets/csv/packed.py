@@ -36,6 +36,10 @@ class ArchiveError(ValueError):
     """A zip archive has no table that can be read. The message completes "expected ..."."""
 
 
+class ManyFiles(ArchiveError):
+    """A zip archive has several tables, or several other files."""
+
+
 @contextlib.contextmanager
 def unpacked(raw: io.BufferedReader) -> Iterator[io.BufferedIOBase]:
     """Context manager: the contents of a file, or of the one table in a zip archive.
@@ -71,10 +75,7 @@ def _member(raw: io.BufferedReader) -> Any:
             names = ", ".join(one.filename for one in tables[:_SHOWN]) + " ..." * (
                 len(tables) > _SHOWN
             )
-            raise ArchiveError(
-                f"a zip archive with one table; it has {len(tables)} files ({names}); unpack it, "
-                "and name one file in data.file or the folder in data.folder"
-            )
+            raise ManyFiles(f"one table, not {len(tables)} files ({names})")
         # With other methods, zipfile does not limit how much it unpacks at once.
         is_usual = tables[0].compress_type in (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED)
         if is_usual and not tables[0].flag_bits & 1:

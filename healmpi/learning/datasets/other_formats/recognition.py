@@ -95,11 +95,13 @@ def format_of(path: Path) -> Found:
                 head = file.read(_HEAD_BYTES)
     except (OSError, EOFError, zlib.error, lzma.LZMAError):
         return Found("")  # the reader reports it
-    kind = _kind(head, (path.stem if packer else path.name).lower())
+    kind = kind_of(head, path.name)
     return Found(_in_zip(path) if kind == "zip" and not packer else kind, packer)
 
 
-def _kind(head: bytes, name: str) -> str:
+def kind_of(head: bytes, name: str) -> str:
+    """The format of a file with this name whose unpacked contents begin with `head`; '' if unknown."""
+    head, name = head[:_HEAD_BYTES], re.sub(r"\.(gz|bz2|xz)$", "", name.lower())
     if kind := _first_match(_ANY, head):
         return kind
     if head.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):

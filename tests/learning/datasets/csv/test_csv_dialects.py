@@ -110,7 +110,7 @@ def test_an_endless_line_is_not_unpacked_whole(tmp_path, monkeypatch, ending, li
 
 
 def test_an_archive_needs_one_table_in_the_usual_compression(tmp_path):
-    with pytest.raises(UsageError, match=r"one table; it has 2 files \(a.csv, b.csv\); unpack it"):
+    with pytest.raises(UsageError, match=r"one table, not 2 files \(a.csv, b.csv\); .* unpack it"):
         csv(tmp_path, zipped({"a.csv": b"1", "b.csv": b"2"}), "set.zip").load(1)
     with pytest.raises(UsageError, match=r"the usual compression .*; unpack it"):
         csv(tmp_path, zipped({"a.csv": b"1"}, zipfile.ZIP_BZIP2), "set.zip").load(1)

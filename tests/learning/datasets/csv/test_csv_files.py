@@ -181,9 +181,9 @@ BAD_CSV = {
         r"column 3 \(label\) is named like a label, but is empty",
     ),
     "a workbook": (
-        b"PK\x03\x04" + bytes(99),
+        b"\xd0\xcf\x11\xe0" + bytes(99),
         {},
-        "it is an Excel or OpenDocument workbook, .*; open it and save the sheet as csv",
+        r"it is an Excel workbook, which is read if .* its name ends in \.xls; copy it",
     ),
     "bytes": (bytes(99), {}, "a text file with one line per sample; this file is not text"),
     "a pointer": (
@@ -191,7 +191,7 @@ BAD_CSV = {
         {},
         "a Git LFS pointer; run 'git lfs pull' to download",
     ),
-    "libsvm": ("+1 1:0.5 3:2\n-1 2:1\n", {}, "in libsvm format; save it as npz"),
+    "libsvm": ("+1 1:0.5 3:2\n-1 2:1\n", {}, "in libsvm format; convert it with"),
     "a column without content in a header": (
         "case,1,2,group,note\n" + "".join(f"p{n},1,2,{'xy'[n % 2]},\n" for n in range(20)),
         {},
