@@ -167,6 +167,7 @@ def prepare(config: Config, ranks: Ranks) -> Prepared:
         learner.remark,
         *config.chosen.model.remarks,
         _erased_embeddings(config, learner),
+        _high_rate(config, learner),
         start.remark if start else "",
         unused_step(config.chosen.average),
         unused_options(config.rule, config.chosen.rule_settings),
@@ -185,6 +186,19 @@ def _erased_embeddings(config: Config, learner: Learner) -> str:
     return (
         f"with 'adam', learner.weight_decay = {settings.weight_decay} soon erases the pretrained "
         "embeddings of tokens that a node does not see; 0 or learner.optimizer = 'adamw' keeps them"
+    )
+
+
+def _high_rate(config: Config, learner: Learner) -> str:
+    """A sentence for the user if texts fine-tune a network at a rate for new ones; else ''."""
+    settings, chosen = config.learner, config.chosen
+    is_high = settings.optimizer != "sgd" and settings.learning_rate >= 0.001
+    is_tuned = chosen.model.trains_pretrained and bool(learner.dataset.encoding)
+    if not (is_high and is_tuned) or chosen.task.has_optimizer:
+        return ""
+    return (
+        f"learner.learning_rate = {settings.learning_rate} can undo the pretraining; if the scores "
+        "stay low, set it to 5e-5, or set model.lora_rank"
     )
 
 

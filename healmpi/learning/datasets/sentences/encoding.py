@@ -11,6 +11,7 @@ import numpy as np
 
 from healmpi.learning.data import MASK, TYPES, Data, Dataset, Owned, dataset
 from healmpi.learning.datasets.sentences import words
+from healmpi.learning.datasets.sentences.options import CONTEXT
 from healmpi.learning.datasets.sentences.tokenizer import OF_MODEL, OWN, Tokenizer
 from healmpi.learning.lazy_rows import MOST_HELD_VALUES, selected
 from healmpi.learning.targets import IGNORED, TOKENS
@@ -53,6 +54,8 @@ def dataset_of_texts(
         found, how = _padded(data, texts, tokenizer, split, is_public)
     else:
         found, how = _bags(texts, tokenizer, split)
+        if data.settings.context != CONTEXT:
+            found = found.noting("data.context has no effect, since this model gets all words")
     facts: dict[str, Any] = {"context": data.settings.context} if data.keeps_tokens else {}
     if named:
         facts["tokenizer"], by = named.place, f"by {named.place}"

@@ -6,12 +6,12 @@ from typing import Any
 
 from healmpi.settings import option
 
-_CONTEXT = 64
+CONTEXT = 64
 
 
 def refuse_unused(settings: Any, why: str) -> None:
     """Raise UsageError if `context` or `tokenizer` is set. why: the end of the message."""
-    for name, default in (("context", _CONTEXT), ("tokenizer", "")):
+    for name, default in (("context", CONTEXT), ("tokenizer", "")):
         if getattr(settings, name) != default:
             raise settings.refusal(name, f"expected {default!r}{why}")
 
@@ -21,15 +21,15 @@ def text_option() -> Any:
     return option(
         "",
         "Tables: column with the texts to learn from, by name or number from 1; or a list of two for "
-        "pairs of sentences. Other features are then left out. Empty: the only column of sentences, "
-        "if the model reads tokens or there is no other feature.",
+        "pairs of sentences. Other features are then left out. Empty: a column of sentences, if "
+        "the model or task needs texts, there is no other feature, or it is long and called text.",
     )
 
 
 def context_option() -> Any:
     """The option `data.context`."""
     return option(
-        _CONTEXT,
+        CONTEXT,
         "Texts: number of tokens per sample, for models that read tokens. Longer texts are cut into "
         "several samples for 'next-token', and truncated for other tasks.",
         low=1,

@@ -1,7 +1,8 @@
 """Decides whether a model learns from a table's sentences, and reads them as they are written.
 
 Sentences are then the only features. Unless `data.text` names them, they are used if the model
-needs texts, if no other feature remains, or if they are many and their column is called `text`.
+needs texts, if no other feature remains, or if they are many and their column is called `text`
+or would be taken for the labels.
 """
 
 from __future__ import annotations
@@ -136,7 +137,9 @@ def _guessed(
         is_open = not (labels or listed(settings.label))  # then one of the rest has the labels
         others = [at for at in rest if not free[at].is_no_feature or (is_open and at == rest[-1])]
         has_others = len(others) > is_open or settings.keep or settings.categories or settings.dates
-        is_clear = len(called) == 1 and free[called[0]].is_long
+        # The last column would be taken for the labels, which sentences cannot be.
+        is_last = is_open and found == [width - 1]
+        is_clear = (len(called) == 1 or is_last) and free[chosen[0]].is_long
         if not found or (has_others and not is_clear):
             return []
         if uncorrected_data.tolerates(f"{title_of(names, found[0])} is not tokenized"):

@@ -78,6 +78,13 @@ def test_a_long_column_called_text_is_preferred_to_other_columns():
     assert read().input_shape == (2048,)
 
 
+def test_many_sentences_in_the_last_column_are_not_taken_for_labels():
+    write(length=[90, 95, 120] * 50, mood=["sad", "glad"] * 75, opinion=reviews(150))
+    found = read("data.context=3")
+    assert found.labels == ("glad", "sad") and found.train_x.sum(axis=1).max() > 3
+    assert "data.context has no effect, since this model gets all words" in found.notes
+
+
 def test_a_few_sentences_that_repeat_are_categories():
     write(answer=reviews(3) * 20, label=[0, 1] * 30)
     assert read().input_shape == (3,)
