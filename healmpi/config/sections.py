@@ -463,10 +463,10 @@ def _options_of_files() -> dict[tuple[str, str], tuple[str, tuple[str, ...]]]:
     """Options about data files, and the data sets that use them.
 
     `test_fraction` and the options of 'synthetic' are left out. Their descriptions say when they
-    apply.
+    apply. A section lists in `unused` the options that it only inherits.
     """
     options = {
-        name: field_names(kind.Settings)
+        name: {*field_names(kind.Settings)} - {*getattr(kind.Settings, "unused", ())}
         for name, kind in DATASETS.items()
         if any("path" in item.metadata for item in fields(kind.Settings))
     }

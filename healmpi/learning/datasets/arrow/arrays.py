@@ -29,6 +29,9 @@ from healmpi.settings import UsageError, plural
 
 _TOKENS = "input_ids"
 
+_PUBLIC = "/"
+"""Stands for the owner of a test file that is for all owners. No file has this name."""
+
 
 def sample_column(piece: Piece, settings: Any, label: str) -> str:
     """The name of the column with whole samples; '' if there is none. Raises TableError."""
@@ -95,10 +98,11 @@ class ArrayReader(Npz):
         for part in range(parts.max() + 1):
             rows, end = used & (parts == part), " (test)" * part
             keys = {"x": column, "y": ", ".join(targets) or column} | {one: one for one in more}
-            keys |= {} if owners is None else {"owner": "owners"}
+            is_owned = owners is not None and _PUBLIC not in owners[rows]
+            keys |= {"owner": "owners"} if is_owned else {}
             pairs.append(Names(**{key: one + end for key, one in keys.items()}))
             for key, array in {"y": y, "owner": owners, "x": x, **more}.items():
-                if array is not None:
+                if array is not None and key in keys:
                     arrays[keys[key] + end] = lazy_rows.selected(array, rows)
         self.keeps_tokens |= column == _TOKENS
         data = self._from_arrays(name, Read(pairs, arrays, left, ()), seed)
@@ -152,7 +156,7 @@ class ArrayReader(Npz):
 
     def _owner_of_rows(self, column: str) -> np.ndarray | None:
         if self._found.owners:
-            return self._of_files([one.owner for one in self._found.files])
+            return self._of_files([one.owner or _PUBLIC for one in self._found.files])
         return self._texts(column) if column else None
 
     def _parts(self) -> tuple[str, np.ndarray]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import copy
 import os
 import re
 from collections.abc import Iterator, Mapping, Sequence
@@ -38,6 +39,7 @@ def _as_in_npz(name: str) -> Any:
 class ArrowSettings(CsvSettings):
     """Options of all tables with types."""
 
+    unused: ClassVar[tuple[str, ...]] = ("separator",)
     train_split: str = option(
         "",
         "'table', 'huggingface': the split with the training samples. Empty: the one called train.",
@@ -77,6 +79,7 @@ class ArrowData(TableData):
 
     settings: ArrowSettings
     owner_column: str = ""
+    _hidden: tuple[Path, ...] = ()
 
     def named(self) -> tuple[Named, Sequence[str]]:
         """The files with tables, and the names of others. Raises TableError and UsageError."""
@@ -90,11 +93,21 @@ class ArrowData(TableData):
         """Where the tables come from, for messages."""
         return self.settings.file or self.settings.folder
 
-    def files(self) -> tuple[Path, ...]:
+    def found(self) -> UserFiles:
+        if self.of_all_ranks:
+            return self.of_all_ranks
         try:
-            return tuple(path for _, path in self.named()[0])
+            named, left = self.named()
         except TableError as error:
             raise self.refused(f"expected {error}") from error
+        return _assigned([one for one in self._selected(named) if one[1] not in self._hidden], left)
+
+    def files(self) -> tuple[Path, ...]:
+        """With the validation files, since these are used if the test files have no labels."""
+        used = super().files()
+        others = () if self.of_all_ranks else self._selected(self.named()[0])
+        spare = (path for name, path in others if "val" in map(part_of, re.split(r"[\W_]+", name)))
+        return tuple(dict.fromkeys((*used, *spare)))
 
     def samples(self) -> int:
         """The number of rows, estimated from the first file; 0 if `load` will refuse it."""
@@ -132,26 +145,26 @@ class ArrowData(TableData):
             raise
 
     def _parts(self) -> tuple[UserFiles, dict[Path, Piece], list[str]]:
-        """The files that are used, their tables, and notes. Test files without labels are not."""
-        named, left = self.named()
-        named, notes, pieces = self._selected(named), [], dict[Path, Piece]()
+        """The files that are used, the tables of those that are here, and notes.
+
+        Test files without labels are left out.
+        """
+        source, notes, pieces = copy.copy(self), [], dict[Path, Piece]()
         while True:
-            found = _assigned(named, left)
+            found = source.files_to_read()
             for one in found.files:
-                if one.path not in pieces:
-                    pieces[one.path] = self._read(one.path, len(named) > 1)
-            train, tests = (
-                [one for one in found.files if bool(one.is_test) == it] for it in (0, 1)
-            )
-            first = pieces[train[0].path]
-            label = labels.declared(first, self.settings) if tests else ""
-            if not (
-                label and all(labels.are_hidden(pieces[one.path], first, label) for one in tests)
-            ):
+                if one.is_here and one.path not in pieces:
+                    pieces[one.path] = self._read(one.path, len(found.files) > 1)
+            tests = [one.path for one in found.files if one.is_test and not one.is_public]
+            if self.of_all_ranks or not tests:
                 return found, pieces, notes
-            hidden = {name for name, path in named if any(path == one.path for one in tests)}
-            named = [(name, path) for name, path in named if name not in hidden]
-            notes.append(f"{' and '.join(sorted(hidden))} is left out, since it has no labels")
+            first = next(pieces[one.path] for one in found.files if not one.is_test)
+            label = labels.declared(first, self.settings)
+            if not (label and all(labels.are_hidden(pieces[one], first, label) for one in tests)):
+                return found, pieces, notes
+            source._hidden = (*source._hidden, *tests)
+            names = sorted({name for name, path in self.named()[0] if path in tests})
+            notes.append(f"{' and '.join(names)} is left out, since it has no labels")
 
     def _read(self, path: Path, is_one_of_several: bool) -> Piece:
         try:
@@ -184,6 +197,8 @@ class ArrowData(TableData):
         self, found: UserFiles, pieces: Mapping[Path, Piece], partitioner: Any
     ) -> tuple[UserFiles, dict[Path, Piece]]:
         """The partitions of all training files, as files of owners, and the test files."""
+        if self.of_all_ranks:
+            raise self.settings.refusal("partitioner", "expected '' with data.local = true")
         if self.settings.owner != "":
             raise self.settings.refusal("owner", "expected '', since the partitions are the owners")
         tests = [one._replace(owner="") for one in found.files if one.is_test]
@@ -197,25 +212,39 @@ class ArrowData(TableData):
     def _converted(
         self, found: UserFiles, pieces: Mapping[Path, Piece], owner_column: str, seed: int
     ) -> Dataset:
-        first, settings = pieces[found.files[0].path], self.settings
+        pieces = {one.path: pieces[one.path] for one in found.files if one.is_here}
+        settings = self.settings
         if owner_column and owner_column not in (*settings.drop, *settings.keep, settings.label):
             settings = replace(settings, drop=(*settings.drop, owner_column))
-        left = (*found.left, *(one for file in found.files for one in pieces[file.path].left))
-        found = found._replace(left=tuple(dict.fromkeys(left)))
-        owners = [one.owner for one in found.files if not one.is_test]
-        is_public = all(owners) and not any(one.owner for one in found.files if one.is_test)
-        if is_public := is_public and not found.owners:
-            # The reader wants an owner for all files or for none.
-            files = (one._replace(owner=one.owner or owners[0]) for one in found.files)
-            found = found._replace(files=tuple(files))
-        label = labels.declared(first, settings)
+        left = self.peers.union("description", (one for it in pieces.values() for one in it.left))
+        found = _with_public_test(found._replace(left=(*found.left, *left)))
+        known = {}
+        for at, one in enumerate(found.files):
+            if one.is_here and not known:
+                known[at] = self._known(pieces[one.path], settings)
+        label, classes, column, spread = next(iter(self.peers.merged("columns", known).values()))
         reader = _Reader(self, settings, found)
-        if column := arrays.sample_column(first, settings, label):
-            data = arrays.ArrayReader(reader, found, pieces).dataset(self.name, column, label, seed)
+        if not column:
+            data = reader.read(pieces, label, spread, seed)
+        elif self.of_all_ranks:
+            allowed = f"expected false, since the column {column} has images, tokens or arrays"
+            raise UsageError("data.local", True, f"{allowed}; save them as npz files")
         else:
-            data = reader.read({one.path: pieces[one.path] for one in found.files}, label, seed)
-        data = labels.with_names(data, first.classes(label))
-        return replace(data, test_owners=None) if is_public else data
+            data = arrays.ArrayReader(reader, found, pieces).dataset(self.name, column, label, seed)
+        if any(
+            piece.classes(label) != classes for piece in pieces.values() if piece.classes(label)
+        ):
+            raise TableError(f"the same classes in the same order in {label} of all files")
+        return labels.with_names(data, classes)
+
+    def _known(
+        self, piece: Piece, settings: ArrowSettings
+    ) -> tuple[str, list[str], str, dict[str, list[str]]]:
+        """The label column, its classes, the column with whole samples, and `flat.spread_of`."""
+        label = labels.declared(piece, settings)
+        column = arrays.sample_column(piece, settings, label)
+        spread = {} if column else flat.spread_of(piece, self.wanted)
+        return label, piece.classes(label), column, spread
 
 
 class _Reader(TableData):
@@ -229,10 +258,11 @@ class _Reader(TableData):
         self.settings = replace(settings, file=file, folder=folder)
         self._data, self._found = data, found
 
-    def read(self, pieces: Mapping[Path, Piece], label: str, seed: int) -> Dataset:
-        """The data set. label: what `labels.declared` returns."""
+    def read(
+        self, pieces: Mapping[Path, Piece], label: str, spread: Mapping[str, list[str]], seed: int
+    ) -> Dataset:
+        """The data set. label, spread: what `labels.declared` and `flat.spread_of` return."""
         self._pieces, settings = pieces, self.settings
-        spread = flat.spread_of(next(iter(pieces.values())), self.wanted) if pieces else {}
 
         def expanded(columns: Sequence[Any]) -> tuple[Any, ...]:
             return tuple(name for one in columns for name in spread.get(one, [one]))
@@ -246,11 +276,22 @@ class _Reader(TableData):
     def found(self) -> UserFiles:
         return self._found
 
+    def files_to_read(self) -> UserFiles:
+        return self._found
+
     def table(self, path: Path, decimal: str) -> Table:
         return flat.Flat(self._pieces[path], self.settings, self.wanted).table(decimal)
 
     def refused(self, allowed: str) -> UsageError:
         return self._data.refused(allowed)
+
+
+def _with_public_test(found: UserFiles) -> UserFiles:
+    """If only the training files have owners, the test files are those of all owners."""
+    train, tests = ([one for one in found.files if bool(one.is_test) == it] for it in (False, True))
+    if not all(one.owner for one in train) or any(one.owner for one in tests):
+        return found
+    return found._replace(files=(*train, *(one._replace(is_public=True) for one in tests)))
 
 
 def _assigned(named: Named, left: Sequence[str]) -> UserFiles:

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, ClassVar
 
 from healmpi.learning.data import Data, Dataset
-from healmpi.learning.datasets.arrow import flower, libraries, values
+from healmpi.learning.datasets.arrow import flower, formats, libraries, values
 from healmpi.learning.datasets.arrow.base import ArrowData, ArrowSettings, Named
 from healmpi.learning.datasets.arrow.piece import Piece, from_extra
 from healmpi.learning.datasets.csv.dialect import TableError
@@ -47,6 +47,9 @@ class CustomTable(Data):
         """
         raise NotImplementedError
 
+    def tokenizer_files(self) -> tuple[Path, ...]:
+        return InMemory(self, {}, "").tokenizer_files()
+
     def load(self, seed: int) -> Dataset:
         try:
             pieces = pieces_of(self.table())
@@ -74,7 +77,8 @@ class InMemory(ArrowData):
         return [(name, Path(name or "table")) for name in self._pieces], ()
 
     def piece(self, path: Path) -> Piece:
-        return next(one for name, one in self._pieces.items() if Path(name or "table") == path)
+        found = (one for name, one in self._pieces.items() if Path(name or "table") == path)
+        return next(found, None) or formats.read(path)  # data.test_file
 
 
 def is_table(value: Any) -> bool:

@@ -47,7 +47,8 @@ class Tables(ArrowData):
         settings, folder = self.settings, self._folder()
         label = settings.label if isinstance(settings.label, tuple) else (settings.label,)
         piece = formats.read(path, settings.sheet, [*label, *settings.drop, *settings.keep])
-        return piece if folder is None else folders.with_keys(piece, path.relative_to(folder))
+        is_inside = folder is not None and folder in path.parents
+        return folders.with_keys(piece, path.relative_to(folder or "")) if is_inside else piece
 
     def _folder(self) -> Path | None:
         """The folder, if an option names one. Spark gives folders names such as sales.parquet."""

@@ -34,6 +34,7 @@ class Hub(ArrowData):
     class Settings(ArrowSettings):
         """Options of 'huggingface'."""
 
+        unused: ClassVar[tuple[str, ...]] = ("separator", "file", "folder")
         name: str = option(
             "",
             "'huggingface': the data set's name on huggingface.co, such as 'ylecun/mnist', from "
@@ -64,9 +65,6 @@ class Hub(ArrowData):
 
     def named(self) -> tuple[Named, Sequence[str]]:
         settings = self.settings
-        for name in ("file", "folder"):
-            if getattr(settings, name):
-                raise settings.refusal(name, "expected '', since data.name names the data set")
         self.require(not Path(settings.name or "/-").is_dir(), "this is a folder; set data.folder")
         self.require(_NAME.fullmatch(settings.name), "expected a name such as 'ylecun/mnist'")
         with libraries.datasets() as datasets:
