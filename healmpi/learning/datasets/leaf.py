@@ -23,6 +23,8 @@ from healmpi.learning.data import (
     test_fraction_option,
 )
 from healmpi.learning.datasets.images import decoding
+from healmpi.learning.datasets.other_formats.advice import what_is
+from healmpi.learning.datasets.other_formats.recognition import format_of
 from healmpi.learning.datasets.sentences import encoding
 from healmpi.learning.datasets.sentences.options import (
     context_option,
@@ -142,6 +144,8 @@ class Leaf(UserData):
         except UsageError:
             raise
         except (OSError, ValueError, TypeError, KeyError, AttributeError, OverflowError) as error:
+            if format_of(path).kind not in ("", "json"):
+                raise self.refused(f"expected JSON; {path.name} is {what_is(path)}") from error
             where = f"{path.name}, user {name}" if name else path.name
             raise self.refused(
                 "expected a JSON file in LEAF's format, where each user in user_data has a list x of equally long "

@@ -106,8 +106,7 @@ def xport(path):
         struct.pack(">hhhh8s68xl52x", 1, 0, 8, n + 1, name.ljust(8).encode(), 8 * n)
         for n, name in enumerate(["a", "b", "c", "label"])
     )
-    # pandas reads IBM's zero as 5e-79, which is 0 in float32 but no label. So these are 1 and 2.
-    values = np.column_stack([X, Y + 1]).astype(int).ravel().tolist()
+    values = np.column_stack([X, Y]).astype(int).ravel().tolist()
     floats = (bytes([0x42, v] if v > 15 else [0x41 * (v > 0), 16 * v]) + bytes(6) for v in values)
     path.write_bytes(
         header("LIBRARY")
@@ -229,6 +228,7 @@ def test_idx_files_lead_to_their_reader_or_are_converted(here, parts):
 
 NAMED = {
     "a.sav": (b"$FL2@(#) SPSS DATA FILE\0", "an SPSS file"),
+    "a.xpt": (b"HEADER RECORD*******LIBV8   HEADER", "a SAS transport file of version 8"),
     "a.RData": (gzip.compress(b"RDX3\nX\n\0\0\0\3"), "a file of R"),
     "a.rds": (gzip.compress(b"X\n\0\0\0\3\0\4"), "a file of R"),
     "a.tfrecord-00000-of-00002": (b"\x10" + bytes(40), "a TFRecord file"),
@@ -241,7 +241,7 @@ NAMED = {
     "a.csv": (b"\n\n<!DOCTYPE html>\n<p>1,2", "a web page"),
     **{
         f"lfs.{ending}": (b"version https://git-lfs.github.com/spec/v1\n", "a Git LFS pointer")
-        for ending in ("csv", "npz", "parquet")
+        for ending in ("csv", "npz", "parquet", "json")
     },
 }
 

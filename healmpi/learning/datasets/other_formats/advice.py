@@ -28,6 +28,7 @@ _IN_WORDS = {
     "xml": "an XML file; save its table as csv",
     "pdf": "a PDF document; save its table as csv, or its text as txt",
     "spss": "an SPSS file; save it as csv in SPSS or PSPP",
+    "xport 8": "a SAS transport file of version 8; export its table as csv in SAS",
     "r": "a file of R; open it in R, and save its table with write.csv",
     "avro": "an Avro file; export its records as JSON Lines or Parquet",
     "tfrecord": "a TFRecord file; read it with TensorFlow, and save its samples with numpy.savez",
@@ -136,8 +137,10 @@ _CONVERSIONS = {
     ),
     "stata": _table("a Stata file", "pandas.read_stata(a)"),
     "sas": _table("a SAS file", 'pandas.read_sas(a, format="sas7bdat", encoding="latin1")'),
+    # pandas reads the zero of this format as 2**-260.
     "xport": _table(
-        "a SAS transport file", 'pandas.read_sas(a, format="xport", encoding="latin1")'
+        "a SAS transport file",
+        'pandas.read_sas(a, format="xport", encoding="latin1").replace(2**-260, 0)',
     ),
     "orc": _table("an ORC file", "pyarrow.orc.read_table(a).to_pandas()", "pandas, pyarrow.orc"),
     "netcdf": _table("a NetCDF file", "xarray.open_dataset(a).to_dataframe()", "xarray"),

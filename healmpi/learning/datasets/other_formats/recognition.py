@@ -26,7 +26,9 @@ _ANY = {
     "xml": rb"(\xef\xbb\xbf)?<\?xml ",
     "pdf": rb"%PDF-\d",
     "stata": rb"<stata_dta>",
-    "xport": rb"HEADER RECORD\*{7}LIB",
+    "xport": rb"HEADER RECORD\*{7}LIBRARY",
+    "xport 8": rb"HEADER RECORD\*{7}LIBV8",
+    "spss": rb"(?s).{40}ASCII SPSS PORT FILE",
     "r": rb"RD[AX][23]\n",
     "image": rb"P[1-6]\n(#.*\n)*\d+ \d+\n",
 }
