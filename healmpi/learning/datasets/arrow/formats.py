@@ -13,13 +13,13 @@ from healmpi.learning.datasets.other_formats.advice import what_is
 from healmpi.learning.datasets.other_formats.recognition import format_of
 from healmpi.settings import UsageError, error_text
 
-ENDINGS = (
-    *(".parquet", ".pq", ".arrow", ".arrows", ".feather", ".ipc", ".jsonl", ".ndjson"),
-    *(".xlsx", ".xlsm", ".xlsb", ".xls", ".ods"),
-)
+BINARY = ".parquet", ".pq", ".arrow", ".arrows", ".feather", ".ipc"
+LINES = ".jsonl", ".ndjson"
+WORKBOOKS = ".xlsx", ".xlsm", ".xlsb", ".xls", ".ods"
+ENDINGS = (*BINARY, *LINES, *WORKBOOKS)
 """Endings of the files, in the order of preference in a folder."""
 
-_WORKBOOKS = b"PK\x03\x04", b"\xd0\xcf\x11\xe0"
+_WORKBOOK_MARKS = b"PK\x03\x04", b"\xd0\xcf\x11\xe0"
 
 
 def read(path: Path, sheet: str | int = "", named: Collection[str | int] = ()) -> Piece:
@@ -33,7 +33,7 @@ def read(path: Path, sheet: str | int = "", named: Collection[str | int] = ()) -
     try:
         with path.open("rb") as file:
             begin = file.read(64)
-        if begin.startswith(_WORKBOOKS):
+        if begin.startswith(_WORKBOOK_MARKS):
             return workbooks.read(path, sheet, named)
         if sheet != "":
             raise UsageError("data.sheet", sheet, f"expected '', since {path.name} is no workbook")
