@@ -126,7 +126,16 @@ def reduction(comm: Any, epoch: int, vector: np.ndarray | None = None) -> Reduct
     one_each = (1,) * len(ranks)
     vectors = {} if vector is None else {rank: vector}
     return Reduction(
-        epoch, ranks, one_each, False, ranks, one_each, (rank,), vectors=vectors, complete=True
+        epoch,
+        ranks,
+        one_each,
+        False,
+        ranks,
+        one_each,
+        (rank,),
+        ranks,
+        vectors=vectors,
+        complete=True,
     )
 
 
