@@ -1,7 +1,8 @@
 """Picks the data set that reads `data.file` or `data.folder`, if `data.dataset` is 'auto'.
 
 A file goes to the data set with the longest of `Data.suffixes` that its name has. A folder goes to
-the first of `_LAYOUTS` that it has, else to the reader of its files. Only names are looked at.
+the first of `_LAYOUTS` that it has, else to the reader of its files. Only names are looked at,
+and the header of an npy file, which may hold a text of tokens.
 """
 
 from __future__ import annotations
@@ -13,13 +14,14 @@ from typing import Any
 
 from healmpi.config.catalogue import DATASETS
 from healmpi.config.sections import DEFAULT_DATASET
+from healmpi.learning.datasets import npy_files
 from healmpi.learning.datasets.images.cifar import is_cifar_folder
 from healmpi.learning.datasets.images.layout import is_image_folder
 from healmpi.learning.datasets.user_files import user_files
 from healmpi.plugins.finding import path_of
 from healmpi.settings import UsageError
 
-_TABLE, _TEXT = "csv", "text"
+_TABLE, _TEXT, _TOKENS = "csv", "text", "tokens"
 
 _LAYOUTS: dict[str, Callable[[Path], bool]] = {
     "cifar": is_cifar_folder,
@@ -33,6 +35,8 @@ _ENDINGS = (
     ".tsv",
     ".txt",
     ".json",
+    ".npy",
+    ".bin",
 )
 """Endings of the files in other folders. The first one that occurs decides."""
 
@@ -46,12 +50,19 @@ def reader_of(section: Any, wants_tokens: bool) -> str:
         name = _of_file(section.file)
     elif section.folder:
         name = _of_folder(section)
+        # nanoGPT keeps the text beside its tokens.
+        is_beside = name == _TABLE and not wants_tokens
+        if is_beside and (path_of(section.folder) / "train.bin").is_file():
+            return _TOKENS
     else:
         return DEFAULT_DATASET
-    return _TEXT if wants_tokens and name == _TABLE else name
+    return _TEXT if wants_tokens and name == _TABLE and section.text == "" else name
 
 
 def _of_file(file: str) -> str:
+    with contextlib.suppress(OSError):
+        if npy_files.is_text(path_of(file)):
+            return _TOKENS
     ends = {suffix: name for name, kind in DATASETS.items() for suffix in kind.suffixes}
     return ends[max((suffix for suffix in ends if file.lower().endswith(suffix)), key=len)]
 
@@ -67,5 +78,5 @@ def _of_folder(section: Any) -> str:
     except UsageError:
         return _TABLE  # it takes any ending, and reports a missing or empty folder
     file = found.files[0].path.name
-    name = _of_file(file)
+    name = _of_file(str(found.files[0].path))
     return _TEXT if name == _TABLE and not found.left and ".txt" in file.lower() else name

@@ -217,7 +217,7 @@ def file_option() -> Any:
     """The option `data.file`: one file with all samples."""
     return option(
         "",
-        "File to read for the data sets 'csv', 'npz', 'leaf' and 'text'. If it is set, `dataset` can be "
+        "File to read for the data sets 'csv', 'npz', 'leaf', 'tokens' and 'text'. If it is set, `dataset` can be "
         "omitted, except for 'text'.",
         path=True,
     )
