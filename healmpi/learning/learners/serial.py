@@ -449,12 +449,8 @@ class SerialLearner(Learner):
             return super()._evaluations(models, x, y, task)
         sums: list[dict[str, Any]] = [{} for _ in models]
         for row, outputs, batch in self._outputs_of(models, x, y):
-            whole = self.task.predictions(outputs), batch.y
-            for piece in ignored_targets.pieces(task, *whole) if self._has_ignored else [whole]:
-                weight = piece[1].numel() if self._has_ignored else len(batch.y)
-                for name, mean in means_of(task, *piece).items():
-                    # Sums are in float64, so that they do not depend on the size of the test set.
-                    sums[row][name] = sums[row].get(name, 0.0) + mean * weight
+            self._add_means(sums[row], task, outputs, batch.y)
+            del outputs  # they can be large, and the next ones are computed now
         count = len(y)
         if self._has_ignored:
             count = sum(lazy_rows.by_blocks(lambda some: int((some != IGNORED).sum()), y))
@@ -462,6 +458,14 @@ class SerialLearner(Learner):
             _evaluation(task, {name: np.asarray(total / count) for name, total in one.items()})
             for one in sums
         ]
+
+    def _add_means(self, sums: dict[str, Any], task: Task, outputs: Any, y: torch.Tensor) -> None:
+        whole = self.task.predictions(outputs), y
+        for piece in ignored_targets.pieces(task, *whole) if self._has_ignored else [whole]:
+            weight = piece[1].numel() if self._has_ignored else len(y)
+            for name, mean in means_of(task, *piece).items():
+                # Sums are in float64, so that they do not depend on the size of the test set.
+                sums[name] = sums.get(name, 0.0) + mean * weight
 
     def _scores(
         self, models: Sequence[np.ndarray], x: lazy_rows.Samples, y: np.ndarray

@@ -1,8 +1,8 @@
 """Whole runs on files of 100 MB and 1 GB: processor time, and the private memory of a rank.
 
 Tokens are uint16 in a bin file, out of 8192 different ones, for a gpt of one layer. Floats are
-float32 in x.npy, 100 for each sample, for logistic regression. Six nodes train for two cycles of ten
-steps and are scored once. Private memory is RssAnon, read every 5 ms; the pages of a memory map are
+float32 in x.npy, 100 for each sample, for logistic regression. Six nodes train for two cycles of two
+steps, and one is scored. Private memory is RssAnon, read every 5 ms; the pages of a memory map are
 not private, since the system shares them among ranks and takes them back when it needs them.
 """
 
@@ -21,8 +21,8 @@ from .common import mpirun
 MEGABYTES, RANKS = (100, 1000), (1, 3)
 
 COMMON = [
-    *("run.algorithm=federated", "run.nodes=6", "run.cycles=2", "learner.local_steps=10"),
-    *("learner.batch_size=16", "learner.threads=1", "evaluation.every=2"),
+    *("run.algorithm=federated", "run.nodes=6", "run.cycles=2", "learner.local_steps=2"),
+    *("learner.batch_size=16", "learner.threads=1", "evaluation.every=2", "evaluation.nodes=1"),
 ]
 
 KINDS = {

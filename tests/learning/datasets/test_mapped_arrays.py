@@ -131,7 +131,7 @@ def test_a_damaged_or_infinite_value_in_a_map_is_found(map_all, tmp_path):
     content = bytearray((tmp_path / "set.npz").read_bytes())
     content[50_000] ^= 1
     (tmp_path / "set.npz").write_bytes(content)
-    with pytest.raises(UsageError, match="readable, complete file .Bad CRC"):
+    with pytest.raises(UsageError, match=r"readable, complete file \(Bad CRC"):
         data_of("data.file=set.npz")
     save(tmp_path, x=X, y=Y)
     (tmp_path / "x.npy").write_bytes((tmp_path / "x.npy").read_bytes()[:-8])

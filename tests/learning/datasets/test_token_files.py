@@ -122,5 +122,5 @@ def test_what_is_no_file_of_tokens_is_refused(tmp_path):
         with pytest.raises(UsageError, match=text):
             data_of(f"data.file={name}")
     TEXT.astype("uint16").tofile("text.bin")
-    with pytest.raises(UsageError, match="data.vocabulary = 299 .* at least 300"):
+    with pytest.raises(UsageError, match=r"data.vocabulary = 299 .* at least 300"):
         data_of("data.file=text.bin", "data.vocabulary=299")
