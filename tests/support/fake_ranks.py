@@ -40,6 +40,11 @@ def on_ranks(count: int, work: Callable[[int, Peers], Any], sent: list | None = 
             return work(number, Peers(exchange))
         except UsageError as error:
             return error
+        except threading.BrokenBarrierError:
+            return None  # another rank has raised an error, or has never come
+        except BaseException:
+            barrier.abort()
+            raise
 
     with ThreadPoolExecutor(count) as pool:
         return [*pool.map(rank, range(count))]
@@ -58,7 +63,11 @@ class Folder:
         **options: object,
     ):
         self.kind, self.path, self.options = kind, path, options
-        self.task, self.validation, self.seed = task or Classification(NoSettings()), validation, seed
+        self.task, self.validation, self.seed = (
+            task or Classification(NoSettings()),
+            validation,
+            seed,
+        )
 
     def shared(self) -> Dataset:
         """The data set of a process that reads all files."""
@@ -135,4 +144,6 @@ class Folder:
 
 def _assert_same(one: Any, other: Any, name: str) -> None:
     one, other = np.asarray(one), np.asarray(other)
-    assert (one.dtype, one.shape, one.tobytes()) == (other.dtype, other.shape, other.tobytes()), name
+    assert (one.dtype, one.shape, one.tobytes()) == (other.dtype, other.shape, other.tobytes()), (
+        name
+    )

@@ -49,6 +49,7 @@ def _without_samples(data: Dataset) -> Dataset:
         test_owners=np.zeros(0, np.int64),
         train_extras=extras,
         test_extras=extras,
+        train_gaps=None if data.train_gaps is None else np.zeros(x.shape, bool),
         augment=None,
         sites=data.sites._replace(peers=Peers()),
     )

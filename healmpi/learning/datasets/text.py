@@ -19,9 +19,11 @@ from typing import Any, ClassVar
 
 import numpy as np
 
+from healmpi.learning.census import Sites
 from healmpi.learning.data import (
     Data,
     Dataset,
+    Owned,
     dataset,
     path_of,
     test_fraction_option,
@@ -35,7 +37,9 @@ from healmpi.learning.datasets.user_files import (
     UserFiles,
     file_option,
     folder_option,
+    test_file_option,
 )
+from healmpi.learning.peers import ALONE, Peers
 from healmpi.settings import Section, UsageError, error_text, installing, option
 
 _MARKS = {
@@ -104,6 +108,7 @@ class Text(_Texts, UserData):
 
         file: str = file_option()
         folder: str = folder_option()
+        test_file: str = test_file_option()
         encoding: str = option(
             "",
             "'text': encoding of the files, such as 'cp1252'. Empty: UTF-8, or UTF-16 with a byte order mark.",
@@ -111,17 +116,18 @@ class Text(_Texts, UserData):
 
     name: ClassVar[str] = "text"
     endings = (".txt", "")
+    reads_locally: ClassVar[bool] = True
 
     def load(self, seed: int) -> Dataset:
         """Read the texts. The seed has no effect."""
-        found = self.found()
-        texts = (self._text(one.path) for one in found.files)
-        return _samples(self.name, self.settings, found, texts)
+        found = self.files_to_read()
+        texts = (self._text(one.path) for one in found.files if one.is_here)
+        return _samples(self.name, self.settings, found, texts, self.sites(found))
 
     def samples(self) -> int:
         """An estimate from the sizes of the files; 0 if one is missing."""
         try:
-            sizes = (one.path.stat().st_size for one in self.found().files)
+            sizes = (one.path.stat().st_size for one in self.found().files if one.is_here)
             return sum(sizes) // self.settings.context
         except (UsageError, OSError):
             return 0
@@ -162,48 +168,55 @@ class Text(_Texts, UserData):
         return UsageError("data file", str(path), allowed)
 
 
-def _samples(name: str, settings: Any, found: UserFiles, texts: Iterable[str]) -> Dataset:
+def _samples(
+    name: str, settings: Any, found: UserFiles, texts: Iterable[str], sites: Sites | None = None
+) -> Dataset:
     """Create a data set from texts.
 
     - settings: a section with the options `context`, `tokenizer` and `test_fraction`
     - found: where each text comes from
-    - texts: the texts, in the order of `found.files`; they are read one at a time
+    - texts: the texts, in the order of those `found.files` that are here; they are read one at a time
+    - sites: as in Dataset
 
     Raises UsageError if the texts are too short, or the tokenizer cannot be used.
     """
-    (tokens, classes, letters), described = _tokens(settings, texts)
+    peers = sites.peers if sites else ALONE
+    (tokens, classes, letters), described = _tokens(settings, texts, peers)
     parts: tuple[list[np.ndarray], list[np.ndarray]] = ([], [])
     owners: tuple[list[int], list[int]] = ([], [])
-    left, names, context = [*found.left], found.owners, settings.context
-    for one, text in zip(found.files, tokens, strict=True):
+    names, numbers, context = found.owners, found.owner_numbers, settings.context
+    here = dict(zip((at for at, one in enumerate(found.files) if one.is_here), tokens, strict=True))
+    sizes = peers.merged("numbers of samples", {at: len(text) for at, text in here.items()})
+    left = [*found.left, *(found.files[at].path.name for at in sizes if sizes[at] <= context)]
+    for at, text in here.items():
+        one = found.files[at]
         count = max(0, len(text) - 1) // context
         last = count if one.is_test else 0
         if one.is_test is None:
             last = tested(count, settings.test_fraction)
-        if not count:
-            left.append(one.path.name)
         for part, first, end in ((0, 0, count - last), (1, count - last, count)):
             if first < end:
                 # The inputs and the token that follows the last one.
                 parts[part].append(text[first * context : end * context + 1])
-                owners[part].extend([names.index(one.owner) if names else 0] * (end - first))
-    if not (parts[0] and parts[1]):
+                owners[part].extend([numbers[at]] * (end - first))
+    if not peers.any("checks", [*map(bool, parts)]).all():
         raise settings.refusal(
             "context",
             "the texts are too short for one training sample and one test sample: the longest has "
-            f"{max(map(len, tokens))} tokens; use a smaller number or longer texts",
+            f"{max(sizes.values())} tokens; use a smaller number or longer texts",
         )
     if left:
         described += f"; left out: {', '.join(left)}"
     x, y = ([_shifted(part, start, context) for part in parts] for start in (0, 1))
-    data = dataset(name, x[0], y[0], x[1], y[1], classes, letters, described)
-    data = replace(data, is_running_text=True)
-    return data.owned_by(names, *map(np.array, owners)) if names else data
+    train, test = (np.array(one, np.int64) for one in owners)
+    owned = Owned(names, train, test, sites) if names else None
+    data = dataset(name, x[0], y[0], x[1], y[1], classes, letters, described, owned)
+    return replace(data, is_running_text=True)
 
 
 def _shifted(texts: Sequence[np.ndarray], start: int, context: int) -> np.ndarray:
     """The inputs (start=0) or targets (start=1) of all samples: int64 [samples, context]."""
-    found = [text[start : len(text) - 1 + start] for text in texts]
+    found = [text[start : len(text) - 1 + start] for text in texts] or [np.zeros(0, np.int64)]
     whole = np.concatenate(found) if len(found) > 1 else found[0]
     return whole.reshape(-1, context)
 
@@ -212,7 +225,7 @@ def _shifted(texts: Sequence[np.ndarray], start: int, context: int) -> np.ndarra
 
 
 def _tokens(
-    settings: Any, texts: Iterable[str]
+    settings: Any, texts: Iterable[str], peers: Peers
 ) -> tuple[tuple[list[np.ndarray], int, tuple[str, ...]], str]:
     """Tokenize texts. Returns (tokens of each text, vocabulary size, token names), description."""
     if settings.tokenizer:
@@ -220,7 +233,8 @@ def _tokens(
         tokens = [np.array(split(text), np.int64) for text in texts]
         return (tokens, size, ()), f"tokens of {settings.tokenizer}"
     codes = [np.frombuffer(text.encode("utf-32-le"), "<u4") for text in texts]
-    known = np.unique(np.concatenate([np.unique(one) for one in codes]))
+    own = np.unique(np.concatenate([np.unique(one) for one in codes]))
+    known = np.unique(np.concatenate(peers.gather("characters", own)))
     numbers = np.zeros(int(known.max(initial=0)) + 1, np.int64)
     numbers[known] = np.arange(len(known))
     return ([numbers[one] for one in codes], len(known), tuple(map(chr, known))), "characters"

@@ -5,13 +5,14 @@ from __future__ import annotations
 import itertools
 import unicodedata
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 import numpy as np
 
 from healmpi.learning.datasets.csv import dialect
 from healmpi.learning.datasets.csv.dialect import MISSING
 from healmpi.learning.datasets.tables import kinds, slips
+from healmpi.learning.datasets.tables.agreement import Heads
 from healmpi.learning.datasets.tables.columns import Columns, CsvSettings, other_width
 from healmpi.learning.datasets.tables.decisions import Question
 from healmpi.learning.datasets.tables.table import LARGEST, Block, Coded, OtherWidth, Request, Table
@@ -61,6 +62,16 @@ class Texts:
         found[found < 0] = np.nan
         column[:] = found[np.nan_to_num(column, nan=-1).astype(np.int64)]
 
+    def adopt(self, column: np.ndarray, lines: Mapping[str, str]) -> None:
+        """Number the texts as all ranks do, and change the column to match.
+
+        - lines: the texts of all ranks, and where each occurs
+        """
+        self._codes = {name: code for code, name in enumerate(lines)}
+        found = np.array([*(self._codes[name] for name in self.names), np.nan])
+        column[:] = found[np.nan_to_num(column, nan=-1).astype(np.int64)]
+        self.names, self.lines = [*lines], [*lines.values()]
+
     def _new(self, cell: str, line: int | str) -> int:
         # Differences in spaces and in the encoding of accents are not visible.
         name = " ".join(unicodedata.normalize("NFC", cell).split())
@@ -93,8 +104,12 @@ class CellReader:
         self.doubts, self.questions = dict[int, str](), list[Question]()
         self._slips: dict[int, dict[str, int | str]] = {}
 
-    def read(self) -> tuple[np.ndarray, dict[int, Texts], dict[int, str], Counter[str]]:
+    def read(
+        self, heads: Heads | None = None
+    ) -> tuple[np.ndarray, dict[int, Texts], dict[int, str], Counter[str]]:
         """Read all samples.
+
+        - heads: with `data.local`, they decide the kinds of the columns
 
         Returns four values:
 
@@ -109,14 +124,13 @@ class CellReader:
         declared = {columns.owner, columns.part, *columns.categories, *columns.dates}
         if columns.labels and not self.numbers:
             texts[columns.label] = Texts()
+        agreed = self._agreed_kinds(heads, declared) if heads else {}
         for place in [*columns.features, *self.numbers]:
             if place in declared:
                 texts[place] = Texts()
                 continue
-            known = [
-                one for one in columns.head(self.table, place) if not self._is_mark(place, one)
-            ]
-            kind = kinds.kind_of(known, decimal, place in columns.kept)
+            known = self._head(self.table, place)
+            kind = agreed.get(place) or kinds.kind_of(known, decimal, place in columns.kept)
             if kind.unit:
                 units[place] = kind.unit
             elif kind.is_text and place in self.numbers:
@@ -135,6 +149,18 @@ class CellReader:
                 how = found, column, decimal, units.get(place, "")
                 self.questions.append(slips.question(self.settings, columns, place, *how))
         return values, texts, units, marks
+
+    def _head(self, table: Table, place: int) -> list[str]:
+        """The first cells of a column that are no gaps."""
+        return [one for one in self.columns.head(table, place) if not self._is_mark(place, one)]
+
+    def _agreed_kinds(self, heads: Heads, declared: set[int | None]) -> dict[int, kinds.Kind]:
+        places = [one for one in (*self.columns.features, *self.numbers) if one not in declared]
+        cells = {
+            at: {place: self._head(table, place) for place in places}
+            for at, table in heads.tables.items()
+        }
+        return heads.kinds(self.columns, cells)
 
     def _is_mark(self, place: int, cell: str) -> bool:
         """Whether `data.missing` says that a cell is a gap."""
@@ -187,10 +213,10 @@ class CellReader:
 
     def _no_targets(self, place: int, cells: Sequence[str]) -> UsageError:
         """The error for a column of texts that was taken for numbers to predict."""
-        text = next(cell for cell in cells if not dialect.is_number(cell, self.table.decimal))
+        texts = (repr(cell) for cell in cells if not dialect.is_number(cell, self.table.decimal))
         return self.settings.unusable(
             f"{self.columns.title(place)} should hold the numbers to predict, but contains "
-            f"{text!r}; set data.label to another column, or set task.name = 'classification' "
+            f"{next(texts, 'texts')}; set data.label to another column, or set task.name = 'classification' "
             "to predict text labels"
         )
 

@@ -31,6 +31,7 @@ from healmpi.learning.datasets.user_files import (
     file_option,
     folder_option,
     owner_option,
+    test_file_option,
 )
 from healmpi.learning.targets import CLASSES, FLAGS, NUMBERS, TOKENS
 from healmpi.settings import Section, UsageError, option
@@ -70,6 +71,7 @@ class CsvSettings(Section):
     title: ClassVar[str] = "data"
     file: str = file_option()
     folder: str = folder_option()
+    test_file: str = test_file_option()
     owner: str | int = owner_option()
     label: str | int | tuple[str | int, ...] = option(
         "",

@@ -56,15 +56,19 @@ def notes(
         if place in samples.texts and place not in columns.kept and at not in useless
     )
     notes += [*filter(None, doubts)][:_SHOWN_TEXTS]
-    lost = [] if owners is None else [lost_lines.lost("owner", names, owners, whole)]
+    lost = (
+        [] if owners is None else [lost_lines.lost(samples.spread, "owner", names, owners, whole)]
+    )
     if columns.labels and samples.wanted not in (NUMBERS, FLAGS):
         labels = samples.texts[columns.label].names
-        lost.insert(0, lost_lines.lost("class", labels, samples.values[:, -1], whole))
+        lost.insert(
+            0, lost_lines.lost(samples.spread, "class", labels, samples.values[:, -1], whole)
+        )
     labelled = ~np.isnan(samples.values[:, len(columns.features) :]).any(axis=1)
-    count = int((labelled & ~whole).sum())
-    if not any(lost) and count > max(1, _MANY_LOST * len(whole)):
+    count, total = samples.spread.count(labelled & ~whole), samples.spread.size()
+    if not any(lost) and count > max(1, _MANY_LOST * total):
         lost.append(
-            f"empty cells remove {count} of {len(whole)} samples; set data.gaps = 'fill' to keep them"
+            f"empty cells remove {count} of {total} samples; set data.gaps = 'fill' to keep them"
         )
     return notes + lost
 
@@ -85,7 +89,7 @@ def _unused_dates(samples: Samples) -> list[int]:
             cells = [*dict.fromkeys(columns.head(samples.table, place))]
             if len(cells) > 1 and text_columns.are_dates(cells[:_SHOWN_FEATURES], digits=digits):
                 found.append(place)
-    return found
+    return samples.peers.union("checks", found)
 
 
 def phrases(samples: Samples, taken: Sequence[int], hot: int) -> list[str]:

@@ -49,8 +49,8 @@ def encoded(samples: Samples, taken: Sequence[int]) -> tuple[np.ndarray, np.ndar
         if at in cycles:
             found = dates.features(column, cycles[at])
             column, x[:, start + 1 : end] = found[:, 0], found[:, 1:]
-        if not samples.unscaled and len(there := column[~np.isnan(column)]):
-            origin[start] = origins(there[:, None])[0]
+        if not samples.unscaled:
+            origin[start] = origins(column[~np.isnan(column), None], samples.peers)[0]
         x[:, start] = column - origin[start]
     return x, origin
 

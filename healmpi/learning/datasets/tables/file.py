@@ -22,6 +22,7 @@ class TableData(UserData):
     """A table with one row per sample. A format implements `table`."""
 
     Settings: ClassVar[type[Section]] = CsvSettings
+    reads_locally: ClassVar[bool] = True
 
     settings: CsvSettings
 
@@ -42,12 +43,21 @@ class TableData(UserData):
         return decided(self, lambda data: data._load(seed))
 
     def _load(self, seed: int) -> Dataset:
-        found = self.found()
-        paths, decimal = [one.path for one in found.files], self.settings.decimal
-        joined = JoinedTables(paths, self.table)
+        # All ranks must get the same question, since they read again with its answer.
+        with self.peers.together():
+            return self._read(seed)
+
+    def _read(self, seed: int) -> Dataset:
+        found, settings = self.files_to_read(), self.settings
+        labels = settings.label if isinstance(settings.label, tuple) else (settings.label,)
+        named = *labels, *settings.drop, *settings.keep, *settings.categories, *settings.dates
+        joined = JoinedTables(found, self.table, self.peers, named)
         try:
-            table = joined.table(decimal) if self.settings.folder else self.table(paths[0], decimal)
-            return dataset_of(Samples(self, table), self.name, seed, found, joined.rows)
+            if settings.folder or found.files[1:]:
+                table = joined.table(settings.decimal)
+            else:
+                table = self.table(found.files[0].path, settings.decimal)
+            return dataset_of(Samples(self, table, joined), self.name, seed, self.sites(found))
         except DoubtfulNumbers as error:
             problem = f"the decimal mark is ambiguous: {error}"
             # Where semicolons separate the columns, 1.234 is mostly a thousand, too.

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from healmpi.learning.datasets.csv import dialect
 
-_FEW_TEXTS = 10
+FEW_TEXTS = 10
 
 _MEASURED = re.compile(r"[^\w]?\s*[+-]?\d")  # starts like 5 kg, 5 %, $5, 5.1.2024
 
@@ -52,7 +52,7 @@ def kind_of(cells: Sequence[str], decimal: str, is_kept: bool) -> Kind:
     # A text among numbers is a mistake, unless there are few different ones that occur repeatedly.
     if not others or (
         2 * texts <= len(cells)
-        and (len(counts) > _FEW_TEXTS or min(counts[cell] for cell in others) < 2)
+        and (len(counts) > FEW_TEXTS or min(counts[cell] for cell in others) < 2)
     ):
         return Kind(False)
     if is_kept:
@@ -64,7 +64,7 @@ def kind_of(cells: Sequence[str], decimal: str, is_kept: bool) -> Kind:
     ):
         return Kind(False)  # a mistake, which is reported with its line
     measured = sum(bool(_MEASURED.match(cell)) for cell in others)
-    if len(others) <= _FEW_TEXTS or 2 * measured <= len(others):
+    if len(others) <= FEW_TEXTS or 2 * measured <= len(others):
         return Kind(True)
     return Kind(True, doubt=f"has numbers with units, signs or dates, such as {others[0]!r}")
 
@@ -93,7 +93,7 @@ def _with_units(cells: Sequence[str], decimal: str, is_kept: bool) -> Kind | Non
     usual = max(counts, key=lambda unit: counts[unit])
     if len(first) == 1 and usual != "/":
         return Kind(False, usual)
-    if is_kept or (not usual and (len({*cells}) > _FEW_TEXTS or texts)):
+    if is_kept or (not usual and (len({*cells}) > FEW_TEXTS or texts)):
         return None  # a mistake is reported with its line
     if "/" in first:
         why = f"{first['/']!r} can be a fraction, a date or two numbers"

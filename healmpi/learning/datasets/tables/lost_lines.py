@@ -8,6 +8,7 @@ import numpy as np
 
 from healmpi.learning.datasets.tables.cells import Texts
 from healmpi.learning.datasets.tables.columns import FEWEST_COUNTED, Columns
+from healmpi.learning.datasets.tables.spread import Spread
 from healmpi.learning.splits.labels import plain
 
 _HEADER_LINES = 2
@@ -103,22 +104,21 @@ def misspelled(title: str, texts: Texts) -> str:
     return ""
 
 
-def lost(what: str, names: Sequence[str], codes: np.ndarray, used: np.ndarray) -> str:
+def lost(
+    spread: Spread, what: str, names: Sequence[str], codes: np.ndarray, used: np.ndarray
+) -> str:
     """A note on classes or owners that lose most of their samples; '' if none does.
 
     - what: 'class' or 'owner'
     - codes: for each sample of the file its index in `names`; NaN or -1: none
     - used: bool, the samples that are not left out
     """
-    known = codes >= 0
-    before, after = (
-        np.bincount(codes[rows].astype(np.int64), minlength=len(names))
-        for rows in (known, known & used)
-    )
+    before, after = (spread.sizes(one, len(names)) for one in (codes, np.where(used, codes, -1)))
+    count = spread.size()
     found = [
         f"{before[at] - after[at]} of the {before[at]} samples of the {what} {names[at]!r}"
         if after[at]
-        else f"the whole {what} {names[at]!r} ({before[at]} of {len(codes)} samples)"
+        else f"the whole {what} {names[at]!r} ({before[at]} of {count} samples)"
         for at in np.flatnonzero(2 * after < before).tolist()
     ]
     if not found:

@@ -7,12 +7,13 @@ are features: numbers, booleans, or texts, which become one feature for each dif
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import replace
 
 import numpy as np
 
 from healmpi.learning import uncorrected_data
+from healmpi.learning.census import Sites
 from healmpi.learning.data import (
     Dataset,
     split,
@@ -28,19 +29,14 @@ from healmpi.learning.datasets.tables import (
 )
 from healmpi.learning.datasets.tables.samples import Samples
 from healmpi.learning.datasets.tables.selection import ALL_DIFFERENT
-from healmpi.learning.datasets.user_files import UserFiles
+from healmpi.learning.datasets.tables.spread import Spread
 from healmpi.learning.targets import FLAGS, NUMBERS
 from healmpi.settings import plural
 
 
-def dataset_of(
-    samples: Samples, name: str, seed: int, found: UserFiles, rows: Sequence[int]
-) -> Dataset:
-    """Create the data set.
-
-    - name: `Dataset.name`
-    - rows: number of lines of each file
-    """
+def dataset_of(samples: Samples, name: str, seed: int, sites: Sites | None) -> Dataset:
+    """Create the data set. name, sites: as in Dataset."""
+    spread, found, rows = samples.spread, samples.spread.found, samples.rows
     header = lost_lines.further_header(samples.columns, samples.values, samples.texts, rows)
     if header and not uncorrected_data.tolerates(header):
         way = samples.settings.extended("keep", [samples.columns.label])
@@ -53,18 +49,21 @@ def dataset_of(
             raise samples.settings.unusable(f"{total}; remove it")
     parts = selection.parts(samples)
     owners, names = selection.owners(samples)
-    if samples.settings.folder:
-        files = np.repeat(np.arange(len(rows)), rows)
+    files = spread.files
+    is_public = np.array([one.is_public for one in found.files])[files]
+    if samples.settings.folder or found.files[1:]:
         if names and found.owners:
             allowed = "the folder already has one file per owner; leave this option empty"
             raise samples.settings.refusal("owner", allowed)
         if found.owners:
             names = found.owners
-            owners = np.array([names.index(one.owner) for one in found.files])[files]
+            owners = np.array(found.owner_numbers)[files]
+        elif owners is not None:
+            owners[is_public] = -1
         if found.files[0].is_test is not None:
             if samples.settings.split != "":
                 allowed = (
-                    "the folder already has a training and a test part; leave this option empty"
+                    "the files already are a training and a test part; leave this option empty"
                 )
                 raise samples.settings.refusal("split", allowed)
             parts = np.array([one.is_test for one in found.files], np.int64)[files]
@@ -77,30 +76,32 @@ def dataset_of(
     used = np.full(len(samples.values), True)
     if columns.sentences:
         taken, used = [], sentence_columns.have_text(samples.sentences)
-        left += _counted(~used, "without a text")
+        left += _counted(spread, ~used, "without a text")
     for assigned, why in (
         (owners, "without an owner"),
         (parts, "in neither the training nor the test part"),
     ):
         if assigned is not None:
-            left += _counted(used & (assigned < 0), why)
-            used &= assigned >= 0
+            is_left = used & (assigned < 0) & ~is_public
+            left += _counted(spread, is_left, why)
+            used &= ~is_left
     samples.values = samples.values[used]
+    spread.keep(used)
     whole = selection.whole(samples, taken)
     unlabelled = np.isnan(samples.values[:, len(columns.features) :]).any(axis=1)
-    left += _counted(unlabelled, "without a label")
-    left += _counted(~whole & ~unlabelled, "with empty cells")
+    left += _counted(spread, unlabelled, "without a label")
+    left += _counted(spread, ~whole & ~unlabelled, "with empty cells")
     notes = description.notes(
         samples, useless, whole, None if owners is None else owners[used], names
     )
     samples.values, used[used] = samples.values[whole], whole
+    spread.keep(whole)
+    count = spread.size()
     owners, parts = (None if one is None else one[used] for one in (owners, parts))
-    said, there = f"left out: {', '.join(left)}", plural(len(samples.values), "sample")
+    said, there = f"left out: {', '.join(left)}", plural(count, "sample")
     way = "; data.text names a column of texts" if ALL_DIFFERENT in useless.values() else ""
     samples.settings.require(taken or columns.sentences, f"no feature column remains; {said}{way}")
-    samples.settings.require(
-        len(samples.values) > 1, f"{there} left; at least 2 are needed; {said}"
-    )
+    samples.settings.require(count > 1, f"{there} left; at least 2 are needed; {said}")
 
     filled = selection.name_gaps(samples, taken)
     hot = []
@@ -125,7 +126,7 @@ def dataset_of(
     x, origin = features.encoded(samples, taken)
     named = features.names(samples, taken)
     del samples.values  # free memory before the data are copied again
-    has_both = parts is None or len(np.unique(parts)) > 1
+    has_both = parts is None or 0 < spread.count(parts > 0) < count
     samples.settings.require(has_both, "the training part or the test part has no samples")
     classes = 0 if y.dtype == np.float32 else len(labels) or len(hot) + 1
     share, is_test = samples.settings.test_fraction, None if parts is None else parts > 0
@@ -134,11 +135,11 @@ def dataset_of(
 
     def parted(x: np.ndarray, extras: Mapping[str, np.ndarray]) -> Dataset:
         letters = features.letters(samples, taken) if taken else None
-        return split(name, x, y, classes, *how, extras, letters, measures=not filled)
+        return split(name, x, y, classes, *how, extras, letters, sites, measures=not filled)
 
     if columns.sentences:
         texts = [column[used].tolist() for column in samples.sentences]
-        data = encoding.dataset_of_texts(samples.data, texts, parted)
+        data = encoding.dataset_of_texts(samples.data, texts, parted, is_public[used])
     else:
         data = parted(x, {})
     if filled:
@@ -150,6 +151,6 @@ def dataset_of(
     return data.noting(*notes)
 
 
-def _counted(left: np.ndarray, why: str) -> list[str]:
+def _counted(spread: Spread, left: np.ndarray, why: str) -> list[str]:
     """A phrase that counts the samples marked in `left`, bool [samples]; [] if there are none."""
-    return [f"{plural(int(left.sum()), 'sample')} {why}"] if left.any() else []
+    return [f"{plural(count, 'sample')} {why}"] if (count := spread.count(left)) else []

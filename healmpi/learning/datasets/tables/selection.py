@@ -17,6 +17,7 @@ import numpy as np
 
 from healmpi.learning import uncorrected_data
 from healmpi.learning.datasets.tables import roles, targets
+from healmpi.learning.datasets.tables.agreement import IDS_DIFFERENT, MOST_DIFFERENT
 from healmpi.learning.datasets.tables.cells import Texts
 from healmpi.learning.datasets.tables.columns import (
     FEWEST_COUNTED,
@@ -31,9 +32,6 @@ from healmpi.learning.datasets.user_files import in_order, part_of
 from healmpi.learning.splits.labels import plain
 from healmpi.learning.targets import CLASSES
 
-_MOST_DIFFERENT = 0.75
-"""Ratio of different texts to samples from which a column would only tell the samples apart."""
-
 _SHOWN = 10
 
 ALL_DIFFERENT = "with a different text in nearly every sample"
@@ -46,7 +44,7 @@ def owners(samples: Samples) -> tuple[np.ndarray | None, tuple[str, ...]]:
         return None, ()
     codes, names = samples.values[:, columns.features.index(place)], samples.texts[place].names
     if place not in columns.kept and not all(map(str.isdecimal, names)):
-        targets.check_spelling(samples, place, codes[~np.isnan(codes)])
+        targets.check_spelling(samples, place, codes)
     # pandas writes whole numbers as 3.0 if a cell is empty.
     names = [re.sub(r"^(\d+)[.,]0+$", r"\1", name) for name in names]
     owners = sorted({*names}, key=in_order)
@@ -73,8 +71,8 @@ def parts(samples: Samples) -> np.ndarray | None:
             continue
         if place in samples.texts:
             known = dict(enumerate(samples.texts[place].names))
-        elif roles.may_have_role(name):
-            known = {int(one): one for one in _samples_by_value(column, None)}
+        elif roles.may_have_role(name) and not _is_own_id(samples, place, column):
+            known = {int(one): one for one in _samples_by_value(samples, column, None)}
         else:
             continue
         if parts := roles.parts(name, known.values()):
@@ -127,12 +125,12 @@ def check_roles(samples: Samples) -> None:
         name, column = columns.name(place), samples.values[:, at]
         if place in (*columns.kept, *known, columns.owner, columns.part):
             continue
-        if place not in columns.labels and _is_own_id(column, name):
+        if place not in columns.labels and _is_own_id(samples, place, column):
             continue
         texts = samples.texts.get(place)
         counts = dict.fromkeys(texts.names, 1) if texts else {}
         if roles.may_have_role(name):
-            counts = _samples_by_value(column, texts)
+            counts = _samples_by_value(samples, column, texts)
         if what := roles.role(name, counts):
             found[place] = what
     if not found:
@@ -145,7 +143,7 @@ def check_roles(samples: Samples) -> None:
         ways.append(f"{samples.settings.extended('keep', features)} {use}")
     parts = roles.PART, roles.FOLD
     clients = [place for place, what in found.items() if what not in parts]
-    if columns.owner is None and len(clients) == 1:
+    if columns.owner is None and len(clients) == 1 and not samples.peers.is_local:
         way = f"data.owner = {clients[0] + 1} with data.partition = 'natural'"
         ways.append(f"{way} to give each owner a node")
     if columns.label in found:
@@ -172,22 +170,28 @@ def useless(samples: Samples) -> dict[int, str]:
         elif place == columns.part:
             others[at] = "with the train/test split (which is applied)"
         elif place in samples.texts:
-            is_filled = samples.settings.gaps == FILL and bool(np.isnan(column).any())
+            is_filled = samples.settings.gaps == FILL and samples.spread.count(np.isnan(column)) > 0
             if len(samples.texts[place].names) + is_filled < 2:
                 others[at] = "with a constant value"
-            elif not is_kept and _is_own_id(column, columns.name(place)):
+            elif not is_kept and _is_own_id(samples, place, column):
                 others[at] = "with sample names"
             elif (
                 not is_kept
-                and _are_all_different(column, samples.texts[place])
+                and _are_all_different(samples, column, samples.texts[place])
                 and not uncorrected_data.tolerates(f"{samples.title(at)} {ALL_DIFFERENT} is used")
             ):
                 others[at] = ALL_DIFFERENT
-        elif np.isnan(column).all():
+        elif samples.peers.all("checks", np.isnan(column).all()):
             numbers[at] = "with only empty cells"
-        elif not is_kept and _counts(column, place, columns):
+        elif is_kept:
+            continue
+        elif _is_own_id(samples, place, column):
             numbers[at] = "with sample ids"
-        elif not is_kept and _may_be_id(column, place, columns):
+        elif samples.peers.is_local:
+            continue  # `agreement.about_ids` has asked about the others
+        elif _counts(column, place, columns):
+            numbers[at] = "with sample ids"
+        elif _may_be_id(column, place, columns):
             ways = (
                 f"set {samples.settings.extended('drop', [place])} to leave it out, "
                 f"or {samples.settings.extended('keep', [place])} to use it as a feature"
@@ -206,17 +210,20 @@ def whole(samples: Samples, taken: Sequence[int]) -> np.ndarray:
     labels = range(len(samples.columns.features), samples.values.shape[1])
     taken = () if samples.settings.gaps == FILL else taken
     empty = np.isnan(samples.values)[:, [*taken, *labels]]
-    whole, holes = ~empty.any(axis=1), empty.sum(axis=0)[: len(taken)]
-    label = samples.values[:, -1]
-    kinds = [len(np.unique(label[rows])) for rows in (~np.isnan(label), whole)]
-    is_one_left = samples.wanted == CLASSES and kinds[0] > 1 == kinds[1] and whole.sum() > 1
-    are_few = 2 * whole.sum() < len(whole)
+    spread, is_one_left = samples.spread, False
+    whole, holes = ~empty.any(axis=1), spread.count(empty)[: len(taken)]
+    left, total = spread.count(whole), spread.size()
+    if samples.wanted == CLASSES and left > 1:
+        label, count = samples.values[:, -1], len(samples.texts[samples.columns.label].names)
+        before, after = (spread.sizes(one, count) for one in (label, np.where(whole, label, -1)))
+        is_one_left = np.count_nonzero(before) > 1 == np.count_nonzero(after)
+    are_few = 2 * left < total
     if (are_few or is_one_left) and holes.any():
         most, *others = np.argsort(-holes, kind="stable")[:_SHOWN].tolist()
         place = samples.columns.features[taken[most]]
-        also = [samples.title(taken[at]) for at in others if 4 * holes[at] > len(whole)]
+        also = [samples.title(taken[at]) for at in others if 4 * holes[at] > total]
         problem = (
-            f"only {whole.sum()} of {len(whole)} samples have no empty cell"
+            f"only {left} of {total} samples have no empty cell"
             f"{'' if are_few else ', all of one class'}; {samples.columns.title(place)} has the most "
             f"empty cells{', then ' * bool(also)}{', '.join(also)}"
         )
@@ -233,35 +240,45 @@ def name_gaps(samples: Samples, taken: Sequence[int]) -> int:
     count = 0
     for at in taken if samples.settings.gaps == FILL else ():
         column, texts = samples.values[:, at], samples.texts.get(samples.columns.features[at])
-        count += (gaps := int(np.isnan(column).sum()))
+        count += (gaps := samples.spread.count(np.isnan(column)))
         if texts and gaps:
             texts.rename(column, texts.names, EMPTY)
     return count
 
 
-def _samples_by_value(column: np.ndarray, texts: Texts | None) -> dict[str, int]:
+def _samples_by_value(samples: Samples, column: np.ndarray, texts: Texts | None) -> dict[str, int]:
     """Number of samples for each text or whole number; empty if there are other numbers."""
     there = column[~np.isnan(column)]
-    if (there != np.floor(there)).any():
+    if samples.peers.any("checks", (there != np.floor(there)).any()):
         return {}
-    found, sizes = np.unique(there, return_counts=True)
-    names = [texts.names[int(one)] if texts else str(int(one)) for one in found.tolist()]
-    return dict(zip(names, sizes.tolist(), strict=True))
+    found = samples.peers.union("categories and classes", np.unique(there).tolist())
+    codes = np.where(np.isnan(column), -1, np.searchsorted(found, column))
+    names = [texts.names[int(one)] if texts else str(int(one)) for one in found]
+    return dict(zip(names, samples.spread.sizes(codes, len(found)).tolist(), strict=True))
 
 
-def _is_own_id(column: np.ndarray, name: str) -> bool:
+def _is_own_id(samples: Samples, place: int, column: np.ndarray) -> bool:
     """Whether a column is named like an id and has a different whole number for each sample.
 
-    The numbers can also be indices of texts.
+    The numbers can also be indices of texts. With `data.local`, others need only differ in a file.
     """
-    there = column[~np.isnan(column)]
-    return roles.like_id(name) and len(there) > 1 and _share_of_different(there) == 1
+    if not roles.like_id(samples.columns.name(place)):
+        return False
+    count = samples.spread.count(~np.isnan(column))
+    if place in samples.texts:
+        return (
+            count > 1 and samples.spread.sizes(column, len(samples.texts[place].names)).max() == 1
+        )
+    if samples.peers.is_local:
+        shares = samples.spread.by_file("checks", column, lambda own: _share_of_different(own) == 1)
+        return count > 1 and all(shares.values())
+    return count > 1 and _share_of_different(column[~np.isnan(column)]) == 1
 
 
-def _are_all_different(column: np.ndarray, texts: Texts) -> bool:
+def _are_all_different(samples: Samples, column: np.ndarray, texts: Texts) -> bool:
     """Whether the texts of a column are names or sentences, not categories."""
-    filled = np.count_nonzero(~np.isnan(column))
-    return len(texts.names) >= max(FEWEST_COUNTED, _MOST_DIFFERENT * filled)
+    filled = samples.spread.count(~np.isnan(column))
+    return len(texts.names) >= max(FEWEST_COUNTED, MOST_DIFFERENT * filled)
 
 
 def _share_of_different(column: np.ndarray) -> float:
@@ -275,14 +292,12 @@ def _counts(column: np.ndarray, place: int, columns: Columns) -> bool:
     Such a column counts up from 0 or 1, line by line. The order does not matter if the column is
     named like an id, or if it is the first column of a table without a header.
     """
-    if _is_own_id(column, columns.name(place)):
-        return True
     if len(column) < FEWEST_COUNTED or np.isnan(column).any():
         return False
     if column[0] in (0, 1) and (np.diff(column) == 1).all():
         return True
     if columns.names and roles.is_id(columns.names[place]):
-        return _share_of_different(column) > 0.9
+        return _share_of_different(column) > IDS_DIFFERENT
     if columns.names or place or column.min() not in (0, 1):
         return False
     return np.array_equal(np.sort(column), np.arange(len(column)) + column.min())
@@ -292,4 +307,4 @@ def _may_be_id(column: np.ndarray, place: int, columns: Columns) -> bool:
     """Whether an unnamed first column has large whole numbers that are nearly all different."""
     if columns.names or place or len(column) < 5 * FEWEST_COUNTED or np.isnan(column).any():
         return False
-    return column.min() >= 1000 and _share_of_different(column) > 0.9
+    return column.min() >= 1000 and _share_of_different(column) > IDS_DIFFERENT

@@ -41,7 +41,10 @@ def numbers_or_flags(samples: Samples) -> tuple[np.ndarray, tuple[str, ...]]:
     if columns.label in samples.texts:
         return _joined(samples)
     numbers = samples.values[:, len(columns.features) :]
-    y, reason = numbers.astype(np.float32), imprecision(numbers)
+    y, reason = (
+        numbers.astype(np.float32),
+        imprecision(numbers, samples.peers, samples.spread.files),
+    )
     samples.settings.require(not reason, reason)
     for at, place in enumerate(columns.labels):
         wrong = y[~np.isin(y[:, at], (0, 1)), at]
@@ -72,7 +75,8 @@ def _joined(samples: Samples) -> tuple[np.ndarray, tuple[str, ...]]:
     parts = [
         {part.strip(" []'\"") for part in name.split(separator)} - {""} for name in texts.names
     ]
-    names = sorted({part for code in np.unique(codes) for part in parts[code]})
+    used = np.flatnonzero(samples.spread.sizes(codes, len(parts)))
+    names = sorted({part for code in used for part in parts[code]})
     folded = dict[str, str]()
     for name in names:
         other = folded.setdefault(name.casefold(), name)
@@ -80,17 +84,17 @@ def _joined(samples: Samples) -> tuple[np.ndarray, tuple[str, ...]]:
         samples.settings.require(other == name, f"{both}; spell them the same way")
     allowed = f"{title} has more than {MOST_CLASSES} different labels"
     samples.settings.require(len(names) <= MOST_CLASSES, allowed)
-    flags = np.array([[name in part for name in names] for part in parts], np.float32)[codes]
+    flags = np.array([[name in part for name in names] for part in parts], np.float32)
     if separator == " ":
         first = dict[bytes, str]()
-        for name, column in zip(names, flags.T, strict=True):
+        for name, column in zip(names, flags[used].T, strict=True):
             other = first.setdefault(column.tobytes(), name)
             samples.settings.require(
                 other == name,
                 f"{title} seems to separate labels with spaces, but {other!r} and {name!r} "
                 "always occur together and may be one label; write | between labels",
             )
-    return flags, tuple(names)
+    return flags[codes], tuple(names)
 
 
 def one_hot(samples: Samples, taken: Sequence[int]) -> list[int]:
@@ -99,39 +103,44 @@ def one_hot(samples: Samples, taken: Sequence[int]) -> list[int]:
     They are given by their index in `values`. In each line exactly one of these columns is 1,
     and the others are 0.
     """
-    columns, texts = samples.columns, samples.texts[samples.columns.label]
+    columns, texts, peers = samples.columns, samples.texts[samples.columns.label], samples.peers
     others = {*range(columns.width)} - {columns.owner, columns.part}
     if columns.has_known_label or columns.label != max(others) or {*texts.names} != {"0", "1"}:
         return []
     ones, found = samples.values[:, -1] == texts.names.index("1"), list[int]()
     for at in reversed(taken):
         column = samples.values[:, at]
-        if (
-            columns.features[at] != columns.label - 1 - len(found)
-            or not np.isin(column, (0, 1)).all()
-            or (ones & (column == 1)).any()
+        if columns.features[at] != columns.label - 1 - len(found):
+            break
+        fits = np.isin(column, (0, 1)).all() and not (ones & (column == 1)).any()
+        # The number of a category depends on the order of the lines.
+        if not peers.all("checks", fits) or (
+            peers.is_local and columns.features[at] in samples.texts
         ):
             break
         ones |= column == 1
         found.insert(0, at)
-        if ones.all():
-            is_whole = len(found) < len(taken) and samples.values[:, found].any(axis=0).all()
-            return found if is_whole else []
+        if peers.all("checks", ones.all()):
+            are_used = peers.any("checks", samples.values[:, found].any(axis=0)).all()
+            return found if len(found) < len(taken) and are_used else []
     return []
 
 
 def repeated(samples: Samples, taken: Sequence[int], y: np.ndarray) -> list[int]:
     """Features, by their index in `values`, whose values correspond exactly to the classes."""
-    if len(y) < 5 * FEWEST_COUNTED:
+    if samples.spread.size() < 5 * FEWEST_COUNTED:
         return []
-    first, found = np.unique(y, return_index=True)[1], []
+    there, first, codes = np.unique(y, return_index=True, return_inverse=True)
+    found, peers = [], samples.peers
     for at in taken:
         column, of_class = samples.values[:, at], samples.values[first, at]
-        if (
-            samples.columns.features[at] not in samples.columns.kept
-            and len(np.unique(of_class)) == len(first)
-            and (column == of_class[y]).all()
+        if samples.columns.features[at] in samples.columns.kept or not peers.all(
+            "checks", len(np.unique(of_class)) == len(first) and (column == of_class[codes]).all()
         ):
+            continue
+        own = zip(there.tolist(), of_class.tolist(), strict=True)
+        pairs = peers.union("categories and classes", own)
+        if all(len({*side}) == len(pairs) for side in zip(*pairs, strict=True)):
             found.append(at)
     return found if len(found) < len(taken) else []
 
@@ -153,16 +162,17 @@ def classes(samples: Samples) -> tuple[np.ndarray, tuple[str, ...]]:
         )
     if not all(numeric) and columns.label not in columns.kept:
         check_spelling(samples, columns.label, codes)
-    are_few = not MANY_CLASSES < len(names) > len(codes) / FEWEST_OF_A_CLASS
+    count = samples.spread.size()
+    are_few = not MANY_CLASSES < len(names) > count / FEWEST_OF_A_CLASS
     samples.settings.require(
         are_few or columns.has_known_label or not all(numeric),
         f"{title} is used as the label column, but has {len(names)} "
-        f"different numbers in {len(codes)} samples; {PREDICTS}, set data.label to "
+        f"different numbers in {count} samples; {PREDICTS}, set data.label to "
         f"another column, or set data.label = {columns.label + 1} to confirm this one",
     )
     known = np.array([*map(samples.table.number, names)] if all(numeric) else names)
     try:
-        return numbered(known[codes.astype(np.int64)])
+        return numbered(known[codes.astype(np.int64)], samples.peers, count)
     except ValueError as error:
         problem = f"{error} (the labels come from {title}; set data.label to use another column)"
         others = [one for one in columns.features if one not in (columns.owner, columns.part)]
@@ -184,7 +194,7 @@ def check_spelling(samples: Samples, place: int, codes: np.ndarray) -> None:
     one of them must be rare.
     """
     names, lines = samples.texts[place].names, samples.texts[place].lines
-    sizes = np.bincount(codes.astype(np.int64), minlength=len(names))
+    sizes = samples.spread.sizes(codes, len(names))
     known, folded = dict[str, int](), dict[str, int]()
     # Single letters such as a and A can be distinct classes, unless they are answers such as y,
     # Y and n.
@@ -201,11 +211,12 @@ def check_spelling(samples: Samples, place: int, codes: np.ndarray) -> None:
             usual = same
         elif usual == code or _RARE * sizes[code] >= sizes[usual]:
             continue
+        other = f" (line {lines[usual]})" if samples.peers.is_local else ""
         is_owner = place == samples.columns.owner
         what, different = ("owners", "owners") if is_owner else ("labels", "classes")
         raise samples.settings.unusable(
             f"line {lines[code]}, {samples.columns.title(place)}: the {what} {names[code]!r} and "
-            f"{names[usual]!r} differ only in their spelling; spell them the same way, or set "
+            f"{names[usual]!r}{other} differ only in their spelling; spell them the same way, or set "
             f"{samples.settings.extended('keep', [place])} to treat them as different {different}"
         )
 

@@ -13,10 +13,11 @@ from collections.abc import Mapping, Sequence
 import numpy as np
 
 from healmpi.learning.datasets.csv import dialect
-from healmpi.learning.datasets.tables import dates, kinds, slips
+from healmpi.learning.datasets.tables import agreement, dates, kinds, slips
 from healmpi.learning.datasets.tables.cells import Texts
 from healmpi.learning.datasets.tables.columns import Columns, CsvSettings
-from healmpi.learning.datasets.tables.decisions import Question
+from healmpi.learning.datasets.tables.decisions import Question, undecided
+from healmpi.learning.datasets.tables.spread import Spread
 
 MOST_TEXTS = 100
 """Largest number of categories in a feature column, apart from those for rare texts and gaps."""
@@ -39,8 +40,14 @@ class TextColumns:
     """
 
     def __init__(
-        self, settings: CsvSettings, columns: Columns, texts: dict[int, Texts], marks: Counter[str]
+        self,
+        settings: CsvSettings,
+        columns: Columns,
+        texts: dict[int, Texts],
+        marks: Counter[str],
+        spread: Spread,
     ):
+        self.spread, self.peers = spread, spread.peers
         self.settings, self.columns, self.texts, self.marks = settings, columns, texts, marks
         self.times, self.questions = dict[int, str](), list[Question]()
 
@@ -51,10 +58,14 @@ class TextColumns:
         - doubt: as in `kinds.Kind`
         """
         texts, columns = self.texts[place], self.columns
+        if self.peers.is_local:
+            if place not in columns.categories and not self._may_be_sent(place, column, doubt):
+                return
+            self.share(place, column)
         if place in columns.categories:
             # pandas writes whole numbers as 3.0 if a cell is empty.
             texts.rename(column, [re.sub(r"^(-?\d+)[.,]0+$", r"\1", one) for one in texts.names])
-            usual = frequent(texts.sizes(column))
+            usual = frequent(self._sizes(texts, column))
             texts.rename(column, [name if name in usual else OTHER for name in texts.names])
             return
         if len(texts.names) > MOST_TEXTS:
@@ -63,7 +74,61 @@ class TextColumns:
         if place in columns.dates or (doubt and are_dates(texts.names[:_TRIED], 0.8)):
             self._to_times(place, column)
         elif doubt and not (len(texts.names) <= MOST_TEXTS and kinds.are_ranges(texts.names)):
-            self._ask(place, doubt, texts.sizes(column))
+            self._ask(place, doubt, self._sizes(texts, column))
+
+    def share(self, place: int, column: np.ndarray) -> None:
+        """With `data.local`, give a column the texts of all ranks. No line is revealed."""
+        texts, lines = self.texts[place], dict[str, str]()
+        own = self.spread.by_file(
+            "categories and classes",
+            column,
+            lambda codes: sorted(texts.names[int(code)] for code in np.unique(codes)),
+        )
+        for file, names in own.items():
+            lines = dict.fromkeys(names, f"... of {file}") | lines
+        texts.adopt(column, dict(sorted(lines.items())))
+
+    def _may_be_sent(self, place: int, column: np.ndarray, doubt: str) -> bool:
+        """Whether a column has categories. If not, it becomes times, or the user is asked."""
+        columns, names = self.columns, self.texts[place].names
+        is_kept, title, named = place in columns.kept, columns.title(place), columns.named(place)
+        dated = self.spread.by_file(
+            "checks",
+            column,
+            lambda codes: are_dates([names[int(one)] for one in np.unique(codes)[:_TRIED]], 0.8),
+        )
+        counts = agreement.differences(self.spread, column).values()
+        are_many = any(different > MOST_TEXTS for different, _ in counts)
+        if place in columns.dates or (all(dated.values()) and (doubt or are_many)):
+            self._to_times(place, column)
+        elif is_kept and not are_many:
+            return True
+        elif any(dated.values()):
+            ways = f"set {self.settings.extended('dates', [place])} to make features of their time"
+            problem = f"{title} has dates in {agreement.listed([*filter(dated.get, dated)])}"
+            self.questions.append(Question(problem, ways, {"dates": (named,)}, "dates"))
+        elif files := agreement.with_names(self.spread, column, MOST_TEXTS):
+            problem = f"{title} has too many different texts in {agreement.listed(files)}"
+            ways = (
+                f"set {self.settings.extended('drop', [place])} to leave it out, or "
+                f"{self.settings.extended('categories', [place])} to send its texts to all ranks "
+                "and use the frequent ones"
+            )
+            self.questions.append(Question(problem, ways, {"drop": (named,)}, "left out"))
+        else:
+            return True
+        return False
+
+    def _sizes(self, texts: Texts, column: np.ndarray) -> dict[str, int]:
+        """The number of samples with each text, on all ranks."""
+        sizes = self.spread.sizes(column, len(texts.names)).tolist()
+        return dict(zip(texts.names, sizes, strict=True))
+
+    def _ask_alone(self, question: Question) -> None:
+        """Ask about a cell. Other ranks do not know it, so with `data.local` this ends the reading."""
+        if self.peers.is_local:
+            raise undecided(self.settings, question)
+        self.questions.append(question)
 
     def _ask(self, place: int, doubt: str, sizes: Mapping[str, int]) -> None:
         """Ask whether a column has categories."""
@@ -94,9 +159,9 @@ class TextColumns:
             texts.rename(column, ["" if name in gaps else name for name in texts.names])
         found = dates.readings(texts.names, place in self.columns.dates)
         wrong = {order: np.flatnonzero(np.isnan(times)).tolist() for order, times in found.items()}
-        fewest = min(map(len, wrong.values()))
-        orders = [order for order in found if len(wrong[order]) == fewest]
-        if fewest:
+        counts = self.peers.total("checks", np.array([*map(len, wrong.values())]))
+        orders = [order for order, count in zip(found, counts, strict=True) if count == min(counts)]
+        if fewest := len(wrong[orders[0]]):
             marks = [texts.names[at] for at in wrong[orders[0]]]
             problem = (
                 f"line {texts.lines[wrong[orders[0]][0]]}, {title}: {marks[0]!r} is not a date"
@@ -106,11 +171,11 @@ class TextColumns:
             question = Question(problem, ways, {"drop": (self.columns.named(place),)}, "left out")
             if fewest <= slips.MOST_MARKS and fewest < len(texts.names):
                 question = slips.as_gaps(problem, ways, self.columns, place, marks)
-            self.questions.append(question)
-        elif order := self._order(place, {order: found[order] for order in orders}):
+            self._ask_alone(question)
+        elif not min(counts) and (order := self._order(place, {one: found[one] for one in orders})):
             column[:] = np.append(found[order], np.nan)[np.nan_to_num(column, nan=-1).astype(int)]
             is_plain = all(np.array_equal(found[order], times) for times in found.values())
-            self.times[place] = "" if is_plain else dates.ORDERS[order]
+            self.times[place] = "" if self.peers.all("checks", is_plain) else dates.ORDERS[order]
             del self.texts[place]
 
     def _order(self, place: int, found: Mapping[str, np.ndarray]) -> str:
@@ -119,8 +184,9 @@ class TextColumns:
         differ = np.flatnonzero(np.any([times != found[first] for times in found.values()], axis=0))
         if self.settings.date_order in found:
             return self.settings.date_order
+        # With full stops, the day comes first.
         if not len(differ) or (first == "dmy" and re.search(r"\d\. ?\d+\.", names[differ[0]])):
-            return first  # with full stops, the day comes first
+            return first
         likely = min(found, key=lambda order: _unlikeliness(found[order]))
         text, named = names[differ[0]], (self.columns.named(place),)
         days = {order: np.datetime64(int(found[order][differ[0]]), "s") for order in found}
@@ -128,11 +194,9 @@ class TextColumns:
         problem = f"{self.columns.title(place)}: {text!r} can be {means}"
         ways = f"set data.date_order to {' or '.join(map(repr, found))}"
         if self.settings.date_order:
-            self.questions.append(Question(problem, ways, {"drop": named}, "left out"))
+            self._ask_alone(Question(problem, ways, {"drop": named}, "left out"))
         else:
-            self.questions.append(
-                Question(problem, ways, {"date_order": likely}, dates.ORDERS[likely])
-            )
+            self._ask_alone(Question(problem, ways, {"date_order": likely}, dates.ORDERS[likely]))
         return ""
 
 
