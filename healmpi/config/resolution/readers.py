@@ -2,7 +2,7 @@
 
 A file goes to the data set with the longest of `Data.suffixes` that its name has. A folder goes to
 the first of `_LAYOUTS` that it has, else to the reader of its files. Only names are looked at,
-and the header of an npy file, which may hold a text of tokens.
+and the start of an npy or JSON file, which may hold a text of tokens or a table.
 """
 
 from __future__ import annotations
@@ -15,6 +15,8 @@ from typing import Any
 from healmpi.config.catalogue import DATASETS
 from healmpi.config.sections import DEFAULT_DATASET
 from healmpi.learning.datasets import npy_files
+from healmpi.learning.datasets.arrow import folders, formats, json_lines
+from healmpi.learning.datasets.arrow.file import Tables
 from healmpi.learning.datasets.images.cifar import is_cifar_folder
 from healmpi.learning.datasets.images.layout import is_image_folder
 from healmpi.learning.datasets.user_files import user_files
@@ -25,6 +27,7 @@ _TABLE, _TEXT, _TOKENS = "csv", "text", "tokens"
 
 _LAYOUTS: dict[str, Callable[[Path], bool]] = {
     "cifar": is_cifar_folder,
+    Tables.name: folders.is_layout,
     "images": is_image_folder,  # last, since other data can come with images
 }
 """Data sets that are whole folders, each with a function that says whether a folder is one."""
@@ -33,10 +36,13 @@ _ENDINGS = (
     ".npz",
     ".csv",
     ".tsv",
+    *formats.BINARY,
     ".txt",
+    *formats.LINES,
     ".json",
     ".npy",
     ".bin",
+    *formats.WORKBOOKS,
 )
 """Endings of the files in other folders. The first one that occurs decides."""
 
@@ -63,6 +69,8 @@ def _of_file(file: str) -> str:
     with contextlib.suppress(OSError):
         if npy_files.is_text(path_of(file)):
             return _TOKENS
+    if file.lower().endswith((".json", ".json.gz")) and json_lines.has_records(path_of(file)):
+        return Tables.name
     ends = {suffix: name for name, kind in DATASETS.items() for suffix in kind.suffixes}
     return ends[max((suffix for suffix in ends if file.lower().endswith(suffix)), key=len)]
 
