@@ -159,6 +159,9 @@ def listed_labels(name: str, column: Any, classes: list[str]) -> list[list[str] 
 def _single(
     name: str, column: Any, classes: list[str], is_label: bool, first: int, count: int
 ) -> np.ndarray | Coded:
+    if str(values.stored(column.type)) == "bool":  # as texts, since they may name classes
+        codes = np.nan_to_num(values.floats(values.plain(column.slice(first, count))), nan=2)
+        return Coded(["False", "True", ""], codes.astype(np.int64))
     if classes and is_label:
         return class_numbers(name, values.cells(column.slice(first, count)), classes)
     return named(name, column.slice(first, count), classes)

@@ -79,15 +79,15 @@ def cells(column: Any) -> np.ndarray | Coded:
     kind = array.type
     if pa.types.is_duration(kind):
         per_second = {"s": 1, "ms": 1e3, "us": 1e6, "ns": 1e9}[kind.unit]
-        return _floats(array.cast(pa.int64())) / per_second
+        return floats(array.cast(pa.int64())) / per_second
     if pa.types.is_decimal(kind):
-        return _floats(array.cast(pa.string()))  # a direct cast does not round to the nearest
+        return floats(array.cast(pa.string()))  # a direct cast does not round to the nearest
     if pa.types.is_integer(kind):
         ends = pc.min_max(array).as_py().values()
         if any(abs(end or 0) > _EXACT for end in ends):
             return cells(array.cast(pa.string()))
     if is_number(kind) or pa.types.is_null(kind):
-        return _floats(array)
+        return floats(array)
     coded = array.dictionary_encode()
     names = coded.dictionary
     if pa.types.is_timestamp(kind):
@@ -171,7 +171,8 @@ def _contents(column: Any) -> Iterator[bytes]:
             ).digest()
 
 
-def _floats(array: Any) -> np.ndarray:
+def floats(array: Any) -> np.ndarray:
+    """An array as float64, with NaN for empty cells."""
     import pyarrow as pa
 
     return array.cast(pa.float64(), safe=False).to_numpy(zero_copy_only=False)
