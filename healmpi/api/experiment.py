@@ -38,13 +38,16 @@ class Experiment:
         model: A class or function that returns a `torch.nn.Module`. It takes no arguments, or
             `input_shape` and `classes`.
         train: A torch `Dataset` of pairs, a pair of arrays `(x, y)`, or a list with one of these
-            for each node. Datasets are read lazily, with their transforms.
+            for each node. Datasets are read lazily, with their transforms. Also a DataFrame, a
+            pyarrow Table or a Dataset of Hugging Face, which `data.label` and the other options of
+            tables apply to; or a `FederatedDataset` of Flower.
         test: The samples that models are scored on. By default a share of `train` is held out.
         rule: A class derived from `healmpi.node.Rule`, which replaces that of the algorithm.
         topology: A class derived from `healmpi.overlay.topology.Topology`.
         average: A class derived from `healmpi.algorithms.averaging.Average`.
         task: A class derived from `healmpi.learning.task.Task`.
-        partition: A class derived from `healmpi.learning.partition.Partition`.
+        partition: A class derived from `healmpi.learning.partition.Partition`, or a partitioner of
+            Flower Datasets, which divides a table in `train`.
 
     In place of a class, a string names one that healmpi includes: `average="median"`.
     """
