@@ -217,7 +217,7 @@ def file_option() -> Any:
     """The option `data.file`: one file with all samples."""
     return option(
         "",
-        "File to read for the data sets 'csv', 'npz', 'leaf', 'tokens' and 'text'. If it is set, `dataset` can be "
+        "File to read for the data sets 'csv', 'table', 'npz', 'leaf', 'tokens' and 'text'. If it is set, `dataset` can be "
         "omitted, except for 'text'.",
         path=True,
     )
@@ -248,7 +248,7 @@ def owner_option() -> Any:
     """The option `data.owner`."""
     return option(
         "",
-        "Column ('csv', by name or number from 1) or array ('npz', by name) with the owner of each sample. "
+        "Column (tables, by name or number from 1) or array ('npz', by name) with the owner of each sample. "
         "It is not used as a feature. data.partition = 'natural' assigns samples to nodes by owner.",
     )
 
@@ -256,5 +256,5 @@ def owner_option() -> Any:
 def drop_option() -> Any:
     """The option `data.drop`."""
     return option(
-        (), "Columns ('csv', by name or number from 1) or arrays ('npz', by name) to ignore."
+        (), "Columns (tables, by name or number from 1) or arrays ('npz', by name) to ignore."
     )

@@ -87,7 +87,7 @@ def test_a_tilde_means_the_home_folder(tmp_path, monkeypatch):
 @pytest.mark.parametrize(
     ("given", "reason"),
     [
-        ("file=a.csv", "'' unless data.dataset is 'csv' or 'leaf' or 'npz' or 'text'"),
+        ("file=a.csv", "'' unless data.dataset is 'csv' or 'leaf' or 'npz' or 'table' or 'text'"),
         ("label=a", "'' unless .* 'csv'"),
     ],
 )

@@ -75,7 +75,7 @@ class CsvSettings(Section):
     owner: str | int = owner_option()
     label: str | int | tuple[str | int, ...] = option(
         "",
-        "'csv': column of the labels, by name or by number from 1; or a list of the columns that "
+        "Tables: column of the labels, by name or by number from 1; or a list of the columns that "
         "'regression' or 'multi-label' predicts. Empty: the column called label, class, target, "
         "species or similar, else the last one.",
     )
@@ -85,7 +85,7 @@ class CsvSettings(Section):
     drop: tuple[str | int, ...] = drop_option()
     keep: tuple[str | int, ...] = option(
         (),
-        "'csv': columns (by name or number from 1) to use as features even if they look like "
+        "Tables: columns (by name or number from 1) to use as features even if they look like "
         "sample ids, copies of the labels, train/test markers or client names, or have numbers in "
         "several units. If the label column is listed, labels that differ only in their "
         "spelling count as different classes.",
@@ -134,7 +134,7 @@ class CsvSettings(Section):
     )
     decimal: str = option(
         "",
-        "'csv': decimal separator, '.' or ','. Empty: detected from the file.",
+        "Tables: decimal separator, '.' or ','. Empty: detected from the file.",
         choices=("", ".", ","),
     )
     test_fraction: float = test_fraction_option()
