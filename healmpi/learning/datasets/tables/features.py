@@ -12,6 +12,8 @@ from healmpi.learning.data import (
 from healmpi.learning.datasets.tables import dates
 from healmpi.learning.datasets.tables.samples import Samples
 
+_CACHED_VALUES, _FIRST_ROWS = 2**15, 100
+
 
 def names(samples: Samples, taken: Sequence[int]) -> tuple[str, ...]:
     """The names of the features that `encoded` returns; empty without a header."""
@@ -39,20 +41,37 @@ def encoded(samples: Samples, taken: Sequence[int]) -> tuple[np.ndarray, np.ndar
         len(one.names) if one else 1 + 2 * len(cycles.get(at, ()))
         for at, one in zip(taken, texts, strict=True)
     ]
-    x = np.empty((len(samples.values), sum(widths)), np.float32)
-    origin, end = np.zeros(sum(widths)), 0
-    for at, one, width in zip(taken, texts, widths, strict=True):
-        column, start, end = samples.values[:, at], end, end + width
+    starts, origin = np.cumsum([0, *widths]), np.zeros(sum(widths))
+    codes = np.full(sum(widths), np.nan)  # of the texts that features stand for
+    timed, may_be_crowded = {}, _may_be_crowded(samples)
+    for at, one, start, width in zip(taken, texts, starts, widths, strict=False):
+        column = samples.values[:, at]
         if one:
-            x[:, start:end] = column[:, None] == np.argsort(one.names, kind="stable")
+            codes[start : start + width] = np.argsort(one.names, kind="stable")
             continue
         if at in cycles:
-            found = dates.features(column, cycles[at])
-            column, x[:, start + 1 : end] = found[:, 0], found[:, 1:]
-        if not samples.unscaled:
+            found = timed[start] = dates.features(column, cycles[at])
+            column = found[:, 0]
+        if not samples.unscaled and (at in cycles or may_be_crowded[at]):
             origin[start] = origins(column[~np.isnan(column), None], samples.peers)[0]
-        x[:, start] = column - origin[start]
+    x = np.empty((len(samples.values), sum(widths)), np.float32)
+    sources, is_hot = np.repeat(np.array(taken, np.int64), widths), ~np.isnan(codes)
+    # Going through the columns one by one would load the same memory again and again.
+    step = max(1, _CACHED_VALUES // max(1, len(sources)))
+    for first in range(0, len(x), step):
+        rows = samples.values[first : first + step].take(sources, axis=1)
+        rows -= origin
+        x[first : first + step] = np.where(is_hot, rows == codes, rows) if is_hot.any() else rows
+    for start, found in timed.items():
+        x[:, start : start + found.shape[1]] = found - origin[start : start + found.shape[1]]
     return x, origin
+
+
+def _may_be_crowded(samples: Samples) -> np.ndarray:
+    """For each column, whether `origins` must look at it. The first rows rule out most."""
+    first = samples.values[:_FIRST_ROWS]
+    low, high = (one.reduce(first, initial=np.nan) for one in (np.fmin, np.fmax))
+    return samples.peers.is_local | ~(np.maximum(-low, high) <= 100 * (high - low))
 
 
 def letters(samples: Samples, taken: Sequence[int]) -> np.ndarray | None:

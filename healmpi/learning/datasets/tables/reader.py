@@ -85,8 +85,7 @@ def dataset_of(samples: Samples, name: str, seed: int, sites: Sites | None) -> D
             is_left = used & (assigned < 0) & ~is_public
             left += _counted(spread, is_left, why)
             used &= ~is_left
-    samples.values = samples.values[used]
-    spread.keep(used)
+    samples.keep(used)
     whole = selection.whole(samples, taken)
     unlabelled = np.isnan(samples.values[:, len(columns.features) :]).any(axis=1)
     left += _counted(spread, unlabelled, "without a label")
@@ -94,8 +93,8 @@ def dataset_of(samples: Samples, name: str, seed: int, sites: Sites | None) -> D
     notes = description.notes(
         samples, useless, whole, None if owners is None else owners[used], names
     )
-    samples.values, used[used] = samples.values[whole], whole
-    spread.keep(whole)
+    samples.keep(whole)
+    used[used] = whole
     count = spread.size()
     owners, parts = (None if one is None else one[used] for one in (owners, parts))
     said, there = f"left out: {', '.join(left)}", plural(count, "sample")

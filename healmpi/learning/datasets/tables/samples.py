@@ -21,6 +21,8 @@ from healmpi.learning.peers import ALONE
 from healmpi.learning.targets import FLAGS
 from healmpi.settings import plural
 
+_MOVED_VALUES = 2**16
+
 
 class Samples:
     """The samples of a table, while they are converted to a data set.
@@ -95,6 +97,16 @@ class Samples:
             if self.peers.any("checks", len(own) > 1) or self.peers.union("extremes", own)[1:]:
                 found.append(cycle)
         return found
+
+    def keep(self, wanted: np.ndarray) -> None:
+        """Remove the other samples, without a copy of all values. wanted: bool [samples]."""
+        self.spread.keep(wanted)
+        if not wanted.all():
+            rows, step = np.flatnonzero(wanted), max(1, _MOVED_VALUES // self.values.shape[1])
+            for first in range(0, len(rows), step):
+                moved = self.values[rows[first : first + step]]
+                self.values[first : first + len(moved)] = moved
+            self.values = self.values[: len(rows)]
 
     def title(self, at: int) -> str:
         """The name of a feature for messages, by its index in `values`."""

@@ -181,7 +181,7 @@ def useless(samples: Samples) -> dict[int, str]:
                 and not uncorrected_data.tolerates(f"{samples.title(at)} {ALL_DIFFERENT} is used")
             ):
                 others[at] = ALL_DIFFERENT
-        elif samples.peers.all("checks", np.isnan(column).all()):
+        elif samples.peers.all("checks", np.isnan(column[:1]).all() and np.isnan(column).all()):
             numbers[at] = "with only empty cells"
         elif is_kept:
             continue
@@ -209,7 +209,7 @@ def whole(samples: Samples, taken: Sequence[int]) -> np.ndarray:
     """
     labels = range(len(samples.columns.features), samples.values.shape[1])
     taken = () if samples.settings.gaps == FILL else taken
-    empty = np.isnan(samples.values)[:, [*taken, *labels]]
+    empty = np.isnan(samples.values).take([*taken, *labels], axis=1)
     spread, is_one_left = samples.spread, False
     whole, holes = ~empty.any(axis=1), spread.count(empty)[: len(taken)]
     left, total = spread.count(whole), spread.size()
@@ -292,9 +292,9 @@ def _counts(column: np.ndarray, place: int, columns: Columns) -> bool:
     Such a column counts up from 0 or 1, line by line. The order does not matter if the column is
     named like an id, or if it is the first column of a table without a header.
     """
-    if len(column) < FEWEST_COUNTED or np.isnan(column).any():
+    if len(column) < FEWEST_COUNTED:
         return False
-    if column[0] in (0, 1) and (np.diff(column) == 1).all():
+    if column[0] in (0, 1) and column[2] == column[0] + 2 and (np.diff(column) == 1).all():
         return True
     if columns.names and roles.is_id(columns.names[place]):
         return _share_of_different(column) > IDS_DIFFERENT

@@ -24,6 +24,8 @@ from healmpi.learning.datasets.tables.decisions import Question, undecided
 from healmpi.learning.datasets.tables.samples import Samples
 from healmpi.learning.targets import FLAGS
 
+_FIRST_ROWS = 50
+
 _RARE = 10
 """A spelling counts as a mistake if it is this many times rarer than the correct one."""
 
@@ -132,10 +134,15 @@ def repeated(samples: Samples, taken: Sequence[int], y: np.ndarray) -> list[int]
         return []
     there, first, codes = np.unique(y, return_index=True, return_inverse=True)
     found, peers = [], samples.peers
+    # The first rows rule out most columns.
+    fits = (samples.values[:_FIRST_ROWS] == samples.values[first[codes[:_FIRST_ROWS]]]).all(axis=0)
     for at in taken:
         column, of_class = samples.values[:, at], samples.values[first, at]
         if samples.columns.features[at] in samples.columns.kept or not peers.all(
-            "checks", len(np.unique(of_class)) == len(first) and (column == of_class[codes]).all()
+            "checks",
+            fits[at]
+            and len(np.unique(of_class)) == len(first)
+            and (column == of_class[codes]).all(),
         ):
             continue
         own = zip(there.tolist(), of_class.tolist(), strict=True)
