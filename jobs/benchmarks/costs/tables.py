@@ -20,7 +20,10 @@ MEGABYTES = 200
 TABLES = {"numbers": 50, "texts and gaps": 50, "wide": 20_000}
 """Name -> number of features."""
 
-_HEALMPI = "from healmpi.learning.datasets.csv.file import Csv"
+_HEALMPI = (
+    "from healmpi.learning.datasets.csv.file import Csv; from healmpi.machine import allocator; "
+    "allocator.keep_freed_memory()"  # as in a run
+)
 _LOAD = "Csv(Csv.Settings(file=sys.argv[1])).load(0)"
 
 READERS = {
