@@ -116,11 +116,20 @@ class Config:
         """
         with beside(self._folder):
             if self.data.local:
-                given = self if self._local else self.with_local_files()
-                return Config(*steps.resolve(given.sections, ranks, 0, given._local), self._folder)
+                return (self if self._local else self.with_local_files())._resolved_locally()
             if steps.has_node_per_owner(self.sections):
                 return _AwaitingOwners(self, ranks)
             return Config(*steps.resolve(self.sections, ranks), self._folder)
+
+    def _resolved_locally(self) -> Config:
+        try:
+            return Config(*steps.resolve(self.sections, 1, 0, self._local), self._folder)
+        except UsageError as error:
+            name, value, allowed = error.args
+            if name != "run.nodes" or local.WITH_LOCAL in allowed:
+                raise
+            how = "each file is a node, so choose another run.algorithm, such as 'allreduce'"
+            raise UsageError(name, value, f"{allowed}; {local.WITH_LOCAL} {how}") from None
 
     def with_local_files(
         self, rank: int = 0, allgather: local.Allgather | None = None, is_preview: bool = False
