@@ -146,6 +146,14 @@ class Hosts:
             launch.start_forked([*self.on(name), *command], cwd) for name in order or self.names
         ]
 
+    def with_own_disk(self, disks: Path, place: Path) -> list[str]:
+        """Return the first words of a command that sees the folder `disks`/HOST at `place`.
+
+        The command works in that folder, in a mount namespace of its own.
+        """
+        line = 'mount --bind "$1/$(hostname)" "$2" && cd "$2" && shift 2 && exec "$@"'
+        return ["unshare", "--mount", "sh", "-c", line, "sh", str(disks), str(place)]
+
     # Faults.
 
     def crash(self, host: str) -> None:
