@@ -15,7 +15,9 @@ from healmpi.config.catalogue import AUTO, DATASETS, TASKS, Chosen
 from healmpi.config.resolution.draft import Draft, refuse_changed
 from healmpi.config.resolution.readers import reader_of
 from healmpi.faults import plan
+from healmpi.learning.datasets import npy_files
 from healmpi.learning.datasets.local_files import LocalFiles, shared_out
+from healmpi.learning.datasets.npz_file import Npz
 from healmpi.learning.datasets.user_files import UserFiles, assigned, names_in
 from healmpi.learning.partition import Natural
 from healmpi.learning.poisoning import BACKDOOR
@@ -79,6 +81,8 @@ def survey(
     kind: Any = own.chosen if own else DATASETS[section.dataset]
     names = {Path(name) for one in finds for name in one.names}
     found = assigned(section, folder, names, kind.endings)
+    if npy_files.is_npy(found.files[0].path) and issubclass(kind, Npz):
+        found = npy_files.with_owners(folder, found)
     _check_owners(section, found)
 
     used = {one.path.relative_to(folder).as_posix(): one for one in found.files}
@@ -116,6 +120,8 @@ def _finds(sections: Mapping[str, Any], given: Any, rank: int) -> tuple[Path, _F
     try:
         if file:
             path, names = path.parent, [Path(path.name)] * path.is_file()
+            if names and npy_files.is_npy(names[0]):
+                names = [Path(one.name) for one in npy_files.beside(path / names[0]).values()]
         else:
             names = names_in(path)
         if public := getattr(given, "test_file", ""):

@@ -55,19 +55,32 @@ def beside(path: Path, owner: str = "") -> dict[str, Path]:
 
 def in_folder(folder: Path, found: UserFiles) -> UserFiles:
     """One file of each group among the npy files of a folder, with the owner and part of the group."""
-    groups: dict[str, Path] = {}
-    left = [*found.left]
+    every = with_owners(folder, found)
+    if len(groups := one_of_each(every).files) < 2:
+        return UserFiles((UserFile((groups or found.files)[0].path),), every.left)
+    return every._replace(files=groups)
+
+
+def with_owners(folder: Path, found: UserFiles) -> UserFiles:
+    """The npy files of a folder, each with the owner and part of its group."""
+    named, left = [], [*found.left]
     for path in (one.path for one in found.files):
         before, name = _named(path)
-        group = path.relative_to(folder).parent.joinpath(before).as_posix()
-        if not name:
+        if name:
+            named.append((path.relative_to(folder).parent.joinpath(before).as_posix(), path))
+        else:
             left.append(str(path.relative_to(folder)))
-        elif group not in groups or by_part([name], LABELS):
-            groups[group] = path  # with labels, no samples are preferred to others
-    if len(groups) < 2:
-        return UserFiles((UserFile(next(iter(groups.values()), found.files[0].path)),), tuple(left))
-    names = sorted(groups, key=in_order)
-    return in_parts([(name, groups[name]) for name in names], folder, left)
+    return in_parts(sorted(named, key=lambda one: in_order(one[0])), folder, left)
+
+
+def one_of_each(found: UserFiles) -> UserFiles:
+    """One file of each group among those that `with_owners` returns."""
+    groups: dict[tuple[Path, str], UserFile] = {}
+    for one in found.files:
+        before, name = _named(one.path)
+        if (one.path.parent, before) not in groups or by_part([name], LABELS):
+            groups[one.path.parent, before] = one  # with labels, no samples are preferred to others
+    return found._replace(files=tuple(groups.values()))
 
 
 def is_text(path: Path) -> bool:

@@ -153,9 +153,11 @@ class Npz(UserData):
     def found(self) -> UserFiles:
         """The files. Of the npy files that belong together, one stands for all."""
         found = super().found()
-        if self.settings.folder and not self.of_all_ranks and npy_files.is_npy(found.files[0].path):
-            return npy_files.in_folder(path_of(self.settings.folder), found)
-        return found
+        if not (self.settings.folder and npy_files.is_npy(found.files[0].path)):
+            return found
+        if self.of_all_ranks:
+            return npy_files.one_of_each(found)
+        return npy_files.in_folder(path_of(self.settings.folder), found)
 
     def files(self) -> tuple[Path, ...]:
         here = (one.path for one in self.files_to_read().files if one.is_here)
@@ -305,19 +307,8 @@ class Npz(UserData):
         - is_mapped: whether samples, and tokens to predict, stay on disk if they can
         - is_public: whether it is `data.test_file`, whose samples need no owners
         """
-        for name, path in paths.items():
-            with path.open("rb") as raw:
-                begin = raw.read(64)
-            is_single = begin.startswith(array_files.MAGIC)
-            if not (is_single if name else zipfile.is_zipfile(path)):
-                what = what_is(path) or "in a different format"
-                if is_single:
-                    what = f"a single array from numpy.save; give its name the ending {NPY}"
-                if name:
-                    raise self.refused(f"expected a file from numpy.save; {path.name} is {what}")
-                raise self.refused(f"expected an npz file written by numpy.savez; this is {what}")
         try:
-            with array_files.opened(paths) as stored:
+            with self._opened(paths) as stored:
                 names = [name for name in stored.names if name not in map(str, self.settings.drop)]
                 pairs = self._positional(stored, names) or self._pairs(
                     names, "" not in paths, is_public
@@ -344,6 +335,21 @@ class Npz(UserData):
             raise
         except _UNREADABLE as error:
             raise self.refused(f"expected a readable, complete file ({error})") from error
+
+    def _opened(self, paths: Mapping[str, Path]) -> Arrays:
+        """The arrays of one file. paths: as `_paths` returns them."""
+        for name, path in paths.items():
+            with path.open("rb") as raw:
+                begin = raw.read(64)
+            is_single = begin.startswith(array_files.MAGIC)
+            if not (is_single if name else zipfile.is_zipfile(path)):
+                what = what_is(path) or "in a different format"
+                if is_single:
+                    what = f"a single array from numpy.save; give its name the ending {NPY}"
+                if name:
+                    raise self.refused(f"expected a file from numpy.save; {path.name} is {what}")
+                raise self.refused(f"expected an npz file written by numpy.savez; this is {what}")
+        return array_files.opened(paths)
 
     def _pairs(self, found: Sequence[str], are_files: bool, is_public: bool = False) -> list[Names]:
         samples = by_part(found, SAMPLES) or by_part(found, TOKEN_IDS)

@@ -6,8 +6,11 @@ import numpy as np
 import pytest
 from fake_ranks import Folder
 
+from healmpi.config import Config
+from healmpi.learning.datasets.custom_files import FileReader
 from healmpi.learning.datasets.npz_file import Npz
 from healmpi.learning.tasks.regression import Regression
+from healmpi.runs import preparation
 from healmpi.settings import UsageError
 
 NAMES = "Bonn", "Jena", "Ulm"
@@ -92,3 +95,31 @@ def test_a_test_file_is_refused_beside_a_test_part(tmp_path):
     np.savez(tmp_path / "b.npz", **arrays(rng, 9))
     with pytest.raises(UsageError, match=r"already has a test part, test\.npz"):
         Npz(Npz.Settings(folder=str(path), test_file=str(tmp_path / "b.npz"))).load(0)
+
+
+class Lines(FileReader):
+    endings = (".lines",)
+
+    def arrays(self, path):
+        table = np.loadtxt(path)
+        return {"x": table[:, 1:], "y": table[:, 0]}
+
+
+def test_a_custom_reader_of_files_can_be_local(tmp_path):
+    rng = np.random.default_rng(0)
+    (tmp_path / "all").mkdir()
+    for name, labels in zip(NAMES, ([0, 1], [1], [1, 2]), strict=True):
+        own = arrays(rng, 20, labels)
+        np.savetxt(tmp_path / "all" / f"{name}.lines", np.column_stack([own["y"], own["x"]]))
+    assert Folder(Lines, tmp_path / "all").assert_agrees([1, 0, 1]).labels == ("0", "1", "2")
+
+
+def test_the_npy_files_of_an_owner_are_one_node_and_all_have_a_digest(tmp_path):
+    rng = np.random.default_rng(0)
+    for name in NAMES:
+        for what, array in arrays(rng, 20).items():
+            np.save(tmp_path / f"{name}_{what}.npy", array)
+    config = Config.from_table({"data": {"local": True, "folder": str(tmp_path)}}).resolve()
+    assert (config.run.nodes, len(config.chosen.local.digests)) == (3, 6)
+    data = preparation.load(config.chosen, 0)
+    assert (data.owner_names, data.sizes) == (NAMES, (54, 6))
