@@ -204,7 +204,7 @@ class Learner:
 
     def label_counts(self, node: int) -> np.ndarray:
         """Number of the node's training samples of each class: int64 [classes]."""
-        return self._class_sizes(self.dataset.train_y[self._shards[node]])
+        return self._class_sizes(lazy_rows.selected(self.dataset.train_y, self._shards[node]))
 
     def _class_sizes(self, targets: np.ndarray) -> np.ndarray:
         """Number of targets of each class; empty if the task does not count hits by class."""

@@ -1,6 +1,7 @@
 """Files of tokens, as nanoGPT and llm.c write them."""
 
 import pickle
+import tracemalloc
 
 import numpy as np
 import pytest
@@ -124,3 +125,16 @@ def test_what_is_no_file_of_tokens_is_refused(tmp_path):
     TEXT.astype("uint16").tofile("text.bin")
     with pytest.raises(UsageError, match=r"data.vocabulary = 299 .* at least 300"):
         data_of("data.file=text.bin", "data.vocabulary=299")
+
+
+def test_counting_the_labels_of_a_node_does_not_read_its_tokens(monkeypatch):
+    monkeypatch.setattr(lazy_rows, "LEAST_MAPPED_BYTES", 0)
+    monkeypatch.setattr(learner, "MOST_HELD_BYTES", 0)
+    np.random.default_rng(1).integers(50, size=100_000, dtype=np.uint16).tofile("long.bin")
+    found = without_clock(Config.load(None, [*SMALL, "data.file=long.bin"]).resolve()).learner
+    tracemalloc.start()
+    try:
+        assert not len(found.label_counts(0))
+        assert tracemalloc.get_traced_memory()[1] < 8 * 64 * found.samples_of(0)
+    finally:
+        tracemalloc.stop()
