@@ -74,6 +74,7 @@ def random_table(rng, traits, owner):
 TRAITS = "ward smoker stamp dose scanner patient_id pulse blood seen nothing copy fill validation"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(40))
 def test_random_tables_on_random_ranks_equal_the_shared_ones(tmp_path, seed):
     rng = np.random.default_rng(seed)
