@@ -159,7 +159,7 @@ class ArrowData(TableData):
             if self.of_all_ranks or not tests:
                 return found, pieces, notes
             first = next(pieces[one.path] for one in found.files if not one.is_test)
-            label = labels.declared(first, self.settings)
+            label = labels.declared(first, self.settings, self.wanted)
             if not (label and all(labels.are_hidden(pieces[one], first, label) for one in tests)):
                 return found, pieces, notes
             source._hidden = (*source._hidden, *tests)
@@ -241,7 +241,7 @@ class ArrowData(TableData):
         self, piece: Piece, settings: ArrowSettings
     ) -> tuple[str, list[str], str, dict[str, list[str]]]:
         """The label column, its classes, the column with whole samples, and `flat.spread_of`."""
-        label = labels.declared(piece, settings)
+        label = labels.declared(piece, settings, self.wanted)
         column = arrays.sample_column(piece, settings, label)
         spread = {} if column else flat.spread_of(piece, self.wanted)
         return label, piece.classes(label), column, spread

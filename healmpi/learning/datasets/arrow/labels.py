@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
+from typing import Any
 
 import numpy as np
 
@@ -12,9 +13,10 @@ from healmpi.learning.datasets.arrow import values
 from healmpi.learning.datasets.arrow.piece import Piece
 from healmpi.learning.datasets.tables import roles
 from healmpi.learning.datasets.tables.columns import CsvSettings
+from healmpi.learning.targets import FLAGS
 
 
-def declared(piece: Piece, settings: CsvSettings) -> str:
+def declared(piece: Piece, settings: CsvSettings, wanted: str) -> str:
     """The label column if `data.label`, its name or its type clearly says so; else ''.
 
     Raises UsageError if several columns have the type ClassLabel and nothing decides.
@@ -29,11 +31,19 @@ def declared(piece: Piece, settings: CsvSettings) -> str:
     if called := [name for name in free if name.casefold() in roles.LABEL_NAMES]:
         return called[0] if len(called) == 1 else ""
     typed = [name for name in free if piece.classes(name)]
+    if wanted == FLAGS:
+        columns = zip(names, piece.table.columns, strict=True)
+        lists = [name for name, one in columns if name in free and _lists_texts(one.type)]
+        typed = [name for name in typed if values.is_list(piece.table[name].type)] or lists
     if len(typed) > 1:
         listed = " and ".join(map(repr, typed))
         allowed = f"{listed} could each be the label column; set data.label to one of them"
         raise settings.refusal("label", allowed)
     return next(iter(typed), "")
+
+
+def _lists_texts(kind: Any) -> bool:
+    return values.is_list(kind) and values.is_text(values.stored(kind).value_type)
 
 
 def chosen(piece: Piece, given: Sequence[object]) -> list[str]:

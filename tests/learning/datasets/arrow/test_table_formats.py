@@ -220,6 +220,11 @@ def test_lists_of_labels_are_flags(lists, names):
     assert "multi-label" in refusal(file="t.jsonl")
 
 
+def test_a_list_of_texts_has_the_labels_whatever_its_name():
+    file = write("t.parquet", {"tags": [["a"], ["b", "c"]] * 10, "x": NUMBERS})
+    assert read("multi-label", file=file).labels == ("a", "b", "c")
+
+
 def test_one_refusal_names_all_nested_columns_and_its_advice_works():
     nested = {"meta": [{"a": 1}] * 60, "steps": [[1], [1, 2]] * 30, "odd": [[1], "x"] * 30}
     said = refusal(file=write("t.jsonl", nested | patients()))
