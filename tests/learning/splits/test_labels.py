@@ -175,8 +175,9 @@ def test_a_column_of_names_is_left_out_unless_it_is_kept(tmp_path):
     found = read(file)
     assert found.input_shape == (4,) and "set data.keep = [1]" in found.notes[0]
     assert read(file, "data.keep=[1]").input_shape == (4 + 28,)
-    with pytest.raises(UsageError, match=r"no feature column remains.*save their tokens"):
+    with pytest.raises(UsageError, match=r"no feature column remains.*data\.text names a column"):
         read(file, "data.drop=[2, 3]")
+    assert "tokenized" in read(file, "data.drop=[2, 3]", "data.text=product").summary()
 
 
 def test_a_class_and_an_owner_that_empty_cells_remove_are_named(tmp_path):

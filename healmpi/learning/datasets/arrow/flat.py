@@ -19,7 +19,7 @@ from healmpi.learning.datasets.csv.dialect import Line, TableError
 from healmpi.learning.datasets.tables.columns import CsvSettings
 from healmpi.learning.datasets.tables.decisions import Question, undecided
 from healmpi.learning.datasets.tables.table import Block, Coded, Request, Table
-from healmpi.learning.targets import FLAGS
+from healmpi.learning.targets import FLAGS, TOKENS
 
 _HEAD_ROWS = 200  # with the names, as for a csv file
 _HEAD_CELLS, _CELLS_AT_ONCE = 2**17, 2**21
@@ -58,7 +58,8 @@ class Flat:
                 if len(self.names) + 1 not in settings.drop:
                     nested[name] = _what(column)
                 self._add(name, _nothing)
-        if nested:
+        # Beside texts that are learnt from, all other columns are left out.
+        if nested and settings.text == "" and wanted != TOKENS:
             raise undecided(settings, *(_question(settings, *one) for one in nested.items()))
 
     def table(self, decimal: str) -> Table:

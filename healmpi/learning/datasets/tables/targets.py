@@ -183,7 +183,8 @@ def classes(samples: Samples) -> tuple[np.ndarray, tuple[str, ...]]:
     except ValueError as error:
         problem = f"{error} (the labels come from {title}; set data.label to use another column)"
         others = [one for one in columns.features if one not in (columns.owner, columns.part)]
-        if columns.has_known_label or all(numeric) or len(names) <= MANY_CLASSES:
+        is_meant = columns.has_known_label or all(numeric) or len(names) <= MANY_CLASSES
+        if is_meant or not others:
             raise samples.settings.refusal("file", problem) from error
         # The last column has names or dates.
         answer, effect = (

@@ -85,6 +85,12 @@ def test_many_sentences_in_the_last_column_are_not_taken_for_labels():
     assert "data.context has no effect, since this model gets all words" in found.notes
 
 
+def test_sentences_beside_nothing_but_addresses_have_no_labels():
+    write(text=reviews(60), url=[f"page/{at}x" for at in range(60)])
+    with pytest.raises(UsageError, match=r"labels come from column 2 \(url\); set data\.label"):
+        read()
+
+
 def test_a_few_sentences_that_repeat_are_categories():
     write(answer=reviews(3) * 20, label=[0, 1] * 30)
     assert read().input_shape == (3,)
@@ -131,7 +137,9 @@ def test_a_model_for_tokens_gets_the_numbers_of_words_with_a_mask():
 def test_documents_are_cut_into_samples_and_each_lies_in_one_part(kind):
     documents = [f"{at}: {one}" for at, one in enumerate(reviews(20))]
     write(text=documents, source=["web"] * 20)
-    Path("set.jsonl").write_text("\n".join(json.dumps({"text": one}) for one in documents))
+    Path("set.jsonl").write_text(
+        "\n".join(json.dumps({"text": one, "tags": ["web"]}) for one in documents)
+    )
     if kind == "jsonl":
         pytest.importorskip("pyarrow")
     options = "task.name=next-token", "data.context=16", *["data.text=text"] * (kind == "csv")
