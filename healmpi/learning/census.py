@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterator, Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 
@@ -80,7 +80,7 @@ def take(
     """
     parts, count = (train, test), len(names)
     totals = [sizes(peers, owners, count) for _, owners in parts]
-    if empty := [names[at] for at in np.flatnonzero(totals[0] == 0)]:
+    if empty := [names[at] for at in np.flatnonzero(totals[0] == 0).tolist()]:
         allowed = f"each owner is a node, but no training sample is left of {', '.join(empty)}"
         raise UsageError("data.local", True, f"{allowed}; remove these files, or mend them")
     # A rank without files has not read the public test file.
@@ -138,7 +138,7 @@ def moments(
 
 
 def _sums(
-    peers: Peers, topic: str, x: Samples, owners: np.ndarray, term: Callable[[np.ndarray], object]
+    peers: Peers, topic: str, x: Samples, owners: np.ndarray, term: Callable[[np.ndarray], Any]
 ) -> list[tuple[int, np.ndarray]]:
     """For each owner with samples: their number, and the sum of a term over float64 blocks."""
     step = max(1, min(_ROWS_AT_ONCE, BLOCK_VALUES // math.prod(x.shape[1:])))
