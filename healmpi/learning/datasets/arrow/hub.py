@@ -49,6 +49,7 @@ class Hub(ArrowData):
     name: ClassVar[str] = "huggingface"
     reads_locally: ClassVar[bool] = False
     settings: Settings
+    _trouble: str = ""
 
     def origin(self) -> str:
         return self.settings.name
@@ -81,7 +82,8 @@ class Hub(ArrowData):
         from filelock import FileLock
 
         # Ranks that find no hub must not wait for it one after another.
-        commit, trouble = self._commit(datasets)
+        commit, trouble = ("", self._trouble) if self._trouble else self._commit(datasets)
+        self._trouble = trouble  # a run asks for its files several times, and waits only once
         record.parent.mkdir(parents=True, exist_ok=True)
         # The wait ends with the download of another process, or with that process.
         with FileLock(record.with_suffix(".lock")):
