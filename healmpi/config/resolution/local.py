@@ -206,7 +206,8 @@ def nodes_of(draft: Draft, local: LocalFiles, fixed: int) -> int:
             f"expected false, since the topology has {fixed} node(s) whatever the files are",
         )
     if local.is_preview:
-        return given or (len(owners) if len(owners) > 1 else 0)
+        # With fewer, the usual number of nodes stands in, since most algorithms need three.
+        return given or (len(owners) if len(owners) > 2 else 0)
     there = f"{', '.join(owners[:_NAMED])}{', ...' * (len(owners) > _NAMED)}"
     if len(owners) < 2:
         how = "start a rank where each file is, with mpirun or --hosts"
