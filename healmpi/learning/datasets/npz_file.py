@@ -145,7 +145,7 @@ class Npz(UserData):
 
     name: ClassVar[str] = "npz"
     suffixes: ClassVar[tuple[str, ...]] = (".npz", ".npy")
-    endings = (".npz", NPY)
+    endings: ClassVar[Sequence[str]] = (".npz", NPY)
     images: ClassVar[bool] = True
     reads_locally: ClassVar[bool] = True
     settings: Settings
