@@ -81,6 +81,7 @@ class ArrayReader(Npz):
         others = [one for one in self._free() if one not in (column, owner, marker, *extras)]
         targets = self._target_columns(label, others, column)
         x, more, said = self._inputs(column, extras, are_images)
+        y: Any
         y, flags = self._outputs(targets, x) if targets else (x, ())
 
         left = [*self._found.left, *(one for one in others if one not in targets)]
@@ -101,7 +102,8 @@ class ArrayReader(Npz):
             is_owned = owners is not None and _PUBLIC not in owners[rows]
             keys |= {"owner": "owners"} if is_owned else {}
             pairs.append(Names(**{key: one + end for key, one in keys.items()}))
-            for key, array in {"y": y, "owner": owners, "x": x, **more}.items():
+            whole: dict[str, Any] = {"y": y, "owner": owners, "x": x, **more}
+            for key, array in whole.items():
                 if array is not None and key in keys:
                     arrays[keys[key] + end] = lazy_rows.selected(array, rows)
         self.keeps_tokens |= column == _TOKENS

@@ -49,8 +49,9 @@ def _lists_texts(kind: Any) -> bool:
 def chosen(piece: Piece, given: Sequence[object]) -> list[str]:
     """The names of the columns that options give by name or by number."""
     names = piece.table.column_names
-    found = (one if one in names else dict(enumerate(names, 1)).get(one) for one in given)  # type: ignore[call-overload]
-    return [str(name) for name in found if name]
+    known: dict[object, str] = {name: name for name in names if name}
+    known.update((at, name) for at, name in enumerate(names, 1) if name)
+    return [known[one] for one in given if one in known]
 
 
 def are_hidden(test: Piece, train: Piece, label: str) -> bool:
