@@ -145,6 +145,12 @@ class FixedRows(LazyRows, NDArrayOperatorsMixin):
     def __array__(self, dtype: Any = None, copy: Any = None) -> np.ndarray:
         return np.asarray(self[:], dtype)
 
+    def __array_ufunc__(self, ufunc: Any, method: str, *inputs: Any, **named: Any) -> Any:
+        if any(isinstance(one, LazyRows) for one in named.get("out", ())):
+            raise TypeError("these samples are read-only; change a copy, such as x[:]")
+        arrays = (one[:] if isinstance(one, FixedRows) else one for one in inputs)
+        return getattr(ufunc, method)(*arrays, **named)
+
     def __getattr__(self, name: str) -> Any:
         if name.startswith("_") or not hasattr(np.ndarray, name):
             raise AttributeError(name)

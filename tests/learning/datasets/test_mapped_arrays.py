@@ -55,6 +55,7 @@ def map_all(monkeypatch, tmp_path):
         monkeypatch.setattr(learner, "MOST_HELD_BYTES", 0)
         monkeypatch.delattr(FixedRows, "__getattr__")
         monkeypatch.delattr(FixedRows, "__array__")
+        monkeypatch.setattr(FixedRows, "__array_ufunc__", None)
 
     return begin
 
