@@ -13,7 +13,7 @@ from typing import Any, ClassVar
 
 from healmpi.learning.data import Dataset
 from healmpi.learning.datasets.arrow import arrays, flat, flower, labels
-from healmpi.learning.datasets.arrow.piece import Piece, without_index
+from healmpi.learning.datasets.arrow.piece import Piece, without_index, without_records
 from healmpi.learning.datasets.csv.dialect import TableError
 from healmpi.learning.datasets.images.decoding import image_size_option
 from healmpi.learning.datasets.npz_file import Npz
@@ -168,7 +168,7 @@ class ArrowData(TableData):
 
     def _read(self, path: Path, is_one_of_several: bool) -> Piece:
         try:
-            return without_index(self.piece(path))
+            return without_records(without_index(self.piece(path)), self.settings.drop)
         except TableError as error:
             raise TableError(f"{error}{f' (in {path.name})' * is_one_of_several}") from error
 

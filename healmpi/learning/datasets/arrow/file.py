@@ -7,10 +7,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import ClassVar
 
-from healmpi.learning.data import existing_file
+from healmpi.learning.data import Dataset, existing_file
 from healmpi.learning.datasets.arrow import folders, formats
 from healmpi.learning.datasets.arrow.base import ArrowData, ArrowSettings, Named
 from healmpi.learning.datasets.arrow.piece import Piece
+from healmpi.learning.datasets.tables.decisions import Undecided, decided
 from healmpi.plugins.finding import path_of
 from healmpi.settings import option
 
@@ -42,6 +43,14 @@ class Tables(ArrowData):
         if settings.folder:
             raise settings.refusal("folder", "expected an existing folder")
         return [("", existing_file(settings))], ()
+
+    def load(self, seed: int) -> Dataset:
+        """Load the data. If a sheet must be chosen, the refusal covers its columns too."""
+        try:
+            return super().load(seed)
+        except Undecided:
+            with self._refusing():
+                return decided(self, lambda data: ArrowData.load(data, seed))
 
     def piece(self, path: Path) -> Piece:
         settings, folder = self.settings, self._folder()

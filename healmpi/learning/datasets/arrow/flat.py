@@ -114,12 +114,16 @@ class Flat:
 
 
 def spread_of(piece: Piece, wanted: str) -> dict[str, list[str]]:
-    """For each column with lists of numbers, the names of the columns that it can become."""
+    """For each column with records or lists of numbers, the names of the columns it can become."""
     widths = zip(piece.table.column_names, map(_width, piece.table.columns), strict=True)
     found = {name: [f"{name}[{at}]" for at in range(width)] for name, width in widths if width}
     if wanted == FLAGS:
         listing = [one for one in found if lists_labels(piece.table[one], piece.classes(one))]
-        return {name: one for name, one in found.items() if name not in listing}
+        found = {name: one for name, one in found.items() if name not in listing}
+    names = dict.fromkeys(piece.table.column_names)
+    for name in names:
+        if (record := name.rpartition(".")[0]) and record not in names:
+            found.setdefault(record, []).extend(found.get(name, [name]))
     return found
 
 

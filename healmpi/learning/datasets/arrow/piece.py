@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from typing import Any, NamedTuple
 
 from healmpi.learning.datasets.csv.dialect import TableError
@@ -71,6 +71,26 @@ def without_index(piece: Piece) -> Piece:
     kept.sort(key=lambda at: names[at] not in index)
     left = ("the index of pandas",) * (len(kept) < len(names))
     return piece._replace(table=table.select(kept), left=(*piece.left, *left))
+
+
+def without_records(piece: Piece, whole: Collection[str | int]) -> Piece:
+    """A piece in which each field of a record is a column, with a name such as `size.width`.
+
+    Records with bytes, such as images, stay as they are, and so do the columns named in `whole`.
+    """
+    import pyarrow as pa
+
+    table, at = piece.table, 0
+    while at < table.num_columns:
+        name, kind = table.field(at).name, table.field(at).type
+        fields = [one.name for one in kind] if pa.types.is_struct(kind) else []
+        if not fields or "bytes" in fields or name in whole:
+            at += 1
+            continue
+        columns, table = table.column(at).flatten(), table.remove_column(at)
+        for place, (field, column) in enumerate(zip(fields, columns, strict=True), at):
+            table = table.add_column(place, f"{name}.{field}", column)
+    return piece._replace(table=table)
 
 
 def _metadata(table: Any, key: bytes) -> Any:

@@ -17,6 +17,7 @@ from healmpi.learning.datasets.arrow.piece import Piece, from_extra
 from healmpi.learning.datasets.arrow.values import column_of, text_of
 from healmpi.learning.datasets.csv.dialect import Line, TableError
 from healmpi.learning.datasets.tables.columns import is_header
+from healmpi.learning.datasets.tables.decisions import Question, Undecided
 from healmpi.learning.datasets.tables.table import Table
 from healmpi.settings import UsageError, plural
 
@@ -52,8 +53,9 @@ def read(path: Path, sheet: str | int, named: Collection[str | int]) -> Piece:
     if not rows:
         raise TableError("a table; the sheet is empty")
     usual = Counter(_filled(row) for _, row in rows[:_HEAD]).most_common(1)[0][0]
-    titles = next((at for at, (_, row) in enumerate(rows) if _filled(row) > max(1, usual / 2)), 0)
-    rows = rows[titles:]
+    titles = _titles([row for _, row in rows[:_HEAD]], usual)
+    notes = _notes(rows[titles:], usual)
+    rows = rows[titles : len(rows) - notes]
     width = max(at for _, row in rows for at, cell in enumerate(row, 1) if cell != "")
     head = [Line(number, [*map(text_of, row[:width])]) for number, row in rows[:_HEAD]]
     names = [name.strip() for name in head[0].cells]
@@ -64,8 +66,44 @@ def read(path: Path, sheet: str | int, named: Collection[str | int]) -> Piece:
         column_of([None if row[at] == "" else row[at] for _, row in rows]) for at in range(width)
     ]
     table = pa.table(columns, names if has_names else [""] * width)
-    left = (f"{plural(titles, 'row')} above the table",) if titles else ()
+    outside = (titles, "above"), (notes, "below")
+    left = tuple(f"{plural(count, 'row')} {where} the table" for count, where in outside if count)
     return Piece(table, [number for number, _ in rows], has_names, left)
+
+
+def _titles(rows: Sequence[Sequence[Any]], usual: int) -> int:
+    """The number of rows above the table. usual: how many cells most rows fill."""
+    first = next((at for at, row in enumerate(rows) if not _is_sparse(row, usual)), 0)
+    numbers = next((at for at, row in enumerate(rows) if not _has_only_texts(row)), 0)
+    # A title can be wide. Then a sparse row and a wider one follow before the first number.
+    for at in range(first + 2, numbers):
+        if _is_sparse(rows[at - 1], usual) and _filled(rows[first]) < usual <= _filled(rows[at]):
+            return at
+    return first
+
+
+def _notes(rows: Sequence[tuple[int, Sequence[Any]]], usual: int) -> int:
+    """The number of rows with notes below the table. rows: the filled ones, with their numbers.
+
+    Notes are sparse rows of texts, set apart by an empty row or standing in a column without texts.
+    """
+    end = len(rows)
+    while end and _is_sparse(rows[end - 1][1], usual) and _has_only_texts(rows[end - 1][1]):
+        end -= 1
+    if not 1 < end < len(rows):
+        return 0
+    places = {at for _, row in rows[end:] for at, cell in enumerate(row) if cell != ""}
+    columns = ({type(row[at]) for _, row in rows[1:end]} for at in places)
+    is_apart = rows[end][0] > rows[end - 1][0] + 1 or any(str not in kinds for kinds in columns)
+    return len(rows) - end if is_apart else 0
+
+
+def _is_sparse(row: Sequence[Any], usual: int) -> bool:
+    return _filled(row) <= max(1, usual / 2)
+
+
+def _has_only_texts(row: Sequence[Any]) -> bool:
+    return all(isinstance(cell, str) for cell in row)
 
 
 def _formula_without_value(path: Path, sheet: str) -> str:
@@ -104,4 +142,8 @@ def _chosen(book: Any, sheet: str | int, path: Path) -> Any:
             return filled[0] if filled else book.get_sheet_by_index(0)
     listed = ", ".join(map(repr, names))
     allowed = f"expected the name or number of one of the sheets of {path.name}: {listed}"
-    raise UsageError("data.sheet", sheet, allowed)
+    if sheet != "":
+        raise UsageError("data.sheet", sheet, allowed)
+    first = filled[0].name
+    question = Question(allowed, "", {"sheet": first}, f"the sheet {first!r}", "sheet")
+    raise Undecided(path.name, (question,))

@@ -627,7 +627,13 @@ def is_header(table: Table, names: Sequence[str]) -> bool:
     below = [Counter(cells[at].strip() for cells in body) for at in range(len(names))]
     new = all(names[at] not in below[at] for at in texts)
     if len(texts) == len(filled):
-        return new
+        # A name can also be a value of its column, as `Honorary` among kinds of membership.
+        own = [at for at in texts if names[at] not in below[at]]
+        above_numbers = (
+            names[at].casefold() not in dialect.NO_NUMBER and _are_numbers(below[at], table.decimal)
+            for at in own
+        )
+        return new or (2 * len(own) > len(texts) and any(above_numbers))
     if texts and new and any(names[at].casefold() in roles.LABEL_NAMES for at in texts):
         return True
     if _count_up(names[:-1]) and len(names) > 3 and names[-1] not in below[-1]:
@@ -657,6 +663,12 @@ def is_header(table: Table, names: Sequence[str]) -> bool:
                 "column"
             )
     return False
+
+
+def _are_numbers(cells: Iterable[str], decimal: str) -> bool:
+    """Whether there are numbers among the cells, and otherwise only gaps."""
+    there = [cell for cell in cells if cell.casefold() not in MISSING]
+    return bool(there) and all(dialect.is_number(cell, decimal) for cell in there)
 
 
 def _count_up(names: Sequence[str]) -> bool:

@@ -1,7 +1,7 @@
 """Turns all that the user must decide about a table's columns into one refusal.
 
 Each question comes with an answer. The table is read again with these answers until none is left,
-so the options at the end of the refusal are known to work.
+so the options at the end of the refusal are known to work. If a problem remains, none are given.
 """
 
 from __future__ import annotations
@@ -77,12 +77,18 @@ def decided(data: Reader, read: Callable[[Reader], Read]) -> Read:
 def _questions(error: UsageError, data: Data) -> Sequence[Question]:
     if isinstance(error, Undecided):
         return error.args[1]
+    if asked := getattr(error, "asked", ()):
+        return asked  # `decided` was called within `decided`
     if PREDICTS in str(error) and data.wanted == CLASSES:
         return [Question(_without_file(error, data), "", {"task": NUMBERS}, "numbers to predict")]
     return ()
 
 
 def _without_file(error: UsageError, data: Data) -> str:
+    if isinstance(error, Undecided):
+        return str(error).removeprefix(f"{error.args[0]}: ")
+    if error.args[0] in ("data.file", "data.folder"):
+        return str(error.args[2])
     return str(error).removeprefix(f"{data.settings.file or data.settings.folder}: ")
 
 
@@ -124,9 +130,11 @@ def _refusal(
         lines += [f"  - {one.problem} -> {one.effect}" for one in asked]
         lead = "To decide as the arrows say, add:"
     if rest:
-        lines.append(f"No option of a column mends this, so do it first: {rest}")
-    pasted = " ".join(f"--set {shlex.quote(one)}" for one in options)
-    text = "\n".join([*lines, lead, f"  {pasted}"])
-    if len(asked) == 1 and asked[0].option:
-        return data.settings.refusal(asked[0].option, text)
-    return data.settings.unusable(text)
+        answers = f"that ({asked[0].effect})" if len(asked) == 1 else "these answers"
+        lines.append(f"Even with {answers}, a problem remains: {rest}")
+    else:
+        lines += [lead, "  " + " ".join(f"--set {shlex.quote(one)}" for one in options)]
+    text, option = "\n".join(lines), asked[0].option if len(asked) == 1 else ""
+    error = data.settings.refusal(option, text) if option else data.settings.unusable(text)
+    error.asked = tuple(asked)
+    return error

@@ -63,10 +63,10 @@ def kind_of(cells: Sequence[str], decimal: str, is_kept: bool) -> Kind:
         and any(has_other_mark(one, decimal) for one in others)
     ):
         return Kind(False)  # a mistake, which is reported with its line
-    measured = sum(bool(_MEASURED.match(cell)) for cell in others)
-    if len(others) <= FEW_TEXTS or 2 * measured <= len(others):
+    measured = [*filter(_MEASURED.match, others)]
+    if len(others) <= FEW_TEXTS or 2 * len(measured) <= len(others):
         return Kind(True)
-    return Kind(True, doubt=f"has numbers with units, signs or dates, such as {others[0]!r}")
+    return Kind(True, doubt=f"has numbers with units, signs or dates, such as {measured[0]!r}")
 
 
 def _with_units(cells: Sequence[str], decimal: str, is_kept: bool) -> Kind | None:

@@ -15,6 +15,7 @@ from healmpi.learning.data import (
     numbered,
 )
 from healmpi.learning.datasets.csv import dialect
+from healmpi.learning.datasets.tables import other_label
 from healmpi.learning.datasets.tables.columns import (
     FEWEST_COUNTED,
     FEWEST_OF_A_CLASS,
@@ -160,20 +161,31 @@ def classes(samples: Samples) -> tuple[np.ndarray, tuple[str, ...]]:
         dialect.is_number(name, samples.table.decimal) and name.casefold() not in ("true", "false")
         for name in names
     ]
-    if any(numeric) and not all(numeric):
+    count, sizes = samples.spread.size(), samples.spread.sizes(codes, len(names))
+    different = np.count_nonzero(sizes)
+    are_few = not MANY_CLASSES < different > count / FEWEST_OF_A_CLASS
+    are_texts = not all(numeric) and (any(numeric) or 2 * different > count)
+    if not are_few and (are_texts or other_label.is_bookkeeping(columns.name(columns.label))):
+        problem = f"{title} was taken for the labels, but has {different} different values"
+        other_label.ask(samples, f"{problem} in {count} samples; data.label chooses the labels")
+    if any(numeric) and not all(numeric) and columns.label not in columns.kept:
         other = numeric.index(not numeric[0])
-        raise samples.settings.unusable(
+        problem = (
             f"line {texts.lines[other]}, {title}: the label {names[other]!r} is "
-            f"{'a number' if numeric[other] else 'text'}, but the first label, {names[0]!r}, is "
-            "not; correct it, or empty the cell to leave out the sample"
+            f"{'a number' if numeric[other] else 'text'}, but the first label, {names[0]!r}, is not"
         )
+        ways = "correct it, or empty the cell to leave out the sample"
+        samples.settings.require(
+            are_few and min(sizes[0], sizes[other]) >= FEWEST_OF_A_CLASS, f"{problem}; {ways}"
+        )
+        ways += f", or set {samples.settings.extended('keep', [columns.label])} if both are classes"
+        answer = {"keep": (columns.named(columns.label),)}
+        raise undecided(samples.settings, Question(problem, ways, answer, "both are classes"))
     if not all(numeric) and columns.label not in columns.kept:
         check_spelling(samples, columns.label, codes)
-    count = samples.spread.size()
-    are_few = not MANY_CLASSES < len(names) > count / FEWEST_OF_A_CLASS
     samples.settings.require(
         are_few or columns.has_known_label or not all(numeric),
-        f"{title} is used as the label column, but has {len(names)} "
+        f"{title} is used as the label column, but has {different} "
         f"different numbers in {count} samples; {PREDICTS}, set data.label to "
         f"another column, or set data.label = {columns.label + 1} to confirm this one",
     )
@@ -182,17 +194,9 @@ def classes(samples: Samples) -> tuple[np.ndarray, tuple[str, ...]]:
         return numbered(known[codes.astype(np.int64)], samples.peers, count)
     except ValueError as error:
         problem = f"{error} (the labels come from {title}; set data.label to use another column)"
-        others = [one for one in columns.features if one not in (columns.owner, columns.part)]
-        is_meant = columns.has_known_label or all(numeric) or len(names) <= MANY_CLASSES
-        if is_meant or not others:
-            raise samples.settings.refusal("file", problem) from error
-        # The last column has names or dates.
-        answer, effect = (
-            {"label": columns.named(others[-1])},
-            f"{columns.title(others[-1])} as labels",
-        )
-        question = Question(problem, "", answer, effect, "file")
-        raise undecided(samples.settings, question) from error
+        if not all(numeric):
+            other_label.ask(samples, problem, "file")
+        raise samples.settings.refusal("file", problem) from error
 
 
 def check_spelling(samples: Samples, place: int, codes: np.ndarray) -> None:

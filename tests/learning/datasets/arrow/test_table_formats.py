@@ -226,9 +226,11 @@ def test_a_list_of_texts_has_the_labels_whatever_its_name():
 
 
 def test_one_refusal_names_all_nested_columns_and_its_advice_works():
-    nested = {"meta": [{"a": 1}] * 60, "steps": [[1], [1, 2]] * 30, "odd": [[1], "x"] * 30}
+    nested = {"meta": [[{"a": 1}]] * 60, "steps": [[1], [1, 2]] * 30, "odd": [[1], "x"] * 30}
     said = refusal(file=write("t.jsonl", nested | patients()))
-    assert "meta has nested values" in said and "steps has lists of several lengths" in said
+    assert (
+        "meta has lists of nested values" in said and "steps has lists of several lengths" in said
+    )
     advice = shlex.split(said.splitlines()[-1])[1::2]
     chosen = Config.load(None, ["data.file=t.jsonl", *advice]).resolve().chosen
     assert_same(preparation.load(chosen, 1), read(file=write("t.csv", patients())))

@@ -89,8 +89,9 @@ def test_numbers_among_many_marks_stay_numbers(tmp_path):
 def test_a_fault_that_no_option_mends_is_in_the_same_refusal(tmp_path):
     rows = table("who,a,label", [f"Ann {word(n)}" for n in range(ROWS)], [1.5, 2], "x", rows=ROWS)
     (tmp_path / "set.csv").write_text(rows)
-    with pytest.raises(UsageError, match=r"(?s)column 1 \(who\).*at least two classes.*data\.drop"):
+    with pytest.raises(UsageError, match=r"(?s)column 1 \(who\).*data\.drop.*two classes") as error:
         read(f"data.file={tmp_path / 'set.csv'}")
+    assert "--set" not in str(error.value)  # options that are known to fail are not offered
 
 
 @pytest.mark.slow
