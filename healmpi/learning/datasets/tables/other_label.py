@@ -41,9 +41,9 @@ def ask(samples: Samples, problem: str, option: str = "") -> None:
         if are_classes or are_numbers:
             found.append((2 * filled > total, not are_numbers, roles.like_label(name), place))
     if found:
-        _, are_classes, _, place = max(found)
-        answer = {"label": columns.named(place)} | ({} if are_classes else {"task": NUMBERS})
-        effect = f"{columns.title(place)} as {'labels' if are_classes else 'numbers to predict'}"
+        _, has_classes, _, place = max(found)
+        answer = {"label": columns.named(place)} | ({} if has_classes else {"task": NUMBERS})
+        effect = f"{columns.title(place)} as {'labels' if has_classes else 'numbers to predict'}"
         raise undecided(samples.settings, Question(problem, "", answer, effect, option))
 
 
