@@ -11,6 +11,7 @@ from healmpi.learning.data import Dataset, existing_file
 from healmpi.learning.datasets.arrow import folders, formats
 from healmpi.learning.datasets.arrow.base import ArrowData, ArrowSettings, Named
 from healmpi.learning.datasets.arrow.piece import Piece
+from healmpi.learning.datasets.tables.columns import listed
 from healmpi.learning.datasets.tables.decisions import Undecided, decided
 from healmpi.plugins.finding import path_of
 from healmpi.settings import option
@@ -54,8 +55,8 @@ class Tables(ArrowData):
 
     def piece(self, path: Path) -> Piece:
         settings, folder = self.settings, self._folder()
-        label = settings.label if isinstance(settings.label, tuple) else (settings.label,)
-        piece = formats.read(path, settings.sheet, [*label, *settings.drop, *settings.keep])
+        named = *listed(settings.label), *settings.drop, *settings.keep
+        piece = formats.read(path, settings.sheet, named, settings.decimal)
         is_inside = folder is not None and folder in path.parents
         return folders.with_keys(piece, path.relative_to(folder or "")) if is_inside else piece
 

@@ -8,15 +8,15 @@ from __future__ import annotations
 
 import functools
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 import numpy as np
 
 from healmpi.learning.datasets.arrow import values
 from healmpi.learning.datasets.arrow.piece import Piece
-from healmpi.learning.datasets.csv.dialect import Line, TableError
-from healmpi.learning.datasets.tables.columns import CsvSettings
+from healmpi.learning.datasets.csv.dialect import Line, TableError, mark_in
+from healmpi.learning.datasets.tables.columns import CsvSettings, listed
 from healmpi.learning.datasets.tables.decisions import Question, undecided
 from healmpi.learning.datasets.tables.table import Block, Coded, Request, Table
 from healmpi.learning.targets import FLAGS, TOKENS
@@ -38,8 +38,8 @@ class Flat:
         """Raises Undecided if columns have nested values."""
         self.names: list[str] = []
         self._piece, self._columns = piece, list[Cells]()
-        labels = settings.label if isinstance(settings.label, tuple) else (settings.label,)
-        nested = {}
+        labels = listed(settings.label)
+        self._dropped, self._wanted, nested = {*settings.drop}, wanted, {}
         for name, column in zip(piece.table.column_names, piece.table.columns, strict=True):
             is_label = not {name or None, len(self.names) + 1}.isdisjoint(labels)
             classes = piece.classes(name)
@@ -63,18 +63,30 @@ class Flat:
             raise undecided(settings, *(_question(settings, *one) for one in nested.items()))
 
     def table(self, decimal: str) -> Table:
-        """The table. decimal: the decimal mark of numbers in texts, or ''."""
+        """The table. decimal: the decimal mark of numbers in texts; '': detect it."""
         piece = self._piece
         most = max(20, min(_HEAD_ROWS - piece.has_names, _HEAD_CELLS // max(1, len(self.names))))
         count, columns = min(most, len(piece.table)), []
-        for read in self._columns:
-            found = read(0, count)
-            mark = "." if isinstance(found, Coded) else decimal or "."
+        first = [read(0, count) for read in self._columns]
+        decimal = decimal or self._mark(first)
+        for found in first:
+            mark = "." if isinstance(found, Coded) else decimal
             columns.append([text.replace(".", mark) for text in values.texts(found)])
         head = [Line(self._rows[0] - 1 if count else 0, self.names)] * piece.has_names
         head += map(Line, self._rows, map(list, zip(*columns, strict=True)))
         head = head if self.names else []
-        return Table(tuple(head), self._blocks, decimal or ".", has_names=piece.has_names)
+        return Table(tuple(head), self._blocks, decimal, has_names=piece.has_names)
+
+    def _mark(self, columns: Sequence[np.ndarray | Coded]) -> str:
+        """The decimal mark in the texts of the columns that are used. Raises DoubtfulNumbers."""
+        if self._wanted == FLAGS:
+            return "."  # 1,2 may list labels
+        return mark_in(
+            cell
+            for number, (name, column) in enumerate(zip(self.names, columns, strict=True), 1)
+            if isinstance(column, Coded) and self._dropped.isdisjoint({name, number})
+            for cell in values.texts(column)
+        )
 
     @property
     def _rows(self) -> Any:

@@ -22,10 +22,12 @@ ENDINGS = (*BINARY, *LINES, *WORKBOOKS)
 _WORKBOOK_MARKS = b"PK\x03\x04", b"\xd0\xcf\x11\xe0"
 
 
-def read(path: Path, sheet: str | int = "", named: Collection[str | int] = ()) -> Piece:
+def read(
+    path: Path, sheet: str | int = "", named: Collection[str | int] = (), decimal: str = ""
+) -> Piece:
     """The table in a file. Raises TableError and UsageError.
 
-    - sheet, named: see `workbooks.read`
+    - sheet, named, decimal: see `workbooks.read`
     """
     with from_extra():
         import pyarrow as pa
@@ -34,7 +36,7 @@ def read(path: Path, sheet: str | int = "", named: Collection[str | int] = ()) -
         with path.open("rb") as file:
             begin = file.read(64)
         if begin.startswith(_WORKBOOK_MARKS):
-            return workbooks.read(path, sheet, named)
+            return workbooks.read(path, sheet, named, decimal)
         if sheet != "":
             raise UsageError("data.sheet", sheet, f"expected '', since {path.name} is no workbook")
         if begin.startswith(b"PAR1"):

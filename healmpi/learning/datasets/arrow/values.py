@@ -118,10 +118,12 @@ def text_of(value: Any) -> str:
     return "" if value is None else str(value)
 
 
-def column_of(values: Sequence[Any]) -> Any:
+def column_of(values: Sequence[Any], decimal: str = ".") -> Any:
     """The array of values of Python. If their types differ, they become texts.
 
     Nested values of differing types become bytes, which are refused unless they are dropped.
+
+    - decimal: the decimal mark of numbers that become texts
     """
     import pyarrow as pa
 
@@ -134,7 +136,10 @@ def column_of(values: Sequence[Any]) -> Any:
             pass
     if kinds & {list, dict}:
         return pa.array([json.dumps(one, default=str).encode() for one in values])
-    return pa.array([*map(text_of, values)])
+    marks = (decimal if isinstance(one, float) else "." for one in values)
+    return pa.array(
+        [text_of(one).replace(".", mark) for one, mark in zip(values, marks, strict=True)]
+    )
 
 
 def lengths(column: Any) -> np.ndarray:

@@ -15,7 +15,7 @@ from xml.etree import ElementTree
 
 from healmpi.learning.datasets.arrow.piece import Piece, from_extra
 from healmpi.learning.datasets.arrow.values import column_of, text_of
-from healmpi.learning.datasets.csv.dialect import Line, TableError
+from healmpi.learning.datasets.csv.dialect import Line, TableError, sure_marks
 from healmpi.learning.datasets.tables.columns import is_header
 from healmpi.learning.datasets.tables.decisions import Question, Undecided
 from healmpi.learning.datasets.tables.table import Table
@@ -29,11 +29,12 @@ _NO_VALUE = re.compile(
 """A cell with a formula and no value. The value of the type str can be the empty text."""
 
 
-def read(path: Path, sheet: str | int, named: Collection[str | int]) -> Piece:
+def read(path: Path, sheet: str | int, named: Collection[str | int], decimal: str) -> Piece:
     """The table on a sheet, with the sheet's numbers of rows and columns.
 
     - sheet: the value of `data.sheet`
     - named: the columns that options name
+    - decimal: the decimal mark of numbers that were typed as texts; '': detect it
 
     Raises TableError and UsageError.
     """
@@ -62,8 +63,12 @@ def read(path: Path, sheet: str | int, named: Collection[str | int]) -> Piece:
     is_named = not {*named}.isdisjoint({*names} - {""})
     has_names = is_named or is_header(Table(tuple(head), lambda request: iter(())), names)
     rows = rows[has_names:]
+    if not decimal:
+        texts = (cell for _, row in rows[:_HEAD] for cell in row if isinstance(cell, str))
+        decimal = "," if sure_marks(texts) == {","} else "."
     columns = [
-        column_of([None if row[at] == "" else row[at] for _, row in rows]) for at in range(width)
+        column_of([None if row[at] == "" else row[at] for _, row in rows], decimal)
+        for at in range(width)
     ]
     table = pa.table(columns, names if has_names else [""] * width)
     outside = (titles, "above"), (notes, "below")

@@ -291,7 +291,6 @@ def split(
     """
     if separator == " ":
         text = (line.replace("\t", " ").strip() for line in text)
-    csv.field_size_limit(max(csv.field_size_limit(), LONGEST_LINE))  # a cell can be a document
     reader = csv.reader(
         text, delimiter=separator, skipinitialspace=separator != "\t", strict=strict
     )
@@ -300,6 +299,8 @@ def split(
         if 0 < until <= before:
             yield Line(before, [])
             return
+        # A cell can be a document. The limit is that of the whole process, so it is restored.
+        limit = csv.field_size_limit(LONGEST_LINE)
         try:
             cells = next(reader)
         except StopIteration:
@@ -309,6 +310,8 @@ def split(
             raise TableError(
                 f"columns separated by {name} in line {before + 1} ({error})"
             ) from error
+        finally:
+            csv.field_size_limit(limit)
         # Excel can write the separator into the first line, as in "sep=;". It also writes
         # separators where cells have been cleared.
         if any(map(str.strip, cells)) and not (before == 0 and cells[0].startswith("sep=")):
@@ -436,7 +439,7 @@ def _decimal(head: Sequence[Line], separator: str, dropped: set[int]) -> str:
     marks, doubtful = _marks(cell for line in head for cell in line.cells)
     if len(marks) > 1 and dropped:
         used = (cell for line in head for at, cell in enumerate(line.cells) if at not in dropped)
-        marks = _marks(used)[0] or marks
+        marks = sure_marks(used) or marks
     if len(marks) == 1:
         return marks.pop()
     if not marks and ("," in doubtful or ("." in doubtful and separator == ";")):
@@ -445,6 +448,16 @@ def _decimal(head: Sequence[Line], separator: str, dropped: set[int]) -> str:
             f"{cell!r} can mean {re.sub('[.,]', '', cell)} or {cell.replace(',', '.')}"
         )
     return "." if marks or doubtful else ""
+
+
+def mark_in(cells: Iterable[str]) -> str:
+    """The decimal mark of the texts in a table with types: ',' or '.'. Raises DoubtfulNumbers."""
+    return _decimal([Line(0, [*cells])], "", set()) or "."
+
+
+def sure_marks(cells: Iterable[str]) -> set[str]:
+    """The decimal marks that cells surely have."""
+    return _marks(cells)[0]
 
 
 def _marks(cells: Iterable[str]) -> tuple[set[str], dict[str, str]]:

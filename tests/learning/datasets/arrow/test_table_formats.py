@@ -269,6 +269,24 @@ def test_titles_above_a_sheet_are_left_out_and_error_cells_are_gaps():
     assert "2 rows above the table" in data.source
 
 
+@pytest.mark.parametrize("every", [1, 7])
+@pytest.mark.parametrize("options", [{}, {"decimal": ","}])
+def test_texts_with_decimal_commas_in_a_sheet_are_numbers_also_among_numbers(every, options):
+    columns = patients() | {"heat": [36.5, 38.25, 37.0] * 20, "more": [1.5, "k.A.", 0.5] * 20}
+    typed = [
+        one if at % every else str(one).replace(".", ",") for at, one in enumerate(columns["heat"])
+    ]
+    rows = zip(*(columns | {"heat": typed}).values(), strict=True)
+    data = read(file=workbook("t.xlsx", data=[[*columns], *rows]), **options)
+    assert_same(data, read(file=write("t.csv", columns)))
+
+
+def test_texts_whose_comma_may_separate_thousands_need_a_decision():
+    columns = patients() | {"price": ["1,250", "2,375", "3,125"] * 20}
+    assert "'1,250' can mean 1250 or 1.250" in refusal(file=write("t.parquet", columns))
+    assert read(file="t.parquet", decimal=",").train_x[:, -1].max() == 3.125
+
+
 def test_a_sheet_needs_no_header():
     rows = [*zip(*patients().values(), strict=True)]
     assert sum(read(file=workbook("t.xlsx", data=rows)).sizes) == 60
