@@ -54,14 +54,14 @@ def _blocks(
                 yield block
             else:
                 own = io.StringIO(part, newline="").readlines()
-                more = itertools.chain(
-                    own, dialect.lines_of(text)
-                )  # a quoted cell can go on beyond the part
+                # A quoted cell can go on beyond the part.
+                more = itertools.chain(own, dialect.lines_of(text))
                 lines = list(dialect.split(more, separator, before, until=before + len(own)))
                 before = lines.pop().number
-                lines = [line for line in lines if not dialect.is_comment(line, request.width)]
                 if lines:
-                    yield _by_python(lines, decimal, request, odd)
+                    kept = [line for line in lines if not dialect.is_comment(line, request.width)]
+                    block = _by_python(kept, decimal, request, odd)
+                    yield block._replace(comments=len(lines) - len(kept))
             part = ""
 
 
@@ -89,6 +89,8 @@ def _by_library(
 
 def _by_python(lines: Sequence[Line], decimal: str, request: Request, odd: set[int]) -> Block:
     """The block of lines that Python has split. Adds to `odd`. Raises OtherWidth."""
+    if not lines:
+        return Block.of(request, [], lambda place: np.empty(0))
     rows, width = [line.cells for line in lines], request.width
     if set(map(len, rows)) != {width}:
         for line in lines:

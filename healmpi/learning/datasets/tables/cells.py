@@ -93,6 +93,7 @@ class CellReader:
     - wanted: the kind of targets, one of `targets.KINDS`
     - doubts: after `read`, `kinds.Kind.doubt` by column
     - questions: after `read`, those about cells that are no numbers
+    - comments: after `read`, the sum of `Block.comments` by file
     """
 
     def __init__(
@@ -102,6 +103,7 @@ class CellReader:
         several = wanted == FLAGS and len(columns.labels) > 1
         self.numbers = columns.labels if wanted == NUMBERS or several else []
         self.doubts, self.questions = dict[int, str](), list[Question]()
+        self.comments = Counter[str]()
         self._slips: dict[int, dict[str, int | str]] = {}
 
     def read(
@@ -195,6 +197,7 @@ class CellReader:
         runs = _runs([index[place] for place in numbers])
         values, count = np.empty((0, len(places))), 0
         for block in self.table.blocks(request):
+            self.comments[block.file] += block.comments
             rows = slice(count, count := count + len(block.lines))
             if count > len(values):
                 # Resize in place: the system then moves memory pages instead of copying them.

@@ -14,10 +14,7 @@ import numpy as np
 
 from healmpi.learning import uncorrected_data
 from healmpi.learning.census import Sites
-from healmpi.learning.data import (
-    Dataset,
-    split,
-)
+from healmpi.learning.data import Dataset, split
 from healmpi.learning.datasets.sentences import encoding
 from healmpi.learning.datasets.tables import (
     description,
@@ -72,6 +69,7 @@ def dataset_of(samples: Samples, name: str, seed: int, sites: Sites | None) -> D
     # Remove columns before samples, so that an empty column does not remove all samples.
     columns, useless = samples.columns, selection.useless(samples)
     left = [*columns.left, *found.left, *(f"{samples.title(at)} {useless[at]}" for at in useless)]
+    left += [plural(samples.comments, "comment line")] if samples.comments else []
     taken = [at for at in range(len(columns.features)) if at not in useless]
     used = np.full(len(samples.values), True)
     if columns.sentences:

@@ -32,6 +32,7 @@ class Samples:
     - texts, units, marks: as `CellReader.read` returns them
     - times: the columns whose values are times (dates.py), with their order of day and month
     - sentences: the cells of `columns.sentences`, in all lines
+    - comments: the number of lines that were skipped as comments, on all ranks
     - spread: the file of each sample; it counts the samples of all ranks
     """
 
@@ -51,6 +52,7 @@ class Samples:
         self.values, self.texts, self.units, self.marks = reader.read(heads)
         self.rows = joined.rows if any(joined.rows) else [len(self.values)]
         self.spread = Spread(self.peers, joined.found, self.rows)
+        self.comments = sum(self.peers.merged("numbers of samples", reader.comments).values())
         count = self.spread.size()
         there = plural(count, "sample")
         self.settings.require(count > 1, f"the file has {there}; at least 2 are needed")

@@ -55,7 +55,7 @@ class Request(NamedTuple):
 
 
 class Block(NamedTuple):
-    """Consecutive samples of a table, at least one.
+    """Consecutive samples of a table. There is at least one, unless it has comments.
 
     - lines: the number of each sample's line
     - numbers: float64 [rows, len(request.numbers)], at most LARGEST in size; NaN: empty cell
@@ -63,12 +63,14 @@ class Block(NamedTuple):
       not have as such numbers; the reader then converts or refuses the texts, and ignores this
       column of `numbers`
     - file: the name of the file, if the table spans several
+    - comments: the number of lines among the samples that were skipped as comments
     """
 
     lines: Sequence[int]
     numbers: np.ndarray
     texts: Mapping[int, Coded]
     file: str = ""
+    comments: int = 0
 
     @classmethod
     def of(

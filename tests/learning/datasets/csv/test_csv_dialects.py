@@ -8,12 +8,13 @@ import io
 import lzma
 import random
 import zipfile
+from csv import field_size_limit
 
 import pytest
 from csv_variants import rows_of
 from data_files import csv
 
-from healmpi.learning.datasets.csv import dialect
+from healmpi.learning.datasets.csv import blocks, dialect
 from healmpi.learning.datasets.csv.file import Csv
 from healmpi.settings import UsageError
 
@@ -75,17 +76,29 @@ def test_a_dropped_column_does_not_decide_the_decimal_mark(tmp_path, dropped):
     assert rows_of(csv(tmp_path, text, drop=(dropped,)).load(1)) == ROWS
 
 
-def test_comments_within_and_below_a_table_are_skipped(tmp_path):
+def test_comments_within_and_below_a_table_are_skipped_and_counted(tmp_path):
     text = TEXT.replace("1.5", "# again, later\n1.5") + "%\n% the end\n"
-    assert rows_of(csv(tmp_path, text).load(1)) == ROWS
+    found = csv(tmp_path, text).load(1)
+    assert rows_of(found) == ROWS and found.source.endswith("left out: 3 comment lines")
     with pytest.raises(UsageError, match="line 5 has 2 columns"):
         csv(tmp_path, TEXT + "#7,1\n").load(1)
 
 
-def test_a_cell_can_be_a_long_document(tmp_path):
+@pytest.mark.parametrize("column", ["", "word"])
+def test_a_block_can_have_nothing_but_comments(tmp_path, monkeypatch, column):
+    for name in ("_CHARACTERS", "_MOST_CHARACTERS"):
+        monkeypatch.setattr(blocks, name, 20)
+    table = "word,size,label\n" + "red,5 kg,0\nblue,7 kg,1\n" * 5 + "# the end\n" * 9
+    (path := tmp_path / "set.csv").write_text(table)
+    found = Csv(Csv.Settings(file=str(path), text=column)).load(1)
+    assert sum(found.sizes) == 10 and "9 comment lines" in found.source
+
+
+def test_a_cell_can_be_a_long_document_and_the_limit_of_the_process_stays(tmp_path):
     (path := tmp_path / "set.csv").write_text(f'a,b\n"{"word " * 50_000}",1\n')
     with dialect.opened(path) as table:
         assert [len(line.cells[0]) for line in table.lines] == [1, 250_000]
+    assert field_size_limit() < 250_000
 
 
 @pytest.mark.parametrize("ending", PACKERS)
