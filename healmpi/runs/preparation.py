@@ -209,10 +209,16 @@ def say_data(prepared: Prepared) -> None:
     if data != _printed:
         say(f"data: {data}")
         if prepared.learner is not None:
-            read = prepared.learner.dataset
-            for text in (*read.notes, *local_data.notes(prepared.config, read)):
-                note(text)
+            _note_data(prepared.config, prepared.learner.dataset)
     _printed = data
+
+
+def _note_data(config: Config, data: Dataset) -> None:
+    for text in (*data.notes, *local_data.notes(config, data)):
+        note(text)
+    if config.model.pretrained and not config.chosen.data.pretrained:
+        how = "set model.name = 'huggingface' to train it on texts or tokens"
+        note(f"model.pretrained is not used, since the model is {config.model.name!r}; {how}")
 
 
 SURVIVES = (5, 0, 11)
@@ -304,7 +310,7 @@ def _load_all(
     targets = (census.train, census.test) if census else (data.train_y, data.test_y)
     for array in (*targets, data.mean, data.std):
         for block in lazy_rows.by_blocks(np.ascontiguousarray, array) if array.ndim else [array]:
-            mark = zlib.crc32(block, mark)
+            mark = zlib.crc32(block.data, mark)
     with lack_of_memory.of_samples(chosen.data):
         learner.keep_share()
     sources = {f"samples{DIGEST}": data.digest} if data.digest else {}
@@ -563,8 +569,7 @@ def data_summary(config: Config, ranks: Ranks | None = None) -> str:
     _check_vocabulary(config, data, parts)
     dry_run.check_weights(config, data)
     if ranks is None or ranks.rank == 0:
-        for text in (*data.notes, *local_data.notes(config, data)):
-            note(text)
+        _note_data(config, data)
     return data.summary()
 
 

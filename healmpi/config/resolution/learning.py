@@ -1,6 +1,6 @@
 """Resolves what is learnt: data set, task, model, partition and learner.
 
-The objects are created, but no file with samples or weights is opened.
+The objects are created, but no samples or weights are loaded.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from healmpi.learning.data import Data, located
 from healmpi.learning.datasets import from_factory
 from healmpi.learning.datasets.arrow.base import ArrowSettings
 from healmpi.learning.datasets.arrow.custom import CustomTable
+from healmpi.learning.datasets.csv.file import Csv
 from healmpi.learning.datasets.in_python import InPython
 from healmpi.learning.datasets.leaf import Leaf
 from healmpi.learning.datasets.npz_file import Npz
@@ -114,7 +115,10 @@ def _usual_model(draft: Draft, data: Data, task: Task) -> str:
     if not isinstance(data, (TableData, CustomTable, Leaf)):
         return data.model
     if draft.sections["model"].pretrained:
-        return HuggingFace.name
+        # Configurations with numbers in these formats have always run without the pretrained model.
+        is_open = draft.local is None and task.targets != TOKENS
+        is_ignored = is_open and isinstance(data, (Csv, Leaf)) and data.lacks_sentences()
+        return data.model if is_ignored else HuggingFace.name
     return Gpt.name if task.targets == TOKENS and data.model == Data.model else data.model
 
 

@@ -67,6 +67,13 @@ class Leaf(UserData):
     def tokenizer_files(self) -> tuple[Path, ...]:
         return encoding.tokenizer_files(self)
 
+    def lacks_sentences(self) -> bool:
+        """Whether the first file shows that the samples are no sentences."""
+        try:
+            return not any(_sentences(x) for _, x, _ in self._users(self.found().files[0].path))
+        except UsageError:
+            return False  # `load` reports it
+
     def load(self, seed: int) -> Dataset:
         """Load the samples of all users: float32, tokens or pixels."""
         found = self.found()
@@ -98,13 +105,12 @@ class Leaf(UserData):
             how = self.settings.test_fraction, seed, labels, source, owners, names, test, extras
             return split(self.name, rows, y, len(labels), *how)
 
-        strings = x[:, 0].tolist() if x.dtype == object else []
-        are_images = all(Path(one).suffix.lower() in decoding.ENDINGS for one in strings)
-        if not are_images:
-            return encoding.dataset_of_texts(self, [strings], parted)
+        if sentences := _sentences(x):
+            return encoding.dataset_of_texts(self, [sentences], parted)
         refuse_unused(self.settings, ", since the samples are no sentences")
-        if not strings:
+        if x.dtype != object:
             return parted(x)
+        strings = x[:, 0].tolist()
         paths = self._photos(found.files[0].path, strings)
         size = self.settings.image_size
         pixels, said = decoding.pixels(paths, strings.__getitem__, size, self.refused)
@@ -198,6 +204,12 @@ def _strings(samples: list[Any]) -> list[str]:
         one[_TWEET] if isinstance(one, list) and len(one) in _FIELDS else one for one in samples
     ]
     return found if all(isinstance(one, str) for one in found) else []
+
+
+def _sentences(x: np.ndarray) -> list[str]:
+    """The texts among samples; none if they are numbers, or names of image files."""
+    strings = x[:, 0].tolist() if x.dtype == object else []
+    return [] if all(Path(one).suffix.lower() in decoding.ENDINGS for one in strings) else strings
 
 
 def _array(values: list[Any]) -> np.ndarray:

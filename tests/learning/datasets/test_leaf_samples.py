@@ -64,3 +64,10 @@ def test_the_images_of_celeba_are_read_from_where_the_refusal_says(tmp_path):
     (tmp_path / "raw").mkdir()
     folder.rename(tmp_path / "raw" / "img_align_celeba")  # where LEAF's scripts put them
     assert read(file, users, "data.image_size=[4]").input_shape == (3, 4, 4)
+
+
+@pytest.mark.parametrize(("x", "model"), [([1, 2], "mlp"), ("so glad", "huggingface")])
+def test_a_pretrained_model_is_chosen_only_for_sentences(tmp_path, x, model):
+    read(file := tmp_path / "a.json", {"ann": ([x] * 4, [0, 1] * 2)})
+    config = Config.load(None, [f"data.file={file}", "model.pretrained=a/b"])
+    assert config.resolve().model.name == model

@@ -10,8 +10,10 @@ from typing import ClassVar
 
 from healmpi.learning.datasets.csv import packed
 from healmpi.learning.datasets.csv.blocks import table_of
+from healmpi.learning.datasets.csv.dialect import TableError
 from healmpi.learning.datasets.tables.columns import SEPARATOR_NAMES
 from healmpi.learning.datasets.tables.file import TableData
+from healmpi.learning.datasets.tables.sentence_columns import columns_of
 from healmpi.learning.datasets.tables.table import Table
 from healmpi.settings import UsageError
 
@@ -28,6 +30,13 @@ class Csv(TableData):
     def table(self, path: Path, decimal: str) -> Table:
         separator = SEPARATOR_NAMES.get(self.settings.separator, self.settings.separator)
         return table_of(path, decimal, separator, self.settings.drop)
+
+    def lacks_sentences(self) -> bool:
+        """Whether the first lines show that a model for numbers would learn from no sentences."""
+        try:
+            return self.settings.text == "" and not columns_of(self, self._opened()[0]).sentences
+        except (UsageError, TableError):
+            return False  # `load` reports it
 
     def samples(self) -> int:
         """Estimate the number of lines from the first ones.

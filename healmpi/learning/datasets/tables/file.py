@@ -8,7 +8,7 @@ from typing import ClassVar
 from healmpi.learning.data import Dataset
 from healmpi.learning.datasets.csv.dialect import DoubtfulNumbers, TableError
 from healmpi.learning.datasets.sentences import encoding
-from healmpi.learning.datasets.tables.columns import CsvSettings
+from healmpi.learning.datasets.tables.columns import CsvSettings, listed
 from healmpi.learning.datasets.tables.decisions import Question, decided, undecided
 from healmpi.learning.datasets.tables.joined import JoinedTables
 from healmpi.learning.datasets.tables.reader import dataset_of
@@ -48,16 +48,10 @@ class TableData(UserData):
             return self._read(seed)
 
     def _read(self, seed: int) -> Dataset:
-        found, settings = self.files_to_read(), self.settings
-        labels = settings.label if isinstance(settings.label, tuple) else (settings.label,)
-        named = *labels, *settings.drop, *settings.keep, *settings.categories, *settings.dates
-        joined = JoinedTables(found, self.table, self.peers, named)
         try:
-            if settings.folder or found.files[1:]:
-                table = joined.table(settings.decimal)
-            else:
-                table = self.table(found.files[0].path, settings.decimal)
-            return dataset_of(Samples(self, table, joined), self.name, seed, self.sites(found))
+            table, joined = self._opened()
+            samples = Samples(self, table, joined)
+            return dataset_of(samples, self.name, seed, self.sites(joined.found))
         except DoubtfulNumbers as error:
             problem = f"the decimal mark is ambiguous: {error}"
             # Where semicolons separate the columns, 1.234 is mostly a thousand, too.
@@ -67,3 +61,13 @@ class TableData(UserData):
             raise undecided(self.settings, question) from error
         except TableError as error:
             raise self.refused(f"expected {error}") from error
+
+    def _opened(self) -> tuple[Table, JoinedTables]:
+        """The table of all files, and its files. Raises TableError and UsageError."""
+        found, settings = self.files_to_read(), self.settings
+        labels = listed(settings.label)
+        named = *labels, *settings.drop, *settings.keep, *settings.categories, *settings.dates
+        joined = JoinedTables(found, self.table, self.peers, named)
+        if settings.folder or found.files[1:]:
+            return joined.table(settings.decimal), joined
+        return self.table(found.files[0].path, settings.decimal), joined

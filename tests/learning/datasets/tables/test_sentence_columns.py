@@ -13,7 +13,7 @@ import simulate
 
 from healmpi.config.configuration import Config
 from healmpi.learning.data import Dataset
-from healmpi.runs.preparation import load
+from healmpi.runs.preparation import data_summary, load
 from healmpi.settings import UsageError
 
 MOODS = (["dull", "flat", "slow", "weak"], ["fine", "warm", "fresh", "great"])
@@ -161,10 +161,25 @@ def test_documents_are_cut_into_samples_and_each_lies_in_one_part(kind):
         (["data.text=[1, 2, 3]"], "data.text.*one column, or two"),
         (["data.text=text", "data.label=text"], "data.text.*cannot also be"),
         (['data.drop=["text"]', "data.context=9"], "data.context.*no column of texts"),
-        (['data.drop=["text"]', "model.pretrained=a/b"], "data.text.*no column of sentences"),
+        (
+            ['data.drop=["text"]', "model.pretrained=a/b", "model.name=huggingface"],
+            "data.text.*no column of sentences",
+        ),
     ],
 )
 def test_options_that_do_not_fit_are_refused(options, reason):
     write(length=[90, 95, 120] * 20, text=reviews(60), label=[0, 1] * 30)
     with pytest.raises(UsageError, match=reason):
         read(*options)
+
+
+def test_a_pretrained_model_is_chosen_only_for_texts_and_a_note_says_if_it_is_not(capsys):
+    def resolved(*options: str) -> Config:
+        return Config.load(None, ["data.file=set.csv", "model.pretrained=a/b", *options]).resolve()
+
+    write(length=[90, 95, 120] * 20, text=reviews(60), label=[0, 1] * 30)
+    assert resolved("data.text=text").model.name == "huggingface"
+    assert resolved('data.drop=["length"]').model.name == "huggingface"
+    numbers = resolved('data.drop=["text"]')
+    assert "60 samples of 1 feature" in data_summary(numbers)
+    assert "model.pretrained is not used, since the model is 'mlp'" in capsys.readouterr().err
