@@ -348,12 +348,11 @@ class Dataset:
         x = self.train_x
         if self.train_gaps is not None:
             x = np.where(self.train_gaps, np.float32("nan"), x[:])
-        samples = x, self.train_y, self.classes
         seed = streams.whole(seed, "validation")
         owners, more = (self.owners, self.owner_names), (self.train_extras, self.letters)
-        how = fraction, seed, self.labels, "", *owners, None, *more
+        how = self.classes, fraction, seed, self.labels, "", *owners, None, *more
         with self.peers.together():
-            found = split(self.name, *samples, *how, self.sites, measures=False)
+            found = split(self.name, x, self.train_y, *how, self.sites, measures=False)
             if self.train_gaps is not None:
                 found = found.with_gaps_filled()
         what = (

@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import ClassVar
+from typing import Any, ClassVar
 
 import numpy as np
 from numpy.lib.stride_tricks import sliding_window_view
@@ -231,7 +231,7 @@ def _type_of(begin: bytes) -> str:
     return "uint32" if high < _HIGH_HALF and low > 256 * high else "uint16"
 
 
-def _inputs_and_targets(parts: list[np.ndarray], is_large: bool) -> tuple[Samples, Samples]:
+def _inputs_and_targets(parts: list[np.ndarray], is_large: bool) -> tuple[Samples, Any]:
     """Both as int64 [samples, context]. parts: [samples, context + 1] each."""
     rows = lazy_rows.joined([*map(lazy_rows.fixed, parts)]) if is_large else np.concatenate(parts)
     return (

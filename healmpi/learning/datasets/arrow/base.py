@@ -149,12 +149,12 @@ class ArrowData(TableData):
 
         Test files without labels are left out.
         """
-        source, notes, pieces = copy.copy(self), [], dict[Path, Piece]()
+        source, notes, pieces = copy.copy(self), list[str](), dict[Path, Piece]()
         while True:
             found = source.files_to_read()
             for one in found.files:
                 if one.is_here and one.path not in pieces:
-                    pieces[one.path] = self._read(one.path, len(found.files) > 1)
+                    pieces[one.path] = self._tidied(one.path, len(found.files) > 1)
             tests = [one.path for one in found.files if one.is_test and not one.is_public]
             if self.of_all_ranks or not tests:
                 return found, pieces, notes
@@ -166,7 +166,7 @@ class ArrowData(TableData):
             names = sorted({name for name, path in self.named()[0] if path in tests})
             notes.append(f"{' and '.join(names)} is left out, since it has no labels")
 
-    def _read(self, path: Path, is_one_of_several: bool) -> Piece:
+    def _tidied(self, path: Path, is_one_of_several: bool) -> Piece:
         try:
             return without_records(without_index(self.piece(path)), self.settings.drop)
         except TableError as error:
@@ -218,7 +218,7 @@ class ArrowData(TableData):
             settings = replace(settings, drop=(*settings.drop, owner_column))
         left = self.peers.union("description", (one for it in pieces.values() for one in it.left))
         found = _with_public_test(found._replace(left=(*found.left, *left)))
-        known = {}
+        known: dict[int, tuple[str, list[str], str, dict[str, list[str]]]] = {}
         for at, one in enumerate(found.files):
             if one.is_here and not known:
                 known[at] = self._known(pieces[one.path], settings)

@@ -54,7 +54,7 @@ def _content(path: Path, size: int = -1) -> bytes:
 
 def _records(content: bytes) -> list[dict[str, Any]]:
     is_list = re.match(rb"\s*\[\s*[{\]]", content)
-    records = []
+    records: list[dict[str, Any]] = []
     for number, line in enumerate([content] if is_list else content.split(b"\n")):
         try:
             found = json.loads(line.decode()) if line.strip() else {}

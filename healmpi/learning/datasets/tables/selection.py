@@ -216,7 +216,7 @@ def whole(samples: Samples, taken: Sequence[int]) -> np.ndarray:
     if samples.wanted == CLASSES and left > 1:
         label, count = samples.values[:, -1], len(samples.texts[samples.columns.label].names)
         before, after = (spread.sizes(one, count) for one in (label, np.where(whole, label, -1)))
-        is_one_left = np.count_nonzero(before) > 1 == np.count_nonzero(after)
+        is_one_left = len(np.flatnonzero(before)) > 1 == len(np.flatnonzero(after))
     are_few = 2 * left < total
     if (are_few or is_one_left) and holes.any():
         most, *others = np.argsort(-holes, kind="stable")[:_SHOWN].tolist()
