@@ -227,8 +227,9 @@ def folder_option() -> Any:
     """The option `data.folder`: a folder with all files."""
     return option(
         "",
-        "Folder with a csv, npz or text file for each owner of samples, or with training and test "
-        "files, such as those of LEAF. For 'mnist' and 'fashion-mnist': folder with their four idx or idx.gz files, or "
+        "Folder with a table, npz or text file for each owner of samples; with training and test "
+        "files, such as those of LEAF; with images; or with a saved Hugging Face data set. "
+        "For 'mnist' and 'fashion-mnist': folder with their four idx or idx.gz files, or "
         "torchvision's root folder; empty: the folders used by Debian's packages.",
         path=True,
     )
