@@ -21,7 +21,8 @@ PLANTED = {"Ulm": 57.318274, "Bonn": 58.746193}
 """Ages that occur in both parts of the file of each hospital."""
 
 OPTIONS = [
-    *("data.folder=hospitals", "run.cycles=3", "run.algorithm=allreduce", "results.save_models=true"),
+    *("data.folder=hospitals", "run.cycles=3", "run.algorithm=allreduce"),
+    "results.save_models=true",
     *("clock.kind=virtual", "network.profile=peers", "learner.kind=serial"),
 ]
 

@@ -66,3 +66,13 @@ def test_the_journals_of_a_real_time_run_go_to_the_first_host(homes):
     assert done.code in (0, 3), done.err
     assert [one.name for one in (homes / "Ulm").iterdir()] == ["hospitals"]
     assert (homes / "Bonn" / "x.h5.journal" / "rank-00001").stat().st_size
+
+
+@pytest.mark.parametrize("how", [("-o", "x.h5"), ("--dry-run",)])
+def test_ranks_with_different_test_files_are_refused(homes, how):
+    for seed, name in enumerate(("Bonn", "Ulm")):
+        x = np.random.default_rng(seed).normal(size=(20, 2))
+        np.savez(homes / name / "public", x=x, y=np.arange(20) % 2)
+    done = run(homes, ["Bonn", "Ulm"], *sets("data.test_file=public.npz"), *how)
+    assert done.code == 2 and "expected the same file on every rank" in done.err, done.err
+    assert not (homes / "Bonn" / "x.h5").exists()

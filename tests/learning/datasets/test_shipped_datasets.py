@@ -277,8 +277,11 @@ def test_the_shipped_data_sets_declare_their_size_and_default_model():
         for name, kind in found.items()
     }
     assert said == {
+        "cifar": (50_000, True, "cnn"),
         "csv": (0, False, "mlp"),
         "fashion-mnist": (60_000, True, "lenet5"),
+        "huggingface": (10_000, True, "mlp"),
+        "images": (0, True, "cnn"),
         "leaf": (10_000, True, "mlp"),
         "mnist": (60_000, True, "lenet5"),
         "mnist10k": (9_000, True, "lenet5"),
@@ -286,7 +289,9 @@ def test_the_shipped_data_sets_declare_their_size_and_default_model():
         "shakespeare": (27_031, False, "gpt"),
         "spambase": (4_100, False, "logistic"),
         "synthetic": (2_000, False, "mlp"),
+        "table": (0, True, "mlp"),
         "text": (0, False, "gpt"),
+        "tokens": (0, False, "gpt"),
     }
 
 
@@ -294,7 +299,8 @@ def test_data_and_partitions_can_be_used_without_torch():
     code = """if True:
         import sys, healmpi.learning.datasets, healmpi.learning.models, healmpi.learning.learners.kinds, healmpi.learning.partition
         from healmpi.plugins.finding import discover
-        for package in (healmpi.learning.datasets, healmpi.learning.models):
-            assert discover(package, object)
+        assert discover(healmpi.learning.datasets, healmpi.learning.data.Data)
+        from healmpi.learning.model import Model
+        assert discover(healmpi.learning.models, Model)
         sys.exit("torch" in sys.modules)"""
     assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0

@@ -125,7 +125,8 @@ BAD_CSV = {
     "half a label": (
         "1,2,0\n1,3,0.5\n",
         {},
-        r"labels must be text or whole numbers, but one is 0.5; set task.name = 'regression' to predict numbers \(the labels come from column 3",
+        r"labels must be text or whole numbers, but one is 0.5; "
+        r"set task.name = 'regression' to predict numbers \(the labels come from column 3",
     ),
     "a measurement": (
         "".join(f"{n % 3},{n}.5,{n * n}\n" for n in range(60)),
