@@ -8,6 +8,7 @@ and the start of an npy or JSON file, which may hold a text of tokens or a table
 from __future__ import annotations
 
 import contextlib
+import re
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -19,15 +20,25 @@ from healmpi.learning.datasets.arrow import folders, formats, json_lines
 from healmpi.learning.datasets.arrow.file import Tables
 from healmpi.learning.datasets.images.cifar import is_cifar_folder
 from healmpi.learning.datasets.images.layout import is_image_folder
+from healmpi.learning.datasets.leaf import Leaf
 from healmpi.learning.datasets.user_files import user_files
 from healmpi.plugins.finding import path_of
 from healmpi.settings import UsageError
 
 _TABLE, _TEXT, _TOKENS = "csv", "text", "tokens"
 
+_LEAF_START = re.compile(rb'\s*\{\s*"(?:users|num_samples|user_data|hierarchies)"')
+
+
+def _has_typed_tables(folder: Path) -> bool:
+    """Whether a folder has a layout of typed tables, and no csv or npz files of its own."""
+    has_own = any(one.suffix.lower() in (".npz", ".csv", ".tsv") for one in folder.iterdir())
+    return not has_own and folders.is_layout(folder)
+
+
 _LAYOUTS: dict[str, Callable[[Path], bool]] = {
     "cifar": is_cifar_folder,
-    Tables.name: folders.is_layout,
+    Tables.name: _has_typed_tables,
     "images": is_image_folder,  # last, since other data can come with images
 }
 """Data sets that are whole folders, each with a function that says whether a folder is one."""
@@ -57,8 +68,9 @@ def reader_of(section: Any, wants_tokens: bool) -> str:
     elif section.folder:
         name = _of_folder(section)
         # nanoGPT keeps the text beside its tokens.
-        is_beside = name == _TABLE and not wants_tokens
-        if is_beside and (path_of(section.folder) / "train.bin").is_file():
+        folder = path_of(section.folder)
+        is_beside = name == _TABLE and not wants_tokens and any(folder.glob("*.txt"))
+        if is_beside and (folder / "train.bin").is_file():
             return _TOKENS
     else:
         return DEFAULT_DATASET
@@ -87,4 +99,12 @@ def _of_folder(section: Any) -> str:
         return _TABLE  # it takes any ending, and reports a missing or empty folder
     file = found.files[0].path.name
     name = _of_file(str(found.files[0].path))
+    if name == Tables.name and any(_is_leaf(folder / one) for one in found.left):
+        return Leaf.name
     return _TEXT if name == _TABLE and not found.left and ".txt" in file.lower() else name
+
+
+def _is_leaf(path: Path) -> bool:
+    with contextlib.suppress(OSError), path.open("rb") as file:
+        return path.suffix.lower() == ".json" and bool(_LEAF_START.match(file.read(256)))
+    return False
