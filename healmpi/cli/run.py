@@ -107,7 +107,7 @@ def execute(options: argparse.Namespace) -> int:
         return _show(config, data_summary(config))
     key_file = key_file_of(options, lambda out: out.with_name(f".{out.name}.key"))
     ranks = process.join(options, lambda: _left(options.out), key_file=key_file)
-    from healmpi.runs import preparation, run_one
+    from healmpi.runs import local_data, preparation, run_one
     from healmpi.runs.final_lines import conclude
     from healmpi.runs.output_path.owner import OutputPath
     from healmpi.runs.progress import RunBar
@@ -121,6 +121,7 @@ def execute(options: argparse.Namespace) -> int:
     config = running.resolved(given, ranks, out, how)
     if options.dry_run:
         if config.data.local:
+            local_data.sources(config, ranks, local_data.placement(config, ranks))
             with ranks.refuse_together():
                 data = preparation.data_summary(config, ranks)
         else:
