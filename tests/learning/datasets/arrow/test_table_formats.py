@@ -272,7 +272,8 @@ def test_titles_above_a_sheet_are_left_out_and_error_cells_are_gaps():
 @pytest.mark.parametrize("every", [1, 7])
 @pytest.mark.parametrize("options", [{}, {"decimal": ","}])
 def test_texts_with_decimal_commas_in_a_sheet_are_numbers_also_among_numbers(every, options):
-    columns = patients() | {"heat": [36.5, 38.25, 37.0] * 20, "more": [1.5, "k.A.", 0.5] * 20}
+    more = ["k.A.", *(at % 23 / 4 for at in range(59))]
+    columns = patients() | {"heat": [36.5, 38.25, 37.0] * 20, "more": more}
     typed = [
         one if at % every else str(one).replace(".", ",") for at, one in enumerate(columns["heat"])
     ]
