@@ -144,8 +144,11 @@ Action = Message | Train | EnterGroup | GroupReport
 
 # The parts of a node. Custom overlays and rules derive from these classes (docs/extending.md).
 
-PEERS, HUBS, TREES, ALONE = "peers", "hubs", "trees", "alone"
-"""What a rule needs from a topology: peers, hubs or servers, two trees, or only its overlay."""
+PEERS, HUBS, SLICES, TREES, ALONE = "peers", "hubs", "slices", "trees", "alone"
+"""What a rule needs from a topology.
+
+These are peers, hubs or servers, hubs for slices of the model, two trees, or only its overlay.
+"""
 
 
 class Overlay(Stateful):
@@ -297,7 +300,8 @@ class Rule(Stateful):
       Hubs send that model in a kind with `serves=CLIENTS`, after they have returned a
       `GroupReport`, and all vectors that nodes send have the size of the model
     - keeps_record: it has a `record`; otherwise each average is audited when it is computed
-    - all_reduces: all nodes average in one hub group. `begin_cycle` is called, and so is `begin`
+    - all_reduces: all nodes average in one hub group
+    - follows_rounds: its rounds are not bound to cycles. `begin_cycle` is called, and so is `begin`
       even if the last round continues
     - direct: if one process hosts all nodes, the rule's rounds may run without a transport
       (clocks/lockstep/direct_rounds.py). The rule must only send and train, and if nothing takes
@@ -326,6 +330,7 @@ class Rule(Stateful):
     common_model: ClassVar[bool] = False
     keeps_record: ClassVar[bool] = True
     all_reduces: ClassVar[bool] = False
+    follows_rounds: ClassVar[bool] = False
     direct: ClassVar[bool] = False
     unsaved: ClassVar[frozenset[str]] = frozenset(("overlay", "pace", "record", "model_ages"))
     not_owned: ClassVar[frozenset[str]] = unsaved
@@ -416,7 +421,7 @@ class Rule(Stateful):
         self.pace = pace
 
     def begin_cycle(self, cycle: int) -> None:
-        """Note that a cycle has begun, before the overlay's step. Only if `all_reduces` is set."""
+        """Note that a cycle has begun, before the overlay's step. Only with `follows_rounds`."""
 
     def begin(self, tick: int, cycle: int) -> list[Action]:
         """Start a round."""
@@ -670,7 +675,8 @@ class Node(Stateful):
         tick, self._cycle, learn, stepped = event
         offsets, self._learns = self.overlay.offsets, learn and self.rule is not None
         self._offset, self._step_at, self._round = len(offsets), NEVER, NEVER
-        if learn and self.rule is not None and self.rule.all_reduces:
+        if learn and self.rule is not None and self.rule.follows_rounds:
+            self.rule.busy = self.training
             self.rule.begin_cycle(self._cycle)
         if offsets and not stepped:
             self._offset, self._step_at = 0, tick + offsets[0] * self._pace.hop
@@ -721,7 +727,7 @@ class Node(Stateful):
         if rule.waits_in_vain():
             actions = actions + rule.alarm(tick)
         rule.busy = self.training
-        if not rule.all_reduces and (
+        if not rule.follows_rounds and (
             (self.training and not (rule.trains_as_hub and self.is_hub))
             or rule.wake != NEVER
             or any(type(one) is Train for one in actions)

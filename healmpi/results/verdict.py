@@ -477,7 +477,8 @@ def _simulated(file: h5py.File, survey: _Survey, learnt: dict[str, float]) -> di
             spent[name] += float(np.where(who, np.nan_to_num(group[name][block]), 0.0).sum())
             there[name] += float((who * lasted[block, None]).sum())
     if spent["work_s"]:
-        found["idle_share"] = 1.0 - spent["work_s"] / there["work_s"]
+        # A training counts in the cycle in which it begins, so the last one can outlast the run.
+        found["idle_share"] = max(0.0, 1.0 - spent["work_s"] / there["work_s"])
     if there["uplink_s"]:
         found["hub_uplink_share"] = spent["uplink_s"] / there["uplink_s"]
     return found | _recovery(file, survey, times)

@@ -101,6 +101,7 @@ class AllReduce(Rule):
     kinds: ClassVar[tuple[Kind, ...]] = (*quorum.KINDS, GROUP_REDUCTION, OUTER_MOMENTUM)
     asynchronous: ClassVar[bool] = True
     all_reduces: ClassVar[bool] = True
+    follows_rounds: ClassVar[bool] = True
     unsaved: ClassVar[frozenset[str]] = frozenset(
         ("phase", "_deadline", "_group", "_lacks", "_momentum")
     )

@@ -1,0 +1,107 @@
+"""How a node measures its link. It needs no common clock.
+
+Uplink: when it starts, the node sends pieces of a model's size to several peers at once, each after
+a small message that waits for nothing. A peer reports how much later the piece has arrived.
+
+Downlink: the shortest time between the arrivals of two pieces or slices.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+
+import numpy as np
+
+from healmpi.messages import Message, kind, to_each
+from healmpi.overlay.roster.leader import UNKNOWN
+from healmpi.state import Stateful
+
+NOTICE = kind("probe_notice")
+"""A PIECE follows."""
+
+PIECE = kind("probe_piece", carries_model=True)
+"""payload: zeros. number: how many pieces the sender's link had to carry up to this one."""
+
+ECHO = kind("probe_echo")
+"""payload: the number of the PIECE, and the ticks by which it arrived after its NOTICE."""
+
+KINDS = (NOTICE, PIECE, ECHO)
+
+PEERS, PIECES_IN_MODEL = 8, 64
+
+COUNTED = 3
+"""The last pieces that count. The best of them does, since a peer's link may have been busy."""
+
+FEWEST_ARRIVALS = 4
+
+PATIENCE = 10
+"""Cycles after which a node without a result measures again."""
+
+
+class Probes(Stateful):
+    """The measurements of one node. size: number of floats in a model.
+
+    - up: ticks in which the node sends a model; UNKNOWN at first
+    """
+
+    def __init__(self, node: int, size: int):
+        self._node, self._size = node, size
+        self.up = UNKNOWN
+        self._begun: int | None = None  # the cycle in which the pieces were sent
+        self._sent = 0
+        self._echoes: dict[int, int] = {}
+        self._notices: dict[int, int] = {}  # sender -> when it arrived
+        self._arrivals, self._last, self._per_float = 0, 0, math.inf
+
+    @property
+    def cost(self) -> int:
+        """Ticks for a model in the slower direction."""
+        down = self._per_float * self._size if self._arrivals >= FEWEST_ARRIVALS else 0
+        return min(UNKNOWN, max(self.up, int(down)))
+
+    def begin_cycle(self, tick: int, cycle: int, view: Sequence[int]) -> list[Message]:
+        """Return the probes, if it is time for them."""
+        if self._echoes:
+            self._conclude()
+        if self.up != UNKNOWN or (self._begun is not None and cycle < self._begun + PATIENCE):
+            return []
+        peers, piece = view[:PEERS], np.zeros(self._piece, np.float32)
+        piece.flags.writeable = False
+        self._begun, self._sent = cycle, len(peers)
+        return to_each(peers, NOTICE, self._node, cycle, tick) + [
+            Message(PIECE, self._node, peer, cycle, tick, piece, number)
+            for number, peer in enumerate(peers, 1)
+        ]
+
+    @property
+    def _piece(self) -> int:
+        return math.ceil(self._size / PIECES_IN_MODEL)
+
+    def handle(self, tick: int, message: Message) -> list[Message]:
+        """Handle a message of one of KINDS."""
+        source = message.source
+        if message.kind == NOTICE:
+            self._notices[source] = tick
+        elif message.kind == ECHO:
+            self._echoes[message.payload[0]] = message.payload[1]
+            if message.payload[0] == self._sent:
+                self._conclude()
+        else:
+            self.arrived(tick, len(message.payload))
+            if source in self._notices:
+                told = message.number, min(UNKNOWN, tick - self._notices.pop(source))
+                return [Message(ECHO, self._node, source, message.cycle, tick, told)]
+        return []
+
+    def _conclude(self) -> None:
+        last = sorted(self._echoes.items())[-COUNTED:]
+        each = min(delay / number for number, delay in last)
+        self.up = min(UNKNOWN - 1, int(each * self._size / self._piece))
+
+    def arrived(self, tick: int, floats: int) -> None:
+        """Note that a part of a model has arrived. Smaller ones than a piece may pass others."""
+        if floats * 2 >= self._piece:
+            if self._arrivals and tick - self._last < self._per_float * floats:
+                self._per_float = (tick - self._last) / floats
+            self._arrivals, self._last = self._arrivals + 1, tick

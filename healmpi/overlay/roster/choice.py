@@ -1,0 +1,57 @@
+"""Chooses hubs by their capacity, and gives each a share of the model that fits it."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+
+WHOLE = 2**20
+"""The shares of all hubs add up to about this number."""
+
+FEWEST_HUBS = 5
+
+LARGEST_SHARE = 2 / 3
+"""Largest share of the nodes that are hubs. The others carry on if all hubs fail."""
+
+WORTH_A_CHANGE = 0.8
+"""Hubs are chosen anew if the load of the busiest would fall to this share, at most.
+
+New slices cost the round that is under way.
+"""
+
+Shares = dict[int, int]
+"""hub -> its share of the model, in the order of the slices."""
+
+
+def chosen(costs: Mapping[int, int], before: Shares, enough: float, most: int) -> Shares:
+    """Return the hubs. A hub that is gone is replaced in its slice, unless all should change.
+
+    - costs: for each node that may be a hub, the ticks for one model on its link; at least 1
+    - before: the hubs so far
+    - enough: a `load` that is not worth more hubs
+    - most: largest number of hubs
+    """
+    fastest = sorted(costs, key=lambda node: (costs[node], node))
+    best = _best(fastest[: min(most, math.ceil(LARGEST_SHARE * len(costs)))], costs, enough)
+    spare = [node for node in reversed(fastest) if node not in before]
+    if not before or len(spare) < len(before.keys() - costs.keys()):
+        return best
+    kept = {hub if hub in costs else spare.pop(): share for hub, share in before.items()}
+    is_good = WORTH_A_CHANGE * load(kept, costs) <= max(enough, load(best, costs))
+    return kept if is_good and 2 * len(kept) > len(best) else best
+
+
+def _best(fastest: list[int], costs: Mapping[int, int], enough: float) -> Shares:
+    """The fastest nodes, until they are fast enough together."""
+    fewest, capacity, hubs = min(FEWEST_HUBS, math.ceil(len(costs) / 4)), 0.0, []
+    for node in fastest:
+        if capacity * enough >= 1 and len(hubs) >= fewest:
+            break
+        hubs.append(node)
+        capacity += 1 / costs[node]
+    return {hub: math.ceil(WHOLE / costs[hub] / capacity) for hub in sorted(hubs)}
+
+
+def load(shares: Shares, costs: Mapping[int, int]) -> float:
+    """Return the ticks that the busiest hub needs for the slice of one client."""
+    return max(share * costs[hub] for hub, share in shares.items()) / sum(shares.values())

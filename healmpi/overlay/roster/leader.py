@@ -1,0 +1,121 @@
+"""The work of the leader: it learns from their pulses which nodes live, and names the hubs."""
+
+from __future__ import annotations
+
+import statistics
+from typing import NamedTuple
+
+from healmpi.node import NEVER
+from healmpi.overlay.roster import choice
+from healmpi.pace import Pace
+from healmpi.state import Stateful
+
+UNKNOWN = 2**31 - 1
+"""The cost of a link that has not been measured. It is also the largest cost."""
+
+ELECTION_HOPS = 4
+"""A new leader waits this long for pulses and for better leaders, before it names hubs."""
+
+CHECK_HOPS, LATEST_HOPS = 5, 3
+"""When in its cycle the leader looks for silent nodes, and how late a repeated pulse arrives."""
+
+SHARE_OF_TRAINING, SHARE_OF_HOP = 0.015, 0.25
+"""No more hubs are named once each receives its slices in these shares of a training or a hop.
+
+Nor are they once that is faster than a typical node can send its model.
+"""
+
+OUTDATED, CURRENT, SETTLED = range(3)
+"""Whether a node lacks the global model, has it, or also has its outer momentum."""
+
+
+class Roster(NamedTuple):
+    """What the leader tells all nodes.
+
+    - clients: number of nodes that send models, the hubs included
+    - transfer: ticks in which the busiest hub receives the slices of all of them
+    - hubs, shares: in the order of the slices; see choice.py
+    """
+
+    clients: int = 0
+    transfer: int = 0
+    hubs: tuple[int, ...] = ()
+    shares: tuple[int, ...] = ()
+
+    def as_ids(self) -> tuple[int, ...]:
+        return self.clients, self.transfer, *self.hubs, *self.shares
+
+    @staticmethod
+    def of(ids: tuple[int, ...]) -> Roster:
+        middle = 1 + len(ids) // 2
+        return Roster(*ids[:2], ids[2:middle], ids[middle:])
+
+
+class Leader(Stateful):
+    """What a node knows while it leads.
+
+    - followers: node -> when it was last heard, the cost of its link, and OUTDATED or the like
+    - roster: the last one, as ids; it has no hubs at first
+    - wake: when `review` must be called
+    """
+
+    def __init__(self, most_hubs: int):
+        self._most_hubs = most_hubs
+        self.resign()
+
+    def resign(self) -> None:
+        """Forget everything."""
+        self.followers: dict[int, tuple[int, int, int]] = {}
+        self.roster = self._before = Roster().as_ids()
+        self.wake = self._check_at = self._publish_at = NEVER
+        self._begun: int | None = None  # the tick in which the cycle began
+        self._period = self._delay = 0
+
+    def take_office(self, tick: int, pace: Pace, before: tuple[int, ...]) -> None:
+        """Begin to lead. before: the roster of the last leader, whose live hubs can stay."""
+        self.resign()
+        self._before = before
+        self.wake = self._publish_at = tick + ELECTION_HOPS * pace.hop
+
+    def begin_cycle(self, tick: int, pace: Pace) -> None:
+        if self._begun is not None and self._check_at == NEVER:
+            self._period, self._check_at = tick - self._begun, tick + CHECK_HOPS * pace.hop
+            self.wake = min(self.wake, self._check_at)
+        self._begun, self._delay = tick, 0
+
+    def hear(self, tick: int, node: int, cost: int, standing: int, pace: Pace) -> None:
+        """Note a pulse. News wait for further ones, on a fast network longer each time."""
+        known, self.followers[node] = self.followers.get(node), (tick, cost, standing)
+        if (known is None or known[1:] != (cost, standing)) and self._publish_at == NEVER:
+            self._delay = max(2 * pace.hop, min(2 * self._delay, pace.work // 8))
+            self._publish_at = tick + self._delay
+            self.wake = min(self.wake, self._publish_at)
+
+    def review(self, tick: int, pace: Pace) -> bool:
+        """Drop silent nodes, and choose the hubs. Returns whether all nodes must learn of it now."""
+        if self._check_at <= tick:
+            oldest, self._check_at = tick - self._period - LATEST_HOPS * pace.hop, NEVER
+            self.followers = {node: one for node, one in self.followers.items() if one[0] >= oldest}
+        if self._publish_at <= tick:
+            self._publish_at = NEVER
+        self.wake = min(self._check_at, self._publish_at)
+        if len(self.followers) < 2:
+            return False  # it is more likely that this node is cut off than that it is the last
+        old = Roster.of(self.roster)
+        new = self._roster(old if old.hubs else Roster.of(self._before), pace)
+        self.roster = new.as_ids()
+        return new._replace(transfer=0) != old._replace(transfer=0)
+
+    def _roster(self, old: Roster, pace: Pace) -> Roster:
+        # If no node has the global model, the models of the hubs take its place.
+        standings = [standing for *_, standing in self.followers.values()]
+        best, clients = max(standings), sum(one != OUTDATED for one in standings) or len(standings)
+        costs = {node: cost for node, (_, cost, has) in self.followers.items() if has == best}
+        slowest = max({*costs.values()} - {UNKNOWN}, default=0)
+        costs = {node: max(1, min(cost, slowest)) for node, cost in costs.items()}
+        typical = statistics.median_low(costs.values())
+        enough = max(SHARE_OF_HOP * pace.hop, SHARE_OF_TRAINING * pace.work, typical) / clients
+        before = dict(zip(old.hubs, old.shares, strict=True))
+        shares = choice.chosen(costs, before, enough if slowest else 1, self._most_hubs)
+        transfer = min(UNKNOWN, int(clients * choice.load(shares, costs))) if slowest else 0
+        return Roster(clients, transfer, (*shares,), (*shares.values(),))

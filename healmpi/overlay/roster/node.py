@@ -1,0 +1,209 @@
+"""One node of the overlay: whom it follows, and how it finds another leader.
+
+While nothing fails, a node sends a PULSE to its leader in each cycle and gets the ROSTER in return.
+If repeated pulses get no answer, it claims the lead itself. A node passes each better CLAIM on to
+its view: the older claim is better, then the smaller id. So all follow the same node after about
+three hops, and newcomers do not depose a leader. Now and then a node tells a peer whom it follows,
+which joins the parts of a network after a partition.
+
+These steps are not bound to the beginning of a cycle, and no training waits for them. The rule
+therefore calls them, with its own messages and deadlines (algorithms/heal_fast/rule.py).
+"""
+
+from __future__ import annotations
+
+from typing import ClassVar
+
+from healmpi.messages import Message, kind, to_each
+from healmpi.node import NEVER, Overlay
+from healmpi.overlay.roster.leader import SETTLED, UNKNOWN, Leader, Roster
+from healmpi.overlay.topology import Start, first_view
+from healmpi.pace import LOCKSTEP
+
+Claim = tuple[int, int]
+"""The cycle in which a node has claimed the lead, and its id."""
+
+CLAIM = kind("claim")
+"""payload: the Claim of the sender's leader."""
+
+PULSE = kind("pulse")
+"""payload: the cycle of the receiver's Claim, and what `Leader.hear` takes."""
+
+ROSTER = kind("roster")
+"""payload: `Roster.as_ids`. number: the cycle of the sender's Claim."""
+
+INTRODUCTION = kind("introduction")
+"""The answer to a CLAIM that names the same leader. payload: an id from the sender's view."""
+
+KINDS = (CLAIM, PULSE, ROSTER, INTRODUCTION)
+
+COPIES = 6
+"""Copies of a repeated pulse. At 5 % loss all seven round trips fail once in ten million."""
+
+GOSSIP_CYCLES = 4
+"""A node contacts a random peer once in this many cycles."""
+
+REMEMBERED = 8
+"""Number of dead claims that a node remembers, so that it does not follow them again."""
+
+
+class RosterNode(Overlay):
+    """A follower, or the leader.
+
+    - claim: that of its leader; None before its first cycle and after a restart
+    - roster: the last one with hubs, as ids
+    - cost, standing: what it tells the leader; the rule sets them
+    - wake: when `alarm` must be called
+    """
+
+    unsaved: ClassVar[frozenset[str]] = frozenset(("pace",))
+    not_owned: ClassVar[frozenset[str]] = unsaved
+
+    def __init__(self, start: Start, view_size: int, most_hubs: int):
+        self.node, self._rng, self.pace = start.node, start.rng, LOCKSTEP
+        self.view = tuple(first_view(start, view_size))
+        self.cost, self.standing = UNKNOWN, SETTLED
+        self._leader, self._cycle = Leader(most_hubs), start.cycle
+        self._dead: list[Claim] = []
+        self.restart()
+
+    def restart(self) -> None:
+        """Forget leader and hubs, since the others have gone on without this node."""
+        self.claim: Claim | None = None
+        self.roster = Roster().as_ids()
+        self._leader.resign()
+        self._deadline, self._has_repeated, self._is_confirmed = NEVER, False, False
+        self._doubted_in = 0  # the last cycle in which it asked a leader that it took for dead
+
+    def hubs(self) -> tuple[int, ...]:
+        """Return the hubs, and the leader that has named them."""
+        hubs = Roster.of(self.roster).hubs
+        return tuple(dict.fromkeys((*hubs, self.claim[1]))) if hubs and self.claim else ()
+
+    def is_hub(self) -> bool:
+        return self.node in self.hubs()
+
+    @property
+    def wake(self) -> int:
+        return min(self._deadline, self._leader.wake)
+
+    @property
+    def _leads(self) -> bool:
+        return self.claim is not None and self.claim[1] == self.node
+
+    # Events.
+
+    def begin_cycle(self, tick: int, cycle: int) -> list[Message]:
+        self._cycle = cycle
+        sent = self._follow(tick, (cycle, self.node)) if self.claim is None else self.pulse(tick)
+        if self._leads:
+            self._leader.begin_cycle(tick, self.pace)
+        if (cycle + self.node) % GOSSIP_CYCLES == 0 and self._is_confirmed:
+            peer = self._rng.choice(self.view)
+            sent.append(Message(CLAIM, self.node, peer, cycle, tick, self.claim, 1))
+        return sent
+
+    def pulse(self, tick: int, copies: int = 1) -> list[Message]:
+        """Report to the leader."""
+        if self.claim is None:
+            return []
+        if self._leads:
+            self._leader.hear(tick, self.node, self.cost, self.standing, self.pace)
+            return []
+        if self._deadline == NEVER:
+            self._deadline, self._has_repeated = tick + 2 * self.pace.hop, copies > 1
+        return self._pulses(tick, self.claim, copies)
+
+    def _pulses(self, tick: int, claim: Claim, copies: int) -> list[Message]:
+        told = claim[0], self.cost, self.standing
+        return to_each([claim[1]] * copies, PULSE, self.node, self._cycle, tick, told)
+
+    def alarm(self, tick: int) -> list[Message]:
+        sent = []
+        if self._deadline <= tick:
+            self._deadline = NEVER
+            if self._has_repeated:
+                self._bury()
+                sent = self._follow(tick, (self._cycle, self.node))
+            else:
+                sent = self.pulse(tick, COPIES)
+        if self._leader.wake <= tick and self._leader.review(tick, self.pace):
+            self.roster, self._is_confirmed = self._leader.roster, True
+            # A hub that misses its roster would cost all nodes a slice.
+            targets = [*self._leader.followers, *Roster.of(self.roster).hubs]
+            sent += self._rosters(tick, [one for one in targets if one != self.node])
+        return sent
+
+    def handle(self, tick: int, message: Message) -> list[Message]:
+        """Handle a message of one of KINDS."""
+        if self.claim is None:
+            return []
+        if message.kind == ROSTER:
+            return self._take_roster(tick, (message.number, message.source), message.payload)
+        if message.kind == CLAIM:
+            return self._take_claim(tick, message)
+        if message.kind == INTRODUCTION:
+            self._meet(message.payload[0])
+            return []
+        since, cost, standing = message.payload
+        if self.claim != (since, self.node):
+            return [Message(CLAIM, self.node, message.source, self._cycle, tick, self.claim)]
+        self._leader.hear(tick, message.source, cost, standing, self.pace)
+        return self._rosters(tick, [message.source])
+
+    # Leaders.
+
+    def _rosters(self, tick: int, targets: list[int]) -> list[Message]:
+        assert self.claim is not None
+        roster = self._leader.roster
+        return to_each(targets, ROSTER, self.node, self._cycle, tick, roster, self.claim[0])
+
+    def _take_roster(self, tick: int, claim: Claim, roster: tuple[int, ...]) -> list[Message]:
+        assert self.claim is not None
+        sent = []
+        if claim < self.claim:  # it was taken for dead
+            self._dead = [one for one in self._dead if one != claim]
+            sent = self._follow(tick, claim)
+        if claim == self.claim:
+            self._deadline = NEVER
+            if len(roster) > len(Roster().as_ids()):
+                self.roster, self._is_confirmed = roster, True
+        return sent
+
+    def _take_claim(self, tick: int, message: Message) -> list[Message]:
+        assert self.claim is not None
+        claim, source = message.payload, message.source
+        answer = self.node, source, self._cycle, tick
+        if claim == self.claim:
+            is_gossip = message.number > 0
+            return [Message(INTRODUCTION, *answer, (self._rng.choice(self.view),))] * is_gossip
+        if source == self.claim[1]:  # the leader follows another node, or is a new one
+            self._bury()
+            is_usable = claim not in self._dead and claim[1] != self.node
+            return self._follow(tick, claim if is_usable else (self._cycle, self.node))
+        if claim > self.claim:
+            return [Message(CLAIM, *answer, self.claim)] * self._is_confirmed
+        if claim[1] == self.node:  # of this node before its restart
+            return []
+        if claim not in self._dead:
+            return self._follow(tick, claim)
+        has_asked, self._doubted_in = self._doubted_in == self._cycle, self._cycle
+        return [] if has_asked else self._pulses(tick, claim, 1)
+
+    def _follow(self, tick: int, claim: Claim) -> list[Message]:
+        """Follow a leader, and tell the view."""
+        self.claim, self._deadline, self._is_confirmed = claim, NEVER, False
+        self._leader.resign()
+        if self._leads:
+            self._leader.take_office(tick, self.pace, self.roster)
+        return self.pulse(tick) + to_each(self.view, CLAIM, self.node, self._cycle, tick, claim)
+
+    def _bury(self) -> None:
+        assert self.claim is not None
+        self._dead = [*self._dead[1 - REMEMBERED :], self.claim]
+
+    def _meet(self, peer: int) -> None:
+        """Renew the view. Its first quarter stays, and so outlasts a partition of any length."""
+        if peer != self.node and peer not in self.view:
+            place = self._rng.randrange(len(self.view) // 4, len(self.view))
+            self.view = (*self.view[:place], peer, *self.view[place + 1 :])

@@ -1,0 +1,43 @@
+"""The topology `roster` and its options."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from typing import ClassVar
+
+from healmpi.messages import Kind
+from healmpi.node import SLICES, Overlay
+from healmpi.overlay.roster.node import KINDS, RosterNode
+from healmpi.overlay.topology import Start, Topology, resolved_view_size, view_size_option
+from healmpi.settings import Section, option
+
+
+@dataclass(frozen=True, slots=True)
+class RosterSettings(Section):
+    """Options of the overlay of heal-fast."""
+
+    title: ClassVar[str] = "topology"
+    view_size: int = view_size_option()
+    # A roster of this many hubs fits into a packet.
+    most_hubs: int = option(64, "'roster': largest number of hubs.", low=1, high=180)
+
+
+class Rosters(Topology):
+    """Random views in which a leader emerges, which names the nodes with the fastest links as hubs."""
+
+    name: ClassVar[str] = "roster"
+    Settings: ClassVar[type[Section]] = RosterSettings
+    serves: ClassVar[frozenset[str]] = frozenset((SLICES,))
+    asynchronous: ClassVar[bool] = True
+    kinds: ClassVar[tuple[Kind, ...]] = KINDS
+
+    @classmethod
+    def resolve(cls, settings: RosterSettings, nodes: int) -> RosterSettings:
+        return replace(settings, view_size=resolved_view_size(settings, nodes))
+
+    def __init__(self, settings: RosterSettings, nodes: int, seed: int):
+        super().__init__(settings, nodes, seed)
+        self.view_size, self.hubs_wanted = settings.view_size, min(nodes, settings.most_hubs + 1)
+
+    def overlay(self, start: Start) -> Overlay:
+        return RosterNode(start, self.view_size, self.settings.most_hubs)
