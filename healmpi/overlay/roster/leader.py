@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import statistics
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from healmpi.node import NEVER
 from healmpi.overlay.roster import choice
@@ -59,8 +59,8 @@ class Leader(Stateful):
     - wake: when `review` must be called
     """
 
-    def __init__(self, most_hubs: int):
-        self._most_hubs = most_hubs
+    def __init__(self, settings: Any):
+        self._settings = settings
         self.resign()
 
     def resign(self) -> None:
@@ -114,8 +114,10 @@ class Leader(Stateful):
         slowest = max({*costs.values()} - {UNKNOWN}, default=0)
         costs = {node: max(1, min(cost, slowest)) for node, cost in costs.items()}
         typical = statistics.median_low(costs.values())
+        if not self._settings.by_capacity:
+            costs = dict.fromkeys(costs, typical)
         enough = max(SHARE_OF_HOP * pace.hop, SHARE_OF_TRAINING * pace.work, typical) / clients
         before = dict(zip(old.hubs, old.shares, strict=True))
-        shares = choice.chosen(costs, before, enough if slowest else 1, self._most_hubs)
+        shares = choice.chosen(costs, before, enough if slowest else 1, self._settings.most_hubs)
         transfer = min(UNKNOWN, int(clients * choice.load(shares, costs))) if slowest else 0
         return Roster(clients, transfer, (*shares,), (*shares.values(),))

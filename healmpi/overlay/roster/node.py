@@ -12,7 +12,7 @@ therefore calls them, with its own messages and deadlines (algorithms/heal_fast/
 
 from __future__ import annotations
 
-from typing import ClassVar
+from typing import Any, ClassVar
 
 from healmpi.messages import Message, kind, to_each
 from healmpi.node import NEVER, Overlay
@@ -59,11 +59,11 @@ class RosterNode(Overlay):
     unsaved: ClassVar[frozenset[str]] = frozenset(("pace",))
     not_owned: ClassVar[frozenset[str]] = unsaved
 
-    def __init__(self, start: Start, view_size: int, most_hubs: int):
+    def __init__(self, start: Start, settings: Any):
         self.node, self._rng, self.pace = start.node, start.rng, LOCKSTEP
-        self.view = tuple(first_view(start, view_size))
+        self.view = tuple(first_view(start, settings.view_size))
         self.cost, self.standing = UNKNOWN, SETTLED
-        self._leader, self._cycle = Leader(most_hubs), start.cycle
+        self._leader, self._cycle = Leader(settings), start.cycle
         self._dead: list[Claim] = []
         self.restart()
 

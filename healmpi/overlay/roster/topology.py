@@ -20,6 +20,11 @@ class RosterSettings(Section):
     view_size: int = view_size_option()
     # A roster of this many hubs fits into a packet.
     most_hubs: int = option(64, "'roster': largest number of hubs.", low=1, high=180)
+    by_capacity: bool = option(
+        True,
+        "'roster': whether the nodes that report the fastest links become hubs. If false, all links "
+        "count as the median one, and the smallest ids become hubs.",
+    )
 
 
 class Rosters(Topology):
@@ -40,4 +45,4 @@ class Rosters(Topology):
         self.view_size, self.hubs_wanted = settings.view_size, min(nodes, settings.most_hubs + 1)
 
     def overlay(self, start: Start) -> Overlay:
-        return RosterNode(start, self.view_size, self.settings.most_hubs)
+        return RosterNode(start, self.settings)
