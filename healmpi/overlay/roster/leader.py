@@ -77,6 +77,11 @@ class Leader(Stateful):
         self._before = before
         self.wake = self._publish_at = tick + ELECTION_HOPS * pace.hop
 
+    @property
+    def is_alone(self) -> bool:
+        """Whether the election is over and no other node follows."""
+        return len(self.followers) < 2 and self._publish_at == NEVER
+
     def begin_cycle(self, tick: int, pace: Pace) -> None:
         if self._begun is not None and self._check_at == NEVER:
             self._period, self._check_at = tick - self._begun, tick + CHECK_HOPS * pace.hop

@@ -4,7 +4,8 @@ While nothing fails, a node sends a PULSE to its leader in each cycle and gets t
 If repeated pulses get no answer, it claims the lead itself. A node passes each better CLAIM on to
 its view: the older claim is better, then the smaller id. So all follow the same node after about
 three hops, and newcomers do not depose a leader. Now and then a node tells a peer whom it follows,
-which joins the parts of a network after a partition.
+which joins the parts of a network after a partition. A leader without followers tells all that it
+knows, in each cycle.
 
 These steps are not bound to the beginning of a cycle, and no training waits for them. The rule
 therefore calls them, with its own messages and deadlines (algorithms/heal_fast/rule.py).
@@ -24,7 +25,7 @@ Claim = tuple[int, int]
 """The cycle in which a node has claimed the lead, and its id."""
 
 CLAIM = kind("claim")
-"""payload: the Claim of the sender's leader."""
+"""payload: the Claim of the sender's leader. number: 1 if it is no part of an election."""
 
 PULSE = kind("pulse")
 """payload: the cycle of the receiver's Claim, and what `Leader.hear` takes."""
@@ -98,7 +99,11 @@ class RosterNode(Overlay):
         sent = self._follow(tick, (cycle, self.node)) if self.claim is None else self.pulse(tick)
         if self._leads:
             self._leader.begin_cycle(tick, self.pace)
-        if (cycle + self.node) % GOSSIP_CYCLES == 0 and self._is_confirmed:
+        if self._leads and self._leader.is_alone:
+            peers = dict.fromkeys((*self.view, *Roster.of(self.roster).hubs))
+            peers.pop(self.node, None)
+            sent += to_each([*peers], CLAIM, self.node, cycle, tick, self.claim, 1)
+        elif (cycle + self.node) % GOSSIP_CYCLES == 0 and self._is_confirmed:
             peer = self._rng.choice(self.view)
             sent.append(Message(CLAIM, self.node, peer, cycle, tick, self.claim, 1))
         return sent
@@ -174,15 +179,15 @@ class RosterNode(Overlay):
         assert self.claim is not None
         claim, source = message.payload, message.source
         answer = self.node, source, self._cycle, tick
+        is_gossip = message.number > 0
         if claim == self.claim:
-            is_gossip = message.number > 0
             return [Message(INTRODUCTION, *answer, (self._rng.choice(self.view),))] * is_gossip
         if source == self.claim[1]:  # the leader follows another node, or is a new one
             self._bury()
             is_usable = claim not in self._dead and claim[1] != self.node
             return self._follow(tick, claim if is_usable else (self._cycle, self.node))
         if claim > self.claim:
-            return [Message(CLAIM, *answer, self.claim)] * self._is_confirmed
+            return [Message(CLAIM, *answer, self.claim)] * (self._is_confirmed or is_gossip)
         if claim[1] == self.node:  # of this node before its restart
             return []
         if claim not in self._dead:
