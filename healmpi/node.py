@@ -300,7 +300,7 @@ class Rule(Stateful):
       Hubs send that model in a kind with `serves=CLIENTS`, after they have returned a
       `GroupReport`, and all vectors that nodes send have the size of the model
     - keeps_record: it has a `record`; otherwise each average is audited when it is computed
-    - all_reduces: all nodes average in one hub group
+    - all_reduces: all nodes average in one hub group. It implies `follows_rounds`
     - follows_rounds: its rounds are not bound to cycles. `begin_cycle` is called, and so is `begin`
       even if the last round continues
     - direct: if one process hosts all nodes, the rule's rounds may run without a transport
@@ -675,9 +675,10 @@ class Node(Stateful):
         tick, self._cycle, learn, stepped = event
         offsets, self._learns = self.overlay.offsets, learn and self.rule is not None
         self._offset, self._step_at, self._round = len(offsets), NEVER, NEVER
-        if learn and self.rule is not None and self.rule.follows_rounds:
-            self.rule.busy = self.training
-            self.rule.begin_cycle(self._cycle)
+        rule = self.rule
+        if learn and rule is not None and (rule.follows_rounds or rule.all_reduces):
+            rule.busy = self.training
+            rule.begin_cycle(self._cycle)
         if offsets and not stepped:
             self._offset, self._step_at = 0, tick + offsets[0] * self._pace.hop
         elif self._learns:
@@ -727,7 +728,7 @@ class Node(Stateful):
         if rule.waits_in_vain():
             actions = actions + rule.alarm(tick)
         rule.busy = self.training
-        if not rule.follows_rounds and (
+        if not (rule.follows_rounds or rule.all_reduces) and (
             (self.training and not (rule.trains_as_hub and self.is_hub))
             or rule.wake != NEVER
             or any(type(one) is Train for one in actions)

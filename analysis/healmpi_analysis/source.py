@@ -103,7 +103,7 @@ class Facts:
     verdict: 'VALID', 'INVALID', or 'UNJUDGED' for parts; `reasons` explains it.
     kinds, phases: names along the last axis of the tables.
     model_kinds: those kinds whose messages contain a model.
-    hub_count: 0 if the algorithm has no hubs.
+    hub_count: 0 if the algorithm has no hubs, or no fixed number of them.
     title, scenario: as stored; empty before schema 1.2.
     run_id: identifies this execution; empty if unknown.
     changed: the options that are not at their default, nested; None if unknown.

@@ -143,7 +143,7 @@ class Topology(Configured):
     Attributes:
 
     - view_size: largest number of ids in a view
-    - hubs_wanted: intended number of hubs or servers; 0: all nodes are equal
+    - hubs_wanted: intended number of hubs or servers; 0: there are none, or their number varies
     """
 
     name: ClassVar[str] = ""

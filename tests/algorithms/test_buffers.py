@@ -16,6 +16,7 @@ from healmpi.config.catalogue import ALGORITHMS, AVERAGES, RULES
 from healmpi.config.configuration import Config
 from healmpi.engine.guard import RunFailed
 from healmpi.learning.model import CustomModel
+from healmpi.node import SLICES
 from healmpi.runs.model_export import export
 
 pytestmark = pytest.mark.filterwarnings("error::RuntimeWarning")
@@ -62,7 +63,8 @@ def assert_sound(models: np.ndarray) -> None:
 
 def codecs_of(algorithm: str) -> tuple[str, ...]:
     rule = RULES[ALGORITHMS[algorithm].rule]
-    packed = ("bf16", "int8") if rule.kinds and not rule.all_reduces else ()
+    packs = rule.kinds and not rule.all_reduces and rule.needs != SLICES
+    packed = ("bf16", "int8") if packs else ()
     return ("none", *packed, *(("topk",) if rule.common_model else ()))
 
 
@@ -78,6 +80,7 @@ TABLE = [
     ("federated", "rule.weighting=samples"),
     *(("federated", f"rule.outer={name} rule.outer_rate=2") for name in ("momentum", "adam")),
     ("allreduce", "rule.outer=nesterov rule.outer_rate=2"),
+    *(("heal-fast", f"rule.outer=nesterov rule.outer_rate=2 {more}") for more in ("", SLOW)),
     ("fedavg", "rule.outer=yogi rule.outer_rate=2"),
     *(("federated", f"{SCAFFOLD} rule.codec={codec}") for codec in ("none", "bf16", "int8")),
     ("fedbuff", "rule.server_rate=3"),

@@ -340,6 +340,7 @@ def test_suite_s_has_every_published_algorithm_and_fits_the_job_array():
         "diloco",
         "gasloc",
         "heal-diloco",
+        "heal-fast",
         "federated-standby",
         "diloco-standby",
         "allreduce",

@@ -197,6 +197,9 @@ class Notes:
         weights: Sequence[float],
         what: str = "avg",
     ) -> None:
+        if self._acting is not None:
+            for vector in vectors:  # a hub's own slice is in no message
+                self.names.give(vector, f"e{self._acting}.{self.cycle}")
         parts = [
             self.names.of(vector) if weight == 1 else f"{weight:.3g} {self.names.of(vector)}"
             for vector, weight in zip(vectors, weights, strict=True)

@@ -10,6 +10,7 @@ from transcripts.watching import Moment, Names
 
 from healmpi.algorithms.allreduce.quorum import KINDS as COPIED
 from healmpi.algorithms.heal.agreement import read_commit
+from healmpi.algorithms.heal_fast.hub import version_of
 from healmpi.messages import Commitment, Message, numbered
 from healmpi.node import (
     EnterGroup,
@@ -21,6 +22,7 @@ from healmpi.node import (
     Trained,
 )
 from healmpi.overlay.newscast import IDS
+from healmpi.overlay.roster.leader import Roster
 
 OWN = "\0"
 """Placeholder for the node's id in the names of its models, since several nodes can share a
@@ -169,6 +171,14 @@ class Wording:
             return f"weight {number}"
         if kind in ("news_request", "news_reply"):
             return " ".join(f"{entry & IDS}@{entry >> 20}" for entry in payload)
+        if kind in ("slice", "global_slice"):
+            return f"{self.model(payload)} of version {version_of(number)}"
+        if kind == "roster":
+            return f"hubs {ids(Roster.of(payload).hubs)}"
+        if kind == "claim":
+            return f"{payload[1]} leads since {payload[0]}"
+        if kind == "pulse" or kind.startswith("probe_"):
+            return ""
         if isinstance(payload, tuple):
             return f"({ids(payload)})"
         return (

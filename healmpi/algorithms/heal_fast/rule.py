@@ -162,6 +162,8 @@ class HealFast(Rule):
         is_routine = True
         for message in messages:
             if message.kind == SLICE:
+                if not is_routine and self.overlay.roster != self._roster:
+                    sent += self._take_roster(tick)  # the leader's slice comes with its roster
                 self._probes.arrived(tick, len(message.payload))
                 self._collect(tick, message)
             elif message.kind == GLOBAL_SLICE:

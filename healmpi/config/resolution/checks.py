@@ -29,6 +29,7 @@ from healmpi.learning.datasets.in_python import InPython
 from healmpi.learning.datasets.npz_file import Npz
 from healmpi.network import profiles
 from healmpi.network.machines import ABSENCES
+from healmpi.node import SLICES
 from healmpi.plugins.finding import path_of
 from healmpi.settings import NoSettings, field_names, table_of, title_of
 
@@ -44,6 +45,9 @@ def check_combination(draft: Draft, nodes: int, chosen: Chosen) -> None:
         _check_budget(draft)
     if chosen.has_ledger:
         _check_ledger(draft, chosen)
+    if chosen.rule.needs == SLICES:
+        why = f" with rule.name = {draft.choices['rule'].label!r}, whose hubs a leader names"
+        refuse_changed(draft.sections["elevator"], "lift_cycle", why)
     regions = _check_network(draft)
     most, rule = (plan.ANY_NUMBER, None) if chosen.topology.spared else (nodes, chosen.rule)
     cycles = MOST_CYCLES if draft.has_budget else run.cycles

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, ClassVar, NamedTuple
 
 from healmpi.messages import Message, numbered
-from healmpi.node import Action
+from healmpi.node import SLICES, Action
 from healmpi.state import Stateful
 from healmpi.streams import Picker
 
@@ -59,6 +59,7 @@ class Behaviour(Stateful):
     Class attributes:
 
     - alters_only_views: alters only answers about views, never models
+    - affects_slices: it has an effect if hubs average slices of the model
     - options: the OPTIONS that it uses
     - strength: default of the option `strength`
     - whole_model: always uses whole models, whatever the plan says
@@ -75,6 +76,7 @@ class Behaviour(Stateful):
 
     name: ClassVar[str] = ""
     alters_only_views: ClassVar[bool] = True
+    affects_slices: ClassVar[bool] = False
     options: ClassVar[frozenset[str]] = frozenset()
     strength: ClassVar[float] = 1.0
     whole_model: ClassVar[bool] = False
@@ -95,6 +97,8 @@ class Behaviour(Stateful):
 
         rule: a subclass of node.Rule.
         """
+        if rule.needs == SLICES and not cls.affects_slices:
+            return "a rule with requests for views, weights of models or an exchange among hubs"
         return ""
 
     @property

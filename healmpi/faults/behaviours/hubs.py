@@ -41,6 +41,7 @@ class Poison(Behaviour):
 
     name: ClassVar[str] = "poison"
     alters_only_views: ClassVar[bool] = False
+    affects_slices: ClassVar[bool] = True
     receivers: ClassVar[frozenset[str]] = frozenset((CLIENTS, HUBS))
     options: ClassVar[frozenset[str]] = frozenset((STRENGTH,))
     strength: ClassVar[float] = 10.0
@@ -60,6 +61,8 @@ class Poison(Behaviour):
         for_clients = [one.payload for one in served if numbered(one.kind).serves == CLIENTS]
         brought = [one.payload for one in served if numbered(one.kind).serves == HUBS]
         brought += [one.vector for one in actions if type(one) is EnterGroup and self._brings(one)]
+        if for_clients and self.sent is not None and len(self.sent) != len(for_clients[-1]):
+            self.sent = self.change = None  # the hub serves another slice now
         if brought:
             self.learnt = brought[-1]
         elif for_clients and self.learnt is None:
@@ -111,6 +114,7 @@ class PoisonHubs(Poison):
     """Poison only what other hubs receive."""
 
     name: ClassVar[str] = "poison_hubs"
+    affects_slices: ClassVar[bool] = False
     receivers: ClassVar[frozenset[str]] = frozenset((HUBS,))
 
 
@@ -135,6 +139,7 @@ class Withhold(Behaviour):
 
     name: ClassVar[str] = "withhold"
     alters_only_views: ClassVar[bool] = False
+    affects_slices: ClassVar[bool] = True
 
     def __call__(self, actions: Sequence[Action]) -> list[Action]:
         return [

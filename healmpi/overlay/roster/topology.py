@@ -42,7 +42,7 @@ class Rosters(Topology):
 
     def __init__(self, settings: RosterSettings, nodes: int, seed: int):
         super().__init__(settings, nodes, seed)
-        self.view_size, self.hubs_wanted = settings.view_size, min(nodes, settings.most_hubs + 1)
+        self.view_size = settings.view_size
 
     def overlay(self, start: Start) -> Overlay:
         return RosterNode(start, self.settings)
