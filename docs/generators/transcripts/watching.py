@@ -197,7 +197,7 @@ class Notes:
         weights: Sequence[float],
         what: str = "avg",
     ) -> None:
-        if self._acting is not None:
+        if self._acting is not None and what == "avg":
             for vector in vectors:  # a hub's own slice is in no message
                 self.names.give(vector, f"e{self._acting}.{self.cycle}")
         parts = [
