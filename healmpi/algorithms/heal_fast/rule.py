@@ -230,8 +230,8 @@ class HealFast(Rule):
         self._grace = int(GRACE * roster.transfer) + hop
         self._round_time = self.pace.work + 2 * (roster.transfer + hop)
         self._patience = 2 * self.pace.lag + 4 * (roster.transfer + hop)
-        if self.node not in same:
-            self._take_slice()
+        if self.node not in same or self._hub.span is None:
+            self._take_slice(roster)
         self._hub.expect(tick, roster.clients, self._grace, self._patience)
         if 2 * len(self._awaited - same) > self._asked:
             self._awaited, self._deadline, self._has_progress = set(), NEVER, True
@@ -241,11 +241,13 @@ class HealFast(Rule):
             self._count_answers(tick)
         return self._requests(tick) if self._spans != before else []
 
-    def _take_slice(self) -> None:
-        if (span := self._spans.get(self.node)) is None:
+    def _take_slice(self, roster: Roster) -> None:
+        span, is_outdated = self._spans.get(self.node), self._global.lacks is not None
+        # A roster can still name a node that has restarted, or whose id a newcomer has taken.
+        if span is None or (is_outdated and roster.has_model):
             self._hub.resign()
             return
-        if self._global.lacks is not None:  # and so do all other nodes
+        if is_outdated:  # and so are all other nodes
             self.model = self._global.model
             self._global.begin_again()
         self._hub.serve(span, self._global)
@@ -255,7 +257,8 @@ class HealFast(Rule):
         if lacks is None:
             return []
         hubs = [one for one, span in self._spans.items() if lacks[slice(*span)].any()]
-        return to_each(hubs, SLICE_REQUEST, self.node, self._cycle, tick)
+        others = [one for one in hubs if one != self.node]
+        return to_each(others, SLICE_REQUEST, self.node, self._cycle, tick)
 
     # A round.
 

@@ -34,21 +34,23 @@ class Roster(NamedTuple):
 
     - clients: number of nodes that send models, the hubs included
     - transfer: ticks in which the busiest hub receives the slices of all of them
+    - has_model: 1 if the hubs have the global model; 0 if no node has it
     - hubs, shares: in the order of the slices; see choice.py
     """
 
     clients: int = 0
     transfer: int = 0
+    has_model: int = 0
     hubs: tuple[int, ...] = ()
     shares: tuple[int, ...] = ()
 
     def as_ids(self) -> tuple[int, ...]:
-        return self.clients, self.transfer, *self.hubs, *self.shares
+        return self.clients, self.transfer, self.has_model, *self.hubs, *self.shares
 
     @staticmethod
     def of(ids: tuple[int, ...]) -> Roster:
-        middle = 1 + len(ids) // 2
-        return Roster(*ids[:2], ids[2:middle], ids[middle:])
+        middle = (3 + len(ids)) // 2
+        return Roster(ids[0], ids[1], ids[2], ids[3:middle], ids[middle:])
 
 
 class Leader(Stateful):
@@ -125,4 +127,4 @@ class Leader(Stateful):
         before = dict(zip(old.hubs, old.shares, strict=True))
         shares = choice.chosen(costs, before, enough if slowest else 1, self._settings.most_hubs)
         transfer = min(UNKNOWN, int(clients * choice.load(shares, costs))) if slowest else 0
-        return Roster(clients, transfer, (*shares,), (*shares.values(),))
+        return Roster(clients, transfer, int(best != OUTDATED), (*shares,), (*shares.values(),))
