@@ -62,6 +62,7 @@ def of_algorithm(number: int, name: str) -> list[str]:
         *codec(rng, ALGORITHMS[name].rule),
         *(adaptive(rng) if name == "fedavg" else []),
         *([f"rule.outer={rng.choice(['none', 'nesterov'])}"] if name == "allreduce" else []),
+        *([f"rule.trains_on={rng.choice(['true', 'false'])}"] if name == "allreduce" else []),
     ]
 
 

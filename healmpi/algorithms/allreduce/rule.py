@@ -16,6 +16,10 @@ With `outer`, each member takes the outer step from its own trained model, and t
 the results. The step is linear, so this equals one step from the mean. All members end with the
 same model even if their momentum differs, as it does after a partition. An outdated member then
 gets the momentum from another member.
+
+With `trains_on` a node trains whenever it may, which is once in a cycle, and rounds run beside the
+trainings (algorithms/eager.py). It reports as soon as its last round has ended, it has new progress
+and it is between two trainings. It enters the group with the newest model that it has by then.
 """
 
 from __future__ import annotations
@@ -25,10 +29,13 @@ from dataclasses import dataclass, replace
 from enum import Enum, auto
 from typing import Any, ClassVar
 
+import numpy as np
+
 from healmpi.algorithms.allreduce import quorum
 from healmpi.algorithms.allreduce.quorum import CURRENT, JOIN, READY, ROLL_CALL, Quorum, repeated
 from healmpi.algorithms.averaging import is_finite
 from healmpi.algorithms.codecs.codec import NONE, codec_option
+from healmpi.algorithms.eager import Eager, trains_on_option
 from healmpi.algorithms.outer_optimizers import (
     ADAM,
     RATES,
@@ -74,6 +81,7 @@ class AllReduceSettings(Section):
     outer: str = outer_option()
     outer_rate: float = rate_option()
     outer_momentum: float = momentum_option()
+    trains_on: bool = trains_on_option()
     failures_abort: bool = option(
         False,
         "'allreduce', simulated time: whether a reduction that is under way fails if a member "
@@ -105,6 +113,7 @@ class AllReduce(Rule):
     unsaved: ClassVar[frozenset[str]] = frozenset(
         ("phase", "_deadline", "_group", "_lacks", "_momentum")
     )
+    _eager: Eager | None = None
 
     @classmethod
     def resolve(cls, settings: AllReduceSettings, topology: Any) -> AllReduceSettings:
@@ -147,6 +156,8 @@ class AllReduce(Rule):
         # The epoch of a group in which the node was outdated, until it has the momentum.
         self._lacks: int | None = None
         self._momentum: Message | None = None
+        if setup.settings.trains_on and not setup.pace.in_step:
+            self._eager = Eager(setup.buffers)
 
     # Start of a round.
 
@@ -154,12 +165,16 @@ class AllReduce(Rule):
         if cycle > self._cycle + 1:
             self.restart()  # the node was away
         self._cycle = cycle
+        if self._eager:
+            self._eager.is_training = self.busy  # an absent node misses the end of its training
 
     def restart(self) -> None:
         """End the round: the others have gone on without this node."""
         self._outdated, self.wake = True, NEVER
         self.quorum.clear()
         self._end()
+        if self._eager:
+            self.model = self._eager.dropped(self.model)
 
     def begin(self, tick: int, cycle: int) -> list[Action]:
         """Start a round. If the last one still waits for a group, report again."""
@@ -178,7 +193,7 @@ class AllReduce(Rule):
 
     def _next_round(self, tick: int) -> list[Action]:
         """Begin the round of this cycle, unless it has begun already."""
-        if self._round == self._cycle:
+        if self._round == self._cycle or (self._eager and not self._outdated):
             return []
         self._round, self._begun, self._attempt = self._cycle, tick, 0
         if self._outdated:
@@ -188,10 +203,35 @@ class AllReduce(Rule):
 
     def trained(self, event: Trained) -> list[Action]:
         self.busy = False
+        if eager := self._eager:
+            eager.is_training = False
+            if eager.counts_training:
+                self.model, eager.has_progress = event.model, True
+            return self._settled(event.tick, [])
         if self.phase is not Phase.TRAINING:
             return []
         self.model = event.model
         return self._settled(event.tick, self._wait(event.tick))
+
+    def _train_on(self, tick: int, eager: Eager) -> list[Action]:
+        """With `trains_on`: between two trainings, take the average, report, and train again."""
+        if eager.in_round and self.phase is Phase.IDLE:
+            # From now on each member of the group reports within one training.
+            eager.in_round, self._begun = False, tick
+        if eager.is_training or self._outdated:
+            return []
+        actions: list[Action] = []
+        self.model = eager.merged(self.model)
+        if self.phase is Phase.IDLE and eager.has_progress:
+            self.model = eager.ahead(self.model, self.outer)
+            eager.in_round, self._round, self._attempt = True, self._cycle, 0
+            actions = self._closed(tick, self._wait(tick))
+        if eager.trained_in != self._cycle:
+            eager.trained_in, eager.is_training, eager.counts_training = self._cycle, True, True
+            actions.append(Train(self.model))
+            if self.phase is Phase.IDLE:
+                self._begun = tick
+        return actions
 
     def _slack(self) -> int:
         """Return how much later other nodes may begin a round: by their phases and overlays."""
@@ -259,7 +299,10 @@ class AllReduce(Rule):
         # A node that was late or did not train begins its next round together with the others.
         begun = min(message.cycle, self._cycle)
         self._round = begun if self._outdated else max(self._round, begun)
-        vector = self.outer.step(self.model) if self.outer and not self._outdated else self.model
+        model = self.model
+        if self._eager:
+            model, self._eager.sent_at = self._eager.to_send(model), tick
+        vector = self.outer.step(model) if self.outer and not self._outdated else model
         # The group is checked, since a member that has lost all copies does not enter.
         self._group = epoch, members, weights, vector, bool(reused), True
         if len(members) == 1:
@@ -302,10 +345,17 @@ class AllReduce(Rule):
             return []
         return self._sent(tick, self.quorum.close(tick, self._cycle, self.pace))
 
-    def _settled(self, tick: int, actions: list[Action]) -> list[Action]:
-        """Add the coordinator's messages if it need not wait any longer, and set `wake`."""
+    def _closed(self, tick: int, actions: list[Action]) -> list[Action]:
+        """Add the coordinator's messages if it need not wait any longer."""
         while not self.pace.in_step and self.quorum.is_complete():
             actions = actions + self._close(tick)
+        return actions
+
+    def _settled(self, tick: int, actions: list[Action]) -> list[Action]:
+        """Add all that is due, and set `wake`."""
+        actions = self._closed(tick, actions)
+        if self._eager:
+            actions = actions + self._train_on(tick, self._eager)
         self.wake = min(self._deadline, self.quorum.wake)
         return actions
 
@@ -321,15 +371,27 @@ class AllReduce(Rule):
         if event.vector is None:
             return self._settled(tick, self._conclude("empty"))
         counted = group.weights[group.members.index(self.node)] > 0
-        self.model, self._outdated = event.vector, False
-        self.record_update(tick, self._cycle, ())
-        if counted and is_finite(group.vector):
-            self.record_shared(tick)
-        else:
-            self.record_discarded(tick)
-        actions = self._conclude("averaged") + self._pass_momentum(tick, group, counted)
+        self._take(tick, event.vector, counted and is_finite(group.vector))
+        actions = self._conclude("averaged")
+        actions += self._pass_momentum(tick, group, event.vector, counted)
         # If the round has outlasted its cycle, the next one is overdue.
         return self._settled(tick, actions + ([] if self.busy else self._next_round(tick)))
+
+    def _take(self, tick: int, average: np.ndarray, has_own: bool) -> None:
+        """Continue from an average. has_own: whether it contains the node's model."""
+        eager, self._outdated = self._eager, False
+        self.record_update(tick, self._cycle, (), average if eager else None)
+        if eager and has_own:
+            eager.arrived(average)
+            self.record_shared(eager.sent_at)
+        elif has_own:
+            self.model = average
+            self.record_shared(tick)
+        else:
+            if eager:
+                eager.dropped(self.model)
+            self.model = average
+            self.record_discarded(tick)
 
     def abandoned(self, event: GroupAbandoned) -> list[Action]:
         if self.phase is not Phase.ENTERED or event.epoch != self._group[0]:
@@ -354,11 +416,13 @@ class AllReduce(Rule):
 
     # The outer momentum.
 
-    def _pass_momentum(self, tick: int, group: EnterGroup, counted: bool) -> list[Action]:
+    def _pass_momentum(
+        self, tick: int, group: EnterGroup, average: np.ndarray, counted: bool
+    ) -> list[Action]:
         """Adopt the new global model, and send the momentum to this node's share of the outdated."""
         if self.outer is None:
             return []
-        self.outer.take(self.model)
+        self.outer.take(average)
         self._lacks = None if counted else group.epoch
         if not counted:
             self.outer.forget()

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import Any, ClassVar
 
+from healmpi.algorithms.eager import trains_on_option
 from healmpi.algorithms.outer_optimizers import (
     NONE,
     RATES,
@@ -105,11 +106,7 @@ class HealSettings(Section):
         low=0.0,
         high=1.0,
     )
-    trains_on: bool = option(
-        False,
-        "Simulated and real time: whether a client continues training if its answer is later than "
-        "usual, and adopts the answer when it arrives. Otherwise it waits for up to two more cycles.",
-    )
+    trains_on: bool = trains_on_option()
     keeps_answers: bool = option(
         False,
         "With `trains_on`: whether a client keeps an answer that arrives after its next model was "
