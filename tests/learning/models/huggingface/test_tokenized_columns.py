@@ -116,6 +116,7 @@ def test_a_dry_run_refuses_a_missing_tokenizer_too_many_tokens_and_damaged_weigh
 def test_a_run_is_not_the_same_with_a_changed_tokenizer():
     tiny_models.make("bert", CLASSIFIER, Path("model"))
     tokenizer_in("model")
-    before = Config.load(None, RUN).resolve().identity()
+    options = *RUN, "data.text=text"
+    before = Config.load(None, options).resolve().identity()
     tokenizer_in("model", like_bert=False)
-    assert "tokenizer" in Config.load(None, RUN).resolve().identity().difference(before)
+    assert "tokenizer" in Config.load(None, options).resolve().identity().difference(before)
