@@ -2,7 +2,7 @@
 
 A file goes to the data set with the longest of `Data.suffixes` that its name has. A folder goes to
 the first of `_LAYOUTS` that it has, else to the reader of its files. Only names are looked at,
-and the start of an npy or JSON file, which may hold a text of tokens or a table.
+and the start of a file whose ending can stand for several kinds of data.
 """
 
 from __future__ import annotations
@@ -28,6 +28,8 @@ from healmpi.settings import UsageError
 _TABLE, _TEXT, _TOKENS = "csv", "text", "tokens"
 
 _LEAF_START = re.compile(rb'\s*\{\s*"(?:users|num_samples|user_data|hierarchies)"')
+
+_PLAIN_LINES = re.compile(rb"[\t\r -~]*\n[\t\n\r -~]*")
 
 
 def _has_typed_tables(folder: Path) -> bool:
@@ -64,7 +66,8 @@ def reader_of(section: Any, wants_tokens: bool) -> str:
     - wants_tokens: whether the task predicts tokens, so that a text is no table
     """
     if section.file:
-        name = _of_file(section.file)
+        is_misnamed = not section.token_type and _is_misnamed_text(path_of(section.file))
+        name = _TABLE if is_misnamed else _of_file(section.file)
     elif section.folder:
         name = _of_folder(section)
         # nanoGPT keeps the text beside its tokens.
@@ -75,6 +78,14 @@ def reader_of(section: Any, wants_tokens: bool) -> str:
     else:
         return DEFAULT_DATASET
     return _TEXT if wants_tokens and name == _TABLE and section.text == "" else name
+
+
+def _is_misnamed_text(path: Path) -> bool:
+    """Whether a file with the ending of a binary format begins with lines of plain text."""
+    if path.suffix.lower() in (".bin", *formats.BINARY):
+        with contextlib.suppress(OSError), path.open("rb") as file:
+            return bool(_PLAIN_LINES.fullmatch(file.read(4096)))
+    return False
 
 
 def _of_file(file: str) -> str:
@@ -101,6 +112,10 @@ def _of_folder(section: Any) -> str:
     name = _of_file(str(found.files[0].path))
     if name == Tables.name and any(_is_leaf(folder / one) for one in found.left):
         return Leaf.name
+    if name == Tables.name and sum(one.lower().endswith(".txt") for one in found.left) > len(
+        found.files
+    ):
+        return _TABLE  # more than a README
     return _TEXT if name == _TABLE and not found.left and ".txt" in file.lower() else name
 
 
