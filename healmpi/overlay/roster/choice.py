@@ -19,20 +19,33 @@ WORTH_A_CHANGE = 0.8
 New slices cost the round that is under way.
 """
 
+CLIFF = 3
+"""Nodes that are this many times slower than all hubs so far are not added to them, if these have a
+third of the wanted capacity.
+"""
+
 Shares = dict[int, int]
 """hub -> its share of the model, in the order of the slices."""
 
 
-def chosen(costs: Mapping[int, int], before: Shares, enough: float, most: int) -> Shares:
+def chosen(
+    costs: Mapping[int, int], before: Shares, enough: float, most: int, are_measured: bool
+) -> Shares:
     """Return the hubs. A hub that is gone is replaced in its slice, unless all should change.
 
     - costs: for each node that may be a hub, the ticks for one model on its link; at least 1
     - before: the hubs so far
     - enough: a `load` that is not worth more hubs
     - most: largest number of hubs
+    - are_measured: no cost is a guess
     """
     fastest = sorted(costs, key=lambda node: (costs[node], node))
-    best = _best(fastest[: min(most, math.ceil(LARGEST_SHARE * len(costs)))], costs, enough)
+    candidates = fastest[: min(most, math.ceil(LARGEST_SHARE * len(costs)))]
+    best = _best(candidates, costs, enough, math.inf)
+    if are_measured and len(few := _best(candidates, costs, enough, CLIFF)) < len(best):
+        best = few
+        if len(before) > 2 * len(few):
+            return few
     spare = [node for node in reversed(fastest) if node not in before]
     if not before or len(spare) < len(before.keys() - costs.keys()):
         return best
@@ -41,11 +54,12 @@ def chosen(costs: Mapping[int, int], before: Shares, enough: float, most: int) -
     return kept if is_good and 2 * len(kept) > len(best) else best
 
 
-def _best(fastest: list[int], costs: Mapping[int, int], enough: float) -> Shares:
+def _best(fastest: list[int], costs: Mapping[int, int], enough: float, cliff: float) -> Shares:
     """The fastest nodes, until they are fast enough together."""
     fewest, capacity, hubs = min(FEWEST_HUBS, math.ceil(len(costs) / 4)), 0.0, []
     for node in fastest:
-        if capacity * enough >= 1 and len(hubs) >= fewest:
+        wanted = 1 / 3 if hubs and costs[node] > cliff * costs[hubs[-1]] else 1
+        if capacity * enough >= wanted and len(hubs) >= fewest:
             break
         hubs.append(node)
         capacity += 1 / costs[node]

@@ -118,6 +118,7 @@ class Leader(Stateful):
         standings = [standing for *_, standing in self.followers.values()]
         best, clients = max(standings), sum(one != OUTDATED for one in standings) or len(standings)
         costs = {node: cost for node, (_, cost, has) in self.followers.items() if has == best}
+        are_measured = UNKNOWN not in costs.values()
         slowest = max({*costs.values()} - {UNKNOWN}, default=0)
         costs = {node: max(1, min(cost, slowest)) for node, cost in costs.items()}
         typical = statistics.median_low(costs.values())
@@ -125,6 +126,7 @@ class Leader(Stateful):
             costs = dict.fromkeys(costs, typical)
         enough = max(SHARE_OF_HOP * pace.hop, SHARE_OF_TRAINING * pace.work, typical) / clients
         before = dict(zip(old.hubs, old.shares, strict=True))
-        shares = choice.chosen(costs, before, enough if slowest else 1, self._settings.most_hubs)
+        most = self._settings.most_hubs
+        shares = choice.chosen(costs, before, enough if slowest else 1, most, are_measured)
         transfer = min(UNKNOWN, int(clients * choice.load(shares, costs))) if slowest else 0
         return Roster(clients, transfer, int(best != OUTDATED), (*shares,), (*shares.values(),))
