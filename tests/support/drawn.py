@@ -7,6 +7,7 @@ import random
 from healmpi.algorithms.participation import OPTION as PARTICIPATION
 from healmpi.config.catalogue import ALGORITHMS, RULES, TOPOLOGIES
 from healmpi.faults.boundary import POINTS
+from healmpi.node import SLICES
 from healmpi.settings import field_names
 
 TINY = [
@@ -61,6 +62,7 @@ def of_algorithm(number: int, name: str) -> list[str]:
         *participation(rng, ALGORITHMS[name].rule),
         *codec(rng, ALGORITHMS[name].rule),
         *(adaptive(rng) if name == "fedavg" else []),
+        *(fast(rng) if name == "heal-fast" else []),
         *([f"rule.outer={rng.choice(['none', 'nesterov'])}"] if name == "allreduce" else []),
         *([f"rule.trains_on={rng.choice(['true', 'false'])}"] if name == "allreduce" else []),
     ]
@@ -115,7 +117,8 @@ def participation(rng: random.Random, rule: str) -> list[str]:
 
 def codec(rng: random.Random, rule: str) -> list[str]:
     """In half of the runs models are packed, if the rule sends any."""
-    if RULES[rule].all_reduces or not any(kind.carries_model for kind in RULES[rule].kinds):
+    in_slices = RULES[rule].all_reduces or RULES[rule].needs == SLICES
+    if in_slices or not any(kind.carries_model for kind in RULES[rule].kinds):
         return []
     found = rng.choice(["none", "bf16", "int8", "topk" if RULES[rule].common_model else "none"])
     return [f"rule.codec={found}"]
@@ -127,6 +130,15 @@ def adaptive(rng: random.Random) -> list[str]:
         f"rule.outer={rng.choice(['none', 'adam', 'yogi'])}",
         f"rule.outer_initial={rng.choice(['tau_squared', 'zero'])}",
         f"rule.outer_correction={rng.choice(['none', 'adam', 'flower'])}",
+    ]
+
+
+def fast(rng: random.Random) -> list[str]:
+    """Return options of heal-fast."""
+    return [
+        f"rule.outer={rng.choice(['none', 'momentum', 'nesterov'])}",
+        f"rule.longest_wait={rng.choice([0.0, 1.0])}",
+        f"topology.most_hubs={rng.choice([1, 3, 64])}",
     ]
 
 
