@@ -1,0 +1,154 @@
+"""heal-fast recovers from faults, keeps its bits, and refuses what it cannot do."""
+
+import pickle
+
+import drawn
+import numpy as np
+import pytest
+from compare import assert_same, tables
+from launch import mpirun, run_command, run_many, sets
+from simulate import Interruption, bits, check_valid, execute, simulate, simulate_config, until
+
+from healmpi.algorithms.heal_fast.rule import HealFast
+from healmpi.config.configuration import Config
+from healmpi.settings import UsageError
+
+FAST = (*drawn.TINY, "run.algorithm=heal-fast", "data.features=30", "run.nodes=12")
+TIMED = (
+    *("clock.kind=virtual", "compute.profile=uniform", "compute.sample_ms=100"),
+    *("learner.local_steps=1", "learner.batch_size=10", "data.samples=600"),
+)
+"""A training takes a second."""
+
+
+def plan(*events: dict) -> str:
+    return f"faults.plan={drawn.toml_list(list(events))}"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("point", ["start", "after_send"])
+@pytest.mark.parametrize("network", ["lan", "aws"])
+def test_after_the_death_of_all_hubs_a_global_model_takes_one_timeout_and_one_round(
+    network, point, monkeypatch
+):
+    """The timeout: until the next pulse, four hops for it and its copies, five for the election."""
+    updates, record = [], HealFast.record_update
+
+    def counted(rule, tick, cycle, answers, model):
+        updates.append((rule.node, answers[0].tick, tick))
+        record(rule, tick, cycle, answers, model)
+
+    monkeypatch.setattr(HealFast, "record_update", counted)
+    crash = plan({"kind": "crash", "cycle": 6, "hubs": "all", "point": point})
+    links = f"network.profile={network}", "network.model_mb=1"
+    run = simulate(*FAST, *TIMED, *links, "run.nodes=30", "run.cycles=10", crash)
+    left, died = np.flatnonzero(run.column("alive")[-1]), max(row.tick for row in run.faults)
+    assert len(left) == 30 - run.column("is_hub")[4].sum() < 30
+    took = max(
+        min(tick for one, sent, tick in updates if one == node and sent > died) - died
+        for node in left
+    )
+    begun = np.round(run.column("time_s") * 1e6)
+    timeout = begun[begun >= died][0] - died + 9 * run.nodes[left[0]].rule.pace.hop
+    usual = np.diff([tick for one, _, tick in updates if one == left[0] and tick < died]).max()
+    print(f"{took / 1e6:.2f} s; a timeout is {timeout / 1e6:.2f} s, a round {usual / 1e6:.2f} s")
+    assert took <= timeout + usual
+
+
+@pytest.mark.parametrize("source", ["state", "ask"])
+def test_learning_goes_on_after_all_nodes_have_restarted(source):
+    crash = {"kind": "crash", "cycle": 3, "fraction": 1.0, "restart_after": 3}
+    run = simulate(*FAST, "run.cycles=13", plan(crash | {"restart_from": source}))
+    check_valid(run)
+    crc = run.column("model_crc32")
+    assert run.column("trained")[-1].all() and len({*crc[-1]}) == 1 and crc[-1, 0] != crc[-2, 0]
+
+
+@pytest.mark.parametrize("behaviour", ["poison", "equivocate"])
+def test_a_byzantine_hub_goes_on_attacking_when_its_slice_changes(behaviour):
+    crash = {"kind": "crash", "cycle": 4, "nodes": [1, 2, *range(4, 12)]}
+    attack = {
+        "kind": "byzantine",
+        "cycle": 2,
+        "last_cycle": 9,
+        "nodes": [0],
+        "behaviour": behaviour,
+    }
+    few = "topology.most_hubs=3", "run.cycles=9"
+    honest, run = simulate(*FAST, *few, plan(crash)), simulate(*FAST, *few, plan(crash, attack))
+    hubs = (run.column("is_hub") & run.column("alive")).sum(axis=1)
+    assert hubs[2] > hubs[-1] and run.nodes[0].rule._hub.span
+    assert run.column("model_crc32")[-1, 3] != honest.column("model_crc32")[-1, 3]
+
+
+def attack(behaviour: str) -> str:
+    return plan({"kind": "byzantine", "nodes": [0], "behaviour": behaviour})
+
+
+@pytest.mark.parametrize(
+    ("option", "named"),
+    [
+        ("ledger.kind=log", "ledger.kind"),
+        ("rule.codec=int8", "rule.codec"),
+        ("rule.outer=adam", "rule.outer"),
+        ("rule.participation=0.5", "rule.participation"),
+        ("rule.hub_average=median", "rule.hub_average"),
+        ("elevator.lift_cycle=3", "elevator.lift_cycle"),
+        *(
+            (attack(one), "faults.plan.behaviour")
+            for one in ("collude", "silent", "heavy", "everywhere", "poison_hubs", "alie")
+        ),
+    ],
+)
+def test_what_would_have_no_effect_is_refused(option, named):
+    with pytest.raises(UsageError, match=f"^{named} = "):
+        Config.load(None, [*FAST, option]).resolve(1)
+
+
+# The same bits.
+
+FAULTS = plan(
+    {"kind": "crash", "cycle": 3, "hubs": "all", "point": "after_send", "restart_after": 2},
+    {"kind": "churn", "cycle": 5, "last_cycle": 6, "fraction": 0.2},
+    {"kind": "loss", "cycle": 2, "last_cycle": 8, "fraction": 0.05},
+)
+HARD = [*FAST, "run.cycles=9", "rule.outer=nesterov", FAULTS]
+RUNS = [
+    HARD,
+    [*HARD, *TIMED, "network.profile=phones", "network.model_mb=0.5", "clock.period_s=1"],
+    [*HARD, *TIMED, "network.profile=aws", "rule.longest_wait=0", "clock.phases=random"],
+    *(drawn.restarting(number, "heal-fast") for number in range(3)),
+]
+STOPS = (2, 4, 6)
+
+
+@pytest.fixture(scope="module")
+def expected() -> list[dict]:
+    return [bits(run) for run in RUNS]
+
+
+@pytest.mark.slow
+def test_a_run_that_is_stopped_in_mid_round_resumes_with_the_same_bits(expected):
+    stopped = simulate_config(Config.load(None, RUNS[1]).resolve(1), saver=Interruption(4))
+    assert any(node.rule._awaited for node in stopped.nodes.values()), "rounds outlast cycles"
+    for run, whole in zip(RUNS, expected, strict=True):
+        assert_same(whole, bits(run, stops=STOPS), str(run))
+
+
+@pytest.mark.mpi
+@pytest.mark.parametrize(("flavour", "ranks"), [("openmpi", 3), ("mpich", 2)])
+def test_runs_with_faults_have_the_same_bits_on_several_ranks(flavour, ranks, expected, tmp_path):
+    run_many(flavour, ranks, RUNS, tmp_path, tmp_path, "bits")
+    for number, whole in enumerate(expected):
+        found = pickle.loads((tmp_path / f"{number}.pickle").read_bytes())
+        assert_same(whole, found, str(RUNS[number]))
+
+
+@pytest.mark.mpi
+def test_a_run_resumes_in_mid_round_on_other_ranks(tmp_path):
+    whole, path = execute(RUNS[1], tmp_path / "whole.h5"), tmp_path / "x.h5"
+    until(RUNS[1], path, 4)
+    command = ["-m", "mpi4py", "-m", "healmpi", "run", *sets(*RUNS[1]), "-o", path, "--resume"]
+    done = run_command([*mpirun("openmpi", 3), *command], tmp_path)
+    assert done.code == 0, done.err
+    assert_same(tables(whole), tables(path), "resumed")
