@@ -56,7 +56,8 @@ def chosen(
 
 def _best(fastest: list[int], costs: Mapping[int, int], enough: float, cliff: float) -> Shares:
     """The fastest nodes, until they are fast enough together."""
-    fewest, capacity, hubs = min(FEWEST_HUBS, math.ceil(len(costs) / 4)), 0.0, []
+    fewest, capacity = min(FEWEST_HUBS, math.ceil(len(costs) / 4)), 0.0
+    hubs: list[int] = []
     for node in fastest:
         wanted = 1 / 3 if hubs and costs[node] > cliff * costs[hubs[-1]] else 1
         if capacity * enough >= wanted and len(hubs) >= fewest:
