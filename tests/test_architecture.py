@@ -224,13 +224,15 @@ HOMONYMS = {
     "elevator": (
         "analysis/healmpi_analysis/published/",
         "healmpi/config/earlier_names.py",
+        "healmpi/config/resolution/checks.py",
         "healmpi/overlay/elevator/node.py",
     ),
+    "roster": ("healmpi/overlay/roster/node.py",),
     "uniform": ("healmpi/network/",),
 }
 """Files in which a name of a topology or rule means something else: whether a run is complete, an
-algorithm of a publication, a suite, a section of the settings, a probability distribution, or the
-collective of MPI.
+algorithm of a publication, a suite, a section of the settings, a probability distribution, a kind of
+message, or the collective of MPI.
 """
 
 

@@ -35,7 +35,8 @@ LAYERS = {
         ("network: simulated links, machines", "", ""),
     ],
     "Inside a node": [
-        ("learning: data, models, learners", "algorithms: HEAL, the baselines", "overlay: Elevator, other topologies"),
+        ("learning: data, models, learners", "algorithms: HEAL, the baselines", ""),
+        ("", "", "overlay: Elevator, other topologies"),
         ("", "node: handle(event) -> actions", ""),
         ("", "lineage: what becomes of a training", "pace: expected durations"),
         ("", "state: plain data for checkpoints", ""),

@@ -43,7 +43,7 @@ from healmpi.learning.peers import Peers
 from healmpi.learning.splits import scored, soundness
 from healmpi.machine import allocator
 from healmpi.messages import Kind, put_in_force
-from healmpi.node import Overlay
+from healmpi.node import SLICES, Overlay
 from healmpi.overlay.static import Graph
 from healmpi.overlay.topology import Start
 from healmpi.runs import dry_run, local_data, trackers
@@ -429,7 +429,9 @@ def _topology_mark(chosen: Chosen, nodes: int, seed: int, cycle: int) -> int:
     if not isinstance(overlay, Overlay):
         found = type(overlay).__name__
         raise choice.refusal(f"its overlay(start) must return a healmpi.node.Overlay, not {found}")
-    ticks, kinds = (topology.ticks, overlay.ticks), map(_listed, (topology.kinds, overlay.kinds))
+    # A rule with slices receives the messages of its overlay, and passes them on.
+    direct = () if chosen.rule.needs == SLICES else topology.kinds
+    ticks, kinds = (topology.ticks, overlay.ticks), map(_listed, (direct, overlay.kinds))
     for name, (here, there) in {"ticks": ticks, "kinds": kinds}.items():
         if here != there:
             allowed = f"its `{name}` and those of its overlay must be the same"

@@ -91,6 +91,18 @@ TABLE = [
 
 
 @pytest.mark.slow
+def test_statistics_follow_the_data_if_every_answer_arrives_during_a_training():
+    """A training takes 1 s, the next begins 5 ms later, and answers take 20 ms."""
+    timed = (
+        "clock.kind=virtual network.profile=uniform compute.profile=uniform compute.sample_ms=50"
+    )
+    eager = "learner.batch_size=10 clock.period_s=1.005 rule.longest_wait=0 run.cycles=6"
+    done = simulate(*options("Watchful", "heal-fast", *timed.split(), *eager.split()))
+    for node in done.nodes.values():
+        assert (node.rule.hand_over()[0][-4:] < 0.001).all(), "one training leaves 0.01"
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(("algorithm", "more"), TABLE)
 def test_variances_stay_positive_and_constants_exact(algorithm, more):
     done = simulate(*options("Watchful", algorithm, *more.split()))

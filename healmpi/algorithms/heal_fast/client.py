@@ -141,6 +141,8 @@ class GlobalCopy(Stateful):
             return model
         dealt, news, self._news = self._dealt(model), self._news, None
         moved = self.dealt + self._without_buffers(dealt - self._base)
+        buffers = slice(len(dealt) - self._buffers, None)  # trained ones stay until they are sent
+        np.copyto(moved[buffers], dealt[buffers], where=dealt[buffers] != self._base[buffers])
         self._base = np.where(news, self.dealt, self._base)
         if self._guess is not None:
             self._guess = np.where(news, np.float32(0), self._guess)
