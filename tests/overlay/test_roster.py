@@ -83,6 +83,16 @@ def test_nodes_that_have_wrongly_given_up_their_leader_find_together_again():
     assert run.of_kinds("messages_out", CLAIM)[-1].sum() <= 2
 
 
+def test_a_node_that_returns_while_all_others_are_dead_meets_them_later():
+    crash = {"kind": "crash", "cycle": 2, "restart_from": "ask"}
+    events = (
+        crash | {"nodes": [0], "restart_after": 1},
+        crash | {"nodes": [1, 2], "restart_after": 3},
+    )
+    run = simulate(*FAST, "run.nodes=3", "run.cycles=16", plan(*events))
+    assert len(leaders(run)) == 1 and run.nodes[0].view and run.column("trained")[-1].all()
+
+
 @pytest.mark.slow
 def test_results_name_no_intended_number_of_hubs(tmp_path):
     crash = plan({"kind": "crash", "cycle": 3, "hubs": "all"})

@@ -143,6 +143,7 @@ class RosterNode(Overlay):
         """Handle a message of one of KINDS."""
         if self.claim is None:
             return []
+        self.view = self.view or (message.source,)  # it has joined while no other node was alive
         if message.kind == ROSTER:
             return self._take_roster(tick, (message.number, message.source), message.payload)
         if message.kind == CLAIM:
