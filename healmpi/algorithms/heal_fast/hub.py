@@ -82,6 +82,7 @@ class Hub(Stateful):
         self._versions: dict[int, np.ndarray] = {}  # ascending
         self._slices: dict[int, tuple[int, np.ndarray]] = {}  # client -> version and slice
         self._owed: dict[int, int] = {}  # client -> how many answers it still gets
+        self._requesters: set[int] = set()  # those that were sent the slice on request
 
     def serve(self, span: tuple[int, int], known: GlobalCopy) -> None:
         """Take over a slice, with the node's copy of the global model."""
@@ -110,12 +111,13 @@ class Hub(Stateful):
             self.wake = min(self.wake, tick + wait)
 
     def requested(self, tick: int, cycle: int, client: int) -> list[Message]:
-        """Send the global slice to a node that lacks it: now, or else with the next answers."""
+        """Send the global slice to a node that lacks it: at once, and then with the answers."""
         if self.span is None:
             return []
-        is_owed, self._owed[client] = client in self._owed, ANSWERS
-        if is_owed:
+        self._owed[client] = ANSWERS
+        if client in self._requesters:
             return []
+        self._requesters.add(client)
         version, vector = next(reversed(self._versions.items()))
         number = numbered(self.span[0], version)
         return [Message(GLOBAL_SLICE, self._node, client, cycle, tick, vector, number)]
@@ -133,6 +135,7 @@ class Hub(Stateful):
         version = max(*self._versions, claimed) + 1
         self._versions = dict([*self._versions.items(), (version, vector)][-REMEMBERED:])
         clients, node = sorted(self._owed), self._node
+        self._requesters = set()
         self._owed = {client: owed - 1 for client, owed in self._owed.items() if owed > 1}
         first %= len(clients)
         numbers = [numbered(self.span[0], version, flag) for flag in (False, True)]

@@ -5,13 +5,15 @@
     answered    by all hubs, or a short while after half of them: the round has ended
 
 Rounds follow each other, not the cycles; only a training begins at most once in a cycle. If a new
-roster has few of the hubs and slices that the node waits for, it sends again at once.
+roster has few of the hubs and slices that the node waits for, it sends again at once. So does a node
+that restarts in the round in which it has crashed.
 """
 
 from __future__ import annotations
 
 import itertools
-from collections.abc import Sequence
+import statistics
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, ClassVar
 
@@ -99,6 +101,8 @@ class HealFast(Rule):
         self._begun = 0  # the tick in which the cycle began
         self._round_time = 0  # the expected length of a round, with its training
         self._answer: Message | None = None  # the last one; for its age
+        self._sent = 0, setup.model  # the version that the last slices continued, and their model
+        self._repeats = False  # whether they are lost, and are to be sent again
         self._is_back = False
         self._last_tick = NEVER  # the last one of a cycle in lockstep
         self._forget_round()
@@ -120,6 +124,7 @@ class HealFast(Rule):
 
     def restart(self) -> None:
         self._is_training, self._is_back = False, True
+        self._repeats |= bool(self._awaited)
         self._forget_round()
         self._hub.resign()
         self.overlay.restart()
@@ -139,7 +144,7 @@ class HealFast(Rule):
     def begin(self, tick: int, cycle: int) -> list[Action]:
         if self._is_back and tick - self._begun > self._round_time + self.pace.work:
             self._global.lose()
-            self._counts_training = False
+            self._counts_training = self._repeats = False
         self._cycle, self._begun, self._is_back = cycle, tick, False
         if self.pace.in_step:
             self._last_tick = tick + self.ticks - 1
@@ -196,8 +201,13 @@ class HealFast(Rule):
         if self.overlay.roster != self._roster:
             sent += self._take_roster(tick)
         sent += self._end_round(tick)
-        if self._may_send(tick):
-            sent += self._send(tick) + self._end_round(tick)
+        if self._spans and not self._awaited and tick >= self._free_at:
+            if self._has_progress and not self._is_training:
+                sent += self._send(tick) + self._end_round(tick)
+            elif self._repeats:
+                version, model = self._sent
+                sent += self._post(tick, model, dict.fromkeys(self._spans, version))
+                sent += self._end_round(tick)
         actions: list[Action] = [*sent] if tick < self._last_tick else []
         waits = bool(self._awaited) and tick < self._waits_until
         if not (self._is_training or waits) and self._may_train():
@@ -234,7 +244,7 @@ class HealFast(Rule):
             self._take_slice(roster)
         self._hub.expect(tick, roster.clients, self._grace, self._patience)
         if 2 * len(self._awaited - same) > self._asked:
-            self._awaited, self._deadline, self._has_progress = set(), NEVER, True
+            self._awaited, self._deadline, self._repeats = set(), NEVER, True
         elif self._awaited:
             self._asked -= len(self._awaited - same)
             self._awaited &= same
@@ -262,26 +272,31 @@ class HealFast(Rule):
 
     # A round.
 
-    def _may_send(self, tick: int) -> bool:
-        is_free = not (self._awaited or self._is_training) and tick >= self._free_at
-        return is_free and self._has_progress and bool(self._spans)
-
     def _send(self, tick: int) -> list[Message]:
         model = self._global.to_send(self.model)
-        roster = Roster.of(self._roster)
-        self._has_progress, self._awaited = False, set(self._spans)
+        self._has_progress = False
+        self._sent = statistics.median_low(self._versions.values()), model
+        self.model = self._global.after_sending(trains_on=not self._waiting_time())
+        return self._post(tick, model, self._versions)
+
+    def _waiting_time(self) -> int:
+        """How long the node waits for answers before it trains on; 0: not at all."""
+        takes, work = 2 * (Roster.of(self._roster).transfer + self.pace.hop), self.pace.work
+        waits = not work or takes <= self.settings.longest_wait * work
+        return 3 * takes + self.pace.lag - work if waits else 0
+
+    def _post(self, tick: int, model: np.ndarray, versions: Mapping[int, int]) -> list[Message]:
+        """Begin a round with a dealt model. versions: hub -> the version that its slice continues"""
+        self._repeats, self._awaited = False, set(self._spans)
         self._asked, self._sent_at = len(self._spans), tick
         self._deadline = tick + 2 * self._patience
         self._free_at = tick + (0 if self._probes.up == UNKNOWN else self._probes.up)
-        takes, work = 2 * (roster.transfer + self.pace.hop), self.pace.work
-        if waits := not work or takes <= self.settings.longest_wait * work:
-            self._waits_until = min(self._deadline, tick + 3 * takes + self.pace.lag - work)
-        self.model = self._global.after_sending(trains_on=not waits)
+        self._waits_until = min(self._deadline, tick + self._waiting_time())
         hubs = [*self._spans]
         first, sent = self.rng.randrange(len(hubs)), []
         for one in hubs[first:] + hubs[:first]:
             start, stop = self._spans[one]
-            number = hub.numbered(start, self._versions[one])
+            number = hub.numbered(start, versions[one])
             message = message_of(
                 (SLICE, self.node, one, self._cycle, tick, model[start:stop], number)
             )
