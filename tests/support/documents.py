@@ -78,7 +78,7 @@ SHORTER = (
     (r"run( jobs/main\.toml.*)? -o (first|eight|seed2)\.h5", r"run\1 --set run.cycles=10 -o \2.h5"),
     (r"run --preset main", "run --preset main --set run.cycles=10"),
     (r"suite (mine|\S+/lost_messages)\.toml", r"\g<0> --set run.cycles=10 --only '*-s1'"),
-    (r"suite docs/findings/language\S*", r"\g<0> --list"),
+    (r"suite docs/findings/(language|fast_)\S*", r"\g<0> --list"),
     (r"healmpi-report out/mine", "healmpi-report out/mine --no-figures"),
     (r"suite networks (?!.*--list)", "suite networks --only 'gossip-lan-*' "),
     (r"-n HealmpiSuite ", "-n HealmpiSuite -S HealmpiSuite.only=spambase-heal-none-s1 "),
