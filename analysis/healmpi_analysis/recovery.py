@@ -278,10 +278,10 @@ def _since(record: Record, episode: Episode, cycle: float) -> tuple[float, float
 def _hubs_back(record: Record, series: pd.DataFrame, episode: Episode) -> float:
     """Return the first cycle that has the intended number of hubs and the same hubs as the next.
 
-    If no number is intended, one hub is enough. nan if there are fewer than two cycles to compare.
+    A roster has no such number, so one hub is enough. nan if there are fewer than two cycles to compare.
     """
     after, intended = series[series.index >= episode.last], record.facts.hub_count
-    if not (intended or series["hubs"].any()) or len(after) < 2:
+    if not (intended or record.config.get("topology.name") == "roster") or len(after) < 2:
         return np.nan
     enough = after["hubs"] == np.minimum(intended, after["live"]) if intended else after["hubs"] > 0
     stable = after.index[enough & (after["hub_set"] == after["hub_set"].shift(-1))]

@@ -16,6 +16,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
+import pandas as pd
+
 from healmpi_analysis import page, sections, terminal
 from healmpi_analysis.contest import tables as contest_tables
 from healmpi_analysis.contest.results import Contest, contest_of
@@ -83,6 +85,8 @@ class Wanted:
     algorithms: Sequence[str] = ()
 
 
+# With pyarrow installed, pandas would refuse the names of files that are not UTF-8.
+@pd.option_context("mode.string_storage", "python")
 def make_report(
     places: Sequence[Path], out: Path, *, title: str = "", quiet: bool = True, **wanted
 ) -> Report:

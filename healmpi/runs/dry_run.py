@@ -6,7 +6,7 @@ from healmpi.config.configuration import Config
 from healmpi.learning.data import Dataset
 from healmpi.learning.models.huggingface.folders import Folder
 from healmpi.learning.models.huggingface.model import HuggingFace
-from healmpi.ledger import records
+from healmpi.ledger import optional_packages
 from healmpi.network.machines import ABSENCES, traced_absences
 from healmpi.plugins import global_generators
 from healmpi.runs import trackers
@@ -22,8 +22,12 @@ def check_files(config: Config) -> None:
     nodes, availability = config.run.nodes, config.compute.availability
     if availability not in ABSENCES:
         traced_absences(config.path_of(availability), nodes, TICKS_IN_S)
-    for node in range(nodes if config.ledger.keys else 0):
-        records.key_of_file(config.path_of(config.ledger.keys), node)
+    if config.ledger.keys:
+        optional_packages.require("ledger", "ledger.keys", config.ledger.keys)
+        from healmpi.ledger import records
+
+        for node in range(nodes):
+            records.key_of_file(config.path_of(config.ledger.keys), node)
     trackers.check(config)
 
 

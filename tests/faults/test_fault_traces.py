@@ -113,7 +113,7 @@ def test_a_repair_without_a_fault_ends_one_that_began_before_the_trace(saved):
         ('[{"node_id": "a"}]', "event 1 needs a text or number as its event_time"),
         (as_json(("a", 1, "begin")), "event 1: event_type is 'fault_begin'"),
         (gzip.compress(TABLE.encode())[:-9], "it cannot be read"),
-        (b"PK\x03\x04", "Excel"),
+        (b"PK\x03\x04", "an incomplete zip archive or workbook"),
     ],
     ids=range(17),
 )
