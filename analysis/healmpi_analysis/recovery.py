@@ -25,7 +25,7 @@ from typing import Any
 import numpy as np
 import pandas as pd
 
-from healmpi_analysis.groups import Group
+from healmpi_analysis.groups import Group, known_algorithms
 from healmpi_analysis.metrics import final_score, score_before
 from healmpi_analysis.records import Record, options_of
 from healmpi_analysis.scenario import FAULT_FREE
@@ -278,10 +278,11 @@ def _since(record: Record, episode: Episode, cycle: float) -> tuple[float, float
 def _hubs_back(record: Record, series: pd.DataFrame, episode: Episode) -> float:
     """Return the first cycle that has the intended number of hubs and the same hubs as the next.
 
-    A roster has no such number, so one hub is enough. nan if there are fewer than two cycles to compare.
+    If their number varies, one hub is enough. nan if there are fewer than two cycles to compare.
     """
     after, intended = series[series.index >= episode.last], record.facts.hub_count
-    if not (intended or record.config.get("topology.name") == "roster") or len(after) < 2:
+    varies = known_algorithms().get(record.algorithm, {}).get("hubs_vary")
+    if not (intended or varies) or len(after) < 2:
         return np.nan
     enough = after["hubs"] == np.minimum(intended, after["live"]) if intended else after["hubs"] > 0
     stable = after.index[enough & (after["hub_set"] == after["hub_set"].shift(-1))]
