@@ -13,6 +13,7 @@ dependencies:
   - pytorch-cpu>=2.7
   - h5py>=3.16
   - tqdm>=4.66
+  - pyzmq>=27
   # MPI; for MPICH use mpich>=5.0 instead of openmpi
   - mpi4py>=4.1
   - openmpi>=5.0.11

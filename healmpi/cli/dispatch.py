@@ -43,6 +43,7 @@ COMMANDS = (
     "pattern",
     "check-reference",
     "jobs",
+    "key",
 )
 """The commands, in the order of `--help`. Each has a file of its name in this folder."""
 

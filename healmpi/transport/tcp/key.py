@@ -1,0 +1,53 @@
+"""The file with the secret that all peers of a team share: one line of 64 hexadecimal digits."""
+
+from __future__ import annotations
+
+import os
+import re
+import secrets
+import stat
+from pathlib import Path
+
+from healmpi.settings import UsageError
+
+KEY_BYTES = 32
+
+LONGEST_FILE = 256
+
+
+def write_key(path: Path) -> None:
+    """Write a new key that only its owner can read. Raises UsageError."""
+    try:
+        file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        with open(file, "w", encoding="ascii") as text:
+            print(secrets.token_hex(KEY_BYTES), file=text)
+    except FileExistsError:
+        why = "expected a new file; this one exists, and a team may depend on it"
+        raise UsageError("FILE", str(path), why) from None
+    except OSError as error:
+        why = f"expected a file that can be written ({error.strerror})"
+        raise UsageError("FILE", str(path), why) from None
+
+
+def read_key(path: Path) -> bytes:
+    """Return the secret. Raises UsageError."""
+
+    def refusal(why: str) -> UsageError:
+        return UsageError("key", str(path), f"expected a file that `healmpi key` has written{why}")
+
+    try:
+        mode = path.stat().st_mode
+        if not stat.S_ISREG(mode):
+            raise refusal(", but this is not a regular file")
+        with path.open("rb") as file:
+            found = file.read(LONGEST_FILE)
+    except OSError as error:
+        raise refusal(f" ({error.strerror})") from None
+    # Editors may add a byte order mark and change the end of the line.
+    digits = re.fullmatch(rb"(?:\xef\xbb\xbf)?\s*([0-9a-fA-F]{%d})\s*" % (2 * KEY_BYTES), found)
+    if digits is None:
+        raise refusal(f", with {2 * KEY_BYTES} hexadecimal digits")
+    if mode & stat.S_IRWXO:
+        why = f"all users have access to it (mode {stat.S_IMODE(mode):03o}); use chmod 600"
+        raise UsageError("key", str(path), f"expected a private file, but {why}")
+    return bytes.fromhex(digits[1].decode())

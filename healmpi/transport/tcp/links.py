@@ -1,0 +1,223 @@
+"""Carries messages between processes that share a key, with ZeroMQ.
+
+A process listens on one address, and connects to another process when it first sends to it.
+ZeroMQ's own thread writes, reads, reconnects and answers heartbeats, so a process that is busy keeps
+its connections, and one that is frozen loses them. What was under way is then lost.
+
+All connections are encrypted with CURVE. Both ends use the pair of keys that follows from the shared
+secret, and accept no other. A message travels in pieces, since a heartbeat cannot pass a piece.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import enum
+import hashlib
+import hmac
+import itertools
+import math
+import os
+import struct
+import threading
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Any
+
+import zmq
+from zmq.utils import z85
+from zmq.utils.monitor import recv_monitor_message
+
+from healmpi.transport.tcp.address import Address
+
+PIECE_BYTES = 2**18
+
+PIECE = struct.Struct("<QQ")
+"""Precedes a piece: the length of its message, and its own place in it."""
+
+FRAMING_BYTES = 1024
+"""More than CURVE and PIECE add to a piece."""
+
+HANDSHAKE_S = 10.0
+"""A connection that has not proved the key within this time is closed."""
+
+
+class State(enum.Enum):
+    """What has last happened to the connection to another process."""
+
+    UP = "it is connected"
+    LOST = "the connection has ended"
+    REFUSED = "it has another key, or is another program"
+
+
+EVENTS = {
+    zmq.EVENT_HANDSHAKE_SUCCEEDED: State.UP,
+    zmq.EVENT_DISCONNECTED: State.LOST,
+    zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL: State.REFUSED,
+    zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL: State.REFUSED,
+    zmq.EVENT_HANDSHAKE_FAILED_AUTH: State.REFUSED,
+}
+
+
+@dataclass(slots=True)
+class _Coming:
+    """A message of which some pieces have arrived."""
+
+    buffer: bytearray
+    filled: int = 0
+    heard: float = 0.0
+
+
+class Links:
+    """The connections of one process. Only `wake` may be called by a second thread.
+
+    - listen: in numbers, as all addresses here
+    - silent_s: a connection without heartbeats ends after this time
+    - largest: messages with more bytes are dropped when they arrive
+
+    Raises OSError if it cannot listen.
+    """
+
+    def __init__(self, listen: Address, secret: bytes, silent_s: float, largest: int):
+        self._silent_s, self._largest = silent_s, largest
+        self._secret = z85.encode(hashlib.sha256(b"healmpi curve" + secret).digest())
+        self._public = zmq.curve_public(self._secret)
+        self._context = zmq.Context()
+        self._context.set(zmq.MAX_SOCKETS, self._context.get(zmq.SOCKET_LIMIT))
+        self._outgoing: dict[Address, dict[int, zmq.Socket]] = {}  # by lane
+        self._monitors: dict[Address, zmq.Socket] = {}
+        self._coming: dict[bytes, _Coming] = {}  # by connection
+        self._numbers = itertools.count()
+        self._woken = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        requests = self._context.socket(zmq.REP)
+        requests.bind("inproc://zeromq.zap.01")
+        threading.Thread(target=self._admit, args=(requests,), name="keys", daemon=True).start()
+        self._inbox = self._socket(zmq.ROUTER, listen)
+        self._inbox.curve_server, self._inbox.zap_domain = True, b"healmpi"
+        self._poller = zmq.Poller()
+        self._poller.register(self._inbox, zmq.POLLIN)
+        self._poller.register(self._woken, zmq.POLLIN)
+        try:
+            self._inbox.bind(f"tcp://{listen}")
+        except zmq.ZMQError as error:
+            self.close()
+            raise OSError(error.errno, os.strerror(error.errno or 0)) from None
+
+    def _socket(self, kind: int, address: Address) -> zmq.Socket:
+        made = self._context.socket(kind)
+        made.curve_secretkey, made.curve_publickey = self._secret, self._public
+        made.ipv6, made.linger = address.ip.version == 6, 0
+        # A full queue would hold up the heartbeats of a process that is only busy.
+        made.sndhwm = made.rcvhwm = 0
+        made.maxmsgsize = PIECE_BYTES + FRAMING_BYTES
+        made.handshake_ivl = round(1000 * HANDSHAKE_S)
+        made.heartbeat_timeout = made.connect_timeout = round(1000 * self._silent_s)
+        made.heartbeat_ivl = min(1000, round(250 * self._silent_s))
+        return made
+
+    def _admit(self, requests: zmq.Socket) -> None:
+        """Answer ZeroMQ's question whether a caller may connect (its RFC 27), until `close`."""
+        with requests, contextlib.suppress(zmq.ContextTerminated):
+            while True:
+                version, number, _, _, _, mechanism, *keys = requests.recv_multipart()
+                is_member = mechanism == b"CURVE" and hmac.compare_digest(
+                    keys[0], z85.decode(self._public)
+                )
+                status = b"200" if is_member else b"400"
+                requests.send_multipart([version, number, status, b"", b"", b""])
+
+    # Sending.
+
+    def send(self, target: Address, data: Any, lane: int = 0) -> None:
+        """Queue a message, which is bytes-like. It waits until it can be sent, or until `forget`.
+
+        lane: each has a connection of its own, so messages keep their order only within it
+        """
+        lanes, whole = self._outgoing.setdefault(target, {}), memoryview(data).cast("B")
+        if lane not in lanes:
+            lanes[lane] = self._connect(target)
+        for start in range(0, len(whole) or 1, PIECE_BYTES):
+            piece = PIECE.pack(len(whole), start) + whole[start : start + PIECE_BYTES]
+            # There is no queue after the other end has refused this one for good.
+            with contextlib.suppress(zmq.Again):
+                lanes[lane].send(piece, zmq.NOBLOCK, copy=False)
+
+    def _connect(self, target: Address) -> zmq.Socket:
+        made = self._socket(zmq.DEALER, target)
+        made.curve_serverkey = self._public
+        if target not in self._monitors:
+            name = f"inproc://monitor-{next(self._numbers)}"
+            made.monitor(name, sum(EVENTS))
+            monitor = self._monitors[target] = self._context.socket(zmq.PAIR)
+            monitor.rcvhwm = 0
+            monitor.connect(name)
+        made.connect(f"tcp://{target}")
+        return made
+
+    def forget(self, target: Address, linger_s: float = 0.0) -> None:
+        """Close the connections to a process. What is not sent within `linger_s` is dropped."""
+        for one in self._outgoing.pop(target, {}).values():
+            one.monitor(None, 0)
+            one.close(round(1000 * linger_s))
+        if target in self._monitors:
+            self._monitors.pop(target).close(0)
+
+    def changes(self) -> Iterator[tuple[Address, State]]:
+        """What has happened to the first lane of each target since the last call."""
+        for target, monitor in [*self._monitors.items()]:
+            while not monitor.closed and monitor.get(zmq.EVENTS) == zmq.POLLIN | zmq.POLLOUT:
+                yield target, EVENTS[recv_monitor_message(monitor)["event"]]
+
+    # Receiving.
+
+    def receive(self) -> memoryview | None:
+        """Return the next complete message; None if there is none."""
+        while True:
+            try:
+                connection, *frames = self._inbox.recv_multipart(zmq.NOBLOCK)
+            except zmq.Again:
+                oldest = time.monotonic() - 2 * self._silent_s
+                self._coming = {
+                    name: one for name, one in self._coming.items() if one.heard >= oldest
+                }
+                return None
+            if len(frames[0]) >= PIECE.size:
+                found = self._add(connection, memoryview(frames[0]))
+                if found is not None:
+                    return found
+
+    def _add(self, connection: bytes, frame: memoryview) -> memoryview | None:
+        """Add a piece to its message, and return that if it is complete."""
+        (length, start), piece = PIECE.unpack_from(frame), frame[PIECE.size :]
+        coming = self._coming.pop(connection, None)
+        if length > self._largest or start + len(piece) > length:
+            return None
+        if len(piece) == length:
+            return piece
+        if not start:
+            coming = _Coming(bytearray(length))
+        if coming is None or (coming.filled, len(coming.buffer)) != (start, length):
+            return None  # earlier pieces were lost with another connection
+        coming.filled, coming.heard = start + len(piece), time.monotonic()
+        coming.buffer[start : coming.filled] = piece
+        if coming.filled == length:
+            return memoryview(coming.buffer)
+        self._coming[connection] = coming
+        return None
+
+    def wait(self, seconds: float) -> None:
+        """Sleep for at most this time, until something arrives or `wake` is called."""
+        if self._woken in dict(self._poller.poll(math.ceil(1000 * max(0.0, seconds)))):
+            os.eventfd_read(self._woken)
+
+    def wake(self) -> None:
+        """End the current or the next `wait`."""
+        os.eventfd_write(self._woken, 1)
+
+    def close(self, linger_s: float = 0.0) -> None:
+        """Close everything. It waits at most `linger_s` for messages that are not sent yet."""
+        for target in [*self._outgoing]:
+            self.forget(target, linger_s)
+        self._inbox.close()
+        self._context.term()
+        os.close(self._woken)
