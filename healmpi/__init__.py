@@ -11,6 +11,7 @@ from healmpi.version import __version__ as __version__
 TYPE_CHECKING = False  # as in `typing`
 if TYPE_CHECKING:
     from healmpi.api.experiment import Experiment
+    from healmpi.api.peer import Peer
     from healmpi.api.result import Result, plot
     from healmpi.api.suite import Suite
     from healmpi.api.world import rank
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "Experiment",
+    "Peer",
     "Result",
     "ResultsError",
     "RunFailed",
@@ -33,6 +35,7 @@ __all__ = [
 
 _HOMES = {
     "Experiment": "api.experiment",
+    "Peer": "api.peer",
     "Result": "api.result",
     "ResultsError": "results",
     "RunFailed": "engine.guard",

@@ -186,6 +186,10 @@ class Overlay(Stateful):
         """
         return False
 
+    def set_view(self, view: Sequence[int]) -> None:
+        """Take a view in which live nodes replace dead ones. Only `healmpi.Peer` calls this."""
+        self.view = tuple(view)
+
     def set_byzantine(self, byzantine: bool) -> None:
         """Called when a Byzantine behaviour starts (True) or stops (False) altering messages.
 

@@ -50,9 +50,10 @@ SHARED = {
 # library -> folders and files that may import it
 ALLOWED_IMPORTERS = {
     "mpi4py": ("bench/", "transport/mpi/", "clocks/realtime/mpi.py", "clocks/simulated/idle_ranks.py"),
-    "torch": ("learning/", "api/result.py", "bench/buffers.py"),
+    "torch": ("learning/", "api/result.py", "api/peer.py", "bench/buffers.py"),
     **dict.fromkeys(("cryptography", "libipld", "web3"), ("ledger/",)),
     "h5py": ("results/", "learning/datasets/other_formats/advice.py"),
+    "zmq": ("transport/tcp/",),
     "tqdm": ("runs/progress.py",),
 }  # fmt: skip
 PURE = (

@@ -21,7 +21,8 @@ LAYERS = {
     "What users call": [
         ("", "__main__: python -m healmpi", "__init__: import healmpi"),
         ("", "cli: one file for each command", "aliases: names of earlier versions"),
-        ("", "api: Experiment, Suite, Result", ""),
+        ("", "api: Experiment, Suite, Result, Peer", ""),
+        ("", "", "peer: a node in the user's loop"),
         ("", "runs: prepare, execute, resume", ""),
         ("", "bench: benchmarks of MPI", ""),
     ],

@@ -28,7 +28,7 @@ ECHO = kind("probe_echo")
 
 KINDS = (NOTICE, PIECE, ECHO)
 
-PEERS, PIECES_IN_MODEL = 8, 64
+PEERS, SHARE = 8, 1 / 64
 
 COUNTED = 3
 """The last pieces that count. The best of them does, since a peer's link may have been busy."""
@@ -40,13 +40,16 @@ PATIENCE = 10
 
 
 class Probes(Stateful):
-    """The measurements of one node. size: number of floats in a model.
+    """The measurements of one node.
+
+    - size: number of floats in a model
+    - share: the size of a piece, as a share of that
 
     - up: ticks in which the node sends a model; UNKNOWN at first
     """
 
-    def __init__(self, node: int, size: int):
-        self._node, self._size = node, size
+    def __init__(self, node: int, size: int, share: float = SHARE):
+        self._node, self._size, self._piece = node, size, math.ceil(size * share)
         self.up = UNKNOWN
         self._begun: int | None = None  # the cycle in which the pieces were sent
         self._sent = 0
@@ -73,10 +76,6 @@ class Probes(Stateful):
             Message(PIECE, self._node, peer, cycle, tick, piece, number)
             for number, peer in enumerate(peers, 1)
         ]
-
-    @property
-    def _piece(self) -> int:
-        return math.ceil(self._size / PIECES_IN_MODEL)
 
     def handle(self, tick: int, message: Message) -> list[Message]:
         """Handle a message of one of KINDS."""

@@ -58,6 +58,13 @@ class FastSettings(Section):
         "trainings. Otherwise they train on, and add their progress to it.",
         low=0.0,
     )
+    probe_share: float = option(
+        probes.SHARE,
+        "'heal-fast': a node measures its link with pieces of this share of a model. Real "
+        "networks need larger ones, since any other delay of a piece counts as time for sending.",
+        above=0.0,
+        high=1.0,
+    )
 
 
 class HealFast(Rule):
@@ -92,7 +99,10 @@ class HealFast(Rule):
     def __init__(self, setup: Setup):
         super().__init__(setup)
         size = len(setup.model)
-        self._global, self._probes = GlobalCopy(setup), Probes(setup.node, size)
+        self._global, self._probes = (
+            GlobalCopy(setup),
+            Probes(setup.node, size, setup.settings.probe_share),
+        )
         self._hub = Hub(setup.node, setup.settings, setup.average, size - setup.buffers)
         self.overlay.pace = setup.pace
         self._trained_in = 0  # the cycle in which the last training began
@@ -121,6 +131,14 @@ class HealFast(Rule):
     def set_pace(self, pace: Pace) -> None:
         super().set_pace(pace)
         self.overlay.pace = pace
+        if self._spans:
+            self._set_durations()
+
+    def _set_durations(self) -> None:
+        hop, transfer = self.pace.hop, Roster.of(self._roster).transfer
+        self._grace = int(GRACE * transfer) + hop
+        self._round_time = self.pace.work + 2 * (transfer + hop)
+        self._patience = 2 * self.pace.lag + 4 * (transfer + hop)
 
     def restart(self) -> None:
         self._is_training, self._is_back = False, True
@@ -236,10 +254,7 @@ class HealFast(Rule):
         if self._spans != before:
             self._assemble(tick)
             self._versions = {one: self._global.version(span) for one, span in self._spans.items()}
-        hop = self.pace.hop
-        self._grace = int(GRACE * roster.transfer) + hop
-        self._round_time = self.pace.work + 2 * (roster.transfer + hop)
-        self._patience = 2 * self.pace.lag + 4 * (roster.transfer + hop)
+        self._set_durations()
         if self.node not in same or self._hub.span is None:
             self._take_slice(roster)
         self._hub.expect(tick, roster.clients, self._grace, self._patience)

@@ -1,0 +1,171 @@
+"""`Peer`: HEAL around the user's own training loop."""
+
+from __future__ import annotations
+
+import atexit
+import os
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+from healmpi.api import inputs
+from healmpi.api.call import File
+from healmpi.learning.borrowed import BorrowedModel
+from healmpi.peer.envelope import LONGEST_HEAD
+from healmpi.peer.loop import Loop
+from healmpi.peer.member import Member
+from healmpi.peer.options import config_of, described
+from healmpi.peer.post import Post, TcpPost
+from healmpi.peer.runner import Layout, Runner
+from healmpi.plugins.finding import path_of
+from healmpi.settings import UsageError
+from healmpi.transport.tcp.links import State
+
+if TYPE_CHECKING:
+    from torch import nn
+
+LARGEST_MODEL = 2**31 - 1
+
+LONGEST_WAIT_S = 10**6
+
+FOUNDER_S = 60.0
+"""Longest wait of a peer that founds a team unless another one answers."""
+
+
+class Peer:
+    """Averages a model that you train yourself with the models of other peers.
+
+    It returns when it has loaded the team's model into `model`, or has founded a team.
+
+    - model: its trainable parameters and floating-point buffers are averaged
+    - listen: "HOST:PORT" at which other peers reach this one
+    - join: addresses of peers, of which one must be running. The first peer has none
+    - key: the file that `healmpi key` has written; all peers have the same
+    - options: healmpi's options, or a TOML file with them; all peers have the same
+    - timeout: longest wait for the team's model, in seconds
+    - linger: longest wait in `close` for the other peers to finish, in seconds
+
+    Raises UsageError, also if the team has another model or other options.
+    """
+
+    def __init__(
+        self,
+        model: nn.Module,
+        *,
+        listen: str | None = None,
+        join: Sequence[str] | str | None = None,
+        key: File | None = None,
+        options: Mapping[str, Any] | File | None = None,
+        timeout: float = 60.0,
+        linger: float = 10.0,
+    ):
+        for name, value in (("timeout", timeout), ("linger", linger)):
+            if type(value) not in (int, float) or not 0 <= value <= LONGEST_WAIT_S:
+                raise UsageError(name, value, f"expected seconds, from 0 to {LONGEST_WAIT_S}")
+        self._model, self._linger = BorrowedModel(model), linger
+        with inputs.Objects({}).offering() as offering:
+            config = config_of(*inputs.read(options, offering))
+        layout = Layout(self._model.size, self._model.buffers, self._model.places)
+        if layout.size > LARGEST_MODEL:
+            why = f"it has {layout.size} trained values, and the limit is {LARGEST_MODEL}"
+            raise UsageError("model", type(model).__name__, why)
+        description, values = described(config) | self._model.description(), self._model.read()
+        largest = 4 * config.chosen.vector_size(layout.size) + LONGEST_HEAD
+        post = _post(listen, join, key, largest)
+        self._member = Member(config, layout, description, post, values)
+        steps = config.learner.local_steps, config.clock.period_s
+        self._loop, self._process = Loop(self._model, self._member, *steps), os.getpid()
+        self._is_open = True
+        self._member.start()
+        atexit.register(self._leave)
+        try:
+            if not self._loop.join(max(timeout, FOUNDER_S) if post.may_found else timeout):
+                raise UsageError("join", join, self._why_alone(timeout))
+        except BaseException:
+            self._leave()
+            raise
+
+    def _why_alone(self, timeout: float) -> str:
+        reasons = {
+            None: "no answer",
+            State.LOST: "the connection has ended",
+            State.UP: "it has not sent the model, or cannot reach the address in `listen`",
+            State.REFUSED: State.REFUSED.value,
+        }
+        seeds = "; ".join(
+            f"{one.address}: {reasons[one.state]}" for one in self._member.directory.seeds
+        )
+        return (
+            f"expected a running peer, but none has sent its model within {timeout:g} s ({seeds}). "
+            "Check addresses, key and firewalls, or raise `timeout`. The first peer has no `join`"
+        )
+
+    def step(self) -> None:
+        """Call this after each step of your optimizer. It does not wait for the network.
+
+        Every `learner.local_steps` steps it sends the model. When the average has arrived, it
+        changes the parameters in place, and keeps what they have learnt in the meantime.
+        """
+        if not self._is_open:
+            raise UsageError("this Peer is closed; make a new one to join again")
+        self._loop.step()
+
+    @property
+    def _runner(self) -> Runner:
+        assert self._member.runner is not None
+        return self._member.runner
+
+    @property
+    def round(self) -> int:
+        """The number of rounds that the team has completed."""
+        return self._runner.round
+
+    @property
+    def is_hub(self) -> bool:
+        """Whether this peer is a hub at present."""
+        node = self._runner.node
+        return self._is_open and node is not None and node.is_hub
+
+    @property
+    def members(self) -> tuple[str, ...]:
+        """The addresses of this peer and of the live ones to which it is connected."""
+        return self._member.members
+
+    def global_model(self) -> nn.Module:
+        """A copy of the model with the values of the last average. It shares frozen parameters."""
+        return self._model.copy_with(self._runner.common)
+
+    def close(self) -> None:
+        """Leave the team. `with` does this at its end, and leaves at once after an exception.
+
+        The peer first goes on averaging until those that it knows have finished too, for at most
+        `linger` seconds. So they end with the same model.
+        """
+        try:
+            if self._is_open:
+                self._loop.finish(self._linger)
+        finally:
+            self._leave()
+
+    def _leave(self) -> None:
+        atexit.unregister(self._leave)
+        if self._is_open and os.getpid() == self._process:
+            self._is_open = False
+            self._member.stop()
+
+    def __enter__(self) -> Peer:
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        self.close() if kind is None else self._leave()
+
+
+def _post(listen: Any, join: Any, key: Any, largest: int) -> Post:
+    if listen is None:
+        why = "expected HOST:PORT at which other peers reach this one"
+        raise UsageError("listen", listen, why)
+    if not isinstance(key, str | os.PathLike):
+        raise UsageError("key", key, "expected the file that `healmpi key team.key` has written")
+    seeds = [*filter(None, join.split(","))] if isinstance(join, str) else join or ()
+    if not isinstance(seeds, list | tuple):
+        raise UsageError("join", join, "expected a list of addresses")
+    return TcpPost(listen, seeds, path_of(os.fspath(key)), largest)

@@ -1,0 +1,9 @@
+"""A node of the benchmark around the user's own training loop (api/peer.py), with nobody in charge.
+
+the user's thread    loop.py         copies the trained values out, and adds answers in
+a second thread      member.py       joins a team, and passes messages on
+                     runner.py       runs the node by the wall clock
+                     directory.py    the other peers: addresses, connections, who lives
+                     envelope.py     the format of what peers send
+                     post.py         carries the bytes
+"""

@@ -1,0 +1,145 @@
+"""The other peers that one peer has heard of: their addresses, its connections, and who lives.
+
+A peer is live from its first envelope until it leaves or the connection to it ends. Connections
+that are not used are closed, so a peer keeps those to its view, its hubs and its clients. Addresses
+are kept much longer. Calling them now and then is what ends a partition.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+
+from healmpi.peer.envelope import MOST_ADDRESSES
+from healmpi.peer.post import LARGE, SMALL, Post
+from healmpi.transport.clock import TICKS_IN_S
+from healmpi.transport.tcp.links import State
+
+CONNECTING = 5 * TICKS_IN_S
+"""After this time a connection that has not come up is closed, with what waits for it."""
+
+MOST_CONTACTS = 4096
+
+RECENT, CALLS = 16, 4
+"""A peer whose view has room calls this many of the peers that it has heard of last."""
+
+
+@dataclass(slots=True)
+class Contact:
+    """Another peer. Times are ticks of this one.
+
+    - seen: when it was last heard, or first named by others
+    - opened: when the connection to it was opened; None: there is none
+    - needed: until when the connection is kept
+    - state: of the last connection; None: it has not come up
+    - round_trip, work, has_finished: see Envelope
+    """
+
+    id: int
+    address: str
+    seen: int
+    is_live: bool = False
+    opened: int | None = None
+    needed: int = 0
+    state: State | None = None
+    round_trip: int = 0
+    work: int = 0
+    has_finished: bool = False
+
+
+class Directory:
+    """The contacts of one peer.
+
+    - id: that of its own node
+    - seeds: the contacts that the user has named. They are never forgotten
+    """
+
+    def __init__(self, post: Post):
+        own = post.id_of(post.address)
+        assert own is not None
+        self._post, self.id, self._rng = post, own, random.Random()
+        self._contacts: dict[int, Contact] = {}
+        self.seeds = [*filter(None, (self.add(one, 0) for one in post.seeds))]
+
+    def get(self, node: int) -> Contact | None:
+        return self._contacts.get(node)
+
+    def add(self, address: str, now: int) -> Contact | None:
+        """Return the contact at an address. None: it is this peer, or its id is taken."""
+        node = self._post.id_of(address)
+        if node is None or node == self.id:
+            return None
+        found = self._contacts.setdefault(node, Contact(node, address, now))
+        return found if found.address == address else None
+
+    def addresses(self, ids: Iterable[int]) -> list[str]:
+        """The addresses of those numbers that are ids of contacts."""
+        known = self._contacts
+        return [known[one].address for one in dict.fromkeys(ids) if one in known][:MOST_ADDRESSES]
+
+    def live(self) -> list[Contact]:
+        return [one for one in self._contacts.values() if one.is_live]
+
+    # Connections.
+
+    def send(self, to: Contact, data: bytes, lane: int, now: int, needed_for: int) -> None:
+        """Send bytes, and keep the connection for at least this many ticks."""
+        if to.opened is None:
+            to.opened = now
+            # Both lanes connect now. Nodes measure their links by the delay between the two.
+            self._post.send(to.address, b"", SMALL + LARGE - lane)
+        to.needed = max(to.needed, now + needed_for)
+        self._post.send(to.address, data, lane)
+
+    def drop(self, contact: Contact) -> None:
+        """Close the connection to a peer, which then does not count as live."""
+        self._post.forget(contact.address)
+        contact.is_live, contact.opened = False, None
+        if contact.state is State.UP:
+            contact.state = State.LOST
+
+    def review(self, now: int) -> None:
+        """Close the connections that have ended, have not come up, or are not needed."""
+        for address, state in [*self._post.changes()]:
+            contact = self.add(address, now)
+            if contact is not None and contact.opened is not None:
+                contact.state = state
+                if state is not State.UP:
+                    self.drop(contact)
+        for one in self._contacts.values():
+            if one.opened is None:
+                one.is_live &= now < one.seen + CONNECTING
+            elif now > one.needed or (one.state is not State.UP and now > one.opened + CONNECTING):
+                self.drop(one)
+        for one in self._absent()[MOST_CONTACTS:]:
+            if one.opened is None and one not in self.seeds:
+                del self._contacts[one.id]
+
+    def _absent(self) -> list[Contact]:
+        """The contacts that are not live, the most recent first."""
+        found = [one for one in self._contacts.values() if not one.is_live]
+        return sorted(found, key=lambda one: -one.seen)
+
+    # Whom to call.
+
+    def renewed(self, view: Sequence[int], size: int, now: int) -> list[int]:
+        """The view with live peers in place of those that have failed to answer, and in free places.
+
+        A view is never emptied.
+        """
+        kept = [
+            one.id
+            for one in filter(None, map(self.get, view))
+            if one.is_live or (one.state is None and now < one.seen + CONNECTING)
+        ]
+        spare = [one.id for one in self.live() if one.id not in kept]
+        return kept + self._rng.sample(spare, max(0, min(len(spare), size - len(kept)))) or [*view]
+
+    def to_call(self, has_room: bool) -> list[Contact]:
+        """Some peers that are not known to live. has_room: whether the view has."""
+        absent = self._absent()
+        recent = absent[:RECENT] if has_room else []
+        seeds = [one for one in self.seeds if not one.is_live]
+        pools = (absent, 1), (seeds, 1), (recent, CALLS)
+        return [one for pool, most in pools for one in self._rng.sample(pool, min(most, len(pool)))]

@@ -1,0 +1,101 @@
+"""What peers send each other: four bytes for the length of a head, the head, and maybe a message.
+
+The head is JSON, padded to a multiple of four bytes. The message has the format of
+transport/wire.py, with the position in the run's kinds in place of its kind.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from typing import Any, NamedTuple
+
+from healmpi.messages import Message
+from healmpi.transport import wire
+from healmpi.transport.wire import WireError
+
+VERSION = 1
+
+HELLO, ANSWER, JOIN, WELCOME, REFUSAL, BYE, NODE = SAYINGS = range(7)
+"""What an envelope says.
+
+- HELLO: asks for an ANSWER, which repeats its stamp
+- JOIN: asks for a WELCOME, whose message has the model
+- REFUSAL: the answer to a peer with another model or other options
+- BYE: the sender leaves
+- NODE: it has a message from node to node
+"""
+
+LONGEST_HEAD = 2**22
+MOST_ADDRESSES = 1024
+LAST_CYCLE = 2**30
+
+
+class Envelope(NamedTuple):
+    """Times are in microseconds.
+
+    - says: one of SAYINGS
+    - sender: its address
+    - mark: see options.py:mark_of
+    - team: when the team was founded, by its founder's clock; 0: the sender has none yet
+    - age: how long ago that was
+    - round, cycle: those of the sender
+    - work: how long a training takes there
+    - has_finished: its loop has ended
+    - stamp: when a HELLO was sent, by its sender's clock
+    - addresses: of other peers, such as those whose ids are in the message
+    - description: that of the sender, in a REFUSAL
+    """
+
+    says: int
+    sender: str
+    mark: str
+    team: int = 0
+    age: int = 0
+    round: int = 0
+    cycle: int = 0
+    work: int = 0
+    has_finished: bool = False
+    stamp: int = 0
+    addresses: Sequence[str] = ()
+    description: Mapping[str, str] = {}
+    message: Message | None = None
+
+
+TYPES = [int, int, str, str, int, int, int, int, int, bool, int, list, dict]
+"""The types in a head: VERSION, then the fields of an envelope without the message."""
+
+
+def encode(envelope: Envelope) -> bytes:
+    head = json.dumps([VERSION, *envelope[:-1]], separators=(",", ":")).encode()
+    head += b" " * (-len(head) % 4)
+    message = envelope.message
+    body = () if message is None else wire.pieces(message, message.tick)
+    return b"".join((len(head).to_bytes(4, "little"), head, *body))
+
+
+def decode(buffer: Any) -> Envelope:
+    """Decode any bytes. A vector in the result is a view of them. Raises WireError."""
+    whole = memoryview(buffer)
+    end = 4 + int.from_bytes(whole[:4], "little")
+    if end > min(len(whole), LONGEST_HEAD) or end % 4:
+        raise WireError(f"an envelope of {len(whole)} bytes cannot have a head that ends at {end}")
+    try:
+        head = json.loads(str(whole[4:end], "ascii"))
+    except (ValueError, RecursionError):
+        raise WireError("the head of an envelope is not JSON") from None
+    if type(head) is not list or [*map(type, head)] != TYPES or head[0] != VERSION:
+        raise WireError(f"the head of an envelope is not one of version {VERSION}")
+    found = Envelope(*head[1:])
+    texts = *found.addresses, *found.description.values()
+    if (
+        found.says not in SAYINGS
+        or found.cycle > LAST_CYCLE
+        or len(found.addresses) > MOST_ADDRESSES
+        or any(type(one) is int and not 0 <= one < 2**60 for one in head)
+        or any(type(one) is not str for one in texts)
+    ):
+        raise WireError("the head of an envelope has a value that is not allowed")
+    if (end < len(whole)) != (found.says in (WELCOME, NODE)):
+        raise WireError("an envelope lacks its message, or has one that it should not have")
+    return found._replace(message=wire.decode(whole[end:])[1]) if end < len(whole) else found

@@ -1,0 +1,82 @@
+"""Teams of healmpi.Peer in this process, on loopback, with models whose progress can be counted."""
+
+import contextlib
+import socket
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import torch
+
+import healmpi
+from healmpi.transport.tcp.key import write_key
+
+QUICK = {"learner.local_steps": 2, "clock.period_s": 0.1}
+
+DEADLINE_S = 90
+
+
+def free_address():
+    with socket.create_server(("127.0.0.1", 0)) as one:
+        return f"127.0.0.1:{one.getsockname()[1]}"
+
+
+class Tally(torch.nn.Module):
+    """Each peer raises its own entry of `counts`, so a model shows whose steps it contains."""
+
+    def __init__(self, size=300, start=0.0):
+        super().__init__()
+        self.counts = torch.nn.Parameter(torch.full((size,), start))
+
+
+class Team(contextlib.ExitStack):
+    """Peers that leave at the end of `with`.
+
+    - peers, models: by the number of the peer; those that have left are removed from `peers`
+    """
+
+    def __init__(self, folder, options=QUICK):
+        super().__init__()
+        self.key, self.options = folder / "team.key", options
+        write_key(self.key)
+        self.peers, self.models, self.addresses = {}, {}, {}
+        self.callback(lambda: [self.remove(number) for number in [*self.peers]])
+
+    def add(self, number, through=(), model=None, **arguments):
+        """Start a peer. through: the numbers of the peers that it names in `join`."""
+        listen = self.addresses.setdefault(number, free_address())
+        join = [self.addresses.setdefault(one, free_address()) for one in through]
+        model = Tally() if model is None else model
+        arguments = {"key": self.key, "options": self.options, "timeout": DEADLINE_S} | arguments
+        self.peers[number] = healmpi.Peer(model, listen=listen, join=join, **arguments)
+        self.models[number] = model
+        return self.peers[number]
+
+    def remove(self, number):
+        """Let a peer leave at once."""
+        self.peers.pop(number).__exit__(Exception, None, None)
+
+    def until(self, condition, learns=True):
+        """Let all peers make steps until the condition holds."""
+        deadline = time.monotonic() + DEADLINE_S
+        while not condition():
+            assert time.monotonic() < deadline, "the condition did not come true"
+            for number, peer in self.peers.items():
+                if learns and isinstance(self.models[number], Tally):
+                    self.models[number].counts.data[number] += 1
+                peer.step()
+            time.sleep(0.01)
+
+    def rounds(self, count, learns=True):
+        goal = max(peer.round for peer in self.peers.values()) + count
+        self.until(lambda: all(peer.round >= goal for peer in self.peers.values()), learns)
+
+    def until_mixed(self):
+        """Go on until each peer has taken in new steps of all others."""
+        numbers = [*self.peers]
+        most = torch.stack([self.models[one].counts.detach() for one in numbers]).amax(0) + 1
+        self.until(lambda: all((self.models[one].counts > most)[numbers].all() for one in numbers))
+
+    def finish(self):
+        """Close all peers at the same time."""
+        with ThreadPoolExecutor(len(self.peers)) as pool:
+            [*pool.map(healmpi.Peer.close, self.peers.values())]
