@@ -21,6 +21,7 @@ nav:
       - Overview: README.md
       - A first experiment: docs/guide.md
       - From Python: docs/python.md
+      - Your own training loop: docs/peer.md
       - Tutorial notebook: docs/tutorial.ipynb
   - Concepts:
       - Nodes, cycles and hubs: docs/concepts.md
