@@ -10,11 +10,13 @@ from importlib import resources
 from pathlib import Path
 from typing import Any
 
+from healmpi.config import sections
+from healmpi.config.catalogue import TOPOLOGIES
 from healmpi.config.configuration import Config
 from healmpi.node import SLICES
 from healmpi.settings import UsageError
 
-SECTIONS = ("topology", "rule", "elevator")
+SECTIONS = ("topology", "rule", *sorted(TOPOLOGIES.keys() & sections.SECTIONS.keys()))
 SINGLE = ("run.algorithm", "run.nodes", "learner.local_steps", "clock.period_s", "clock.slack_ms")
 """The sections and the single options that have an effect in a peer."""
 
