@@ -73,6 +73,8 @@ class Runner:
         self.held, self.cycle, self.round = start
         self.common, self.heard_round = self.held, 0
         self.node: Node | None = None
+        self._joins = self.cycle > 0  # a founder begins at 0
+        self._unsent: np.ndarray | None = None  # progress for which the node has not asked yet
         self._period = round(TICKS_IN_S * config.clock.period_s)
         self._next_cycle, self._last_work = now, self._period
         self._begun: int | None = now  # when the training began; None: there is none
@@ -120,6 +122,7 @@ class Runner:
             streams.picker(seed, "learning"),
             chosen.average.at(self._id, Counts()),
             pace=self.pace,
+            joins=self._joins,
             buffers=layout.buffers,
             parameters=layout.parameters,
             lineage=Lineage(counts_steps=False),
@@ -129,7 +132,7 @@ class Runner:
 
     def part(self, now: int) -> None:
         """Drop the node, since no other peer is left."""
-        self.node = None
+        self.node, self._joins = None, False
         self._train(self.held, now)
 
     # Events.
@@ -152,7 +155,7 @@ class Runner:
 
     def trained(self, model: np.ndarray, steps: int, now: int) -> None:
         """The loop has made its steps."""
-        node, self.held = self.node, model
+        node, before, self.held = self.node, self.held, model
         if self._begun is None:
             return
         self._last_work, self._begun = now - self._begun, None
@@ -161,6 +164,9 @@ class Runner:
         elif node.training:
             node.training = False
             self._carry_out(node.handle(Trained(now, model, steps)), now)
+        else:  # a newcomer's node still waits for the global model
+            self.held, self._unsent = before, model - before
+            self._unsent[len(model) - self._layout.buffers :] = 0
 
     def _carry_out(self, actions: Sequence[Action], now: int) -> None:
         assert self.node is not None
@@ -177,5 +183,7 @@ class Runner:
         rule = self.node and self.node.rule
         self.common = rule.hand_over()[0] if rule else model
         self.round = max(self.round + 1, self.heard_round)
+        if self._unsent is not None:
+            model, self._unsent = model + self._unsent, None
         self.held, self._begun = model, now
         self._offer(model)
