@@ -4,6 +4,7 @@
 #   bash jobs/test.sh fast                      linter, types, quick tests: under 3 minutes
 #   bash jobs/test.sh soak [MINUTES]            random runs; failures are printed with their seed
 #   bash jobs/test.sh soak damage [MINUTES]     damaged files, which all commands must handle
+#   bash jobs/test.sh soak peers [MINUTES]      peers that are killed, frozen and replaced at random
 #   bash jobs/test.sh documents [FILE ...]      the commands of the documentation: 5 minutes
 #   bash jobs/test.sh lowest [PYTEST-ARGUMENTS] lowest allowed versions; that of torch only with
 #                                               TORCH_INDEX=URL, since PyPI's has several GB
@@ -23,6 +24,7 @@ case "${1:-}" in
     soak)
         shift
         if [ "${1:-}" = damage ]; then shift; exec "$python" tests/support/damage.py "$@"; fi
+        if [ "${1:-}" = peers ]; then shift; exec "$python" tests/support/peer_soak.py "$@"; fi
         exec "$python" tests/support/soak.py "$@" ;;
     documents) shift; exec "$python" tests/support/documents.py "$@" ;;
     # Old packages use names that newer ones have deprecated.

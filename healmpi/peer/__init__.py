@@ -5,5 +5,6 @@ a second thread      member.py       joins a team, and passes messages on
                      runner.py       runs the node by the wall clock
                      directory.py    the other peers: addresses, connections, who lives
                      envelope.py     the format of what peers send
+                     contents.py     which messages a node can handle
                      post.py         carries the bytes
 """

@@ -29,6 +29,7 @@ HELLO, ANSWER, JOIN, WELCOME, REFUSAL, BYE, NODE = SAYINGS = range(7)
 LONGEST_HEAD = 2**22
 MOST_ADDRESSES = 1024
 LAST_CYCLE = 2**30
+LARGEST = 2**60 - 1
 
 
 class Envelope(NamedTuple):
@@ -61,6 +62,11 @@ class Envelope(NamedTuple):
     description: Mapping[str, str] = {}
     message: Message | None = None
 
+    def within_limits(self) -> Envelope:
+        """A peer counts on from the numbers of others. A huge one must not silence it for good."""
+        age, cycle = min(self.age, LARGEST), min(self.cycle, LAST_CYCLE)
+        return self._replace(age=age, round=min(self.round, LARGEST), cycle=cycle)
+
 
 TYPES = [int, int, str, str, int, int, int, int, int, bool, int, list, dict]
 """The types in a head: VERSION, then the fields of an envelope without the message."""
@@ -92,7 +98,7 @@ def decode(buffer: Any) -> Envelope:
         found.says not in SAYINGS
         or found.cycle > LAST_CYCLE
         or len(found.addresses) > MOST_ADDRESSES
-        or any(type(one) is int and not 0 <= one < 2**60 for one in head)
+        or any(type(one) is int and not 0 <= one <= LARGEST for one in head)
         or any(type(one) is not str for one in texts)
     ):
         raise WireError("the head of an envelope has a value that is not allowed")

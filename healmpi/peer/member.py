@@ -18,6 +18,7 @@ import numpy as np
 from healmpi.config.configuration import Config
 from healmpi.messages import Message
 from healmpi.peer import envelope, options
+from healmpi.peer.contents import is_sound
 from healmpi.peer.directory import CONNECTING, Contact, Directory
 from healmpi.peer.envelope import ANSWER, BYE, HELLO, JOIN, NODE, REFUSAL, WELCOME, Envelope
 from healmpi.peer.post import LARGE, SMALL, Post
@@ -286,8 +287,8 @@ class Member:
         """The message in this peer's terms; None if it is not one of the run."""
         if message is None or message.kind >= len(self._kinds):
             return None
-        kind, payload = self._kinds[message.kind], message.payload
-        if (type(payload) is np.ndarray) != kind.carries_model and payload is not None:
+        kind = self._kinds[message.kind]
+        if not is_sound(kind, message.payload, message.number):
             return None
         return message._replace(kind=kind, source=sender.id, tick=self._now)
 
@@ -309,5 +310,5 @@ class Member:
             letter = letter._replace(round=runner.round, cycle=runner.cycle, work=runner.work(now))
             needed_for += 4 * runner.pace.work * (says == NODE)
         is_large = letter.message is not None and type(letter.message.payload) is np.ndarray
-        data = envelope.encode(letter)
+        data = envelope.encode(letter.within_limits())
         self.directory.send(to, data, LARGE if is_large else SMALL, now, needed_for)

@@ -1,0 +1,21 @@
+"""What a peer decodes may be anything. The soak of peers tries further seeds."""
+
+import random
+
+import peer_fuzz
+import pytest
+
+pytestmark = pytest.mark.slow
+
+
+def test_damaged_envelopes_are_rejected_or_can_be_encoded_again():
+    peer_fuzz.envelopes(random.Random(0), 3000)
+
+
+def test_odd_pieces_give_no_wrong_message_and_hold_up_no_other():
+    peer_fuzz.pieces(random.Random(0), 3000)
+
+
+@pytest.mark.parametrize("seed", range(15))
+def test_members_outlive_well_formed_envelopes_with_odd_contents(seed):
+    peer_fuzz.contents(random.Random(seed))

@@ -1,0 +1,169 @@
+"""Random input for all that a peer decodes. Each function raises if the peer handles it wrongly.
+
+tests/peer/test_fuzzed_input.py uses a few seeds, and peer_soak.py new ones all the time.
+"""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import json
+import random
+
+import numpy as np
+from peers import free_address
+
+from healmpi.messages import LOST, Message
+from healmpi.peer import envelope
+from healmpi.peer.envelope import NODE, SAYINGS, WELCOME, Envelope
+from healmpi.peer.member import Member
+from healmpi.peer.options import config_of, described
+from healmpi.peer.runner import Layout
+from healmpi.transport.clock import TICKS_IN_S
+from healmpi.transport.tcp.address import Address
+from healmpi.transport.tcp.links import PIECE, Links
+from healmpi.transport.wire import WireError
+
+SIZE = 300
+
+IDS = (0, 1, 2, 3, -1, 1000, 2**30, 2**31 - 1, -(2**31))
+NUMBERS = (*IDS, 2**31, 2**32, 2**33, 2**60 - 1, 2**60, 2**63 - 1, -(2**63))
+JSON = (*NUMBERS, 10**400, 0.5, float("nan"), None, True, "", "\ud800", [], [[]], {}, {"": 1})
+
+
+def everything(seed: int) -> None:
+    for fuzz in (envelopes, pieces, contents):
+        try:
+            fuzz(random.Random(seed))
+        except Exception as error:
+            error.add_note(f"repeat: peer_fuzz.{fuzz.__name__}(random.Random({seed}))")
+            raise
+
+
+def _payload(rng: random.Random) -> object:
+    ids = tuple(rng.choices(IDS, k=rng.randrange(8)))
+    length, value = rng.choice((0, 1, SIZE // 2, SIZE, SIZE + 1)), rng.choice((0, np.nan, 3e38))
+    return rng.choice((None, LOST, ids, ids, np.full(length, value, np.float32)))
+
+
+def envelopes(rng: random.Random, count: int = 1000) -> None:
+    """Damaged bytes are rejected with WireError, or give an envelope that can be encoded again."""
+    for _ in range(count):
+        says = rng.choice(SAYINGS)
+        message = Message(1, 2, 3, 4, 5, _payload(rng), 6) if says in (NODE, WELCOME) else None
+        data = envelope.encode(Envelope(says, "a", "mark", addresses=["b"], message=message))
+        assert envelope.encode(envelope.decode(data)) == data
+        with contextlib.suppress(WireError):
+            again = envelope.encode(envelope.decode(_damaged(data, rng)))
+            assert envelope.encode(envelope.decode(again)) == again
+
+
+def _damaged(data: bytes, rng: random.Random) -> bytes:
+    end, at = 4 + int.from_bytes(data[:4], "little"), rng.randrange(len(data))
+    fields = json.loads(data[4:end])
+    fields[rng.randrange(len(fields))] = rng.choice(JSON)
+    head = rng.choice([json.dumps(fields).encode()] * 6 + [b"[" * 10**4, b"9" * 10**4])
+    head += b" " * (-len(head) % 4)
+    return rng.choice(
+        (
+            len(head).to_bytes(4, "little") + head + data[end:],
+            data[:at],
+            data[:at] + rng.randbytes(1) + data[at + 1 :],
+            data[: end + 1] + rng.randbytes(3) + data[end + 4 :],
+            data[:at] + rng.randbytes(rng.randrange(9)) + data[at:],
+            rng.randbytes(rng.randrange(80)),
+        )
+    )
+
+
+def pieces(rng: random.Random, count: int = 1000) -> None:
+    """Among odd pieces a whole message still arrives, and none is too large or has a gap."""
+    links = Links(Address.parse(free_address()), b"secret", 3.0, largest=SIZE)
+
+    def add(connection: bytes, length: int, start: int, piece: bytes) -> memoryview | None:
+        return links._add(connection, memoryview(PIECE.pack(length, start) + piece))
+
+    def add_odd(connection: bytes) -> None:
+        length, start = rng.choices((0, 0, 1, 2, 3, 4, SIZE, SIZE + 1, 2**40, 2**64 - 1), k=2)
+        found = add(connection, length, start, b"x" * rng.choice((0, 1, 2, SIZE, SIZE + 1)))
+        assert found is None or (length <= SIZE and found == b"x" * length)
+
+    with contextlib.closing(links):
+        for _ in range(count):
+            whole, step = rng.randbytes(rng.randint(1, SIZE)), rng.randint(30, SIZE)
+            for _ in range(4):
+                add_odd(b"first")
+            for start in range(0, len(whole), step):
+                add_odd(b"second")
+                found = add(b"first", len(whole), start, whole[start : start + step])
+                assert found == (whole if start + step >= len(whole) else None)
+
+
+class _Post:
+    """Carries bytes within this thread. An address is a number, and so reaches no network."""
+
+    def __init__(self, number: int, boxes: dict, alter):
+        self.address, self.seeds, self.may_found = str(number), ["0"][:number], not number
+        self._boxes, self._alter = boxes, alter
+
+    def id_of(self, address: str) -> int | None:
+        return int(address) if address.isdecimal() else None
+
+    def send(self, address: str, data: bytes, lane: int) -> None:
+        self._boxes[address].append(data and self._alter(data))
+
+    def receive(self) -> bytes | None:
+        box = self._boxes[self.address]
+        return box.popleft() if box else None
+
+    def changes(self) -> tuple:
+        return ()
+
+    def forget(self, address: str) -> None:
+        pass
+
+
+def contents(rng: random.Random, seconds: int = 8) -> None:
+    """Members go on, with finite models, if well-formed envelopes have odd contents."""
+    config, boxes, now = config_of({}, None), collections.defaultdict(collections.deque), 0
+    share = rng.choice((0.03, 0.1, 0.3))
+
+    def alter(data: bytes) -> bytes:
+        is_odd = now > 2 * TICKS_IN_S and rng.random() < share
+        return envelope.encode(_odd(envelope.decode(data), rng)) if is_odd else data
+
+    parts = config, Layout(SIZE, 0, {}), described(config)
+    members = [Member(*parts, _Post(one, boxes, alter), np.zeros(SIZE, "f4")) for one in range(4)]
+    for member in members:
+        member._tick = lambda: now
+    with np.errstate(over="ignore", invalid="ignore"):
+        while (now := now + TICKS_IN_S // 20) < seconds * TICKS_IN_S:
+            for member in members:
+                member._turn()
+                while not member.offers.empty():
+                    team, model = member.offers.get()
+                    assert model.shape == (SIZE,)
+                    member._trained.put((team, model + 1, 1))
+    assert all(member.runner.round for member in members)
+
+
+def _odd(letter: Envelope, rng: random.Random) -> Envelope:
+    message = letter.message
+    if message is None or rng.random() < 0.1:
+        field = rng.choice(
+            ("team", "age", "round", "cycle", "work", "stamp", "sender", "addresses")
+        )
+        texts = rng.choices(("", "x", "0", "1", "99"), k=2)
+        value = {"sender": texts[0], "addresses": texts}.get(field, rng.choice(NUMBERS))
+        return letter._replace(**{field: value})
+    changes = [
+        {"kind": rng.randrange(12)},
+        {"cycle": rng.choice(IDS)},
+        {"number": rng.choice(NUMBERS)},
+        {"number": message.number & 2**32 - 1 | rng.choice(IDS) << 32},
+        {"payload": _payload(rng)},
+    ]
+    if type(message.payload) is tuple and (ids := [*message.payload]):
+        ids[rng.randrange(len(ids))] = rng.choice(IDS)
+        changes += [{"payload": tuple(ids)}] * 3
+    return letter._replace(message=message._replace(**rng.choice(changes)))
