@@ -141,8 +141,8 @@ MODULES = {
     "transport.mpi_channel": "transport.mpi.channel",
     "transport.mpi_hub_groups": "transport.mpi.hub_groups",
     "transport.steps": "transport.mpi.steps",
-    "transport.tcp": "transport.tcp.job",
-    "transport.tcp_start": "transport.tcp.connect",
+    "transport.tcp": "transport.tcp.job transport.tcp.connections",
+    "transport.tcp_start": "transport.tcp.connect transport.tcp.address",
     **{f"overlay.{name}": "overlay.static" for name in GRAPHS.split()},
     **{
         f"algorithms.averages.{name}": "algorithms.averages.robust"

@@ -22,7 +22,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from enum import Enum
 from itertools import chain
-from typing import Any, ClassVar
+from typing import Any, ClassVar, TypeVar
 
 import numpy as np
 
@@ -158,7 +158,33 @@ def _attributes(one: Stateful) -> dict[str, Any]:
     }
 
 
+# Records.
+
+Marked = TypeVar("Marked", bound=type)
+
+RECORDS: dict[str, type] = {}
+"""The only classes whose objects a message between ranks can create, see transport/plain.py."""
+
+
+def record(kind: Marked) -> Marked:
+    """Decorator: ranks may send each other objects of this class. Checkpoints do not store them.
+
+    Only the fields of a named tuple or dataclass travel, or the arguments of an error.
+    """
+    RECORDS[f"{kind.__module__}.{kind.__name__}"] = kind
+    return kind
+
+
+def name_of_record(kind: type) -> str | None:
+    """The key of a class in RECORDS; None if it has none."""
+    name = f"{kind.__module__}.{kind.__name__}"
+    return name if RECORDS.get(name) is kind else None
+
+
 # Writing.
+
+Parts = Callable[[Any], tuple[Any, ...] | None]
+"""Takes apart a value that is not plain data. Returns None if it cannot."""
 
 
 class NotPlain(TypeError):
@@ -184,17 +210,18 @@ class NotPlain(TypeError):
         return f"{where} is of type {module}{kind.__qualname__}"
 
 
-def encode(value: Any) -> tuple[Any, list[np.ndarray]]:
+def encode(value: Any, parts: Parts = lambda value: None) -> tuple[Any, list[np.ndarray]]:
     """Convert plain data to a JSON value and a list of arrays.
 
     Raises NotPlain, or RecursionError if the data are nested too deeply.
     """
-    encoder = _Encoder()
+    encoder = _Encoder(parts)
     return encoder(value), encoder.arrays
 
 
 class _Encoder:
-    def __init__(self) -> None:
+    def __init__(self, parts: Parts) -> None:
+        self._parts = parts
         self.arrays: list[np.ndarray] = []
         # id -> (number, object). Holding the object keeps its id from being reused.
         self._seen: dict[int, tuple[int, Any]] = {}
@@ -227,6 +254,8 @@ class _Encoder:
             return value if math.isfinite(value) else ["float", struct.pack("<d", value).hex()]
         if kind not in self._ways:
             return self._number(value)
+        if kind is np.ndarray and not ARRAY_TYPE.fullmatch(value.dtype.str):
+            return self._other(value)
         if kind in CHANGEABLE:
             if id(value) in self._seen:
                 return ["same", self._seen[id(value)][0]]
@@ -235,8 +264,13 @@ class _Encoder:
 
     def _number(self, value: Any) -> list[Any]:
         if not isinstance(value, np.generic) or not ARRAY_TYPE.fullmatch(value.dtype.str):
-            raise NotPlain(value)
+            return self._other(value)
         return ["number", value.dtype.str, value.tobytes().hex()]
+
+    def _other(self, value: Any) -> list[Any]:
+        if (parts := self._parts(value)) is None:
+            raise NotPlain(value)
+        return ["other", *self._items(parts)]
 
     def _items(self, values: Sequence[Any]) -> Iterable[Any]:
         if _are_short(values):
@@ -265,8 +299,6 @@ class _Encoder:
             raise
 
     def _array(self, array: np.ndarray) -> list[Any]:
-        if not ARRAY_TYPE.fullmatch(array.dtype.str):
-            raise NotPlain(array)
         order = "F" if array.flags.f_contiguous and not array.flags.c_contiguous else "C"
         self.arrays.append(array)
         return ["array", array.dtype.str, list(array.shape), order, array.flags.writeable]
@@ -305,16 +337,18 @@ def _in_order(values: Any) -> list[Any]:
 # Reading.
 
 
-def decode(tree: Any, take: Take) -> Any:
+def decode(tree: Any, take: Take, make: Callable[..., Any] | None = None) -> Any:
     """Convert the result of `encode` back to plain data.
+
+    make: puts together what `parts` has taken apart
 
     Raises ValueError, TypeError, LookupError or RecursionError if `tree` is not such a result.
     """
-    return _Decoder(take)(tree)
+    return _Decoder(take, make)(tree)
 
 
 class _Decoder:
-    def __init__(self, take: Take):
+    def __init__(self, take: Take, make: Callable[..., Any] | None):
         self._take = take
         self._seen: list[Any] = []
         self._ways: dict[str, Callable[..., Any]] = {
@@ -341,6 +375,8 @@ class _Decoder:
             "lost": lambda: LOST,
             "message": lambda kind, *rest: Message(named(kind), *map(self, rest)),
         }
+        if make is not None:
+            self._ways["other"] = lambda *parts: make(*map(self, parts))
 
     def __call__(self, tree: Any) -> Any:
         if type(tree) is dict:

@@ -24,7 +24,7 @@ from healmpi.engine.stop_conditions import Rejoining
 from healmpi.network.urls import without_secrets
 from healmpi.results.commit import with_commit
 from healmpi.runs import process
-from healmpi.runs.process import STOPPED, VALID, complain
+from healmpi.runs.process import STOPPED, USAGE, complain
 from healmpi.runs.ranks import Refused
 from healmpi.runs.standard_streams import guard_output
 from healmpi.settings import UsageError
@@ -82,12 +82,20 @@ def _execute(options: argparse.Namespace) -> int:
             return _module(options.command).execute(options)
         except Rejoining as pause:
             if process.leads():
-                process.say(f"the dead ranks are back; the state {pause} is saved, and they join")
-            process.leave(VALID)
+                process.say(f"dead ranks are back; the state {pause} is saved, and they join")
+            process.admit_returned()
             options.rejoins = options.resume = True
-        except (UsageError, Refused) as error:
-            if not options.rejoins:
+        except (UsageError, Refused, ConnectionError) as error:
+            # Subclasses of ConnectionError say that this rank itself must end.
+            is_own = isinstance(error, ConnectionError) and type(error) is not ConnectionError
+            if not options.rejoins or is_own:
                 raise
+            if process.has_returned():
+                process.say(f"this rank cannot join the run, which goes on without it: {error}")
+                return USAGE
+            if process.turn_away_returned():
+                process.say(f"the run goes on without the ranks that came back: {error}")
+                continue
             if process.leads():
                 again = "start the command again on all hosts; `healmpi run` needs --resume"
                 process.say(f"the ranks cannot join: {error}. The state is saved: {again}")

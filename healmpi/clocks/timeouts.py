@@ -41,6 +41,7 @@ from healmpi.network.links import Links
 from healmpi.network.machines import Machines
 from healmpi.node import HUBS
 from healmpi.pace import Pace
+from healmpi.state import record
 from healmpi.transport.clock import LONGEST_RUN, TICKS_IN_S
 
 MESSAGE_US = 40
@@ -80,6 +81,7 @@ class Load(NamedTuple):
     samples: int
 
 
+@record
 class Needs(NamedTuple):
     """How long training and messages take in real time, as measured on a rank.
 

@@ -15,10 +15,12 @@ import numpy as np
 from healmpi.learning.lazy_rows import BLOCK_VALUES, Samples
 from healmpi.learning.peers import ALONE, Peers
 from healmpi.settings import UsageError
+from healmpi.state import record
 
 _ROWS_AT_ONCE = 4096
 
 
+@record
 class Sites(NamedTuple):
     """Says that each owner has files of its own, which only one of the peers may have read.
 
@@ -29,6 +31,7 @@ class Sites(NamedTuple):
     order: Sequence[int] = ()
 
 
+@record
 class Census(NamedTuple):
     """What all ranks know of all samples under `data.local`.
 

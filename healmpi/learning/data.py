@@ -24,6 +24,7 @@ from healmpi.learning.splits.windows import Parts, refuse_windows, split_windows
 from healmpi.learning.targets import CLASSES, IGNORED
 from healmpi.plugins.finding import path_of
 from healmpi.settings import NoSettings, Section, SectionType, UsageError, option, plural
+from healmpi.state import record
 
 if TYPE_CHECKING:
     import torch
@@ -139,6 +140,7 @@ class Data:
         return 0
 
 
+@record
 @dataclass(frozen=True, slots=True)
 class Dataset:
     """Training samples and test samples as stored, and the values that scale them.

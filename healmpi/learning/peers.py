@@ -13,6 +13,7 @@ from typing import Any, NamedTuple, TypeVar
 import numpy as np
 
 from healmpi.settings import Misuse, UsageError, error_text
+from healmpi.state import record
 
 Value = TypeVar("Value")
 Key = TypeVar("Key", int, str)
@@ -20,6 +21,7 @@ Key = TypeVar("Key", int, str)
 _VALUE, _IDLE, _DONE = range(3)
 
 
+@record
 class _Word(NamedTuple):
     """What a rank contributes to an exchange.
 
@@ -36,14 +38,15 @@ class _Interrupted(BaseException):
     """Another rank has left the block. No handler of a reader may take this for its own error."""
 
 
+@record
 class Peers:
     """The ranks that read one data set, each its own files.
 
     All of them must call the same methods in the same order, inside `together`. Each call names its
     topic, which says what is revealed (docs/local.md).
 
-    - exchange: sends a picklable value to all ranks, and returns those of all; None: this process
-      reads all files
+    - exchange: sends a value to all ranks, and returns those of all; None: this process reads all
+      files
     """
 
     def __init__(self, exchange: Callable[[Any], Iterable[Any]] | None = None):

@@ -21,13 +21,17 @@ import traceback
 from collections.abc import Callable, Mapping
 from importlib import metadata
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 
 from healmpi.runs.launchers import given_rank, in_notebook, launched_size
 from healmpi.runs.ranks import Ranks
-from healmpi.settings import UsageError, installing
+from healmpi.settings import UsageError, installing, read_toml
 from healmpi.transport.interface import Job, StepTimeout, WireFault, is_of_mpi
 from healmpi.version import __version__
+
+if TYPE_CHECKING:
+    from healmpi.transport.tcp.connect import Seat
+    from healmpi.transport.tcp.job import TcpJob
 
 VALID, FAULT, USAGE, INVALID, STOPPED = 0, 1, 2, 3, 75
 """Exit codes."""
@@ -39,6 +43,9 @@ START_S = 600.0
 
 HOST_TIMEOUT_S = 30.0
 """The default of `--host-timeout`."""
+
+COPIED = ("resume", "force", "host_timeout")
+"""Options that restarted ranks copy from the ranks that have survived."""
 
 
 def launched() -> bool:
@@ -65,8 +72,8 @@ def say(text: str) -> None:
 
 
 def note(text: str) -> None:
-    """Print a note on stderr, on rank 0 only."""
-    if launched_rank() == 0:
+    """Print a note on stderr, on the first live rank only."""
+    if leads():
         say(f"note: {text}")
 
 
@@ -79,6 +86,9 @@ def complain(error: Exception) -> int:
 
 _job: Job | None = None
 """The job while this process is a rank, else None."""
+
+_seat: Seat | None = None
+"""The rank and port of this process under --hosts, else None."""
 
 
 def join(
@@ -110,7 +120,8 @@ def join(
     is_called = _job is None and getattr(options, "is_called", False)
     _quit_on_signals(hint if launched_rank() == 0 else None, is_called)
     rank, size = (0, 1) if _job is None else _job.place()
-    ranks = Ranks(rank, size, _job)
+    absent = frozenset() if _seat is None else frozenset(range(size)) - _seat.members
+    ranks = Ranks(rank, size, _job, absent)
     try:
         ranks.check_same({} if error else _facts(options), error)
     finally:
@@ -149,7 +160,7 @@ def leave(code: int, exit_file: Path | None = None) -> int:
 
     - exit_file: receives the code; under a launcher only from the first live rank
     """
-    global _job
+    global _job, _seat
     has_hosts = _job is not None and _job.WORLD == "tcp"
     if exit_file is not None and (leads() or has_hosts):
         write_exit_code(exit_file, code)
@@ -159,7 +170,7 @@ def leave(code: int, exit_file: Path | None = None) -> int:
         for number in SIGNALS if code else ():
             signal.signal(number, lambda signum, frame: os._exit(code))
         _job.leave(code)
-        _job = None
+    _job = _seat = None
     return code
 
 
@@ -178,7 +189,9 @@ def fail(error: BaseException) -> int:
     A rank of MPI aborts the job, since the other ranks would wait forever.
     In a single process, unexpected errors are raised again.
     """
+    global _seat
     if _job is None:
+        _seat = None
         if isinstance(error, UsageError):
             return complain(error)
         if isinstance(error, (OSError, MemoryError)):
@@ -213,18 +226,67 @@ def _death_behind(error: BaseException, job: Job) -> str:
 
 def _connect(options: argparse.Namespace, key_file: Path, timeout_s: float) -> Job:
     """Connect the ranks of --hosts. Raises UsageError."""
-    from healmpi.transport.tcp.connect import connect
+    from healmpi.transport.tcp.connect import Seat
 
+    global _job, _seat
     if options.world != "auto":
         raise UsageError("--world", options.world, "expected auto with --hosts, which uses no MPI")
-    job = connect(options.hosts, key_file, timeout_s)
-    # Restarted ranks copy these options from the ranks that survived.
-    mine = {name: vars(options).get(name) for name in ("rejoins", "resume", "force", "begun_at")}
+    is_new = _seat is None
+    if _seat is None:
+        _seat = Seat(options.hosts, key_file, timeout_s, _started_with(options))
+        _seat.returns.needs_all = options.command != "run"
+    job = _job = _seat.connect()
+    _seat.share_facts(job)
+    mine = {name: vars(options).get(name) for name in ("rejoins", "begun_at", *COPIED)}
     vars(options).update(next((one for one in job.allgather(mine) if one["rejoins"]), {}))
     rank, size = job.place()
-    if rank:
+    if rank and is_new:
         say(f"this is rank {rank} of {size}; the first live rank prints the output")
     return job
+
+
+def _started_with(options: argparse.Namespace) -> dict[str, str]:
+    """What a rank that is started again must have in common with the one that has died."""
+    from healmpi.config.configuration import overridden
+    from healmpi.plugins.finding import path_of
+
+    found = _facts(argparse.Namespace(**vars(options) | dict.fromkeys(("rejoins", *COPIED))))
+    found["--hosts"] = options.hosts.replace(" ", "")
+    try:
+        if options.command != "run":
+            return found | {"the suite": str(options.file), "--set": str(options.overrides)}
+        table = {} if options.file is None else read_toml("FILE", path_of(options.file))
+        for title, section in overridden(table, options.overrides).items():
+            for name, value in section.items() if isinstance(section, dict) else [("", section)]:
+                found[f"{title}.{name}"] = repr(value)
+    except UsageError as error:
+        found["the configuration"] = f"wrong ({error})"
+    return found
+
+
+def admit_returned() -> None:
+    """Leave the job of --hosts, so that the next `join` includes the ranks that are back."""
+    global _job
+    assert _seat is not None
+    _seat.admit(cast("TcpJob", _job))
+    _job = None
+
+
+def has_returned() -> bool:
+    """Whether this process has joined ranks that were running, and that can go on without it."""
+    return _seat is not None and not _seat.survivors and not _seat.returns.needs_all
+
+
+def turn_away_returned() -> bool:
+    """Leave the job of --hosts, so that the next `join` is without the ranks that came back.
+
+    Returns False, and does nothing, if the run cannot go on in that way.
+    """
+    global _job
+    if _seat is None or not _seat.turn_away(cast("TcpJob | None", _job)):
+        return False
+    _job = None
+    return True
 
 
 def _module(world: str) -> Job | None:

@@ -27,6 +27,9 @@ from healmpi.settings import wrapped
 
 LINES_EVERY_S = 2.0
 
+LAYOUT = "{percentage:3.0f}%|{bar}| {elapsed}<{remaining} {desc}{postfix}"
+"""The bar of a suite. Its unit is arbitrary, so only percentage and times are shown."""
+
 
 class Show(enum.Enum):
     """What is printed: the opening lines and the bar, the bar alone, or nothing."""
@@ -71,7 +74,7 @@ def _bar(**options: Any):
 
 
 class RunBar:
-    """Shows the opening line and a progress bar on rank 0. Prints nothing on other ranks."""
+    """Shows the opening line on the first rank, and a progress bar on the first that is alive."""
 
     def __init__(self, prepared: Prepared, ranks: Ranks, parts: PartsFolder, show: Show = Show.ALL):
         self._show = show
@@ -83,10 +86,13 @@ class RunBar:
 
     def start(self, done: int) -> None:
         """Print the opening lines and start the bar at `done` completed cycles."""
-        if self._ranks.rank != 0 or self._show is Show.NOTHING:
+        if self._ranks.rank != self._ranks.first or self._show is Show.NOTHING:
             return
         if self._show is Show.ALL:
             self._print_opening(done)
+        self._open(done)
+
+    def _open(self, done: int) -> None:
         name = self._config.title if self._show is Show.BAR else None
         self._bar = _bar(total=self._total, initial=done, unit="cycle", desc=name)
 
@@ -117,8 +123,10 @@ class RunBar:
 
     def watch(self, state: Progress) -> None:
         """Update the bar after a cycle."""
-        if self._bar is None:
+        if self._show is Show.NOTHING:
             return
+        if self._bar is None:  # the ranks before this one have died
+            self._open(state.cycle + self._config.run.warmup_cycles - 1)
         shown: dict[str, object] = {"live": state.live, "hubs": state.hubs}
         if state.score == state.score:
             shown[self._config.chosen.task.scores[0].name] = f"{state.score:.3f}"
@@ -157,6 +165,8 @@ class SuiteBar:
         self, suite: Suite, todo: Sequence[Experiment], prints: bool, show: Show = Show.ALL
     ):
         self._suite, self._todo, self._show = suite, todo, show if prints else Show.NOTHING
+        self._is_heir = not prints and show is not Show.NOTHING
+        self._experiment: Experiment | None = None
         self._bar: Any = None
         self._cost = self._step = self._shown = 0.0
         self._number = 0
@@ -172,9 +182,7 @@ class SuiteBar:
             )
         if self._show is not Show.NOTHING:
             total = sum(cost(one.config) for one in self._todo)
-            # The unit is arbitrary, so only percentage and times are shown.
-            layout = "{percentage:3.0f}%|{bar}| {elapsed}<{remaining} {desc}{postfix}"
-            self._bar = _bar(total=total, bar_format=layout)
+            self._bar = _bar(total=total, bar_format=LAYOUT)
         return self
 
     def __exit__(self, *error: object) -> None:
@@ -182,7 +190,7 @@ class SuiteBar:
             self._bar.close()
 
     def begin(self, experiment: Experiment) -> None:
-        self._number += 1
+        self._number, self._experiment = self._number + 1, experiment
         if self._bar is not None:
             config = experiment.config
             self._score = config.chosen.task.scores[0].name
@@ -200,11 +208,22 @@ class SuiteBar:
 
     def watch(self, state: Progress) -> None:
         """Update the bar after a cycle."""
+        if self._bar is None and self._is_heir and self._experiment is not None:
+            self._take_over(self._experiment, state.cycle)
         if self._bar is None:
             return
         score = "" if math.isnan(state.score) else f", {self._score} {state.score:.3f}"
         self._bar.set_postfix_str(f"cycle {state.cycle}{score}", refresh=False)
         self.skip(1)
+
+    def _take_over(self, experiment: Experiment, cycle: int) -> None:
+        """Show the rest of this experiment, since the ranks before this one have died."""
+        self._bar, self._number = (
+            _bar(total=cost(experiment.config), bar_format=LAYOUT),
+            self._number - 1,
+        )
+        self.begin(experiment)
+        self.skip(cycle + experiment.config.run.warmup_cycles - 1)
 
     def _advance(self, amount: float) -> None:
         # The sum of floats can be slightly larger than the total.

@@ -32,11 +32,18 @@ class Ranks:
     """The ranks of this job.
 
     - job: None for a single process
+    - absent: ranks that have stayed dead when others returned to the run
     """
 
     rank: int = 0
     size: int = 1
     job: Job | None = None
+    absent: frozenset[int] = frozenset()
+
+    @property
+    def first(self) -> int:
+        """The rank that prepares a run: the lowest that is not absent."""
+        return next(rank for rank in range(self.size) if rank not in self.absent)
 
     @property
     def leads(self) -> bool:
@@ -60,10 +67,17 @@ class Ranks:
         return [value] if self.job is None else self.job.allgather(value)
 
     def of_all(self, value: Value) -> list[Value]:
-        """Like `allgather`, before a run: raises ConnectionError if a rank has died."""
+        """Like `allgather`, before a run: raises ConnectionError if a rank has died.
+
+        The value of the first rank stands in for those of absent ranks.
+        """
         found = self.allgather(value)
-        if len(found) < self.size:
-            raise ConnectionError(f"rank {self.dead[0]} has ended before the run began")
+        if len(found) + len(self.absent) < self.size:
+            rank = min({*self.dead} - self.absent)
+            raise ConnectionError(f"rank {rank} has ended before the run began")
+        first = found[0]
+        for rank in sorted(self.absent):
+            found.insert(rank, first)
         return found
 
     def of_first(self, attempt: Callable[[], Value]) -> Value:
@@ -73,7 +87,7 @@ class Ranks:
         """
         found: Any = None
         with self.refuse_together():
-            if self.rank == 0:
+            if self.rank == self.first:
                 found = attempt()
         return self.of_all(found)[0]
 
@@ -88,7 +102,7 @@ class Ranks:
             for name in dict.fromkeys([*first, *mine]):
                 here, there = mine.get(name, "nothing"), first.get(name, "nothing")
                 if here != there:
-                    allowed = f"expected the same on every rank: rank {rank} has {here!r}, but rank 0 has {there!r}"
+                    allowed = f"expected the same on every rank: rank {rank} has {here!r}, but rank {self.first} has {there!r}"
                     if is_of_session(here):
                         allowed += (
                             "; a variable that its code uses differs between the ranks, as it does "

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import socket
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from healmpi.clocks.realtime import incidents
@@ -25,6 +25,8 @@ from healmpi.transport.clock import TICKS_IN_S
 
 RankFacts = dict[str, int | float | str]
 
+BACK = "; back in cycle "
+
 
 class RealTimeRun:
     """Passes one rank's rows to the writer, and rewrites them once the models are evaluated.
@@ -35,6 +37,7 @@ class RealTimeRun:
     - journal: records the events of the nodes; None if they are not recorded
     - observed: what this rank observes of the others
     - resumed: whether the run continues from a checkpoint
+    - absent: the facts about the death of each rank that has stayed dead since before it
     - inherit_lock: takes the lock on the parts, if the rank that held it has died
     """
 
@@ -47,6 +50,7 @@ class RealTimeRun:
         writer: PartWriter,
         observed: Observations,
         resumed: bool,
+        absent: Mapping[int, RankFacts],
         inherit_lock: Callable[[], None],
     ):
         self._hosts = ranks.of_all(socket.gethostname())
@@ -55,7 +59,8 @@ class RealTimeRun:
         self._rows: list[tuple[CycleRows, list[GroupRow], list[FaultRow]]] = []
         self._position, self._evaluated = writer.mark(), 0  # where the unevaluated rows begin
         self._written = 0  # number of cycles that were passed to the writer
-        self._reported: list[int] = []  # ranks whose deaths were printed
+        self._absent = absent
+        self._reported = [*absent]  # ranks whose deaths were printed
         self._inherit_lock = inherit_lock
         self._own_observations = observed
         self._observed: dict[int, Observations] = {}  # of each survivor, see `_share`
@@ -136,7 +141,9 @@ class RealTimeRun:
         length, since = incidents.silence(self._observed, self._ranks.rank)
         if not length:
             return {}
-        what = f"was silent for {length / TICKS_IN_S:.1f} s, from cycle {self._cycle_at(since)} on"
+        unheard = incidents.unheard(self._observed, self._ranks.rank, length, since)
+        what = f"lost contact with {self._named(unheard[0])}" if unheard else "was silent"
+        what += f" for {length / TICKS_IN_S:.1f} s, from cycle {self._cycle_at(since)} on"
         return {"silent_us": length, "incident": f"{self._named(self._ranks.rank)} {what}"}
 
     def complete_dead(self, end_of_cycle: DeferredEvaluation, faults: Sequence[str]) -> None:
@@ -162,7 +169,7 @@ class RealTimeRun:
         found = {}
         for rank in dead if self._ranks.leads else ():
             part, facts = self._filled(rank)
-            facts["incident"] = f"{facts['incident']}; back in cycle {state['cycle'] + 1}"
+            facts["incident"] = f"{facts['incident']}{BACK}{state['cycle'] + 1}"
             journal = length_of(self._folder.journal(rank)) if self.journal else None
             host = state_of_dead(state["host"], journal, facts | {"returned": 1})
             found[rank] = state | {"host": host, "rows": part.rows}
@@ -171,6 +178,12 @@ class RealTimeRun:
     def _filled(self, rank: int) -> tuple[DeadPart, RankFacts]:
         """Add the missing cycles to the part of a dead rank. Also returns facts about its death."""
         rows = [row for row, _, _ in self._rows]
+        if rank in self._absent:
+            part = DeadPart(self._folder.part(rank), rows[0].cycle - 1)
+            part.fill(rows, [])
+            # Its state was saved for the case that it returns.
+            facts = {name: one for name, one in self._absent[rank].items() if name != "returned"}
+            return part, facts | {"incident": str(facts["incident"]).rpartition(BACK)[0]}
         planned = {dead: tick for dead in self._ranks.dead if (tick := self._planned_death(dead))}
         death = incidents.deaths(self._observed, planned).get(rank)
         last = rows[-1].cycle if death is None else self._cycle_at(death.died) - 1

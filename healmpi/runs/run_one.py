@@ -111,7 +111,7 @@ def execute(
 ) -> Path | None:
     """Execute a prepared run. Returns the results file on the first live rank, None elsewhere.
 
-    - watch: called on rank 0 after each cycle
+    - watch: called on the first live rank after each cycle
     - started: called with the number of completed cycles once all checks have passed
 
     Raises Refused, RunFailed, Stopped, Rejoining and StepTimeout. RunFailed and Stopped are raised
@@ -158,7 +158,7 @@ def _execute(
         if ranks.rank == 0:
             say_data(prepared)
         started(index.step if index else 0)
-        if ranks.rank == 0:
+        if ranks.rank == ranks.first:
             watch = stack.enter_context(trackers.following(config, folder, run_id, watch))
         _run(prepared, ranks, out, run_id, watch, options, saved, capability, stack, ledger)
         # From here on all parts are complete.
@@ -225,7 +225,8 @@ def _run(
         if isinstance(prepared.clock, RealTimeClock):
             assert isinstance(transport, RealTimeTransport)
             with ranks.fail_together():
-                more = transport.observed, saved is not None, out.inherit_lock
+                absent = out.facts_of_absent(ranks)
+                more = transport.observed, saved is not None, absent, out.inherit_lock
                 real = RealTimeRun(prepared, ranks, folder, run_id, writer, *more)
                 if real.journal is not None:
                     until_merged.callback(real.journal.close)  # also if the run is stopped

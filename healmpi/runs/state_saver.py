@@ -6,6 +6,7 @@ The file formats are those of engine/checkpoints/checkpoint.py.
 from __future__ import annotations
 
 import contextlib
+import functools
 import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
@@ -56,7 +57,10 @@ class StateSaver:
         self._kept: int | None = saved["cycle"] if saved else None
         self.stopper = Stopper(limits, prepared.last_cycle)
         if ranks.job is not None:
-            self.stopper.are_back = ranks.job.are_back
+            # Only its own rank has a node's samples with data.local, and its key for the ledger.
+            config = prepared.config
+            needs_all = config.data.local or config.chosen.has_ledger
+            self.stopper.are_back = functools.partial(ranks.job.are_back, needs_all)
         self.of_dead: Callable[[State, list[int]], dict[int, State]] = lambda state, dead: {}
 
     def seconds(self) -> dict[str, float]:

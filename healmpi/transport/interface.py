@@ -36,7 +36,7 @@ class StepTimeout(RuntimeError):
 
 
 class WireFault(RuntimeError):
-    """MPI delivered a damaged message without which the run cannot continue."""
+    """A message has arrived damaged, without which the run cannot continue."""
 
 
 def is_of_mpi(error: BaseException) -> bool:
@@ -233,7 +233,7 @@ class Transport(Protocol):
 
 
 class Channel(Protocol):
-    """Carries bytes between ranks, in order. No method waits for another rank.
+    """Carries bytes between ranks, in order. Only `flush` waits for another rank.
 
     - shared: whether ranks share cores, so that a waiting rank should sleep
     - dead: the ranks that have died. All channels of a job share this set.
@@ -246,6 +246,15 @@ class Channel(Protocol):
 
     def send(self, rank: int, tag: int, data: bytes) -> None:
         """Start to send a message. If the rank is dead, nothing happens."""
+
+    def pack(self, value: Any) -> bytes:
+        """A value as a message. Over TCP it must be plain data, see plain.py."""
+
+    def unpack(self, data: Any) -> Any:
+        """The reverse of `pack`."""
+
+    def flush(self) -> None:
+        """Wait until the messages so far would arrive even if this process were killed."""
 
     def receive(self, tag: int) -> tuple[int, Any] | None:
         """The sender and the bytes of the next message with this tag; None if there is none."""
@@ -280,8 +289,8 @@ class Job(Protocol):
     def dead(self) -> set[int]:
         """The ranks that have died."""
 
-    def are_back(self) -> bool:
-        """Whether ranks have died, and all of them were started again and wait to connect."""
+    def are_back(self, needs_all: bool) -> bool:
+        """Whether dead ranks were started again and wait to connect. needs_all: all dead ones."""
 
     def first(self) -> int:
         """The lowest live rank, which prints the output and writes the results."""

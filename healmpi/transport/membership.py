@@ -10,7 +10,6 @@ meet in `settle`. It restarts the numbering of the calls, so messages of earlier
 
 from __future__ import annotations
 
-import pickle
 from collections.abc import Callable
 from typing import Any
 
@@ -120,13 +119,13 @@ class Membership:
     def _exchange(
         self, value: Any, tag: int, meanwhile: Callable[[], Any], is_over: Callable[[], bool]
     ) -> dict[int, Any]:
-        text, found, patience = pickle.dumps(value), {self.rank: value}, self.patience()
+        text, found, patience = self.channel.pack(value), {self.rank: value}, self.patience()
         for rank in self.others():
             self.channel.send(rank, tag, text)
         while True:
             # Receive first: a rank may have sent its value just before it ended.
             while (one := self.channel.receive(tag)) is not None:
-                found[one[0]] = pickle.loads(one[1])
+                found[one[0]] = self.channel.unpack(one[1])
                 patience.renew()
             if all(rank in found for rank in self.others()) or is_over():
                 return found

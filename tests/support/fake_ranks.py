@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import pickle
 import shutil
 import threading
 from collections.abc import Callable, Sequence
@@ -20,6 +19,7 @@ from healmpi.learning.splits import soundness
 from healmpi.learning.task import Task
 from healmpi.learning.tasks.classification import Classification
 from healmpi.settings import NoSettings, UsageError
+from healmpi.transport import plain
 
 
 def on_ranks(count: int, work: Callable[[int, Peers], Any], sent: list | None = None) -> list:
@@ -28,11 +28,11 @@ def on_ranks(count: int, work: Callable[[int, Peers], Any], sent: list | None = 
 
     def rank(number: int) -> Any:
         def exchange(value: Any) -> list:
-            slots[number] = pickle.dumps(value)
+            slots[number] = plain.pack(value)
             if sent is not None:
                 sent.append(value)
             barrier.wait()
-            found = [*map(pickle.loads, slots)]
+            found = [*map(plain.unpack, slots)]
             barrier.wait()
             return found
 

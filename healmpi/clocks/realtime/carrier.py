@@ -93,6 +93,9 @@ class Carrier:
         """Wait for at most this time. With other ranks it returns early, to poll for messages."""
         time.sleep(seconds)
 
+    def flush(self) -> None:
+        """Wait until the messages so far would arrive even if this process were killed."""
+
     def close(self) -> None:
         """Free all resources."""
 
@@ -206,6 +209,9 @@ class ChannelCarrier(Carrier):
 
     def rest(self, seconds: float) -> None:
         self._channel.rest(seconds)
+
+    def flush(self) -> None:
+        self._channel.flush()
 
     def close(self) -> None:
         self.facts.counts["clock_drift_us"] = self._trips.drift_ns // 1000

@@ -25,6 +25,7 @@ class DeferredEvaluation(EndOfCycle):
 
     - journal: records which models were kept; None if the run has no journal
     - lost_nodes: returns the nodes of the ranks that have died
+    - leads: returns whether this is the first live rank
     """
 
     def __init__(
@@ -34,9 +35,10 @@ class DeferredEvaluation(EndOfCycle):
         watch: Watch,
         journal: Journal | None,
         lost_nodes: Callable[[], set[int]],
+        leads: Callable[[], bool],
     ):
         super().__init__(context, sink, watch)
-        self._journal, self._lost_nodes = journal, lost_nodes
+        self._journal, self._lost_nodes, self._leads = journal, lost_nodes, leads
         self._kept: list[tuple[Models, Evaluations]] = []
         self._bytes, self._count = 0, 0  # size and number of the kept models
         self._evaluation_s = self._seconds_per_model()
@@ -73,10 +75,10 @@ class DeferredEvaluation(EndOfCycle):
                 self._journal.put(Code.EVALUATED, node, 0, (self._recorder.cycle,))
 
     def _report(self, cycle: int) -> None:
-        """Collect audit differences. Rank 0 reports progress from what it knows locally."""
+        """Collect audit differences. The first live rank reports progress from what it knows."""
         found = self._objections(cycle)
         self.complaints += found[: LARGEST_COMPLAINT_COUNT - len(self.complaints)]
-        if self._transport.rank == 0:
+        if self._leads():
             standing = self._population.standing()
             hubs = len(standing[0].overlay.hubs()) if standing else 0
             live = len(self._transport.live - self._lost_nodes())

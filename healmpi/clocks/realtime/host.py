@@ -61,7 +61,7 @@ class RealTimeHost(Host):
         self._inner, self._clock, self._saver = transport, transport.clock, saver
         self._journal, self._settle = journal, settle
         self.end_of_cycle = DeferredEvaluation(
-            self._context, sink, watch, journal, self._lost_nodes
+            self._context, sink, watch, journal, self._lost_nodes, self._leads
         )
         self._driver = RealTimeDriver(self._context, transport, journal, write)
         self._decision = GO_ON
@@ -69,7 +69,8 @@ class RealTimeHost(Host):
         self._injector.on_restart = self._driver.restart
         if config.faults.real:
             place = transport.rank, transport.placement
-            self._injector.kill_ranks_with(RankKiller(*place, self._clock.watch, journal))
+            killer = RankKiller(*place, self._clock.watch, journal, transport.flush)
+            self._injector.kill_ranks_with(killer)
         if journal is not None:
             self._injector.on_newcomer = lambda node, tick, cycle, known: journal.put(
                 Code.REPLACED, node, tick, (cycle, *known)
@@ -86,6 +87,9 @@ class RealTimeHost(Host):
         for identity in sorted(self._transport.remaining.intersection(returning)):
             self._guard(lambda: self._injector.replace(identity, Churn.name))  # noqa: B023
         return self._driver
+
+    def _leads(self) -> bool:
+        return self._inner.rank == self._inner.ranks.first
 
     def _lost_nodes(self) -> set[int]:
         """The nodes of the ranks that have died."""
@@ -115,7 +119,7 @@ class RealTimeHost(Host):
 
     def _wants_pause(self, cycle: int) -> bool:
         saver = self._saver
-        if saver is not None and self._inner.rank == self._inner.ranks.first:
+        if saver is not None and self._leads():
             saver.stopper.owed_s = self.end_of_cycle.owed_s
             self._decision = saver.stopper.decide(cycle)
             # Only a run that stops can save a state in place of dead ranks.

@@ -7,7 +7,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from healmpi.state import record
 
+
+@record
 @dataclass(slots=True)
 class Observations:
     """What one rank has observed of the others. Times are ticks.
@@ -67,7 +70,13 @@ def deaths(observed: Mapping[int, Observations], known: Mapping[int, int]) -> di
 def silence(observed: Mapping[int, Observations], rank: int) -> tuple[int, int]:
     """Length and beginning of a rank's longest silence; the length is 0 if there was none.
 
-    A rank that is cut off finds all others silent, so the median of the others' views counts.
+    The median of the others' views counts, since a single one may have a fault of its own.
     """
     views = [one.silent.get(rank, (0, 0)) for other, one in observed.items() if other != rank]
     return statistics.median_low(views) if views else (0, 0)
+
+
+def unheard(observed: Mapping[int, Observations], rank: int, length: int, since: int) -> list[int]:
+    """The ranks that a silent rank did not hear in turn. Nothing shows which side had the fault."""
+    own = sorted(observed[rank].silent.items())
+    return [other for other, (its, begun) in own if begun < since + length and since < begun + its]

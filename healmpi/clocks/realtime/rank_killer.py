@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from healmpi.clocks.realtime.clock import WallClock
 from healmpi.clocks.realtime.journal import Code, Journal
@@ -15,11 +15,19 @@ class RankKiller:
     """Kills this rank when called: if the fault plan crashes a node, all nodes of its rank die.
 
     - journal: records the time of death
+    - flush: waits until the others have what this rank has sent, which they need to choose victims
     """
 
-    def __init__(self, rank: int, placement: Placement, watch: WallClock, journal: Journal | None):
+    def __init__(
+        self,
+        rank: int,
+        placement: Placement,
+        watch: WallClock,
+        journal: Journal | None,
+        flush: Callable[[], None],
+    ):
         self._rank, self._hosted, self._watch = rank, placement.hosted, watch
-        self._journal = journal
+        self._journal, self._flush = journal, flush
 
     def with_node(self, node: int) -> Sequence[int]:
         """All nodes on the same rank as this node."""
@@ -34,6 +42,7 @@ class RankKiller:
 
     def __call__(self) -> None:
         """Kill this rank now."""
+        self._flush()
         if self._journal is not None:
             self._journal.put(Code.DIED, self._hosted[self._rank][0], self._watch.now())
         os.kill(os.getpid(), signal.SIGKILL)

@@ -41,8 +41,18 @@ class Silences:
         if in_vain < self._shortest:
             return False
         self._back_at[rank] = self.now
-        observed.silent[rank] = max(observed.silent.get(rank, (0, 0)), (self.now - since, since))
+        if not self._was_cut_off(rank, since):
+            silence = self.now - since, since
+            observed.silent[rank] = max(observed.silent.get(rank, (0, 0)), silence)
         return True
+
+    def _was_cut_off(self, rank: int, since: int) -> bool:
+        """Whether all further ranks were silent as well, so that the fault is this rank's own."""
+        heard, middle = self._observed.heard, (since + self.now) // 2
+        further = self._listened_at.keys() - self._observed.noticed.keys() - {rank}
+        return bool(further) and all(
+            heard[other] < middle or self._back_at.get(other, 0) > middle for other in further
+        )
 
     def has_held(self, rank: int, sent: int) -> bool:
         """Whether a message that a rank sent in this tick had to wait for the end of a silence."""

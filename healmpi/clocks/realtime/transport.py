@@ -62,7 +62,7 @@ class RealTimeTransport(TransportBase):
         self.rank, self.size = carrier.rank, carrier.size
         self.idle_work: Callable[[], bool] = nothing
         self._carrier, self.ranks, self._rank_of = carrier, carrier.all, rank_of
-        self._watch, self.observed = clock.watch, carrier.observed
+        self._watch, self.observed, self.flush = clock.watch, carrier.observed, carrier.flush
         self._post = TimedQueue(clock.links)
         links = clock.links
         self.hub_groups = RealTimeGroups(

@@ -24,6 +24,7 @@ from healmpi.learning.poisoning import BACKDOOR
 from healmpi.learning.targets import TOKENS
 from healmpi.plugins.finding import file_source, path_of
 from healmpi.settings import UsageError
+from healmpi.state import record
 
 Allgather = Callable[[Any], list[Any]]
 """Returns a value of each rank, in rank order."""
@@ -34,6 +35,7 @@ _NAMED = 5
 """Largest number of files that a message names."""
 
 
+@record
 class _Finds(NamedTuple):
     """What a rank has found.
 

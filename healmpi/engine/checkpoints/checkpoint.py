@@ -34,7 +34,7 @@ from healmpi.results.merge import PartsState, state_of_parts
 from healmpi.results.parts import Part, examine
 from healmpi.results.schema import COMMITTED, ResultsError
 from healmpi.settings import Misuse, UsageError
-from healmpi.state import NotPlain
+from healmpi.state import NotPlain, record
 
 VERSION = 6
 
@@ -50,6 +50,7 @@ FORCE = "; --force starts again"
 _DIGEST = re.compile(r"[0-9a-f]{64}")
 
 
+@record
 @dataclass(frozen=True, slots=True)
 class Index:
     """Identifies the current checkpoint, and what a run must match to resume from it.

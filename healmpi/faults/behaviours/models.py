@@ -30,7 +30,7 @@ from healmpi.faults.behaviours.behaviour import (
 from healmpi.learning.poisoning import BACKDOOR, FLIPPED
 from healmpi.messages import GROUP_REDUCTION, Message, numbered
 from healmpi.node import PEERS, Action, Train
-from healmpi.state import Stateful
+from healmpi.state import Stateful, record
 from healmpi.streams import Picker
 
 # What attackers know.
@@ -98,6 +98,7 @@ def split(
     return stays, vector - stays
 
 
+@record
 class SentModel(NamedTuple):
     """What a node sent.
 

@@ -63,6 +63,7 @@ from healmpi.learning.targets import FLAGS, IGNORED, NUMBERS, TOKENS
 from healmpi.machine import memory
 from healmpi.plugins.finding import path_of
 from healmpi.settings import Section, UsageError, option, plural
+from healmpi.state import record
 
 FIRST, LAST = "first", "last"
 _CHANNELS = (1, 3, 4)  # usual numbers of channels
@@ -104,6 +105,7 @@ class Read(NamedTuple):
     owners: tuple[str, ...]
 
 
+@record
 class _Layout(NamedTuple):
     """What a file has.
 

@@ -81,7 +81,7 @@ def found_at(folder: Path, ranks: Ranks, why_shared: str | None = "") -> Disks:
         name = ""
         # If the folder cannot be written, later checks report that.
         with contextlib.suppress(OSError):
-            if ranks.rank == 0 or why_shared is None:
+            if ranks.rank == ranks.first or why_shared is None:
                 folder.mkdir(exist_ok=True)
                 path = folder / f".healmpi-{secrets.token_hex(8)}"
                 path.touch()

@@ -62,6 +62,8 @@ class OutputPath:
         self._is_verified = False
         self._lock = contextlib.ExitStack()
         self._has_lock = self._sends_journals = False
+        self._holder = b""  # what the lock file said when the run began
+        self._index: Index | None = None
 
     # What is there.
 
@@ -160,16 +162,29 @@ class OutputPath:
 
     def _state(self, index: Index, ranks: Ranks) -> State:
         """Read the state of this rank, and check that all parts have the rows of their states."""
+        self._index = index
         with ranks.refuse_together():
             saved = checkpoint.read_state(self.folder, index, ranks.rank)
         rows = ranks.of_all(saved["rows"])
         with ranks.refuse_together():
             examined = self._found.parts.examined if self._found and self._found.parts else {}
             for rank, needed in enumerate(rows):
-                if self.disks.keeper(rank) == ranks.rank:
+                if (
+                    rank not in ranks.absent
+                    and (self.disks.keeper(rank) or ranks.first) == ranks.rank
+                ):
                     known = examined.get(self.folder.part(rank))
                     checkpoint.part_of(self.folder, index, rank, needed, known)
         return saved
+
+    def facts_of_absent(self, ranks: Ranks) -> dict[int, dict[str, Any]]:
+        """After `plan`: what the checkpoint says about the death of each absent rank."""
+        found = {}
+        for rank in ranks.absent:
+            assert self._index is not None, "ranks are absent only when others have returned"
+            saved = checkpoint.read_state(self.folder, self._index, rank)
+            found[rank] = saved["host"]["facts_of_death"]
+        return found
 
     # Changes.
 
@@ -178,16 +193,23 @@ class OutputPath:
         self, prepared: Prepared, ranks: Ranks, options: Options, plan: Plan
     ) -> Iterator[None]:
         """Context manager: keep other runs out, and clear the parts that the plan does not need."""
-        self._has_lock = ranks.rank == 0
+        self._has_lock = ranks.rank == ranks.first
         with self._lock:
             with ranks.refuse_together():
-                if ranks.rank == 0:
+                if self._has_lock:
                     with self.folder.alone():
                         self._clear(plan, _needed_bytes(prepared, ranks))
                         self._lock.enter_context(self.folder.hold(options.force))
                 elif self.disks.keeps_other(ranks.rank):
                     self._lock_other(prepared, ranks, options, plan)
+            self._holder = b"" if self._has_lock else self._lock_text()
             yield
+
+    def _lock_text(self) -> bytes:
+        try:
+            return self.folder.lock.read_bytes()
+        except OSError:
+            return b""
 
     def _lock_other(self, prepared: Prepared, ranks: Ranks, options: Options, plan: Plan) -> None:
         """Clear and lock a folder that rank 0 does not see. Raises UsageError."""
@@ -214,6 +236,10 @@ class OutputPath:
 
     def inherit_lock(self) -> None:
         """Inside `locked`, on the first live rank: take the lock that a dead rank has held."""
+        if not self._has_lock and self.folder.is_running() and self._lock_text() == self._holder:
+            # A rank that is frozen or cut off keeps its lock, but never writes results.
+            with contextlib.suppress(OSError):
+                self.folder.lock.unlink()
         if not self._has_lock and not self.folder.is_running():
             with contextlib.suppress(UsageError):
                 self._has_lock = bool(self._lock.enter_context(self.folder.hold()))

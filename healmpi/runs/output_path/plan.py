@@ -16,8 +16,10 @@ from healmpi.runs.options import Options
 from healmpi.runs.output_path.contents import Contents, Results
 from healmpi.runs.process import note
 from healmpi.settings import UsageError
+from healmpi.state import record
 
 
+@record
 @dataclass(frozen=True, slots=True)
 class Plan:
     """What a run does. It is the same on all ranks.

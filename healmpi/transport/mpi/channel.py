@@ -6,6 +6,7 @@ communicator, to the next receive from any source.
 
 from __future__ import annotations
 
+import pickle
 import time
 from collections.abc import Callable, Iterable
 from typing import Any
@@ -36,6 +37,15 @@ class MpiChannel:
     def send(self, rank: int, tag: int, data: bytes) -> None:
         if rank not in self.dead:
             self.start(lambda: [self.comm.Isend([data, MPI.BYTE], rank, tag)])
+
+    def pack(self, value: Any) -> bytes:
+        return pickle.dumps(value)
+
+    def unpack(self, data: Any) -> Any:
+        return pickle.loads(data)
+
+    def flush(self) -> None:
+        """MPI hands small messages over when they are sent."""
 
     def start(self, sends: Callable[[], Iterable[MPI.Request]]) -> None:
         """Call a function that starts sends, and keep them until they have completed."""

@@ -297,7 +297,7 @@ def unexpected_deaths() -> list[int]:
     return sorted({*failed.Translate_ranks(range(failed.Get_size()), everybody)} - DEAD)
 
 
-def are_back() -> bool:
+def are_back(needs_all: bool) -> bool:
     """A dead rank cannot return to a job of MPI."""
     return False
 

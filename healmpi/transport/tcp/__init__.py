@@ -1,1 +1,1 @@
-"""Plain TCP instead of MPI, for `--hosts`: how ranks connect, and how they exchange messages."""
+"""Messages over TCP, with ZeroMQ: the links of healmpi.Peer, and the job of `--hosts` on them."""

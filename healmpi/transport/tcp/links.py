@@ -17,6 +17,7 @@ import hmac
 import itertools
 import math
 import os
+import socket
 import struct
 import threading
 import time
@@ -40,6 +41,15 @@ FRAMING_BYTES = 1024
 
 HANDSHAKE_S = 10.0
 """A connection that has not proved the key within this time is closed."""
+
+RESEND_S = 1.0
+"""TCP's longest wait before it sends a packet again.
+
+Otherwise a connection can stay silent after an outage for as long as the outage lasted.
+"""
+
+TCP_RTO_MAX_MS = 44
+"""Linux's option for that wait. It exists since Linux 6.15."""
 
 
 class State(enum.Enum):
@@ -68,17 +78,35 @@ class _Coming:
     heard: float = 0.0
 
 
+def _resend_soon(file: int) -> None:
+    """Apply RESEND_S to the socket with this descriptor, if it is still open."""
+    with contextlib.suppress(OSError):
+        borrowed = socket.socket(fileno=file)
+        try:
+            borrowed.setsockopt(socket.IPPROTO_TCP, TCP_RTO_MAX_MS, round(1000 * RESEND_S))
+        finally:
+            borrowed.detach()
+
+
 class Links:
     """The connections of one process. Only `wake` may be called by a second thread.
 
     - listen: in numbers, as all addresses here
     - silent_s: a connection without heartbeats ends after this time
     - largest: messages with more bytes are dropped when they arrive
+    - listener: a socket that listens on that address already, and stays open after `close`
 
     Raises OSError if it cannot listen.
     """
 
-    def __init__(self, listen: Address, secret: bytes, silent_s: float, largest: int):
+    def __init__(
+        self,
+        listen: Address,
+        secret: bytes,
+        silent_s: float,
+        largest: int,
+        listener: socket.socket | None = None,
+    ):
         self._silent_s, self._largest = silent_s, largest
         self._secret = z85.encode(hashlib.sha256(b"healmpi curve" + secret).digest())
         self._public = zmq.curve_public(self._secret)
@@ -97,6 +125,10 @@ class Links:
         self._poller = zmq.Poller()
         self._poller.register(self._inbox, zmq.POLLIN)
         self._poller.register(self._woken, zmq.POLLIN)
+        if listener is not None:
+            listener.setblocking(False)
+            _resend_soon(listener.fileno())  # the connections that it accepts inherit this
+            self._inbox.set(zmq.USE_FD, os.dup(listener.fileno()))
         try:
             self._inbox.bind(f"tcp://{listen}")
         except zmq.ZMQError as error:
@@ -147,7 +179,7 @@ class Links:
         made.curve_serverkey = self._public
         if target not in self._monitors:
             name = f"inproc://monitor-{next(self._numbers)}"
-            made.monitor(name, sum(EVENTS))
+            made.monitor(name, sum(EVENTS) | zmq.EVENT_CONNECTED)
             monitor = self._monitors[target] = self._context.socket(zmq.PAIR)
             monitor.rcvhwm = 0
             monitor.connect(name)
@@ -166,7 +198,11 @@ class Links:
         """What has happened to the first lane of each target since the last call."""
         for target, monitor in [*self._monitors.items()]:
             while not monitor.closed and monitor.get(zmq.EVENTS) == zmq.POLLIN | zmq.POLLOUT:
-                yield target, EVENTS[recv_monitor_message(monitor)["event"]]
+                found = recv_monitor_message(monitor)
+                if found["event"] == zmq.EVENT_CONNECTED:
+                    _resend_soon(found["value"])
+                else:
+                    yield target, EVENTS[found["event"]]
 
     # Receiving.
 

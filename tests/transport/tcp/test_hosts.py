@@ -3,6 +3,7 @@
 A busy machine makes a real-time run INVALID, so the tests accept that reason.
 """
 
+import re
 import time
 
 import h5py
@@ -162,6 +163,9 @@ def test_a_host_that_is_cut_off_returns_or_counts_as_dead_after_the_timeout(host
         assert {one.code for one in ranks} in ({0}, {3}), ranks
         assert realtime_runs.complaints(tmp_path / name) == []
 
+    assert re.findall(r"rank \d on h\d (?=was silent|lost contact)", ended["back.h5"][0].out) == [
+        "rank 2 on h3 "
+    ]
     assert "rank 2 on h3 was silent for" in ended["back.h5"][0].out
     # Nodes that have given up on a rank just before the cut send it nothing.
     waited = [across_the_cut(tmp_path / "back.h5", rank, 2_500_000) for rank in range(3)]

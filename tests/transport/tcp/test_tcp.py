@@ -3,11 +3,9 @@
 import contextlib
 import os
 import random
-import select
 import socket
 import time
 from concurrent.futures import ThreadPoolExecutor
-from unittest.mock import Mock
 
 import h5py
 import pytest
@@ -17,8 +15,10 @@ from launch import finish, healmpi, sets, start, wait_until
 
 from healmpi.settings import UsageError
 from healmpi.transport.tcp import connect as tcp_start
-from healmpi.transport.tcp.connect import PORT, addresses
-from healmpi.transport.tcp.job import ENDED, LEFT, SILENT, CutOff
+from healmpi.transport.tcp import notes
+from healmpi.transport.tcp.address import PORT
+from healmpi.transport.tcp.connect import addresses
+from healmpi.transport.tcp.connections import LEFT, SILENT, CutOff
 
 SHORT = [
     "clock.kind=realtime",
@@ -76,42 +76,72 @@ def listed(ranks):
     return ",".join(f"127.0.0.1:{port}" for port in realtime_runs.free_ports(ranks))
 
 
+class Connected:
+    """Calling it connects a number of ranks, and returns their connections by rank."""
+
+    def __init__(self, folder):
+        self._key, self.jobs, self._ended = folder / "key", [], set()
+
+    def __call__(self, count, silent_s=20.0):
+        text = listed(count)
+        seats = [tcp_start.Seat(text, self._key, silent_s, {}) for _ in range(count)]
+        with ThreadPoolExecutor(count) as pool:
+            self.jobs = list(pool.map(tcp_start.Seat.connect, seats))
+        return [job.connections for job in self.jobs]
+
+    def end(self, rank, keeps_port=False):
+        """Close the connections of a rank without a word."""
+        job = self.jobs[rank]
+        if rank not in self._ended:
+            self._ended.add(rank)
+            job.connections._why_cut_off = "the test has ended it"
+            job.connections.close()
+        if not keeps_port:
+            job._release()
+
+
 @pytest.fixture
 def ranks(tmp_path):
-    """A function that connects a number of ranks, and returns them by rank."""
-    made = []
-
-    def make(count):
-        made.extend(connect([listed(count)] * count, [tmp_path / "key"] * count))
-        return sorted((job.connections for job in made), key=lambda one: one.rank)
-
-    yield make
-    for job in made:
-        job.connections._silent_s = 0  # do not wait for the others, which are in this thread
-        job.leave(0)
+    made = Connected(tmp_path)
+    yield made
+    for rank in range(len(made.jobs)):
+        made.end(rank)
 
 
-def test_a_stranger_is_ignored_and_the_key_is_private_and_removed(tmp_path):
+def test_strangers_are_ignored_and_the_key_is_private_and_removed(tmp_path):
     text, key = listed(2), tmp_path / "key"
+    with contextlib.ExitStack() as strangers:
 
-    def intrude():
-        assert key.stat().st_mode & 0o077 == 0
-        for garbage in (b"", b"GET / HTTP/1.0\r\n" * 9):
-            with socket.create_connection(addresses(text)[0]) as stranger:
+        def intrude():
+            assert key.stat().st_mode & 0o077 == 0
+            for garbage in (b"", b"\xff", b"GET / HTTP/1.0\r\n" * 9):
+                stranger = strangers.enter_context(socket.create_connection(addresses(text)[0]))
                 stranger.sendall(garbage)
 
-    both = connect([text] * 2, [key] * 2, meanwhile=intrude)
-    assert [job.place() for job in both] == [(0, 2), (1, 2)] and not key.exists()
-    with ThreadPoolExecutor(2) as pool:
-        list(pool.map(lambda job: job.leave(0), both))
+        both = connect([text] * 2, [key] * 2, meanwhile=intrude)
+        assert [job.place() for job in both] == [(0, 2), (1, 2)] and not list(tmp_path.iterdir())
+        with ThreadPoolExecutor(2) as pool:
+            assert list(pool.map(lambda job: job.allgather(job.place()[0]), both)) == [[0, 1]] * 2
+            list(pool.map(lambda job: job.leave(0), both))
 
 
-def test_a_rank_without_the_key_is_not_admitted(tmp_path, monkeypatch):
-    monkeypatch.setattr(tcp_start, "FOLDER_S", 0.1)
-    (tmp_path / "old").write_bytes(bytes(32))
-    (tmp_path / "old").chmod(0o600)
-    for error in connect([listed(2)] * 2, [tmp_path / "key", tmp_path / "old"]):
+@pytest.mark.slow
+def test_a_rank_without_the_key_is_not_admitted(tmp_path):
+    notes.write(tmp_path / "old", {"key": "0" * 64, "absent": []})
+    for error in connect([listed(2)] * 2, [tmp_path / "key", tmp_path / "old"], wait_s=2):
         assert "rank 1 on 127.0.0.1 does not see the files of rank 0" in str(error)
+
+
+def test_a_key_that_a_dead_job_has_left_behind_is_given_up_for_the_new_one(tmp_path):
+    text, key = listed(2), tmp_path / "key"
+    notes.write(key, {"key": "0" * 64, "absent": []})
+    first, second = (tcp_start.Seat(text, key, 20.0, {}) for _ in range(2))
+    with ThreadPoolExecutor(2) as pool:
+        early = pool.submit(second.connect)
+        wait_until(key.with_name("key-1").exists, 20, "rank 1 waits")
+        both = first.connect(), early.result()
+        assert list(pool.map(lambda job: job.allgather("x"), both)) == [["x", "x"]] * 2
+        list(pool.map(lambda job: job.leave(0), both))
 
 
 def link_to_copy(link):
@@ -141,6 +171,7 @@ def pipe_in_place(key):
         ),
     ],
 )
+@pytest.mark.slow
 def test_a_key_that_others_could_know_is_refused_although_it_is_right(spoil, words, tmp_path):
     key = tmp_path / "key"
 
@@ -148,21 +179,23 @@ def test_a_key_that_others_could_know_is_refused_although_it_is_right(spoil, wor
         wait_until(key.with_name("key-0").exists, 20, "rank 0 waits")
         spoil(key)
 
-    first, second = connect([listed(2)] * 2, [key] * 2, meanwhile=meanwhile)
+    first, second = connect([listed(2)] * 2, [key] * 2, wait_s=1, meanwhile=meanwhile)
     assert isinstance(second, UsageError) and f"{key} {words}; remove it" in str(second)
     assert isinstance(first, UsageError) and "rank 1 on 127.0.0.1" in str(first)
 
 
+@pytest.mark.slow
 def test_ranks_name_the_one_that_is_missing(tmp_path):
     first, second = connect([listed(3)] * 2, [tmp_path / "key"] * 2, wait_s=1.5)
     for error in first, second:
         assert "rank 2 on 127.0.0.1 did not connect within 1.5 s" in str(error)
 
 
+@pytest.mark.slow
 def test_ranks_with_different_lists_do_not_connect(tmp_path):
     text = listed(3)
     first, other = connect([text, text.rpartition(",")[0]], [tmp_path / "key"] * 2, wait_s=1.5)
-    assert "has another list" in str(first) and "cannot be reached" in str(other)
+    assert "has another list" in str(first) and "has another list" in str(other)
 
 
 # Messages and deaths.
@@ -174,16 +207,16 @@ def pump(ranks, holds):
         assert time.monotonic() < deadline
         for one in ranks:
             one.poll()
+        ranks[0].wait(0.002)
 
 
 def test_messages_of_any_size_arrive_whole_and_in_order(ranks):
     one, other = both = ranks(2)
     rng = random.Random(1)
-    sent = [rng.randbytes(rng.choice([0, 1, 15, 16, 1000, 3_000_000])) for _ in range(60)]
+    sent = [rng.randbytes(rng.choice([0, 1, 15, 16, 1000, 600_000])) for _ in range(60)]
     for data in sent:
         one.send(1, 7, 8, data)
         other.send(0, 7, 8, data)
-    assert one.is_sending(), "the kernel cannot take all of it at once"
     pump(both, lambda: all(len(end.arrived[7, 8]) == len(sent) for end in both))
     assert [[data for _, data in end.arrived[7, 8]] for end in both] == [sent, sent]
 
@@ -191,58 +224,82 @@ def test_messages_of_any_size_arrive_whole_and_in_order(ranks):
 def test_the_last_rank_continues_if_all_others_have_certainly_ended(ranks):
     last, *others = ranks(3)
     others[0].send(0, 1, 1, b"last words")
-    for other in others:
-        other._peers[0].socket.shutdown(socket.SHUT_RDWR)
+    ranks.end(1)
+    ranks.end(2)
     pump([last], lambda: last.dead == {1, 2})
     assert list(last.arrived[1, 1]) == [(1, b"last words")]
+
+
+@pytest.mark.slow
+def test_a_rank_that_reads_nothing_for_longer_than_the_timeout_stays_and_misses_nothing(ranks):
+    one, busy = ranks(2, silent_s=1.0)
+    for number in range(3000):
+        one.send(1, 1, 1, number.to_bytes(2) * 2000)
+    until = time.monotonic() + 3
+    pump([one], lambda: time.monotonic() > until)
+    pump([one, busy], lambda: len(busy.arrived[1, 1]) == 3000)
+    assert not one.dead and not busy.dead
 
 
 def test_a_rank_that_one_finds_silent_is_dropped_by_all_and_ends(ranks):
     first, second, silent = ranks(3)
     first._drop(2, SILENT)
     pump([second], lambda: second.dead == {2})
-    with pytest.raises(CutOff, match="continue without it"):
-        pump([silent], lambda: False)
-
-
-def test_a_timeout_that_a_write_has_met_is_not_mistaken_for_a_death(ranks, monkeypatch):
-    _, cut_off = ranks(2)
-    peer = cut_off._peers[0]
-    monkeypatch.setattr(peer, "write", Mock(side_effect=[TimeoutError, BrokenPipeError, None]))
-    peer.socket.shutdown(socket.SHUT_RD)  # reads now find the end, as they do after that error
-    for _ in range(2):
-        cut_off.send(0, 1, 1, b"lost")
-    with pytest.raises(CutOff, match="are silent"):
-        pump([cut_off], lambda: False)
+    for _ in range(2):  # also if a caller has caught the error
+        with pytest.raises(CutOff, match="continue without it"):
+            pump([silent], lambda: False)
 
 
 def test_a_rank_that_has_finished_still_counts_for_the_larger_side(ranks):
     _, finished, last = ranks(3)
-    last._drop(0, SILENT)
     finished.send(2, LEFT, 1)
-    pump([last], lambda: last.dead == {0, 1})
+    pump([last], lambda: last.dead == {1})
+    last._drop(0, SILENT)
+    assert last.dead == {0, 1}
 
 
-def test_if_only_one_connection_breaks_one_of_its_ranks_must_end(ranks):
-    first, second, third = ranks(3)
-    first._peers[1].socket.shutdown(socket.SHUT_RDWR)
-    pump([first, third], lambda: third.dead == {1})
-    with pytest.raises(CutOff):
-        pump([second], lambda: False)
+def test_ranks_may_fall_silent_one_after_another_down_to_the_last(ranks):
+    left = ranks(5)
+
+    def agree():
+        return all(len(one.dead) + len(left) == 5 and not one._silent for one in left)
+
+    while len(left) > 2:
+        left[0]._drop(left.pop().rank, SILENT)
+        pump(left, agree)
+    left[0]._drop(1, SILENT)
+    assert left[0].dead == {1, 2, 3, 4}
 
 
+def test_ranks_that_fall_silent_together_count_together(ranks):
+    first, second, *_ = ranks(5)
+    for gone in 2, 3:
+        first._drop(gone, SILENT)
+        pump([second, first], lambda: first._dropped_by[gone])  # noqa: B023
+    with pytest.raises(CutOff, match="3 of the 5 ranks are silent"):
+        first._drop(4, SILENT)
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(("rank", "continues"), [(0, True), (1, False)])
 def test_of_two_equal_sides_only_that_of_the_lowest_rank_continues(ranks, rank, continues):
-    """After a long silence a reset connection does not prove that the other rank has ended."""
-    both = ranks(2)
-    here, there = both[rank], both[1 - rank]
-    here._peers[there.rank].heard -= 60
-    there._peers[rank].outgoing.append(memoryview(b"so that it cannot say why"))
-    there._drop(rank, ENDED)
-    select.select([here._peers[there.rank].socket], [], [], 20)
+    """While its port is open, a lost connection does not prove that the other rank has ended."""
+    here = ranks(2)[rank]
+    ranks.end(1 - rank, keeps_port=True)
     with contextlib.nullcontext() if continues else pytest.raises(CutOff, match="are silent"):
-        here.poll()
-    assert here.dead == {there.rank}
+        pump([here], lambda: here.dead)
+    assert here.dead == {1 - rank}
+
+
+@pytest.mark.slow
+def test_after_its_own_freeze_a_rank_does_not_take_a_closed_port_for_a_death(ranks):
+    """The other rank may have dropped it, and finished the run."""
+    _, thawed = ranks(2)
+    thawed._pulse.stop()
+    thawed._pulse._beat -= 60
+    ranks.end(0)
+    with pytest.raises(CutOff, match="are silent"):
+        pump([thawed], lambda: thawed.dead)
 
 
 # Whole commands.
@@ -310,20 +367,6 @@ def test_newcomers_replace_the_nodes_of_a_dead_rank_that_is_started_again(how, t
         heir = 1 if file.attrs["ranks"] == 3 else 0  # the rank that has node 3
         assert file["ranks/incident"][heir].decode().endswith(f"; back in cycle {back}")
         assert file["cycles/staleness"][-1, 3] >= 0, "a newcomer has received a global model"
-
-
-@pytest.mark.slow
-def test_if_a_rank_returns_with_another_command_the_run_stops_with_its_state_saved(tmp_path):
-    command = ["run", *sets(*SHORT, "run.cycles=1000"), "-o", "x.h5"]
-    survivor, victim = realtime_runs.on_loopback(command, 2, tmp_path)
-    realtime_runs.wait_for_start(tmp_path / "x.h5")
-    victim.kill()
-    finish(victim, 120)
-    other = start([*victim.args, *sets("run.seed=9")], tmp_path)
-    ended = [finish(one, 120) for one in (survivor, other)]
-    assert [one.code for one in ended] == [75, 75], ended
-    assert any("the ranks cannot join: run.seed" in one.err for one in ended)
-    assert "the run stopped, and its state" in healmpi("info", "x.h5", cwd=tmp_path).err
 
 
 @pytest.mark.slow

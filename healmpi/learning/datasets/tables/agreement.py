@@ -25,6 +25,7 @@ from healmpi.learning.datasets.tables.table import Table
 from healmpi.learning.datasets.user_files import UserFiles
 from healmpi.learning.peers import Peers
 from healmpi.learning.targets import NUMBERS
+from healmpi.state import record
 
 MOST_DIFFERENT = 0.75
 """Ratio of different texts to samples from which a column would only tell the samples apart."""
@@ -35,6 +36,7 @@ IDS_DIFFERENT = 0.9
 _NAMED = 5
 
 
+@record
 class _Verdict(NamedTuple):
     """What the first lines of one file show about a column.
 

@@ -35,6 +35,7 @@ from healmpi.learning.datasets.user_files import (
 )
 from healmpi.learning.targets import CLASSES, FLAGS, NUMBERS, TOKENS
 from healmpi.settings import Section, UsageError, option
+from healmpi.state import record
 
 MANY_CLASSES, FEWEST_OF_A_CLASS = 20, 5
 """Limits beyond which a last column of whole numbers is taken for counts instead of labels.
@@ -56,6 +57,7 @@ SEPARATOR_NAMES = {"tab": "\t", "\\t": "\t", "space": " ", "comma": ",", "semico
 """Values of `data.separator` that stand for a character."""
 
 
+@record
 class UnusableFile(UsageError):
     """A file that cannot be read as it is. The message gives the problem, then a remedy."""
 
@@ -164,6 +166,7 @@ class CsvSettings(Section):
         return f"data.{name} = {json.dumps(given, ensure_ascii=False)}"
 
 
+@record
 class Columns(NamedTuple):
     """The roles of a table's columns. Column indices start at 0.
 

@@ -15,11 +15,13 @@ from typing import Any, NamedTuple, TypeVar
 from healmpi.learning.data import PREDICTS, Data
 from healmpi.learning.targets import CLASSES, NUMBERS
 from healmpi.settings import UsageError, toml_value
+from healmpi.state import record
 
 Reader = TypeVar("Reader", bound=Data)
 Read = TypeVar("Read")
 
 
+@record
 class Question(NamedTuple):
     """Something that the user must decide.
 
@@ -37,6 +39,7 @@ class Question(NamedTuple):
     option: str = ""
 
 
+@record
 class Undecided(UsageError):
     """Questions about a table. The arguments are its file, and a tuple of Question."""
 

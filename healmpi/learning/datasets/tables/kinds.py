@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from healmpi.learning.datasets.csv import dialect
+from healmpi.state import record
 
 FEW_TEXTS = 10
 
@@ -26,6 +27,7 @@ _RANGE = re.compile(
 """Such as 20-24, 20 to 24 years, [20-30) and (20.0, 30.0]."""
 
 
+@record
 class Kind(NamedTuple):
     """How a column is read.
 
