@@ -44,6 +44,7 @@ SHARED = {
         "scores",
         "commit",
         "hosting",
+        "peer_log",
     )
 }
 

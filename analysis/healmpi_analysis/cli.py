@@ -152,8 +152,9 @@ def _add_invalid(parser: argparse.ArgumentParser) -> None:
 
 def _add_report(parser: argparse.ArgumentParser) -> None:
     parser.description = (
-        "Make a page with figures and tables from results files. Folders are searched to any "
-        "depth. `healmpi-report healing FILE` only draws who was hub when; "
+        "Make a page with figures and tables from results files, or from the logs of peers. "
+        "Folders are searched to any depth. "
+        "`healmpi-report healing FILE` only draws who was hub when; "
         "`healmpi-report compare A B` compares two files or folders; `healmpi-report "
         "published DIR` compares runs with published numbers; `healmpi-report export` exports "
         "runs for other programs; `healmpi-report bench` shows the files of `healmpi bench`."
@@ -186,7 +187,7 @@ def _report(options: argparse.Namespace) -> int:
     unreadable = f", {plural(len(made.refused), 'file')} cannot be read" if made.refused else ""
     if made.answer:
         print(made.answer, end="\n\n")
-    print(f"{made.page}: {made.used} of {made.runs} runs{unreadable}")
+    print(f"{made.page}: {made.used} of {made.runs} {made.what}{unreadable}")
     return OK
 
 

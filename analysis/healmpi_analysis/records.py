@@ -22,6 +22,8 @@ import pandas as pd
 from healmpi_analysis import terminal
 from healmpi_analysis.errors import AnalysisError, Damage, TooManyOpen, Unreachable
 from healmpi_analysis.results.hosting import as_index, of_ranks
+from healmpi_analysis.results.peer_log import is_peer_log
+from healmpi_analysis.results.reader import only_a_log
 from healmpi_analysis.results.schema import STEPS
 from healmpi_analysis.results.scores import OWN, StoredScore, sent_bytes
 from healmpi_analysis.scenario import flatten, scenario_of
@@ -530,7 +532,12 @@ class Reading:
         return [
             *(reason for _, reason in self.refused),
             *(f"{path} is a copy of {other}" for path, other in self.copies),
-            *(f"{path} is an HDF5 file, but not a healmpi results file" for path in self.foreign),
+            *(
+                only_a_log(path)
+                if is_peer_log(path)
+                else f"{path} is an HDF5 file, but not a healmpi results file"
+                for path in self.foreign
+            ),
         ]
 
 

@@ -21,13 +21,14 @@ import pandas as pd
 from healmpi_analysis import page, sections, terminal
 from healmpi_analysis.contest import tables as contest_tables
 from healmpi_analysis.contest.results import Contest, contest_of
+from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.folder import Folder
 from healmpi_analysis.groups import DETAILED, Group, Task, chosen, group_records, split_tasks
 from healmpi_analysis.hubs.timeline import dullness, has_hubs
 from healmpi_analysis.metrics import final_distance
 from healmpi_analysis.records import Reading, Record, read_all, without_damaged
 from healmpi_analysis.sections import FIRST, HEADINGS, HUBS, Result
-from healmpi_analysis.source import open_source
+from healmpi_analysis.source import find_peer_logs, open_source
 from healmpi_analysis.tables import all_tables, run_table
 from healmpi_analysis.verdicts import Sentence, matrix, sentences
 
@@ -56,6 +57,7 @@ class Report:
     - refused: (path, reason) of unreadable files
     - left_out: one sentence for each file that does not count
     - answer: who reaches the target first, for a terminal; empty without a contest
+    - what: 'runs', or 'peers' if their logs were read instead
     """
 
     page: Path
@@ -64,6 +66,7 @@ class Report:
     refused: list[tuple[Path, str]]
     left_out: list[str]
     answer: str = ""
+    what: str = "runs"
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,14 +99,28 @@ def make_report(
     `wanted`, or if `out` cannot be written.
     """
     Folder(out, MANIFEST, PAGE)  # checks `out` before anything is read
+    name = title or f"healmpi report: {', '.join(place.name or str(place) for place in places)}"
+    if logs := find_peer_logs(places):
+        return _of_peers(logs, out, name, Wanted(**wanted))
     reading = read_all(places, quiet=quiet)
     if not reading.records:
         raise reading.error()
-    name = title or f"healmpi report: {', '.join(place.name or str(place) for place in places)}"
     return without_damaged(
         reading,
         lambda good: _write(good, Folder(out, MANIFEST, PAGE), name, Wanted(**wanted), quiet),
     )
+
+
+def _of_peers(paths: Sequence[Path], out: Path, name: str, wanted: Wanted) -> Report:
+    """Write the report on logs of peers. Raises AnalysisError."""
+    from healmpi_analysis.peers import write_report  # imports matplotlib
+
+    if wanted.questions or wanted.tasks or wanted.algorithms:
+        raise AnalysisError(
+            "--question, --task and --algorithms are for runs, not for logs of peers"
+        )
+    read, refused = write_report(paths, Folder(out, MANIFEST, PAGE), PAGE, name, wanted.figures)
+    return Report(out / PAGE, read, read, refused, [why for _, why in refused], what="peers")
 
 
 def _write(reading: Reading, folder: Folder, name: str, wanted: Wanted, quiet: bool) -> Report:

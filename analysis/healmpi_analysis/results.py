@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from healmpi.results import *  # noqa: F403
     from healmpi.results import parts as parts
+    from healmpi.results import peer_log as peer_log
     from healmpi.results import reader as reader
 
 

@@ -26,7 +26,7 @@ import pandas as pd
 
 from healmpi_analysis import results
 from healmpi_analysis.errors import AnalysisError
-from healmpi_analysis.results import parts, reader
+from healmpi_analysis.results import parts, peer_log, reader
 from healmpi_analysis.results.integrity import FAULTS, Passed, Wrong, damage_of, table_of
 from healmpi_analysis.results.schema import (
     CYCLE_COLUMNS,
@@ -647,6 +647,30 @@ def find(places: Sequence[Path]) -> Found:
     if not paths:
         raise AnalysisError(f"found no healmpi results file in {', '.join(map(str, places))}")
     return Found(list(paths.values()), list(foreign.values()))
+
+
+def find_peer_logs(places: Sequence[Path]) -> list[Path]:
+    """Return all files, each once, if there are logs of peers among them and no runs; else none.
+
+    Raises AnalysisError if a place does not exist, or if a log is named beside runs.
+    """
+    places = [_existing(Path(place)) for place in places]
+    paths: dict[str, Path] = {}
+    for place in places:
+        for path in [place] if _is_run(place) else _inside(place):
+            if path.is_dir() or _has_results(path):
+                if named := next(filter(peer_log.is_peer_log, places), None):
+                    raise AnalysisError(f"{reader.only_a_log(named)}, without runs such as {path}")
+                return []
+            paths.setdefault(os.path.realpath(path), path)
+    return [*paths.values()] if any(map(peer_log.is_peer_log, paths.values())) else []
+
+
+def _has_results(path: Path) -> bool:
+    try:
+        return reader.schema_of(path) in (SCHEMA, PART_SCHEMA)
+    except (AnalysisError, *FAULTS):
+        return False
 
 
 def _existing(place: Path) -> Path:

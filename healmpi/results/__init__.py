@@ -18,13 +18,14 @@
     scores          names, units and goals of the scores of a task
     final_models    reads the models that a run has stored
     bench_file      files of `healmpi bench`
+    peer_log        the log of a healmpi.Peer, which peer_log_writer writes
     commit          finds the git commit of the source
 
 Only this package imports h5py. It imports neither torch nor MPI.
 
 The analysis loads this folder as `healmpi_analysis.results`, so that it can read results where
-healmpi is not installed. It uses `scores`, `commit` and the first five modules. These use relative
-imports and import nothing else from healmpi.
+healmpi is not installed. It uses `scores`, `commit`, `peer_log` and the first five modules. These
+use relative imports and import nothing else from healmpi.
 """
 
 from __future__ import annotations

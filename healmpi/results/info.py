@@ -20,6 +20,7 @@ import numpy as np
 from healmpi.config.catalogue import DIGEST
 from healmpi.config.configuration import Config, hash_of
 from healmpi.config.identity import Identity, changed, text_of
+from healmpi.results import peer_log
 from healmpi.results.folder import PartsFolder
 from healmpi.results.integrity import FAULTS, Opened, attribute_of, first_line, printable
 from healmpi.results.reader import open_file, open_results
@@ -47,6 +48,8 @@ def describe(path: Path, *, verify: bool = True) -> str:
 
     Raises ResultsError.
     """
+    if peer_log.is_peer_log(Path(path)):
+        return peer_log.describe(Path(path))
     return _read(path, lambda file: _describe(file, True), verify)
 
 

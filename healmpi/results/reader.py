@@ -33,6 +33,7 @@ from . import Damage, ResultsError, TooManyOpen, Unreachable, hosting, integrity
 from .integrity import Wrong, damage_of
 from .schema import (
     PART_SCHEMA,
+    PEER_SCHEMA,
     PHASES,
     SCHEMA,
     SCHEMA_VERSION,
@@ -176,6 +177,12 @@ def schema_of(path: Path) -> str:
         raise
 
 
+def only_a_log(path: Path) -> str:
+    return (
+        f"{path} is the log of a peer, not of a run; `healmpi-report` draws such logs on their own"
+    )
+
+
 def check_schema(path: Path, file: h5py.File, schema: str) -> None:
     """Raise ResultsError if the file has another schema, or a version that cannot be read."""
     found, version = (integrity.root_text(file, name) for name in ("schema", "schema_version"))
@@ -184,6 +191,8 @@ def check_schema(path: Path, file: h5py.File, schema: str) -> None:
             f"{path} is the part file of a single rank; `healmpi merge` creates a results file from all "
             f"parts, and `healmpi-report {path.parent}` shows them"
         )
+    if found == PEER_SCHEMA:
+        raise ResultsError(only_a_log(path))
     if found != schema or not version:
         why = (
             f"its 'schema' attribute is not {schema!r}"

@@ -18,6 +18,7 @@ from .scores import ACCURACY, ACCURACY_TARGETS, OWN, StoredScore
 
 SCHEMA = "healmpi-results"
 PART_SCHEMA = "healmpi-results-part"
+PEER_SCHEMA = "healmpi-peer-log"
 SCHEMA_VERSION = "1.15"
 """A reader must reject files with another major version.
 

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import h5py
 
-from healmpi.results import integrity
+from healmpi.results import integrity, peer_log
 from healmpi.results.folder import PartsFolder
 from healmpi.results.parts import check_part
 from healmpi.results.reader import open_results, schema_of
@@ -67,6 +67,9 @@ def is_part(path: Path) -> bool:
 
 
 def _whole(path: Path) -> str:
+    if peer_log.is_peer_log(path):
+        log = peer_log.read(path)
+        return f"good (log of a peer; rounds: {len(log.rounds)}, figures: {len(log.figures)})"
     with open_results(path) as file:
         if not integrity.is_sealed(file):
             return (

@@ -1,0 +1,204 @@
+"""Collects the rows of a peer's log. A thread of its own writes them, so a disk delays nobody."""
+
+from __future__ import annotations
+
+import logging
+import math
+import numbers
+import os
+import re
+import threading
+import time
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from healmpi.plugins.finding import path_of
+from healmpi.results import ResultsError
+from healmpi.results.peer_log import (
+    CAME,
+    DROPPED,
+    FOUNDED,
+    JOINED,
+    LEFT,
+    STARTED,
+    TEXT_BYTES,
+    WENT,
+)
+from healmpi.results.peer_log_writer import LogWriter
+from healmpi.settings import UsageError
+
+LOG = logging.getLogger("healmpi.peer")
+
+WRITING_S, RETRY_S = 1.0, 20.0
+"""Time between two writes, and after one that has failed."""
+
+CLOSING_S = 60.0
+"""Longest wait for the last write."""
+
+MOST_WAITING = 100_000
+"""Rows of a table that wait in memory. Further ones are dropped, and counted."""
+
+MOST_NAMES = 1000
+
+_BLOCK = 2**16
+
+
+def path_for(log: Any, address: str, is_shared: bool) -> Path:
+    """The file of a peer. is_shared: whether all peers have the same `log`. Raises UsageError."""
+    text = os.fspath(log) if isinstance(log, str | os.PathLike) else None
+    if not isinstance(text, str) or not os.path.basename(text) or "\0" in text:
+        raise UsageError("log", log, 'expected the name of a file, such as "logs/{peer}.h5"')
+    if is_shared and "{peer}" not in text:
+        text = "-{peer}".join(os.path.splitext(text))
+    name = re.sub(r"[^\w.]+", "-", address).strip("-")
+    return Path(os.path.realpath(path_of(text.replace("{peer}", name))))
+
+
+def figures_of(given: Mapping[str, Any]) -> dict[bytes, float]:
+    """The arguments of `Peer.record` as plain numbers. Raises UsageError."""
+    found = {}
+    for name, value in given.items():
+        if not name.isprintable() or not 0 < len(name.encode()) <= TEXT_BYTES:
+            raise UsageError(
+                "record", name, f"expected a printable name of 1 to {TEXT_BYTES} bytes"
+            )
+        shape = getattr(value, "shape", None)
+        number = value.item() if shape == () else value
+        if not isinstance(number, numbers.Real) or (
+            type(number) is int and number.bit_length() > 1023
+        ):
+            shown = f"{type(value).__name__} of shape {[*shape]}" if shape else value
+            raise UsageError(name, shown, "expected a real number, or a tensor without dimensions")
+        found[name.encode()] = float(number)
+    return found
+
+
+class Diary:
+    """The log of one life of a peer. Raises UsageError if the file cannot be its log.
+
+    The member's thread tells what happens, and the user's thread calls `record` and `close`.
+
+    - bytes_sent, bytes_received: since the last round; the member adds to them
+    """
+
+    def __init__(self, path: Path, address: str):
+        try:
+            self._writer = LogWriter(path)
+        except ResultsError as error:
+            raise UsageError("log", str(path), f"{error}; choose another name") from None
+        except OSError as error:
+            raise UsageError("log", str(path), f"it cannot be written ({error.strerror})") from None
+        self._path, self._life = path, self._writer.lives + 1
+        self._names = {name: number for number, name in enumerate(self._writer.names)}
+        self._clock = time.time() - time.monotonic()  # setting the clock later has no effect
+        self._team, self._founded, self._round = 0, math.nan, 0
+        self._members = {address}
+        self._sent: np.ndarray | None = None
+        self._updated_in: int | None = None
+        self.bytes_sent = self.bytes_received = self._steps = self._dropped = 0
+        self._waiting: dict[str, list[tuple]] = {}
+        self._lock, self._closing = threading.RLock(), threading.Event()
+        self._event(STARTED, address)
+        self._thread = threading.Thread(target=self._run, name="healmpi.Peer log", daemon=True)
+        self._thread.start()
+
+    def entered(self, team: int, age_s: float, round: int, through: str | None) -> None:
+        """The peer has founded a team, or has joined one through an address."""
+        with self._lock:
+            self._team, self._founded, self._round = team, time.monotonic() - age_s, round
+            self._sent, self._steps, self._updated_in = None, 0, None
+            self._event(FOUNDED if through is None else JOINED, through or "")
+
+    def saw(self, members: Sequence[str]) -> None:
+        """These peers are live now, with this one."""
+        before, self._members = self._members, set(members)
+        for address in sorted(before ^ self._members):
+            self._event(WENT if address in before else CAME, address)
+
+    def trained(self, model: np.ndarray, steps: int) -> None:
+        """The loop has handed over its values."""
+        self._sent, self._steps = model, self._steps + steps
+
+    def offered(self, model: np.ndarray, round: int, updated_in: int | None, is_hub: bool) -> None:
+        """The loop is offered a model, which ends a round. updated_in: see node.py:Rule."""
+        self._round = round
+        if (sent := self._sent) is None:
+            return
+        averaged, moved = updated_in not in (None, self._updated_in), _distance(model, sent)
+        traffic = self.bytes_sent, self.bytes_received
+        self._add("rounds", self._steps, averaged, is_hub, len(self._members), *traffic, moved)
+        self._sent, self._updated_in = None, updated_in
+        self.bytes_sent = self.bytes_received = self._steps = 0
+
+    def record(self, figures: Mapping[bytes, float], step: int) -> None:
+        """Add the user's figures. Raises UsageError."""
+        with self._lock:
+            for name, value in figures.items():
+                if name not in self._names:
+                    if len(self._names) >= MOST_NAMES:
+                        why = f"expected at most {MOST_NAMES} different names in one log"
+                        raise UsageError("record", name.decode(), why)
+                    self._names[name] = len(self._names)
+                    self._waiting.setdefault("names", []).append((name,))
+                self._add("figures", step, self._names[name], value)
+
+    def close(self) -> None:
+        self._closing.set()
+        self._thread.join(CLOSING_S)
+
+    def _event(self, kind: bytes, detail: str) -> None:
+        self._add("events", kind, detail.encode())
+
+    def _when(self) -> tuple:
+        now = time.monotonic()
+        return self._life, self._clock + now, self._team, now - self._founded, self._round
+
+    def _add(self, table: str, *values: Any) -> None:
+        with self._lock:
+            rows = self._waiting.setdefault(table, [])
+            if len(rows) < MOST_WAITING:
+                rows.append((*self._when(), *values))
+            else:
+                self._dropped += 1
+
+    # The thread.
+
+    def _run(self) -> None:
+        try:
+            failure = ""
+            while not self._closing.wait(RETRY_S if failure else WRITING_S):
+                before, failure = failure, self._write()
+                if failure and not before:
+                    LOG.warning("%s cannot be written (%s); training goes on", self._path, failure)
+            if failure := self._write(LEFT):
+                LOG.warning("%s lacks its last rows (%s)", self._path, failure)
+        finally:
+            self._writer.close()
+
+    def _write(self, *last: bytes) -> str:
+        """Write what waits, and maybe a last event. Returns why that has failed, or ''."""
+        with self._lock:
+            rows = {table: [*found] for table, found in self._waiting.items()}
+            dropped, when = self._dropped, self._when()
+        notes = [(*when, DROPPED, b"%d" % dropped)] * bool(dropped)
+        events = [*rows["events"], *notes, *((*when, kind, b"") for kind in last)]
+        try:
+            if events or any(rows.values()):
+                self._writer.append(rows | {"events": events})
+        except (OSError, ResultsError) as error:
+            return getattr(error, "strerror", None) or str(error)
+        with self._lock:
+            self._dropped -= dropped
+            for table, written in rows.items():
+                del self._waiting[table][: len(written)]
+        return ""
+
+
+def _distance(one: np.ndarray, other: np.ndarray) -> float:
+    """The Euclidean distance, without a further copy of a model."""
+    starts = () if one is other else range(0, len(one), _BLOCK)
+    parts = (one[at : at + _BLOCK] - other[at : at + _BLOCK] for at in starts)
+    return math.sqrt(sum(np.square(part, dtype=np.float64).sum() for part in parts))
