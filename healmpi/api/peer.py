@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from healmpi.api import inputs
 from healmpi.api.call import File
 from healmpi.learning.borrowed import BorrowedModel
+from healmpi.peer.diary import Diary, figures_of, path_for
 from healmpi.peer.envelope import LONGEST_HEAD
 from healmpi.peer.loop import Loop
 from healmpi.peer.member import Member
@@ -43,6 +44,7 @@ class Peer:
     - options: healmpi's options, or a TOML file with them; all peers have the same
     - timeout: longest wait for the team's model, in seconds
     - linger: longest wait in `close` for the other peers to finish, in seconds
+    - log: an HDF5 file to write or continue. `{peer}` in its name stands for this peer's address
 
     Raises UsageError, also if the team has another model or other options.
     """
@@ -57,6 +59,7 @@ class Peer:
         options: Mapping[str, Any] | File | None = None,
         timeout: float = 60.0,
         linger: float = 10.0,
+        log: File | None = None,
     ):
         for name, value in (("timeout", timeout), ("linger", linger)):
             if type(value) not in (int, float) or not 0 <= value <= LONGEST_WAIT_S:
@@ -71,10 +74,16 @@ class Peer:
         description, values = described(config) | self._model.description(), self._model.read()
         largest = 4 * config.chosen.vector_size(layout.size) + LONGEST_HEAD
         post = _post(listen, join, key, largest)
-        self._member = Member(config, layout, description, post, values)
+        try:
+            path = None if log is None else path_for(log, post.address, is_shared=listen is None)
+            self._diary = None if path is None else Diary(path, post.address)
+        except BaseException:
+            post.close()
+            raise
+        self._member = Member(config, layout, description, post, values, self._diary)
         steps = config.learner.local_steps, config.clock.period_s
         self._loop, self._process = Loop(self._model, self._member, *steps), os.getpid()
-        self._is_open = True
+        self._is_open, self._steps = True, 0
         self._member.start()
         atexit.register(self._leave)
         try:
@@ -107,7 +116,19 @@ class Peer:
         """
         if not self._is_open:
             raise UsageError("this Peer is closed; make a new one to join again")
+        self._steps += 1
         self._loop.step()
+
+    def record(self, /, **figures: Any) -> None:
+        """Add numbers, or tensors without dimensions, to the log: `peer.record(loss=loss)`.
+
+        It does not wait for the disk. Without a log, it only checks them. Raises UsageError.
+        """
+        if not self._is_open:
+            raise UsageError("this Peer is closed, and so is its log; call `record` before that")
+        found = figures_of(figures)
+        if self._diary:
+            self._diary.record(found, self._steps)
 
     @property
     def _runner(self) -> Runner:
@@ -151,6 +172,8 @@ class Peer:
         if self._is_open and os.getpid() == self._process:
             self._is_open = False
             self._member.stop()
+            if self._diary:
+                self._diary.close()
 
     def __enter__(self) -> Peer:
         return self

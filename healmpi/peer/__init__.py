@@ -7,4 +7,5 @@ a second thread      member.py       joins a team, and passes messages on
                      envelope.py     the format of what peers send
                      contents.py     which messages a node can handle
                      post.py         carries the bytes
+a third, for a log   diary.py        writes what has happened
 """

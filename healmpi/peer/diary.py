@@ -15,6 +15,7 @@ from typing import Any
 
 import numpy as np
 
+from healmpi.node import Node
 from healmpi.plugins.finding import path_of
 from healmpi.results import ResultsError
 from healmpi.results.peer_log import (
@@ -122,11 +123,12 @@ class Diary:
         """The loop has handed over its values."""
         self._sent, self._steps = model, self._steps + steps
 
-    def offered(self, model: np.ndarray, round: int, updated_in: int | None, is_hub: bool) -> None:
-        """The loop is offered a model, which ends a round. updated_in: see node.py:Rule."""
+    def offered(self, model: np.ndarray, round: int, node: Node | None) -> None:
+        """The loop is offered a model, which ends a round."""
         self._round = round
         if (sent := self._sent) is None:
             return
+        updated_in, is_hub = (node.updated_in, node.is_hub) if node else (None, False)
         averaged, moved = updated_in not in (None, self._updated_in), _distance(model, sent)
         traffic = self.bytes_sent, self.bytes_received
         self._add("rounds", self._steps, averaged, is_hub, len(self._members), *traffic, moved)

@@ -19,6 +19,7 @@ from healmpi.config.configuration import Config
 from healmpi.messages import Message
 from healmpi.peer import envelope, options
 from healmpi.peer.contents import is_sound
+from healmpi.peer.diary import Diary
 from healmpi.peer.directory import CONNECTING, Contact, Directory
 from healmpi.peer.envelope import ANSWER, BYE, HELLO, JOIN, NODE, REFUSAL, WELCOME, Envelope
 from healmpi.peer.post import LARGE, SMALL, Post
@@ -53,6 +54,8 @@ AT_A_TIME = 256
 class Member:
     """One peer's part in a team. model: the one with which it would found a team.
 
+    It tells the diary, if there is one, what happens.
+
     The user's thread may call `start`, `trained` and `stop`, set `has_finished`, and read:
 
     - offers: the models for its loop. None: it should look at `failure` and `is_over`
@@ -69,10 +72,12 @@ class Member:
         description: options.Description,
         post: Post,
         model: np.ndarray,
+        diary: Diary | None = None,
     ):
         self._config, self._layout, self._description = config, layout, description
         self._post, self._first_model, self._mark = post, model, options.mark_of(description)
         self._kinds, self.directory = config.chosen.kinds, Directory(post)
+        self._diary = diary
         self.offers = queue.SimpleQueue[Offer | None]()
         self._trained = queue.SimpleQueue[tuple[int, np.ndarray, int]]()
         self.runner: Runner | None = None
@@ -141,6 +146,8 @@ class Member:
             while not self._trained.empty():
                 team, model, steps = self._trained.get()
                 if team == self._team:
+                    if self._diary:
+                        self._diary.trained(model, steps)
                     runner.trained(model, steps, now)
         if now >= self._next_review:
             self._next_review = now + REVIEW
@@ -175,6 +182,8 @@ class Member:
     def _count_members(self) -> None:
         live = self.directory.live()
         self.members = tuple(sorted((self._post.address, *(one.address for one in live))))
+        if self._diary:
+            self._diary.saw(self.members)
         if self.has_finished and not live:
             self.is_over = True
             self.offers.put(None)
@@ -185,7 +194,11 @@ class Member:
         has_waited = self._now >= FOUNDING or not self.directory.seeds
         return self._post.may_found and has_waited and self._asked is None
 
-    def _enter(self, team: int, age: int, start: tuple[np.ndarray, int, int]) -> None:
+    def _enter(
+        self, team: int, age: int, start: tuple[np.ndarray, int, int], through: str | None = None
+    ) -> None:
+        if self._diary:
+            self._diary.entered(team, age / TICKS_IN_S, start[2], through)
         self._team, self._founded, self._asked = team, self._now - age, None
         for contact in self.directory.live():
             contact.is_live = False
@@ -203,6 +216,8 @@ class Member:
         are_done = self.has_finished and all(one.has_finished for one in self.directory.live())
         self._last_rounds = self._last_rounds + 1 if are_done else 0
         self.offers.put(Offer(self._team, model))
+        if self._diary and (runner := self.runner):
+            self._diary.offered(model, runner.round, runner.node)
         if self._last_rounds > LAST_ROUNDS:
             self.is_over = True
             self.offers.put(None)
@@ -214,6 +229,8 @@ class Member:
         for _ in range(AT_A_TIME):
             if (data := self._post.receive()) is None:
                 return
+            if self._diary:
+                self._diary.bytes_received += memoryview(data).nbytes
             try:
                 letter = envelope.decode(data)
             except WireError:  # such as the empty message that opens a lane
@@ -260,7 +277,7 @@ class Member:
     def _join(self, letter: Envelope, sender: Contact) -> None:
         model = letter.message.payload if letter.says == WELCOME and letter.message else None
         if type(model) is np.ndarray and len(model) == self._layout.size:
-            self._enter(letter.team, letter.age, (model, letter.cycle, letter.round))
+            self._enter(letter.team, letter.age, (model, letter.cycle, letter.round), letter.sender)
             for contact in filter(
                 None, (self.directory.add(a, self._now) for a in letter.addresses)
             ):
@@ -311,4 +328,6 @@ class Member:
             needed_for += 4 * runner.pace.work * (says == NODE)
         is_large = letter.message is not None and type(letter.message.payload) is np.ndarray
         data = envelope.encode(letter.within_limits())
+        if self._diary:
+            self._diary.bytes_sent += len(data)
         self.directory.send(to, data, LARGE if is_large else SMALL, now, needed_for)
