@@ -14,12 +14,16 @@ from typing import Any
 import numpy as np
 import torch
 from torch import nn
+from torch.overrides import TorchFunctionMode
 
 from healmpi.learning.models.constants import LARGEST
 from healmpi.settings import UsageError
 
 ROUNDING = 1e-6
 """A buffer ignores relative changes up to this size. An average of constants may cause them."""
+
+SHARD_MARKS = ("device_mesh", "_fsdp_flattened", "ds_id")
+"""Attributes of the parameters that DTensor, FSDP and DeepSpeed's ZeRO 3 spread over processes."""
 
 
 class BorrowedModel:
@@ -37,8 +41,10 @@ class BorrowedModel:
         for name, one in parameters.items():
             if nn.parameter.is_lazy(one) or one.is_meta:
                 raise self._refusal(f"{name} has no values yet; pass a batch through it first")
-            if one.requires_grad and (one.is_complex() or hasattr(one, "device_mesh")):
-                raise self._refusal(f"{name} is complex or sharded; expected whole, real tensors")
+            if one.requires_grad and one.is_complex():
+                raise self._refusal(f"{name} is complex; expected real tensors")
+            if any(hasattr(one, mark) for mark in SHARD_MARKS):
+                raise self._refusal(f"{name} is sharded; expected the whole model in this process")
         trained = {name: one for name, one in parameters.items() if one.requires_grad}
         if not trained:
             raise self._refusal("it has no parameter that is trained")
@@ -77,6 +83,11 @@ class BorrowedModel:
 
     def read(self) -> np.ndarray:
         """A read-only copy of the values."""
+        parameters = dict(self._module.named_parameters())
+        for name in self._frozen:
+            if name in parameters and parameters[name].requires_grad:
+                why = "was frozen when the Peer was made, so it is not averaged; make a new Peer"
+                raise self._refusal(f"{name} {why}")
         vector = np.empty(self.size, np.float32)
         for tensor, place in self._tensors(self._module):
             torch.from_numpy(vector[place]).view(tensor.shape).copy_(tensor)
@@ -99,9 +110,19 @@ class BorrowedModel:
     def copy_with(self, vector: np.ndarray) -> nn.Module:
         """A copy of the module with these values. It shares the frozen parameters."""
         frozen = map(self._module.get_parameter, self._frozen)
-        made = copy.deepcopy(self._module, {id(one): one for one in frozen})
+        with _DetachedCopies():
+            made = copy.deepcopy(self._module, {id(one): one for one in frozen})
         self.load(vector, made)
         return made
+
+
+class _DetachedCopies(TorchFunctionMode):
+    """Lets `deepcopy` pass the results of a forward pass that a module keeps. torch refuses them."""
+
+    def __torch_function__(self, func: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
+        if func is torch.Tensor.__deepcopy__ and not args[0].is_leaf:
+            return args[0].detach().clone()
+        return func(*args, **kwargs or {})
 
 
 def _like(tensor: torch.Tensor, values: np.ndarray) -> torch.Tensor:
