@@ -30,6 +30,7 @@ from zmq.utils import z85
 from zmq.utils.monitor import recv_monitor_message
 
 from healmpi.transport.tcp.address import Address
+from healmpi.transport.tcp.forks import NOT_INHERITED
 
 PIECE_BYTES = 2**18
 
@@ -108,6 +109,7 @@ class Links:
         listener: socket.socket | None = None,
     ):
         self._silent_s, self._largest = silent_s, largest
+        self._bound: set[Address] = set()
         self._secret = z85.encode(hashlib.sha256(b"healmpi curve" + secret).digest())
         self._public = zmq.curve_public(self._secret)
         self._context = zmq.Context()
@@ -134,6 +136,9 @@ class Links:
         except zmq.ZMQError as error:
             self.close()
             raise OSError(error.errno, os.strerror(error.errno or 0)) from None
+        if listener is None:
+            self._bound.add(listen)
+            NOT_INHERITED.add(listen)
 
     def _socket(self, kind: int, address: Address) -> zmq.Socket:
         made = self._context.socket(kind)
@@ -256,4 +261,5 @@ class Links:
             self.forget(target, linger_s)
         self._inbox.close()
         self._context.term()
+        NOT_INHERITED.difference_update(self._bound)
         os.close(self._woken)

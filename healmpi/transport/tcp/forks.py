@@ -1,0 +1,41 @@
+"""Keeps forked processes, such as the workers of a DataLoader, from holding their parent's address.
+
+They inherit all sockets. As long as one of them lived, nobody could listen at that address again,
+and other processes would notice the parent's death only by its silence.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import socket
+
+from healmpi.transport.tcp.address import Address
+
+NOT_INHERITED: set[Address] = set()
+"""A forked process gives up the sockets that listen at these addresses, or were accepted there."""
+
+
+def _is_not_inherited(file: int) -> bool:
+    # With SOCK_NONBLOCK, Python leaves the flags alone, which the parent shares.
+    borrowed = socket.socket(type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK, fileno=file)
+    try:
+        is_ip = borrowed.family in (socket.AF_INET, socket.AF_INET6)
+        return is_ip and Address(*borrowed.getsockname()[:2]) in NOT_INHERITED
+    finally:
+        borrowed.detach()
+
+
+def _give_up_sockets() -> None:
+    if not NOT_INHERITED:
+        return
+    with open(os.devnull, "rb") as nothing:
+        for file in map(int, os.listdir("/proc/self/fd")):
+            with contextlib.suppress(OSError):  # it is no socket
+                if _is_not_inherited(file):
+                    # The number stays taken, since ZeroMQ's memory still refers to it.
+                    os.dup2(nothing.fileno(), file, inheritable=False)
+    NOT_INHERITED.clear()
+
+
+os.register_at_fork(after_in_child=_give_up_sockets)
