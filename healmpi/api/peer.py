@@ -16,8 +16,10 @@ from healmpi.peer.loop import Loop
 from healmpi.peer.member import Member
 from healmpi.peer.options import config_of, described
 from healmpi.peer.post import Post, TcpPost
+from healmpi.peer.rank_post import RankPost
 from healmpi.peer.runner import Layout, Runner
 from healmpi.plugins.finding import path_of
+from healmpi.runs import launchers
 from healmpi.settings import UsageError
 from healmpi.transport.tcp.links import State
 
@@ -27,6 +29,9 @@ if TYPE_CHECKING:
 LARGEST_MODEL = 2**31 - 1
 
 LONGEST_WAIT_S = 10**6
+
+WAITS_S, WAITS_OF_RANKS_S = (60, 10), (1800, LONGEST_WAIT_S)
+"""The defaults of `timeout` and `linger`. A launcher ends all ranks if one dies, so they can wait."""
 
 FOUNDER_S = 60.0
 """Longest wait of a peer that founds a team unless another one answers."""
@@ -38,12 +43,14 @@ class Peer:
     It returns when it has loaded the team's model into `model`, or has founded a team.
 
     - model: its trainable parameters and floating-point buffers are averaged
-    - listen: "HOST:PORT" at which other peers reach this one
+    - listen: "HOST:PORT" at which other peers reach this one. Without it the peers are the ranks
+      of mpirun or srun, which need neither `join` nor `key`
     - join: addresses of peers, of which one must be running. The first peer has none
     - key: the file that `healmpi key` has written; all peers have the same
     - options: healmpi's options, or a TOML file with them; all peers have the same
-    - timeout: longest wait for the team's model, in seconds
-    - linger: longest wait in `close` for the other peers to finish, in seconds
+    - timeout: longest wait for the team's model, in seconds: 60, or 1800 among ranks
+    - linger: longest wait in `close` for the other peers to finish, in seconds: 10. Ranks wait
+      until all have finished
     - log: an HDF5 file to write or continue. `{peer}` in its name stands for this peer's address
 
     Raises UsageError, also if the team has another model or other options.
@@ -57,10 +64,13 @@ class Peer:
         join: Sequence[str] | str | None = None,
         key: File | None = None,
         options: Mapping[str, Any] | File | None = None,
-        timeout: float = 60.0,
-        linger: float = 10.0,
+        timeout: float | None = None,
+        linger: float | None = None,
         log: File | None = None,
     ):
+        usual = WAITS_OF_RANKS_S if listen is None else WAITS_S
+        timeout = usual[0] if timeout is None else timeout
+        linger = usual[1] if linger is None else linger
         for name, value in (("timeout", timeout), ("linger", linger)):
             if type(value) not in (int, float) or not 0 <= value <= LONGEST_WAIT_S:
                 raise UsageError(name, value, f"expected seconds, from 0 to {LONGEST_WAIT_S}")
@@ -73,7 +83,8 @@ class Peer:
             raise UsageError("model", type(model).__name__, why)
         description, values = described(config) | self._model.description(), self._model.read()
         largest = 4 * config.chosen.vector_size(layout.size) + LONGEST_HEAD
-        post = _post(listen, join, key, largest)
+        self._ranks = _ranks(join, timeout) if listen is None else None
+        post = self._ranks or _post(listen, join, key, largest)
         try:
             path = None if log is None else path_for(log, post.address, is_shared=listen is None)
             self._diary = None if path is None else Diary(path, post.address)
@@ -161,11 +172,17 @@ class Peer:
         The peer first goes on averaging until those that it knows have finished too, for at most
         `linger` seconds. So they end with the same model.
         """
+        ranks = self._ranks if self._is_open else None
         try:
             if self._is_open:
                 self._loop.finish(self._linger)
+            if ranks is not None:
+                ranks.result = self._model.read()
         finally:
             self._leave()
+        if ranks is not None and ranks.result is not None:
+            self._runner.common = ranks.result
+            self._model.load(ranks.result)
 
     def _leave(self) -> None:
         atexit.unregister(self._leave)
@@ -182,10 +199,21 @@ class Peer:
         self.close() if kind is None else self._leave()
 
 
-def _post(listen: Any, join: Any, key: Any, largest: int) -> Post:
-    if listen is None:
+def _ranks(join: Any, timeout_s: float) -> RankPost:
+    if launchers.given_rank() is None or launchers.is_started_by_hand():
         why = "expected HOST:PORT at which other peers reach this one"
-        raise UsageError("listen", listen, why)
+        raise UsageError(
+            "listen", None, f"{why}, unless mpirun or srun --mpi=... starts the script"
+        )
+    if join:
+        raise UsageError(
+            "join", join, "expected it only together with `listen`; ranks need neither"
+        )
+    _, launched = launchers.launched_size() or ("", 1)
+    return RankPost(launched, timeout_s)
+
+
+def _post(listen: Any, join: Any, key: Any, largest: int) -> Post:
     if not isinstance(key, str | os.PathLike):
         raise UsageError("key", key, "expected the file that `healmpi key team.key` has written")
     seeds = [*filter(None, join.split(","))] if isinstance(join, str) else join or ()

@@ -6,6 +6,6 @@ a second thread      member.py       joins a team, and passes messages on
                      directory.py    the other peers: addresses, connections, who lives
                      envelope.py     the format of what peers send
                      contents.py     which messages a node can handle
-                     post.py         carries the bytes
+                     post.py         carries the bytes; rank_post.py does so with MPI
 a third, for a log   diary.py        writes what has happened
 """

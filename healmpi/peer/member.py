@@ -17,6 +17,7 @@ import numpy as np
 
 from healmpi.config.configuration import Config
 from healmpi.messages import Message
+from healmpi.node import PEERS
 from healmpi.peer import envelope, options
 from healmpi.peer.contents import is_sound
 from healmpi.peer.diary import Diary
@@ -45,8 +46,8 @@ LONELY_REVIEWS = 10
 ASKING = 60 * TICKS_IN_S
 """After this time without the model, a peer asks for it again."""
 
-LAST_ROUNDS = 2
-"""Rounds after all known peers have finished. They bring all to the same model."""
+LAST_ROUNDS, LAST_ROUNDS_WITHOUT_HUBS = 2, 12
+"""Rounds after all known peers have finished. They bring all to the same model, or near it."""
 
 AT_A_TIME = 256
 
@@ -184,7 +185,7 @@ class Member:
         self.members = tuple(sorted((self._post.address, *(one.address for one in live))))
         if self._diary:
             self._diary.saw(self.members)
-        if self.has_finished and not live:
+        if self.has_finished and self._post.finish() and not live:
             self.is_over = True
             self.offers.put(None)
 
@@ -213,12 +214,14 @@ class Member:
         return older_by > 0 if abs(older_by) > CLEARLY_OLDER else letter.team < self._team
 
     def _offer(self, model: np.ndarray) -> None:
-        are_done = self.has_finished and all(one.has_finished for one in self.directory.live())
+        are_done = self.has_finished and self._post.finish()
+        are_done &= all(one.has_finished for one in self.directory.live())
         self._last_rounds = self._last_rounds + 1 if are_done else 0
         self.offers.put(Offer(self._team, model))
         if self._diary and (runner := self.runner):
             self._diary.offered(model, runner.round, runner.node)
-        if self._last_rounds > LAST_ROUNDS:
+        has_hubs = self._config.chosen.rule.needs != PEERS
+        if self._last_rounds > (LAST_ROUNDS if has_hubs else LAST_ROUNDS_WITHOUT_HUBS):
             self.is_over = True
             self.offers.put(None)
 
@@ -258,6 +261,7 @@ class Member:
             return None
         self._note(letter, sender)
         runner.heard_round = max(runner.heard_round, letter.round)
+        runner.heard_cycle = max(runner.heard_cycle, letter.cycle)
         return self._for_node(letter.message, sender) if letter.says == NODE else None
 
     def _note(self, letter: Envelope, sender: Contact) -> None:

@@ -37,7 +37,12 @@ class Post(Protocol):
 
     address: str
     seeds: Sequence[str]
-    may_found: bool
+
+    @property
+    def may_found(self) -> bool: ...
+
+    def finish(self) -> bool:
+        """Note that the loop has ended. Returns whether no peer is known to be still training."""
 
     def id_of(self, address: str) -> int | None:
         """The id of the node at an address; None if the text is no address."""
@@ -109,6 +114,9 @@ class TcpPost:
 
     def wake(self) -> None:
         self._links.wake()
+
+    def finish(self) -> bool:
+        return True
 
     def close(self) -> None:
         self._links.close(FAREWELL_S)

@@ -1,0 +1,71 @@
+"""healmpi.Peer without addresses, under a real mpirun. The ranks run tests/support/peer_ranks.py."""
+
+import json
+import sys
+
+import pytest
+from launch import PREFIXES, SUPPORT, mpirun, run_command
+from peers import Tally
+
+import healmpi
+
+on_each_mpi = pytest.mark.parametrize("flavour", PREFIXES)
+
+
+def found_by_ranks(flavour, ranks, scene, folder):
+    done = run_command([*mpirun(flavour, ranks), SUPPORT / "peer_ranks.py", scene], folder)
+    assert (done.code, done.err) == (0, ""), done.err
+    return json.loads(done.out)
+
+
+@pytest.mark.slow
+@pytest.mark.mpi
+@on_each_mpi
+def test_ranks_that_finish_at_different_times_end_with_the_same_bits(flavour, tmp_path):
+    first, *others = found_by_ranks(flavour, 3, "together", tmp_path)
+    assert others == [first, first]
+    assert first["start"] == 0
+    assert min(first["counts"]) > 1
+
+
+@pytest.mark.slow
+@pytest.mark.mpi
+@on_each_mpi
+def test_the_others_go_on_if_one_rank_raises_and_one_is_refused(flavour, tmp_path):
+    raised, one, other, refused = found_by_ranks(flavour, 4, "mishaps", tmp_path)
+    assert "mishap" in raised
+    assert "has another model or options" in refused
+    assert one == other
+    assert min(one["counts"][1:3]) > 1
+
+
+@pytest.mark.slow
+@pytest.mark.mpi
+@pytest.mark.parametrize(
+    ("scene", "text"), [("absent", "All ranks must do so"), ("funneled", "MPI_THREAD_MULTIPLE")]
+)
+def test_a_script_that_cannot_work_gets_a_sentence(scene, text, tmp_path):
+    assert text in found_by_ranks("openmpi", 2, scene, tmp_path)[0]
+
+
+def test_without_a_launcher_a_peer_needs_an_address():
+    with pytest.raises(healmpi.UsageError, match=r"HOST:PORT.*mpirun or srun"):
+        healmpi.Peer(Tally())
+
+
+@pytest.fixture
+def launched(monkeypatch):
+    for name, value in {"PMI_RANK": "0", "PMI_SIZE": "2", "PMI_FD": "9"}.items():
+        monkeypatch.setenv(name, value)
+
+
+def test_under_a_launcher_join_needs_listen(launched):
+    with pytest.raises(healmpi.UsageError, match="together with `listen`"):
+        healmpi.Peer(Tally(), join=["127.0.0.1:7460"])
+
+
+def test_without_mpi4py_a_rank_gets_a_sentence(launched, monkeypatch):
+    monkeypatch.setitem(sys.modules, "mpi4py", None)
+    monkeypatch.delitem(sys.modules, "healmpi.transport.mpi.mailbox", raising=False)
+    with pytest.raises(healmpi.UsageError, match="a Peer needs mpi4py"):
+        healmpi.Peer(Tally())

@@ -1,0 +1,89 @@
+"""A user's script for mpirun. The argument is the scene. Rank 0 prints what all ranks have found."""
+
+import json
+import sys
+import time
+import zlib
+
+import mpi4py
+import torch
+from peers import DEADLINE_S, QUICK, Tally
+
+import healmpi
+
+scene = sys.argv[1]
+if scene == "funneled":
+    mpi4py.rc.thread_level = "funneled"
+
+from mpi4py import MPI  # noqa: E402
+
+from healmpi.transport.mpi import mailbox  # noqa: E402
+
+world = MPI.COMM_WORLD
+rank, last = world.rank, world.size - 1
+mailbox.PIECE_BYTES = 50_000
+
+
+def learn(peer, model, until):
+    deadline = time.monotonic() + DEADLINE_S
+    while not until():
+        assert time.monotonic() < deadline
+        model.counts.data[rank] += 1
+        peer.step()
+        time.sleep(0.01)
+
+
+def together():
+    """The last rank learns only after the others have finished. The script uses MPI all the time."""
+    model, anything = Tally(100_000, start=float(-rank)), world.irecv()
+    with healmpi.Peer(model, options=QUICK) as peer:
+        start = model.counts[-1].item()
+        loader = torch.utils.data.DataLoader(range(4), num_workers=2)
+        assert sum(loader) == 6
+        if rank == last:
+            for root in range(last):
+                assert world.bcast(None, root=root) == "finished"
+        learn(peer, model, lambda: peer.round > 4 and model.counts[rank] > 20)
+        for root in range(last if rank < last else 0):
+            world.bcast("finished", root=root)
+    assert torch.equal(peer.global_model().counts, model.counts)
+    assert not anything.Test()
+    world.send("mine", rank)
+    assert anything.wait() == "mine"
+    with healmpi.Peer(Tally(), options=QUICK):
+        pass
+    return {"start": start} | summary(model)
+
+
+def mishaps():
+    """Rank 0 raises at once, and the last rank has another model."""
+    model = Tally(300 + (rank == last))
+    with healmpi.Peer(model, options=QUICK) as peer:
+        if rank == 0:
+            raise KeyError("mishap")
+        learn(peer, model, lambda: (model.counts[1:last] > 5).all())
+    return summary(model)
+
+
+def absent():
+    """Only rank 0 creates a Peer."""
+    return rank or healmpi.Peer(Tally(), timeout=0.5)
+
+
+def funneled():
+    healmpi.Peer(Tally())
+
+
+def summary(model):
+    counts = model.counts.detach().numpy()
+    return {"counts": counts[: world.size].tolist(), "crc": zlib.crc32(counts)}
+
+
+try:
+    found = globals()[scene]()
+except (healmpi.UsageError, KeyError) as error:
+    found = str(error)
+everything = world.gather(found)
+MPI.Finalize()
+if rank == 0:
+    print(json.dumps(everything))
