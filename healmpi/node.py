@@ -297,6 +297,7 @@ class Rule(Stateful):
     - message_vectors: names of the vectors in a message, each as long as the model, which is first
     - ticks: length of a round, unless it depends on options (`round_ticks`)
     - asynchronous: it also works if messages take any time and nodes begin cycles at any time
+    - open_membership: it also works if nodes with any ids come and go, as in `healmpi.Peer`
     - sends_updates: it sends updates instead of whole models
     - sends_entries: a message has only some entries of a model
     - centres: it passes its own model to averages, so it can use `centred` ones
@@ -328,6 +329,7 @@ class Rule(Stateful):
     message_vectors: ClassVar[tuple[str, ...]] = ("model",)
     ticks: ClassVar[int] = 1
     asynchronous: ClassVar[bool] = False
+    open_membership: ClassVar[bool] = False
     sends_updates: ClassVar[bool] = False
     sends_entries: ClassVar[bool] = False
     centres: ClassVar[bool] = False
@@ -609,6 +611,11 @@ class Node(Stateful):
     def is_idle(self) -> bool:
         """Whether the node has nothing to do until its next cycle or message."""
         return self.wake == NEVER and not self.training
+
+    @property
+    def is_stepping(self) -> bool:
+        """Whether the overlay has not ended the step of this cycle."""
+        return self._step_at != NEVER
 
     def set_pace(self, pace: Pace) -> None:
         """Use other durations for the deadlines that are set from now on."""

@@ -46,6 +46,7 @@ class Epidemic(Rule):
     name: ClassVar[str] = "epidemic"
     Settings: ClassVar[type[Section]] = EpidemicSettings
     asynchronous: ClassVar[bool] = True
+    open_membership: ClassVar[bool] = True
     centres: ClassVar[bool] = True
     direct: ClassVar[bool] = True
     unsaved: ClassVar[frozenset[str]] = frozenset(("_received",))

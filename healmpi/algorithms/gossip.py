@@ -59,6 +59,7 @@ class Gossip(Rule):
     name: ClassVar[str] = "gossip"
     Settings: ClassVar[type[Section]] = GossipSettings
     asynchronous: ClassVar[bool] = True
+    open_membership: ClassVar[bool] = True
     centres: ClassVar[bool] = True
     direct: ClassVar[bool] = True
     unsaved: ClassVar[frozenset[str]] = frozenset(("_received", "_rests"))

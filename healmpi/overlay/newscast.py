@@ -212,6 +212,51 @@ class NewscastNode(Overlay):
         return sorted([entry for _, entry in values[:count]])
 
 
+class OpenNewscastNode(NewscastNode):
+    """A node among ids that do not fit into an entry. It numbers them as it meets them, itself 0.
+
+    Entries have these numbers. A message has the ids, and then their ages as negative numbers.
+    """
+
+    __slots__ = ("_ids", "_numbers")
+
+    def __init__(self, node: int, size: int, view: Sequence[int], rng: random.Random):
+        super().__init__(0, size, (), rng)
+        self._ids, self._numbers = [node], {node: 0}
+        self.set_view(view)
+
+    def _number(self, peer: int) -> int:
+        if peer not in self._numbers:
+            self._numbers[peer] = len(self._ids)
+            self._ids.append(peer)
+        return self._numbers[peer]
+
+    def set_view(self, view: Sequence[int]) -> None:
+        known = {entry & IDS: entry for entry in self.entries}
+        self.entries = sorted(known.get(number, number) for number in map(self._number, view))
+        self.view = tuple(view)
+
+    def advance(self, offset: int, tick: int, cycle: int) -> list[Message]:
+        sent = super().advance(offset, tick, cycle)
+        self.view = tuple(self._ids[entry & IDS] for entry in self.entries)
+        return [self._outgoing(one, self._ids[one.target]) for one in sent]
+
+    def receive(self, tick: int, messages: Sequence[Message]) -> list[Message]:
+        answers = super().receive(tick, [*map(self._incoming, messages)])
+        return [self._outgoing(one, one.target) for one in answers]
+
+    def _outgoing(self, message: Message, target: int) -> Message:
+        ids = [self._ids[entry & IDS] for entry in message.payload]
+        ages = [~(entry >> ID_BITS) for entry in message.payload]
+        return message._replace(source=self._ids[0], target=target, payload=(*ids, *ages))
+
+    def _incoming(self, message: Message) -> Message:
+        numbers = message.payload or ()
+        pairs = zip(numbers, numbers[len(numbers) // 2 :], strict=False)
+        entries = (~age << ID_BITS | self._number(peer) for peer, age in pairs if age < 0 <= peer)
+        return message._replace(payload=tuple(entries))
+
+
 class Newscast(Topology):
     """Random views; nodes exchange them and keep the latest entries."""
 
@@ -219,6 +264,7 @@ class Newscast(Topology):
     Settings: ClassVar[type[Section]] = NewscastSettings
     serves: ClassVar[frozenset[str]] = frozenset((PEERS, ALONE))
     asynchronous: ClassVar[bool] = True
+    open_membership: ClassVar[bool] = True
     abundant: ClassVar[bool] = True
     ticks: ClassVar[int] = NewscastNode.ticks
     kinds: ClassVar[tuple[Kind, ...]] = KINDS
@@ -237,6 +283,10 @@ class Newscast(Topology):
     def overlay(self, start: Start) -> Overlay:
         view = first_view(start, self.view_size)
         return NewscastNode(start.node, self.view_size, view, start.rng)
+
+    def open_overlay(self, start: Start) -> Overlay:
+        view = first_view(start, self.view_size)
+        return OpenNewscastNode(start.node, self.view_size, view, start.rng)
 
     def advance_all(
         self,

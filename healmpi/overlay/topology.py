@@ -137,7 +137,7 @@ class Topology(Configured):
     - kinds: kinds of its messages
     - fixed_nodes: required number of nodes; 0: any number of at least 2
     - spared: the fault plan hits none of the nodes
-    - asynchronous: see node.Rule
+    - asynchronous, open_membership: see node.Rule
     - has_vectorized: whether `vectorized` is implemented
 
     Attributes:
@@ -156,6 +156,7 @@ class Topology(Configured):
     fixed_nodes: ClassVar[int] = 0
     spared: ClassVar[bool] = False
     asynchronous: ClassVar[bool] = False
+    open_membership: ClassVar[bool] = False
     has_vectorized: ClassVar[bool] = False
 
     view_size: int = 0
@@ -186,6 +187,10 @@ class Topology(Configured):
     def overlay(self, start: Start) -> Overlay:
         """Create the overlay of a node."""
         raise NotImplementedError
+
+    def open_overlay(self, start: Start) -> Overlay:
+        """Create the overlay of a node among ids of up to 31 bits; see `open_membership`."""
+        return self.overlay(start)
 
     def vectorized(
         self, hosted: range, allgather: Callable[[Any], list[Any]], first_cycle: int, threads: int

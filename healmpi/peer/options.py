@@ -13,7 +13,7 @@ from typing import Any
 from healmpi.config import sections
 from healmpi.config.catalogue import TOPOLOGIES
 from healmpi.config.configuration import Config
-from healmpi.node import SLICES
+from healmpi.peer import algorithms
 from healmpi.settings import UsageError
 
 SECTIONS = ("topology", "rule", *sorted(TOPOLOGIES.keys() & sections.SECTIONS.keys()))
@@ -44,8 +44,7 @@ def config_of(table: Mapping[str, Any], folder: Path | None) -> Config:
     for name in ("period_s", "slack_ms"):
         if not getattr(config.clock, name):
             raise config.clock.refusal(name, "expected more than 0 in a Peer")
-    if config.chosen.rule.needs != SLICES:
-        raise config.run.refusal("algorithm", "expected one whose nodes can come and go")
+    algorithms.check(config, table)
     return config
 
 

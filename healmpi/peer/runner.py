@@ -19,9 +19,10 @@ from healmpi.clocks import timeouts
 from healmpi.config.configuration import Config
 from healmpi.lineage import Lineage
 from healmpi.messages import Message
-from healmpi.node import Action, CycleStarted, Node, Setup, Step, Train, Trained
+from healmpi.node import HUBS, Action, CycleStarted, EnterGroup, Node, Setup, Step, Train, Trained
 from healmpi.overlay.topology import Start
 from healmpi.pace import Pace
+from healmpi.peer.groups import Groups
 from healmpi.transport.clock import TICKS_IN_S
 
 AWAY = 2 * TICKS_IN_S
@@ -55,7 +56,7 @@ class Runner:
     - held: the model from which the loop continues
     - common: the last common model
     - round: the number of the training that is under way
-    - heard_round: the largest round of other peers
+    - heard_round, heard_cycle: the largest ones of other peers
     """
 
     def __init__(
@@ -71,7 +72,7 @@ class Runner:
         self._config, self._layout, self._id = config, layout, identity
         self._send, self._offer = send, offer
         self.held, self.cycle, self.round = start
-        self.common, self.heard_round = self.held, 0
+        self.common, self.heard_round, self.heard_cycle = self.held, 0, 0
         self.node: Node | None = None
         self._joins = self.cycle > 0  # a founder begins at 0
         self._unsent: np.ndarray | None = None  # progress for which the node has not asked yet
@@ -79,6 +80,8 @@ class Runner:
         self._next_cycle, self._last_work = now, self._period
         self._begun: int | None = now  # when the training began; None: there is none
         self._own: list[Message] = []  # messages of the node to itself
+        average = config.chosen.average.at(identity, Counts()).among_hubs
+        self._groups = Groups(identity, layout.size, average, send)
         self.pace = self._pace_of((), ())
         offer(self.held)
 
@@ -99,12 +102,17 @@ class Runner:
         hop = slack + timeouts.way_of(statistics.median_high(round_trips or [0]))
         work = statistics.median_high(works or [self._period])
         # Peers begin their trainings at any time, and then need as long again.
-        return Pace(hop, hop, hop, hop, work, 2 * work + 2 * hop, asynchronous=True)
+        pace = Pace(hop, hop, hop, hop, work, 2 * work + 2 * hop, asynchronous=True)
+        has_groups = self._config.chosen.rule.needs == HUBS
+        return self._groups.paced(pace, len(round_trips)) if has_groups else pace
 
     @property
     def wake(self) -> int:
         """When `run` must be called even if nothing arrives."""
-        return self._next_cycle if self.node is None else min(self._next_cycle, self.node.wake)
+        if self.node is None:
+            return self._next_cycle
+        wake = min(self.node.wake, self._groups.wake)
+        return wake if self.node.is_stepping else min(wake, self._next_cycle)
 
     # Company.
 
@@ -112,7 +120,7 @@ class Runner:
         """Create the node, since there are other peers."""
         chosen, layout, seed = self._config.chosen, self._layout, secrets.randbits(31)
         start = Start(self._id, sorted(known), self.cycle + 1, streams.picker(seed, "overlay"))
-        overlay = chosen.topology.overlay(start)
+        overlay = chosen.topology.open_overlay(start)
         setup = Setup(
             self._id,
             self._config.run.nodes,
@@ -140,11 +148,18 @@ class Runner:
     def run(self, now: int, messages: Sequence[Message]) -> None:
         """Begin a cycle if it is time, and let the node handle messages and deadlines."""
         node = self.node
-        if (late := now - self._next_cycle) >= 0:
+        # An overlay that waits for a silent peer can need longer than a period.
+        if (late := now - self._next_cycle) >= 0 and not (node and node.is_stepping):
             self.cycle += 1 + (max(1, late // self._period) if late > AWAY else 0)
+            if not self._config.chosen.rule.follows_rounds:  # such a rule has counters of its own
+                self.cycle = max(self.cycle, self.heard_cycle)
             self._next_cycle = now + self._period - (late if late < self._period / 2 else 0)
             if node is not None:
                 self._carry_out(node.handle(CycleStarted(now, self.cycle)), now)
+        messages = self._groups.take(messages)
+        for event in self._groups.outcomes(now):
+            if node is not None:
+                self._carry_out(node.handle(event), now)
         while node is not None and (messages or self._own or node.wake <= now):
             arrived = sorted((*messages, *self._own), key=lambda one: one.source)
             messages, self._own = (), []
@@ -173,6 +188,8 @@ class Runner:
         for action in actions:
             if type(action) is Message:
                 (self._own.append if action.target == self._id else self._send)(action)
+            elif type(action) is EnterGroup:
+                self._groups.enter(action, now)
             elif type(action) is Train:
                 self.node.training = True
                 self._train(action.model, now)

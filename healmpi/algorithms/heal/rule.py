@@ -74,6 +74,7 @@ class Heal(RuleWithHubs):
         HUB_AVERAGE,
     )
     asynchronous: ClassVar[bool] = True
+    open_membership: ClassVar[bool] = True
     common_model: ClassVar[bool] = True
     client_class: ClassVar[type[Client]] = Client
     hub_class: ClassVar[type[Hub]] = Hub

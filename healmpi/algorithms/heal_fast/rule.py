@@ -76,6 +76,7 @@ class HealFast(Rule):
     kinds: ClassVar[tuple[Kind, ...]] = (*hub.KINDS, *probes.KINDS)
     ticks: ClassVar[int] = 32  # a failed pulse, an election and a round
     asynchronous: ClassVar[bool] = True
+    open_membership: ClassVar[bool] = True
     sends_entries: ClassVar[bool] = True
     keeps_record: ClassVar[bool] = False
     follows_rounds: ClassVar[bool] = True

@@ -225,6 +225,11 @@ class ElevatorNode(Overlay):
         self.lifts = not byzantine
         super().set_byzantine(byzantine)
 
+    def set_view(self, view: Sequence[int]) -> None:
+        """Keep the order of the ids that remain, and the node's own place among the hubs."""
+        kept = [peer for peer in self.view if peer == self.node or peer in view]
+        self.view = (*dict.fromkeys((*kept, *view)),)[: self.settings.view_size]
+
     def hubs(self) -> tuple[int, ...]:
         """Return the ids that the node considers hubs, the most frequent first.
 

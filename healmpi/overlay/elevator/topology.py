@@ -64,6 +64,7 @@ class Elevator(Topology):
     Settings: ClassVar[type[Section]] = ElevatorSettings
     serves: ClassVar[frozenset[str]] = frozenset((HUBS, PEERS, ALONE))
     asynchronous: ClassVar[bool] = True
+    open_membership: ClassVar[bool] = True
     has_vectorized: ClassVar[bool] = True
     abundant: ClassVar[bool] = True
     ticks: ClassVar[int] = ElevatorNode.ticks

@@ -34,6 +34,7 @@ class Rosters(Topology):
     Settings: ClassVar[type[Section]] = RosterSettings
     serves: ClassVar[frozenset[str]] = frozenset((SLICES,))
     asynchronous: ClassVar[bool] = True
+    open_membership: ClassVar[bool] = True
     kinds: ClassVar[tuple[Kind, ...]] = KINDS
 
     @classmethod

@@ -1,0 +1,67 @@
+"""Which algorithms a peer can run, and which of their options."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import fields
+from typing import Any
+
+from healmpi.algorithms.heal.settings import BY_SAMPLES
+from healmpi.config.catalogue import ALGORITHMS, RULES, TOPOLOGIES
+from healmpi.config.configuration import Config
+from healmpi.settings import UsageError
+
+CHOOSING = "name", "factory", "options"
+AVERAGES = "average", "hub_average", "client_average"
+COMMON = {
+    "topology": CHOOSING,
+    "rule": (*CHOOSING, *AVERAGES, *(f"{one}_options" for one in AVERAGES)),
+}
+"""The options that do not belong to one topology or rule."""
+
+FIXED = {
+    "participation": (1.0, "all peers take part"),
+    "hubs_train": (True, "your loop trains whatever its role"),
+    "control_variates": (False, "it cannot change your gradients"),
+    "lift_cycle": (0, "Lift draws from a fixed list of nodes"),
+    "lift_every": (0, "Lift draws from a fixed list of nodes"),
+}
+"""Options of which a peer can follow only one value: that value, and why."""
+
+
+def check(config: Config, table: Mapping[str, Any]) -> None:
+    """Raise UsageError if a peer cannot follow a configuration. table: what the user has set."""
+    chosen = config.chosen
+    if not (chosen.topology.open_membership and chosen.rule.open_membership):
+        names = [
+            name
+            for name, one in ALGORITHMS.items()
+            if TOPOLOGIES[one.topology].open_membership and RULES[one.rule].open_membership
+        ]
+        why = f"expected in a Peer one whose nodes can come and go: {', '.join(names)}"
+        raise config.run.refusal("algorithm", why)
+    known = {f"{title}.{name}" for title, names in COMMON.items() for name in names}
+    own = _names("rule", chosen.rule_settings) | _names("topology", chosen.topology.settings)
+    for title in table.keys() & {*COMMON, *TOPOLOGIES}:
+        for name, value in table[title].items():
+            option = f"{title}.{name}"
+            if name in FIXED and value != FIXED[name][0]:
+                allowed, why = FIXED[name]
+                raise UsageError(option, value, f"expected {str(allowed).lower()} in a Peer: {why}")
+            if (name, value) == ("weighting", BY_SAMPLES):
+                why = "expected 'hubs' or 'models' in a Peer, which does not see your samples"
+                raise UsageError(option, value, why)
+            if option not in known | own:
+                some = ", ".join(sorted(one for one in own if one.split(".")[1] not in FIXED))
+                why = f"it has no effect in a Peer with this algorithm, which takes {some}"
+                raise UsageError(option, value, f"{why} and rule.average")
+
+
+def _names(section: str, settings: Any) -> set[str]:
+    """The options of a rule or topology. `view_size` is in the same section for all topologies."""
+    unused = getattr(settings, "unused", ())
+    return {
+        f"{section if one.name == 'view_size' else settings.title}.{one.name}"
+        for one in fields(settings)
+        if one.name not in unused
+    }
