@@ -192,6 +192,9 @@ class Peer:
             if self._diary:
                 self._diary.close()
 
+    def __deepcopy__(self, _: object) -> Peer:
+        return self  # the module that `global_model` copies may refer to its peer
+
     def __enter__(self) -> Peer:
         return self
 
