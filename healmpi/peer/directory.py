@@ -2,7 +2,8 @@
 
 A peer is live from its first envelope until it leaves or the connection to it ends. Connections
 that are not used are closed, so a peer keeps those to its view, its hubs and its clients. Addresses
-are kept much longer. Calling them now and then is what ends a partition.
+are kept much longer. A peer calls them now and then, and takes those that answer into its view. This
+is what ends a partition.
 """
 
 from __future__ import annotations
@@ -24,6 +25,9 @@ MOST_CONTACTS = 4096
 RECENT, CALLS = 16, 4
 """A peer whose view has room calls this many of the peers that it has heard of last."""
 
+EXPLORING = 0.1
+"""The share of its calls in which a peer also tries one that it has no reason to miss."""
+
 
 @dataclass(slots=True)
 class Contact:
@@ -33,6 +37,7 @@ class Contact:
     - opened: when the connection to it was opened; None: there is none
     - needed: until when the connection is kept
     - state: of the last connection; None: it has not come up
+    - is_sought: it was lost or called, and has not entered the view since
     - round_trip, work, has_finished: see Envelope
     """
 
@@ -43,6 +48,7 @@ class Contact:
     opened: int | None = None
     needed: int = 0
     state: State | None = None
+    is_sought: bool = False
     round_trip: int = 0
     work: int = 0
     has_finished: bool = False
@@ -61,6 +67,8 @@ class Directory:
         self._post, self.id, self._rng = post, own, random.Random()
         self._contacts: dict[int, Contact] = {}
         self.seeds = [*filter(None, (self.add(one, 0) for one in post.seeds))]
+        for seed in self.seeds:
+            seed.is_sought = True
 
     def get(self, node: int) -> Contact | None:
         return self._contacts.get(node)
@@ -98,6 +106,8 @@ class Directory:
         contact.is_live, contact.opened = False, None
         if contact.state is State.UP:
             contact.state = State.LOST
+        else:
+            contact.is_sought = True
 
     def review(self, now: int) -> None:
         """Close the connections that have ended, have not come up, or are not needed."""
@@ -126,20 +136,35 @@ class Directory:
     def renewed(self, view: Sequence[int], size: int, now: int) -> list[int]:
         """The view with live peers in place of those that have failed to answer, and in free places.
 
-        A view is never emptied.
+        Sought peers that have answered enter even a full view. A view is never emptied.
         """
         kept = [
             one.id
             for one in filter(None, map(self.get, view))
             if one.is_live or (one.state is None and now < one.seen + CONNECTING)
         ]
+        for one in self.live():
+            if one.is_sought and one.id not in kept:
+                if len(kept) >= size:
+                    del kept[self._rng.randrange(len(kept))]
+                kept.append(one.id)
+            one.is_sought = False
         spare = [one.id for one in self.live() if one.id not in kept]
         return kept + self._rng.sample(spare, max(0, min(len(spare), size - len(kept)))) or [*view]
 
     def to_call(self, has_room: bool) -> list[Contact]:
         """Some peers that are not known to live. has_room: whether the view has."""
         absent = self._absent()
-        recent = absent[:RECENT] if has_room else []
-        seeds = [one for one in self.seeds if not one.is_live]
-        pools = (absent, 1), (seeds, 1), (recent, CALLS)
-        return [one for pool, most in pools for one in self._rng.sample(pool, min(most, len(pool)))]
+        sought = [one for one in absent if one.is_sought]
+        pools = (
+            (absent[:RECENT], CALLS) if has_room else (sought[:RECENT], 1),
+            (sought, 1),
+            ([one for one in self.seeds if one.is_sought and not one.is_live], 1),
+            (absent, int(self._rng.random() < EXPLORING)),
+        )
+        found = [
+            one for pool, most in pools for one in self._rng.sample(pool, min(most, len(pool)))
+        ]
+        for one in found:
+            one.is_sought = True
+        return found
