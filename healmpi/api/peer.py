@@ -30,7 +30,7 @@ LARGEST_MODEL = 2**31 - 1
 
 LONGEST_WAIT_S = 10**6
 
-WAITS_S, WAITS_OF_RANKS_S = (60, 10), (1800, LONGEST_WAIT_S)
+WAITS_S, WAITS_OF_RANKS_S = (60, 10), (600, LONGEST_WAIT_S)
 """The defaults of `timeout` and `linger`. A launcher ends all ranks if one dies, so they can wait."""
 
 FOUNDER_S = 60.0
@@ -48,7 +48,7 @@ class Peer:
     - join: addresses of peers, of which one must be running. The first peer has none
     - key: the file that `healmpi key` has written; all peers have the same
     - options: healmpi's options, or a TOML file with them; all peers have the same
-    - timeout: longest wait for the team's model, in seconds: 60, or 1800 among ranks
+    - timeout: longest wait for the team's model, in seconds: 60, or 600 among ranks
     - linger: longest wait in `close` for the other peers to finish, in seconds: 10. Ranks wait
       until all have finished
     - log: an HDF5 file to write or continue. `{peer}` in its name stands for this peer's address
@@ -97,6 +97,8 @@ class Peer:
         self._is_open, self._steps = True, 0
         self._member.start()
         atexit.register(self._leave)
+        if self._ranks is not None:
+            self._ranks.before_finalize(self._leave)
         try:
             if not self._loop.join(max(timeout, FOUNDER_S) if post.may_found else timeout):
                 raise UsageError("join", join, self._why_alone(timeout))

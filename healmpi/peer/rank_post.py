@@ -40,6 +40,7 @@ class RankPost:
                 "Install them, or give the Peer `listen` and `key`"
             ) from None
         self._box = box = Mailbox(launched, timeout_s)
+        self.before_finalize = box.before_finalize
         self.address, self._others = str(box.rank), {*range(box.size)} - {box.rank}
         # The second one stands in if rank 0 leaves at once.
         self._seeds = sorted({0, box.rank - 1} if box.rank else ())

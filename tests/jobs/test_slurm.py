@@ -1,6 +1,7 @@
 """The shipped job scripts work on a real Slurm, which runs on this machine."""
 
 import contextlib
+import json
 import os
 import re
 import shutil
@@ -295,6 +296,17 @@ def test_scaling_fills_one_machine_after_another_with_every_launcher(slurm, tmp_
 
 
 # Other jobs.
+
+
+@on_slurm
+def test_the_tasks_of_srun_are_peers(slurm, tmp_path):
+    script = ROOT / "tests/support/peer_ranks.py"
+    done = slurm.tool(
+        "srun", "--mpi=pmi2", "-N3", python("mpich"), script, "together", cwd=tmp_path
+    )
+    first, *others = json.loads(done.out)
+    assert others == [first, first]
+    assert min(first["counts"]) > 1
 
 
 @pytest.fixture(scope="module")

@@ -2,6 +2,7 @@
 
 import json
 import sys
+import threading
 import time
 import zlib
 
@@ -50,8 +51,7 @@ def together():
     assert not anything.Test()
     world.send("mine", rank)
     assert anything.wait() == "mine"
-    with healmpi.Peer(Tally(), options=QUICK):
-        pass
+    healmpi.Peer(Tally(), options=QUICK)  # it is still open in MPI.Finalize()
     return {"start": start} | summary(model)
 
 
@@ -85,5 +85,6 @@ except (healmpi.UsageError, KeyError) as error:
     found = str(error)
 everything = world.gather(found)
 MPI.Finalize()
+assert "healmpi.Peer" not in [thread.name for thread in threading.enumerate()]
 if rank == 0:
     print(json.dumps(everything))

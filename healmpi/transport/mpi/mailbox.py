@@ -9,7 +9,9 @@ from __future__ import annotations
 
 import threading
 import time
+import weakref
 from collections import deque
+from collections.abc import Callable
 from typing import Any
 
 import numpy as np
@@ -60,6 +62,18 @@ class Mailbox:
                     "their Peer. All ranks must do so; if some need longer, raise `timeout`"
                 )
             time.sleep(BUSY_NAP_S)
+
+    @staticmethod
+    def before_finalize(method: Callable[[], None]) -> None:
+        """Call a method, if its object still exists, when the script calls MPI.Finalize()."""
+        weak = weakref.WeakMethod(method)
+
+        def call(*_: object) -> None:
+            if (found := weak()) is not None:
+                found()
+
+        # MPI deletes the attributes of COMM_SELF first, while it can still be used.
+        MPI.COMM_SELF.Set_attr(MPI.Comm.Create_keyval(delete_fn=call), None)
 
     def send(self, target: int, data: Any, lane: int) -> None:
         """Begin to send bytes, which must not change. They keep their order within a lane."""
