@@ -1,0 +1,64 @@
+"""The example of docs/peer.md: an ordinary torch script, and the same script as a peer."""
+
+import difflib
+import re
+
+import numpy as np
+import pytest
+import torch
+from launch import ROOT, finish, python, run_command, start_forked
+from peers import DEADLINE_S, Team, free_address
+from torch import nn
+
+PLAIN, PEER = (ROOT / "docs/examples" / name for name in ("own_loop.py", "own_loop_peer.py"))
+
+
+def lines_of(path):
+    return [line.strip() for line in path.read_text().splitlines() if line.strip()]
+
+
+def test_the_script_gains_at_most_five_lines_and_loses_none():
+    changes = [one[0] for one in difflib.ndiff(lines_of(PLAIN), lines_of(PEER))]
+    assert 0 < changes.count("+") <= 5 and "-" not in changes
+
+
+def test_the_manual_shows_the_loop_unchanged():
+    shown = re.search(r"```python\n(.*?)```", (ROOT / "docs/peer.md").read_text(), re.DOTALL)
+    assert shown[1] in PEER.read_text()
+
+
+@pytest.fixture
+def arguments(tmp_path):
+    """Write samples whose class is their largest feature, and return the arguments to learn it."""
+    y = np.arange(320) % 3
+    x = np.eye(3)[y] + np.random.default_rng(0).normal(0, 0.1, (320, 3))
+    np.savez(tmp_path / "a.npz", x=x[:256], y=y[:256], x_test=x[256:], y_test=y[256:])
+    return "a.npz", "a.pt", "--classes", "3", "--epochs", "20"
+
+
+def accuracy(done):
+    assert done.code == 0, done.err
+    return float(done.out.removeprefix("test accuracy "))
+
+
+@pytest.mark.slow
+def test_the_plain_script_learns(arguments, tmp_path):
+    assert accuracy(run_command([python(), PLAIN, *arguments], tmp_path)) > 0.9
+
+
+@pytest.mark.slow
+def test_the_script_as_a_peer_teaches_a_peer_that_has_no_data(arguments, tmp_path):
+    net = nn.Sequential(nn.Linear(3, 64), nn.ReLU(), nn.Linear(64, 3))
+    nn.init.zeros_(net[2].weight)
+    with Team(tmp_path, options=None) as team:
+        peer = team.add(0, model=net, linger=DEADLINE_S)
+        addresses = "--listen", free_address(), "--join", team.addresses[0]
+        process = start_forked([python(), PEER, *arguments, *addresses], tmp_path)
+        try:
+            team.until(lambda: process.poll() is not None or net[2].weight.any())
+            peer.close()
+        finally:
+            done = finish(process, DEADLINE_S)
+    assert accuracy(done) > 0.9
+    assert net(torch.eye(3)).argmax(1).tolist() == [0, 1, 2]
+    torch.testing.assert_close(torch.load(tmp_path / "a.pt"), net.state_dict())
