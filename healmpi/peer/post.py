@@ -22,7 +22,7 @@ SILENT_S = 3.0
 """A connection without heartbeats ends after this time."""
 
 PORT_S = 8.0
-"""Longest wait for the port. Workers of a DataLoader keep it for 5 s after their parent's death."""
+"""Longest wait for the port. A process that was just killed keeps it until its memory is freed."""
 
 FAREWELL_S = 1.0
 
