@@ -85,7 +85,7 @@ class Stopper:
     - cycles: number of cycles of the whole run
     - saving_s: longest time so far for saving the state
     - owed_s: time for work that must be done before the run can stop, such as deferred evaluation
-    - are_back: whether ranks have died, and all of them were started again
+    - are_back: whether dead ranks were started again, and can join
     """
 
     limits: Limits

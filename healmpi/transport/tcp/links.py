@@ -61,7 +61,7 @@ class State(enum.Enum):
     REFUSED = "it has another key, or is another program"
 
 
-EVENTS = {
+EVENTS: dict[int, State] = {
     zmq.EVENT_HANDSHAKE_SUCCEEDED: State.UP,
     zmq.EVENT_DISCONNECTED: State.LOST,
     zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL: State.REFUSED,

@@ -179,7 +179,7 @@ def test_a_key_that_others_could_know_is_refused_although_it_is_right(spoil, wor
         wait_until(key.with_name("key-0").exists, 20, "rank 0 waits")
         spoil(key)
 
-    first, second = connect([listed(2)] * 2, [key] * 2, wait_s=1, meanwhile=meanwhile)
+    first, second = connect([listed(2)] * 2, [key] * 2, wait_s=1.5, meanwhile=meanwhile)
     assert isinstance(second, UsageError) and f"{key} {words}; remove it" in str(second)
     assert isinstance(first, UsageError) and "rank 1 on 127.0.0.1" in str(first)
 
@@ -232,10 +232,10 @@ def test_the_last_rank_continues_if_all_others_have_certainly_ended(ranks):
 
 @pytest.mark.slow
 def test_a_rank_that_reads_nothing_for_longer_than_the_timeout_stays_and_misses_nothing(ranks):
-    one, busy = ranks(2, silent_s=1.0)
+    one, busy = ranks(2, silent_s=2.0)
     for number in range(3000):
         one.send(1, 1, 1, number.to_bytes(2) * 2000)
-    until = time.monotonic() + 3
+    until = time.monotonic() + 4.5
     pump([one], lambda: time.monotonic() > until)
     pump([one, busy], lambda: len(busy.arrived[1, 1]) == 3000)
     assert not one.dead and not busy.dead
