@@ -6,6 +6,7 @@ A peer that is alone has no node: its own model is the common one, until it meet
 
 from __future__ import annotations
 
+import logging
 import secrets
 import statistics
 from collections.abc import Callable, Mapping, Sequence
@@ -14,7 +15,7 @@ from typing import NamedTuple
 import numpy as np
 
 from healmpi import streams
-from healmpi.algorithms.averaging import Counts
+from healmpi.algorithms.averaging import Counts, is_finite
 from healmpi.clocks import timeouts
 from healmpi.config.configuration import Config
 from healmpi.lineage import Lineage
@@ -24,6 +25,11 @@ from healmpi.overlay.topology import Start
 from healmpi.pace import Pace
 from healmpi.peer.groups import Groups
 from healmpi.transport.clock import TICKS_IN_S
+
+LOG = logging.getLogger("healmpi.peer")
+
+BEHIND = 2
+"""Each time the others have made this many rounds during its training, a node catches up."""
 
 AWAY = 2 * TICKS_IN_S
 """A peer that is this late for a cycle was frozen. Its node is told of the cycles that it missed."""
@@ -76,6 +82,8 @@ class Runner:
         self.node: Node | None = None
         self._joins = self.cycle > 0  # a founder begins at 0
         self._unsent: np.ndarray | None = None  # progress for which the node has not asked yet
+        self._caught_up = 0  # the round of the others when the node last did so
+        self._has_diverged = False
         self._period = round(TICKS_IN_S * config.clock.period_s)
         self._next_cycle, self._last_work = now, self._period
         self._begun: int | None = now  # when the training began; None: there is none
@@ -156,6 +164,9 @@ class Runner:
             self._next_cycle = now + self._period - (late if late < self._period / 2 else 0)
             if node is not None:
                 self._carry_out(node.handle(CycleStarted(now, self.cycle)), now)
+        if node and node.rule and self.heard_round >= max(self.round, self._caught_up) + BEHIND:
+            self._caught_up = self.heard_round
+            self._carry_out(node.rule.catch_up(now), now)
         messages = self._groups.take(messages)
         for event in self._groups.outcomes(now):
             if node is not None:
@@ -170,6 +181,7 @@ class Runner:
 
     def trained(self, model: np.ndarray, steps: int, now: int) -> None:
         """The loop has made its steps."""
+        model = self._usable(model)
         node, before, self.held = self.node, self.held, model
         if self._begun is None:
             return
@@ -182,6 +194,17 @@ class Runner:
         else:  # a newcomer's node still waits for the global model
             self.held, self._unsent = before, model - before
             self._unsent[len(model) - self._layout.buffers :] = 0
+
+    def _usable(self, model: np.ndarray) -> np.ndarray:
+        """The trained model; if the training has diverged, the one with which it began."""
+        has_diverged = not is_finite(model) and is_finite(self.held)
+        if has_diverged and not self._has_diverged:
+            LOG.warning(
+                "this peer's model is not finite, so it is reset to the last average; "
+                "if the optimizer's state is not finite either, restart the peer"
+            )
+        self._has_diverged = has_diverged
+        return self.held if has_diverged else model
 
     def _carry_out(self, actions: Sequence[Action], now: int) -> None:
         assert self.node is not None

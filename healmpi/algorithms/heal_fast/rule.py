@@ -152,6 +152,13 @@ class HealFast(Rule):
         self.model = model
         self._global.lose(model)
 
+    def catch_up(self, tick: int) -> list[Message]:
+        """Go on receiving the global model, since hubs drop slices that continue an old version."""
+        if not self._is_training or self._global.lacks is not None:
+            return []
+        self._assemble(tick)
+        return to_each([*self._spans], SLICE_REQUEST, self.node, self._cycle, tick)
+
     # Events.
 
     def begin_cycle(self, cycle: int) -> None:
