@@ -1,12 +1,13 @@
 """The post of peers that mpirun or srun has started. An address is the number of a rank.
 
 Ranks know how many they are. So each goes on averaging until all have finished or left, and then
-takes the model of the first rank that has finished its loop, so that all have the same bits.
+the first rank that has finished sends the mean of their last models, so that all have the same bits.
 """
 
 from __future__ import annotations
 
 import logging
+import time
 from collections.abc import Iterator
 from typing import Any
 
@@ -18,11 +19,13 @@ from healmpi.transport.tcp.links import State
 
 LOG = logging.getLogger("healmpi.peer")
 
-FINISHED, RESULT = LARGE + 1, LARGE + 2
-"""The lanes for the notice that a loop has ended, and for the last model."""
+FINISHED, REQUEST, RESULT = range(LARGE + 1, LARGE + 4)
+"""The lanes for the notice that a loop has ended, the request for a last model, and that model."""
 
 CLOSING_S = 120.0
 """Longest wait for the threads of the other ranks when this one leaves."""
+
+LOOK_S = 0.05
 
 
 class RankPost:
@@ -48,7 +51,7 @@ class RankPost:
         self._states: dict[int, State | None] = {}  # of the ranks in use, as last reported
         self._finished: set[int] = set()
         self.result: np.ndarray | None = None
-        self._given: np.ndarray | None = None
+        self._kept: dict[tuple[int, int], memoryview] = {}  # for `close`, by source and lane
 
     @property
     def may_found(self) -> bool:
@@ -66,8 +69,8 @@ class RankPost:
             source, lane, data = self._box.arrived.popleft()
             if lane == FINISHED:
                 self._finished.add(source)
-            elif lane == RESULT:
-                self._given = np.frombuffer(data, np.float32)
+            elif lane > FINISHED:
+                self._kept[source, lane] = data
             else:
                 return data
         return None
@@ -95,14 +98,50 @@ class RankPost:
         return self._others <= self._finished | self._box.ended
 
     def close(self) -> None:
-        box, first = self._box, None
         if self.result is not None and self.finish():
             first = min(self._finished)
-            for rank in self._others if first == box.rank else ():
-                box.send(rank, self.result, RESULT)
-        if not box.close(CLOSING_S, first):
-            LOG.warning("rank %d leaves, but not all others have answered", box.rank)
-        while self.receive() is not None:  # the result may be among what has arrived
-            pass
-        if self._given is not None:
-            self.result = self._given
+            self.result = (
+                self._lead(self.result)
+                if first == self._box.rank
+                else self._follow(first, self.result)
+            )
+        if not self._box.close(CLOSING_S):
+            LOG.warning("rank %s leaves, but not all others have answered", self.address)
+
+    def _lead(self, own: np.ndarray) -> np.ndarray:
+        """Fetch the last models, one at a time to save memory, and send their mean to all."""
+        total, count = np.zeros(len(own)), 0
+        for rank in sorted(self._finished):
+            model = own if rank == self._box.rank else self._fetch(rank)
+            if model is not None and len(model) == len(own) and np.isfinite(model).all():
+                total += model
+                count += 1
+        mean = (total / count).astype(np.float32) if count else own
+        for rank in self._others:
+            self._box.send(rank, mean, RESULT)
+        return mean
+
+    def _fetch(self, rank: int) -> np.ndarray | None:
+        self._box.send(rank, b"?", REQUEST)
+        data = self._await(rank, RESULT, CLOSING_S)
+        return None if data is None else np.frombuffer(data, np.float32)
+
+    def _follow(self, first: int, own: np.ndarray) -> np.ndarray:
+        patience_s = CLOSING_S * self._box.size  # the first rank may wait for each other one
+        if self._await(first, REQUEST, patience_s) is not None:
+            self._box.send(first, own, RESULT)
+        data = self._await(first, RESULT, patience_s)
+        return own if data is None else np.frombuffer(data, np.float32)
+
+    def _await(self, rank: int, lane: int, timeout_s: float) -> memoryview | None:
+        """A message of the last average; None if the rank has left without it, or is late."""
+        deadline = time.monotonic() + timeout_s
+        while True:
+            while self.receive() is not None:  # the node has stopped
+                pass
+            if (rank, lane) in self._kept or self._box.has_left(rank):
+                return self._kept.pop((rank, lane), None)
+            if time.monotonic() > deadline:
+                LOG.warning("rank %d does not answer, so the ranks' last models may differ", rank)
+                return None
+            self._box.wait(LOOK_S)

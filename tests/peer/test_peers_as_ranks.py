@@ -41,6 +41,12 @@ def test_the_others_go_on_if_one_rank_raises_and_one_is_refused(flavour, tmp_pat
 
 @pytest.mark.slow
 @pytest.mark.mpi
+def test_ranks_end_with_the_mean_of_their_finite_models(tmp_path):
+    assert found_by_ranks("mpich", 3, "unequal", tmp_path) == [[2, 5]] * 3
+
+
+@pytest.mark.slow
+@pytest.mark.mpi
 @pytest.mark.parametrize(
     ("scene", "text"), [("absent", "All ranks must do so"), ("funneled", "MPI_THREAD_MULTIPLE")]
 )

@@ -11,6 +11,7 @@ import torch
 from peers import DEADLINE_S, QUICK, Tally
 
 import healmpi
+from healmpi.peer.rank_post import RankPost
 
 scene = sys.argv[1]
 if scene == "funneled":
@@ -44,7 +45,8 @@ def together():
         if rank == last:
             for root in range(last):
                 assert world.bcast(None, root=root) == "finished"
-        learn(peer, model, lambda: peer.round > 4 and model.counts[rank] > 20)
+        goal = peer.round + 4
+        learn(peer, model, lambda: peer.round > goal and model.counts[rank] > 20)
         for root in range(last if rank < last else 0):
             world.bcast("finished", root=root)
     assert torch.equal(peer.global_model().counts, model.counts)
@@ -63,6 +65,17 @@ def mishaps():
             raise KeyError("mishap")
         learn(peer, model, lambda: (model.counts[1:last] > 5).all())
     return summary(model)
+
+
+def unequal():
+    """The last models differ, and one has diverged."""
+    post = RankPost(world.size, DEADLINE_S)
+    post.result = torch.tensor([[1.0, 2.0], [3.0, 8.0], [0.0, torch.nan]])[rank].numpy()
+    while not post.finish():
+        post.wait(0.01)
+        post.receive()
+    post.close()
+    return post.result.tolist()
 
 
 def absent():

@@ -133,18 +133,17 @@ class Mailbox:
         """End the current or the next `wait`."""
         self._woken.set()
 
-    def close(self, timeout_s: float, last: int | None = None) -> bool:
-        """Leave. Returns whether all ranks have noted it in time.
+    def has_left(self, rank: int) -> bool:
+        """Whether a rank has ended, and all that it has sent has arrived."""
+        return rank in self.ended and all(source != rank for source, _ in self._receives)
 
-        last: a rank that may send until it leaves itself
-        """
+    def close(self, timeout_s: float) -> bool:
+        """Leave. Returns whether all ranks have noted it in time."""
         others, deadline = {*range(self.size)} - {self.rank}, time.monotonic() + timeout_s
-        for rank in others - {last}:
+        for rank in others:
             self.end(rank)
         while others - self.ended or self._sends or self._receives:
             if time.monotonic() > deadline:
-                for rank in others:
-                    self.end(rank)
                 _UNFINISHED.append(self)
                 return False
             time.sleep(BUSY_NAP_S)
