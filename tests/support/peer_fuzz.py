@@ -5,26 +5,20 @@ tests/peer/test_fuzzed_input.py uses a few seeds, and peer_soak.py new ones all 
 
 from __future__ import annotations
 
-import collections
 import contextlib
 import json
 import random
 
 import numpy as np
+from peer_network import SIZE, Network
 from peers import free_address
 
 from healmpi.messages import LOST, Message
 from healmpi.peer import envelope
 from healmpi.peer.envelope import NODE, SAYINGS, WELCOME, Envelope
-from healmpi.peer.member import Member
-from healmpi.peer.options import config_of, described
-from healmpi.peer.runner import Layout
-from healmpi.transport.clock import TICKS_IN_S
 from healmpi.transport.tcp.address import Address
 from healmpi.transport.tcp.links import PIECE, Links
 from healmpi.transport.wire import WireError
-
-SIZE = 300
 
 IDS = (0, 1, 2, 3, -1, 1000, 2**30, 2**31 - 1, -(2**31))
 NUMBERS = (*IDS, 2**31, 2**32, 2**33, 2**60 - 1, 2**60, 2**63 - 1, -(2**63))
@@ -99,52 +93,19 @@ def pieces(rng: random.Random, count: int = 1000) -> None:
                 assert found == (whole if start + step >= len(whole) else None)
 
 
-class _Post:
-    """Carries bytes within this thread. An address is a number, and so reaches no network."""
-
-    def __init__(self, number: int, boxes: dict, alter):
-        self.address, self.seeds, self.may_found = str(number), ["0"][:number], not number
-        self._boxes, self._alter = boxes, alter
-
-    def id_of(self, address: str) -> int | None:
-        return int(address) if address.isdecimal() else None
-
-    def send(self, address: str, data: bytes, lane: int) -> None:
-        self._boxes[address].append(data and self._alter(data))
-
-    def receive(self) -> bytes | None:
-        box = self._boxes[self.address]
-        return box.popleft() if box else None
-
-    def changes(self) -> tuple:
-        return ()
-
-    def forget(self, address: str) -> None:
-        pass
-
-
-def contents(rng: random.Random, seconds: int = 8) -> None:
-    """Members go on, with finite models, if well-formed envelopes have odd contents."""
-    config, boxes, now = config_of({}, None), collections.defaultdict(collections.deque), 0
-    share = rng.choice((0.03, 0.1, 0.3))
+def contents(rng: random.Random) -> None:
+    """Members go on, with models of the right size, if well-formed envelopes have odd contents."""
+    network, share = Network(), rng.choice((0.03, 0.1, 0.3))
 
     def alter(data: bytes) -> bytes:
-        is_odd = now > 2 * TICKS_IN_S and rng.random() < share
-        return envelope.encode(_odd(envelope.decode(data), rng)) if is_odd else data
+        return envelope.encode(_odd(envelope.decode(data), rng)) if rng.random() < share else data
 
-    parts = config, Layout(SIZE, 0, {}), described(config)
-    members = [Member(*parts, _Post(one, boxes, alter), np.zeros(SIZE, "f4")) for one in range(4)]
-    for member in members:
-        member._tick = lambda: now
-    with np.errstate(over="ignore", invalid="ignore"):
-        while (now := now + TICKS_IN_S // 20) < seconds * TICKS_IN_S:
-            for member in members:
-                member._turn()
-                while not member.offers.empty():
-                    team, model = member.offers.get()
-                    assert model.shape == (SIZE,)
-                    member._trained.put((team, model + 1, 1))
-    assert all(member.runner.round for member in members)
+    for number in range(4):
+        network.add(number, [0][:number])
+    network.run(2)
+    network.alter = alter
+    network.run(6)
+    assert all(model.shape == (SIZE,) for model in network.models.values())
 
 
 def _odd(letter: Envelope, rng: random.Random) -> Envelope:
