@@ -86,12 +86,13 @@ def write_report(
             table[name] = table[name].map(size)
         rows = ([_cell(one) for one in row] for row in table.itertuples(index=False))
         numeric = [one not in ("peer", "address") for one in table]
+        grid = f'<div class="races">{page.grid([*table], rows, numeric)}</div>'  # a narrow style
         parts = [
             f"<h1>{page.escape(title)}</h1>",
             page.answer(_summary(logs, lives)),
             *(f'<p class="warn">{page.escape(one)}</p>' for one in notes),
             page.pictures(drawn),
-            page.section("peers", "The peers", page.grid([*table], rows, numeric)),
+            page.section("peers", "The peers", grid),
         ]
         folder.save(index, page.page(title, parts))
         folder.swap()
