@@ -35,6 +35,11 @@ def learn(peer, model, until):
         time.sleep(0.01)
 
 
+def is_common(peer, entry, least):
+    """Whether the hubs have accepted these steps. They can drop a late model."""
+    return peer.round > 4 and peer.global_model().counts[entry] > least
+
+
 def together():
     """The last rank learns only after the others have finished. The script uses MPI all the time."""
     model, anything = Tally(100_000, start=float(-rank)), world.irecv()
@@ -45,8 +50,7 @@ def together():
         if rank == last:
             for root in range(last):
                 assert world.bcast(None, root=root) == "finished"
-        goal = peer.round + 4
-        learn(peer, model, lambda: peer.round > goal and model.counts[rank] > 20)
+        learn(peer, model, lambda: is_common(peer, rank, 20))
         for root in range(last if rank < last else 0):
             world.bcast("finished", root=root)
     assert torch.equal(peer.global_model().counts, model.counts)
