@@ -299,14 +299,14 @@ def test_scaling_fills_one_machine_after_another_with_every_launcher(slurm, tmp_
 
 
 @on_slurm
-def test_the_tasks_of_srun_are_peers(slurm, tmp_path):
+def test_the_tasks_of_srun_are_peers_that_end_with_the_same_bits(slurm, tmp_path):
     script = ROOT / "tests/support/peer_ranks.py"
     done = slurm.tool(
         "srun", "--mpi=pmi2", "-N3", python("mpich"), script, "together", cwd=tmp_path
     )
     first, *others = json.loads(done.out)
     assert others == [first, first]
-    assert min(first["counts"]) > 1
+    assert first["start"] == 0
 
 
 @pytest.fixture(scope="module")
