@@ -1,0 +1,1 @@
+"""The parts of rivals.py: teams of processes that train one model with different libraries."""
