@@ -107,7 +107,7 @@ class Runner:
 
     def _pace_of(self, round_trips: Sequence[int], works: Sequence[int]) -> Pace:
         slack = round(1000 * self._config.clock.slack_ms)
-        hop = slack + timeouts.way_of(statistics.median_high(round_trips or [0]))
+        hop = slack + timeouts.way_of(max(round_trips, default=0))
         work = statistics.median_high(works or [self._period])
         # Peers begin their trainings at any time, and then need as long again.
         pace = Pace(hop, hop, hop, hop, work, 2 * work + 2 * hop, asynchronous=True)

@@ -307,6 +307,7 @@ def test_the_tasks_of_srun_are_peers_that_end_with_the_same_bits(slurm, tmp_path
     first, *others = json.loads(done.out)
     assert others == [first, first]
     assert first["start"] == 0
+    assert min(first["counts"]) > 1
 
 
 @pytest.fixture(scope="module")

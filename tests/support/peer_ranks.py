@@ -36,7 +36,7 @@ def learn(peer, model, until):
 
 
 def is_common(peer, entry, least):
-    """Whether the hubs have accepted these steps. They can drop a late model."""
+    """Whether the hubs have accepted these steps."""
     return peer.round > 4 and peer.global_model().counts[entry] > least
 
 

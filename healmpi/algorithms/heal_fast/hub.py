@@ -97,8 +97,19 @@ class Hub(Stateful):
         """Keep a client's slice, unless it is meant for another roster."""
         start, vector = start_of(message.number), message.payload
         if self.span == (start, start + len(vector)):
-            self._slices[message.source] = version_of(message.number), vector
+            version = version_of(message.number)
+            if self._settings.keeps_slices and message.source in self._slices:
+                vector = self._with_progress_of(*self._slices[message.source], version, vector)
+            self._slices[message.source] = version, vector
             self._owed[message.source] = ANSWERS
+
+    def _with_progress_of(
+        self, earlier: int, late: np.ndarray, version: int, vector: np.ndarray
+    ) -> np.ndarray:
+        """Add the progress of a client's late slice to its next one, if an answer has erased it."""
+        if not 0 < earlier < version or earlier not in self._versions:
+            return vector
+        return with_buffers(vector + (late - self._versions[earlier]), self._buffers(vector))
 
     def _buffers(self, vector: np.ndarray) -> np.ndarray:
         assert self.span is not None
@@ -151,6 +162,7 @@ class Hub(Stateful):
         known = self._versions.keys() - {0}
         clients = [one for one in sorted(slices) if slices[one][0] in known]
         if is_in_line := 2 * len(clients) > len(slices):
+            clients = sorted(slices) if self._settings.keeps_slices else clients
             vectors = [self._caught_up(*slices[one]) for one in clients]
         else:
             clients = sorted(slices)
@@ -163,7 +175,7 @@ class Hub(Stateful):
 
     def _caught_up(self, version: int, vector: np.ndarray) -> np.ndarray:
         latest = next(reversed(self._versions))
-        if version == latest:
+        if version in (0, latest) or version not in self._versions:
             return vector
         moved = vector + (self._versions[latest] - self._versions[version])
         return with_buffers(moved, self._buffers(vector))

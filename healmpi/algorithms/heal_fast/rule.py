@@ -58,6 +58,11 @@ class FastSettings(Section):
         "trainings. Otherwise they train on, and add their progress to it.",
         low=0.0,
     )
+    keeps_slices: bool = option(
+        False,
+        "'heal-fast': whether hubs also average slices that continue a version unknown to them, as "
+        "after a partition, and late ones after which their node has already sent the next.",
+    )
     probe_share: float = option(
         probes.SHARE,
         "'heal-fast': a node measures its link with pieces of this share of a model. Real "
