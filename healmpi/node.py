@@ -188,7 +188,7 @@ class Overlay(Stateful):
 
     def set_view(self, view: Sequence[int]) -> None:
         """Take a view in which live nodes replace dead ones. Only `healmpi.Peer` calls this."""
-        self.view = tuple(view)
+        self.view = tuple(view)  # type: ignore[misc]  # subclasses have the slot
 
     def set_byzantine(self, byzantine: bool) -> None:
         """Called when a Byzantine behaviour starts (True) or stops (False) altering messages.
