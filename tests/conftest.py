@@ -26,6 +26,8 @@ LONGEST_FIRST = (
         "bits_on_any_ranks",
         "hosts",
         "tcp",
+        "example_under_faults",
+        "lost_ranks",
         "checkpoint",
         "realtime",
         "suite",

@@ -13,6 +13,7 @@ from typing import NamedTuple
 import numpy as np
 import pandas as pd
 from matplotlib.axes import Axes
+from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
 from matplotlib.patches import Patch
 
@@ -117,7 +118,9 @@ def lives_of(logs: dict[str, PeerLog]) -> list[Life]:
     lives = [
         Life(
             name,
-            *(one[one["life"] == n] for one in (log.rounds, log.events, log.figures)),
+            log.rounds[log.rounds["life"] == n],
+            log.events[log.events["life"] == n],
+            log.figures[log.figures["life"] == n],
             log.names,
         )
         for name, log in logs.items()
@@ -173,17 +176,18 @@ def _pictures(peers: list[str], lives: Sequence[Life], names: Sequence[str]) -> 
         yield _figure(name, f"figure-{number}", peers, lives, palette)
 
 
-def _panel(height_in: float, lives: Sequence[Life]) -> tuple[Axes, int]:
+def _panel(height_in: float, lives: Sequence[Life]) -> tuple[Figure, Axes, int]:
     """A panel with the common axis of time, and the seconds in its unit."""
-    axes, (unit, seconds) = style.new_figure(height_in).subplots(), _unit(lives)
+    figure, (unit, seconds) = style.new_figure(height_in), _unit(lives)
+    axes = figure.subplots()
     start = min(0, *(one.events["time_s"][0] for one in lives)) / seconds
     end = max(1, *(one.end for one in lives)) / seconds
     axes.set(xlabel=f"age of the team ({unit})", xlim=(start, end + 0.02 * (end - start)))
-    return axes, seconds
+    return figure, axes, seconds
 
 
 def _lanes(peers: list[str], lives: Sequence[Life]) -> Picture:
-    (axes, seconds), rows = _panel(1.2 + 0.26 * len(peers), lives), []
+    (figure, axes, seconds), rows = _panel(1.2 + 0.26 * len(peers), lives), []
     for life in lives:
         lane, rounds = peers.index(life.peer), life.rounds
         edges = np.r_[life.events["time_s"][0], rounds["time_s"]]
@@ -206,12 +210,12 @@ def _lanes(peers: list[str], lives: Sequence[Life]) -> Picture:
         *(Line2D([], [], ls="", marker=m, color=c, mew=1.5, label=n) for n, (m, c) in ENDS.items()),
     ]
     room = {"ncols": len(handles), "columnspacing": 1, "handlelength": 1, "handletextpad": 0.4}
-    axes.figure.legend(handles=handles, loc="outside lower left", **room)
+    figure.legend(handles=handles, loc="outside lower left", **room)
     caption = (
         "A bar lasts from a start of the peer to its last row. Its colour is that of each round."
     )
     frame = pd.DataFrame(rows, columns=["peer", "state", "from_s", "to_s"], dtype=object)
-    return Picture(axes.figure, caption, "lanes", "Who lived, and who was a hub", frame=frame)
+    return Picture(figure, caption, "lanes", "Who lived, and who was a hub", frame=frame)
 
 
 def _figure(
@@ -220,7 +224,7 @@ def _figure(
     named = peers if len(peers) <= MOST_NAMED else []
     labels = [style.wrapped(one) for one in named]
     columns = style.columns_of(labels)
-    axes, seconds = _panel(2.7 + 0.2 * -(-len(named) // columns), lives)
+    figure, axes, seconds = _panel(2.7 + 0.2 * -(-len(named) // columns), lives)
     frames, is_thinned = [], False
     for life in (one for one in lives if name in one.names):
         rows = life.figures[life.figures["name"] == life.names.index(name)]
@@ -228,7 +232,7 @@ def _figure(
         frames.append(pd.DataFrame({"peer": life.peer, **numbers}))
         x, y = rows["time_s"] / seconds, np.where(abs(rows["value"]) < 1e300, rows["value"], np.nan)
         if len(x) > MOST_POINTS:
-            x, y = ([part.mean() for part in np.array_split(one, MOST_POINTS)] for one in (x, y))
+            x, y = (np.array([*map(np.mean, np.array_split(one, MOST_POINTS))]) for one in (x, y))
             is_thinned = True
         look = palette[life.peer if named else ""]
         axes.plot(x, y, **look.line, linewidth=1.2, marker="." if len(x) < 30 else "")
@@ -236,8 +240,8 @@ def _figure(
     if named:
         # With its own labels, a legend also shows names that begin with an underscore.
         lines = [Line2D([], [], **palette[one].line) for one in named]
-        axes.figure.legend(lines, labels, loc="outside lower left", ncols=columns, handlelength=3.2)
+        figure.legend(lines, labels, loc="outside lower left", ncols=columns, handlelength=3.2)
     caption = "One line for each life of a peer. Values that are not finite leave a gap."
     caption += f" Long lines show {MOST_POINTS} means; the CSV has all values." * is_thinned
     frame = pd.concat(frames) if frames else pd.DataFrame()
-    return Picture(axes.figure, caption, file, name, frame=frame)
+    return Picture(figure, caption, file, name, frame=frame)

@@ -57,9 +57,9 @@ class BorrowedModel:
         self._frozen = [name for name in parameters if name not in trained]
         self.places: dict[str, tuple[int, int, tuple[int, ...]]] = {}
         self.size, self.buffers = 0, sum(one.numel() for one in buffers.values())
-        for name, one in (trained | buffers).items():
-            self.places[name] = self.size, self.size + one.numel(), tuple(one.shape)
-            self.size += one.numel()
+        for name, tensor in (*trained.items(), *buffers.items()):
+            self.places[name] = self.size, self.size + tensor.numel(), tuple(tensor.shape)
+            self.size += tensor.numel()
 
     def _refusal(self, why: str) -> UsageError:
         return UsageError("model", type(self._module).__name__, why)

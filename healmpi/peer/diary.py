@@ -68,9 +68,8 @@ def figures_of(given: Mapping[str, Any]) -> dict[bytes, float]:
             )
         shape = getattr(value, "shape", None)
         number = value.item() if shape == () else value
-        if not isinstance(number, numbers.Real) or (
-            type(number) is int and number.bit_length() > 1023
-        ):
+        is_huge = isinstance(number, int) and number.bit_length() > 1023
+        if is_huge or not isinstance(number, numbers.Real):
             shown = f"{type(value).__name__} of shape {[*shape]}" if shape else value
             raise UsageError(name, shown, "expected a real number, or a tensor without dimensions")
         found[name.encode()] = float(number)

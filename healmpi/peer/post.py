@@ -36,7 +36,7 @@ class Post(Protocol):
     """
 
     address: str
-    seeds: Sequence[str]
+    seeds: list[str]
 
     @property
     def may_found(self) -> bool: ...
