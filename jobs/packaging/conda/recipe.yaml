@@ -28,6 +28,7 @@ requirements:
     - pytorch >=2.7
     - h5py >=3.16
     - tqdm >=4.66
+    - pyzmq >=27
     - networkx >=3.2
     - mpi4py >=4.1
 

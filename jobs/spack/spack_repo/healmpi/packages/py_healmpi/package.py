@@ -33,6 +33,7 @@ class PyHealmpi(PythonPackage, CudaPackage):
     depends_on("py-torch@2.7:", type=("build", "run"))
     depends_on("py-h5py@3.16:", type=("build", "run"))
     depends_on("py-tqdm@4.66:", type=("build", "run"))
+    depends_on("py-pyzmq@27:", type=("build", "run"))
     depends_on("py-networkx@3.2:", type=("build", "run"))
 
     # On Linux py-torch defaults to +cuda, which cannot be built without a cuda_arch.
