@@ -10,6 +10,8 @@ of each layer, and a model that lacks the latest version of some slices lies bet
 
 from __future__ import annotations
 
+import itertools
+
 import numpy as np
 
 from healmpi.algorithms.outer_optimizers import outer_of
@@ -19,6 +21,9 @@ from healmpi.state import Stateful
 
 PILES = 127
 """Number of piles into which the values are dealt. It is prime, so it divides few layers."""
+
+BLOCK = 512
+"""Values of each pile that are dealt at a time, so that they stay in the processor's cache."""
 
 SETTLING = 3
 """Global models after which the momentum of a node that was outdated is off by about a tenth."""
@@ -86,7 +91,7 @@ class GlobalCopy(Stateful):
             span = slice(start, start + len(vector))
             dealt[span], is_new[span], self._versions[span] = vector, True, version
         is_new &= np.isfinite(dealt)
-        self.dealt, self._arrived = _read_only(np.where(is_new, dealt, self.dealt)), []
+        self.dealt, self._arrived = _read_only(_where(is_new, dealt, self.dealt)), []
         if self.lacks is not None:
             self.lacks = self.lacks & ~is_new
             if self.lacks.any():
@@ -143,10 +148,10 @@ class GlobalCopy(Stateful):
         moved = self.dealt + self._without_buffers(dealt - self._base)
         buffers = slice(len(dealt) - self._buffers, None)  # trained ones stay until they are sent
         np.copyto(moved[buffers], dealt[buffers], where=dealt[buffers] != self._base[buffers])
-        self._base = np.where(news, self.dealt, self._base)
+        self._base = _where(news, self.dealt, self._base)
         if self._guess is not None:
             self._guess = np.where(news, np.float32(0), self._guess)
-        return self._gathered(np.where(news, moved, dealt))
+        return self._gathered(_where(news, moved, dealt))
 
     def _without_buffers(self, change: np.ndarray) -> np.ndarray:
         change[len(change) - self._buffers :] = 0  # a sum could make a variance negative
@@ -155,9 +160,18 @@ class GlobalCopy(Stateful):
 
 def _transposed(vector: np.ndarray, rows: int, columns: int) -> np.ndarray:
     """A read-only copy in which the first values, taken as a matrix, are transposed."""
-    found, count = vector.copy(), rows * columns
-    found[:count].reshape(columns, rows)[:] = vector[:count].reshape(rows, columns).T
+    found, count = np.empty_like(vector), rows * columns
+    found[count:] = vector[count:]
+    source, target = vector[:count].reshape(rows, columns), found[:count].reshape(columns, rows)
+    for row, column in itertools.product(range(0, rows, BLOCK), range(0, columns, BLOCK)):
+        down, across = slice(row, row + BLOCK), slice(column, column + BLOCK)
+        target[across, down] = source[down, across].T
     return _read_only(found)
+
+
+def _where(is_new: np.ndarray, new: np.ndarray, old: np.ndarray) -> np.ndarray:
+    """Like np.where, without a copy in the usual case that all values are new."""
+    return new if is_new.all() else np.where(is_new, new, old)
 
 
 def _read_only(vector: np.ndarray) -> np.ndarray:
