@@ -43,8 +43,14 @@ CLEARLY_OLDER = 5 * TICKS_IN_S
 LONELY_REVIEWS = 10
 """After this many reviews without a live peer, a peer is alone."""
 
-ASKING = 60 * TICKS_IN_S
-"""After this time without the model, a peer asks for it again."""
+ASKING = 2 * TICKS_IN_S
+"""After this time without the model, and a tick for each value, a peer asks again. The time doubles.
+
+The first answer is lost if it takes the connection to a process that had this address before.
+"""
+
+HANDING_OVER = 600 * TICKS_IN_S
+"""The longest time that a model may take to a newcomer."""
 
 LAST_ROUNDS, LAST_ROUNDS_WITHOUT_HUBS = 2, 12
 """Rounds after all known peers have finished. They bring all to the same model, or near it."""
@@ -88,7 +94,8 @@ class Member:
         self._origin = time.monotonic_ns()
         self._now = self._team = self._founded = self._next_review = 0
         self._reviews = self._lonely = self._last_rounds = 0
-        self._asked: tuple[Contact, int] | None = None  # who was asked for the model, and when
+        self._asked: tuple[Contact, int] | None = None  # who was asked for the model; a deadline
+        self._asking = ASKING + layout.size
         self._warned: set[int] = set()
         self._lock = threading.Lock()  # nobody wakes a post that is closed
         self._thread = threading.Thread(target=self._run, name="healmpi.Peer", daemon=True)
@@ -159,7 +166,7 @@ class Member:
         directory, runner, now = self.directory, self.runner, self._now
         directory.review(now)
         live, self._reviews = directory.live(), self._reviews + 1
-        if self._asked and (self._asked[0].opened is None or now > self._asked[1] + ASKING):
+        if self._asked and (self._asked[0].opened is None or now > self._asked[1]):
             self._asked = None
         if runner is None:
             for contact in directory.seeds:
@@ -287,7 +294,8 @@ class Member:
             ):
                 self._say(contact, HELLO, stamp=self._now)
         elif self._asked is None and letter.says != BYE:
-            self._asked = sender, self._now
+            self._asked = sender, self._now + self._asking
+            self._asking = min(2 * self._asking, HANDING_OVER)
             self._say(sender, JOIN)
 
     def _meet_stranger(self, letter: Envelope, sender: Contact) -> None:
@@ -326,7 +334,9 @@ class Member:
         now, runner = self._now, self.runner
         letter = Envelope(says, self._post.address, self._mark, self._team, now - self._founded)
         letter = letter._replace(has_finished=self.has_finished, **fields)  # type: ignore[arg-type]
-        needed_for = ASKING if says in (JOIN, WELCOME) else CONNECTING
+        needed_for = CONNECTING + (says in (JOIN, WELCOME)) * min(
+            HANDING_OVER, 30 * self._layout.size
+        )
         if runner is not None:
             letter = letter._replace(round=runner.round, cycle=runner.cycle, work=runner.work(now))
             needed_for += 4 * runner.pace.work * (says == NODE)
