@@ -27,6 +27,7 @@ from healmpi.config.catalogue import (
 )
 from healmpi.faults import plan
 from healmpi.learning.augmentation import augment_option
+from healmpi.learning.privacy.options import PrivacySettings
 from healmpi.learning.tasks.classification import Classification
 from healmpi.network import machines, profiles
 from healmpi.settings import LENGTH, NOTHING, RECORD, Section, assemble, field_names, option
@@ -606,6 +607,7 @@ def _sections() -> dict[str, type[Section]]:
         if topology.Settings.title == name:
             found[name] = assemble(name, topology.Settings.__doc__ or "", None, [topology.Settings])
     found["faults"], found["ledger"] = plan.FaultsSection, LedgerSection
+    found["privacy"] = PrivacySettings
     plain = (ClockSection, NetworkSection, ComputeSection, EvaluationSection, ResultsSection)
     return found | {kind.title: kind for kind in (*plain, LimitsSection)}
 

@@ -41,6 +41,7 @@ def check_combination(draft: Draft, nodes: int, chosen: Chosen) -> None:
     """
     run, evaluation = draft.sections["run"], draft.sections["evaluation"]
     _check_clock(draft, chosen.data)
+    draft.sections["privacy"].check()
     if draft.has_budget:
         _check_budget(draft)
     if chosen.has_ledger:

@@ -1,0 +1,83 @@
+"""Converts between noise and epsilon, with the Rényi accountant of Opacus (Mironov et al. 2019)."""
+
+from __future__ import annotations
+
+import functools
+import importlib.util
+import warnings
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from healmpi.learning.privacy.options import PrivacySettings
+from healmpi.settings import installing
+
+TOLERANCE = 1e-3
+"""The planned epsilon is below the wanted one by at most this share."""
+
+
+class Spending(NamedTuple):
+    """Equal uses of the Gaussian mechanism.
+
+    - noise: its standard deviation, divided by the clipping norm
+    - rate: the probability that a unit takes part in one use; 1 for a node's update
+    - steps: the number of uses
+    """
+
+    noise: float
+    rate: float
+    steps: int
+
+
+def require_opacus(settings: PrivacySettings) -> None:
+    """Raise UsageError if Opacus is not installed."""
+    if importlib.util.find_spec("opacus") is None:
+        raise settings.refusal("unit", f"it needs Opacus; {installing('privacy')}")
+
+
+def sampling_rate(samples: int, batch_size: int) -> float:
+    """The probability that a sample is in a batch, as Opacus derives it from a DataLoader."""
+    return 1 / -(-samples // batch_size)
+
+
+def epsilon_of(history: Iterable[Spending], delta: float) -> float:
+    """The epsilon of all these uses together."""
+    return _epsilon(tuple(one for one in history if one.steps), delta)
+
+
+@functools.lru_cache(maxsize=1024)
+def _epsilon(history: tuple[Spending, ...], delta: float) -> float:
+    from opacus.accountants import RDPAccountant
+
+    accountant = RDPAccountant()
+    accountant.history = [*history]
+    with warnings.catch_warnings():
+        warnings.filterwarnings("ignore", "Optimal order is the")  # the bound holds all the same
+        return float(accountant.get_epsilon(delta))
+
+
+def noise_for(settings: PrivacySettings, rate: float, steps: int) -> float:
+    """The noise that the user has set, or that spends the epsilon in these steps.
+
+    Raises UsageError.
+    """
+    require_opacus(settings)
+    if settings.noise:
+        return settings.noise
+    from opacus.accountants.utils import get_noise_multiplier
+
+    with warnings.catch_warnings():
+        warnings.filterwarnings("ignore", "Optimal order is the")
+        try:
+            return float(
+                get_noise_multiplier(
+                    target_epsilon=settings.epsilon,
+                    target_delta=settings.delta,
+                    sample_rate=rate,
+                    steps=steps,
+                    accountant="rdp",
+                    epsilon_tolerance=TOLERANCE * settings.epsilon,
+                )
+            )
+        except ValueError:
+            why = f"no noise is enough for it in {steps} steps with this privacy.delta; raise either"
+            raise settings.refusal("epsilon", why) from None
