@@ -31,6 +31,7 @@ nav:
   - How to:
       - Your data: docs/data.md
       - Data that stay with their owners: docs/local.md
+      - Privacy: docs/privacy.md
       - Your model: docs/models.md
       - Your algorithm: docs/extending.md
       - Faults: docs/faults.md
