@@ -232,6 +232,11 @@ class ModelSection(Section):
         "may differ in its number of outputs; that layer is then initialized randomly. Empty: "
         "random weights.",
     )
+    local: tuple[str, ...] = option(
+        (),
+        "Patterns for the names of parameters and buffers that stay on their node, such as "
+        "'head.*' (FedPer, FedBN). They are trained, but never sent.",
+    )
 
 
 @dataclass(frozen=True, slots=True)
