@@ -14,6 +14,7 @@ from healmpi.learning.data import Dataset
 from healmpi.learning.learners.learner import Assignment, Learner
 from healmpi.learning.learners.options import LearnerSettings, VmapSettings
 from healmpi.learning.model import Model, widths_of
+from healmpi.learning.privacy.options import PrivacySettings
 from healmpi.learning.task import Task
 from healmpi.learning.tasks.classification import Classification
 from healmpi.settings import Section, UsageError
@@ -58,11 +59,13 @@ class LearnerKind:
         sizes: Sequence[int] | None = None,
         task: Task | None = None,
         cycles: int = 1,
+        privacy: PrivacySettings | None = None,
     ) -> Learner:
         """Create the learner of a rank. The arguments are those of Assignment.
 
         - sizes: number of samples of every node of the run; None: all nodes are in `shards`
         - task: the task of the run; None: classification
+        - privacy: None: no noise
 
         If torch computes different bits for a node in a batch than for the node alone, the serial
         learner is returned, with a remark. Raises UsageError if the model does not fit the data, or
@@ -72,9 +75,10 @@ class LearnerKind:
         counts = hosted if sizes is None else dict(enumerate(sizes))
         task = task or Classification(None)
         settings = self.settings.of_task(task, model)
-        return self._learner(
-            Assignment(settings, seed, initial, model, dataset, shards, counts, task, cycles)
-        )
+        what = settings, seed, initial, model, dataset, shards, counts, task, cycles
+        learner = self._learner(Assignment(*what, privacy or PrivacySettings()))
+        _ = learner.noise  # an epsilon that cannot be reached is refused before the run
+        return learner
 
     def _learner(self, given: Assignment) -> Learner:
         from healmpi.learning.learners.serial import SerialLearner

@@ -6,6 +6,7 @@ This module does not import torch, which takes seconds.
 from __future__ import annotations
 
 import copy
+import functools
 import math
 import zlib
 from collections.abc import Generator, Mapping, Sequence
@@ -18,6 +19,8 @@ from healmpi.learning import lazy_rows, share
 from healmpi.learning.data import Dataset
 from healmpi.learning.lazy_rows import LazyRows
 from healmpi.learning.poisoning import backdoor_test_set, poisoned_rows
+from healmpi.learning.privacy.accounting import Spending, noise_for_all, sampling_rate
+from healmpi.learning.privacy.options import NONE, SAMPLE, PrivacySettings
 from healmpi.learning.targets import IGNORED
 from healmpi.learning.task import LONGEST_SCORE_NAME, Score, Task
 from healmpi.plugins import global_generators
@@ -52,6 +55,7 @@ class Assignment(NamedTuple):
     - shards: for each hosted node, indices of its training samples, int64, not empty
     - sizes: number of samples of every node of the run, so that all ranks report the same errors
     - cycles: number of cycles of the run, for schedules of the learning rate
+    - privacy: the section `privacy`
     """
 
     settings: LearnerSettings
@@ -63,6 +67,7 @@ class Assignment(NamedTuple):
     sizes: Mapping[int, int]
     task: Task
     cycles: int
+    privacy: PrivacySettings = PrivacySettings()
 
 
 class TrainJob(NamedTuple):
@@ -144,6 +149,7 @@ class Learner:
     - kind: 'serial', 'batched' or 'vmap'
     - remark: a sentence for the user about `kind` or the model's input; '' if there is none
     - own_tests: for each hosted node, indices of the test samples of its owners; None: unknown
+    - privacy: the section `privacy`
 
     The bits of a result may depend on the node, its incarnation and the cycle, but never on the
     rank.
@@ -161,7 +167,7 @@ class Learner:
         """Create the learner of a rank. device: the torch.device that trains."""
         self.dataset, self.task, self._settings = given.dataset, given.task, given.settings
         self._seed, self._cycles, self._device = given.seed, given.cycles, device
-        self._shards = dict(given.shards)
+        self._shards, self._sizes, self.privacy = dict(given.shards), given.sizes, given.privacy
         self._reads_batches = _reads_batches(self.dataset, sum(map(len, self._shards.values())))
         self.tested = self._class_sizes(self.dataset.test_y)
         if len(self.tested) and (census := self.dataset.census) is not None:
@@ -261,6 +267,31 @@ class Learner:
         During a pause the caller may do anything that does not use this learner.
         """
         raise NotImplementedError
+
+    # Privacy.
+
+    @functools.cached_property
+    def noise(self) -> float:
+        """Standard deviation of the noise, divided by the clipping norm; 0 without privacy.
+
+        All nodes have the same. It is planned for the node that spends most. Raises UsageError.
+        """
+        if self.privacy.unit == NONE:
+            return 0.0
+        trainings = self.privacy.trainings or max(1, self._cycles)
+        steps_of = self._settings.steps_of_job
+        plans = {self._uses(size, steps_of(size)) for size in self._sizes.values() if size}
+        return noise_for_all(self.privacy, [(rate, uses * trainings) for rate, uses in plans])
+
+    def spending(self, node: int, steps: int) -> Spending:
+        """What one training with this many steps costs. The node may be on any rank."""
+        return Spending(self.noise, *self._uses(self._sizes[node], steps))
+
+    def _uses(self, samples: int, steps: int) -> tuple[float, int]:
+        """Rate and number of the uses of the Gaussian mechanism in one training."""
+        if self.privacy.unit == SAMPLE:
+            return sampling_rate(samples, self._settings.batch_size), steps
+        return 1.0, 1
 
     # Optimizer states, which are kept from cycle to cycle.
 

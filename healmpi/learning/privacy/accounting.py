@@ -79,5 +79,23 @@ def noise_for(settings: PrivacySettings, rate: float, steps: int) -> float:
                 )
             )
         except ValueError:
-            why = f"no noise is enough for it in {steps} steps with this privacy.delta; raise either"
+            why = (
+                f"no noise is enough for it in {steps} steps with this privacy.delta; raise either"
+            )
             raise settings.refusal("epsilon", why) from None
+
+
+def noise_for_all(settings: PrivacySettings, plans: Iterable[tuple[float, int]]) -> float:
+    """Like `noise_for`, with enough noise for each of these pairs of rate and steps."""
+    noise, longest = 0.0, 0
+    # A search takes long, and the highest rate usually needs most.
+    for rate, steps in sorted(plans, reverse=True):
+        if steps <= longest or (noise and settings.noise):
+            continue
+        longest = steps
+        if (
+            not noise
+            or epsilon_of([Spending(noise, rate, steps)], settings.delta) > settings.epsilon
+        ):
+            noise = max(noise, noise_for(settings, rate, steps))
+    return noise
