@@ -293,7 +293,9 @@ def _load_all(
         shards = dict(rows_by_owner(data.owners))  # type: ignore[arg-type]
     what = chosen.model, data, shards, sizes, chosen.task, config.run.cycles
     with lack_of_memory.of_learner(chosen.data, data):
-        learner = chosen.learner.make(seed, config.model.initial, *what, config.privacy)
+        learner = chosen.learner.make(
+            seed, config.model.initial, *what, config.privacy, config.model.local
+        )
     if chosen.partition.needs_owners and data.owners is not None and data.test_owners is not None:
         learner.own_tests = {
             node: np.flatnonzero(np.isin(data.test_owners, data.owners[part]))

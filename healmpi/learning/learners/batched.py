@@ -188,6 +188,7 @@ class BatchedLearner(Learner):
                 for job, state in zip(jobs, self._optimizer.states(), strict=False)
             }
         models, means = net.take(len(jobs)), (losses / steps).tolist()
+        models = [*map(self._released, jobs, models)]
         seconds = (time.perf_counter() - started) / len(jobs)
         return [
             TrainResult(job.node, model, loss, taken, seconds, steps)

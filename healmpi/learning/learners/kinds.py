@@ -60,6 +60,7 @@ class LearnerKind:
         task: Task | None = None,
         cycles: int = 1,
         privacy: PrivacySettings | None = None,
+        local: Sequence[str] = (),
     ) -> Learner:
         """Create the learner of a rank. The arguments are those of Assignment.
 
@@ -76,8 +77,8 @@ class LearnerKind:
         task = task or Classification(None)
         settings = self.settings.of_task(task, model)
         what = settings, seed, initial, model, dataset, shards, counts, task, cycles
-        learner = self._learner(Assignment(*what, privacy or PrivacySettings()))
-        _ = learner.noise  # an epsilon that cannot be reached is refused before the run
+        learner = self._learner(Assignment(*what, privacy or PrivacySettings(), local))
+        learner.begin_privacy(local)
         return learner
 
     def _learner(self, given: Assignment) -> Learner:

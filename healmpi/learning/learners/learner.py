@@ -18,9 +18,11 @@ from healmpi import streams
 from healmpi.learning import lazy_rows, share
 from healmpi.learning.data import Dataset
 from healmpi.learning.lazy_rows import LazyRows
+from healmpi.learning.local_names import local_names
 from healmpi.learning.poisoning import backdoor_test_set, poisoned_rows
 from healmpi.learning.privacy.accounting import Spending, noise_for_all, sampling_rate
-from healmpi.learning.privacy.options import NONE, SAMPLE, PrivacySettings
+from healmpi.learning.privacy.options import NODE, NONE, SAMPLE, PrivacySettings
+from healmpi.learning.privacy.updates import PrivateUpdates
 from healmpi.learning.targets import IGNORED
 from healmpi.learning.task import LONGEST_SCORE_NAME, Score, Task
 from healmpi.plugins import global_generators
@@ -56,6 +58,7 @@ class Assignment(NamedTuple):
     - sizes: number of samples of every node of the run, so that all ranks report the same errors
     - cycles: number of cycles of the run, for schedules of the learning rate
     - privacy: the section `privacy`
+    - local: the patterns of `model.local`
     """
 
     settings: LearnerSettings
@@ -68,6 +71,7 @@ class Assignment(NamedTuple):
     task: Task
     cycles: int
     privacy: PrivacySettings = PrivacySettings()
+    local: Sequence[str] = ()
 
 
 class TrainJob(NamedTuple):
@@ -162,6 +166,7 @@ class Learner:
     model_hashes: Mapping[str, str]
     remark: str = ""
     own_tests: Mapping[int, np.ndarray] | None = None
+    _updates: PrivateUpdates | None = None
 
     def __init__(self, given: Assignment, device: Any):
         """Create the learner of a rank. device: the torch.device that trains."""
@@ -292,6 +297,26 @@ class Learner:
         if self.privacy.unit == SAMPLE:
             return sampling_rate(samples, self._settings.batch_size), steps
         return 1.0, 1
+
+    def begin_privacy(self, local: Sequence[str]) -> None:
+        """Plan the noise. With the node unit, all later results get it. Raises UsageError.
+
+        - local: the patterns of `model.local`
+        """
+        if self.noise and self.privacy.unit == NODE:
+            layout = self.places, self.size - self.buffers, local_names(local, self.places)
+            self._updates = PrivateUpdates(self.privacy, self.noise, self._seed, *layout)
+            self._updates.refuse_shared(self._statistics())
+
+    def _statistics(self) -> list[str]:
+        """The names in `places` that a training changes without the optimizer."""
+        return []
+
+    def _released(self, job: TrainJob, trained: np.ndarray) -> np.ndarray:
+        """The model of a TrainResult. Every kind of learner passes what it has trained through this."""
+        if self._updates is None:
+            return trained
+        return self._updates.of(job.model, trained, job.node, job.incarnation, job.cycle)
 
     # Optimizer states, which are kept from cycle to cycle.
 

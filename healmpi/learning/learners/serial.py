@@ -320,8 +320,11 @@ class SerialLearner(Learner):
         if self._settings.optimizer_state == "keep":
             self._states[job.node] = job.incarnation, self._optimizer.state()
         self.flat.check_training(steps)
-        seconds = time.perf_counter() - started
-        return TrainResult(job.node, self.staging.take(), mean, samples, seconds, steps)
+        model = self._released(job, self.staging.take())
+        return TrainResult(job.node, model, mean, samples, time.perf_counter() - started, steps)
+
+    def _statistics(self) -> list[str]:
+        return self.flat.statistics()
 
     def _batches_of(
         self, job: TrainJob, key: np.ndarray

@@ -46,6 +46,9 @@ class Constants:
     def __len__(self) -> int:
         return len(self._buffers)
 
+    def __contains__(self, name: str) -> bool:
+        return name in self._buffers
+
     def _remember(self) -> None:
         self._values = {name: one.detach().clone() for name, (one, _) in self._buffers.items()}
 

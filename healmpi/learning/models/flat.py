@@ -100,6 +100,11 @@ class FlatModel:
         """The module's parameters that are trained, in the order of `vector`."""
         return list(self._trainable.values())
 
+    def statistics(self) -> list[str]:
+        """The names of the buffers and frozen parameters that the module changes in training."""
+        frozen = [name for name, parameter in self._unused if not parameter.requires_grad]
+        return sorted(frozen) + [name for name in self._names if name not in self.constants]
+
     def separate_constants(self, step: Callable[[], object]) -> None:
         """Find the buffers that training never changes, and make them independent of `vector`.
 

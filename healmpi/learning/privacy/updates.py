@@ -2,8 +2,14 @@
 
 from __future__ import annotations
 
+import zlib
+from collections.abc import Collection, Mapping, Sequence
+
 import numpy as np
 import numpy.typing as npt
+
+from healmpi import streams
+from healmpi.learning.privacy.options import PrivacySettings
 
 Vector = npt.NDArray[np.float32]
 
@@ -39,3 +45,61 @@ def private_update(
         result[where] = start[where] + update
     result.flags.writeable = False
     return result
+
+
+class PrivateUpdates:
+    """Applies `private_update` to the trainings of a run, with noise from its seed.
+
+    Only trained values that are sent get noise. Constant buffers and unused parameters keep the
+    values of the start, and local ones stay as they were trained.
+
+    - noise: as for `private_update`
+    - places: as in Learner
+    - trained: number of values at the start of a vector that the optimizer changes
+    - local: the names in `places` that are never sent
+    """
+
+    def __init__(
+        self,
+        settings: PrivacySettings,
+        noise: float,
+        seed: int,
+        places: Mapping[str, tuple[int, int, tuple[int, ...]]],
+        trained: int,
+        local: Collection[str],
+    ):
+        self._settings, self._noise, self._seed = settings, noise, seed
+        self._local = {name: slice(*places[name][:2]) for name in local}
+        trains = np.arange(max(stop for _, stop, _ in places.values())) < trained
+        for place in self._local.values():
+            trains[place] = False
+        self._trains = None if trains.all() else trains
+
+    def refuse_shared(self, statistics: Sequence[str]) -> None:
+        """Raise UsageError unless these buffers, which a training changes, are all local."""
+        shared = [name for name in statistics if name not in self._local]
+        if shared:
+            owners = (name.rpartition(".")[0] for name in shared)
+            layers = [f"{one}.*" if one else name for one, name in zip(owners, shared, strict=True)]
+            wanted = [*dict.fromkeys(layers)]
+            raise self._settings.refusal(
+                "unit",
+                f"training changes {shared[0]}, as it does the statistics of BatchNorm, and noise "
+                "would ruin such values; use GroupNorm or LayerNorm, or keep them on their node: "
+                f"add {wanted} to model.local",
+            )
+
+    def of(self, start: Vector, trained: Vector, node: int, incarnation: int, cycle: int) -> Vector:
+        """The result of a training, float32 [size], read-only."""
+        # A node can train twice in a cycle, even from the same start with another optimizer state.
+        # The same noise on two different updates would cancel in their difference.
+        marks = (zlib.crc32(np.ascontiguousarray(one).data) for one in (start, trained))
+        generator = streams.generator(self._seed, "update noise", node, incarnation, cycle, *marks)
+        clip_norm = self._settings.clip_norm
+        result = private_update(start, trained, clip_norm, self._noise, generator, self._trains)
+        if self._local:
+            result = result.copy()
+            for place in self._local.values():
+                result[place] = trained[place]
+            result.flags.writeable = False
+        return result
