@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from healmpi.learning.data import Dataset
 from healmpi.settings import UsageError, option
@@ -39,14 +40,24 @@ def augmented(data: Dataset, kind: str) -> Dataset:
     if len(data.input_shape) != 3 or data.train_y.ndim > 2:
         allowed = f"expected {NONE!r} unless the samples are images, and their targets are not"
         raise UsageError("data.augment", kind, allowed)
-    own = data.augment
+    return replace(data, augment=_Augment(kind, data.augment))
 
-    def augment(x: torch.Tensor, targets: torch.Tensor) -> Any:
-        x = cropped(x) if kind in (CROP, BOTH) else x
-        x = flipped(x) if kind in (FLIP, BOTH) else x
-        return own(x, targets) if own else (x, targets)
 
-    return replace(data, augment=augment)
+class _Augment(NamedTuple):
+    """The changes that `data.augment` names, then those of the data set itself."""
+
+    kind: str
+    own: Callable[[torch.Tensor, torch.Tensor], Any] | None
+
+    def __call__(self, x: torch.Tensor, targets: torch.Tensor) -> Any:
+        x = cropped(x) if self.kind in (CROP, BOTH) else x
+        x = flipped(x) if self.kind in (FLIP, BOTH) else x
+        return self.own(x, targets) if self.own else (x, targets)
+
+
+def may_mix(data: Dataset) -> bool:
+    """Whether the data set changes batches with its own code, which may mix samples."""
+    return (data.augment.own if isinstance(data.augment, _Augment) else data.augment) is not None
 
 
 def cropped(x: torch.Tensor) -> torch.Tensor:

@@ -200,7 +200,7 @@ class CustomModel(Model):
             raise self.refusal(f"{failed} ({error_text(error)}){hint * is_misfit}") from error
         is_module, found = isinstance(module, nn.Module), type(module).__name__
         self.require(is_module, f"it must return a torch.nn.Module, not {found}")
-        return module
+        return _without_opacus(module)
 
     def _check_tensors(self, module: nn.Module) -> None:
         import torch
@@ -271,6 +271,18 @@ class CustomModel(Model):
         """Raise `refusal(allowed)` unless the condition holds."""
         if not holds:
             raise self.refusal(allowed)
+
+
+def _without_opacus(module: nn.Module) -> nn.Module:
+    """The network without the wrapper and the hooks of Opacus' GradSampleModule.
+
+    They keep the gradients of samples for an optimizer of Opacus. A private run adds its own.
+    """
+    for part in [*module.modules()]:
+        if unwrap := getattr(type(part), "to_standard_module", None):
+            inner = unwrap(part)
+            module = inner if part is module else module
+    return module
 
 
 def arguments_of(module: nn.Module) -> dict[str, bool]:

@@ -14,7 +14,7 @@ from healmpi.learning.data import Dataset
 from healmpi.learning.learners.learner import Assignment, Learner
 from healmpi.learning.learners.options import LearnerSettings, VmapSettings
 from healmpi.learning.model import Model, widths_of
-from healmpi.learning.privacy.options import PrivacySettings
+from healmpi.learning.privacy.options import SAMPLE, PrivacySettings
 from healmpi.learning.task import Task
 from healmpi.learning.tasks.classification import Classification
 from healmpi.settings import Section, UsageError
@@ -77,7 +77,8 @@ class LearnerKind:
         task = task or Classification(None)
         settings = self.settings.of_task(task, model)
         what = settings, seed, initial, model, dataset, shards, counts, task, cycles
-        learner = self._learner(Assignment(*what, privacy or PrivacySettings(), local))
+        given = Assignment(*what, privacy or PrivacySettings(), local)
+        learner = self._private(given) if given.privacy.unit == SAMPLE else self._learner(given)
         learner.begin_privacy(local)
         return learner
 
@@ -105,6 +106,14 @@ class LearnerKind:
         serial = SerialLearner(given)
         serial.remark = remark or serial.remark
         return serial
+
+    def _private(self, given: Assignment) -> Learner:
+        if self.name in (Batched.name, Vmap.name):
+            allowed = "it does not support privacy.unit = 'sample'; use 'serial' or 'auto'"
+            raise UsageError("learner.kind", self.name, allowed)
+        from healmpi.learning.learners.private import PrivateLearner
+
+        return PrivateLearner(given)
 
     def _apart(self, task: Task, dataset: Dataset) -> str:
         """The first unmet condition for training nodes in batches; '' if all are met."""

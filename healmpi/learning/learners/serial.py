@@ -301,9 +301,11 @@ class SerialLearner(Learner):
         gradient_of, adjust = self._gradient_of, self._adjustment(job)
         step, augment = self._optimizer.step, self.dataset.augment
         total, targets = torch.zeros((2,), device=self._device)
-        steps, samples, has_ignored = 0, 0, self._has_ignored
+        steps, empty, samples, has_ignored = 0, 0, 0, self._has_ignored
         for x, y in self._batches_of(job, key):
-            if augment is not None:
+            if not len(y):  # only with Poisson sampling
+                empty += 1
+            elif augment is not None:
                 x, y = augment(x, y)
             loss = gradient_of(x, y)
             if adjust is not None:
@@ -319,7 +321,7 @@ class SerialLearner(Learner):
         mean = float(total) / (max(1, float(targets)) if has_ignored else steps)
         if self._settings.optimizer_state == "keep":
             self._states[job.node] = job.incarnation, self._optimizer.state()
-        self.flat.check_training(steps)
+        self.flat.check_training(steps - empty)
         model = self._released(job, self.staging.take())
         return TrainResult(job.node, model, mean, samples, time.perf_counter() - started, steps)
 
