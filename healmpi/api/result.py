@@ -114,7 +114,7 @@ class Result:
 
         Args:
             node: Whose model to return. By default it is the average over the live nodes that are
-                not Byzantine.
+                not Byzantine. A run with `model.local` has no such average.
 
         Raises:
             UsageError: The run has kept no such model, or its data or code have changed since.

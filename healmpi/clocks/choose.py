@@ -58,6 +58,7 @@ def clock_of(
     placement: Placement,
     needs: Sequence[Needs] = (Needs(),),
     buffers: int = 0,
+    local: int = 0,
 ) -> Clock:
     """The clock of the run.
 
@@ -65,12 +66,13 @@ def clock_of(
     - sizes: number of samples of each node; empty without learning
     - needs: measured times of each rank; used only in real time
     - buffers: how many of a model's floats belong to buffers
+    - local: number of further floats that stay on their node; `network.model_mb` includes them
 
     Raises UsageError.
     """
     if config.clock.kind == LOCKSTEP:
         return Lockstep()
-    chosen, links, machines = config.chosen, _links(config, model_size), _machines(config)
+    chosen, links, machines = config.chosen, _links(config, model_size + local), _machines(config)
     load = timeouts.load_of(config, model_size, buffers, sizes)
     hosted = placement.hosted
     slowest = Needs(*map(max, zip(*needs, strict=True))) if config.clock.kind == REALTIME else None

@@ -184,7 +184,7 @@ class Population:
             self.lineages[node].begin_again()
             fresh = self._config.faults.newcomer_model == RANDOM and not asks
             model = (
-                self._learner.newcomer(node, self.incarnation[node])
+                self._learner.begin_at_random(node, self.incarnation[node])
                 if fresh
                 else self._learner.initial(node)
             )
@@ -252,10 +252,10 @@ class Population:
             self.codec.restore(state["codec"])
 
     def models(self) -> np.ndarray | None:
-        """The models of these nodes, float32 [nodes, size]; None without learning."""
+        """The whole models of these nodes, float32 [nodes, size]; None without learning."""
         if self._learner is None:
             return None
-        return np.array(self._models(), np.float32).reshape(-1, self._learner.size)
+        return np.array(self._models(), np.float32).reshape(-1, self._learner.whole_size)
 
     def digests(self) -> list[str]:
         """SHA-256 of each node's model; empty without learning."""
@@ -263,6 +263,9 @@ class Population:
 
     def _models(self) -> list[np.ndarray]:
         """The models of these nodes; empty without learning."""
-        models = [self.nodes[node].model for node in self.hosted]
-        learner = self._learner
-        return [learner.completed(model) for model in models if learner and model is not None]
+        models, learner = {node: self.nodes[node].model for node in self.hosted}, self._learner
+        return [
+            learner.completed(learner.whole(node, model))
+            for node, model in models.items()
+            if learner and model is not None
+        ]

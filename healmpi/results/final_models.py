@@ -63,6 +63,12 @@ def read(path: Path, node: int | None) -> FinalModel:
                 )
                 raise UsageError("--node", node, allowed)
             vector, origin = models["parameters"][node], f"the model of node {node}"
+        elif local := identity_of(file).config.get("model", {}).get("local"):
+            allowed = (
+                "each node has a model of its own, and their average is nobody's; select a node "
+                f"with --node, or with `node` in Python: {_ranges(np.flatnonzero(has_model))}"
+            )
+            raise UsageError("model.local", local, allowed)
         else:
             chosen = has_model & (file["cycles/alive"][-1] != 0)
             chosen[byzantine_nodes(file, int(file["cycles/cycle"][-1]))] = False

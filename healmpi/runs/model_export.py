@@ -177,4 +177,5 @@ def _config(results: Path, model: final_models.FinalModel) -> Config:
     common = {one.name for one in fields(LearnerSettings)}
     options = {name: one for name, one in table["learner"].items() if name in common}
     table["learner"] = {**options, "kind": "serial", "device": "cpu"}
+    table["model"] = {**table["model"], "local": []}  # stored models are whole
     return Config.from_table(table, model.folder).without_local_files().resolve()

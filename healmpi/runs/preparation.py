@@ -11,7 +11,7 @@ import time
 import zlib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any
+from typing import Any, cast
 
 import numpy as np
 
@@ -37,6 +37,7 @@ from healmpi.learning.data import Data, Dataset
 from healmpi.learning.datasets import from_factory, local_loading
 from healmpi.learning.datasets.user_files import UserData
 from healmpi.learning.learners.learner import Learner
+from healmpi.learning.learners.local_layers import LocalLayers
 from healmpi.learning.models.huggingface.pretrained import trains_embeddings
 from healmpi.learning.partition import checked, label_counts
 from healmpi.learning.peers import Peers
@@ -114,6 +115,11 @@ class Prepared:
     def model_size(self) -> int:
         """Number of floats in a model; 0 if nothing is learnt."""
         return self.learner.size if self.learner else 0
+
+    @property
+    def whole_size(self) -> int:
+        """Like `model_size`, with the values of `model.local`."""
+        return self.learner.whole_size if self.learner else 0
 
     @property
     def vector_size(self) -> int:
@@ -262,7 +268,8 @@ def _in_time(prepared: Prepared, ranks: Ranks) -> Prepared:
     sizes = [len(part) for part in prepared.parts]
     with ranks.refuse_together():
         buffers = prepared.learner.buffers if prepared.learner else 0
-        clock = clock_of(config, prepared.model_size, sizes, prepared.placement, needs, buffers)
+        size, local = prepared.model_size, prepared.whole_size - prepared.model_size
+        clock = clock_of(config, size, sizes, prepared.placement, needs, buffers, local)
     audits_now = clock.pace.asynchronous or not config.chosen.rule.keeps_record
     if prepared.learner and audits_now and wants_audit(config, prepared.vector_size):
         config = config.with_average(Recomputed(config.chosen.average))
@@ -315,6 +322,8 @@ def _load_all(
             mark = zlib.crc32(block.data, mark)
     with lack_of_memory.of_samples(chosen.data):
         learner.keep_share()
+    if config.model.local:
+        learner = cast(Learner, LocalLayers(learner, config.model.local))
     sources = {f"samples{DIGEST}": data.digest} if data.digest else {}
     prepared = Prepared(
         begun, config, placement, ranks.rank, learner, parts, counts, Lockstep(), sources, "", read

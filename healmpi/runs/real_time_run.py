@@ -151,7 +151,7 @@ class RealTimeRun:
 
         One rank calls this after all survivors have finished their parts. Raises OSError.
         """
-        size = self._prepared.model_size if self._prepared.config.results.save_models else 0
+        size = self._prepared.whole_size if self._prepared.config.results.save_models else 0
         complaints = end_of_cycle.complaints + list(faults)
         for rank in self._ranks.dead:
             # The merge reports a part that cannot be read, and keeps the others.

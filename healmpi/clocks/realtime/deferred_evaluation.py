@@ -47,8 +47,8 @@ class DeferredEvaluation(EndOfCycle):
         """Seconds to evaluate one model, measured before the run's time begins."""
         if self._learner is None or not self._population.hosted:
             return 0.0
-        started = time.perf_counter()
-        self._learner.evaluate([self._learner.initial(self._population.hosted[0])])
+        started, node = time.perf_counter(), self._population.hosted[0]
+        self._learner.evaluate([self._learner.whole(node, self._learner.initial(node))])
         return time.perf_counter() - started
 
     @property

@@ -107,6 +107,7 @@ class Replay:
             return self._work(node, *more)
         if code is Code.TRAINED:
             result = self._trained.pop(node)
+            cast(Learner, self._learner).received(node)
             return self._pass_event(node, Trained(tick, result.model, result.steps))
         if code is Code.DIED:
             return True
@@ -121,7 +122,8 @@ class Replay:
         elif code is Code.EVALUATED:
             model = self.population.nodes[node].model
             assert model is not None and self._learner is not None
-            self.findings.models[more[0], node] = zlib.crc32(self._learner.completed(model).data)
+            model = self._learner.completed(self._learner.whole(node, model))
+            self.findings.models[more[0], node] = zlib.crc32(model.data)
         else:
             return self._pass_event(
                 node,

@@ -232,6 +232,22 @@ class Learner:
         """A random model for this incarnation of the node: float32 [size], read-only."""
         raise NotImplementedError
 
+    def begin_at_random(self, node: int, incarnation: int) -> np.ndarray:
+        """Like `newcomer`, for a node that does begin with this model."""
+        return self.newcomer(node, incarnation)
+
+    @property
+    def whole_size(self) -> int:
+        """Length of the vectors of `whole`."""
+        return self.size
+
+    def whole(self, node: int, model: np.ndarray) -> np.ndarray:
+        """A model with the values that the node now keeps to itself (local_layers.py).
+
+        Evaluations and `completed` take such vectors: float32 [whole_size].
+        """
+        return model
+
     def completed(self, model: np.ndarray) -> np.ndarray:
         """The model of a node as the network uses it, with exact constant buffers: float32 [size]."""
         return model
@@ -272,6 +288,9 @@ class Learner:
         During a pause the caller may do anything that does not use this learner.
         """
         raise NotImplementedError
+
+    def received(self, node: int) -> None:
+        """The node gets the result of its last training now."""
 
     # Privacy.
 

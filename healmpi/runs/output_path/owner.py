@@ -291,7 +291,7 @@ def _needed_bytes(prepared: Prepared, ranks: Ranks) -> int:
         cycles=prepared.known_cycles or 1 + config.run.warmup_cycles,
         kinds=len(chosen.kinds),
         ranks=ranks.size,
-        model_size=prepared.model_size,
+        model_size=prepared.whole_size,
         view_width=chosen.topology.view_size,
         static=chosen.topology.static,
         views_every=config.results.views_every,
