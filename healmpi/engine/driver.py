@@ -19,6 +19,7 @@ from healmpi.engine.population import Population
 from healmpi.engine.recorder import Recorder
 from healmpi.faults.boundary import FaultBoundary
 from healmpi.learning.learners.learner import Learner, TrainJob, TrainResult
+from healmpi.learning.privacy.options import NONE
 from healmpi.node import NEVER, Action, Event, GroupReport, Node, Train, Trained
 from healmpi.transport.interface import FAILED, TickEnd
 
@@ -62,6 +63,7 @@ class Driver(ABC):
         self._checks = (
             ActionChecks(chosen, self._config.run.nodes, size) if self._is_custom else None
         )
+        self._is_private = self._config.privacy.unit != NONE
         # Whether a tick is a unit of time, so that the results tell how long nodes are at work.
         self._is_timed = self._transport.clock.period > 0
         self._end = NEVER  # the tick before which nodes must complete their cycle, if any
@@ -126,6 +128,8 @@ class Driver(ABC):
         """Carry out an action that is not communication."""
         if isinstance(action, Train):
             node.training = True
+            if self._is_private:
+                self._recorder.begins_training(node.id)
             incarnation = self._population.incarnation[node.id]
             self._ask_for_training(TrainJob(node.id, incarnation, node.cycle, *action), tick)
         else:

@@ -18,6 +18,7 @@ import numpy as np
 
 from healmpi import streams
 from healmpi.config.configuration import Config
+from healmpi.engine import spending
 from healmpi.engine.audit import Recomputed
 from healmpi.engine.driver import Context
 from healmpi.engine.recorder import (
@@ -99,6 +100,7 @@ class EndOfCycle(ABC):
     """
 
     def __init__(self, context: Context, sink: Sink, watch: Watch):
+        self._context = context
         config = self._config = context.config
         self._transport, self._population = context.transport, context.population
         self._learner, self._recorder = context.learner, context.recorder
@@ -281,6 +283,7 @@ class EndOfCycle(ABC):
         recorder, population, isolated = self._recorder, self._population, self._transport.isolated
         nodes = [population.nodes[node] for node in population.hosted]
         alive = [node.id not in isolated for node in nodes]
+        recorder.measures |= spending.columns(self._context)
         recorder.pass_on(
             self._sink,
             ticks,

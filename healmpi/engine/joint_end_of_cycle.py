@@ -21,6 +21,7 @@ from healmpi.engine.end_of_cycle import (
 )
 from healmpi.engine.kept_steps import count_steps
 from healmpi.engine.recorder import Sink
+from healmpi.engine.spending import GlobalModels
 from healmpi.node import Action, Node
 
 
@@ -30,6 +31,7 @@ class JointEndOfCycle(EndOfCycle):
     def __init__(self, context: Context, sink: Sink, watch: Watch):
         super().__init__(context, sink, watch)
         chosen, learner = context.config.chosen, context.learner
+        self._global_models = GlobalModels(context) if GlobalModels.can_follow(context) else None
         # Views and records can be compared only if all nodes end their cycles together.
         in_step = not context.transport.clock.pace.asynchronous
         self._counts_common = in_step and learner is None and chosen.topology.hubs_wanted > 0
@@ -59,6 +61,8 @@ class JointEndOfCycle(EndOfCycle):
         transport, recorder = self._transport, self._recorder
         transport.allreduce()  # this wait has a deadline, and leaves the core to others
         recorder.measures |= count_steps(self._population.lineages, transport.allgather)
+        if self._global_models is not None:
+            recorder.measures |= self._global_models.columns(transport.allgather)
         if evaluates:
             models = {
                 recorder.index(node.id): node.model

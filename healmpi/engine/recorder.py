@@ -184,6 +184,7 @@ class Recorder:
         self._handled_s = [0.0] * count
         self.train_loss = np.full(count, np.nan, np.float32)
         self.trained = np.zeros(count, bool)
+        self.begun = np.zeros(count, np.int32)  # trainings; counted only in private runs
         self.evaluations = Evaluations(count, self._classes, self._scores)
         self.measures: dict[str, np.ndarray] = {}  # further fields of CycleRows
 
@@ -214,6 +215,10 @@ class Recorder:
         """Add the wall time of trainings. In simulated time a node may get the result later."""
         places = [self._index[one.node] for one in results]
         self.seconds[places, TRAIN] += [one.seconds for one in results]
+
+    def begins_training(self, node: int) -> None:
+        """Count a training that the node has asked for."""
+        self.begun[self._index[node]] += 1
 
     def trained_now(self, results: Sequence[TrainResult]) -> None:
         """Record that nodes received the results of their training."""

@@ -13,6 +13,7 @@
     merge           merges the parts into OUT
     merged_file     writes the contents of OUT
     verdict         decides on VALID or INVALID, computes figures of merit
+    privacy         adds up the epsilon that nodes have spent
     info            `healmpi info`
     verify          `healmpi verify`
     scores          names, units and goals of the scores of a task

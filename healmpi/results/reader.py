@@ -461,6 +461,7 @@ _LIMITS_OF = {
     **dict.fromkeys(("accuracy", "averaged_accuracy", "own_accuracy", "class_accuracy", "backdoor_success"), (0.0, 1.0 + _ROUNDING)),
     **dict.fromkeys(SIMULATED, (-_LONGEST_S, _LONGEST_S)), "incarnation": (0, math.inf), "staleness": (-1, math.inf),
     **dict.fromkeys(STEPS, (-1, math.inf)), "consensus_distance": (0, math.inf),
+    "private_steps": (-1, math.inf), "sampling_rate": (0.0, 1.0), "models_averaged": (-1, math.inf), "global_share": (0, math.inf),
 }  # fmt: skip
 """Smallest and largest allowed value, by column. These take precedence over _LIMITS."""
 

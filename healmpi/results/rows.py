@@ -67,6 +67,10 @@ class CycleRows:
     steps_trained: np.ndarray | None = None
     steps_kept: np.ndarray | None = None
     steps_open: np.ndarray | None = None
+    private_steps: np.ndarray | None = None
+    sampling_rate: np.ndarray | None = None
+    models_averaged: np.ndarray | None = None
+    global_share: np.ndarray | None = None
 
     def column(self, name: str) -> np.ndarray:
         """The data for a table of the group `cycles`."""

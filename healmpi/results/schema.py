@@ -75,6 +75,13 @@ They say who computed which cycles, what was corrected on the way, and the first
 last correction.
 """
 
+PRIVACY_PLAN = "privacy_plan"
+"""Attribute of `provenance` in a private run, a JSON object.
+
+It has the run's `noise`, and bounds for nodes without rows: the highest `rate`, the most `steps` of
+a training, and the number of `cycles`, or 0 if that is not known in advance.
+"""
+
 REASON_CHARACTERS, MOST_REASONS = 500, 100
 
 
@@ -216,6 +223,14 @@ CYCLE_COLUMNS = _in_parts(
         "steps of the node, of this or earlier cycles, that entered a common model in the cycle; -1: not counted"),
     Column("steps_open", "i4", _NODE, "step", -1,
         "steps of the node's last training, if its model has no others that are not yet in a common model; -1: not counted"),
+    Column("private_steps", "i4", _NODE, "step", -1,
+        "noisy steps of the trainings that the node began in the cycle, one a training with the unit 'node'; -1: not counted"),
+    Column("sampling_rate", "f4", _NODE, "1", np.nan, "probability that a sample is in one of the `private_steps`; 1 with the unit 'node'"),
+    Column("models_averaged", "i4", _NODE, "model", -1,
+        "models in the global model that the node took in the cycle; 0: it took none; -1: not counted for `epsilon_global`"),
+    Column("global_share", "f4", _NODE, "1", np.nan,
+        "what the cycle's global models tell about an update of the node, as a share of the update's own Renyi divergence; "
+        "infinity: no bound; nan: not counted"),
 )  # fmt: skip
 """Data about every node in every cycle: the array fields of rows.CycleRows."""
 
@@ -224,6 +239,9 @@ AVERAGED = ("averaged_accuracy", "averaged_loss", "averaged_scores", "averaged_s
 
 STEPS = ("steps_trained", "steps_kept", "steps_open")
 """Columns about what becomes of training steps. They are not counted in real time."""
+
+PRIVATE = ("private_steps", "sampling_rate", "models_averaged", "global_share")
+"""Columns about what nodes spend of their privacy."""
 
 OF_ALL = ("ticks", "time_s", "common_hubs")
 """Columns with one value per cycle, which is the same in all parts."""
@@ -382,6 +400,10 @@ _AFTER_FAULTS = {
 }  # fmt: skip
 
 _OTHER_FIGURES = {
+    "epsilon": ("1", "privacy that the node with the largest loss has spent, at `privacy.delta`, against a hub that sees single updates"),
+    "epsilon_global": ("1", "the same against somebody who sees only global models; only with the unit 'node'"),
+    "models_averaged_min": ("model", "fewest models in a global model that a node has taken; only if `epsilon_global` counts them"),
+    "privacy_noise": ("1", "standard deviation of the noise, divided by `privacy.clip_norm`"),
     "consensus_distance": ("1", "mean `consensus_distance` of the live nodes in the last evaluated cycle; not in real time"),
     "kept_share": ("1",
         "share of the training steps that have entered a common model, without the last `steps_open` of live nodes; not in real time"),
@@ -512,7 +534,7 @@ SINCE = {
     "cycles/class_hits": 3, **dict.fromkeys((f"cycles/{name}" for name in (*SIMULATED, "time_s")), 6),
     **dict.fromkeys((f"cycles/{name}" for name in ROBUST), 8), "cycles/backdoor_success": 9, "cycles/common_hubs": 11,
     **dict.fromkeys(("cycles/score", "cycles/score_unit", "cycles/higher_is_better", "cycles/scores"), 12),
-    **dict.fromkeys((f"cycles/{name}" for name in (*AVERAGED, *STEPS, "consensus_distance", "link_bytes")), 15),
+    **dict.fromkeys((f"cycles/{name}" for name in (*AVERAGED, *STEPS, *PRIVATE, "consensus_distance", "link_bytes")), 15),
 }  # fmt: skip
 """Minor version that introduced each table. Tables that are not listed have always existed."""
 

@@ -15,6 +15,7 @@ import h5py
 import numpy as np
 
 from healmpi.faults.kinds import ATTACK_ENDED, RESTART, Byzantine
+from healmpi.results import privacy
 from healmpi.results.hosting import as_index, of_ranks
 from healmpi.results.integrity import Opened
 from healmpi.results.schema import (
@@ -70,8 +71,9 @@ def conclude(file: h5py.File) -> Conclusion:
     file = Opened(file)
     survey = _survey(file)
     diverged, notes = _diverged(file, survey)
-    notes += _history(file)
-    return Conclusion(_reasons(file, survey, diverged), notes, _figures(file, survey))
+    spent, remarks = privacy.conclude(file)
+    notes += _history(file) + remarks
+    return Conclusion(_reasons(file, survey, diverged), notes, _figures(file, survey, **spent))
 
 
 def _history(file: h5py.File) -> list[str]:
@@ -337,10 +339,12 @@ def _list(numbers: list[int]) -> str:
 # Compute the figures of merit.
 
 
-def _figures(file: h5py.File, survey: _Survey) -> list[FigureOfMerit]:
+def _figures(file: h5py.File, survey: _Survey, **spent: float) -> list[FigureOfMerit]:
+    """All figures of merit. spent: those about privacy."""
     learnt = _learning(file, survey)
     values = (
         learnt
+        | spent
         | {name: count for name, count in survey.robust.items() if count}
         | _simulated(file, survey, learnt)
         | _kept_share(file)

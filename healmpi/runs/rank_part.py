@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -9,11 +10,13 @@ from typing import Any
 from healmpi.clocks.realtime.clock import RealTimeClock
 from healmpi.config.configuration import hash_of
 from healmpi.config.identity import text_of
-from healmpi.engine import provenance
+from healmpi.engine import provenance, spending
 from healmpi.engine.end_of_cycle import RankResult
 from healmpi.faults import plan
+from healmpi.learning.learners.learner import Learner
 from healmpi.results.folder import PartsFolder
 from healmpi.results.hosting import as_index
+from healmpi.results.schema import PRIVACY_PLAN
 from healmpi.results.writer import Partition, PartWriter
 from healmpi.runs import computation
 from healmpi.runs.preparation import Prepared
@@ -116,7 +119,24 @@ def _facts(prepared: Prepared, ranks: Ranks) -> Facts:
     )
     if prepared.learner is not None:
         facts["learner"] = prepared.learner.kind
+    if prepared.learner is not None and prepared.learner.noise:
+        facts[PRIVACY_PLAN] = _privacy_plan(prepared, prepared.learner)
     if prepared.clock.links is not None:
         facts["regions"] = prepared.clock.links.placement()
     versions = {"code": prepared.code, "computation": computation.VERSION}
     return {**facts, **prepared.data, **prepared.sources, **versions}
+
+
+def _privacy_plan(prepared: Prepared, learner: Learner) -> str:
+    """See schema.PRIVACY_PLAN."""
+    config = prepared.config
+    sizes = enumerate(map(len, prepared.parts))
+    each = [spending.of_training(config, learner, node, size) for node, size in sizes]
+    has_end = config.run.seconds or prepared.known_cycles is not None
+    plan = {
+        "noise": learner.noise,
+        "rate": max(one.rate for one in each),
+        "steps": max(one.steps for one in each),
+        "cycles": prepared.last_cycle if has_end else 0,
+    }
+    return json.dumps(plan)

@@ -22,7 +22,7 @@ import h5py
 import numpy as np
 
 from healmpi.results import integrity
-from healmpi.results.schema import AVERAGED, ROBUST, SIMULATED, STEPS, column
+from healmpi.results.schema import AVERAGED, PRIVATE, ROBUST, SIMULATED, STEPS, column
 
 LEARNT = (
     "cycles/accuracy",
@@ -45,7 +45,7 @@ LEFT_OUT = (
 YOUNGER = (
     "cycles/own_accuracy", "cycles/class_accuracy", "cycles/label", "partition/test_counts", "cycles/time_s",
     *(f"cycles/{name}" for name in ROBUST), "cycles/backdoor_success", "cycles/common_hubs",
-    *(f"cycles/{name}" for name in (*SIMULATED, *AVERAGED, *STEPS, "consensus_distance", "link_bytes")),
+    *(f"cycles/{name}" for name in (*SIMULATED, *AVERAGED, *STEPS, *PRIVATE, "consensus_distance", "link_bytes")),
 )  # fmt: skip
 """Tables that did not exist when the file was made."""
 

@@ -128,6 +128,8 @@ class LockstepDriver(Driver):
 
         def train(wanted: Sequence[tuple[int, Train]]) -> list[TrainResult]:
             nonlocal training_s
+            for node, _ in wanted if self._is_private else ():
+                recorder.begins_training(node)
             begun = time.perf_counter()
             results = self._train_now(
                 [TrainJob(node, incarnation[node], cycle, *action) for node, action in wanted]
