@@ -152,9 +152,11 @@ class Driver(ABC):
 
     def _hand_out(self, results: Sequence[TrainResult], tick: int) -> None:
         """Pass the results of training to the nodes."""
+        assert self._learner is not None
         nodes = self._population.nodes
         self._recorder.trained_now(results)
         self._since = time.perf_counter()
         for node, model, _, _, _, steps in results:
             nodes[node].training = False
+            self._learner.received(node)
             self._handle(nodes[node], tick, Trained(tick, model, steps))

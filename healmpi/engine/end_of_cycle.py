@@ -127,7 +127,8 @@ class EndOfCycle(ABC):
 
     def count_bytes(self) -> int:
         """Record the bytes that the nodes of this rank have sent in this cycle; return their sum."""
-        simulated, size = 1e6 * self._config.network.model_mb, self._learner and self._learner.size
+        simulated = 1e6 * self._config.network.model_mb
+        size = self._learner and self._learner.whole_size
         scale = simulated / (4 * size) if simulated and size else 1.0
         found = self._recorder.measures["link_bytes"] = self._recorder.link_bytes(scale)
         return int(found.sum())
@@ -156,13 +157,15 @@ class EndOfCycle(ABC):
     # Evaluation.
 
     def _models(self, cycle: int) -> Models:
-        """The models of live nodes that are evaluated in this cycle."""
-        lineages = self._population.lineages
-        return {
-            node.id: (node.model, lineages[node.id].averaged_model(node.model, node.updated_in))
-            for node in self._sample(cycle)
-            if node.model is not None
-        }
+        """The whole models of live nodes that are evaluated in this cycle."""
+        assert self._learner is not None
+        lineages, whole, found = self._population.lineages, self._learner.whole, Models()
+        for node in self._sample(cycle):
+            if (model := node.model) is not None:
+                average = lineages[node.id].averaged_model(model, node.updated_in)
+                held = whole(node.id, model)
+                found[node.id] = held, held if average is model else whole(node.id, average)
+        return found
 
     def _evaluate_models(self, both: Models, evaluations: Evaluations) -> None:
         """Evaluate these models. evaluations: receives the results."""

@@ -124,7 +124,8 @@ class LockstepDriver(Driver):
     def _run_direct_rounds(self, tick: int, cycle: int) -> int:
         """Run the round of all nodes, see direct_rounds.py. Returns the number of its ticks."""
         recorder, incarnation = self._recorder, self._population.incarnation
-        started, training_s = time.perf_counter(), 0.0
+        started, training_s, learner = time.perf_counter(), 0.0, self._learner
+        assert learner is not None
 
         def train(wanted: Sequence[tuple[int, Train]]) -> list[TrainResult]:
             nonlocal training_s
@@ -136,6 +137,8 @@ class LockstepDriver(Driver):
             )
             training_s += time.perf_counter() - begun
             recorder.trained_now(results)
+            for one in results:
+                learner.received(one.node)
             return results
 
         rules = {node.id: node.skip_to_round(tick, cycle) for node in self._population.standing()}
