@@ -170,6 +170,9 @@ def _planned_by_length(config: Table) -> str:
         return f", and learner.schedule = {learner['schedule']!r} depends on it"
     if 0 < learner.get("warmup", 0) < 1:
         return f", and learner.warmup = {learner['warmup']} is a share of all steps"
+    privacy = config.get("privacy", {})
+    if privacy.get("epsilon") and not privacy.get("trainings"):
+        return ", and the noise for privacy.epsilon was planned from it, without privacy.trainings"
     return ""
 
 

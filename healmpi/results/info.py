@@ -236,7 +236,7 @@ def _data(file: h5py.File) -> list[str]:
     if "majority_accuracy" in facts:
         share = float(facts["majority_accuracy"])
         lines.append(f"always choosing the most frequent class has accuracy {share:.4f}")
-    return lines
+    return lines + str(facts.get("privacy_remarks", "")).splitlines()
 
 
 def _algorithm(table: dict[str, Any]) -> str:

@@ -25,6 +25,7 @@ from healmpi.clocks.timeouts import Needs
 from healmpi.config.catalogue import DIGEST, Chosen
 from healmpi.config.configuration import Config
 from healmpi.config.identity import Identity
+from healmpi.config.resolution import privacy
 from healmpi.config.sections import REALTIME
 from healmpi.engine import budget, provenance
 from healmpi.engine.audit import Recomputed
@@ -41,6 +42,7 @@ from healmpi.learning.learners.local_layers import LocalLayers
 from healmpi.learning.models.huggingface.pretrained import trains_embeddings
 from healmpi.learning.partition import checked, label_counts
 from healmpi.learning.peers import Peers
+from healmpi.learning.privacy.options import NONE
 from healmpi.learning.splits import scored, soundness
 from healmpi.machine import allocator
 from healmpi.messages import Kind, put_in_force
@@ -138,6 +140,7 @@ def prepare(config: Config, ranks: Ranks) -> Prepared:
     with ranks.refuse_together():
         config = config.with_owners()
         marks = _marks(config)
+        privacy.check_run(config.sections)
     # Another cell of a notebook may have declared these kinds anew.
     put_in_force(config.chosen.kinds)
     allocator.collect_rarely(not config.chosen.sources())
@@ -177,6 +180,7 @@ def prepare(config: Config, ranks: Ranks) -> Prepared:
         start.remark if start else "",
         unused_step(config.chosen.average),
         unused_options(config.rule, config.chosen.rule_settings),
+        *prepared.data.get("privacy_remarks", "").splitlines(),
     ):
         if remark and ranks.rank == 0:
             note(remark)
@@ -287,6 +291,7 @@ def _load_all(
     with lack_of_memory.of_samples(chosen.data):
         data, parts = _distributed(config, load(chosen, seed, ranks))
     _check_vocabulary(config, data, parts)
+    remarks = privacy.check_data(config.sections, chosen, data, parts)
     census, counts = data.census, np.zeros((len(parts), 0), np.int64)
     if data.has_classes and chosen.task.is_classification:
         counts = census.train_classes if census else label_counts(data.train_y, parts, data.classes)
@@ -309,6 +314,8 @@ def _load_all(
             for node, part in shards.items()
         }
     read: dict[str, Any] = {"data_read": data.summary(), "class_names": class_names(data)}
+    if remarks:
+        read["privacy_remarks"] = "\n".join(remarks)
     if census:
         read |= local_data.facts(learner, LONGEST_ATTRIBUTE)
     elif data.has_classes:
@@ -563,11 +570,12 @@ def data_summary(config: Config, ranks: Ranks | None = None) -> str:
     """
     with ranks.refuse_together() if ranks else contextlib.nullcontext():
         dry_run.check_files(config)
+        privacy.check_run(config.sections)
     if not config.learns:
         return "none: this run trains no models"
     chosen = config.chosen
     needs_samples = chosen.partition.needs_owners or dry_run.has_weights(config)
-    if not needs_samples and (known := chosen.data.summary()):
+    if not needs_samples and config.privacy.unit == NONE and (known := chosen.data.summary()):
         return known
     own, missing = chosen.choices["data"].own, chosen.data_files() is None
     try:
@@ -581,8 +589,9 @@ def data_summary(config: Config, ranks: Ranks | None = None) -> str:
         data, parts = _distributed(config, data)
     _check_vocabulary(config, data, parts)
     dry_run.check_weights(config, data)
+    remarks = privacy.check_data(config.sections, chosen, data, parts)
     if ranks is None or ranks.rank == 0:
-        _note_data(config, data)
+        _note_data(config, data.noting(*remarks))
     return data.summary()
 
 

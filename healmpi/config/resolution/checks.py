@@ -10,6 +10,7 @@ from typing import Any
 from healmpi.algorithms.codecs.codec import NONE
 from healmpi.algorithms.heal.rule import Heal
 from healmpi.config.catalogue import ALGORITHMS, Choice, Chosen, NamedFile
+from healmpi.config.resolution import privacy
 from healmpi.config.resolution.averages import AVERAGED
 from healmpi.config.resolution.draft import Draft, refuse_changed
 from healmpi.config.sections import (
@@ -41,7 +42,7 @@ def check_combination(draft: Draft, nodes: int, chosen: Chosen) -> None:
     """
     run, evaluation = draft.sections["run"], draft.sections["evaluation"]
     _check_clock(draft, chosen.data)
-    draft.sections["privacy"].check()
+    privacy.check_options(draft, chosen)
     if draft.has_budget:
         _check_budget(draft)
     if chosen.has_ledger:

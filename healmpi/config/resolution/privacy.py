@@ -1,0 +1,180 @@
+"""Refuses what would void the guarantee of `privacy.unit`, and names what it does not cover.
+
+Only a training's result has noise. So the samples must reach messages in no other way: not through
+scaling, and not through their number.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+import numpy as np
+
+from healmpi.algorithms.gradient_tracking import GradientTracking
+from healmpi.algorithms.heal.settings import BY_MODELS, BY_SAMPLES
+from healmpi.config.catalogue import Chosen
+from healmpi.config.resolution.draft import Draft
+from healmpi.config.sections import LOCKSTEP, UNSCALED
+from healmpi.learning.data import Dataset
+from healmpi.learning.datasets.tables.file import TableData
+from healmpi.learning.privacy.accounting import noise_for, require_opacus
+from healmpi.learning.privacy.options import NODE, NONE, SAMPLE
+from healmpi.learning.tasks.regression import Regression
+from healmpi.settings import UsageError
+
+PUBLIC = ("cifar", "fashion-mnist", "mnist", "mnist10k", "shakespeare", "spambase", "synthetic")
+"""Data sets that everybody has, so that their statistics tell nothing."""
+
+ALWAYS = (
+    "the noise is drawn from run.seed, so it protects nobody who publishes the seed; the results "
+    "file has the seed",
+    "losses, scores and label counts in the results have no noise and are not private, nor are "
+    "checkpoints",
+)
+
+
+def check_options(draft: Draft, chosen: Chosen) -> None:
+    """Raise UsageError for options that contradict `privacy`."""
+    privacy = draft.sections["privacy"]
+    privacy.check()
+    if privacy.unit == NONE:
+        return
+    if not chosen.rule.learns:
+        raise privacy.refusal("unit", f"expected {NONE!r}, since this run trains no models")
+    if privacy.epsilon and draft.has_budget and not privacy.trainings:
+        raise privacy.refusal(
+            "trainings",
+            "expected at least 1 with privacy.epsilon and run.seconds or run.megabytes, since the "
+            "number of cycles is not given; or set privacy.noise instead",
+        )
+    unit = f"with privacy.unit = {privacy.unit!r}"
+    if getattr(chosen.rule_settings, "weighting", "") == BY_SAMPLES:
+        why = "a weight tells the exact number of a node's samples"
+        raise UsageError("rule.weighting", BY_SAMPLES, f"expected {BY_MODELS!r} {unit}; {why}")
+    if (what := _divides_by_steps(chosen)) and not draft.sections["learner"].local_steps:
+        why = "they tell the number of a node's steps, and with epochs that of its samples"
+        allowed = f"expected at least 1 with {what} and privacy.unit = {privacy.unit!r}; {why}"
+        raise draft.sections["learner"].refusal("local_steps", allowed)
+    if _scales_targets(chosen) and not _is_public(chosen):
+        why = "mean and deviation of the private targets would enter every model without noise"
+        raise UsageError("task.scale_targets", True, f"expected false {unit}; {why}")
+
+
+def check_run(sections: Mapping[str, Any]) -> None:
+    """Raise UsageError if a private run cannot start. Its results open without these checks."""
+    privacy, run = sections["privacy"], sections["run"]
+    if privacy.unit != NONE:
+        require_opacus(privacy)
+    if privacy.unit == NODE:
+        _check_delta(privacy, run.nodes, "nodes")
+        noise_for(privacy, 1.0, privacy.trainings or max(1, run.cycles))
+
+
+def check_data(
+    sections: Mapping[str, Any], chosen: Chosen, data: Dataset, parts: Sequence[np.ndarray]
+) -> list[str]:
+    """Raise UsageError if the data void the guarantee. Returns the remarks of a private run.
+
+    - parts: indices of the training samples of each node
+    """
+    privacy = sections["privacy"]
+    if privacy.unit == NONE:
+        return []
+    if privacy.unit == SAMPLE:
+        _check_delta(privacy, data.sizes[0], "training samples")
+    partition = chosen.choices["partition"]
+    if partition.own and np.bincount(np.concatenate(parts)).max() > 1:
+        why = "since each copy spends an epsilon of its own"
+        raise partition.refusal(f"with privacy.unit it must assign no sample twice, {why}")
+    if not _is_public(chosen):
+        if data.train_gaps is not None:
+            why = "means of the private samples would fill the gaps of others, without noise"
+            allowed = f"expected 'drop' with privacy.unit = {privacy.unit!r}; {why}"
+            raise UsageError("data.gaps", sections["data"].gaps, allowed)
+        # Pixels from 0 to 255 cannot be learnt from unscaled, so they only get a remark.
+        if _is_scaled_by_samples(chosen, data) and data.train_x.dtype != np.uint8:
+            raise sections["data"].refusal(
+                "scaling",
+                f"expected {UNSCALED!r} with privacy.unit = {privacy.unit!r}; mean and deviation of "
+                "the private samples would enter every model without noise. Scale the features "
+                "beforehand with constants, such as their known ranges",
+            )
+    found = *ALWAYS, *_on_data(chosen, data, privacy.unit), *_on_rules(sections, chosen)
+    return [f"privacy: {one}" for one in found]
+
+
+def _check_delta(privacy: Any, units: int, name: str) -> None:
+    if privacy.delta * units >= 1:
+        why = "a larger one allows to give away one of them whole"
+        raise privacy.refusal("delta", f"expected less than 1 / {units} with {units} {name}; {why}")
+
+
+def _on_data(chosen: Chosen, data: Dataset, unit: str) -> Iterator[str]:
+    """Remarks on what is taken from the samples without noise."""
+    is_public = _is_public(chosen)
+    taken = {
+        "the scaling of features": _is_scaled_by_samples(chosen, data),
+        "the scaling of targets": _scales_targets(chosen),
+        "the list of classes": not is_public and data.has_classes,
+        "the vocabulary": not is_public and data.has_tokens and not _has_tokenizer(chosen, data),
+        "the choice of columns and their categories": isinstance(chosen.data, TableData),
+    }
+    if names := [name for name, is_taken in taken.items() if is_taken]:
+        harmless = ", which is harmless only because this data set is public" if is_public else ""
+        yield f"epsilon does not cover what is taken from the samples without noise{harmless}: " + (
+            ", ".join(names)
+        )
+    if unit == SAMPLE and data.has_position_targets:
+        yield "a sample is one row of tokens; a text that fills several rows is protected less"
+    if chosen.local is not None:
+        yield "before the run, ranks tell each other counts and sums of their samples without noise"
+
+
+def _on_rules(sections: Mapping[str, Any], chosen: Chosen) -> Iterator[str]:
+    """Remarks on other ways from the samples to messages."""
+    if sections["privacy"].unit == SAMPLE:
+        yield "as in Opacus, the number of a node's samples counts as public"
+    elif sections["clock"].kind != LOCKSTEP:
+        yield "the time that a node trains tells how many samples it has"
+    if what := _divides_by_steps(chosen):
+        yield f"{what} are computed from noisy models alone, so they spend nothing more"
+    for title, condition in (
+        ("rule", "sends neither the number of a node's samples nor that of its steps"),
+        ("task", "takes nothing from the samples in `prepare`, and scores each sample by itself"),
+        ("data", "prepares each sample by itself, without statistics of the others"),
+    ):
+        if chosen.choices[title].own:
+            yield f"epsilon holds only if {chosen.choices[title].label} {condition}"
+
+
+def _is_public(chosen: Chosen) -> bool:
+    return not chosen.choices["data"].own and chosen.data.name in PUBLIC
+
+
+def _has_tokenizer(chosen: Chosen, data: Dataset) -> bool:
+    """Whether the numbers of tokens are fixed in advance, as those of hashed words are."""
+    is_given = any(getattr(chosen.data.settings, one, "") for one in ("tokenizer", "vocabulary"))
+    return is_given or "tokenizer" in data.encoding or "words" in data.encoding
+
+
+def _scales_targets(chosen: Chosen) -> bool:
+    task = chosen.task
+    return isinstance(task, Regression) and getattr(task.settings, "scale_targets", False)
+
+
+def _is_scaled_by_samples(chosen: Chosen, data: Dataset) -> bool:
+    """Whether features are scaled, and not as those of the model in `model.start` were."""
+    start = chosen.model.start
+    if start is not None and np.array_equal(np.float32(start.facts.get("std", np.nan)), data.std):
+        return False
+    return data.train_x.dtype != np.int64 and bool(np.any(data.mean != 0) or np.any(data.std != 1))
+
+
+def _divides_by_steps(chosen: Chosen) -> str:
+    """What the rule sends that is an update divided by its number of steps; '' if nothing."""
+    if getattr(chosen.rule_settings, "control_variates", False):
+        return "control variates"
+    if issubclass(chosen.rule, GradientTracking) and chosen.learner.plain_rate(chosen.task):
+        return "the flows of gradient tracking"
+    return ""
