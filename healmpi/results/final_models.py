@@ -9,7 +9,7 @@ import numpy as np
 
 from healmpi.config.identity import Identity
 from healmpi.results.info import identity_of, open_run
-from healmpi.results.verdict import byzantine_nodes
+from healmpi.results.verdict import byzantine_nodes, lacks_local_values
 from healmpi.settings import UsageError
 
 NETWORK_FACTS = "network_facts"
@@ -60,6 +60,12 @@ def read(path: Path, node: int | None) -> FinalModel:
             if not 0 <= node < len(has_model) or not has_model[node]:
                 allowed = (
                     f"expected a node with a final model: {_ranges(np.flatnonzero(has_model))}"
+                )
+                raise UsageError("--node", node, allowed)
+            if (lacks := lacks_local_values(file))[node]:
+                allowed = (
+                    "expected a node that has trained its layers of model.local: "
+                    f"{_ranges(np.flatnonzero(has_model & ~lacks)) or 'there is none'}"
                 )
                 raise UsageError("--node", node, allowed)
             vector, origin = models["parameters"][node], f"the model of node {node}"

@@ -72,7 +72,7 @@ def conclude(file: h5py.File) -> Conclusion:
     survey = _survey(file)
     diverged, notes = _diverged(file, survey)
     spent, remarks = privacy.conclude(file)
-    notes += _history(file) + remarks
+    notes += _history(file) + remarks + _untrained(file)
     return Conclusion(_reasons(file, survey, diverged), notes, _figures(file, survey, **spent))
 
 
@@ -601,6 +601,27 @@ def _groups(file: h5py.File) -> dict[str, float]:
 # Byzantine nodes, and figures of merit of the others.
 
 _BYZANTINE, _ENDED = Byzantine.name.encode(), ATTACK_ENDED.encode()
+
+
+def lacks_local_values(file: h5py.File) -> np.ndarray:
+    """Whether the layers of `model.local` of each node are still the initial ones: bool [nodes]."""
+    cycles = file["cycles"]
+    count, nodes = cycles["alive"].shape
+    if not (count and json.loads(file["config"].attrs["json"]).get("model", {}).get("local")):
+        return np.zeros(nodes, bool)
+    lives = cycles["incarnation"][:]
+    return np.logical_not(((cycles["trained"][:] != 0) & (lives == lives[-1])).any(axis=0))
+
+
+def _untrained(file: h5py.File) -> list[str]:
+    """A note if scores include local layers that were never trained, as those of a server."""
+    lacks = lacks_local_values(file)
+    if not (lacks.any() and (count := int((lacks & (file["cycles/alive"][-1] != 0)).sum()))):
+        return []
+    return [
+        f"{count} of the live nodes never trained, and are scored with the initial values of "
+        "model.local; hubs and servers train only with rule.hubs_train = true"
+    ]
 
 
 def byzantine_nodes(file: h5py.File, cycle: int) -> np.ndarray:
