@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import atexit
+import math
 import os
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
@@ -10,8 +11,10 @@ from typing import TYPE_CHECKING, Any
 from healmpi.api import inputs
 from healmpi.api.call import File
 from healmpi.learning.borrowed import BorrowedModel
+from healmpi.learning.privacy.options import NONE, SAMPLE
 from healmpi.peer.diary import Diary, figures_of, path_for
 from healmpi.peer.envelope import LONGEST_HEAD
+from healmpi.peer.guard import Guard
 from healmpi.peer.loop import Loop
 from healmpi.peer.member import Member
 from healmpi.peer.options import config_of, described
@@ -25,6 +28,8 @@ from healmpi.transport.tcp.links import State
 
 if TYPE_CHECKING:
     from torch import nn
+    from torch.optim import Optimizer
+    from torch.utils.data import DataLoader
 
 LARGEST_MODEL = 2**31 - 1
 
@@ -42,7 +47,8 @@ class Peer:
 
     It returns when it has loaded the team's model into `model`, or has founded a team.
 
-    - model: its trainable parameters and floating-point buffers are averaged
+    - model: its trainable parameters and floating-point buffers are averaged, except those that
+      the option `model.local` names
     - listen: "HOST:PORT" at which other peers reach this one. Without it the peers are the ranks
       of mpirun or srun, which need neither `join` nor `key`
     - join: addresses of peers, of which one must be running. The first peer has none
@@ -52,6 +58,7 @@ class Peer:
     - linger: longest wait in `close` for the other peers to finish, in seconds: 10. Ranks wait
       until all have finished
     - log: an HDF5 file to write or continue. `{peer}` in its name stands for this peer's address
+    - spent: with `privacy`, a small file that keeps `epsilon` over restarts; also with `{peer}`
 
     Raises UsageError, also if the team has another model or other options.
     """
@@ -67,6 +74,7 @@ class Peer:
         timeout: float | None = None,
         linger: float | None = None,
         log: File | None = None,
+        spent: File | None = None,
     ):
         usual = WAITS_OF_RANKS_S if listen is None else WAITS_S
         timeout = usual[0] if timeout is None else timeout
@@ -74,9 +82,12 @@ class Peer:
         for name, value in (("timeout", timeout), ("linger", linger)):
             if type(value) not in (int, float) or not 0 <= value <= LONGEST_WAIT_S:
                 raise UsageError(name, value, f"expected seconds, from 0 to {LONGEST_WAIT_S}")
-        self._model, self._linger = BorrowedModel(model), linger
         with inputs.Objects({}).offering() as offering:
             config = config_of(*inputs.read(options, offering))
+        self._model, self._linger = BorrowedModel(model, config.model.local), linger
+        self._unit = config.privacy.unit
+        if spent is not None and self._unit == NONE:
+            raise UsageError("spent", spent, "it needs privacy.unit = 'sample' or 'node'")
         layout = Layout(self._model.size, self._model.buffers, self._model.places)
         if layout.size > LARGEST_MODEL:
             why = f"it has {layout.size} trained values, and the limit is {LARGEST_MODEL}"
@@ -87,13 +98,21 @@ class Peer:
         post = self._ranks or _post(listen, join, key, largest)
         try:
             path = None if log is None else path_for(log, post.address, is_shared=listen is None)
+            kept = None if spent is None else path_for(spent, post.address, listen is None, "spent")
+            if kept is not None and kept == path:
+                raise UsageError("spent", spent, "expected another file than `log`")
+            private = config.privacy, self._model, config.learner.local_steps, kept
+            self._guard = None if self._unit == NONE else Guard(*private)
             self._diary = None if path is None else Diary(path, post.address)
         except BaseException:
             post.close()
             raise
         self._member = Member(config, layout, description, post, values, self._diary)
         steps = config.learner.local_steps, config.clock.period_s
-        self._loop, self._process = Loop(self._model, self._member, *steps), os.getpid()
+        self._loop, self._process = (
+            Loop(self._model, self._member, *steps, self._guard),
+            os.getpid(),
+        )
         self._is_open, self._steps = True, 0
         self._member.start()
         atexit.register(self._leave)
@@ -121,11 +140,39 @@ class Peer:
             "Check addresses, key and firewalls, or raise `timeout`. The first peer has no `join`"
         )
 
+    def make_private(
+        self, optimizer: Optimizer, loader: DataLoader[Any], *, loss_reduction: str = "mean"
+    ) -> tuple[Optimizer, DataLoader[Any]]:
+        """With `privacy.unit = "sample"`: the optimizer and the loader that your loop must use.
+
+        Batches then have random sizes, and each step clips the gradient of each sample and adds
+        noise. loss_reduction: "mean" or "sum", as your loss treats a batch. Raises UsageError.
+        """
+        if not self._is_open:
+            raise UsageError("this Peer is closed; make a new one to join again")
+        if self._guard is None or self._unit != SAMPLE:
+            raise UsageError("privacy.unit", self._unit, "expected 'sample' for make_private")
+        return self._guard.make_private(optimizer, loader, loss_reduction)
+
+    @property
+    def epsilon(self) -> float:
+        """What this peer has spent at `privacy.delta`, with the lives that `spent` remembers.
+
+        It is infinite without `privacy`.
+        """
+        return self._guard.budget.epsilon if self._guard else math.inf
+
+    @property
+    def has_budget(self) -> bool:
+        """Whether `privacy.epsilon` allows another step. Without that option it is always true."""
+        return self._guard is None or self._guard.budget.left > 0
+
     def step(self) -> None:
         """Call this after each step of your optimizer. It does not wait for the network.
 
         Every `learner.local_steps` steps it sends the model. When the average has arrived, it
         changes the parameters in place, and keeps what they have learnt in the meantime.
+        With `privacy`, it raises UsageError for a step that the guarantee does not cover.
         """
         if not self._is_open:
             raise UsageError("this Peer is closed; make a new one to join again")
@@ -165,7 +212,10 @@ class Peer:
         return self._member.members
 
     def global_model(self) -> nn.Module:
-        """A copy of the model with the values of the last average. It shares frozen parameters."""
+        """A copy of the model with the values of the last average. It shares frozen parameters.
+
+        The tensors of `model.local` have this peer's own values.
+        """
         return self._model.copy_with(self._runner.common)
 
     def close(self) -> None:
@@ -179,7 +229,9 @@ class Peer:
             if self._is_open:
                 self._loop.finish(self._linger)
             if ranks is not None:
-                ranks.result = self._model.read()
+                ranks.result = self._loop.release()
+            elif self._is_open and self._guard:
+                self._loop.release()  # the model that the user keeps has no steps without noise
         finally:
             self._leave()
         if ranks is not None and ranks.result is not None:
@@ -193,6 +245,8 @@ class Peer:
             self._member.stop()
             if self._diary:
                 self._diary.close()
+            if self._guard:
+                self._guard.close()
 
     def __deepcopy__(self, _: object) -> Peer:
         return self  # the module that `global_model` copies may refer to its peer

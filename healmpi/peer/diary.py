@@ -47,11 +47,12 @@ MOST_NAMES = 1000
 _BLOCK = 2**16
 
 
-def path_for(log: Any, address: str, is_shared: bool) -> Path:
+def path_for(log: Any, address: str, is_shared: bool, argument: str = "log") -> Path:
     """The file of a peer. is_shared: whether all peers have the same `log`. Raises UsageError."""
     text = os.fspath(log) if isinstance(log, str | os.PathLike) else None
     if not isinstance(text, str) or not os.path.basename(text) or "\0" in text:
-        raise UsageError("log", log, 'expected the name of a file, such as "logs/{peer}.h5"')
+        example = "logs/{peer}.h5" if argument == "log" else f"{{peer}}.{argument}"
+        raise UsageError(argument, log, f'expected the name of a file, such as "{example}"')
     if is_shared and "{peer}" not in text:
         text = "-{peer}".join(os.path.splitext(text))
     name = re.sub(r"[^\w.]+", "-", address).strip("-")

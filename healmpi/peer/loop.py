@@ -15,6 +15,7 @@ import time
 import numpy as np
 
 from healmpi.learning.borrowed import BorrowedModel
+from healmpi.peer.guard import Guard
 from healmpi.peer.member import Member
 from healmpi.peer.runner import Offer
 
@@ -23,10 +24,18 @@ class Loop:
     """Keeps the user's model and the node in touch. Its methods raise the failure of the member.
 
     - local_steps, period_s: the least length of a training
+    - guard: of a private peer
     """
 
-    def __init__(self, model: BorrowedModel, member: Member, local_steps: int, period_s: float):
-        self._model, self._member = model, member
+    def __init__(
+        self,
+        model: BorrowedModel,
+        member: Member,
+        local_steps: int,
+        period_s: float,
+        guard: Guard | None,
+    ):
+        self._model, self._member, self._guard = model, member, guard
         self._local_steps, self._period_s = local_steps, period_s
         self._base: Offer | None = None  # the user's model without the progress that is not sent
         self._steps = 0  # since the last copy
@@ -39,6 +48,8 @@ class Loop:
         return self._base is not None
 
     def step(self) -> None:
+        if self._guard and self._base:
+            self._guard.step(self._base.model)
         while not self._member.offers.empty():
             self._take(self._member.offers.get())
         self._steps += 1
@@ -66,17 +77,25 @@ class Loop:
                 self._member.offers.put(None)  # for the next call
                 raise self._member.failure
             return
-        base, self._base = self._base, offer
-        if base is None or base.team != offer.team or not np.isfinite(base.model).all():
-            self._model.load(offer.model)
-            self._steps = 0
-        elif base.model is not offer.model:
-            self._model.move(base.model, offer.model)
+        with self._guard.changing() if self._guard else contextlib.nullcontext():
+            base, self._base = self._base, offer
+            if base is None or base.team != offer.team or not np.isfinite(base.model).all():
+                self._model.load(offer.model)
+                self._steps = 0
+            elif base.model is not offer.model:
+                self._model.move(base.model, offer.model)
         self._last_step = self._steps + self._local_steps
         self._ends_at = time.monotonic() + self._period_s
 
+    def release(self) -> np.ndarray:
+        """The model's values as others may see them. No other ones leave the loop."""
+        assert self._base is not None
+        if self._guard:
+            return self._guard.release(self._base.model, self._steps)
+        return self._model.read()
+
     def _give(self) -> None:
         assert self._base is not None
-        self._base = Offer(self._base.team, self._model.read())
+        self._base = Offer(self._base.team, self.release())
         self._member.trained(*self._base, self._steps)
         self._steps, self._last_step, self._ends_at = 0, math.inf, math.inf

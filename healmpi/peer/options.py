@@ -13,11 +13,20 @@ from typing import Any
 from healmpi.config import sections
 from healmpi.config.catalogue import TOPOLOGIES
 from healmpi.config.configuration import Config
+from healmpi.learning.privacy.accounting import require_opacus
+from healmpi.learning.privacy.options import NONE
 from healmpi.peer import algorithms
 from healmpi.settings import UsageError
 
-SECTIONS = ("topology", "rule", *sorted(TOPOLOGIES.keys() & sections.SECTIONS.keys()))
-SINGLE = ("run.algorithm", "run.nodes", "learner.local_steps", "clock.period_s", "clock.slack_ms")
+SECTIONS = ("topology", "rule", "privacy", *sorted(TOPOLOGIES.keys() & sections.SECTIONS.keys()))
+SINGLE = (
+    "run.algorithm",
+    "run.nodes",
+    "learner.local_steps",
+    "clock.period_s",
+    "clock.slack_ms",
+    "model.local",
+)
 """The sections and the single options that have an effect in a peer."""
 
 MOST_NAMED = 5
@@ -45,6 +54,11 @@ def config_of(table: Mapping[str, Any], folder: Path | None) -> Config:
         if not getattr(config.clock, name):
             raise config.clock.refusal(name, "expected more than 0 in a Peer")
     algorithms.check(config, table)
+    if config.privacy.epsilon and not table["privacy"].get("trainings"):
+        why = "it needs privacy.trainings in a Peer, which does not know how long your loop is"
+        raise config.privacy.refusal("epsilon", why)
+    if config.privacy.unit != NONE:
+        require_opacus(config.privacy)
     return config
 
 
@@ -59,6 +73,9 @@ def described(config: Config) -> Description:
         for title, section in config.to_table().items()
         for name, value in section.items()
         if _has_effect(title, name)
+        # Peers of versions without these options can be in a team that does not use them.
+        and (title != "privacy" or config.privacy.unit != NONE)
+        and (title != "model" or value)
     }
     return found | {"the kinds of messages": " ".join(map(repr, config.chosen.kinds))}
 

@@ -1,0 +1,127 @@
+"""Decides which values may leave the loop of a private peer (docs/privacy.md).
+
+The member's thread sees only the first model and what `release` returns. So slices, the model for a
+newcomer and the one to which a peer returns are all computed from values that have their noise.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import Iterator
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+
+from healmpi.learning.borrowed import BorrowedModel, Watch
+from healmpi.learning.privacy.options import NODE, PrivacySettings
+from healmpi.learning.privacy.updates import private_update
+from healmpi.peer.budget import Budget
+from healmpi.settings import UsageError
+
+if TYPE_CHECKING:
+    from healmpi.learning.privacy.own_loop import PrivateOptimizer
+
+LOG = logging.getLogger("healmpi.peer")
+
+
+class Guard:
+    """The privacy of one peer. Its methods raise UsageError.
+
+    - spent: the file of its budget
+    """
+
+    def __init__(
+        self, settings: PrivacySettings, model: BorrowedModel, local_steps: int, spent: Path | None
+    ):
+        self._settings, self._model, self._is_node = settings, model, settings.unit == NODE
+        self._watch = Watch(model, everything=not self._is_node)
+        self.budget = Budget(settings, 1 if self._is_node else local_steps, spent)
+        self._noise = self.budget.plan(1.0) if self._is_node else 0.0
+        self._random = np.random.default_rng()  # 128 bits from the operating system
+        self._optimizer: PrivateOptimizer | None = None
+        self._steps = 0  # of the optimizer, at the last call of `step`
+        self._has_warned = False
+        if spent is None:
+            LOG.warning("without `spent=FILE`, a restart forgets the epsilon that was spent")
+
+    def make_private(self, optimizer: Any, loader: Any, loss_reduction: Any) -> tuple[Any, Any]:
+        """See Peer.make_private."""
+        from healmpi.learning.privacy import own_loop
+
+        if self._optimizer is not None:
+            raise UsageError("make_private has been called already; use what it has returned")
+        self._watch.check()
+        batches, loader = own_loop.poisson_loader(loader)
+        noise, clip_norm = self.budget.plan(batches.rate), self._settings.clip_norm
+        self._optimizer = own_loop.PrivateOptimizer(
+            self._model.module, optimizer, batches, noise, clip_norm, loss_reduction, self._spending
+        )
+        return self._optimizer, loader
+
+    @contextlib.contextmanager
+    def changing(self) -> Iterator[None]:
+        """Allow a change of the model that depends on no private data, or has its noise."""
+        self._watch.check()
+        yield
+        self._watch.note()
+
+    @contextlib.contextmanager
+    def _spending(self) -> Iterator[None]:
+        with self.changing():
+            self.budget.spend()
+            yield
+
+    def step(self, base: np.ndarray) -> None:
+        """Raise if the loop's last step is not allowed. base: its model without its own progress."""
+        if self._is_node:
+            if not self.budget.left:
+                with self.changing():
+                    self._model.load(base)
+            self.budget.require()
+        elif self._optimizer is None:
+            raise UsageError(
+                "privacy.unit = 'sample' needs `optimizer, loader = "
+                "peer.make_private(optimizer, loader)` before the first step"
+            )
+        else:
+            self._watch.check()
+            before, self._steps = self._steps, self._optimizer.steps
+            if before == self._steps:  # the last step that the budget allows is no error
+                self.budget.require()
+
+    def release(self, base: np.ndarray, steps: int) -> np.ndarray:
+        """The values that may leave after these steps from `base`. The model then has them too."""
+        self._watch.check()
+        trained = self._model.read()
+        if not self._is_node:
+            return trained
+        released = base.copy()
+        if steps and self.budget.left:
+            self.budget.spend()
+            self._warn_of(trained)
+            part = slice(len(base) - self._model.buffers)
+            released[part] = private_update(
+                base[part], trained[part], self._settings.clip_norm, self._noise, self._random
+            )
+        released.flags.writeable = False
+        with self.changing():
+            self._model.load(released)  # or the next update would try to undo the noise
+        return released
+
+    def _warn_of(self, trained: np.ndarray) -> None:
+        if not self._has_warned and not np.isfinite(trained).all():
+            self._has_warned = True
+            LOG.warning(
+                "this peer's model is not finite, so its update is only noise; "
+                "if the optimizer's state is not finite either, restart the peer"
+            )
+
+    def close(self) -> None:
+        if self._optimizer is not None:
+            self._optimizer.close()
+        try:
+            self.budget.close()
+        except UsageError as error:  # it must not hide the exception that has ended the loop
+            LOG.warning("%s", error)
