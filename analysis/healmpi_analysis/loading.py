@@ -111,6 +111,8 @@ def runs(places: Places, *, quiet: bool = True, verify: bool = True) -> pd.DataF
         "consensus_distance": metrics.consensus_distance,
     }
     columns = {name: [figure(record) for record in records] for name, figure in figures.items()}
+    for name in dict.fromkeys(name for record in records for name in record.facts.epsilons):
+        columns[name] = [record.facts.epsilons.get(name, np.nan) for record in records]
     about = _run_columns(records)
     scores = pd.DataFrame([_score_columns(record, {*columns, *about}) for record in records])
     return pd.concat([scores, pd.DataFrame(columns | about)], axis=1).rename_axis("run")

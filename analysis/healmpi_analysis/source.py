@@ -16,7 +16,7 @@ import os
 import resource
 from collections.abc import Collection, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -41,6 +41,9 @@ from healmpi_analysis.results.scores import ACCURACY, StoredScore, all_goals, sc
 
 BLOCK_BYTES = 32 * 1024 * 1024
 """Approximate number of bytes of a file that are held in memory at a time."""
+
+EPSILONS = ("epsilon", "epsilon_global")
+"""Figures of merit of private runs. They are read, since it takes Opacus to compute them."""
 
 RANK_FACTS = (
     "state", "first_node", "node_count", "cycles", "host", "wall_s", "startup_s", "tail_s", "cpu_capability", "cores", "threads", "binding",
@@ -108,6 +111,7 @@ class Facts:
     run_id: identifies this execution; empty if unknown.
     changed: the options that are not at their default, nested; None if unknown.
     scores: the scores of its task, the main one first.
+    epsilons: the figures of merit in EPSILONS that it has; empty for parts.
     """
 
     path: Path
@@ -129,6 +133,7 @@ class Facts:
     run_id: str = ""
     changed: dict | None = None
     scores: tuple[StoredScore, ...] = (ACCURACY,)
+    epsilons: dict[str, float] = field(default_factory=dict)
 
     @property
     def goals(self) -> tuple[str, ...]:
@@ -368,7 +373,7 @@ class FileSource(Source):
 
     def _read_facts(self) -> Facts:
         attrs, summary = self._file.attrs, self._file["summary"].attrs
-        group = self._file["cycles"]
+        group, figures = self._file["cycles"], self._file["summary"]
         kinds, phases = (tuple(map(text, group[name][:])) for name in ("kind", "phase"))
         if len(set(kinds)) < len(kinds):
             raise Wrong("/cycles/kind", "contains a name twice")
@@ -392,6 +397,7 @@ class FileSource(Source):
             scenario=text(self._file["faults"].attrs.get("scenario", "")),
             run_id=text(attrs.get("run_id", "")),
             scores=tuple(map(_printable_score, scores_of(group))),
+            epsilons={name: float(figures[name][()]) for name in EPSILONS if name in figures},
             **_config_facts(self._file["config"].attrs, text(self._file["config"].attrs["hash"])),
         )
 

@@ -33,6 +33,7 @@ from healmpi_analysis.groups import Group, by_ranks, score_of
 from healmpi_analysis.records import Record, by, column_of
 from healmpi_analysis.recovery import NEVER, Recovery, by_episode
 from healmpi_analysis.results.scores import ACCURACY, StoredScore
+from healmpi_analysis.source import EPSILONS
 from healmpi_analysis.timing import scaling
 
 MOST_CLASSES = 12
@@ -194,6 +195,10 @@ def score_table(groups: Sequence[Group]) -> Table:
                         [metrics.consensus_distance(run) for run in runs]
                     ),
                 }
+                | {
+                    name: max(run.facts.epsilons.get(name, np.inf) for run in runs)
+                    for name in runs[0].facts.epsilons
+                }
             )
     note = (
         "Mean over live nodes in the last evaluated cycle, then over n seeds, with its 95 % "
@@ -205,6 +210,9 @@ def score_table(groups: Sequence[Group]) -> Table:
     if "kept_share" in frame and frame["kept_share"].notna().any():
         note += " steps kept: share of the training steps that have entered a common model."
         kept = [_number("steps kept", "kept_share", 2)]
+    spent = [_number(name.replace("_", ", "), name, 3) for name in EPSILONS if name in frame]
+    if spent:
+        note += " epsilon: the largest of all seeds; global: if only global models are seen."
     if "own" in frame and frame["own"].notna().any():
         own_data = "own labels: the test set weighted by the labels of each node's training shard"
         if any(group.runs[0].has_owners for group in groups):
@@ -221,6 +229,7 @@ def score_table(groups: Sequence[Group]) -> Table:
         _number("std over nodes", "nodes_std", digits),
         *own,
         *kept,
+        *spent,
         _size("sent", "sent_bytes"),
     )
     scores = ("mean", "median", "p10", "p90")

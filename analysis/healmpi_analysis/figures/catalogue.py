@@ -10,7 +10,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Callable, Collection, Iterator, Sequence
 
-from healmpi_analysis.figures import by_fault, learning, network, time, time_until, traffic
+from healmpi_analysis.figures import by_fault, learning, network, privacy, time, time_until, traffic
 from healmpi_analysis.figures.picture import Picture
 from healmpi_analysis.figures.style import house_style, looks_of
 from healmpi_analysis.groups import DETAILED, Group, by_ranks, is_central
@@ -69,6 +69,7 @@ def makers(
             learning.over_simulated_seconds(groups, looks),
         ),
         "score_bytes": lambda: learning.over_bytes(groups, looks),
+        "score_epsilon": lambda: privacy.over_epsilon(groups, algorithms),
         "score_own": lambda: learning.on_own_data(groups, looks),
         "accuracy_classes": lambda: learning.by_class(groups, looks),
         "time_to_goals": lambda: time_until.time_to_goals(timed),
