@@ -37,6 +37,8 @@ def conclude(file: h5py.File) -> tuple[dict[str, float], list[str]]:
     plan = json.loads(file["provenance"].attrs[PRIVACY_PLAN])
     config = json.loads(file["config"].attrs["json"])
     noise, delta, unit = plan["noise"], config["privacy"]["delta"], config["privacy"]["unit"]
+    run = config["run"]
+    plan["cycles"] = 0 if run["seconds"] or run["megabytes"] else run["cycles"]  # 0: unknown
     recorded, steps, rates = _steps(file, plan)
     units = _holders(file, unit)
     epsilon = _largest(units, steps, rates, noise, delta)

@@ -78,8 +78,8 @@ last correction.
 PRIVACY_PLAN = "privacy_plan"
 """Attribute of `provenance` in a private run, a JSON object.
 
-It has the run's `noise`, and bounds for nodes without rows: the highest `rate`, the most `steps` of
-a training, and the number of `cycles`, or 0 if that is not known in advance.
+It has the run's `noise`, and bounds for nodes without rows: the highest `rate`, and the most
+`steps` of a training.
 """
 
 REASON_CHARACTERS, MOST_REASONS = 500, 100

@@ -132,11 +132,9 @@ def _privacy_plan(prepared: Prepared, learner: Learner) -> str:
     config = prepared.config
     sizes = enumerate(map(len, prepared.parts))
     each = [spending.of_training(config, learner, node, size) for node, size in sizes]
-    has_end = config.run.seconds or prepared.known_cycles is not None
     plan = {
         "noise": learner.noise,
         "rate": max(one.rate for one in each),
         "steps": max(one.steps for one in each),
-        "cycles": prepared.last_cycle if has_end else 0,
     }
     return json.dumps(plan)
