@@ -14,6 +14,7 @@ from compare import assert_same, bits_on_ranks, tables
 from launch import run_many
 from simulate import bits, check_valid, execute, simulate, simulate_config, until
 
+import healmpi
 from healmpi.config.configuration import Config
 from healmpi.learning.learners.learner import TrainJob
 from healmpi.learning.local_names import local_names
@@ -244,3 +245,42 @@ def test_a_node_that_has_never_trained_is_named_and_not_exported(tmp_path):
     assert "1 of the live nodes never trained" in info.ending(out)[0]
     with pytest.raises(UsageError, match=r"expected a node that has trained.*1 to 7"):
         model_export.network_of(out, 0)
+
+
+@pytest.mark.slow
+def test_a_private_run_with_batch_norm_at_home_can_be_exported(tmp_path):
+    pytest.importorskip("opacus")
+    (tmp_path / "net.py").write_text(NETWORK)
+    more = [f"model.factory={tmp_path / 'net.py'}:network", 'model.local=["norm.*"]']
+    more += ["privacy.unit=node", "privacy.noise=0.1", "results.save_models=true"]
+    out = execute([*DATA, *more, "run.algorithm=ring", "run.cycles=1"], tmp_path / "a.h5")
+    one, other = (model_export.network_of(out, node).norm.running_mean for node in (0, 1))
+    assert (one != other).all()
+
+
+@pytest.mark.slow
+def test_owners_with_opposite_labels_are_scored_on_their_own_test_samples():
+    """No common model is right for more than half of these samples."""
+    x = torch.randn(4, 100, 2, generator=torch.Generator().manual_seed(0))
+    parts = [(one, ((one[:, 0] > 0) == bool(node % 2)).long()) for node, one in enumerate(x)]
+    train, test = (
+        [torch.utils.data.TensorDataset(x[rows], y[rows]) for x, y in parts]
+        for rows in (slice(80), slice(80, None))
+    )
+    options = {"run.algorithm": "allreduce", "run.cycles": 10, "learner.learning_rate": 0.1}
+    options |= {"model.local": ["1.*"], "results.save_models": True, "learner.local_steps": 5}
+    result = healmpi.Experiment(
+        None,
+        options,
+        model=lambda: torch.nn.Sequential(torch.nn.Linear(2, 2), torch.nn.Linear(2, 2)),
+        train=train,
+        test=test,
+    ).run()
+    right = [
+        (result.model(node)(x).argmax(dim=1) == y).double().mean().item()
+        for node, (x, y) in enumerate(one.tensors for one in test)
+    ]
+    assert result.figures["own_accuracy_mean"] == pytest.approx(np.mean(right))
+    assert result.figures["own_accuracy_min"] >= 0.85 > 0.6 > result.figures["accuracy_mean"]
+    with pytest.raises(UsageError, match="select a node"):
+        result.model()
