@@ -178,4 +178,5 @@ def _config(results: Path, model: final_models.FinalModel) -> Config:
     options = {name: one for name, one in table["learner"].items() if name in common}
     table["learner"] = {**options, "kind": "serial", "device": "cpu"}
     table["model"] = {**table["model"], "local": []}  # stored models are whole
+    table.pop("privacy", None)  # it concerns only training, and may rely on model.local
     return Config.from_table(table, model.folder).without_local_files().resolve()
