@@ -54,6 +54,9 @@ class Guard:
             raise UsageError("make_private has been called already; use what it has returned")
         self._watch.check()
         batches, loader = own_loop.poisson_loader(loader)
+        if self._settings.delta * batches.samples >= 1:
+            why = f"expected less than 1 / {batches.samples} with so many samples"
+            raise self._settings.refusal("delta", f"{why}; it would allow to give one away whole")
         noise, clip_norm = self.budget.plan(batches.rate), self._settings.clip_norm
         self._optimizer = own_loop.PrivateOptimizer(
             self._model.module, optimizer, batches, noise, clip_norm, loss_reduction, self._spending

@@ -272,6 +272,8 @@ def test_make_private_is_needed_and_checks_its_arguments(tmp_path):
             peer.step()
         with pytest.raises(UsageError, match="no sampler"):
             peer.make_private(optimizer, DataLoader(samples, sampler=SubsetRandomSampler([1])))
+        with pytest.raises(UsageError, match=r"privacy\.delta.*1 / 200000"):
+            peer.make_private(optimizer, DataLoader(TensorDataset(torch.zeros(200_000, 2))))
         with pytest.raises(UsageError, match="all trained parameters"):
             peer.make_private(torch.optim.SGD([model.bias]), loader)
         peer.make_private(optimizer, loader)
