@@ -230,6 +230,7 @@ def test_for_an_unknown_suite_the_shipped_ones_are_listed():
         "networks",
         "networks-W",
         "participation",
+        "privacy",
         "realtime",
         "reproduction",
         "skew",
