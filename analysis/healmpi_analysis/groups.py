@@ -183,6 +183,8 @@ def _separating_options(records: Sequence[Record], scenarios: dict) -> list[str]
     """
     kept: list[str] = []
     names = differences([record.config for record in records])
+    # An epsilon means nothing without its unit, even if other options tell the runs apart.
+    names.sort(key=lambda one: one != "privacy.unit")
     # Prefer options that affect what is run to those that affect how it is recorded or limited.
     for name in sorted(
         names, key=lambda one: (one.startswith("faults."), one.startswith(HOW_IT_IS_RECORDED))

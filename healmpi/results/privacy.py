@@ -1,6 +1,7 @@
 """Adds up what the nodes of a run have spent of their privacy (docs/privacy.md).
 
 engine/spending.py records the rows. Opacus is needed to write the figures, not to read them.
+Nodes are counted separately, since a private run refuses a partition that gives a sample out twice.
 """
 
 from __future__ import annotations
@@ -8,7 +9,6 @@ from __future__ import annotations
 import importlib.util
 import json
 import math
-from collections import Counter
 from collections.abc import Iterator, Mapping
 from typing import Any
 
@@ -20,12 +20,6 @@ from healmpi.learning.privacy.accounting import Spending, epsilon_of
 from healmpi.learning.privacy.options import NODE
 from healmpi.results.schema import COMPUTED_DIFFERENTLY, PRIVACY_PLAN
 from healmpi.results.writer import row_ranges
-
-MOST_HISTORIES = 200
-"""If there are more different histories, one that exceeds them all takes their place."""
-
-Holders = tuple[tuple[int, int], ...]
-"""The nodes that have a unit, each with the number of its copies."""
 
 
 def conclude(file: h5py.File) -> tuple[dict[str, float], list[str]]:
@@ -40,25 +34,19 @@ def conclude(file: h5py.File) -> tuple[dict[str, float], list[str]]:
     run = config["run"]
     plan["cycles"] = 0 if run["seconds"] or run["megabytes"] else run["cycles"]  # 0: unknown
     recorded, steps, rates = _steps(file, plan)
-    units = _holders(file, unit)
-    epsilon = _largest(units, steps, rates, noise, delta)
+    epsilon = _largest(steps, rates, noise, delta)
     figures, notes = {"epsilon": epsilon}, _unknown(file, config, plan)
     if (steps > recorded).any():
-        least = _largest(units, recorded, rates, noise, delta)
+        least = _largest(recorded, rates, noise, delta)
         notes.append(
             "some nodes may have trained in cycles of which no rows are left, so epsilon counts a "
             f"training in each of their cycles; the recorded trainings have spent {least:.4g}"
-        )
-    is_shared = any(sum(copies for _, copies in one) > 1 for one in units)
-    if is_shared:
-        notes.append(
-            "the partition gives some samples out more than once, and epsilon adds that up"
         )
     wanted = config["privacy"]["epsilon"]
     if wanted and epsilon > wanted * (1 + 1e-6):  # the rates are stored as float32
         notes.append(f"epsilon is {epsilon:.4g}, which exceeds privacy.epsilon = {wanted:g}")
     if unit == NODE:
-        is_known = not is_shared and (file["cycles/models_averaged"][-1:] >= 0).any()
+        is_known = (file["cycles/models_averaged"][-1:] >= 0).any()
         costs = np.where(steps > recorded, steps, _global_costs(file)) if is_known else steps
         # Gaussian mechanisms without sampling add up to a single one.
         one = [Spending(noise / math.sqrt(costs.max()), 1.0, 1)] if costs.any() else []
@@ -67,7 +55,7 @@ def conclude(file: h5py.File) -> tuple[dict[str, float], list[str]]:
         if not is_known:
             notes.append(
                 "epsilon_global equals epsilon: a gain is counted only for the plain means of hubs "
-                "and servers in lockstep, without codec, ledger, attackers or shared samples"
+                "and servers in lockstep, without codec, ledger or attackers"
             )
     return figures | {"privacy_noise": noise}, notes
 
@@ -86,10 +74,6 @@ def _unknown(file: h5py.File, config: Mapping[str, Any], plan: Mapping[str, Any]
         )
     if not file.attrs["complete"] and not plan["cycles"]:
         notes.append("epsilon does not cover the cycles after the last recorded one")
-    if config.get("partition", {}).get("factory") and ranks["node_count"][:].sum() < len(
-        file["cycles/node"]
-    ):
-        notes.append("epsilon does not cover samples that are shared with nodes of lost parts")
     return notes
 
 
@@ -119,46 +103,10 @@ def _steps(file: h5py.File, plan: Mapping[str, Any]) -> tuple[np.ndarray, np.nda
     return recorded, np.where(lacking > 0, bound, recorded), np.nan_to_num(rates, nan=plan["rate"])
 
 
-def _holders(file: h5py.File, unit: str) -> set[Holders]:
-    """The different ways in which nodes have a sample or, for the unit 'node', any of a node's."""
-    offsets, indices = (file[f"partition/{name}"][:] for name in ("node_offsets", "sample_indices"))
-    nodes = len(offsets) - 1
-    found: set[Holders] = {((node, 1),) for node in range(nodes)}
-    places = np.flatnonzero(np.bincount(indices)[indices] > 1)
-    places = places[np.argsort(indices[places], kind="stable")]
-    owners = np.searchsorted(offsets, places, side="right") - 1
-    pieces = np.split(owners, np.flatnonzero(np.diff(indices[places])) + 1)
-    shared = {tuple(Counter(one.tolist()).items()) for one in pieces if len(one)}
-    if unit != NODE:
-        return found | shared
-    near = [{node} for node in range(nodes)]
-    for holders in shared:
-        for node, _ in holders:
-            near[node].update(other for other, _ in holders)
-    return {tuple((node, 1) for node in sorted(one)) for one in near}
-
-
-def _largest(
-    units: set[Holders], steps: np.ndarray, rates: np.ndarray, noise: float, delta: float
-) -> float:
-    """The epsilon of the unit that has spent most."""
-    histories: set[tuple[Spending, ...]] = set()
-    for holders in units:
-        uses: Counter[tuple[float, float]] = Counter()
-        for node, copies in holders:
-            # At worst all copies of a sample are in a batch whenever one of them is.
-            uses[noise / copies, min(1.0, copies * float(rates[node]))] += int(steps[node])
-        histories.add(tuple(Spending(*kind, count) for kind, count in sorted(uses.items())))
-    longest: dict[tuple[float, float], Spending] = {}
-    for (one,) in sorted(one for one in histories if len(one) == 1):
-        longest[one.noise, one.rate] = one
-    mixed = [one for one in histories if len(one) > 1]
-    if len(mixed) > MOST_HISTORIES:
-        every = [one for history in mixed for one in history]
-        most = max(sum(one.steps for one in history) for history in mixed)
-        least = min(one.noise for one in every)
-        mixed = [(Spending(least, max(one.rate for one in every), most),)]
-    return max(epsilon_of(one, delta) for one in (*mixed, *zip(longest.values())))
+def _largest(steps: np.ndarray, rates: np.ndarray, noise: float, delta: float) -> float:
+    """The epsilon of the node that has spent most."""
+    most = {float(rate): int(steps[rates == rate].max()) for rate in np.unique(rates)}
+    return max(epsilon_of([Spending(noise, *uses)], delta) for uses in most.items())
 
 
 def _global_costs(file: h5py.File) -> np.ndarray:

@@ -25,6 +25,7 @@ def test_a_line_goes_through_the_epsilons_and_scores_of_the_files(tmp_path):
             with h5py.File(path) as file:
                 stored[noise, seed] = {name: one[()] for name, one in file["summary"].items()}
     groups = group_records(loading.records_of(tmp_path))
+    assert sum("unit=node" in group.label for group in groups) == 2
 
     (picture,) = catalogue.styled(catalogue.makers(groups)["score_epsilon"])
     assert picture.name == "accuracy_epsilon" and picture.png()
