@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import replace
-from typing import TYPE_CHECKING, Any, NamedTuple
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Any
 
 from healmpi.learning.data import Dataset
 from healmpi.settings import UsageError, option
@@ -43,7 +43,8 @@ def augmented(data: Dataset, kind: str) -> Dataset:
     return replace(data, augment=_Augment(kind, data.augment))
 
 
-class _Augment(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class _Augment:
     """The changes that `data.augment` names, then those of the data set itself."""
 
     kind: str

@@ -88,10 +88,10 @@ def _steps(file: h5py.File, plan: Mapping[str, Any]) -> tuple[np.ndarray, np.nda
     group = file["cycles"]
     recorded, each, lacking = np.zeros((3, len(group["node"])), np.int64)
     rates = np.full(len(recorded), np.nan)
-    for steps, rate, cycles in _blocks(group, "private_steps", "sampling_rate", "cycle"):
+    for steps, rate, numbers in _blocks(group, "private_steps", "sampling_rate", "cycle"):
         recorded += steps.clip(0).sum(axis=0, dtype=np.int64)
         each = np.maximum(each, steps.max(axis=0))
-        lacking += (steps[cycles >= 1] < 0).sum(axis=0)
+        lacking += (steps[numbers >= 1] < 0).sum(axis=0)
         rates = np.fmax(rates, np.fmax.reduce(rate, axis=0))
     cycles = int((group["cycle"][:] >= 1).sum())
     if not file.attrs["complete"]:

@@ -115,8 +115,8 @@ def _draw(axes: Axes, points: pd.DataFrame, looks: dict[str, style.Look]) -> Non
         marks: dict[str, Any] = {"markersize": 4, "capsize": 2, "elinewidth": 0.8}
         marks |= {} if look.dash == "-" else {"markerfacecolor": "white"}
         noisy, plain = mine[~is_plain], mine[is_plain]
-        where = noisy["epsilon"], noisy["mean"], noisy["std"]
-        axes.errorbar(*where, label=label, marker=look.marker, **look.line, **marks)
+        marks_and_line = {"marker": look.marker, **look.line, **marks}
+        axes.errorbar(noisy["epsilon"], noisy["mean"], noisy["std"], label=label, **marks_and_line)
         if len(plain):  # side by side, since their scores are often the same
             axes.errorbar(
                 high * step ** (4 + place), plain["mean"], plain["std"], **look.mark, **marks

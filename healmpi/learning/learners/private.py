@@ -141,7 +141,9 @@ class PrivateLearner(SerialLearner):
         groups = [job.model], [job.correction], state
         sums = [
             sum(
-                zlib.crc32(np.ascontiguousarray(one)) for one in some if isinstance(one, np.ndarray)
+                zlib.crc32(np.ascontiguousarray(one).data)
+                for one in some
+                if isinstance(one, np.ndarray)
             )
             for some in groups
         ]

@@ -75,7 +75,7 @@ class SampleGradients:
 
         for name, part in self._module.named_modules():
             if getattr(part, "inplace", None) is True:
-                part.inplace = False  # type: ignore[assignment]  # the hooks need the input intact
+                part.inplace = False  # the hooks need the input intact
             has_own = any(one.requires_grad for one in part.parameters(recurse=False))
             is_known = type(part) in GradSampleModule.GRAD_SAMPLERS
             is_fused = isinstance(part, nn.RNNBase | nn.MultiheadAttention)
