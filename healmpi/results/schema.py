@@ -19,7 +19,7 @@ from .scores import ACCURACY, ACCURACY_TARGETS, OWN, StoredScore
 SCHEMA = "healmpi-results"
 PART_SCHEMA = "healmpi-results-part"
 PEER_SCHEMA = "healmpi-peer-log"
-SCHEMA_VERSION = "1.15"
+SCHEMA_VERSION = "1.16"
 """A reader must reject files with another major version.
 
 A higher minor version only adds data, which older readers can ignore.
@@ -534,7 +534,8 @@ SINCE = {
     "cycles/class_hits": 3, **dict.fromkeys((f"cycles/{name}" for name in (*SIMULATED, "time_s")), 6),
     **dict.fromkeys((f"cycles/{name}" for name in ROBUST), 8), "cycles/backdoor_success": 9, "cycles/common_hubs": 11,
     **dict.fromkeys(("cycles/score", "cycles/score_unit", "cycles/higher_is_better", "cycles/scores"), 12),
-    **dict.fromkeys((f"cycles/{name}" for name in (*AVERAGED, *STEPS, *PRIVATE, "consensus_distance", "link_bytes")), 15),
+    **dict.fromkeys((f"cycles/{name}" for name in (*AVERAGED, *STEPS, "consensus_distance", "link_bytes")), 15),
+    **dict.fromkeys((f"cycles/{name}" for name in PRIVATE), 16),
 }  # fmt: skip
 """Minor version that introduced each table. Tables that are not listed have always existed."""
 
