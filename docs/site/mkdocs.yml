@@ -39,6 +39,7 @@ nav:
       - Compare: docs/analysis.md
       - Compare in a notebook: docs/answers.ipynb
       - Clusters: docs/clusters.md
+      - Many ranks: docs/scale.md
       - Benchmark the network: docs/bench.md
       - Troubleshooting: docs/troubleshooting.md
   - Results:
