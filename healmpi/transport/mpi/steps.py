@@ -1,10 +1,13 @@
 """Exchanges messages over MPI in steps, which end when all messages have arrived.
 
-A step is closed by a personalized exchange (PEX: Hoefler, Siebert, Lumsdaine, PPoPP 2010). No rank
-knows in advance how many messages it will receive, so each rank reports to each other rank how many
-it has sent (StepCounts). A rank leaves the step when it has all reports and all the messages that
-they count. This takes one trip through the network; a consensus after acknowledged messages (NBX)
-takes three (docs/performance.md). The ranks also agree on the next tick.
+No rank knows in advance how many messages it will receive. There are two ways to close a step, and
+in both the ranks also agree on the next tick (Hoefler, Siebert, Lumsdaine, PPoPP 2010):
+
+- Among few ranks, each reports to each other one how many messages it has sent (PEX, StepCounts).
+  A rank leaves the step when it has all reports and all the messages that they count. This takes
+  one trip through the network, but work for every rank.
+- Many ranks find a consensus that all messages have arrived (NBX, consensus.py). This takes more
+  trips, but the work grows only with the logarithm of their number.
 
 A rank that has left a step may already send in the next one, but in none after that. So the tag of
 a message is the parity of its step.
@@ -34,6 +37,7 @@ from mpi4py import MPI
 from healmpi.messages import Message
 from healmpi.transport.backoff import LOOKS, Backoff
 from healmpi.transport.interface import Facts, Seconds
+from healmpi.transport.mpi.consensus import Consensus
 from healmpi.transport.wire import (
     FLOAT32,
     NOTICE,
@@ -69,6 +73,16 @@ MOST_PAIRS = 1 if OPEN_MPI else 8
 Measured with MPICH, this takes half as long as MPI's all-to-all exchange for two ranks, and equally
 long for eight. With Open MPI the all-to-all exchange is always faster.
 """
+
+MOST_COUNTING = 32
+"""Up to this number of ranks a step is closed by StepCounts, and beyond it by Consensus.
+
+The measurements are in docs/performance.md. To force a way, tests and benchmarks set it on all ranks
+before they create a transport.
+"""
+
+UNKNOWN = 2**30 - 1
+"""Stands for the number of messages of a step until it is known. It is larger than any."""
 
 PROPOSAL = 1
 """Position of the proposed next tick in a report; the number of messages precedes it."""
@@ -110,9 +124,12 @@ class Steps:
         self._apart = APART_BYTES if checks is None else math.inf
         # rank -> messages with large vectors, and when they are due
         self._held: defaultdict[int, list[tuple[int, Message]]] = defaultdict(list)
-        self._counts = StepCounts(parent)
-        self._sent = self._counts.outgoing
-        self._isend, self._improbe = self._comm.Isend, self._comm.Improbe
+        self._closing: StepCounts | Consensus = (
+            StepCounts(self._comm, self._open)
+            if parent.Get_size() <= MOST_COUNTING
+            else Consensus(self._comm)
+        )
+        self._post, self._improbe = self._closing.post, self._comm.Improbe
         self._status = MPI.Status()  # of the message that is being received
         self._small = memoryview(bytearray(SMALL_BYTES))  # buffer for small messages
         self._into_small = [self._small, BYTE]
@@ -142,17 +159,14 @@ class Steps:
             if self._checks is None
             else self._checks.sealed(pieces(message, due), rank),
             rank,
+            self.number & 1,
         )
 
     def _release(self, rank: int) -> None:
         """Announce all large vectors for this rank in one message, and start to send them."""
         held = self._held.pop(rank)
-        self._post(announce(held), rank)
+        self._post(announce(held), rank, self.number & 1)
         self._open += self._vectors.send(held, rank)
-
-    def _post(self, buffer: Any, rank: int) -> None:
-        self._open.append(self._isend([buffer, BYTE], rank, self.number & 1))
-        self._sent[2 * rank] += 1
 
     def close(self, proposal: int) -> int:
         """End the step: receive all messages that were sent to this rank in it.
@@ -162,23 +176,23 @@ class Steps:
         for rank in [*self._held]:
             self._release(rank)
         begun = time.perf_counter()
-        self._counts.begin(proposal)
-        # Receive messages while the reports are under way. This is one function because a step
+        self._closing.begin(proposal)
+        # Receive messages while the step is being closed. This is one function because a step
         # takes a tenth longer if it is split.
-        poll, improbe, status = self._counts.poll, self._improbe, self._status
+        poll, improbe, status = self._closing.poll, self._improbe, self._status
         tag, eager = self.number & 1, self._eager
         put, small, into_small, most = self._put, self._small, self._into_small, self._most
         coming, received, looks, moving_since, moving_s = (
-            -1,
+            UNKNOWN,
             0,
             0,
             0.0,
             0.0,
         )  # `looks` counts unsuccessful polls in a row
         while True:
-            if coming < 0 and (reports := poll()):
+            if coming == UNKNOWN and (reports := poll()):
                 coming, following = reports
-            if coming == received:
+            if coming <= received:
                 break
             probe = improbe(ANY_SOURCE, tag, status)
             if probe is None:
@@ -266,7 +280,7 @@ class Steps:
     def finish(self) -> None:
         """Free all communicators after the last step."""
         self._vectors.close()
-        self._counts.close()
+        self._closing.close()
         self._comm.Free()
 
 
@@ -275,13 +289,14 @@ class StepCounts:
 
     All requests are persistent if MPI supports that, which halves the time.
 
-    outgoing: the next reports. For each message to a rank, the sender adds 1 at index 2 * rank. It
-        must not do so while reports are being exchanged.
+    - messages: the communicator on which the messages travel
+    - sends: gets the request of each message; the caller waits for them
     """
 
-    def __init__(self, parent: MPI.Intracomm):
-        self._comm, own, size = parent.Dup(), parent.Get_rank(), parent.Get_size()
-        self.outgoing, self._incoming = (array("q", bytes(2 * 8 * size)) for _ in range(2))
+    def __init__(self, messages: MPI.Intracomm, sends: list[MPI.Request]):
+        self._comm, own, size = messages.Dup(), messages.Get_rank(), messages.Get_size()
+        self._isend, self._sends = messages.Isend, sends
+        self._outgoing, self._incoming = (array("q", bytes(2 * 8 * size)) for _ in range(2))
         self._others = [2 * rank for rank in range(size) if rank != own]
         self._prepared: list[MPI.Prequest] = []
         self._open: list[MPI.Request] = []  # the last one is tested first
@@ -289,7 +304,7 @@ class StepCounts:
             self._prepared = [
                 prepare([memoryview(numbers)[2 * rank : 2 * rank + 2], MPI.INT64_T], rank)
                 for prepare, numbers in (
-                    (self._comm.Send_init, self.outgoing),
+                    (self._comm.Send_init, self._outgoing),
                     (self._comm.Recv_init, self._incoming),
                 )
                 for rank in range(size)
@@ -300,11 +315,16 @@ class StepCounts:
                 self._prepared = [self._comm.Alltoall_init(*self._buffers())]
 
     def _buffers(self) -> tuple[list[object], list[object]]:
-        return [self.outgoing, MPI.INT64_T], [self._incoming, MPI.INT64_T]
+        return [self._outgoing, MPI.INT64_T], [self._incoming, MPI.INT64_T]
+
+    def post(self, buffer: Any, rank: int, tag: int) -> None:
+        """Start to send a message. This is not allowed while reports are being exchanged."""
+        self._sends.append(self._isend([buffer, BYTE], rank, tag))
+        self._outgoing[2 * rank] += 1
 
     def begin(self, proposal: int) -> None:
         """Start to exchange reports."""
-        outgoing, self._proposal = self.outgoing, proposal
+        outgoing, self._proposal = self._outgoing, proposal
         for place in self._others:
             outgoing[place + PROPOSAL] = proposal
         for request in self._prepared:
@@ -321,7 +341,7 @@ class StepCounts:
             if not requests[-1].Test():
                 return None
             requests.pop()
-        outgoing, incoming, count = self.outgoing, self._incoming, 0
+        outgoing, incoming, count = self._outgoing, self._incoming, 0
         earliest = self._proposal
         for place in self._others:
             outgoing[place] = 0
