@@ -6,22 +6,26 @@
     proof-CID.car        a proof with all blocks that it needs (proofs.py)
     root.cbor            the last record of each node, and all proofs; written when the run ends
 
-Only the rank of a node appends to its files. It does so before the model leaves, and closes them,
-which on NFS sends the data to the server. So whoever receives a model finds its record.
+Only the rank of a node appends to its files. It keeps them open, and writes before the model
+leaves (open_files.py). So whoever receives a model finds its record. A reader opens the file anew,
+since NFS promises current data only then.
 """
 
 from __future__ import annotations
 
+import contextlib
 import os
 import stat
 from collections import deque
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import BinaryIO
 
 import numpy as np
 
 from healmpi.ledger import blocks
 from healmpi.ledger.blocks import CID_BYTES, Cid, Damaged, is_cid, list_of, or_none
+from healmpi.ledger.open_files import OpenFiles
 from healmpi.ledger.proofs import content_of
 from healmpi.ledger.records import Record, Run
 
@@ -31,31 +35,26 @@ RECENT = 64
 _ROOT = {"run": is_cid, "logs": list_of(or_none(is_cid)), "proofs": list_of(is_cid)}
 
 
-def read(path: Path, start: int = 0, count: int = -1) -> bytes:
-    """Read a regular file, or a part of it. Raises Damaged. A pipe in its place does not block."""
+@contextlib.contextmanager
+def _opened(path: Path) -> Iterator[tuple[BinaryIO, int]]:
+    """A regular file to read, and its size. Raises Damaged. A pipe in its place does not block."""
     try:
         with open(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb") as file:
             found = os.fstat(file.fileno())
             if not stat.S_ISREG(found.st_mode):
                 raise Damaged(f"{path.name} is not a regular file")
-            if start >= found.st_size:
-                return b""
-            file.seek(start)
-            return file.read(min(count, found.st_size))
+            yield file, found.st_size
     except OSError as error:
         raise Damaged(f"{path.name} cannot be read ({error.strerror})") from None
 
 
-def _append(path: Path, *pieces: bytes | memoryview) -> None:
-    """Append bytes to a file. This needs fewer system calls than `open`."""
-    file = os.open(path, os.O_WRONLY | os.O_APPEND)
-    try:
-        for piece in pieces:
-            rest = memoryview(piece).cast("B")
-            while rest:
-                rest = rest[os.write(file, rest) :]
-    finally:
-        os.close(file)
+def read(path: Path, start: int = 0, count: int = -1) -> bytes:
+    """Read a regular file, or a part of it. Raises Damaged."""
+    with _opened(path) as (file, size):
+        if start >= size:
+            return b""
+        file.seek(start)
+        return file.read(min(count, size))
 
 
 class Log:
@@ -65,8 +64,8 @@ class Log:
     - length: number of bytes of its CAR file that have been read or written
     """
 
-    def __init__(self, folder: Path, run: Run, node: int):
-        self._run, self.node = run, node
+    def __init__(self, folder: Path, run: Run, node: int, files: OpenFiles):
+        self._run, self.node, self._files = run, node, files
         self.path, self.models_path = (
             folder / f"node-{node:05d}.{end}" for end in ("car", "models")
         )
@@ -118,10 +117,11 @@ class Log:
         return list(self._places)
 
     def _index_models(self) -> None:
-        size = self.model_bytes
-        while read(self.models_path, (self._count + 1) * size - 1, 1):
-            self._places[read(self.models_path, self._count * size, CID_BYTES)] = self._count
-            self._count += 1
+        with _opened(self.models_path) as (file, size):
+            while (self._count + 1) * self.model_bytes <= size:
+                file.seek(self._count * self.model_bytes)
+                self._places[file.read(CID_BYTES)] = self._count
+                self._count += 1
 
     def model(self, cid: Cid) -> np.ndarray:
         """Read a model, float32 [floats], and check it against its CID."""
@@ -145,11 +145,12 @@ class Log:
         """Store a record and its model. Returns the number of bytes that this took."""
         stored = 0
         if record.model not in self._places:
-            _append(self.models_path, record.model, np.ascontiguousarray(vector, "<f4").data)
+            floats = np.ascontiguousarray(vector, "<f4").data
+            self._files.append(self.models_path, record.model, floats)
             self._places[record.model], stored = self._count, self.model_bytes
             self._count += 1
         section = blocks.section(record.cid, record.data)
-        _append(self.path, section)
+        self._files.append(self.path, section)
         self.recent.append(record)
         self.length += len(section)
         return stored + len(section)
@@ -186,11 +187,16 @@ class Log:
 
 
 class LedgerFolder:
-    """The ledger of a run. run: its description; None: it is read. Raises Damaged."""
+    """The ledger of a run. Raises Damaged.
 
-    def __init__(self, path: Path, run: Run | None = None):
+    - run: its description; None: it is read
+    - files: keeps the files open to which the logs append; None: they are opened for each write
+    """
+
+    def __init__(self, path: Path, run: Run | None = None, files: OpenFiles | None = None):
         self.path, self.root_path = path, path / "root.cbor"
         self.run = run or Run(read(self.run_path(path)))
+        self._files = files or OpenFiles()
         self._logs: dict[int, Log] = {}
 
     @staticmethod
@@ -207,7 +213,7 @@ class LedgerFolder:
         if node not in self._logs:
             if not 0 <= node < self.run.nodes:
                 raise Damaged(f"the run has no node {node}")
-            self._logs[node] = Log(self.path, self.run, node)
+            self._logs[node] = Log(self.path, self.run, node, self._files)
         return self._logs[node]
 
     # Proofs.

@@ -13,6 +13,7 @@ from healmpi.ledger import blocks, records
 from healmpi.ledger.blocks import Damaged
 from healmpi.ledger.folder import LedgerFolder, read
 from healmpi.ledger.members import Members
+from healmpi.ledger.open_files import OpenFiles, usable_descriptors
 from healmpi.results.folder import PartsFolder, refusal, refusing, write_whole
 from healmpi.results.preflight import size_text
 from healmpi.runs.preparation import Prepared
@@ -40,11 +41,15 @@ def estimate_bytes(config: Config, floats: int, cycles: int) -> tuple[int, int]:
 
 
 class LedgerRun:
-    """All ranks create this object together, and call its methods together. Raises Refused."""
+    """All ranks create this object together, and call its methods together. Raises Refused.
+
+    - files: the open files of this rank. If the run ends before `close`, the caller closes them.
+    """
 
     def __init__(self, prepared: Prepared, ranks: Ranks, place: PartsFolder, force: bool):
         self._prepared, self._ranks, self._place = prepared, ranks, place
         self._path, config = place.ledger, prepared.config
+        self.files = OpenFiles(usable_descriptors(ranks.size))
         with ranks.refuse_together():
             self._keys = {
                 node: records.key_of_file(config.path_of(config.ledger.keys), node)
@@ -82,7 +87,7 @@ class LedgerRun:
         mine = [(node, records.public_text(key)) for node, key in self._keys.items()]
         public = sorted(pair for some in self._ranks.of_all(mine) for pair in some)
         run = records.Run(self._description([key for _, key in public], run_id))
-        self._folder = LedgerFolder(self._path, run)
+        self._folder = LedgerFolder(self._path, run, self.files)
         if saved is None:
             self._ranks.of_first(self._create)
             return
@@ -144,6 +149,7 @@ class LedgerRun:
 
         Returns the facts of this rank for the results. Raises OSError.
         """
+        self.files.close()
         if not self._ranks.leads:
             return {}
         hosted = self._prepared.placement.hosted

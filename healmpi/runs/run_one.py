@@ -152,6 +152,7 @@ def _execute(
         capability = _capability(ranks, index)
         run_id = index.run_id if index else ranks.of_all(secrets.token_hex(8))[0]
         if ledger is not None:
+            stack.callback(ledger.files.close)
             ledger.open(run_id, saved)
         elif ranks.rank == 0 and folder.ledger.exists():
             note(f"{folder.ledger} belongs to an earlier run; this run keeps no ledger")
