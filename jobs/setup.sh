@@ -3,8 +3,8 @@
 # Takes less than a minute, plus the download of torch. Later calls take a second.
 #   bash jobs/setup.sh           to run healmpi
 #   bash jobs/setup.sh test      also test tools, and MPICH in .venv-mpich. With
-#                                HEALMPI_SYSTEM_PACKAGES=1 also Slurm, Chromium and the programs
-#                                for test hosts, with apt-get
+#                                HEALMPI_SYSTEM_PACKAGES=1 also Slurm, Chromium, SimGrid and the
+#                                programs for test hosts, with apt-get
 #   bash jobs/setup.sh lowest    the same with the lowest versions that pyproject.toml allows, in
 #                                .venv-lowest and .venv-lowest-mpich
 # TORCH_INDEX=URL selects the package index, or a folder of wheels, for torch. Default: pip's index.
@@ -80,12 +80,14 @@ apt_install() {
     { timeout 120 apt-get update && timeout 240 apt-get install -y "$@"; } > /dev/null 2>&1 || true
 }
 
-# Some tests need Slurm, Chromium or programs for test hosts, which only the system's package
-# manager can install.
+# Some tests need Slurm, Chromium, SimGrid or programs for test hosts, which only the system's
+# package manager can install.
 install_system_packages() {
     bash jobs/slurm/local-cluster.sh install || true
     command -v chromedriver > /dev/null || apt_install chromium chromium-driver
     { command -v ip && command -v wirefilter; } > /dev/null || apt_install iproute2 vde-switch vde-wirefilter
+    # The package has the program for replays, so they need no compiler.
+    command -v smpirun > /dev/null || apt_install --no-install-recommends libsimgrid-dev
 }
 
 # pip would compile all modules of all packages, which takes longer than everything else. Python
@@ -121,6 +123,7 @@ if [ "$what" = test ]; then
     command -v slurmctld > /dev/null || absent="Slurm"
     command -v chromedriver > /dev/null || absent="${absent:+$absent and }Chromium"
     command -v wirefilter > /dev/null || absent="${absent:+$absent and }wirefilter"
+    command -v smpirun > /dev/null || absent="${absent:+$absent and }SimGrid"
     [ -z "$absent" ] ||
         echo "jobs/setup.sh: $absent not installed, so some tests are skipped. As root, HEALMPI_SYSTEM_PACKAGES=1 installs what is missing." >&2
 fi

@@ -42,7 +42,7 @@ def record(ranks: Ranks, results: Path, out: Path, force: bool) -> int:
             raise UsageError("-o", str(out), "expected another file than the results")
     ranks.of_first(lambda: preflight.check_output(out, force, 0))
     try:
-        of_ranks = _repeat(config, ranks)
+        of_ranks = repeat(config, ranks)
     except RunFailed as error:
         if ranks.leads:
             process.say(f"the run has failed: {error}")
@@ -93,7 +93,7 @@ def _finished_run(results: Path, ranks: int) -> tuple[Config, Counter[tuple[int,
     return config, Counter(counted)
 
 
-def _repeat(config: Config, ranks: Ranks) -> list[list[Row]] | None:
+def repeat(config: Config, ranks: Ranks) -> list[list[Row]] | None:
     """Run without results. Returns the rows of each rank on the first one. Raises RunFailed."""
     prepared = prepare(config, ranks)
     run, size, average = config.run, prepared.vector_size, config.chosen.average.among_hubs
