@@ -2,8 +2,8 @@
 
 In lockstep this happens at the end of each cycle. The records of the nodes (algorithms/records.py)
 say which models an average was made of, and the averaging rule says how to recompute it. With the
-other clocks a model may be averaged some cycles after it was sent, so each average is recomputed
-where it is made (`Recomputed`).
+other clocks a model may be averaged some cycles after it was sent, and with many ranks one cannot
+check for all. Then each average is recomputed where it is made (`Recomputed`).
 """
 
 from __future__ import annotations
@@ -60,6 +60,11 @@ class Recomputed(Average):
             self._hubs = Recomputed(rule.among_hubs, self.complaints)
         if rule.at_clients is not rule:
             self._clients = Recomputed(rule.at_clients, self.complaints)
+
+    @staticmethod
+    def inside(average: Average) -> Average:
+        """The rule that computes this average, whether it is audited or not."""
+        return average._rule if isinstance(average, Recomputed) else average
 
     def at(self, node: int, counts: Counts) -> Average:
         found = super().at(node, counts)

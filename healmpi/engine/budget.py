@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import numpy as np
+
 from healmpi.config.configuration import Config
 from healmpi.config.sections import MOST_CYCLES
 from healmpi.faults.boundary import FaultBoundary
@@ -47,7 +49,8 @@ class Budget:
         sent_bytes: what the nodes of this rank have sent in the cycle
         """
         if self._run.megabytes:
-            now, (before, quiet) = sum(self._transport.allgather(sent_bytes)), self.spent
+            now = int(self._transport.totals(np.array([sent_bytes], np.int64))[0])
+            before, quiet = self.spent
             total, quiet = self.spent = before + now, 0 if now or cycle < 1 else quiet + 1
             is_stuck = quiet >= QUIET_CYCLES and not self._run.seconds
             if cycle >= 1 and (total >= round(1e6 * self._run.megabytes) or is_stuck):

@@ -34,8 +34,10 @@ def squared_distances(
     copies = np.bincount(places, minlength=len(unique))
 
     largest = np.max([0.0, *(max(one.max(), -one.min()) for _, one in _blocks(unique, size))])
-    counts, largests = zip(*transport.allgather((len(models), largest)), strict=True)
-    count, largest = sum(counts), np.max(largests)
+    # The bits of floats without a sign are in the order of their values, with NaN above infinity.
+    bits = transport.allreduce(int(np.abs(np.float64(largest)).view(np.int64)))
+    largest = np.int64(bits).view(np.float64)
+    count = int(transport.totals(np.array([len(models)], np.int64))[0])
     if not count or not np.isfinite(largest):
         return np.full(len(models), np.nan)
 

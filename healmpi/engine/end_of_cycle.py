@@ -38,6 +38,9 @@ from healmpi.transport.clock import TICKS_IN_S
 AUDIT_BYTES = 8 * 2**20
 """With results.audit = 'auto', a run is audited if its models together have at most this size."""
 
+AUDIT_RANKS = 8
+"""With results.audit = 'auto' and more ranks, each average is audited where it is made."""
+
 LARGEST_COMPLAINT_COUNT = 20
 
 
@@ -86,6 +89,12 @@ def wants_audit(config: Config, vector_size: int) -> bool:
     """
     small = config.run.nodes * vector_size * 4 <= AUDIT_BYTES
     return config.results.audit == "on" or (config.results.audit == "auto" and small)
+
+
+def audits_in_place(config: Config, is_asynchronous: bool, ranks: int) -> bool:
+    """Whether an audit recomputes each average where it is made, instead of on rank 0."""
+    spares_first_rank = config.results.audit == "auto" and ranks > AUDIT_RANKS
+    return is_asynchronous or not config.chosen.rule.keeps_record or spares_first_rank
 
 
 class EndOfCycle(ABC):
@@ -242,8 +251,7 @@ class EndOfCycle(ABC):
         All ranks make the same random choice among the live nodes.
         """
         count, standing = self._config.evaluation.nodes, self._population.standing()
-        live = self._transport.survivors()
-        if not count or count >= len(live):
+        if not count or count >= len(live := self._transport.survivors()):
             return standing
         chosen = set(streams.picker(self._config.run.seed, "evaluation", cycle).sample(live, count))
         return [node for node in standing if node.id in chosen]

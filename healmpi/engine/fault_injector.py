@@ -88,12 +88,14 @@ class FaultInjector:
         if attackers.need_models:
             self._exchange_models()
         restarted = self._restart(self.restarts.take_due(cycle))
-        due = self._plan.due(cycle, self._surroundings(cycle, restarted))
+        # Only a cycle with faults goes through all nodes.
+        has_faults = self._plan.has_faults(cycle)
+        due = self._plan.due(cycle, self._surroundings(cycle, restarted)) if has_faults else []
         self.restarts.add(cycle, due)
         if 0 in self._population.hosted:
             for kind, text in plan.remarks(cycle, due):
                 self._recorder.fault(tick, -1, kind, text)
-        first = min(boundary.live, default=0)
+        first = min(boundary.live, default=0) if self._rank_killer is not None else 0
         self._guard(lambda: plan.carry_out(due, self))
         if self._rank_killer is not None:
             self._kill_ranks(self._rank_killer, first)

@@ -1,6 +1,7 @@
 """The end of a cycle at which all ranks meet, as in lockstep and in simulated time.
 
 Models are evaluated at once, the nodes of all ranks are compared, and rank 0 audits the averages.
+Ranks add up a few numbers. Rank 0 gathers from all only what it audits, and complaints.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from typing import Any
 import numpy as np
 
 from healmpi.engine.audit import recompute
+from healmpi.engine.common_hubs import count_candidates
 from healmpi.engine.consensus import squared_distances
 from healmpi.engine.driver import Context
 from healmpi.engine.end_of_cycle import (
@@ -59,8 +61,10 @@ class JointEndOfCycle(EndOfCycle):
         if self._learner is None:
             return
         transport, recorder = self._transport, self._recorder
-        transport.allreduce()  # this wait has a deadline, and leaves the core to others
-        recorder.measures |= count_steps(self._population.lineages, transport.allgather)
+        # This wait has a deadline, and leaves the core to others.
+        recorder.measures |= count_steps(
+            self._population.lineages, self._config.run.nodes, transport
+        )
         if self._global_models is not None:
             recorder.measures |= self._global_models.columns(transport.allgather)
         if evaluates:
@@ -84,56 +88,40 @@ class JointEndOfCycle(EndOfCycle):
         scores = scores[~np.isnan(scores)]
         nothing: dict[int, Any] = {}
         records = self._guard.value(lambda: self._records(cycle), nothing)
-        self._transport.allreduce()
-        self._common_hubs = self._count_common() if self._counts_common else -1
+        objections = self._objections(cycle)
+        mine = [len(standing), hubs, scores.sum(), len(scores), bool(records or objections)]
+        if self._counts_common:
+            views = self._guard.value(lambda: {node.id: node.view for node in standing}, nothing)
+            mine += count_candidates(views, self._config.run.nodes, self._transport)
+        live, hubs, total, evaluated, reporting, *named = self._transport.totals(
+            np.array(mine, np.float64)
+        ).tolist()
+        self._common_hubs = named.count(live) if self._counts_common else -1
+        if self._transport.rank == 0:
+            score = total / evaluated if evaluated else float("nan")
+            self._watch(Progress(cycle, int(live), int(hubs), score))
+        if reporting:
+            self._gather(cycle, records, objections)
+
+    def _gather(self, cycle: int, records: dict[int, Any], objections: list[str]) -> None:
+        """Audit the records and keep the objections of all ranks, on rank 0.
+
+        This cannot hang, since all ranks have just met.
+        """
         transport = self._transport
         byzantine_actions = transport.byzantine_actions if records else {}
-        gathered = self._transport.gather(
-            (
-                len(standing),
-                hubs,
-                float(scores.sum()),
-                len(scores),
-                records,
-                self._objections(cycle),
-                byzantine_actions or {},
-                transport.packed_actions if records else {},
-            )
-        )
+        packed_actions = transport.packed_actions if records else {}
+        gathered = transport.gather((records, byzantine_actions or {}, packed_actions, objections))
         if gathered is None:
             return
-        live, hubs, total, evaluated = (sum(part[index] for part in gathered) for index in range(4))
-        self._watch(Progress(cycle, live, hubs, total / evaluated if evaluated else float("nan")))
-        records, byzantine_actions, packed_actions = (
+        records, byzantine, packed = (
             {node: one for part in gathered for node, one in part[place].items()}
-            for place in (4, 6, 7)
+            for place in range(3)
         )
-        self._guard(lambda: self._audit(cycle, records, byzantine_actions, packed_actions))
-        self.complaints += [text for part in gathered for text in part[5]][
+        self._guard(lambda: self._audit(cycle, records, byzantine, packed))
+        self.complaints += [text for part in gathered for text in part[3]][
             : LARGEST_COMPLAINT_COUNT - len(self.complaints)
         ]
-
-    def _count_common(self) -> int:
-        """Number of ids that are in the views of all live nodes. Called on all ranks together."""
-        nodes = self._config.run.nodes
-        nobody = np.zeros(nodes, np.int64)
-
-        def named() -> np.ndarray:
-            return np.bincount(
-                [peer for node in self._population.standing() for peer in node.view],
-                minlength=nodes,
-            )
-
-        live = len(self._transport.survivors())
-        return (
-            int(
-                np.count_nonzero(
-                    sum(self._transport.allgather(self._guard.value(named, nobody))) == live
-                )
-            )
-            if live
-            else 0
-        )
 
     def _records(self, cycle: int) -> dict[int, Any]:
         """What the nodes of this rank did in this cycle, including nodes that crashed during it."""

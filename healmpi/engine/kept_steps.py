@@ -1,28 +1,30 @@
 """Counts the training steps that end up in a common model (docs/results.md).
 
-Only the receiver knows whether it has averaged a model, so ranks tell each other after each cycle.
+Only the receiver knows whether it has averaged a model, so after each cycle its rank tells the
+sender's rank.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from typing import Any
+from collections.abc import Mapping
 
 import numpy as np
 
 from healmpi.lineage import Lineage
+from healmpi.transport.interface import Transport
 
 
 def count_steps(
-    lineages: Mapping[int, Lineage], allgather: Callable[[Any], list[Any]]
+    lineages: Mapping[int, Lineage], nodes: int, transport: Transport
 ) -> dict[str, np.ndarray]:
     """The columns `schema.STEPS` of this cycle, by name. Called on all ranks together.
 
-    lineages: those of the nodes of this rank, by ascending id
+    - lineages: those of the nodes of this rank, by ascending id
+    - nodes: number of nodes in the run. A custom rule may report any number as a sender
     """
     mine = lineages.values()
-    used = allgather({pair for one in mine for pair in one.used})
-    for node, tick in sorted(pair for part in used for pair in part if pair[0] in lineages):
+    used = {pair for one in mine for pair in one.used if 0 <= pair[0] < nodes}
+    for node, tick in sorted(transport.deliver(used)):
         lineages[node].shared(tick)
     found = np.array([(one.steps_trained, one.steps_kept, one.steps_open) for one in mine])
     found = found.reshape(-1, 3)  # also on a rank without nodes

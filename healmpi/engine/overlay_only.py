@@ -3,7 +3,8 @@
 It handles up to a million nodes, where one object for each node would take too long. No messages
 are sent; the results are the same bits as those of Host, except for times. In one process it is
 used whenever `fits` allows it. Over MPI such a run is meant to measure the exchange of messages, so
-this host is used there only for at least MANY nodes.
+this host is used there only for at least MANY nodes. Each rank gathers the views of all nodes in
+each cycle, so the ranks must also be few for their nodes.
 """
 
 from __future__ import annotations
@@ -30,6 +31,9 @@ from healmpi.transport.interface import StepTimeout, Transport
 MANY = 10_000
 """With at least this many nodes, a run over MPI also uses this host and sends no messages."""
 
+FEW_RANKS = 100
+"""MANY applies up to this number of ranks, and grows in proportion beyond it."""
+
 
 Exchanges = list[tuple[Kind, Kind, Exchange]]
 
@@ -40,7 +44,8 @@ class _FailedElsewhere(Exception):
 
 def fits(config: Config, ranks: int) -> bool:
     """Whether a run in lockstep needs neither messages nor an object for each node."""
-    if config.learns or config.run.megabytes or (ranks > 1 and config.run.nodes < MANY):
+    fewest = MANY * max(ranks, FEW_RANKS) // FEW_RANKS if ranks > 1 else 0
+    if config.learns or config.run.megabytes or config.run.nodes < fewest:
         return False
     if any(config.chosen.choices[part].own for part in ("topology", "rule")):
         return False  # a custom subclass may behave differently

@@ -19,6 +19,7 @@ from healmpi.algorithms.averages.mean import Mean
 from healmpi.algorithms.codecs.codec import NONE as UNPACKED
 from healmpi.algorithms.heal.rule import Heal
 from healmpi.config.configuration import Config
+from healmpi.engine.audit import Recomputed
 from healmpi.engine.driver import Context
 from healmpi.faults.kinds import Byzantine
 from healmpi.learning.learners.learner import Learner
@@ -80,7 +81,7 @@ class GlobalModels:
             and context.learner is not None
             and chosen.rule is Heal
             and not context.transport.clock.pace.asynchronous
-            and all(type(one) is Mean for one in averages)
+            and all(type(Recomputed.inside(one)) is Mean for one in averages)
             and config.rule.codec == UNPACKED
             and not (chosen.rule_settings.control_variates or chosen.has_ledger)
             and not any(event.kind == Byzantine.name for event in config.fault_events())

@@ -244,6 +244,7 @@ class FaultBoundary:
         self.idle_ranks = transport.idle_ranks
         self.allreduce, self.gather = transport.allreduce, transport.gather
         self.allgather, self.add_up = transport.allgather, transport.add_up
+        self.totals, self.deliver = transport.totals, transport.deliver
         self.give_up, self.finish = transport.give_up, transport.finish
         self.attackers = Attackers(seed)
         self.byzantine_actions: dict[int, list[Action]] | None = None
@@ -257,6 +258,7 @@ class FaultBoundary:
         # Nodes of the run: alive; crashing inside this cycle; absent in this cycle.
         self._live, self._crashing = set(range(nodes)), set[int]()
         self._absent: frozenset[int] = frozenset()
+        self._survivors: list[int] | None = None  # None after a change of these
         # Nodes of this rank: crashed; crashed or absent.
         self._crashed = set[int]()
         self._isolated: Set[int] = self._crashed
@@ -293,7 +295,9 @@ class FaultBoundary:
 
     def survivors(self) -> list[int]:
         """Live nodes that do not crash during this cycle, ascending; the same on all ranks."""
-        return sorted(self.remaining - self._absent)
+        if self._survivors is None:
+            self._survivors = sorted(self.remaining - self._absent)
+        return self._survivors
 
     def are_connected(self, nodes: Sequence[int]) -> bool:
         """Whether these nodes were all live when this cycle began, and no partition divides them."""
@@ -314,7 +318,9 @@ class FaultBoundary:
 
     def set_absent(self, nodes: Iterable[int]) -> None:
         """Isolate these nodes for this cycle; they return in the state in which they left."""
-        self._absent = frozenset(nodes)
+        before, self._absent = self._absent, frozenset(nodes)
+        if before != self._absent:
+            self._survivors = None
         self._isolated = self._crashed | self._absent if self._absent else self._crashed
 
     def lose_messages(self, share: float) -> None:
@@ -328,18 +334,21 @@ class FaultBoundary:
     def crash(self, node: int, hosted: bool) -> None:
         """Isolate a node at the start of a cycle. hosted: whether it is on this rank."""
         self._live.discard(node)
+        self._survivors = None
         if hosted:
             self._isolate(node)
 
     def restart(self, node: int) -> None:
         """End the isolation of a crashed node, at the start of a cycle."""
         self._live.add(node)
+        self._survivors = None
         self._crashed.discard(node)
         self.set_absent(self._absent)
 
     def crash_at(self, node: int, point: str, hosted: bool, others: Iterable[int] = ()) -> None:
         """Let a node crash at a point inside this cycle. others: nodes that crash with it."""
         self._crashing.update((node, *others))
+        self._survivors = None
         if hosted:
             self._points[node] = point
 
@@ -548,6 +557,7 @@ class FaultBoundary:
     def resume(self, state: Any) -> None:
         nodes, self._loss_rng, attackers, below = state
         self._live, self._crashing, self._crashed = nodes
+        self._survivors = None
         self.attackers.restore(attackers)
         self.set_absent(())
         self._transport.resume(below)

@@ -29,7 +29,7 @@ from healmpi.config.resolution import privacy
 from healmpi.config.sections import REALTIME
 from healmpi.engine import budget, provenance
 from healmpi.engine.audit import Recomputed
-from healmpi.engine.end_of_cycle import wants_audit
+from healmpi.engine.end_of_cycle import audits_in_place, wants_audit
 from healmpi.faults import plan
 from healmpi.learning import lack_of_memory, lazy_rows, share
 from healmpi.learning.augmentation import augmented
@@ -274,7 +274,7 @@ def _in_time(prepared: Prepared, ranks: Ranks) -> Prepared:
         buffers = prepared.learner.buffers if prepared.learner else 0
         size, local = prepared.model_size, prepared.whole_size - prepared.model_size
         clock = clock_of(config, size, sizes, prepared.placement, needs, buffers, local)
-    audits_now = clock.pace.asynchronous or not config.chosen.rule.keeps_record
+    audits_now = audits_in_place(config, clock.pace.asynchronous, ranks.size)
     if prepared.learner and audits_now and wants_audit(config, prepared.vector_size):
         config = config.with_average(Recomputed(config.chosen.average))
     return replace(prepared, config=config, clock=clock)

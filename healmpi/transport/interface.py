@@ -12,7 +12,7 @@ wraps any of them, so that nodes can crash.
 from __future__ import annotations
 
 import operator
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Protocol
 
@@ -208,6 +208,15 @@ class Transport(Protocol):
         """Wait for all ranks without blocking a core. Returns the largest decision.
 
         Raises StepTimeout.
+        """
+
+    def totals(self, values: np.ndarray) -> np.ndarray:
+        """Wait for all ranks like `allreduce`. Returns the sum of their short arrays."""
+
+    def deliver(self, pairs: Iterable[tuple[int, int]]) -> list[tuple[int, int]]:
+        """Send each pair (node, number) to the rank of its node, on all ranks together.
+
+        Returns the pairs for the nodes of this rank, in any order. Raises StepTimeout.
         """
 
     def gather(self, value: Any) -> list[Any] | None:

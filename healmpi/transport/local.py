@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any
 
 import numpy as np
@@ -60,6 +61,12 @@ class SingleProcess(TransportBase):
 
     def allreduce(self, decision: int = 0) -> int:
         return decision
+
+    def totals(self, values: np.ndarray) -> np.ndarray:
+        return values
+
+    def deliver(self, pairs: Iterable[tuple[int, int]]) -> list[tuple[int, int]]:
+        return [*pairs]
 
     def gather(self, value: Any) -> list[Any]:
         return [value]

@@ -9,7 +9,7 @@ emulated, the sender computes when a message is due, and the receiving rank keep
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 import numpy as np
@@ -189,6 +189,13 @@ class RealTimeTransport(TransportBase):
 
     def allreduce(self, decision: int = 0) -> int:
         return max(self.allgather(decision))
+
+    def totals(self, values: np.ndarray) -> np.ndarray:
+        return np.sum(self.allgather(values.tolist()), axis=0)
+
+    def deliver(self, pairs: Iterable[tuple[int, int]]) -> list[tuple[int, int]]:
+        found = (pair for part in self.allgather([*pairs]) for pair in part)
+        return [(node, number) for node, number in found if self._rank_of(node) == self.rank]
 
     def gather(self, value: Any) -> list[Any] | None:
         found = self.ranks.exchange_values(value)

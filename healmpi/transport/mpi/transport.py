@@ -17,7 +17,7 @@ import os
 import socket
 import sys
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 import mpi4py
@@ -49,6 +49,7 @@ from healmpi.transport.interface import (  # noqa: E402
 from healmpi.transport.membership import Membership  # noqa: E402
 from healmpi.transport.mpi.channel import DEAD, MpiChannel  # noqa: E402
 from healmpi.transport.mpi.hub_groups import MpiGroupBackend  # noqa: E402
+from healmpi.transport.mpi.sparse import SparseExchange  # noqa: E402
 from healmpi.transport.mpi.steps import OPEN_MPI, Steps  # noqa: E402
 from healmpi.transport.placement import Placement, placed  # noqa: E402
 from healmpi.transport.wire_checks import WireChecks  # noqa: E402
@@ -89,6 +90,7 @@ class MpiRank(TransportBase):
         self.idle_work: Callable[[], bool] = nothing
         self.idle_ranks: Any = None
         self._rank_of = placed(nodes, self.size).rank_of
+        self._sparse = SparseExchange(self._harness, self._rank_of)
         checks = WireChecks(self.rank, self.facts) if wire_checks else None
         self._backend = MpiGroupBackend(
             self._groups_parent, self.facts, self._average, self._patience, checks
@@ -136,6 +138,16 @@ class MpiRank(TransportBase):
 
     def allreduce(self, decision: int = 0) -> int:
         return _allreduce(self._harness, self._patience(), decision)
+
+    def totals(self, values: np.ndarray) -> np.ndarray:
+        total, patience = np.empty_like(values), self._patience()
+        request = self._harness.Iallreduce(values, total, op=MPI.SUM)
+        while not request.Test():
+            patience.rest()
+        return total
+
+    def deliver(self, pairs: Iterable[tuple[int, int]]) -> list[tuple[int, int]]:
+        return self._sparse.deliver(pairs, self._patience())
 
     def gather(self, value: Any) -> list[Any] | None:
         return self._harness.gather(value, root=0)
