@@ -43,7 +43,16 @@ class Point:
 
 
 def scaling(timed: Sequence[Group], kind: str) -> list[Point]:
-    """Return the points of all strong or weak scaling series.
+    """Return the points of all strong or weak scaling series. Arguments: see `series_of`."""
+    return [
+        point
+        for name, groups in series_of(timed, kind)
+        for point in _of_series(name, groups, kind == "strong")
+    ]
+
+
+def series_of(timed: Sequence[Group], kind: str) -> list[tuple[str, list[Group]]]:
+    """Return the name of each scaling series, and its groups sorted by ranks.
 
     - timed: groups split by ranks
     - kind: 'strong' or 'weak'
@@ -59,22 +68,24 @@ def scaling(timed: Sequence[Group], kind: str) -> list[Point]:
         ]
         share = 0.0 if strong else group.runs[0].facts.nodes / group.ranks[0]
         series.setdefault((share, *sorted(options)), []).append(group)
-    return [
-        point
+    found = [
+        sorted(groups, key=lambda group: group.ranks[0])
         for groups in series.values()
         if len({group.ranks[0] for group in groups}) > 1
-        for point in _of_series(sorted(groups, key=lambda group: group.ranks[0]), strong)
     ]
+    return [(_name(groups[0], strong), groups) for groups in found]
 
 
-def _of_series(groups: list[Group], strong: bool) -> Iterator[Point]:
-    """groups: sorted by ranks."""
-    first, base = groups[0].runs[0], groups[0].ranks[0]
-    # Remove the number of ranks that `by_ranks` appended to the label.
-    name = groups[0].label.removesuffix(f", {base} ranks").removesuffix(", 1 rank")
-    if not strong:
-        nodes = f"{first.facts.nodes / base:g} nodes per rank"
-        name = f"{first.algorithm}, {groups[0].scenario}, {nodes}"
+def _name(fewest: Group, strong: bool) -> str:
+    first, base = fewest.runs[0], fewest.ranks[0]
+    if strong:
+        # Remove the number of ranks that `by_ranks` appended to the label.
+        return fewest.label.removesuffix(f", {base} ranks").removesuffix(", 1 rank")
+    return f"{first.algorithm}, {fewest.scenario}, {first.facts.nodes / base:g} nodes per rank"
+
+
+def _of_series(name: str, groups: list[Group], strong: bool) -> Iterator[Point]:
+    base = groups[0].ranks[0]
     times = [[metrics.seconds_per_cycle(run) for run in group.runs] for group in groups]
     base_seconds = statistics.median(times[0])
     for group, mine in zip(groups, times, strict=True):
@@ -84,6 +95,29 @@ def _of_series(groups: list[Group], strong: bool) -> Iterator[Point]:
         size = (ranks, group.runs[0].facts.nodes, len(mine))
         low, high, kind = statistics.of_median(mine)
         yield Point(name, *size, seconds, low, high, kind, base, base_seconds, *gains)
+
+
+PARTS = ("training", "messages", "waiting", "the rest")
+
+_PART_OF = {"train": "training", "messaging": "messages", "group": "messages", "wait": "waiting"}
+
+
+def split_of(group: Group) -> dict[str, float]:
+    """Return the seconds of a cycle for each of PARTS: mean over ranks, without evaluation.
+
+    They are those of the run with the median time, since medians of parts would not add up.
+    """
+    splits = sorted(map(_split, group.runs), key=lambda parts: sum(parts.values()))
+    return splits[(len(splits) - 1) // 2]
+
+
+def _split(run: Record) -> dict[str, float]:
+    parts = dict.fromkeys(PARTS, 0.0)
+    per_cycle = np.nansum(run.phase_seconds, axis=0) / max(1, len(run.phase_seconds))
+    for phase, seconds in zip(run.facts.phases, per_cycle.tolist(), strict=True):
+        if phase != "evaluation":
+            parts[_PART_OF.get(phase, "the rest")] += seconds
+    return parts
 
 
 # Signs that times are unreliable, such as a busy machine.

@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# Scaling: an experiment on 1, 2, 4 ... ranks, up to the whole allocation, and a table at the end.
+# Scaling: an experiment on 1, 2, 4 ... ranks, up to the whole allocation; then a table and a plot.
 # Takes about five minutes. Adapt jobs/site.sh, then from the top folder of the checkout:
 #   sbatch jobs/slurm/scaling.sh strong [--set section.field=value ...]     the same number of nodes
 #   sbatch jobs/slurm/scaling.sh weak [--set section.field=value ...]       as many nodes per rank
 #   PER_RANK=16 sbatch --nodes=8 --ntasks-per-node=32 jobs/slurm/scaling.sh weak
 # Results: DIR/MODE-RANKS.h5, with DIR=out/healmpi-scaling-JOBID by default. If you submit the
-# script again with the same DIR, it runs what is missing.
+# script again with the same DIR, it runs what is missing. The plot, which needs the extra
+# `analysis`, is DIR/report-MODE/figures/time_MODE.png.
 #SBATCH --job-name=healmpi-scaling
 #SBATCH --nodes=4
 #SBATCH --ntasks-per-node=4
@@ -43,4 +44,18 @@ for ranks in "${counts[@]}"; do
 done | awk 'BEGIN {printf "%6s %12s %12s %12s\n", "ranks", "cycles/s", "efficiency", "wait_share"}
     NR == 1 {one = $3 / ($1 == "strong" ? $2 : 1)}
     {printf "%6d %12.4g %12.2f %12.2f\n", $2, $3, $3 / one / ($1 == "strong" ? $2 : 1), $4}'
+
+# The runs are the result, so the job does not fail for want of a plot.
+plot="$dir/report-$mode/figures/time_$mode.png"
+report=(--question machine --quiet -o "$dir/report-$mode")
+for ranks in "${counts[@]}"; do report+=("$dir/$mode-$ranks.h5"); done
+if [ "$most" = 1 ]; then
+    echo "no plot: it needs at least two ranks" >&2
+elif "$python" -m healmpi_analysis "${report[@]}" > /dev/null && [ -e "$plot" ]; then
+    echo "plot of training, messages and waiting: $plot"
+else
+    echo "no plot; to make $plot later, on any machine:" >&2
+    echo "    pip install ./analysis" >&2
+    echo "    healmpi-report$(printf ' %q' "${report[@]}")" >&2
+fi
 exit "$worst"

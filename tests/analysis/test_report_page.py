@@ -79,6 +79,7 @@ EVERY_FIGURE = {
     "traffic_kinds",
     "load",
     "time_ranks",
+    "time_strong",
     "scaling_strong",
     "distinct_models",
 }

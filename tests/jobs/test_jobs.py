@@ -145,6 +145,26 @@ def test_the_scaling_table_has_the_same_numbers_in_every_locale(
     ]
 
 
+def test_without_the_analysis_scaling_says_how_to_make_the_plot_later(tmp_path: Path):
+    folder = tmp_path / "my runs"
+    folder.mkdir()
+    files = [folder / f"weak-{ranks}.h5" for ranks in (1, 2)]
+    for file in files:
+        file.touch()
+    program = tmp_path / "python"
+    program.write_text(
+        '#!/bin/sh\n[ "$2" = healmpi ] || exit 2\nprintf "figures of merit\\n cycles_per_s 1\\n"\n'
+    )
+    program.chmod(0o755)
+    done = shell("bash jobs/slurm/scaling.sh weak", HEALMPI_PYTHON=str(program), DIR=str(folder))
+    assert done.returncode == 0 and "plot" not in done.stdout, done
+    why, install, command = done.stderr.splitlines()
+    assert f"{folder}/report-weak/figures/time_weak.png later" in why and "pip install" in install
+    given = shell(f"printf '%s\\n' {command}").stdout.splitlines()
+    assert given[0] == "healmpi-report"
+    assert given[-4:] == ["-o", f"{folder}/report-weak", *map(str, files)]
+
+
 # Exit codes.
 
 LAUNCH = ["bash", ROOT / "jobs" / "launch.sh"]

@@ -250,7 +250,7 @@ def test_a_job_signalled_before_its_limit_is_requeued(slurm, signalled):
 # Where ranks run. These tests use the nodes that the jobs above leave free.
 
 PLACE = r"""#!/bin/sh
-case "$*" in *" info "*) printf 'figures of merit\n cycles_per_s 1\n'; exit ;; esac
+case "$*" in *" info "*) printf 'figures of merit\n cycles_per_s 1\n'; exit ;; *" healmpi_analysis "*) exit 2 ;; esac
 cpu=$(awk '/Cpus_allowed_list/ {print $2 + 0}' /proc/self/status)
 echo "${OMPI_COMM_WORLD_SIZE:-$PMI_SIZE} ${OMPI_COMM_WORLD_RANK:-$PMI_RANK} $SLURMD_NODENAME $cpu" >> places
 for exit_file; do :; done
@@ -382,6 +382,12 @@ def test_the_other_scripts_run_at_the_same_time(slurm, tmp_path):
 
     scaling = (folder / f"healmpi-scaling-{submitted['scaling']}.log").read_text()
     assert re.search(r"ranks +cycles/s.*\n +1 .* 1\.00 .*\n +2 ", scaling), scaling
+    plot = f"out/healmpi-scaling-{submitted['scaling']}/report-strong/figures/time_strong.png"
+    assert scaling.endswith(f"plot of training, messages and waiting: {plot}\n"), scaling
+    assert (folder / plot).read_bytes().startswith(b"\x89PNG")
+    numbers = (folder / plot).with_suffix(".csv").read_text()
+    for part in ("training", "messages", "waiting", "the rest", "ideal"):
+        assert f"ms per cycle,{part},,2," in numbers, numbers
     crashes = (folder / f"healmpi-crashes-{submitted['crashes']}.log").read_text()
     assert re.search(r"fraction +seed +accuracy.*\n +0\.3 +1 +0\.\d+ .* 7\n", crashes), crashes
     # Both containers had to open the host's MPI.

@@ -12,6 +12,7 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 
 from healmpi_analysis.figures import by_fault, learning, network, privacy, time, time_until, traffic
 from healmpi_analysis.figures.picture import Picture
+from healmpi_analysis.figures.scaling_phases import scaling_phases
 from healmpi_analysis.figures.style import house_style, looks_of
 from healmpi_analysis.groups import DETAILED, Group, by_ranks, is_central
 from healmpi_analysis.hubs.figure import hub_membership
@@ -22,7 +23,7 @@ ANSWERS = {
     "survive": ("survive",),
     "cost": ("costs", "load"),
     "heal": ("heal", "recovery", "topology"),
-    "machine": ("time_ranks",),
+    "machine": ("time_scaling", "time_ranks"),
 }
 """Question -> names of the figures that answer it."""
 
@@ -82,6 +83,7 @@ def makers(
         "traffic_cycles": lambda: traffic.per_cycle(networks, looks),
         "traffic_kinds": lambda: traffic.by_kind(networks),
         "load": lambda: traffic.load(groups),
+        "time_scaling": lambda: scaling_phases(timed),
         "time_ranks": lambda: time.per_rank(timed, detailed),
         "scaling": lambda: time.scaling(timed, algorithms),
         "distinct_models": lambda: learning.distinct_models(networks, looks),
