@@ -9,7 +9,7 @@ from __future__ import annotations
 import hashlib
 import time
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -151,7 +151,27 @@ def read(path: Path) -> tuple[int, Iterator[Row]]:
         raise UsageError("FILE.csv", str(path), f"{made}, which begins with '{FIRST_LINE}N'")
     if not 1 <= int(nodes) <= MOST_NODES:
         raise UsageError(f"{path}, line 1: nodes", int(nodes), f"expected 1 to {MOST_NODES}")
-    return int(nodes), _rows(path, int(nodes))
+    return int(nodes), (row for row in _rows(path, int(nodes), ()) if row is not None)
+
+
+def read_share(path: Path, rank: int, ranks: int) -> tuple[int, Iterator[Row | None]]:
+    """Like `read`, but most messages between the nodes of other ranks are None, and not checked.
+
+    Parsing all rows would take a rank far longer than sending its own. Each row is checked by at
+    least one rank, and an error names the first bad line of the file.
+    """
+    nodes, every = read(path)
+    others = {str(node) for node, at in enumerate(rank_of_nodes(nodes, ranks)) if at != rank}
+
+    def rows() -> Iterator[Row | None]:
+        try:
+            yield from _rows(path, nodes, others)
+        except UsageError:
+            for _ in every:  # raises the first error
+                pass
+            raise
+
+    return nodes, rows()
 
 
 def digest(path: Path) -> str:
@@ -160,12 +180,24 @@ def digest(path: Path) -> str:
         return hashlib.file_digest(file, "sha256").hexdigest()[:16]
 
 
-def _rows(path: Path, nodes: int) -> Iterator[Row]:
+def _rows(path: Path, nodes: int, others: Container[str]) -> Iterator[Row | None]:
+    """The rows of a file. A message among the nodes `others` is None, unless it begins a tick."""
+    when = "\n"  # the cycle and tick of the last parsed line, as they are written there
     last, groups = Row(-(2**31), 0, "", 0, 0, 0), dict[int, Row]()
     any_group: Row | None = None
     with path.open(encoding="ascii", errors="replace") as file:
         for number, line in enumerate(file, 1):
             if number <= 2 or not line.strip():
+                continue
+            cells = line.split(",", 5)
+            if (
+                len(cells) > 5
+                and cells[3] in others
+                and cells[4] in others
+                and line.startswith(when)
+                and cells[2] not in (AVERAGED, ABANDONED)
+            ):
+                yield None
                 continue
             try:
                 row = _row(line.strip(), nodes, last)
@@ -175,7 +207,7 @@ def _rows(path: Path, nodes: int) -> Iterator[Row]:
             except UsageError as error:
                 name, *rest = error.args
                 raise UsageError(f"{path}, line {number}: {name}", *rest) from None
-            last = row
+            last, when = row, f"{cells[0]},{cells[1]},"
             yield row
 
 
@@ -231,14 +263,17 @@ def _check_group(row: Row, before: Row | None, other: Row) -> None:
 class Player:
     """One rank's part of a pattern. Messages between two nodes of one rank are left out.
 
-    - counts: kind -> rows of all ranks; `crossing`: those that involve two ranks or more
-    - moved: kind -> bytes that travel between ranks
+    rows: as from `read` or `read_share`
+
+    - counts: kind -> rows whose source or first member is on this rank
+    - crossing: kind -> those of them that involve two ranks or more
+    - moved: kind -> their bytes that travel between ranks
     - cycles: tick -> cycle, for the ticks that have rows
     - groups: the numbers of all groups
     - vector_size: number of floats that a group averages
     """
 
-    def __init__(self, nodes: int, rows: Iterable[Row], rank: int, ranks: int):
+    def __init__(self, nodes: int, rows: Iterable[Row | None], rank: int, ranks: int):
         self._rank, self._rank_of = rank, rank_of_nodes(nodes, ranks)
         self.counts, self.crossing, self.moved = Counter[str](), Counter[str](), Counter[str]()
         self.cycles: dict[int, int] = {}
@@ -249,34 +284,40 @@ class Player:
         self._group_ticks: set[int] = set()
         self._averages = longest = 0  # averages that the nodes of this rank must get
         for index, row in enumerate(rows):
-            self._add(index, row)
-            longest = max(longest, row.bytes // 4)
+            if row is not None:
+                self._add(index, row)
+                longest = max(longest, row.bytes // 4)
         # Small whole numbers, so that the average of equal vectors is exact.
         self._values = np.resize(np.arange(SHIFTS, dtype=np.float32), longest + SHIFTS)
 
     def _add(self, index: int, row: Row) -> None:
-        self.counts[row.kind] += 1
         self.cycles[row.tick] = row.cycle
         places = [self._rank_of[node] for node in row.members or (row.source, row.target)]
         ranks = len(set(places))
-        self.crossing[row.kind] += ranks > 1
+        if places[0] == self._rank:
+            self._count(row, ranks)
         if row.members:
             self.groups.add(row.group)
             self._group_ticks.add(row.tick)
             self.vector_size = row.bytes // 4
-            # Each vector is scattered over the ranks. Then each rank gets the others' averages.
-            self.moved[row.kind] += row.bytes * len(places) * (ranks - 1) // ranks
             if row.kind == AVERAGED:
-                self.moved[row.kind] += row.bytes * (ranks - 1)
                 self._averages += places.count(self._rank)
             if self._rank in places:
                 self._begins[row.tick].append((index, row))
         elif ranks > 1:
-            self.moved[row.kind] += row.bytes
             if places[0] == self._rank:
                 self._begins[row.tick].append((index, row))
             if places[1] == self._rank:
                 self._arrives[index] = row
+
+    def _count(self, row: Row, ranks: int) -> None:
+        """Count a row that involves this many ranks."""
+        self.counts[row.kind] += 1
+        self.crossing[row.kind] += ranks > 1
+        # The vectors of a group are scattered. Then each rank gets the others' averages.
+        self.moved[row.kind] += row.bytes * len(row.members) * (ranks - 1) // ranks
+        if row.kind != ABANDONED:
+            self.moved[row.kind] += row.bytes * (ranks - 1)
 
     def play(self, transport: Transport, checks: bool) -> tuple[float, int]:
         """Replay the pattern on all ranks together, and finish the transport. Raises StepTimeout.
