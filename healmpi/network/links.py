@@ -156,14 +156,13 @@ class Links:
 
     def shortest(self, blocks: Sequence[Sequence[int]]) -> int:
         """The smallest latency between nodes of different blocks, in ticks; 0 for one block."""
-        regions = [{self.region[node] for node in block} for block in blocks]
-        pairs = (
-            (one, other) for place, one in enumerate(regions) for other in regions[place + 1 :]
-        )
-        return min(
-            (self._latency[one][other] for here, there in pairs for one in here for other in there),
-            default=0,
-        )
+        earlier: set[int] = set()
+        pairs: set[tuple[int, int]] = set()
+        for block in blocks:
+            regions = {self.region[node] for node in block}
+            pairs.update(itertools.product(earlier, regions))
+            earlier |= regions
+        return min((self._latency[one][other] for one, other in pairs), default=0)
 
     def exchange(self, members: Sequence[int], floats: int) -> int:
         """Ticks that the members of a group need to average vectors of this many floats.
@@ -173,19 +172,11 @@ class Links:
         """
         if self._balanced:
             return self.all_reduce(members, floats)
-        latency = max(
-            self._latency[self.region[one]][self.region[other]]
-            for one in members
-            for other in members
-        )
+        regions = {self.region[member] for member in members}
+        latency = max(self._latency[one][other] for one in regions for other in regions)
         part = self._of_model(floats) * (len(members) - 1) // len(members)
         rates = [rates[member] for rates in (self._up, self._down) if rates for member in members]
-        rates += [
-            self._rate[self.region[one]][self.region[other]]
-            for one in members
-            for other in members
-            if self._rate
-        ]
+        rates += [self._rate[one][other] for one in regions for other in regions if self._rate]
         return 2 * (latency + (math.ceil(part / min(rates)) if rates else 0))
 
     def all_reduce(self, members: Sequence[int], floats: int) -> int:

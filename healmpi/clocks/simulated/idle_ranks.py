@@ -35,6 +35,9 @@ Later = Callable[[], TrainJob | None]
 OFFER, TASK, RESULT = 1, 2, 3
 """MPI tags."""
 
+LAST = -1
+"""Replaces the step in a rank's last offer, which says that no more will follow."""
+
 TAKEN_ON = "jobs_taken_on"
 """Name of the counter in Facts for the jobs that a rank has computed for others."""
 
@@ -61,9 +64,7 @@ class IdleRanks:
         self._offered = -1  # the last step in which this rank offered help
         self._free: list[int] = []  # ranks that offer help in `step`
         self._seen = 0  # the step to which `_free` belongs
-        self._offers_sent = self._offers_received = (
-            0  # steps in which this rank has offered help; offers that it has received
-        )
+        self._ended = 0  # neighbours whose last offer has arrived
         self._open: list[MPI.Request] = []
 
     # The rank that waits.
@@ -72,12 +73,13 @@ class IdleRanks:
         """Offer help to the neighbours, once in each step."""
         if self._offered != self.step:
             self._offered = self.step
-            self._offers_sent += 1
-            self._open = [one for one in self._open if not one.Test()]
-            self._open += [
-                self._comm.Isend([array("q", [self.step]), MPI.INT64_T], rank, OFFER)
-                for rank in self._near
-            ]
+            self._send_offers(self.step)
+
+    def _send_offers(self, step: int) -> None:
+        self._open = [one for one in self._open if not one.Test()]
+        self._open += [
+            self._comm.Isend([array("q", [step]), MPI.INT64_T], rank, OFFER) for rank in self._near
+        ]
 
     def task(self) -> tuple[int, Any] | None:
         """A task from another rank, as (rank, task); None if there is none."""
@@ -102,7 +104,7 @@ class IdleRanks:
         status = MPI.Status()
         while (found := self._comm.Improbe(MPI.ANY_SOURCE, OFFER, status)) is not None:
             found.Recv([word, MPI.INT64_T])
-            self._offers_received += 1
+            self._ended += word[0] == LAST
             if word[0] == self.step:
                 self._free.append(status.Get_source())
         return self._free
@@ -130,11 +132,13 @@ class IdleRanks:
     def close(self) -> None:
         """Receive all remaining offers and free the communicator.
 
-        Called on all ranks after the last step.
+        Called on all ranks after the last step. Raises StepTimeout.
         """
-        offers_sent = self._comm.allgather(self._offers_sent)
-        while self._offers_received < sum(offers_sent[rank] for rank in self._near):
+        self._send_offers(LAST)
+        patience = Backoff(self._shared, self._timeout_s, self._comm.Get_rank())
+        while self._ended < len(self._near):
             self.free()
+            patience.rest()
         MPI.Request.Waitall(self._open)
         self._comm.Free()
 

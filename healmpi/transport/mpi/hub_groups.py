@@ -334,4 +334,4 @@ class MpiGroupBackend:
 
 
 def _offsets(counts: list[int]) -> list[int]:
-    return [sum(counts[:index]) for index in range(len(counts))]
+    return [*itertools.accumulate(counts, initial=0)][:-1]
