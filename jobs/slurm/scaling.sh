@@ -4,6 +4,7 @@
 #   sbatch jobs/slurm/scaling.sh strong [--set section.field=value ...]     the same number of nodes
 #   sbatch jobs/slurm/scaling.sh weak [--set section.field=value ...]       as many nodes per rank
 #   PER_RANK=16 sbatch --nodes=8 --ntasks-per-node=32 jobs/slurm/scaling.sh weak
+# More nodes have fewer samples each; --set learner.local_steps=N keeps their training equal.
 # Results: DIR/MODE-RANKS.h5, with DIR=out/healmpi-scaling-JOBID by default. If you submit the
 # script again with the same DIR, it runs what is missing. The plot, which needs the extra
 # `analysis`, is DIR/report-MODE/figures/time_MODE.png.
