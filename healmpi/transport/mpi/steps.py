@@ -129,7 +129,7 @@ class Steps:
             if parent.Get_size() <= MOST_COUNTING
             else Consensus(self._comm)
         )
-        self._post, self._improbe = self._closing.post, self._comm.Improbe
+        self._improbe = self._comm.Improbe
         self._status = MPI.Status()  # of the message that is being received
         self._small = memoryview(bytearray(SMALL_BYTES))  # buffer for small messages
         self._into_small = [self._small, BYTE]
@@ -154,7 +154,7 @@ class Steps:
                 return
         if rank in self._held:
             self._release(rank)  # messages must keep their order
-        self._post(
+        self._closing.post(
             encode(message, due)
             if self._checks is None
             else self._checks.sealed(pieces(message, due), rank),
@@ -165,7 +165,7 @@ class Steps:
     def _release(self, rank: int) -> None:
         """Announce all large vectors for this rank in one message, and start to send them."""
         held = self._held.pop(rank)
-        self._post(announce(held), rank, self.number & 1)
+        self._closing.post(announce(held), rank, self.number & 1)
         self._open += self._vectors.send(held, rank)
 
     def close(self, proposal: int) -> int:
@@ -173,8 +173,9 @@ class Steps:
 
         Each rank proposes a next tick. Returns the earliest proposal. Raises StepTimeout.
         """
-        for rank in [*self._held]:
-            self._release(rank)
+        if self._held:
+            for rank in [*self._held]:
+                self._release(rank)
         begun = time.perf_counter()
         self._closing.begin(proposal)
         # Receive messages while the step is being closed. This is one function because a step
