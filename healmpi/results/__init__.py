@@ -12,6 +12,7 @@
     writer          writes the part of a rank
     merge           merges the parts into OUT
     merged_file     writes the contents of OUT
+    blocks          reads the same cycles of all parts
     verdict         decides on VALID or INVALID, computes figures of merit
     privacy         adds up the epsilon that nodes have spent
     info            `healmpi info`

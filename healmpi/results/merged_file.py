@@ -17,6 +17,7 @@ import numpy as np
 from h5py import h5ds, h5s
 
 from healmpi.results import integrity, verdict
+from healmpi.results.blocks import of_all_nodes
 from healmpi.results.hosting import as_index
 from healmpi.results.integrity import set_attributes
 from healmpi.results.parts import FINISHED, Part, Run
@@ -191,7 +192,7 @@ def _write_cycles(group: Group, run: Run) -> None:
         group.create(replace(column, unit=loss) if column.name in losses else column, most_rows)
         for column in CYCLE_COLUMNS
     ]
-    _fill(group, made, run, CYCLE_COLUMNS, "cycles")
+    _fill(group, made, run, CYCLE_COLUMNS)
     accuracy = made[[column.name for column in CYCLE_COLUMNS].index("accuracy")]
     if first["provenance"].attrs.get(TESTED_ON) == OWN_SAMPLES:
         tested = np.zeros_like(tested)  # nodes are asked different samples, so this stays NaN
@@ -229,24 +230,14 @@ def _write_overlay(group: Group, run: Run) -> None:
     group.scale("cycle", recorded[recorded <= run.last_cycle])
     group.count("node", run.nodes)
     group.count("slot", run.attrs["view_size"])
-    _fill(group, [group.create(VIEWS)], run, (VIEWS,), "overlay")
+    _fill(group, [group.create(VIEWS)], run, (VIEWS,))
 
 
-def _fill(
-    group: Group, made: Sequence[h5py.Dataset], run: Run, columns: Sequence[Column], source: str
-) -> None:
+def _fill(group: Group, made: Sequence[h5py.Dataset], run: Run, columns: Sequence[Column]) -> None:
     """Copy the rows of all parts, one block at a time."""
     digests = [integrity.begin(table) for table in made]
-    for start, stop in row_ranges(made):
-        blocks = [
-            np.full((stop - start, *table.shape[1:]), column.missing, table.dtype)
-            for table, column in zip(made, columns, strict=True)
-        ]
-        for part in run.with_nodes:
-            file = run.file(part)
-            for block, column in zip(blocks, columns, strict=True):
-                if block.size:
-                    block[:, part.nodes] = file[f"{source}/{column.name}"][start:stop]
+    ranges, missing = list(row_ranges(made)), [column.missing for column in columns]
+    for (start, stop), blocks in zip(ranges, of_all_nodes(run, made, missing, ranges), strict=True):
         reserve(made[0].file, sum(block.nbytes for block in blocks))
         for table, block, digest in zip(made, blocks, digests, strict=True):
             table[start:stop] = block
@@ -290,7 +281,8 @@ def _ordered(
     Also returns the original index of each row in the concatenated parts.
     """
     found: dict[str, list[np.ndarray]] = {column.name: [] for column in columns}
-    for part in run.parts:
+    # The first part gives the types, even if no part has a row.
+    for part in [run.first, *(one for one in run.parts[1:] if one.committed[source])]:
         file = run.file(part)
         for name, pieces in found.items():
             pieces.append(file[f"{source}/{name}"][: part.committed[source]])
@@ -304,10 +296,10 @@ def _ordered(
 def _member_lists(run: Run, order: np.ndarray) -> list[np.ndarray]:
     lists: list[np.ndarray] = []
     for part in run.parts:
-        file = run.file(part)
-        sizes = file["groups/size"][: part.committed["groups"]]
-        flat = file["groups/members"][: part.committed["members"]]
-        if len(sizes):
+        if part.committed["groups"]:
+            file = run.file(part)
+            sizes = file["groups/size"][: part.committed["groups"]]
+            flat = file["groups/members"][: part.committed["members"]]
             lists += np.split(flat, np.cumsum(sizes)[:-1])
     return [lists[index] for index in order]
 
@@ -318,8 +310,8 @@ def _member_lists(run: Run, order: np.ndarray) -> list[np.ndarray]:
 def _write_partition(group: Group, run: Run) -> None:
     sizes, classes = np.zeros(run.nodes, np.int64), 0
     for part in run.parts:
-        source = run.file(part)
-        if "partition" in source:
+        if part.has_partition:
+            source = run.file(part)
             sizes[part.nodes] = np.diff(source["partition/node_offsets"][:])
             classes = max(classes, source["partition/label_counts"].shape[1])
     offsets = np.concatenate([[0], np.cumsum(sizes)])
@@ -331,9 +323,9 @@ def _write_partition(group: Group, run: Run) -> None:
     group.put("test_counts", _test_counts(run))
     counts, indices = group.create("label_counts"), group.create("sample_indices")
     for part in run.with_nodes:
-        source = run.file(part)
-        if "partition" not in source:
+        if not part.has_partition:
             continue
+        source = run.file(part)
         found = source["partition/sample_indices"][:]
         reserve(group.file, 2 * found.nbytes + 8 * part.count * classes)
         for nodes in _runs(part.hosted):
@@ -372,8 +364,7 @@ def _write_models(group: Group, run: Run) -> None:
         source = run.file(part)
         if "models/sha256" in source:
             digests[part.nodes] = source["models/sha256"][:]
-        if "models/parameters" in source:
-            size = max(size, source["models/parameters"].shape[1])
+        size = max(size, part.model_size)
     group.put("sha256", digests)
     if size:
         group.count("parameter", size)
@@ -384,10 +375,10 @@ def _write_models(group: Group, run: Run) -> None:
 def _fill_models(table: h5py.Dataset, run: Run) -> None:
     step = max(1, BLOCK_BYTES // (4 * table.shape[1]))
     for part in run.with_nodes:
-        source = run.file(part)
-        if part.state != FINISHED or "models/parameters" not in source:
+        if not part.model_size:
             table[part.nodes] = np.nan
             continue
+        source = run.file(part)
         for start in range(0, part.count, step):
             block = source["models/parameters"][start : start + step]
             reserve(table.file, block.nbytes)

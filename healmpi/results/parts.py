@@ -76,6 +76,9 @@ WIDEST_VIEW = 2**16
 MOST_KINDS = 255
 """Largest number of message kinds, as in messages.py."""
 
+_PARTITION, _MODEL_SIZE = "a partition", "floats per model"
+"""Keys of `Part.alike`."""
+
 
 @dataclass(frozen=True, slots=True)
 class Part:
@@ -127,6 +130,16 @@ class Part:
     def nodes(self) -> slice | list[int]:
         """The hosted nodes as an index of rows."""
         return hosting.as_index(self.hosted)
+
+    @property
+    def has_partition(self) -> bool:
+        """Whether it says which samples its nodes have. Only for this schema version."""
+        return bool(self.alike[_PARTITION])
+
+    @property
+    def model_size(self) -> int:
+        """Number of floats in its final models; 0 without them. Only for this schema version."""
+        return int(self.alike.get(_MODEL_SIZE, 0))
 
     @property
     def state(self) -> int:
@@ -374,13 +387,13 @@ def _alike(
 ) -> dict[str, Any]:
     alike = {name: attrs[name] for name in ("title", "scenario")}
     alike[hosting.RANK_OF_NODES] = provenance.get(hosting.RANK_OF_NODES)
-    alike["a partition"] = "partition" in found
+    alike[_PARTITION] = "partition" in found
     if "partition" in found:
         tested = found["partition/test_counts"][:].tolist()
         alike["test samples per class"] = tuple(tested)
     if finished:
         models = found.get("models/parameters")
-        alike["floats per model"] = 0 if models is None else models.shape[1]
+        alike[_MODEL_SIZE] = 0 if models is None else models.shape[1]
     return alike
 
 
@@ -687,8 +700,11 @@ class EarlierVersion(ResultsError):
     """All parts of a run are of an earlier schema version, see merge.py."""
 
 
-MOST_OPEN = 128
-"""Largest number of parts that are open at a time. Most systems allow 1024 files per process."""
+MOST_OPEN = 32
+"""Largest number of parts that are open at a time.
+
+Each takes memory, and a rank needs most of its `ulimit -n` for the connections of MPI.
+"""
 
 
 class Files:
@@ -703,7 +719,7 @@ class Files:
     def __call__(self, part: Part) -> h5py.File:
         """The open file of a part. Raises ResultsError."""
         if part.path not in self._open:
-            if len(self._open) == MOST_OPEN:
+            if len(self._open) >= MOST_OPEN:
                 # The parts are read round-robin, so the one that was opened last is the last to be
                 # needed again.
                 self._open.popitem()[1].close()
