@@ -155,9 +155,15 @@ class PartsState:
     examined: Mapping[Path, Part] = field(default_factory=dict, compare=False)
 
 
-def state_of_parts(out: Path) -> PartsState | None:
-    """The state of the parts of OUT; None if there are no readable ones. Raises OSError."""
-    parts, errors = read_parts(PartsFolder(out).parts())
+def state_of_parts(out: Path, only_first: bool = False) -> PartsState | None:
+    """The state of the parts of OUT; None if there are no readable ones. Raises OSError.
+
+    - only_first: if the part of rank 0 is readable, answer as if it were the only one left
+    """
+    folder = PartsFolder(out)
+    parts, errors = read_parts([folder.part(0)] if only_first and folder.part(0).exists() else [])
+    if not parts:
+        parts, errors = read_parts(folder.parts())
     if not parts:
         return None
     ended = not errors and all(part.state == FINISHED for part in parts)

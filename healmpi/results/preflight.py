@@ -87,7 +87,7 @@ def _check_leftovers(parts: PartsFolder, force: bool, leftovers: bool, other: st
             f"{parts.journals} belongs to a results file that was moved or removed; move it "
             "next to that file, since `healmpi replay` needs it, or delete it with --force",
         )
-    if parts.leftovers() and not leftovers:
+    if not leftovers and parts.leftovers():
         ways = f"`healmpi merge {out}` merges them into a results file, --force deletes them"
         if other:
             raise refusal(out, f"{parts.path} contains the parts of another run ({other}): {ways}")

@@ -89,8 +89,9 @@ def read(prepared: Prepared, folder: PartsFolder, index: Index) -> Conversion:
     parts = [checkpoint.part_of(folder, index, rank, states[rank]["rows"]) for rank in mine]
     hosts = {rank: state["host"] for rank, state in states.items()}
     for rank in range(index.ranks):  # what all ranks share is only in the state of a survivor
-        if all(map(has_died, hosts.values())):
-            hosts.setdefault(rank, checkpoint.read_state(folder, index, rank, mapped=True)["host"])
+        if not all(map(has_died, hosts.values())):
+            break
+        hosts.setdefault(rank, checkpoint.read_state(folder, index, rank, mapped=True)["host"])
     try:
         hosts = {rank: migrations.migrated(host, index.version) for rank, host in hosts.items()}
         host = redistribution.state_for(
@@ -141,9 +142,9 @@ def write(
     """
     new = folder.converted
     differences = computation.differences(prepared, index.computation)
-    if any(ranks.of_all(taken.data_differ)):
+    if ranks.anywhere(taken.data_differ):
         differences.append(DATA_DIFFER)
-    history = _history(ranks.of_all(taken.history)[0], index, prepared, differences)
+    history = _history(ranks.broadcast(taken.history), index, prepared, differences)
     with ranks.fail_together():
         if ranks.rank == 0:
             folder.drop_converted()

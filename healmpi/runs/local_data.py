@@ -47,13 +47,14 @@ def sources(config: Config, ranks: Ranks, where: Placement) -> dict[str, str]:
     with ranks.refuse_together():
         mine = dict(config.identity().sources)
     # A rank without nodes need not have the public test file.
-    found = [one for one, nodes in zip(ranks.of_all(mine), where.hosted, strict=True) if nodes]
-    name = f"samples{DIGEST}"
+    has_nodes = bool(where.hosted[ranks.rank])
+    own = mine.get(f"samples{DIGEST}") if has_nodes else None
+    first, of_tests = ranks.lowest(mine if has_nodes else None), ranks.lowest(own)
     with ranks.refuse_together():
-        if len({one[name] for one in found if name in one}) > 1:
+        if own not in (None, of_tests):
             allowed = "expected the same file on every rank; their SHA-256 differ"
             raise UsageError("data.test_file", config.data.test_file, allowed)
-    return found[0] | hosting.record(where.rank_of)
+    return (first or {}) | hosting.record(where.rank_of)
 
 
 def check(config: Config, data: Dataset) -> None:

@@ -149,10 +149,10 @@ def mpi_ranks() -> Ranks:
 
 def exit_code_of(ranks: Ranks, code: int | None) -> int:
     """Return the exit code of the rank that has printed the verdict; the others pass None."""
-    found = [one for one in ranks.allgather(code) if one is not None]
-    if not found and ranks.leads:
+    found = ranks.lowest(code)
+    if found is None and ranks.leads:
         say("there is no verdict, because the rank that was to write the results has died")
-    return found[0] if found else FAULT
+    return FAULT if found is None else found
 
 
 def leave(code: int, exit_file: Path | None = None) -> int:

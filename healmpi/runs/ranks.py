@@ -1,14 +1,19 @@
-"""The ranks of a job, and how they agree on values and on errors. One process is a job of one."""
+"""The ranks of a job, and how they agree on values and on errors. One process is a job of one.
+
+`allgather` and `of_all` give each rank a value of every other. The other methods cost a rank only
+the logarithm of their number, unless ranks can die: then no rank may depend on a third.
+"""
 
 from __future__ import annotations
 
 import contextlib
+import hashlib
 import os
 import traceback
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from healmpi.engine.guard import PRINTS_TRACEBACKS, RunFailed
 from healmpi.plugins.objects import is_of_session
@@ -25,6 +30,16 @@ FAULTS = (OSError, MemoryError, ResultsError, Misuse)
 
 class Refused(Exception):
     """The input cannot be used. Raised on all ranks."""
+
+
+class _Agreement(Protocol):
+    """The module transport/mpi/agreement.py."""
+
+    def lowest(self, value: Any) -> Any: ...
+
+    def gather(self, value: Any) -> list[Any]: ...
+
+    def unless_same(self, digest: int | None, value: Any) -> list[Any]: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,6 +95,45 @@ class Ranks:
             found.insert(rank, first)
         return found
 
+    def _agreement(self) -> _Agreement | None:
+        """The collective operations of MPI; None without MPI, or if ranks can die."""
+        if self.job is None or self.job.tolerates_deaths():
+            return None
+        from healmpi.transport.mpi import agreement
+
+        return agreement
+
+    def lowest(self, value: Value | None) -> Value | None:
+        """Return the value of the lowest live rank on which it is not None, if there is one."""
+        if agreement := self._agreement():
+            return agreement.lowest(value)
+        return next((one for one in self.allgather(value) if one is not None), None)
+
+    def anywhere(self, holds: bool) -> bool:
+        """Whether something holds on any live rank."""
+        return bool(self.lowest(holds or None))
+
+    def broadcast(self, value: Value) -> Value:
+        """Return the value of the first rank. Raises like `of_all`."""
+        mine: Any = value if self.rank == self.first else None
+        agreement = self._agreement()
+        return agreement.lowest(mine) if agreement else self.of_all(mine)[0]
+
+    def gather(self, value: Value) -> list[Value]:
+        """Like `allgather` on the first live rank. The others may get an empty list."""
+        agreement = self._agreement()
+        return agreement.gather(value) if agreement else self.allgather(value)
+
+    def unless_same(self, value: Value, is_wrong: bool = False) -> list[Value]:
+        """Like `of_all`, but the list may be empty if all values have the same `repr`.
+
+        - is_wrong: all ranks get the list, even if the values are the same
+        """
+        if agreement := self._agreement():
+            digest = int.from_bytes(hashlib.sha256(ascii(value).encode()).digest()[:8]) >> 1
+            return agreement.unless_same(None if is_wrong else digest, value)
+        return self.of_all(value)
+
     def of_first(self, attempt: Callable[[], Value]) -> Value:
         """Call `attempt` on the first rank, and return its result on all.
 
@@ -89,11 +143,13 @@ class Ranks:
         with self.refuse_together():
             if self.rank == self.first:
                 found = attempt()
-        return self.of_all(found)[0]
+        return self.broadcast(found)
 
     def check_same(self, values: Mapping[str, Any], error: str | None = None) -> None:
         """Raise Refused on all ranks if a value differs from rank 0, or a rank has an error."""
-        found = self.of_all((error, values))
+        found = self.unless_same((error, values), error is not None)
+        if not found:
+            return
         for error, _ in found:
             if error is not None:
                 raise Refused(error)
@@ -140,12 +196,13 @@ class Ranks:
             ):  # FAULTS need no traceback
                 traceback.print_exc()
             sentence, cause = f"rank {self.rank}: {type(error).__name__}: {error}", error
-        first = next((one for one in self.allgather(sentence) if one is not None), None)
+        first = self.lowest(sentence)
         if first is not None:
             raise outcome(first) from cause
 
 
 def refresh(folder: Path) -> None:
     """Renew NFS's cache of a folder that another host has changed."""
-    with contextlib.suppress(OSError):
-        os.listdir(folder)
+    # Opening it does that. A list of all entries would grow with the ranks.
+    with contextlib.suppress(OSError), os.scandir(folder) as entries:
+        next(entries, None)

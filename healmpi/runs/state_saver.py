@@ -55,6 +55,10 @@ class StateSaver:
         self._saving_s: float = saved["saving_s"] if saved else 0.0
         self._capability = capability
         self._kept: int | None = saved["cycle"] if saved else None
+        self._own_state: Path | None = None
+        # Each rank removes its own last state. Only dead ranks and killed jobs leave others.
+        self._is_mortal = ranks.job is not None and ranks.job.tolerates_deaths()
+        self._clears = self._is_mortal or saved is not None
         self.stopper = Stopper(limits, prepared.last_cycle)
         if ranks.job is not None:
             # Only its own rank has a node's samples with data.local, and its key for the ledger.
@@ -79,20 +83,27 @@ class StateSaver:
         with ranks.fail_together((Exception,)):
             whole = self._whole(cycle, state())
             digest = self._write(step, ranks.rank, whole)
-        digests = dict(ranks.allgather((ranks.rank, digest)))
+        collect = ranks.allgather if self._disks.apart else ranks.gather
+        digests = dict(collect((ranks.rank, digest)))
         with ranks.fail_together():
-            dead = [rank for rank in range(ranks.size) if rank not in digests]
+            dead = [rank for rank in range(ranks.size) if rank not in digests] if digests else []
             for rank, one in self.of_dead(whole, dead).items():
                 digests[rank] = self._write(step, rank, one)
             if commits := ranks.leads and len(digests) == ranks.size:
                 self._commit(step, cycle, [digest for _, digest in sorted(digests.items())])
-        if not any(ranks.allgather(commits or None)):
+        if not ranks.anywhere(commits):
             raise RunFailed(f"a rank has died while the state after cycle {cycle} was being saved")
         if self._disks.apart:
             # Only now may the older states go, since rank 0's index decides which ones are needed.
             with ranks.fail_together():
                 if self._disks.keeps_other(ranks.rank):
                     self._commit(step, cycle, [digest for _, digest in sorted(digests.items())])
+        written = self._folder.state(step, ranks.rank)
+        if self._own_state is not None and self._own_state != written:
+            # The new checkpoint is complete, so a file that cannot be deleted does no harm.
+            with contextlib.suppress(OSError):
+                self._own_state.unlink()
+        self._own_state, self._clears = written, self._is_mortal
         self._kept = cycle
         took_s = time.perf_counter() - started
         self._saving_s += took_s
@@ -127,7 +138,7 @@ class StateSaver:
             states=tuple(states),
         )
         with self._telling(self._folder.index):
-            checkpoint.commit(self._folder, index)
+            checkpoint.commit(self._folder, index, self._clears)
 
     @contextlib.contextmanager
     def _telling(self, path: Path) -> Iterator[None]:

@@ -142,14 +142,16 @@ def write_state(folder: PartsFolder, step: int, rank: int, state: dict[str, Any]
         raise Misuse(f"the state of nodes cannot be saved: {what}; {plain}") from None
 
 
-def commit(folder: PartsFolder, index: Index) -> None:
-    """Make this checkpoint the current one, and remove older ones.
+def commit(folder: PartsFolder, index: Index, clears: bool = True) -> None:
+    """Make this checkpoint the current one.
+
+    - clears: search the folder for the states of other checkpoints, and remove them
 
     Called on the first rank when all states have been written. Raises OSError.
     """
     write_whole(folder.index, _text(asdict(index)))
-    for state in folder.states():
-        if state.step < index.step:
+    for state in folder.states() if clears else ():
+        if state.step != index.step:
             state.path.unlink(missing_ok=True)
 
 
@@ -201,7 +203,7 @@ def _index(folder: PartsFolder, content: bytes, parts: PartsState | None) -> Ind
         raise Damaged("its SHA-256 does not match its content")
     if version == 3:
         # It has only a hash of the configuration, and no digests of data files. The parts have both.
-        known_run = parts or state_of_parts(folder.out)
+        known_run = parts or state_of_parts(folder.out, only_first=True)
         if known_run is None:
             raise Unusable(folder.part(0), "it cannot be read")
         table.pop("config_hash", None)

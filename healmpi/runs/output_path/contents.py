@@ -30,6 +30,7 @@ class Contents:
 
     - running: a live run holds the lock; its parts are not read
     - results, parts, index: the results file, the parts, and the index of their checkpoint
+      (of the parts only the first is read, see `with_all_parts`)
     - unreadable: why an existing results file cannot be read
     - unusable: why an existing checkpoint, or the folder of the parts, cannot be read
     """
@@ -67,10 +68,18 @@ def read(folder: PartsFolder, verify: bool) -> Contents:
     found = read_results(folder, verify)
     try:
         if not found.running:
-            found = replace(found, parts=state_of_parts(folder.out))
+            found = replace(found, parts=state_of_parts(folder.out, only_first=True))
         return replace(found, index=checkpoint.find(folder, found.parts))
     except (Unusable, OSError) as error:
         return replace(found, unusable=error)
+
+
+def with_all_parts(found: Contents, folder: PartsFolder, mine: Identity) -> Contents:
+    """Read the other parts if the first says that this very run has ended. Raises OSError."""
+    parts = found.parts
+    if parts is None or parts.finished or not parts.ended or mine.difference(parts.identity):
+        return found
+    return replace(found, parts=state_of_parts(folder.out))
 
 
 def read_results(folder: PartsFolder, verify: bool) -> Contents:
@@ -87,9 +96,9 @@ def read_results(folder: PartsFolder, verify: bool) -> Contents:
 def stamp(folder: PartsFolder) -> list[object]:
     """A value that changes whenever `read` would find something else. Opens only the lock."""
     found: list[object] = [folder.is_running()]
-    paths = [folder.out]
+    paths = [folder.out, folder.index, folder.part(0)]
     with contextlib.suppress(OSError):
-        paths += folder.leftovers()
+        paths += [] if folder.part(0).exists() else folder.leftovers()
     for path in paths:
         with contextlib.suppress(OSError):
             one = path.lstat()

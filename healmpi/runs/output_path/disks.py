@@ -33,10 +33,6 @@ class Disks:
         """The ranks that do not see the folder of rank 0."""
         return [rank for rank, _ in self.keepers]
 
-    def keeper(self, rank: int) -> int:
-        """The keeper of a rank's folder."""
-        return dict(self.keepers).get(rank, 0)
-
     def keeps_other(self, rank: int) -> bool:
         """Whether a rank is the keeper of another folder than that of rank 0."""
         return (rank, rank) in self.keepers
@@ -87,8 +83,12 @@ def found_at(folder: Path, ranks: Ranks, why_shared: str | None = "") -> Disks:
                 path.touch()
                 undo.callback(path.unlink, missing_ok=True)
                 name = path.name
+        first = ranks.broadcast(name)
+        is_blind = bool(first) and not _appears(folder, first)
+        if not ranks.anywhere(is_blind):
+            return Disks()
         names, keeper = ranks.of_all(name), 0
-        if names[0] and not _appears(folder, names[0]):
+        if is_blind:
             seen = (rank for rank, one in enumerate(names) if one and (folder / one).exists())
             keeper = next(seen, ranks.rank)
         found = ranks.of_all((socket.gethostname(), keeper))

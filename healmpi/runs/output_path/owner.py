@@ -6,7 +6,8 @@
     locked      take the lock, and clear what the plan does not need
     finish      merge the parts into the results file
 
-Only the first rank reads the files, once. It reads them again only if they have changed.
+The first rank reads the results file, the index and its own part, once. It reads them again only if
+they have changed. Each rank checks its own state and part.
 
 With `data.local`, hosts may have folders of their own. The first rank that sees such a folder locks
 and clears it, and its parts go to rank 0 at the end.
@@ -158,23 +159,18 @@ class OutputPath:
         self.folder.refuse_running()
         with self.folder.alone(), refusing(self.path):
             self.folder.adopt_converted()
-        return to_resume(self.look(), self.folder, prepared.identity, size, options)
+        found = contents.with_all_parts(self.look(), self.folder, prepared.identity)
+        return to_resume(found, self.folder, prepared.identity, size, options)
 
     def _state(self, index: Index, ranks: Ranks) -> State:
-        """Read the state of this rank, and check that all parts have the rows of their states."""
+        """Read the state of this rank, and check that its part has the rows of that state."""
         self._index = index
         with ranks.refuse_together():
             saved = checkpoint.read_state(self.folder, index, ranks.rank)
-        rows = ranks.of_all(saved["rows"])
         with ranks.refuse_together():
             examined = self._found.parts.examined if self._found and self._found.parts else {}
-            for rank, needed in enumerate(rows):
-                if (
-                    rank not in ranks.absent
-                    and (self.disks.keeper(rank) or ranks.first) == ranks.rank
-                ):
-                    known = examined.get(self.folder.part(rank))
-                    checkpoint.part_of(self.folder, index, rank, needed, known)
+            known = examined.get(self.folder.part(ranks.rank))
+            checkpoint.part_of(self.folder, index, ranks.rank, saved["rows"], known)
         return saved
 
     def facts_of_absent(self, ranks: Ranks) -> dict[int, dict[str, Any]]:
@@ -277,7 +273,7 @@ class OutputPath:
         found = self.look(verify)
         if found.running:
             return
-        parts = found.parts
+        parts = found.parts and contents.with_all_parts(found, self.folder, config.identity()).parts
         if not self.folder.leftovers() or (
             parts is not None and parts.ended and not config.identity().difference(parts.identity)
         ):
