@@ -358,10 +358,12 @@ def _check_same_start(
         "model": (learner.size, zlib.crc32(start), zlib.crc32(parameters)),
         "learner": learner.kind,
     }
-    all_ranks = ranks.allgather(mine)
+    all_ranks = ranks.unless_same(mine)
+    if not all_ranks:
+        return
     # The hashes of single parameters are long, so they are sent only if a model differs.
     differ = any(one["model"] != mine["model"] for one in all_ranks)
-    marks = ranks.allgather(learner.model_hashes)[0] if differ else {}
+    marks = ranks.broadcast(learner.model_hashes) if differ else {}
     with ranks.refuse_together():
         _refuse_difference(config, ranks.rank, mine, all_ranks[0], learner.model_hashes, marks)
 

@@ -47,6 +47,7 @@ from healmpi.transport.interface import (  # noqa: E402
     nothing,
 )
 from healmpi.transport.membership import Membership  # noqa: E402
+from healmpi.transport.mpi import agreement  # noqa: E402
 from healmpi.transport.mpi.channel import DEAD, MpiChannel  # noqa: E402
 from healmpi.transport.mpi.hub_groups import MpiGroupBackend  # noqa: E402
 from healmpi.transport.mpi.sparse import SparseExchange  # noqa: E402
@@ -56,8 +57,6 @@ from healmpi.transport.wire_checks import WireChecks  # noqa: E402
 
 WORLD = "mpi"
 
-START_S = 600.0
-"""Maximum wait until all ranks have started."""
 
 
 class MpiRank(TransportBase):
@@ -241,8 +240,6 @@ def roll_call(timeout_s: float) -> str:
     return ""
 
 
-_all_started = False
-
 _survivors: Membership | None = None
 """Replaces MPI's collective operations once ranks can be killed, since these would fail."""
 
@@ -262,21 +259,11 @@ def _world_shares_cores() -> bool:
 
 def allgather(value: Any) -> list[Any]:
     """Gather the values of all ranks on every rank, outside of a run. Raises StepTimeout."""
-    global _all_started
     if _survivors is not None:
         return _survivors.allgather(value)
-    limit_s = LONGEST_WAIT_S if _all_started else START_S
-    rank, size = place()
-    try:
-        has_values = _allreduce(MPI.COMM_WORLD, Backoff(True, limit_s, rank), value is not None)
-    except StepTimeout:
-        raise StepTimeout(
-            f"rank {rank} has waited {limit_s:g} s for the other ranks: "
-            "one has not reached this point"
-        ) from None
-    _all_started = True
+    has_values = agreement.largest(value is not None)
     # Most calls only confirm that no rank has an error. On a slow network each trip counts.
-    return MPI.COMM_WORLD.allgather(value) if has_values else [None] * size
+    return MPI.COMM_WORLD.allgather(value) if has_values else [None] * place()[1]
 
 
 FAULT_TOLERANCE = "OMPI_MCA_mpi_ft_enable"
