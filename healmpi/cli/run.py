@@ -23,6 +23,7 @@ from healmpi.runs import job_scripts, process, unused_options
 from healmpi.runs.options import Options
 from healmpi.runs.process import FAULT, STOPPED, VALID
 from healmpi.runs.ranks import Refused
+from healmpi.runs.trace.request import request_of
 from healmpi.settings import UsageError
 
 EXAMPLES = """examples:
@@ -78,6 +79,13 @@ def add_parser(commands: argparse._SubParsersAction) -> None:
         "instead of repeating the run"
     )
     run.add_argument("--keep-state", action="store_true", help=text)
+    text = (
+        "write a timeline of all ranks in the Chrome trace format, which Perfetto opens; --force "
+        "replaces an existing one"
+    )
+    run.add_argument("--trace", metavar="FILE", help=text)
+    text = "trace only these cycles, such as 10, 10-12 or 10-; default: all"
+    run.add_argument("--trace-cycles", metavar="FIRST-LAST", help=text)
     text = "print the complete configuration and its hash without running it"
     run.add_argument("--dry-run", action="store_true", help=text)
     add_world(run)
@@ -101,6 +109,7 @@ def execute(options: argparse.Namespace) -> int:
     if options.dry_run and options.world == "auto" and not process.launched():
         from healmpi.runs.preparation import data_summary
 
+        request_of(options.trace, options.trace_cycles)
         given = Config.load(options.file, options.overrides).with_local_files(is_preview=True)
         config = given.resolve().with_owners()
         unused_options.check_all(config)
@@ -114,8 +123,13 @@ def execute(options: argparse.Namespace) -> int:
 
     out = None if options.out is None else OutputPath(options.out)
     with ranks.refuse_together():
+        trace = request_of(options.trace, options.trace_cycles)
         how = Options(
-            options.force, options.resume, limits=limits_of(options), rejoins=options.rejoins
+            options.force,
+            options.resume,
+            limits=limits_of(options),
+            rejoins=options.rejoins,
+            trace=trace,
         )
         given = Config.load(options.file, options.overrides)
     config = running.resolved(given, ranks, out, how)

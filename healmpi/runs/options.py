@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from healmpi.engine.stop_conditions import Limits
+from healmpi.runs.trace.request import Request
 
 
 @dataclass(frozen=True, slots=True)
@@ -16,6 +17,7 @@ class Options:
     - renew: start again if the checkpoint is too old to be read
     - limits: when to stop and when to save
     - rejoins: the run has paused for ranks that return, so existing results are not its own
+    - trace: the timeline to write; None: no timeline is written
     """
 
     force: bool = False
@@ -23,3 +25,4 @@ class Options:
     renew: bool = False
     limits: Limits = field(default_factory=Limits)
     rejoins: bool = False
+    trace: Request | None = None

@@ -92,9 +92,16 @@ def run(
     if options.resume:
         config = out.continued(config, ranks)
         if not options.rejoins and ranks.of_first(lambda: out.look().is_done(config)):
+            if options.trace is not None:
+                note("no trace is written, since no cycle is left to run")
             return Finished(out.path if ranks.rank == 0 else None, False)
+    if (trace := options.trace) is not None:
+        ranks.of_first(lambda: trace.check_place(out.path, options.force, options.resume))
     options = replace(options, limits=options.limits.with_files(out.stop_file))
     prepared = prepare(config, ranks)
+    if trace is not None:
+        with ranks.refuse_together():
+            trace.check_cycles(1 - config.run.warmup_cycles, prepared.last_cycle)
     if display is None:
         return Finished(execute(prepared, ranks, out, lambda state: None, options), True)
     with contextlib.closing(display(prepared, ranks, out.folder)) as shown:
@@ -241,6 +248,12 @@ def _run(
         if saved is not None:
             _restore(ranks, transport, host, saved, folder)
             transport.facts.add("resumed")
+        if options.trace is not None:
+            from healmpi.runs.trace.session import Session
+
+            session = Session(options.trace, prepared, ranks, out.path, run_id)
+            taps = until_merged.enter_context(session.recording(saved["cycle"] if saved else None))
+            taps.put_on(host, transport, prepared.learner, writer, saver)
         host.run()
         host.finish()
         facts: dict[str, Any] = transport.facts.counts | saver.seconds()

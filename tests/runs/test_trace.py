@@ -1,0 +1,322 @@
+"""`healmpi run --trace` writes a timeline that agrees with the results."""
+
+import bisect
+import itertools
+import json
+import threading
+import time
+from collections import Counter, defaultdict
+
+import h5py
+import numpy as np
+import pytest
+import realtime_runs
+from launch import ROOT, finish, healmpi, healmpi_mpi, sets
+
+from healmpi.config.configuration import Config
+from healmpi.engine.stop_conditions import Limits, Stopped
+from healmpi.results.schema import PHASES
+from healmpi.runs import run_one
+from healmpi.runs.options import Options
+from healmpi.runs.output_path.owner import OutputPath
+from healmpi.runs.ranks import Ranks, Refused
+from healmpi.runs.trace import alignment, timeline
+from healmpi.runs.trace.request import request_of
+from healmpi.settings import UsageError
+
+SMALL = [
+    "run.nodes=8", "run.cycles=5", "run.warmup_cycles=4", "elevator.hub_count=2",
+    "data.dataset=spambase", "model.name=logistic", "faults.crash_cycle=3", "faults.crash_hubs=one",
+]  # fmt: skip
+OVERLAY = ["run.algorithm=elevator", "run.nodes=12", "run.cycles=5", "run.warmup_cycles=0"]
+CLOCKS = {
+    "lockstep": [],
+    "virtual": ["clock.kind=virtual", "network.profile=lan"],
+    "realtime": ["clock.kind=realtime", "clock.slack_ms=10", "clock.period_s=0.1"],
+}
+
+
+def ns(microseconds):
+    return round(1000 * microseconds)
+
+
+class Trace:
+    """A trace that has the structure which viewers need."""
+
+    def __init__(self, path):
+        whole = json.loads(path.read_text())
+        self.events, self.about = whole["traceEvents"], whole["otherData"]
+        self.slices = defaultdict(list)  # rank -> (start, end, event), the outer ones first
+        for one in self.of("X"):
+            begun = ns(one["ts"])
+            self.slices[one["pid"] - 1].append((begun, begun + ns(one["dur"]), one))
+        for slices in self.slices.values():
+            slices.sort(key=lambda one: (one[0], -one[1], one[2]["cat"] != "cycle"))
+        self.seconds = self._nested()
+        self.arrows = self._arrows()
+        ends = {one["id2"]["local"]: one for one in self.of("e")}
+        assert all(ends.pop(one["id2"]["local"])["ts"] >= one["ts"] for one in self.of("b"))
+        assert not ends
+
+    def of(self, kind):
+        return [one for one in self.events if one["ph"] == kind]
+
+    def names(self, category):
+        return {one["name"] for one in self.events if one["cat"] == category}
+
+    def _nested(self):
+        """Check that slices fill their cycles exactly. Return their seconds by rank and cycle."""
+        seconds = defaultdict(Counter)
+        for rank, slices in self.slices.items():
+            now = limit = 0
+            for begun, ended, one in slices:
+                if one["cat"] == "cycle":
+                    assert now == limit <= begun, one
+                    now, limit, cycle = begun, ended, one["name"]
+                else:
+                    assert now == begun < ended <= limit, one
+                    now = ended
+                    seconds[rank, cycle][one["cat"]] += (ended - begun) / 1e9
+            assert now == limit
+        return seconds
+
+    def _arrows(self):
+        starts, ends = ({one["id"]: one for one in self.of(kind)} for kind in "sf")
+        assert len(starts) == len(self.of("s")) == len(self.of("f"))
+        assert starts.keys() == ends.keys()
+        assert all(starts[which]["ts"] <= ends[which]["ts"] for which in starts)
+        for end in (*starts.values(), *ends.values()):
+            assert self.around(end)["name"] == "handle messages", end
+        return [(starts[which], ends[which]) for which in starts]
+
+    def around(self, event):
+        """The innermost slice at the time of an event."""
+        slices, now = self.slices[event["pid"] - 1], ns(event["ts"])
+        begun, ended, found = slices[bisect.bisect_right(slices, now, key=lambda one: one[0]) - 1]
+        assert begun <= now < ended, event
+        return found
+
+
+def run(folder, settings, cycles=None, file="t.json", out="x.h5", **options):
+    """Run in this process."""
+    how = Options(trace=file and request_of(str(folder / file), cycles), **options)
+    run_one.run(Config.load(None, settings).resolve(), Ranks(), OutputPath(folder / out), how)
+    return file and Trace(folder / file)
+
+
+def left_in(folder):
+    return sorted(path.name for path in folder.iterdir() if path.suffix != ".journal")
+
+
+def check_times(trace, results, ranks):
+    """The trace has its own stopwatch, so a process that is preempted can shift time in a cycle."""
+    with h5py.File(results) as file:
+        seconds, cycles = file["cycles/seconds"][:], file["cycles/cycle"][:]
+    for rank, of_nodes in enumerate(np.split(seconds, ranks, axis=1)):
+        stored = of_nodes.sum(axis=1)
+        drawn = np.array(
+            [[trace.seconds[rank, f"cycle {one}"][phase] for phase in PHASES] for one in cycles]
+        )
+        assert drawn.sum(axis=0) == pytest.approx(stored.sum(axis=0), abs=0.05 * stored.sum())
+        for phase, found, wanted in zip(PHASES, drawn.T, stored.T, strict=True):
+            excess = (abs(found - wanted) - 0.02 * wanted)[wanted >= wanted.mean() / 2]
+            assert excess.min() < 0.003, f"{phase} of rank {rank} differs in every cycle"
+
+
+@pytest.mark.mpi
+@pytest.mark.slow
+def test_the_main_job_shows_its_times_its_crash_and_its_new_hub_group(tmp_path):
+    shorter = sets(
+        "run.cycles=7", "faults.crash_cycle=3", "learner.local_steps=5", "evaluation.every=7"
+    )
+    command = ["run", ROOT / "jobs/main.toml", *shorter, "-o", "x.h5", "--trace", "t.json"]
+    done = healmpi_mpi("openmpi", 2, *command, cwd=tmp_path)
+    assert done.code == 0, done.err
+    assert "wrote the trace t.json" in done.err
+    assert left_in(tmp_path) == ["t.json", "x.h5"]
+    trace = Trace(tmp_path / "t.json")
+    check_times(trace, tmp_path / "x.h5", 2)
+    assert all(trace.names(phase) for phase in PHASES)
+    assert trace.names("group") >= {"create hub group", "average in hub group"}
+
+    with h5py.File(tmp_path / "x.h5") as file:
+        victims = set(file["faults/node"][:].tolist())
+        counts = file["cycles/messages_out"][:].sum(axis=(0, 1)).tolist()
+        sent = Counter(dict(zip(file["cycles/kind"].asstr()[:], counts, strict=True)))
+    crashes = [one for one in trace.of("i") if one["name"] == "crash"]
+    assert len(victims) == 2
+    assert {(node, one["pid"] - 1) for one in crashes for node in one["args"]["nodes"]} == {
+        (node, node // 4) for node in victims
+    }
+    assert {one["args"]["cycle"] for one in crashes} == {3}
+    new = [one for one in trace.of("b") if one["name"] == "new hub group"]
+    assert set(min(new, key=lambda one: one["ts"])["args"]["nodes"]) == victims
+    later = [one["args"] for one in new if one["ts"] > crashes[0]["ts"]]
+    assert any(one["outcome"] == "averaged" and not victims & {*one["nodes"]} for one in later)
+
+    del sent["group_reduction"]
+    assert Counter(start["name"] for start, _ in trace.arrows) == sent
+    for start, end in trace.arrows:
+        assert (start["pid"], end["pid"]) == (
+            start["args"]["from"] // 4 + 1,
+            start["args"]["to"] // 4 + 1,
+        )
+        assert trace.around(end)["args"]["tick"] == trace.around(start)["args"]["tick"] + 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("clock", "time_name"),
+    [("lockstep", "tick"), ("virtual", "simulated_s"), ("realtime", "run_s")],
+)
+def test_each_clock_is_traced_in_one_process(tmp_path, clock, time_name):
+    trace = run(tmp_path, [*SMALL, *CLOCKS[clock]])
+    assert trace.about["clock"] == clock
+    assert trace.names("cycle") == {*(f"cycle {one}" for one in range(-3, 6)), "end of the run"}
+    assert trace.arrows
+    assert trace.names("fault") == {"crash"}
+    times = [one["args"][time_name] for _, _, one in trace.slices[0] if one["cat"] != "cycle"]
+    assert times[0] == 0 < times[-1]
+    assert left_in(tmp_path) == ["t.json", "x.h5"]
+    if clock == "realtime":  # where nothing is certain to happen in time
+        assert trace.names("pause") == {"evaluation"}
+        with h5py.File(tmp_path / "x.h5") as file:
+            assert trace.names("train") or not file["cycles/trained"][:].any()
+        return
+    assert trace.names("train") == {"train"}
+    assert "new hub group" in trace.names("hub group")
+    run(tmp_path, [*SMALL, *CLOCKS[clock]], file=None, out="plain.h5")
+    with h5py.File(tmp_path / "x.h5") as traced, h5py.File(tmp_path / "plain.h5") as plain:
+        assert traced["config"].attrs["hash"] == plain["config"].attrs["hash"]
+        for name in ("model_crc32", "accuracy", "bytes_out", "messages_in", "ticks"):
+            np.testing.assert_array_equal(traced["cycles"][name], plain["cycles"][name])
+
+
+@pytest.mark.mpi
+@pytest.mark.slow
+def test_simulated_time_is_traced_under_mpi(tmp_path):
+    settings = sets(*SMALL, *CLOCKS["virtual"], "learner.kind=serial")
+    done = healmpi_mpi("mpich", 2, "run", *settings, "-o", "x.h5", "--trace", "t", cwd=tmp_path)
+    assert done.code == 0, done.err
+    trace = Trace(tmp_path / "t")
+    assert {(start["pid"], end["pid"]) for start, end in trace.arrows} >= {(1, 2), (2, 1)}
+    assert all(trace.names(phase) for phase in PHASES)
+
+
+@pytest.mark.slow
+def test_ranks_of_hosts_are_traced(tmp_path):
+    command = ["run", *sets(*OVERLAY, *CLOCKS["realtime"]), "-o", "x.h5", "--trace", "t.json"]
+    for done in [finish(one, 280) for one in realtime_runs.on_loopback(command, 2, tmp_path)]:
+        assert done.code in (0, 3), done.err
+    trace = Trace(tmp_path / "t.json")
+    assert {(start["pid"], end["pid"]) for start, end in trace.arrows} >= {(1, 2), (2, 1)}
+    assert trace.about["clock_error_us"] == 0
+
+
+@pytest.mark.parametrize(
+    ("cycles", "expected"),
+    [("2", ["cycle 2"]), ("2-3", ["cycle 2", "cycle 3"]), ("5-", ["cycle 5", "end of the run"])],
+)
+@pytest.mark.parametrize("clock", ["lockstep", "virtual"])
+def test_only_the_chosen_cycles_are_traced(tmp_path, clock, cycles, expected):
+    trace = run(tmp_path, [*OVERLAY, *CLOCKS[clock]], cycles)
+    assert sorted(trace.names("cycle")) == expected
+    assert "handle messages" in trace.names("messaging")
+    assert bool(trace.arrows) == (clock == "virtual")  # in lockstep the overlay needs no messages
+
+
+def test_the_limit_of_arrows_is_said_and_long_cycles_are_written_in_batches(
+    tmp_path, monkeypatch, capsys
+):
+    monkeypatch.setattr(timeline, "ARROWS_OF_RANK", 50)
+    monkeypatch.setattr(timeline, "BATCH", 2)
+    trace = run(tmp_path, [*OVERLAY, *CLOCKS["virtual"]])
+    assert 0 < len(trace.arrows) <= 50
+    (remark,) = trace.about["notes"]
+    assert "lacks arrows from cycle 1 on" in remark
+    assert remark in capsys.readouterr().err
+    assert "cycle 5" in trace.names("cycle")
+
+
+def test_a_resumed_run_continues_its_trace(tmp_path):
+    with pytest.raises(Stopped):
+        run(tmp_path, OVERLAY, limits=Limits(deadline=time.monotonic() - 1))
+    stopped = Trace(tmp_path / "t.json")
+    assert "checkpoint" in stopped.names("harness")
+    assert "cycle 5" not in stopped.names("cycle")
+    whole = run(tmp_path, OVERLAY, resume=True)
+    assert whole.names("cycle") >= {f"cycle {one}" for one in range(1, 6)}
+    assert left_in(tmp_path) == ["t.json", "x.h5"]
+
+
+@pytest.mark.parametrize(
+    ("file", "cycles", "why"),
+    [
+        ("mine", None, "exists already; --force replaces it"),
+        ("no/t.json", None, "does not exist"),
+        ("mine/t.json", None, "does not exist"),
+        (".", None, "expected a regular file"),
+        ("x.h5", None, "the run itself needs"),
+        ("x.h5.parts/t.json", None, "the run itself needs"),
+        pytest.param("t" * 254, None, "cannot be written", id="long"),
+        ("t.json", "6-9", "which are 1 to 5"),
+        ("t.json", "-3-0", "which are 1 to 5"),
+    ],
+)
+@pytest.mark.parametrize("resume", [False, True])
+def test_an_impossible_trace_is_refused_before_anything_is_written(
+    tmp_path, file, cycles, why, resume
+):
+    (tmp_path / "mine").write_text("kept")
+    with pytest.raises(Refused, match=f"--trace.*{why}"):
+        run(tmp_path, OVERLAY, cycles, file, resume=resume)
+    assert left_in(tmp_path) == ["mine"]
+    assert (tmp_path / "mine").read_text() == "kept"
+
+
+def test_force_replaces_a_trace(tmp_path):
+    (tmp_path / "t.json").write_text("old")
+    assert run(tmp_path, OVERLAY, force=True).slices
+
+
+@pytest.mark.parametrize("cycles", ["", "x", "3-2", "1.5", "1,2", "1-2-3", "9" * 5000], ids=len)
+def test_cycles_must_be_a_range(cycles):
+    with pytest.raises(UsageError, match="such as 10-12"):
+        request_of("t.json", cycles)
+
+
+@pytest.mark.slow
+def test_the_command_refuses_cycles_without_a_trace(tmp_path):
+    done = healmpi("run", "-o", "x.h5", "--trace-cycles", "3", cwd=tmp_path)
+    assert (done.code, left_in(tmp_path)) == (2, [])
+    assert "it needs --trace FILE" in done.err
+
+
+def test_clocks_that_differ_are_aligned_within_the_stated_error():
+    ahead, barrier, values, found = [0, 0, 7 * 10**12], threading.Barrier(3, timeout=60), {}, {}
+
+    def align(rank):
+        rounds = itertools.count()
+
+        def allgather(value):
+            shared = values.setdefault(next(rounds), {})
+            shared[rank] = value
+            barrier.wait()
+            return [shared[one] for one in range(3)]
+
+        found[rank] = alignment.aligned(
+            allgather, rank, 100 + rank, lambda: time.perf_counter_ns() + ahead[rank]
+        )
+
+    threads = [threading.Thread(target=align, args=[rank]) for rank in range(3)]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+    assert found[0][1:] == found[1][1:] == (100, 0)
+    assert abs(found[2].offset_ns - 100 + ahead[2]) <= found[2].error_ns + 1 < 10**9
+
+
+def test_the_drift_of_a_clock_is_spread_over_the_run():
+    at = alignment.converter(alignment.Anchor(1000, 50, 0), alignment.Anchor(3000, 70, 0), 1050)
+    assert [at(1000), at(2000), at(3000)] == [0, 1010, 2020]
