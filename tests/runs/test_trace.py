@@ -15,7 +15,7 @@ from launch import ROOT, finish, healmpi, healmpi_mpi, sets
 
 from healmpi.config.configuration import Config
 from healmpi.engine.stop_conditions import Limits, Stopped
-from healmpi.results.schema import PHASES
+from healmpi.results.schema import GROUP_OUTCOMES, PHASES
 from healmpi.runs import run_one
 from healmpi.runs.options import Options
 from healmpi.runs.output_path.owner import OutputPath
@@ -141,6 +141,10 @@ def test_the_main_job_shows_its_times_its_crash_and_its_new_hub_group(tmp_path):
 
     with h5py.File(tmp_path / "x.h5") as file:
         victims = set(file["faults/node"][:].tolist())
+        rows = zip(*(file["groups"][name] for name in ("cycle", "epoch", "outcome")), strict=True)
+        groups = {
+            (*row, GROUP_OUTCOMES[one]) for *row, one in rows if GROUP_OUTCOMES[one] != "solo"
+        }
         counts = file["cycles/messages_out"][:].sum(axis=(0, 1)).tolist()
         sent = Counter(dict(zip(file["cycles/kind"].asstr()[:], counts, strict=True)))
     crashes = [one for one in trace.of("i") if one["name"] == "crash"]
@@ -150,7 +154,8 @@ def test_the_main_job_shows_its_times_its_crash_and_its_new_hub_group(tmp_path):
     }
     assert {one["args"]["cycle"] for one in crashes} == {3}
     new = [one for one in trace.of("b") if one["name"] == "new hub group"]
-    assert set(min(new, key=lambda one: one["ts"])["args"]["nodes"]) == victims
+    shown = [one["args"] for one in trace.of("b")]
+    assert {(one["cycle"], one["epoch"], one["outcome"]) for one in shown} == groups
     later = [one["args"] for one in new if one["ts"] > crashes[0]["ts"]]
     assert any(one["outcome"] == "averaged" and not victims & {*one["nodes"]} for one in later)
 

@@ -128,7 +128,9 @@ class Timeline:
     def leaves(self, outcomes: Iterable[Outcome], now: int) -> None:
         """Nodes of this rank learn what has become of their groups."""
         for _, event in outcomes:
-            outcome = "averaged" if isinstance(event, GroupAveraged) else "abandoned"
+            outcome = "abandoned"
+            if isinstance(event, GroupAveraged):
+                outcome = "empty" if event.vector is None else "averaged"
             self._end_group(event.epoch, now, outcome)
 
     def _end_group(self, epoch: int, now: int, outcome: str) -> None:
