@@ -157,7 +157,9 @@ def test_the_main_job_shows_its_times_its_crash_and_its_new_hub_group(tmp_path):
     shown = [one["args"] for one in trace.of("b")]
     assert {(one["cycle"], one["epoch"], one["outcome"]) for one in shown} == groups
     later = [one["args"] for one in new if one["ts"] > crashes[0]["ts"]]
-    assert any(one["outcome"] == "averaged" and not victims & {*one["nodes"]} for one in later)
+    assert len(later[0]["nodes"]) == 2
+    assert not victims & {*later[0]["nodes"]}
+    assert (7, later[0]["epoch"], "averaged") in groups
 
     del sent["group_reduction"]
     assert Counter(start["name"] for start, _ in trace.arrows) == sent
