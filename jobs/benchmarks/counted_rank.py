@@ -71,11 +71,13 @@ class Cycles:
 def sleep_in_mpi(nap_s: float) -> None:
     """Let MPI sleep about this long whenever it finds nothing to do. Call this before it starts."""
     nap_ns = str(round(1e9 * nap_s))
-    os.environ["OMPI_MCA_mpi_yield_when_idle"] = "1"
-    os.environ["OMPI_MCA_threads_pthreads_yield_strategy"] = "nanosleep"
-    os.environ["OMPI_MCA_threads_pthreads_nanosleep_time"] = nap_ns
-    os.environ["MPIR_CVAR_CH4_PROGRESS_THROTTLE"] = "true"
-    os.environ["MPIR_CVAR_CH4_PROGRESS_THROTTLE_NO_PROGRESS_COUNT"] = "1"
+    os.environ.update(
+        OMPI_MCA_mpi_yield_when_idle="1",
+        OMPI_MCA_threads_pthreads_yield_strategy="nanosleep",
+        OMPI_MCA_threads_pthreads_nanosleep_time=nap_ns,
+        MPIR_CVAR_CH4_PROGRESS_THROTTLE="true",
+        MPIR_CVAR_CH4_PROGRESS_THROTTLE_NO_PROGRESS_COUNT="1",
+    )
     # MPICH always sleeps for a microsecond. This allows Linux to wake it later.
     Path("/proc/self/timerslack_ns").write_text(nap_ns)
 
