@@ -19,6 +19,7 @@ Each group of measurements is a file in jobs/benchmarks/costs, whose head says h
 - ledger: CIDs and proofs, compared with SHA-256.
 - memory: time and memory of runs on files of 100 MB and 1 GB.
 - tables: reading a csv file of 200 MB, compared with pandas.
+- merging: time and memory of merging and verifying a thousand parts.
 - trace: a run with `--trace`, compared with the same run without.
 """
 
@@ -33,7 +34,7 @@ from benchmarks.costs.common import machine
 
 GROUPS = (
     *("floor", "device", "scaling", "algorithms", "clock"),
-    *("messaging", "crowds", "codecs", "ledger", "memory", "tables", "trace"),
+    *("messaging", "crowds", "codecs", "ledger", "memory", "tables", "merging", "trace"),
 )
 
 KEYS = {name: name for name in GROUPS} | {"algorithms": "presets"}

@@ -157,7 +157,7 @@ def _execute(
             assert index is not None
             index, saved = _converted(prepared, ranks, folder, index, saved)
         capability = _capability(ranks, index)
-        run_id = index.run_id if index else ranks.of_all(secrets.token_hex(8))[0]
+        run_id = index.run_id if index else ranks.broadcast(secrets.token_hex(8))
         if ledger is not None:
             stack.callback(ledger.files.close)
             ledger.open(run_id, saved)
@@ -257,7 +257,9 @@ def _run(
         host.run()
         host.finish()
         facts: dict[str, Any] = transport.facts.counts | saver.seconds()
-        faults = list(itertools.chain(*ranks.allgather(transport.facts.faults)))
+        faults = list(
+            itertools.chain(*filter(None, ranks.allgather(transport.facts.faults or None)))
+        )
         if real is not None:
             assert isinstance(host, RealTimeHost)
             end = host.end_of_cycle
