@@ -144,11 +144,15 @@ class Trace:
             yield from self._on_all(f"allreduce {size} 0")
         yield from _busy(received, self._message_s)
         if not reports:
-            back = dict.fromkeys((one.target, one.source) for one in tick.messages)
-            yield from _exchange([Transfer(*pair, ACKNOWLEDGEMENT_BYTES) for pair in back])
-            # SMPI has one algorithm for all sizes. Its barrier has the steps of a small allreduce.
-            closing = "barrier" if self._collective else f"allreduce {PROPOSAL_BYTES} 0"
-            yield from self._on_all(closing)
+            yield from self.consensus(tick.messages)
+
+    def consensus(self, messages: list[Transfer]) -> Iterator[str]:
+        """The actions with which many ranks close a tick that has these messages."""
+        back = dict.fromkeys((one.target, one.source) for one in messages)
+        yield from _exchange([Transfer(*pair, ACKNOWLEDGEMENT_BYTES) for pair in back])
+        # SMPI has one algorithm for all sizes. Its barrier has the steps of a small allreduce.
+        closing = "barrier" if self._collective else f"allreduce {PROPOSAL_BYTES} 0"
+        yield from self._on_all(closing)
 
     def _on_all(self, action: str) -> Iterator[str]:
         return (f"{rank} {action}\n" for rank in range(self.ranks))

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from launch import healmpi, shell
 
-from healmpi.bench import pattern
+from healmpi.bench import pattern, simgrid
 from healmpi.runs import pattern_export
 from healmpi.settings import UsageError
 
@@ -96,6 +96,12 @@ def test_the_command_writes_a_trace_that_runs_on_the_fat_tree(tmp_path):
     assert done.code == 0 and done.out.startswith("wrote trace: 2 ranks, 1 message "), done
     expected_s = 0.25 + 2 * 0.001 + SIZE_S / 10 + 2 * 1e-6
     assert replayed_s(done.out, tmp_path, "fat-tree.xml") == pytest.approx(expected_s, abs=1e-6)
+
+
+def test_the_trace_closes_ticks_as_the_transport_does():
+    # Importing the module would start MPI.
+    steps = Path(simgrid.__file__).parents[1] / "transport/mpi/steps.py"
+    assert f"\nMOST_COUNTING = {simgrid.MOST_REPORTING}\n" in steps.read_text()
 
 
 def test_an_adapted_platform_is_kept(tmp_path):
