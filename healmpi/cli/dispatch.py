@@ -16,6 +16,7 @@ import time
 from collections.abc import Sequence
 from importlib import import_module
 from types import ModuleType
+from typing import Any
 
 from healmpi.api.hygiene import borrowed_process
 from healmpi.cli.arguments import AS_WRITTEN
@@ -117,11 +118,20 @@ class BadArguments(Exception):
     """The command line is wrong. The text says why."""
 
 
+LATER_OPTIONS = {"--trace", "--trace-cycles", "--training", "--ranks", "--tune"}
+"""Options that begin like an earlier one of their command."""
+
+
 class _Parser(argparse.ArgumentParser):
     """Raises BadArguments instead of printing, so that only one process prints the error."""
 
     def error(self, message: str):
         raise BadArguments(f"{without_secrets(message)}; see `{self.prog} --help`")
+
+    def _get_option_tuples(self, option_string: str) -> list[Any]:
+        """The options that an abbreviation can mean. It keeps the meaning that it had first."""
+        found = super()._get_option_tuples(option_string)
+        return [one for one in found if one[1] not in LATER_OPTIONS] or found
 
 
 def parser() -> argparse.ArgumentParser:

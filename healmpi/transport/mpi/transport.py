@@ -58,7 +58,6 @@ from healmpi.transport.wire_checks import WireChecks  # noqa: E402
 WORLD = "mpi"
 
 
-
 class MpiRank(TransportBase):
     """Base class of the MPI transports in lockstep and in simulated time.
 
