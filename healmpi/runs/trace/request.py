@@ -10,7 +10,6 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from healmpi.plugins.finding import path_of
-from healmpi.results.folder import PartsFolder
 from healmpi.settings import UsageError
 
 
@@ -39,6 +38,8 @@ class Request:
             raise UsageError("--trace", str(self.path), why)
 
     def _clash(self, out: Path) -> str:
+        from healmpi.results.folder import PartsFolder  # not all commands need h5py
+
         path, folder, pieces = Path(os.path.realpath(self.path)), PartsFolder(out), pieces_of(out)
         stop = out.with_name(f"{out.name}.stop")
         for used in (out, stop, folder.path, folder.journals, folder.ledger, pieces):
