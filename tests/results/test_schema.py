@@ -178,6 +178,10 @@ def test_every_dataset_of_a_results_file_is_declared(tmp_path):
         "summary/hub_uplink_share",
     }
     simulated |= {name for name in declared if name.startswith("summary/seconds_to")}
+    of_private_runs = {  # tests/results/test_epsilon.py has them
+        f"summary/{name}"
+        for name in ("epsilon", "epsilon_global", "models_averaged_min", "privacy_noise")
+    }
     of_liars = (
         "honest_accuracy_mean",
         "honest_accuracy_min",
@@ -187,7 +191,7 @@ def test_every_dataset_of_a_results_file_is_declared(tmp_path):
         "groups_split",
         "own_accuracy_min",
     )
-    simulated |= {
+    simulated |= of_private_runs | {
         f"summary/{name}"
         for name in (*of_liars, *ROBUST, "noticed_ms", "healed_ms", "late_share", "cycles_to_hubs")
     }
