@@ -163,6 +163,7 @@ class MpiRank(TransportBase):
         # Each step has received all that was sent, so only hub groups can have open operations.
         self._backend.close()
         self._steps.finish()
+        self._sparse.close()
         self.allreduce()
         for comm in (self._harness, self._groups_parent):
             comm.Free()
