@@ -20,18 +20,22 @@ START_S = 600.0
 _all_started = False
 
 
+def reduced(comm: MPI.Intracomm, values: np.ndarray, op: MPI.Op, patience: Backoff) -> np.ndarray:
+    """Reduce a short array over the ranks of any communicator, without blocking a core."""
+    found = np.empty_like(values)
+    request = comm.Iallreduce(values, found, op)
+    while not request.Test():
+        patience.rest()
+    return found
+
+
 def largest(number: int) -> int:
     """The largest number of all ranks, an int64."""
     global _all_started
     limit_s, rank = LONGEST_WAIT_S if _all_started else START_S, MPI.COMM_WORLD.Get_rank()
-    mine, found = np.array([number], np.int64), np.empty(1, np.int64)
-    patience, request = (
-        Backoff(True, limit_s, rank),
-        MPI.COMM_WORLD.Iallreduce(mine, found, MPI.MAX),
-    )
+    mine = np.array([number], np.int64)
     try:
-        while not request.Test():
-            patience.rest()
+        found = reduced(MPI.COMM_WORLD, mine, MPI.MAX, Backoff(True, limit_s, rank))
     except StepTimeout:
         raise StepTimeout(
             f"rank {rank} has waited {limit_s:g} s for the other ranks: "

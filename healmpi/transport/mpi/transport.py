@@ -135,14 +135,11 @@ class MpiRank(TransportBase):
     # Communication outside of the protocol.
 
     def allreduce(self, decision: int = 0) -> int:
-        return _allreduce(self._harness, self._patience(), decision)
+        mine = np.array([decision], np.int64)
+        return int(agreement.reduced(self._harness, mine, MPI.MAX, self._patience())[0])
 
     def totals(self, values: np.ndarray) -> np.ndarray:
-        total, patience = np.empty_like(values), self._patience()
-        request = self._harness.Iallreduce(values, total, op=MPI.SUM)
-        while not request.Test():
-            patience.rest()
-        return total
+        return agreement.reduced(self._harness, values, MPI.SUM, self._patience())
 
     def deliver(self, pairs: Iterable[tuple[int, int]]) -> list[tuple[int, int]]:
         return self._sparse.deliver(pairs, self._patience())
@@ -313,12 +310,3 @@ def leave(code: int) -> None:
         os._exit(code)
     MPI.COMM_WORLD.Barrier()
     MPI.Finalize()
-
-
-def _allreduce(comm: MPI.Intracomm, patience: Backoff, decision: int = 0) -> int:
-    """Wait for all ranks of the communicator. Returns the largest decision."""
-    mine, largest = np.array([decision], np.int64), np.empty(1, np.int64)
-    request = comm.Iallreduce(mine, largest, op=MPI.MAX)
-    while not request.Test():
-        patience.rest()
-    return int(largest[0])
