@@ -13,7 +13,6 @@ import contextlib
 import contextvars
 import hashlib
 import os
-import resource
 from collections.abc import Collection, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
@@ -465,16 +464,6 @@ _OWN_FILES = 64
 """Number of files that this process opens besides results: libraries, fonts, output."""
 
 
-def _allow_open_files(count: int) -> None:
-    """Raise the limit of open files of this process if necessary and allowed."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = count + _OWN_FILES
-    if soft != resource.RLIM_INFINITY and soft < wanted:
-        most = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
-        with contextlib.suppress(OSError, ValueError):
-            resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, most), hard))
-
-
 class PartsSource(Source):
     """The parts of an unfinished run, up to the last cycle that all readable parts contain.
 
@@ -489,7 +478,7 @@ class PartsSource(Source):
                 f"{folder} contains no parts of a run (rank-*.h5); name a results file, a folder "
                 "with results files, or OUT.h5.parts"
             )
-        _allow_open_files(len(files))
+        reader.allow_open_files(len(files) + _OWN_FILES)
         self._path, self._run = folder, parts.collect_for_reading(folder, _verifying.get())
         try:
             with damage_of(folder):

@@ -6,6 +6,14 @@ import os
 import resource
 from pathlib import Path
 
+OTHER_FILES = 256
+"""Room for the descriptors that a process has opened before those of its ledger."""
+
+
+def wanted_limit(nodes: int, ranks: int) -> int:
+    """The limit of open files with which a rank keeps both files of each of its nodes open."""
+    return (2 * nodes + 2 * ranks + OTHER_FILES) * 4 // 3 + 1
+
 
 def usable_descriptors(ranks: int) -> int:
     """The number below which a ledger may keep descriptors.

@@ -14,6 +14,7 @@ what is wrong with it). Only the first problem is reported.
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import hashlib
 import math
@@ -145,6 +146,15 @@ def _start(path: Path) -> bytes:
             return stream.read(len(_SIGNATURE))
     except OSError as error:
         raise unreachable(path, error) from None
+
+
+def allow_open_files(wanted: int) -> None:
+    """Raise this process's limit of open files to `wanted`, or as far as the hard limit allows."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if soft != resource.RLIM_INFINITY and soft < wanted:
+        most = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
+        with contextlib.suppress(OSError, ValueError):
+            resource.setrlimit(resource.RLIMIT_NOFILE, (most, hard))
 
 
 def unreachable(path: Path, error: OSError) -> Unreachable:

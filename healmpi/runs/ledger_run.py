@@ -13,9 +13,10 @@ from healmpi.ledger import blocks, records
 from healmpi.ledger.blocks import Damaged
 from healmpi.ledger.folder import LedgerFolder, read
 from healmpi.ledger.members import Members
-from healmpi.ledger.open_files import OpenFiles, usable_descriptors
+from healmpi.ledger.open_files import OpenFiles, usable_descriptors, wanted_limit
 from healmpi.results.folder import PartsFolder, refusal, refusing, write_whole
 from healmpi.results.preflight import size_text
+from healmpi.results.reader import allow_open_files
 from healmpi.runs.preparation import Prepared
 from healmpi.runs.ranks import Ranks
 from healmpi.settings import UsageError, table_of
@@ -49,6 +50,7 @@ class LedgerRun:
     def __init__(self, prepared: Prepared, ranks: Ranks, place: PartsFolder, force: bool):
         self._prepared, self._ranks, self._place = prepared, ranks, place
         self._path, config = place.ledger, prepared.config
+        allow_open_files(wanted_limit(len(prepared.nodes), ranks.size))
         self.files = OpenFiles(usable_descriptors(ranks.size))
         with ranks.refuse_together():
             self._keys = {

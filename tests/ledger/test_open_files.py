@@ -70,11 +70,14 @@ def counted(nodes: int, out: Path, opens: Counter[str]) -> tuple[dict[int, int],
 
 
 @pytest.mark.slow
-def test_files_are_opened_once_as_far_as_the_limit_allows(opens, tmp_path):
-    with limited(1024):
+def test_files_are_opened_once_as_far_as_the_hard_limit_allows(opens, tmp_path, monkeypatch):
+    with limited(256):
         of_cycle, files = counted(130, tmp_path / "usual.h5", opens)
     assert (of_cycle[1], of_cycle[2], of_cycle[3], files) == (260, 0, 0, 260)
-    with limited(256):
+    with limited(256), monkeypatch.context() as patch:
+        # A hard limit that is really lowered cannot be raised again for the other tests.
+        patch.setattr(resource, "getrlimit", lambda _: (256, 256))
+        patch.setattr(resource, "setrlimit", lambda *_: None)
         of_cycle, files = counted(130, tmp_path / "low.h5", opens)
     # Each of the three hubs writes twice to both of its files.
     assert 0 < files < 192 and 260 - files <= of_cycle[3] <= 260 - files + 6
