@@ -38,14 +38,12 @@ class _Tick:
     - messages: what healmpi sends, which costs processor time and may be acknowledged
     - slices: what MPI sends within the collectives of hub groups
     - reduced: bytes of each vector that SMPI's own allreduce sums up
-    - handled: rank -> number of messages that it sends, and receives, besides `messages`
     """
 
     trains: bool = False
     messages: list[Transfer] = field(default_factory=list)
     slices: list[Transfer] = field(default_factory=list)
     reduced: list[int] = field(default_factory=list)
-    handled: Counter[int] = field(default_factory=Counter)
 
 
 class Trace:
@@ -54,7 +52,7 @@ class Trace:
     - training_s: time that each node trains in each cycle, from cycle 1 on
     - message_s: processor time that a message costs its sender, and again its receiver
     - collective: whether a group that spans all ranks averages with SMPI's allreduce
-      (Rabenseifner's), which has 2 log n messages per rank instead of 4 (n - 1)
+      (Rabenseifner's), which has 2 log n messages per rank instead of 2 (n - 1)
     """
 
     def __init__(
@@ -83,9 +81,10 @@ class Trace:
         ranks = len({self._rank_of[node] for node in row.members or (row.source, row.target)})
         if not row.members:
             return ranks - 1
+        notices = 0 if row.kind == AVERAGED else ranks - 1
         if self._collective and ranks == self.ranks:
-            return 0
-        return ranks * (ranks - 1) * (4 if row.kind == AVERAGED else 2)
+            return notices
+        return notices + ranks * (ranks - 1) * (2 if row.kind == AVERAGED else 1)
 
     def lines(self, rows: Iterable[Row]) -> Iterator[str]:
         """The actions of all ranks, tick by tick. One file for all needs no limit of open files."""
@@ -114,26 +113,30 @@ class Trace:
         yield from [coming[one] for one in sorted(coming)]
 
     def _add_group(self, row: Row, tick: _Tick, gathers: bool) -> None:
-        """Add a half of a reduction, and the notices of its ranks (transport/mpi/hub_groups.py)."""
+        """Add a half of a reduction (transport/mpi/hub_groups.py).
+
+        If it is abandoned, the rank of its first member tells the others, as in a replay.
+        """
         members = Counter(self._rank_of[node] for node in row.members)
         count = len(members)
+        if row.kind != AVERAGED:
+            first, *others = members
+            tick.messages += [Transfer(first, other, HEADER_BYTES) for other in others]
         if self._collective and count == self.ranks:
-            tick.handled.update(dict.fromkeys(members, count - 1))
             if gathers:
                 tick.reduced.append(row.bytes)
             return
         bounds = [index * (row.bytes // 4) // count * 4 for index in range(count + 1)]
         share = {rank: bounds[index + 1] - bounds[index] for index, rank in enumerate(members)}
         for source, target in itertools.permutations(members, 2):
-            tick.messages.append(Transfer(source, target, HEADER_BYTES))
             if size := share[source] if gathers else members[source] * share[target]:
                 tick.slices.append(Transfer(source, target, size))
 
     def _actions(self, tick: _Tick) -> Iterator[str]:
         if tick.trains:
             yield from _busy(self._hosted, self._training_s)
-        sent = tick.handled + Counter(one.source for one in tick.messages)
-        received = tick.handled + Counter(one.target for one in tick.messages)
+        sent = Counter(one.source for one in tick.messages)
+        received = Counter(one.target for one in tick.messages)
         reports = self.ranks <= MOST_REPORTING
         pairs = itertools.permutations(range(self.ranks), 2) if reports else ()
         yield from _busy(sent, self._message_s)

@@ -158,6 +158,10 @@ def predict(folder: Path, options: argparse.Namespace) -> None:
                 trace = OpenTicks(*chosen)
                 open_s = on_platforms_s(out, trace, trace.lines(rows), COARSE)
                 times_s = [a + trace.ticks * b for a, b in zip(open_s, closing_s, strict=True)]
+            if algorithm == "allreduce":
+                # A pattern lacks the tick in which all ranks tell each other that they have the group.
+                check_s = 2 * (ranks - 1) * options.message_cost
+                times_s = [a + b + check_s for a, b in zip(times_s, closing_s, strict=True)]
             print(f"| {algorithm} | {ranks} | {in_ms(times_s)} |", flush=True)
 
 

@@ -69,11 +69,17 @@ BY_HAND = {
         (1 + 1 / 2) * SIZE_S + 3 * TRIP_S,
     ),
     "abandoned group": (4, [group(pattern.ABANDONED, 4)], {}, 3 / 4 * SIZE_S + 2 * TRIP_S),
+    "three notices are sent, and each is received": (
+        4,
+        [group(pattern.ABANDONED, 4)],
+        {"message_s": 0.1},
+        (3 + 1) * 0.1 + 3 / 4 * SIZE_S + 2 * TRIP_S,
+    ),
     "collective": (
         4,
         [group(pattern.AVERAGED, 4)],
         {"collective": True, "message_s": 0.1},
-        2 * 3 / 4 * SIZE_S + (3 + 4) * TRIP_S + 4 * 3 * 0.1,
+        2 * 3 / 4 * SIZE_S + (3 + 4) * TRIP_S,
     ),
 }
 
@@ -113,7 +119,7 @@ def test_an_adapted_platform_is_kept(tmp_path):
 
 
 def test_a_trace_that_is_too_long_is_refused(tmp_path):
-    with pytest.raises(UsageError, match=r"it has 67092480; .* --collective"):
+    with pytest.raises(UsageError, match=r"it has 33546240; .* --collective"):
         export(write(tmp_path, 4096, group(pattern.AVERAGED, 4096)))
     assert not (tmp_path / "a trace").exists()
 

@@ -1,9 +1,10 @@
 """Averaging in hub groups in lockstep.
 
 A reduction takes two ticks. In the first the members exchange slices of their vectors, in the
-second the averaged slices are gathered. At the end of either tick the ranks of the group inform
-each other whether all of their members took part. If a member did not, all ranks abandon the
-reduction and do not wait for operations that have been started.
+second the averaged slices are gathered. If a member does not take part in a tick, its rank sends a
+notice to the other ranks of the group. Then all abandon the reduction, and do not wait for
+operations that have been started. A tick ends only when all its messages have arrived, so a rank
+that has no notice knows that all took part.
 
         enter / absent          all took part?               all took part?
     ------------------> SCATTER ------- yes -------> GATHER ------- yes -------> averaged
@@ -15,7 +16,7 @@ promised to join (creating the communicator, open collectives), so that no colle
 incomplete.
 
 If the members must first make sure that all have received the same group (`checked`), one more tick
-precedes these. In that tick the ranks only exchange notices, and a rank abandons the group if the
+precedes these. In that tick all its ranks exchange notices, and a rank abandons the group if the
 notice of another rank is missing.
 
 A `Backend` moves the data: see transport/hub_groups.py.
@@ -38,7 +39,7 @@ class Notice(NamedTuple):
 
     - rank: the receiver; after it has arrived, the sender
     - complete: whether all members of the sender took part
-    - refused: members whose vectors contain NaN or infinity
+    - refused: members of the sender whose vectors contain NaN or infinity
     """
 
     rank: int
@@ -118,7 +119,9 @@ class LockstepGroups:
             started = time.perf_counter()
             self._advance(reduction)
             self._charge(reduction, started)
-            refused = tuple(sorted(reduction.refused))
+            refused = tuple(sorted(reduction.refused.intersection(reduction.hosted)))
+            if reduction.complete and not refused and reduction.stage is not Stage.MEET:
+                continue
             notices += [
                 Notice(rank, epoch, reduction.complete, refused)
                 for rank in reduction.ranks
