@@ -19,6 +19,7 @@ import importlib
 import json
 import os
 import sys
+import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
@@ -82,6 +83,19 @@ def sleep_in_mpi(nap_s: float) -> None:
     Path("/proc/self/timerslack_ns").write_text(nap_ns)
 
 
+def wait_for_all(folder: Path) -> None:
+    """Sleep until all ranks are here. Within MPI_Init they would keep the others from starting.
+
+    The deadline is that of the launch.
+    """
+    ranks = int(os.environ.get("OMPI_COMM_WORLD_SIZE") or os.environ["PMI_SIZE"])
+    (folder / f"{os.getpid()}.here").touch()
+    while len(list(folder.glob("*.here"))) < ranks:
+        time.sleep(ranks / 100)
+    if ranks > 100:
+        os.nice(19)  # or they leave no time to the launcher, which has to answer them
+
+
 def raise_again(error: BaseException) -> NoReturn:
     raise error
 
@@ -91,6 +105,7 @@ def main() -> None:
     plan = json.loads(path.read_text())
     if plan["nap_s"]:
         sleep_in_mpi(plan["nap_s"])
+        wait_for_all(path.parent)
 
     import mpi_meter
 

@@ -36,6 +36,9 @@ NAP_S = 40e-6
 FREE_GB = 6
 """A launch is ended if less memory than this remains."""
 
+ENDING_S = 30
+"""Time for the launcher to end. Open MPI's can hang after hundreds of ranks have left 2 cores."""
+
 COMMON = [f"elevator.hub_count={HUBS}", f"topology.view_size={VIEW}"]
 OVERLAY = [*COMMON, "run.algorithm=elevator", f"run.cycles={CYCLES}"]
 HEAL = [*COMMON, "data.dataset=synthetic", "model.name=logistic", "evaluation.every=0"]
@@ -79,12 +82,12 @@ def forking(folder: Path) -> Iterator[list[str]]:
         yield ["-I", "-S", str(SERVER), str(folder / "socket")]
 
 
-def pattern_of(nodes: int, folder: Path, forked: list[str]) -> Path:
+def pattern_of(nodes: int, seed: int, folder: Path, forked: list[str]) -> Path:
     """Record the last cycles of HEAL in one process, unless the folder has them already."""
-    path, out = folder / f"heal-{nodes}.csv", folder / f"heal-{nodes}.h5"
+    path, out = (folder / f"heal-{nodes}-{seed}.{ending}" for ending in ("csv", "h5"))
     if path.exists():
         return path
-    settings = [*HEAL, f"run.cycles={CYCLES}", f"data.samples={20 * nodes}"]
+    settings = [*HEAL, f"run.seed={seed}", f"run.cycles={CYCLES}", f"data.samples={20 * nodes}"]
     for arguments in run_of(settings, nodes, out), ["pattern", "record", out, "-o", path]:
         command = [sys.executable, *forked, "-m", "healmpi", *arguments]
         subprocess.run(command, stdout=subprocess.DEVNULL, timeout=600, check=True)
@@ -95,8 +98,8 @@ def pattern_of(nodes: int, folder: Path, forked: list[str]) -> Path:
     return path
 
 
-def launch(python: list[str], plan: dict, folder: Path, timeout_s: float) -> None:
-    """Run counted_rank.py with this launcher and Python.
+def launch(python: list[str], ranks: int, plan: dict, folder: Path, timeout_s: float) -> None:
+    """Run counted_rank.py with this launcher and Python, until all ranks have written their counts.
 
     Raises RuntimeError if it fails, or lacks time or memory.
     """
@@ -108,7 +111,9 @@ def launch(python: list[str], plan: dict, folder: Path, timeout_s: float) -> Non
             [*python, *program], stdin=subprocess.DEVNULL, stdout=file, stderr=file
         )
     try:
-        while job.poll() is None:
+        while not all((folder / f"{rank}.json").exists() for rank in range(ranks)):
+            if job.poll():
+                raise RuntimeError(f"exit code {job.returncode}\n{log.read_text()[-2000:]}")
             if time.monotonic() > deadline:
                 raise RuntimeError(
                     f"not finished within {timeout_s:g} s\n{log.read_text()[-2000:]}"
@@ -116,11 +121,14 @@ def launch(python: list[str], plan: dict, folder: Path, timeout_s: float) -> Non
             if free_gb() < FREE_GB:
                 raise RuntimeError(f"less than {FREE_GB} GB of memory were left")
             time.sleep(0.2)
-    finally:
+    except BaseException:
         job.terminate()  # mpirun then ends its ranks
+        raise
+    finally:
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            job.wait(ENDING_S)
+        job.kill()
         job.wait()
-    if job.returncode:
-        raise RuntimeError(f"exit code {job.returncode}\n{log.read_text()[-2000:]}")
 
 
 def free_gb() -> float:
@@ -157,15 +165,15 @@ def rows(counts: list[Counts]) -> dict[str, Counts]:
 def measure(mpi: str, ranks: int, forked: list[str], options: argparse.Namespace) -> None:
     """Launch the ranks once, and print their rows."""
     limits = {place: json.loads(value) for place, value in options.limit}
-    pattern = pattern_of(ranks, options.patterns, forked)
+    pattern = pattern_of(ranks, options.seed, options.patterns, forked)
     replay = ["pattern", str(pattern), "--timeout", "600"]
     python = [f"{PREFIXES[mpi]}/bin/mpirun", "-n", str(ranks), f"{PREFIXES[mpi]}/bin/python"]
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
-        overlay = run_of(OVERLAY, ranks, folder / "overlay.h5")
+        overlay = run_of([*OVERLAY, f"run.seed={options.seed}"], ranks, folder / "overlay.h5")
         commands = {"overlay": (CYCLES, overlay), "pattern": (MEASURED + 1, replay)}
         plan = {"commands": commands, "limits": limits, "nap_s": NAP_S * ranks}
-        launch([*python, *forked], plan, folder, options.timeout)
+        launch([*python, *forked], ranks, plan, folder, options.timeout)
         for work in commands:
             for who, counts in rows(per_cycle(folder, ranks, work)).items():
                 cells = [f"{counts[key] * factor:.0f}" for key, (_, factor) in COLUMNS.items()]
@@ -177,6 +185,7 @@ def main() -> int:
     installed = [mpi for mpi, prefix in PREFIXES.items() if Path(prefix, "bin", "mpirun").exists()]
     parser.add_argument("--ranks", type=int, nargs="+", default=[8, 64, 256])
     parser.add_argument("--mpi", nargs="+", choices=installed, default=installed)
+    parser.add_argument("--seed", type=int, default=1, help="decides which ranks become hubs")
     parser.add_argument("--timeout", type=float, default=900, help="seconds for each launch")
     parser.add_argument("--patterns", type=Path, help="folder that keeps the recorded patterns")
     text = "give a constant of healmpi another value, such as the choice of how ticks are closed"
