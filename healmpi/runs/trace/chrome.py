@@ -150,11 +150,12 @@ def _starts(process: int) -> list[str]:
 
 
 def _names(head: Head) -> str:
+    """Perfetto appends the id to each name, so no name ends with a number."""
     process = head.rank + 1
     return (
         _event("M", "process_name", "", process, 0, args={"name": head.title})
         + _event("M", "process_sort_index", "", process, 0, args={"sort_index": head.rank})
-        + _event("M", "thread_name", "", process, 0, args={"name": f"rank {head.rank}"})
+        + _event("M", "thread_name", "", process, 0, args={"name": f"(rank {head.rank})"})
     )
 
 

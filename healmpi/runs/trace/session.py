@@ -37,7 +37,7 @@ class Session:
         self._out, self._folder, self._run_id = out, pieces_of(out), run_id
         launch, offset = ranks.allgather((time.time_ns(), time.perf_counter_ns()))[0]
         start = aligned(ranks.allgather, ranks.rank, launch - offset)
-        title = f"rank {ranks.rank} on {socket.gethostname()}, {_named(prepared.nodes)}"
+        title = f"rank {ranks.rank} ({_named(prepared.nodes)}, on {socket.gethostname()})"
         kinds = {str(number): kind.name for number, kind in KIND_OF.items()}
         piece = f"{run_id}-{launch}-{ranks.rank}"
         self._head = Head(ranks.rank, title, launch, start, start, kinds, piece)
