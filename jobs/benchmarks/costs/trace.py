@@ -28,6 +28,7 @@ SMALL = [*MODELS["logistic"][0], "run.nodes=100"]
 RUNS = {
     "the main job, 4 cycles": (MAIN, ["run.cycles=4", "faults.crash_cycle=3"]),
     "100 logistic models, 50 cycles": (None, [*SMALL, "run.cycles=50"]),
+    "the same, 200 cycles": (None, [*SMALL, "run.cycles=200"]),
     "the same in simulated time, 15 cycles": (
         None,
         [*SMALL, "run.cycles=15", "clock.kind=virtual", "network.profile=lan"],
