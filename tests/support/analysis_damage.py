@@ -26,6 +26,7 @@ import traceback
 import warnings
 from collections.abc import Iterator
 from pathlib import Path
+from unittest import mock
 
 import numpy as np
 from analysis_sample import config, tables, write, write_parts
@@ -65,9 +66,9 @@ def chained(path: Path) -> Path:
     """Write complete parts as healmpi does. Chunks are small: otherwise most of a part is unused
     space.
     """
-    writer_module.CHUNK_BYTES, writer_module.FLUSHES_CHUNK_ROWS = 256, 4
-    for rank in (0, 1):
-        _write_part(path, rank)
+    with mock.patch.multiple(writer_module, CHUNK_BYTES=256, FLUSHES_CHUNK_ROWS=4):
+        for rank in (0, 1):
+            _write_part(path, rank)
     return path.with_name(f"{path.name}.parts")
 
 
