@@ -45,13 +45,14 @@ def test_unwritable_output_paths_are_rejected(tmp_path):
     assert os.listdir(PartsFolder(out).path) == ["mine.txt"]
 
 
-def test_the_estimated_size_is_sufficient(tmp_path):
-    rows = random_run(tmp_path, counts=(50,), cycles=100)
+@pytest.mark.parametrize("cycles", [82, 100, 164])  # the last chunks are differently full
+def test_the_estimated_size_is_sufficient(tmp_path, cycles):
+    rows = random_run(tmp_path, counts=(50,), cycles=cycles)
     merge.merge(write_run(tmp_path / "out.h5", rows), remove_parts=False)
     written = sum(path.stat().st_size for path in tmp_path.rglob("*.h5") if path.is_file())
     known = {
         "nodes": 50,
-        "cycles": 100,
+        "cycles": cycles,
         "kinds": KIND_COUNT,
         "ranks": 1,
         "model_size": 7,
@@ -60,7 +61,7 @@ def test_the_estimated_size_is_sufficient(tmp_path):
     changing = preflight.estimate_bytes(**known, static=False, views_every=1, save_models=False)
     assert written < changing < 3 * written
     once = preflight.estimate_bytes(**known, static=True, views_every=1, save_models=False)
-    assert changing - once == 99 * 50 * 4 * VIEW * 3 // 2, (
+    assert changing - once == (cycles - 1) * 50 * 4 * VIEW * 3 // 2, (
         "views of a static topology are written once"
     )
     assert (
