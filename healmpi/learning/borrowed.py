@@ -2,23 +2,28 @@
 
 The vector has the trainable parameters, then the floating-point buffers of `state_dict`, as float32.
 Unlike models/flat.py, this leaves the tensors where they are, on any device and with any precision.
+All names are plain ones (plain_names.py).
 """
 
 from __future__ import annotations
 
 import copy
-import hashlib
-from collections.abc import Iterator, Sequence
+import logging
+import time
+from collections.abc import Sequence
 from typing import Any
 
 import numpy as np
 import torch
-from torch import nn
+from torch import distributed, nn
 from torch.overrides import TorchFunctionMode
 
-from healmpi.learning.local_names import local_names
+from healmpi.learning.carried import Carried, can_be_carried
 from healmpi.learning.models.constants import LARGEST
+from healmpi.learning.plain_names import PlainNames, distinct
 from healmpi.settings import UsageError
+
+LOG = logging.getLogger("healmpi.peer")
 
 ROUNDING = 1e-6
 """A buffer ignores relative changes up to this size. An average of constants may cause them."""
@@ -26,116 +31,249 @@ ROUNDING = 1e-6
 SHARD_MARKS = ("device_mesh", "_fsdp_flattened", "ds_id")
 """Attributes of the parameters that DTensor, FSDP and DeepSpeed's ZeRO 3 spread over processes."""
 
+LOOK_PERIOD_S = 0.5
+"""Time between two looks for tensors that the loop has added."""
+
+MOST_NAMED = 8
+"""Largest number of names in a warning."""
+
 
 class BorrowedModel:
     """Reads and changes the values of a module. Raises UsageError.
+
+    Only `description`, `frozen_digests`, `carried` and `carried_digests` may be called by another
+    thread while the loop runs.
 
     - local: patterns for the names of tensors that are left out of the vector
     - size: length of the vector
     - buffers: number of its last values that are buffers
     - places: for each name of a tensor in the vector: start, stop and shape
+    - most_carried: no result of `carried` has more bytes
     """
 
     def __init__(self, module: Any, local: Sequence[str] = ()):
         if not isinstance(module, nn.Module):
             raise UsageError("model", type(module).__name__, "expected a torch.nn.Module")
-        self.module, parameters = module, dict(module.named_parameters())
-        for name, one in parameters.items():
-            if nn.parameter.is_lazy(one) or one.is_meta:
-                raise self._refusal(f"{name} has no values yet; pass a batch through it first")
-            if one.requires_grad and one.is_complex():
-                raise self._refusal(f"{name} is complex; expected real tensors")
-            if any(hasattr(one, mark) for mark in SHARD_MARKS):
-                raise self._refusal(f"{name} is sharded; expected the whole model in this process")
-        trained = {name: one for name, one in parameters.items() if one.requires_grad}
-        if not trained:
-            raise self._refusal("it has no parameter that is trained")
-        at_home = _at_home(module, local)
-        parameters = {name: one for name, one in parameters.items() if id(one) not in at_home}
-        trained = {name: one for name, one in trained.items() if name in parameters}
+        self.module = module
+        self._names = names = PlainNames(module)
+        self._check_parameters()
+        self._local = names.check_patterns(local)
+        at_home = names.matching_ids(self._local)
+        parameters = distinct(names.parameters, but=at_home)
+        trained = {name: tensor for name, tensor in parameters.items() if tensor.requires_grad}
         if not trained:
             why = "expected patterns that leave a trained parameter to share"
             raise UsageError("model.local", [*local], why)
-        saved = module.state_dict().keys()
-        buffers = {
-            name: one
-            for name, one in module.named_buffers()
-            if name in saved
-            and id(one) not in at_home
-            and one.is_floating_point()
-            and (one.float().abs() <= LARGEST).all()
-        }  # the others are counters, caches and masks
-        self._frozen = [name for name in parameters if name not in trained]
+        frozen = {name: tensor for name, tensor in parameters.items() if name not in trained}
+        saved = distinct(names.saved_buffers(), but=at_home)
+        averaged = {name: buffer for name, buffer in saved.items() if _can_be_averaged(buffer)}
+        counters = {name: buffer for name, buffer in saved.items() if can_be_carried(buffer)}
+
         self.places: dict[str, tuple[int, int, tuple[int, ...]]] = {}
-        self.size, self.buffers = 0, sum(one.numel() for one in buffers.values())
-        for name, tensor in (*trained.items(), *buffers.items()):
+        self.size = 0
+        for name, tensor in (trained | averaged).items():
             self.places[name] = self.size, self.size + tensor.numel(), tuple(tensor.shape)
             self.size += tensor.numel()
+        self.buffers = sum(buffer.numel() for buffer in averaged.values())
+        self._trained = [*trained]
+        self._frozen = [*frozen]
+        self._carried = Carried(counters, frozen)
+        self.most_carried = self._carried.most_bytes
+        self._known = {*distinct(names.tensors, but=set()), *self.places}
+        self._next_look = 0.0
+        self._has_loaded = False
+
+    def _check_parameters(self) -> None:
+        parameters = self._names.parameters
+        for name, parameter in parameters.items():
+            if nn.parameter.is_lazy(parameter) or parameter.is_meta:
+                raise self._refusal(f"{name} has no values yet; pass a batch through it first")
+            if parameter.requires_grad and parameter.is_complex():
+                raise self._refusal(f"{name} is complex; expected real tensors")
+            if any(hasattr(parameter, mark) for mark in SHARD_MARKS):
+                raise self._refusal(f"{name} is sharded; expected the whole model in this process")
+        if not any(parameter.requires_grad for parameter in parameters.values()):
+            raise self._refusal("it has no parameter that is trained")
 
     def _refusal(self, why: str) -> UsageError:
         return UsageError("model", type(self.module).__name__, why)
 
+    def names(self) -> PlainNames:
+        """The present layers and tensors. Moving a module to a device replaces its buffers."""
+        if not self._names.is_current():
+            self._names = PlainNames(self.module)
+        return self._names
+
+    def _placed(self, names: PlainNames) -> dict[str, torch.Tensor]:
+        """The tensors of the vector."""
+        placed = {}
+        for name, (_, _, shape) in self.places.items():
+            tensor = names.tensors.get(name)
+            if tensor is None or tensor.shape != shape:
+                raise self._refusal(f"{name} has been removed or resized since the Peer was made")
+            placed[name] = tensor
+        return placed
+
     def description(self) -> dict[str, str]:
         """What must be the same in all models that are averaged, as texts by name."""
-        found = {f"the shape of {name}": str([*shape]) for name, (*_, shape) in self.places.items()}
-        for name in self._frozen:
-            values = self.module.get_parameter(name).detach().cpu().contiguous()
-            digest = hashlib.sha256(values.flatten().view(torch.uint8).numpy().data).hexdigest()
-            found[f"the digest of the frozen {name}"] = digest[:12]
-        return found
+        shapes = {
+            f"the shape of {name}": str([*shape]) for name, (*_, shape) in self.places.items()
+        }
+        return shapes | self._carried.description()
 
-    def _tensors(self, module: nn.Module) -> Iterator[tuple[torch.Tensor, slice]]:
-        """Found anew each time, since moving a module to a device replaces its buffers."""
-        tensors = dict((*module.named_parameters(), *module.named_buffers()))
-        for name, (start, stop, shape) in self.places.items():
-            if name not in tensors or tensors[name].shape != shape:
-                raise self._refusal(f"{name} has been removed or resized since the Peer was made")
-            yield tensors[name].detach(), slice(start, stop)
+    def frozen_digests(self) -> dict[str, str]:
+        """Texts by name for the frozen parameters that have not changed since the start."""
+        return self._carried.frozen_digests(PlainNames(self.module).tensors)
+
+    def carried(self) -> bytes:
+        """The state that a newcomer gets beside the vector (carried.py)."""
+        return self._carried.pack(PlainNames(self.module).tensors)
+
+    def load_carried(self, data: bytes) -> None:
+        """Take what `carried` has returned. Raises ValueError, and has changed nothing then."""
+        self._carried.unpack(data, self.names().tensors)
+
+    def carried_digests(self) -> dict[str, str]:
+        """Digests by name of what may be carried, except for BatchNorm's counters."""
+        return self._carried.digests(PlainNames(self.module).tensors)
 
     def read(self) -> np.ndarray:
         """A read-only copy of the values."""
-        parameters = dict(self.module.named_parameters())
+        names = self.names()
         for name in self._frozen:
-            if name in parameters and parameters[name].requires_grad:
+            if name in names.parameters and names.parameters[name].requires_grad:
                 why = "was frozen when the Peer was made, so it is not averaged; make a new Peer"
                 raise self._refusal(f"{name} {why}")
+        return self._values(self._placed(names))
+
+    def _values(self, placed: dict[str, torch.Tensor]) -> np.ndarray:
         vector = np.empty(self.size, np.float32)
-        for tensor, place in self._tensors(self.module):
-            torch.from_numpy(vector[place]).view(tensor.shape).copy_(tensor)
+        with torch.no_grad():
+            for name, (start, stop, shape) in self.places.items():
+                torch.from_numpy(vector[start:stop].reshape(shape)).copy_(placed[name])
         vector.flags.writeable = False
         return vector
 
-    def load(self, vector: np.ndarray, module: nn.Module | None = None) -> None:
-        """Set the values of the module, or of a copy of it."""
-        for tensor, place in self._tensors(self.module if module is None else module):
-            tensor.copy_(_like(tensor, vector[place].copy()))
+    def load(self, vector: np.ndarray, exactly: bool = False) -> np.ndarray:
+        """Set the values. Returns what `read` would give now: `vector` itself if that is the same.
+
+        - exactly: buffers take changes within ROUNDING too, as they do in the first load
+        """
+        placed = self._placed(self.names())
+        kept = set() if exactly or not self._has_loaded else self._constants(vector, placed)
+        self._has_loaded = True
+        self._write(vector, {name: placed[name] for name in placed if name not in kept})
+        is_float32 = all(tensor.dtype == torch.float32 for tensor in placed.values())
+        if (
+            is_float32
+            and vector.dtype == np.float32
+            and not any(
+                (_flat(placed[name]) != vector[slice(*self.places[name][:2])]).any()
+                for name in kept
+            )
+        ):
+            return vector
+        return self._values(placed)
+
+    def _constants(self, vector: np.ndarray, placed: dict[str, torch.Tensor]) -> set[str]:
+        """The buffers that differ from `vector` by ROUNDING at most."""
+        constants = set()
+        for name in [*self.places][len(self._trained) :]:
+            start, stop, _ = self.places[name]
+            present = _flat(placed[name])
+            if (
+                np.isfinite(present).all()
+                and (abs(vector[start:stop] - present) <= ROUNDING * abs(present)).all()
+            ):
+                constants.add(name)
+        return constants
+
+    def _write(self, vector: np.ndarray, tensors: dict[str, torch.Tensor]) -> None:
+        with torch.no_grad():
+            for name, tensor in tensors.items():
+                start, stop, shape = self.places[name]
+                values = vector[start:stop].reshape(shape)
+                # torch warns of an array that is read-only.
+                tensor.copy_(torch.from_numpy(values if values.flags.writeable else values.copy()))
 
     def move(self, old: np.ndarray, new: np.ndarray) -> None:
         """Add `new - old` to the parameters. Buffers take `new`, so variances stay positive."""
-        for tensor, place in self._tensors(self.module):
-            if place.start < self.size - self.buffers:
-                tensor.add_(_like(tensor, new[place] - old[place]))
-            elif not np.allclose(new[place], old[place], rtol=ROUNDING, atol=0):
-                tensor.copy_(_like(tensor, new[place].copy()))
+        vector = self.read() + (new - old)
+        vector[self.size - self.buffers :] = new[self.size - self.buffers :]
+        self.load(vector)
+
+    def after_step(self) -> None:
+        """Call this after each step of the loop, before `read` and `load`."""
+        if time.monotonic() >= self._next_look:
+            self._next_look = time.monotonic() + LOOK_PERIOD_S
+            self._warn_of_additions()
+
+    def close(self) -> None:
+        """Leave the loop as it was. `read`, `load` and `copy_with` still work."""
+        self._warn_of_additions()
+
+    def _warn_of_additions(self) -> None:
+        names = self.names()
+        known_ids = {id(names.tensors[name]) for name in self._known if name in names.tensors}
+        unknown = distinct(names.tensors, but=known_ids)
+        if not unknown:
+            return
+        saved = names.saved_buffers()
+        added = [
+            name
+            for name, tensor in distinct(unknown, but=names.matching_ids(self._local)).items()
+            if (name in saved and tensor.is_floating_point())
+            or (name in names.parameters and tensor.requires_grad)
+        ]
+        # A frozen parameter is looked at again, since the loop may thaw it.
+        self._known.update(added, unknown.keys() - names.parameters.keys())
+        if added:
+            LOG.warning(
+                "not averaged, since they were added to the model after the Peer was made: %s. "
+                "Make the Peer after the model is complete, and list in model.local what shall "
+                "stay with this peer",
+                _listed(added),
+            )
 
     def copy_with(self, vector: np.ndarray) -> nn.Module:
-        """A copy of the module with these values. It shares the frozen parameters."""
-        frozen = map(self.module.get_parameter, self._frozen)
+        """A copy of the module with these values. It shares the frozen parameters.
+
+        A DistributedDataParallel that torch cannot copy is left out of it.
+        """
+        parameters = PlainNames(self.module).parameters
+        frozen = [parameters[name] for name in self._frozen if name in parameters]
+        copies: dict[int, Any] = {id(parameter): parameter for parameter in frozen}
         with _DetachedCopies():
-            made = copy.deepcopy(self.module, {id(one): one for one in frozen})
+            for wrapper in filter(_is_bound_to_its_group, self.module.modules()):
+                copies[id(wrapper)] = copy.deepcopy(wrapper.module, copies)
+            made = copy.deepcopy(self.module, copies)
         for handle in vars(made).pop("autograd_grad_sample_hooks", ()):  # those of Opacus
             handle.remove()
-        for one in made.modules():
-            vars(one).pop("ft_compute_sample_grad", None)
-        self.load(vector, made)
+        for layer in made.modules():
+            vars(layer).pop("ft_compute_sample_grad", None)
+        self._write(vector, self._placed(PlainNames(made)))
         return made
 
 
-def _at_home(module: nn.Module, patterns: Sequence[str]) -> set[int]:
-    """The ids of the local tensors. A tied one is local if any of its names matches."""
-    tensors = dict(module.named_buffers(remove_duplicate=False))
-    tensors.update(module.named_parameters(remove_duplicate=False))
-    return {id(tensors[name]) for name in local_names(patterns, [*tensors])} if patterns else set()
+def _can_be_averaged(buffer: torch.Tensor) -> bool:
+    """The other buffers are counters and masks."""
+    return buffer.is_floating_point() and bool((buffer.float().abs() <= LARGEST).all())
+
+
+def _is_bound_to_its_group(layer: nn.Module) -> bool:
+    """torch copies a DistributedDataParallel only while it has the default process group."""
+    if not isinstance(layer, nn.parallel.DistributedDataParallel):
+        return False
+    return layer.process_group is not distributed.group.WORLD
+
+
+def _flat(tensor: torch.Tensor) -> np.ndarray:
+    return tensor.detach().to("cpu", torch.float32).numpy().reshape(-1)
+
+
+def _listed(names: Sequence[str]) -> str:
+    more = f" and {len(names) - MOST_NAMED} more" if len(names) > MOST_NAMED else ""
+    return ", ".join(names[:MOST_NAMED]) + more
 
 
 class Watch:
@@ -147,12 +285,13 @@ class Watch:
     def __init__(self, model: BorrowedModel, everything: bool):
         self._model, self._everything = model, everything
         self._failure: UsageError | None = None
-        for name, layer in model.module.named_modules():
-            own = (key for key, _ in layer.named_buffers(name, recurse=False))
+        names = model.names()
+        shared_ids = {id(names.tensors[name]) for name in model.places}
+        for name, layer in names.layers.items():
             keeps = getattr(layer, "track_running_stats", False)
             if everything and (keeps or isinstance(layer, nn.modules.batchnorm._BatchNorm)):
                 raise self._refusal(f"{name} mixes samples; expected GroupNorm or LayerNorm")
-            if keeps and any(key in model.places for key in own):
+            if keeps and any(id(own) in shared_ids for own in layer.buffers(recurse=False)):
                 why = f"{name} keeps statistics of your data; add '{name}.*' to model.local"
                 raise self._refusal(f"{why}, or use GroupNorm")
         self.note()
@@ -161,11 +300,11 @@ class Watch:
         return UsageError("model", type(self._model.module).__name__, why)
 
     def _tensors(self) -> dict[str, torch.Tensor]:
-        module, places = self._model.module, self._model.places
+        names = self._model.names()
         if not self._everything:
-            return {name: one for name, one in module.named_buffers() if name in places}
-        trained = {name: one for name, one in module.named_parameters() if one.requires_grad}
-        return trained | dict(module.named_buffers())
+            return {name: one for name, one in names.buffers.items() if name in self._model.places}
+        trained = {name: one for name, one in names.parameters.items() if one.requires_grad}
+        return distinct(trained | names.buffers, but=set())
 
     def note(self) -> None:
         """Accept the present values."""
@@ -198,7 +337,3 @@ class _DetachedCopies(TorchFunctionMode):
         if func is torch.Tensor.__deepcopy__ and not args[0].is_leaf:
             return args[0].detach().clone()
         return func(*args, **kwargs or {})
-
-
-def _like(tensor: torch.Tensor, values: np.ndarray) -> torch.Tensor:
-    return torch.from_numpy(values).view(tensor.shape).to(tensor.device)

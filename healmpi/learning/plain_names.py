@@ -1,0 +1,128 @@
+"""The tensors of a module by names that do not depend on its wrappers.
+
+torch.compile, DistributedDataParallel, DataParallel and activation checkpointing each put a word
+into the names of what they wrap. A plain name has none of these words.
+"""
+
+from __future__ import annotations
+
+import operator
+from collections.abc import Iterator, Sequence
+from fnmatch import fnmatchcase
+from typing import Any
+
+import torch
+from torch import nn
+
+from healmpi.learning.local_names import local_names
+
+WRAPPED = ("_orig_mod", "_checkpoint_wrapped_module")
+"""The attributes in which torch.compile and activation checkpointing keep a module."""
+
+PARALLEL = (nn.DataParallel, nn.parallel.DistributedDataParallel)
+"""The wrappers that keep it in `module`. Any other module may have a layer of that name."""
+
+
+class PlainNames:
+    """The layers and tensors that a module has now. A tied tensor is there under each name.
+
+    - layers, parameters, buffers: by plain name, in torch's order
+    - tensors: the buffers and the parameters
+    """
+
+    def __init__(self, module: nn.Module):
+        self._module = module
+        self.layers: dict[str, nn.Module] = {}
+        self.parameters: dict[str, torch.Tensor] = {}
+        self.buffers: dict[str, torch.Tensor] = {}
+        self.tensors: dict[str, torch.Tensor] = {}
+        self._full_names: dict[str, str] = {}
+        walked = [*_walk(module, "", "", ())]
+        self._all_layers = [layer for layer, _, _ in walked]
+        self._members = self._present_members()
+        for layer, plain, full in walked:
+            self.layers[plain.removesuffix(".")] = layer
+            self._add(self.parameters, layer._parameters, plain, full)
+            self._add(self.buffers, layer._buffers, plain, full)
+        self.tensors = self.buffers | self.parameters
+
+    def _add(self, tensors: dict[str, torch.Tensor], own: Any, plain: str, full: str) -> None:
+        for key, tensor in [*own.items()]:
+            if tensor is not None:
+                is_taken = plain + key in self._full_names  # by the wrapper's own tensor
+                name = full + key if is_taken else plain + key
+                tensors[name] = tensor
+                self._full_names[name] = full + key
+
+    def _present_members(self) -> list[object]:
+        return [
+            member
+            for layer in self._all_layers
+            for table in (layer._modules, layer._parameters, layer._buffers)
+            for _, member in [*table.items()]  # a copy, since another thread may add to it
+        ]
+
+    def is_current(self) -> bool:
+        """Whether no layer or tensor has been added, removed or replaced since."""
+        members = self._present_members()
+        return len(members) == len(self._members) and all(map(operator.is_, members, self._members))
+
+    def saved_buffers(self) -> dict[str, torch.Tensor]:
+        """The buffers that `state_dict` has."""
+        state = self._module.state_dict(keep_vars=True)
+        saved_ids = {id(value) for value in state.values()}
+        return {
+            name: buffer
+            for name, buffer in self.buffers.items()
+            if id(buffer) in saved_ids or self._full_names[name] in state
+        }
+
+    def check_patterns(self, patterns: Sequence[str]) -> list[str]:
+        """The patterns of `model.local`, as they apply to this module. Raises UsageError.
+
+        All peers have the same patterns, so they may name a wrapper that only other peers have.
+        """
+        names = [*dict.fromkeys([*self.tensors, *self._full_names.values()])]
+        applied = []
+        for pattern in patterns:
+            spellings = (pattern, _without_wrappers(pattern))
+            matching = (text for text in spellings if any(fnmatchcase(n, text) for n in names))
+            applied.append(next(matching, pattern))
+        local_names(applied, names)
+        return applied
+
+    def matching_ids(self, patterns: Sequence[str]) -> set[int]:
+        """The ids of the tensors of which any name, plain or full, matches a pattern."""
+        return {
+            id(tensor)
+            for name, tensor in self.tensors.items()
+            for pattern in patterns
+            if fnmatchcase(name, pattern) or fnmatchcase(self._full_names[name], pattern)
+        }
+
+
+def distinct(tensors: dict[str, torch.Tensor], but: set[int]) -> dict[str, torch.Tensor]:
+    """Each tensor under its first name, except those whose ids are in `but`."""
+    first_names: dict[int, str] = {}
+    for name, tensor in tensors.items():
+        if id(tensor) not in but:
+            first_names.setdefault(id(tensor), name)
+    return {name: tensors[name] for name in first_names.values()}
+
+
+def _walk(
+    layer: nn.Module, plain: str, full: str, parents: tuple[nn.Module, ...]
+) -> Iterator[tuple[nn.Module, str, str]]:
+    """Each layer with the plain and the full prefix of the names in it."""
+    yield layer, plain, full
+    parents = (*parents, layer)
+    for key, child in [*layer._modules.items()]:
+        if child is None or any(child is parent for parent in parents):
+            continue
+        is_wrapped = key in WRAPPED or (key == "module" and isinstance(layer, PARALLEL))
+        yield from _walk(child, plain if is_wrapped else f"{plain}{key}.", f"{full}{key}.", parents)
+
+
+def _without_wrappers(pattern: str) -> str:
+    words = [word for word in pattern.split(".") if word not in WRAPPED]
+    return ".".join(words).removeprefix("module.")
