@@ -20,6 +20,7 @@ from torch.overrides import TorchFunctionMode
 
 from healmpi.learning.carried import Carried, can_be_carried
 from healmpi.learning.models.constants import LARGEST
+from healmpi.learning.own_weights import OwnWeights
 from healmpi.learning.plain_names import PlainNames, distinct
 from healmpi.settings import UsageError
 
@@ -75,7 +76,8 @@ class BorrowedModel:
             self.places[name] = self.size, self.size + tensor.numel(), tuple(tensor.shape)
             self.size += tensor.numel()
         self.buffers = sum(buffer.numel() for buffer in averaged.values())
-        self._trained = [*trained]
+        self._averaged_buffers = [*averaged]
+        self._own_weights = OwnWeights(trained)
         self._frozen = [*frozen]
         self._carried = Carried(counters, frozen)
         self.most_carried = self._carried.most_bytes
@@ -160,33 +162,19 @@ class BorrowedModel:
         - exactly: buffers take changes within ROUNDING too, as they do in the first load
         """
         placed = self._placed(self.names())
-        kept = set() if exactly or not self._has_loaded else self._constants(vector, placed)
+        is_as_given = all(tensor.dtype == torch.float32 for tensor in placed.values())
+        changing = dict(placed)
+        if self._has_loaded and not exactly:
+            for name in self._averaged_buffers:
+                start, stop, _ = self.places[name]
+                present = placed[name].detach().to("cpu", torch.float32).numpy().reshape(-1)
+                if _is_rounding(present, vector[start:stop]):
+                    del changing[name]
+                    is_as_given = is_as_given and np.array_equal(present, vector[start:stop])
         self._has_loaded = True
-        self._write(vector, {name: placed[name] for name in placed if name not in kept})
-        is_float32 = all(tensor.dtype == torch.float32 for tensor in placed.values())
-        if (
-            is_float32
-            and vector.dtype == np.float32
-            and not any(
-                (_flat(placed[name]) != vector[slice(*self.places[name][:2])]).any()
-                for name in kept
-            )
-        ):
-            return vector
-        return self._values(placed)
-
-    def _constants(self, vector: np.ndarray, placed: dict[str, torch.Tensor]) -> set[str]:
-        """The buffers that differ from `vector` by ROUNDING at most."""
-        constants = set()
-        for name in [*self.places][len(self._trained) :]:
-            start, stop, _ = self.places[name]
-            present = _flat(placed[name])
-            if (
-                np.isfinite(present).all()
-                and (abs(vector[start:stop] - present) <= ROUNDING * abs(present)).all()
-            ):
-                constants.add(name)
-        return constants
+        with self._own_weights.loading(placed):
+            self._write(vector, changing)
+        return vector if is_as_given else self._values(placed)
 
     def _write(self, vector: np.ndarray, tensors: dict[str, torch.Tensor]) -> None:
         with torch.no_grad():
@@ -204,12 +192,14 @@ class BorrowedModel:
 
     def after_step(self) -> None:
         """Call this after each step of the loop, before `read` and `load`."""
+        self._own_weights.after_step(lambda: self._placed(self.names()))
         if time.monotonic() >= self._next_look:
             self._next_look = time.monotonic() + LOOK_PERIOD_S
             self._warn_of_additions()
 
     def close(self) -> None:
         """Leave the loop as it was. `read`, `load` and `copy_with` still work."""
+        self._own_weights.close()
         self._warn_of_additions()
 
     def _warn_of_additions(self) -> None:
@@ -267,8 +257,10 @@ def _is_bound_to_its_group(layer: nn.Module) -> bool:
     return layer.process_group is not distributed.group.WORLD
 
 
-def _flat(tensor: torch.Tensor) -> np.ndarray:
-    return tensor.detach().to("cpu", torch.float32).numpy().reshape(-1)
+def _is_rounding(present: np.ndarray, new: np.ndarray) -> bool:
+    return bool(
+        np.isfinite(present).all() and (abs(new - present) <= ROUNDING * abs(present)).all()
+    )
 
 
 def _listed(names: Sequence[str]) -> str:

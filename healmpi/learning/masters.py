@@ -1,0 +1,116 @@
+"""Finds the master copy of a parameter: the values that a loop trains, and rounds into the model.
+
+A master is a tensor of the parameter's size, or a stretch of a flat buffer for many parameters.
+"""
+
+from __future__ import annotations
+
+import gc
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+
+import torch
+from torch import nn
+
+PROBES = 32
+"""So many values narrow down the places in a flat buffer before any is compared in full."""
+
+MOST_PLACES = 8
+"""No more places in one flat buffer are compared in full."""
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Place:
+    """Where the values of a parameter of this shape are in `owner`."""
+
+    owner: torch.Tensor
+    start: int
+    shape: torch.Size
+
+    def within(self, tensor: torch.Tensor) -> torch.Tensor:
+        """A view of this place in the owner, or in another tensor of the owner's size."""
+        if tensor.shape == self.shape:
+            return tensor.detach()
+        return tensor.detach().view(-1)[self.start :][: self.shape.numel()].view(self.shape)
+
+    @property
+    def values(self) -> torch.Tensor:
+        return self.within(self.owner)
+
+
+class Search:
+    """Looks for the masters of parameters among some tensors. Ask in the order of the model."""
+
+    def __init__(self, candidates: Iterable[torch.Tensor]):
+        self._candidates = [*candidates]
+        self._last_places: dict[int, Place] = {}  # by the id of a flat buffer
+
+    def places_of(self, parameter: torch.Tensor) -> list[Place]:
+        """The places whose values round to exactly those of the parameter. Views count once."""
+        wanted = parameter.detach()
+        places = _matching(wanted, self._next_places(wanted))
+        if not places:
+            everywhere = (
+                Place(candidate, start, wanted.shape)
+                for candidate in self._candidates
+                for start in _starts(wanted, candidate.detach())
+            )
+            places = _matching(wanted, everywhere)
+        if len(places) == 1 and places[0].owner.shape != wanted.shape:
+            self._last_places[id(places[0].owner)] = places[0]
+        return places
+
+    def _next_places(self, wanted: torch.Tensor) -> Iterator[Place]:
+        """Those right after the last ones. They save reading a whole buffer for each parameter."""
+        if wanted.min() == wanted.max():  # many layers may have such values
+            return
+        for last in self._last_places.values():
+            start = last.start + last.shape.numel()
+            if start + wanted.numel() <= last.owner.numel():
+                yield Place(last.owner, start, wanted.shape)
+
+
+def _matching(wanted: torch.Tensor, places: Iterable[Place]) -> list[Place]:
+    matching = (place for place in places if torch.equal(place.values.to(wanted), wanted))
+    return [*{place.values.data_ptr(): place for place in matching}.values()]
+
+
+def _starts(wanted: torch.Tensor, candidate: torch.Tensor) -> list[int]:
+    """Where in the candidate the wanted values may begin."""
+    spare = candidate.numel() - wanted.numel()
+    if candidate.shape == wanted.shape:
+        return [0]
+    if candidate.dim() != 1 or spare < 0 or not candidate.is_contiguous():
+        return []
+    values = wanted.reshape(-1).to(candidate.device)
+    rarest = int(values.abs().argmax())
+    firsts = candidate[rarest : rarest + spare + 1].to(values.dtype)
+    starts = (firsts == values[rarest]).nonzero().view(-1)
+    for index in range(0, len(values), max(1, len(values) // PROBES)):
+        if len(starts) > 1:
+            starts = starts[candidate[starts + index].to(values.dtype) == values[index]]
+    return starts[:MOST_PLACES].tolist()
+
+
+def is_ordinary(value: object) -> bool:
+    """Whether it is a dense tensor of real numbers, with memory of its own that may be written."""
+    if type(value) not in (torch.Tensor, nn.Parameter):
+        return False
+    assert isinstance(value, torch.Tensor)
+    is_dense = value.layout == torch.strided and not (value.is_meta or value.is_nested)
+    is_real = value.is_floating_point() and value.is_leaf and not value.is_inference()
+    return is_dense and is_real and torch._C._has_storage(value)
+
+
+def memory_of(tensor: torch.Tensor) -> int:
+    """A number that a tensor shares with its views."""
+    return tensor.untyped_storage().data_ptr() if torch._C._has_storage(tensor) else id(tensor)
+
+
+def living_tensors(most_values: int) -> Iterator[torch.Tensor]:
+    """The float32 and float64 tensors of this process. It takes some hundredths of a second."""
+    # An object refers to its class. A list of all objects, from gc.get_objects, would hold tuples
+    # that other threads are still filling, and make these threads raise.
+    for value in gc.get_referrers(torch.Tensor, nn.Parameter):
+        if is_ordinary(value) and value.itemsize >= 4 and value.numel() <= most_values:
+            yield value

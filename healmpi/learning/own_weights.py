@@ -1,0 +1,358 @@
+"""Keeps a load from being undone by weights that the loop has outside its model.
+
+    the loop's own weights                      known by                      what a load does
+    in an optimizer's state                     state_weights.py              moves them too
+    masters that an optimizer trains            the model rounds from them    moves them too
+    masters of a 16-bit model, trained by hand  the same, in two steps        moves them too
+    any others                                  they undo the first load      is added after each step
+
+That a step goes back to the values before a load proves nothing by itself: when two peers pull in
+opposite directions, each plain step does so. A parameter that an optimizer trains is never suspected.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import threading
+import weakref
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass
+
+import torch
+from torch.optim import Optimizer
+
+from healmpi.learning.masters import Place, Search, is_ordinary, living_tensors, memory_of
+from healmpi.learning.state_weights import StateWeights, distance
+from healmpi.learning.step_hook import STEP_HOOK, stepping_optimizers
+
+LOG = logging.getLogger("healmpi.peer")
+
+TRIALS = 4
+"""A parameter has no master if none shows in so many steps that follow a load."""
+
+TRIALS_IF_OVERWRITTEN = 16
+"""The search for the master of an overwritten parameter ends after so many steps."""
+
+MOST_SCANS = 8
+"""Largest number of searches among all tensors of the process."""
+
+UNDONE = 0.05
+"""A step has undone a load if it takes all of it back, give or take this share."""
+
+Tensors = Mapping[str, torch.Tensor]
+
+
+@dataclass(slots=True, eq=False)
+class _Weight:
+    """What is known about one trained parameter.
+
+    - missed: the change by loads that a master, if there is one, has not had
+    - written: the parameter's values after the last of these loads
+    - trials: steps so far that have changed it after a load
+    - is_plain: it has no master
+    - is_overwritten: it has a master, but that has not been found
+    - sighting: a tensor of no optimizer that looked like its master, and the sum of those values
+    """
+
+    name: str
+    tensor: torch.Tensor
+    master: Place | None = None
+    missed: torch.Tensor | None = None
+    written: torch.Tensor | None = None
+    trials: int = 0
+    is_plain: bool = False
+    is_overwritten: bool = False
+    sighting: tuple[weakref.ref[torch.Tensor], float] | None = None
+
+    def forget_loads(self) -> None:
+        self.missed = None
+        self.written = None
+
+    def has_gone_back(self) -> bool:
+        """Whether it is nearer to its values without the missed change than to those with it."""
+        assert self.written is not None and self.missed is not None
+        without = self.written - self.missed
+        return distance(self.tensor, without) < distance(self.tensor, self.written)
+
+
+class OwnWeights:
+    """Follows the trained parameters of one model, from its first load until `close`."""
+
+    def __init__(self, trained: Tensors):
+        self._weights = [
+            _Weight(name, tensor) for name, tensor in trained.items() if tensor.numel()
+        ]
+        self._seen = weakref.WeakSet[Optimizer]()
+        # The optimizers that have made their first step, in any thread, with the thread's id.
+        self._arrivals = deque[tuple[weakref.ref[Optimizer], StateWeights, int]]()
+        self._optimizers = weakref.WeakKeyDictionary[Optimizer, StateWeights]()
+        self._has_started = False
+        self._has_jumped = False  # the first load has changed the model, and no step has since
+        self._has_warned = False
+        self._scans = 0
+
+    def close(self) -> None:
+        STEP_HOOK.remove(self)
+        self._has_started = True
+        self._warn_of([weight for weight in self._weights if weight.is_overwritten])
+
+    # Loads
+
+    @contextlib.contextmanager
+    def loading(self, tensors: Tensors) -> Iterator[None]:
+        """Surrounds a load of these tensors, and gives the loop's own weights the same change."""
+        is_first = not self._has_started
+        if is_first:
+            self._has_started = True
+            STEP_HOOK.add(self)
+        self._follow(tensors)
+        self._judge_states()
+        has_state = any(state.keys for state in self._optimizers.values())
+        followed = [weight for weight in self._weights if has_state or not weight.is_plain]
+        earlier = [weight.tensor.detach().clone() for weight in followed]
+        yield
+        for weight, values in zip(followed, earlier, strict=True):
+            if not torch.equal(weight.tensor, values):
+                self._pass_on(weight, weight.tensor.detach().float() - values.float())
+        if is_first:
+            self._has_jumped = any(weight.missed is not None for weight in self._weights)
+
+    def _follow(self, tensors: Tensors) -> None:
+        """The loop may have replaced a parameter, or moved it to another device."""
+        for weight in self._weights:
+            weight.tensor = tensors[weight.name]
+            if weight.missed is not None and weight.written is not None:
+                weight.missed = weight.missed.to(weight.tensor.device)
+                weight.written = weight.written.to(weight.tensor)
+
+    def _pass_on(self, weight: _Weight, change: torch.Tensor) -> None:
+        if weight.is_plain or weight.master is not None:
+            self._move_copies(weight, change)
+            return
+        change = change.nan_to_num(0.0, 0.0, 0.0)
+        weight.missed = change if weight.missed is None else weight.missed + change
+        weight.written = weight.tensor.detach().clone()
+
+    def _move_copies(self, weight: _Weight, change: torch.Tensor) -> None:
+        place = weight.master or Place(weight.tensor, 0, weight.tensor.shape)
+        copies = {} if weight.master is None else {id(place.owner): place.owner}
+        for optimizer, state in self._optimizers.items():  # a wrapper may share its state
+            copies.update((id(kept), kept) for kept in state.of(optimizer, place.owner))
+        for kept in copies.values():
+            _move(place.within(kept), change, instead=weight.tensor)
+
+    # Optimizers
+
+    def before_step(self, optimizer: Optimizer) -> None:
+        """Note an optimizer's first step. Any thread may call this, for any model's optimizer."""
+        if optimizer in self._seen:
+            return
+        for stepping in (optimizer, *stepping_optimizers()):
+            if stepping not in self._seen:
+                self._seen.add(stepping)
+                state = StateWeights()
+                self._catch_up(stepping, state)
+                self._arrivals.append((weakref.ref(stepping), state, threading.get_ident()))
+
+    def _catch_up(self, optimizer: Optimizer, state: StateWeights) -> None:
+        """Weights that were put into the state before a load get its change now."""
+        own_ids = {id(parameter) for parameter in _parameters_of(optimizer)}
+        behind = [
+            (weight.tensor, weight.missed)
+            for weight in self._weights
+            if id(weight.tensor) in own_ids and weight.missed is not None
+        ]
+        if not behind:
+            return
+        state.judge(optimizer, {id(tensor): missed for tensor, missed in behind})
+        for tensor, missed in behind:
+            for kept in state.of(optimizer, tensor):
+                if distance(kept, tensor.detach() - missed) < distance(kept, tensor):
+                    _move(Place(tensor, 0, tensor.shape).within(kept), missed, instead=tensor)
+
+    def _admit_optimizers(self) -> None:
+        own_ids = {id(weight.tensor) for weight in self._weights}
+        while self._arrivals:
+            reference, state, thread = self._arrivals.popleft()
+            optimizer = reference()
+            if optimizer is None:
+                continue
+            has_own = any(id(parameter) in own_ids for parameter in _parameters_of(optimizer))
+            if has_own or thread == threading.get_ident():
+                self._optimizers[optimizer] = state
+                for weight in self._weights:  # a new optimizer may have new masters
+                    weight.master = None
+                    weight.is_plain = False
+                    weight.trials = 0
+
+    def _judge_states(self) -> None:
+        for optimizer, state in self._optimizers.items():
+            state.judge(optimizer, {})
+
+    def _optimized(self) -> list[torch.Tensor]:
+        return [tensor for optimizer in self._optimizers for tensor in _parameters_of(optimizer)]
+
+    # Steps
+
+    def after_step(self, tensors: Callable[[], Tensors]) -> None:
+        """Repair what the step has undone. tensors: returns the model's present ones."""
+        is_new = bool(self._arrivals)
+        if is_new:
+            self._admit_optimizers()
+            self._judge_states()
+        if not is_new and all(weight.missed is None for weight in self._weights):
+            return
+        self._follow(tensors())
+        optimized = {memory_of(tensor) for tensor in self._optimized()}
+        changed = []
+        for weight in self._weights:
+            if memory_of(weight.tensor) in optimized:
+                _acquit(weight)
+            elif weight.written is not None and not torch.equal(weight.tensor, weight.written):
+                weight.trials += 1
+                changed.append(weight)
+        if changed:
+            self._examine(changed)
+            for weight in changed:
+                self._repair(weight)
+        if changed or all(weight.missed is None for weight in self._weights):
+            self._has_jumped = False
+
+    def _examine(self, changed: list[_Weight]) -> None:
+        """Look for masters. The parameters have the values that the loop has given them."""
+        sought = [weight for weight in changed if _is_due(weight.trials)]
+        if not sought:
+            return
+        search = Search(self._unclaimed(self._optimized()))
+        unexplained = []
+        for weight in sought:
+            places = search.places_of(weight.tensor)
+            if len(places) == 1:
+                weight.master = places[0]
+            elif places:  # equal layers will differ after a few steps
+                weight.is_overwritten = True
+            else:
+                unexplained.append(weight)
+        self._scan([weight for weight in unexplained if weight.tensor.itemsize < 4])
+        if self._has_jumped:
+            for dtype in {weight.tensor.dtype for weight in unexplained}:
+                if _have_undone([weight for weight in unexplained if weight.tensor.dtype == dtype]):
+                    self._convict(dtype)
+
+    def _convict(self, dtype: torch.dtype) -> None:
+        """A loop treats its parameters of one type alike, also those that the load did not change."""
+        for weight in self._weights:
+            if weight.tensor.dtype == dtype and not weight.is_plain and weight.master is None:
+                weight.is_overwritten = True
+
+    def _unclaimed(self, tensors: list[torch.Tensor]) -> list[torch.Tensor]:
+        """Those that are neither in a model of this process, nor another parameter's master."""
+        models = [listener._weights for listener in STEP_HOOK.listeners()]
+        in_models = {memory_of(weight.tensor) for weights in models for weight in weights}
+        masters = [weight.master for weights in models for weight in weights]
+        claimed = {
+            id(place.owner) for place in masters if place and place.owner.shape == place.shape
+        }
+        return [
+            tensor
+            for tensor in tensors
+            if is_ordinary(tensor)
+            and id(tensor) not in claimed
+            and memory_of(tensor) not in in_models
+        ]
+
+    def _scan(self, weights: list[_Weight]) -> None:
+        """Take as a master what has changed in place, and has rounded to a parameter both times."""
+        if not weights or self._scans >= MOST_SCANS:
+            return
+        self._scans += 1
+        padded_size = 2 * sum(weight.tensor.numel() for weight in self._weights)
+        search = Search(self._unclaimed([*living_tensors(padded_size)]))
+        for weight in weights:
+            places = search.places_of(weight.tensor)
+            # A copy that was taken from the model has no more digits than the model.
+            places = [place for place in places if distance(place.values, weight.tensor) > 0]
+            if len(places) != 1:
+                continue
+            total = float(places[0].values.double().sum())
+            earlier = weight.sighting
+            weight.sighting = weakref.ref(places[0].owner), total
+            if earlier is not None and earlier[0]() is places[0].owner and earlier[1] != total:
+                weight.master = places[0]
+
+    def _repair(self, weight: _Weight) -> None:
+        assert weight.missed is not None
+        parameter = weight.tensor.detach()
+        if weight.master is not None:
+            if weight.has_gone_back():
+                self._move_copies(weight, weight.missed)
+                parameter.copy_(weight.master.values)
+            weight.is_overwritten = False
+            weight.forget_loads()
+        elif weight.is_overwritten and weight.has_gone_back():
+            parameter.copy_(parameter + weight.missed)
+            weight.written = parameter.clone()
+        elif weight.is_overwritten or weight.trials < TRIALS:
+            weight.forget_loads()
+        else:
+            _acquit(weight)
+        if weight.is_overwritten and weight.trials >= TRIALS_IF_OVERWRITTEN:
+            self._warn_of([weight])
+
+    def _warn_of(self, overwritten: list[_Weight]) -> None:
+        if overwritten and not self._has_warned:
+            self._has_warned = True
+            LOG.warning(
+                "your loop overwrites %s from a copy that the Peer cannot find, so the team's "
+                "changes are added again in each peer.step(). The copy lacks them: weight decay "
+                "on it is inexact, and a checkpoint of it is not the team's model. Train the copy "
+                "with a torch optimizer, or give the Peer a module that holds it",
+                overwritten[0].name,
+            )
+
+
+def _parameters_of(optimizer: Optimizer) -> list[torch.Tensor]:
+    groups = getattr(optimizer, "param_groups", ())
+    return [parameter for group in groups for parameter in group["params"]]
+
+
+def _acquit(weight: _Weight) -> None:
+    weight.is_plain = True
+    weight.is_overwritten = False
+    weight.forget_loads()
+
+
+def _is_due(trials: int) -> bool:
+    """A search may read all masters for each parameter, so searches get rarer."""
+    return trials <= TRIALS or (trials <= TRIALS_IF_OVERWRITTEN and trials.bit_count() == 1)
+
+
+def _move(values: torch.Tensor, change: torch.Tensor, instead: torch.Tensor) -> None:
+    """Add the change. What is not finite then takes the model's values, so a peer can recover."""
+    moved = values + change.to(values.device)
+    values.copy_(torch.where(moved.isfinite(), moved, instead.detach().to(moved)))
+
+
+def _have_undone(weights: list[_Weight]) -> bool:
+    """Whether the first step has gone back to the values that the loop began with.
+
+    A loop that only pulls hard ends at its optimum, which knows nothing of these values.
+    """
+    along = 0.0
+    squared_load = 0.0
+    squared_step = 0.0
+    squared_spread = 0.0
+    for weight in weights:
+        assert weight.written is not None and weight.missed is not None
+        start = weight.written - weight.missed
+        step = weight.tensor.detach() - start
+        along += float((step * weight.missed).sum())
+        squared_load += float(weight.missed.square().sum())
+        squared_step += float(step.square().sum())
+        squared_spread += float((start - start.mean()).square().sum())
+    is_back = abs(along) < UNDONE * squared_load and 4 * squared_step < squared_load
+    if squared_spread == 0:  # values that are all equal have no pattern to recognize
+        return is_back and any(weight.sighting for weight in weights)
+    return is_back and 4 * squared_step < squared_spread
