@@ -41,7 +41,29 @@ MOST_SCANS = 8
 UNDONE = 0.05
 """A step has undone a load if it takes all of it back, give or take this share."""
 
+DOUBTS = 2
+"""After so many doubtful steps the user is told. Nothing is changed on a doubt."""
+
+OVERWRITTEN = (
+    "your loop overwrites %s from a copy that the Peer cannot find, so the team's changes are added "
+    "again in each peer.step(). The copy lacks them: weight decay on it is inexact, and a checkpoint "
+    "of it is not the team's model. Train the copy with a torch optimizer"
+)
+
+MAY_BE_OVERWRITTEN = (
+    "your loop seems to overwrite %s from a float32 copy that it makes anew in each step. If that "
+    "copy does not begin with the model's values, it undoes the team's averages: change it in place"
+)
+
 Tensors = Mapping[str, torch.Tensor]
+
+
+@dataclass(frozen=True, slots=True)
+class _Sighting:
+    """A tensor of no optimizer that has looked like a master, and the sum of those values."""
+
+    owner: weakref.ref[torch.Tensor]
+    total: float
 
 
 @dataclass(slots=True, eq=False)
@@ -53,7 +75,7 @@ class _Weight:
     - trials: steps so far that have changed it after a load
     - is_plain: it has no master
     - is_overwritten: it has a master, but that has not been found
-    - sighting: a tensor of no optimizer that looked like its master, and the sum of those values
+    - doubts: steps that went back to a new tensor, which is a master or only an interim result
     """
 
     name: str
@@ -64,7 +86,8 @@ class _Weight:
     trials: int = 0
     is_plain: bool = False
     is_overwritten: bool = False
-    sighting: tuple[weakref.ref[torch.Tensor], float] | None = None
+    sighting: _Sighting | None = None
+    doubts: int = 0
 
     def forget_loads(self) -> None:
         self.missed = None
@@ -96,7 +119,9 @@ class OwnWeights:
     def close(self) -> None:
         STEP_HOOK.remove(self)
         self._has_started = True
-        self._warn_of([weight for weight in self._weights if weight.is_overwritten])
+        for weight in self._weights:
+            if weight.is_overwritten and weight.missed is not None:
+                self._warn(OVERWRITTEN, weight)
 
     # Loads
 
@@ -278,9 +303,15 @@ class OwnWeights:
                 continue
             total = float(places[0].values.double().sum())
             earlier = weight.sighting
-            weight.sighting = weakref.ref(places[0].owner), total
-            if earlier is not None and earlier[0]() is places[0].owner and earlier[1] != total:
+            weight.sighting = _Sighting(weakref.ref(places[0].owner), total)
+            if earlier is None or earlier.total == total:
+                continue
+            if earlier.owner() is places[0].owner:
                 weight.master = places[0]
+            elif not weight.is_overwritten and weight.has_gone_back():
+                weight.doubts += 1
+                if weight.doubts == DOUBTS:
+                    self._warn(MAY_BE_OVERWRITTEN, weight)
 
     def _repair(self, weight: _Weight) -> None:
         assert weight.missed is not None
@@ -299,18 +330,12 @@ class OwnWeights:
         else:
             _acquit(weight)
         if weight.is_overwritten and weight.trials >= TRIALS_IF_OVERWRITTEN:
-            self._warn_of([weight])
+            self._warn(OVERWRITTEN, weight)
 
-    def _warn_of(self, overwritten: list[_Weight]) -> None:
-        if overwritten and not self._has_warned:
+    def _warn(self, message: str, weight: _Weight) -> None:
+        if not self._has_warned:
             self._has_warned = True
-            LOG.warning(
-                "your loop overwrites %s from a copy that the Peer cannot find, so the team's "
-                "changes are added again in each peer.step(). The copy lacks them: weight decay "
-                "on it is inexact, and a checkpoint of it is not the team's model. Train the copy "
-                "with a torch optimizer, or give the Peer a module that holds it",
-                overwritten[0].name,
-            )
+            LOG.warning(message, weight.name)
 
 
 def _parameters_of(optimizer: Optimizer) -> list[torch.Tensor]:

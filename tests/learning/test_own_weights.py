@@ -128,6 +128,7 @@ def test_masters_that_no_optimizer_trains_move_too(is_newcomer, caplog):
         (own_loops.HiddenMasters, BFLOAT16, 3e-3),
         (own_loops.HiddenMasters, FLOAT32, 1e-5),
         (own_loops.MastersByHand, FLOAT32, 1e-5),
+        (own_loops.NewMastersByHand, BFLOAT16, 3e-3),
     ],
 )
 def test_a_newcomer_whose_masters_are_not_found_gets_each_load_again_and_is_told_once(
@@ -136,6 +137,31 @@ def test_a_newcomer_whose_masters_are_not_found_gets_each_load_again_and_is_told
     assert distance_from_expected(kind, dtype, is_newcomer=True) < tolerance
     (record,) = caplog.records
     assert "overwrites 0.weight" in record.message and "weight decay" in record.message
+
+
+def test_a_founder_whose_masters_are_new_tensors_in_each_step_is_told_the_cure(caplog):
+    loop = own_loops.NewMastersByHand(network(BFLOAT16), loss_of)
+    with borrowed(loop.net) as model:
+        train(loop, model, changes(loop.net, is_newcomer=False, steps=6))
+    (record,) = caplog.records
+    assert record.message.endswith("change it in place")
+
+
+@pytest.mark.parametrize(
+    "kind",
+    [own_loops.Masters, own_loops.StateMasters, own_loops.Lookahead, own_loops.HiddenMasters],
+)
+def test_weights_that_are_made_after_the_first_load_do_not_get_it_again(kind, caplog):
+    expected = kind(network(FLOAT32, seed=1), loss_of)
+    net = network(FLOAT32)
+    with borrowed(net) as model:
+        model.load(values_of(expected.net).numpy())
+        loop = kind(net, loss_of)
+        for _ in range(6):
+            expected.step()
+            loop.step()
+            model.after_step()
+    assert torch.equal(values_of(net), values_of(expected.net)) and not caplog.records
 
 
 def test_a_newcomer_with_masters_that_begin_at_zero_keeps_the_first_load():

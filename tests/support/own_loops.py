@@ -91,6 +91,15 @@ class MastersByHand(Masters):
         self.write(self.masters)
 
 
+class NewMastersByHand(MastersByHand):
+    """Each step makes new tensors of the masters."""
+
+    def step(self):
+        pairs = zip(self.masters, self.gradients(), strict=True)
+        self.masters = [master - RATE * gradient for master, gradient in pairs]
+        self.write(self.masters)
+
+
 class HiddenMasters(MastersByHand):
     """The masters are numpy's arrays, which no search finds."""
 
