@@ -476,10 +476,6 @@ class Rule(Stateful):
         """Begin with what another node has handed over, instead of the initial model."""
         self.model = model
 
-    def catch_up(self, tick: int) -> list[Message]:
-        """Others have made several rounds during this training. Only `healmpi.Peer` calls this."""
-        return []
-
     def joined(self, **vectors: np.ndarray) -> np.ndarray:
         """Return the read-only payload for all `message_vectors`, each float32 [size]."""
         shapes = {name: np.shape(vector) for name, vector in vectors.items()}

@@ -10,7 +10,7 @@ from transcripts.watching import Moment, Names
 
 from healmpi.algorithms.allreduce.quorum import KINDS as COPIED
 from healmpi.algorithms.heal.agreement import read_commit
-from healmpi.algorithms.heal_fast.hub import version_of
+from healmpi.algorithms.heal_fast.notes import version_of
 from healmpi.messages import Commitment, Message, numbered
 from healmpi.node import (
     EnterGroup,

@@ -38,19 +38,25 @@ HEAVIEST = 2**31 - 1
 """Largest weight in a message between hubs, where weights are sent as 32-bit numbers."""
 
 
+def weighting_option() -> Any:
+    """Return the option `rule.weighting`."""
+    return option(
+        BY_HUBS,
+        "How hubs weight their averages. 'hubs': all models and all hub averages count equally, "
+        "as in HEAL. 'models': a hub's average is weighted by its number of models. 'samples': "
+        "models and hub averages are weighted by their number of training samples, as in FedAvg. "
+        "'heal-fast' gives all nodes the same share, unless this is 'samples'.",
+        choices=(BY_HUBS, BY_MODELS, BY_SAMPLES),
+    )
+
+
 @dataclass(frozen=True, slots=True)
 class HealSettings(Section):
     """Options of HEAL's rule."""
 
     title: ClassVar[str] = "rule"
     fanout: int = fanout_option()
-    weighting: str = option(
-        BY_HUBS,
-        "How hubs weight their averages. 'hubs': all models and all hub averages count equally, "
-        "as in HEAL. 'models': a hub's average is weighted by its number of models. 'samples': "
-        "models and hub averages are weighted by their number of training samples, as in FedAvg.",
-        choices=(BY_HUBS, BY_MODELS, BY_SAMPLES),
-    )
+    weighting: str = weighting_option()
     delta_ticks: int = option(
         1,
         "delta: number of ticks that a hub waits for models after the overlay step. In simulated and "
@@ -167,7 +173,7 @@ def check_learner(settings: HealSettings, rate: float | None) -> None:
         raise settings.refusal("control_variates", f"expected false unless {needed}: {why}")
 
 
-def check_samples(settings: HealSettings, samples: int) -> None:
+def check_samples(settings: Any, samples: int) -> None:
     """Raise UsageError if this number of samples is too large for a weight."""
     if settings.weighting == BY_SAMPLES and samples > HEAVIEST:
         allowed = (

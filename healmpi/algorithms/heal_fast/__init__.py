@@ -1,7 +1,15 @@
-"""The rule of `heal-fast`: each hub averages one slice of all models, while the nodes train on.
+"""The rule of `heal-fast`: each hub adds up one slice of all changes, while the nodes train on.
 
-rule        when a node trains and sends
-client      a node's own model and its copy of the global one
-hub         the average of a slice, and its outer step
+Each change that a node hands over enters the global model once, times the node's share, whenever it
+arrives. The shares of the nodes that train add up to 1.
+
+rule        when a node of a run trains and sends
+exchange    one node's rounds with its hubs; a Peer uses it without `rule`
+client      a node's copy of the global model
+outbox      the changes that the global model does not contain yet
+hub         the next version of a slice
+momentum    the outer step, spread over the parts of a pass
+notes       the messages
+piecewise   what is known about each stretch of a model
 probes      how a node measures its link
 """

@@ -1,8 +1,4 @@
-"""A node's copy of the global model, and how it enters the model that the node trains.
-
-A node that has trained since it sent continues from the answer plus its progress since then (eager
-updates: Kale, Douillard and Donchev 2025, arXiv 2502.12996). Every node also derives the outer
-momentum from the answers, so any node can take over any slice.
+"""A node's copy of the global model, with all that it needs to take over any slice of it.
 
 Slices are cut from the *dealt* model, whose values are dealt out like cards. So a slice has a little
 of each layer, and a model that lacks the latest version of some slices lies between two versions.
@@ -11,10 +7,15 @@ of each layer, and a model that lacks the latest version of some slices lies bet
 from __future__ import annotations
 
 import itertools
+from typing import Any
 
 import numpy as np
 
-from healmpi.algorithms.outer_optimizers import outer_of
+from healmpi.algorithms.averaging import is_finite
+from healmpi.algorithms.heal_fast.momentum import coast_after
+from healmpi.algorithms.heal_fast.notes import FIRST_VERSION, LACKING, PRIVATE, Receipt, rows_of
+from healmpi.algorithms.heal_fast.piecewise import Piecewise, Span
+from healmpi.algorithms.outer_optimizers import NONE
 from healmpi.node import Setup
 from healmpi.overlay.roster.leader import CURRENT, OUTDATED, SETTLED
 from healmpi.state import Stateful
@@ -33,147 +34,126 @@ class GlobalCopy(Stateful):
     """Collects the slices of the global model. Its attributes are dealt; models of the node are not.
 
     - dealt: the last global model; where no slice has come yet, the node's first model
-    - lacks: for each value, whether it is out of date; None: none is
+    - coast: see momentum.py; None without an outer optimizer
+    - trained: number of values before the buffers
+    - is_outdated: whether it lacks a slice
     """
 
     def __init__(self, setup: Setup):
-        size, self._buffers = len(setup.model), setup.buffers
-        self._height = (size - setup.buffers) // PILES  # the rest keeps its place at the end
-        self.dealt = self._dealt(setup.model)
-        self.lacks = np.ones(size, bool) if setup.joins else None
-        self._versions = np.full(size, setup.shared, np.int32)  # see hub.numbered
-        self._outer = outer_of(setup.settings)
-        if self._outer and setup.shared:
-            self._outer.take(self.dealt)
-        self._arrived: list[tuple[int, int, np.ndarray]] = []
-        self._news: np.ndarray | None = None  # the values that the node's model has not taken
-        self._base = self.dealt  # the node's model without the progress that it has not sent
-        self._guess: np.ndarray | None = None  # what `ahead` has added to it
+        self._settings: Any = setup.settings
+        size = len(setup.model)
+        self.trained = size - setup.buffers
+        self._height = self.trained // PILES  # the rest keeps its place at the end
+        self.dealt = self.deal(setup.model)
+        self.coast = None if setup.settings.outer == NONE else np.zeros(size, np.float32)
         self._unsettled = 0  # global models that it still needs for the momentum
+        self._versions = Piecewise(size, FIRST_VERSION if setup.shared else PRIVATE)
+        self._receipts = Piecewise(size, None)  # as ids; None: nothing has been added there
+        self.is_outdated = False
+        if setup.joins:
+            self.lose()
 
-    def _dealt(self, model: np.ndarray) -> np.ndarray:
+    def deal(self, model: np.ndarray) -> np.ndarray:
         return _transposed(model, self._height, PILES)
 
-    def _gathered(self, dealt: np.ndarray) -> np.ndarray:
+    def gather(self, dealt: np.ndarray) -> np.ndarray:
         return _transposed(dealt, PILES, self._height)
 
     @property
     def model(self) -> np.ndarray:
         """The last global model, in the order of the network."""
-        return self._gathered(self.dealt)
-
-    @property
-    def momentum(self) -> np.ndarray | None:
-        return self._outer.memory() if self._outer else None
+        return self.gather(self.dealt)
 
     @property
     def standing(self) -> int:
         """What the leader must know to choose hubs."""
-        return OUTDATED if self.lacks is not None else CURRENT if self._unsettled else SETTLED
+        return OUTDATED if self.is_outdated else CURRENT if self._unsettled else SETTLED
 
-    def version(self, span: tuple[int, int]) -> int:
-        """Return the version of a slice; 0 if it consists of several."""
-        versions = self._versions[slice(*span)]
-        return int(versions[0]) if versions.min() == versions.max() else 0
+    def version(self, span: Span) -> int:
+        """The oldest version in a span."""
+        return self._versions.least(span)
 
-    # The global model.
+    def receipt(self, span: Span) -> Receipt:
+        """What the values in a span contain, put together from the receipts of their slices."""
+        start, stop = span
+        pieces = [
+            (low, high, Receipt.of(ids) if ids else Receipt(low, high, PRIVATE, 0, 0, 1, ()))
+            for low, high, ids in self._receipts.pieces(span)
+        ]
+        is_complete = all(receipt.is_complete for *_, receipt in pieces)
+        clients = {client for *_, receipt in pieces for client in receipt.all_marks()}
+        marks = {}
+        for client in sorted(clients):
+            known = Piecewise(stop, None)
+            for low, high, receipt in pieces:
+                for first, last, number in receipt.marks_of(client) or ():
+                    if max(low, first) < min(high, last):
+                        known.put(max(low, first), min(high, last), number)
+            if all(number is not None for *_, number in known.pieces(span)):
+                marks[client] = known.pieces(span)
+        version = max(FIRST_VERSION, self.version(span))
+        return Receipt(start, stop, version, 0, 0, int(is_complete), rows_of(marks))
 
-    def add(self, start: int, version: int, vector: np.ndarray) -> None:
-        """Keep a slice for `assemble`."""
-        self._arrived.append((start, version, vector))
+    def take(self, slices: list[tuple[tuple[int, ...], np.ndarray]]) -> None:
+        """Continue with these slices, each with the ids of its receipt. Some must be given."""
+        dealt = self.dealt.copy()
+        for ids, vector in slices:
+            receipt = Receipt.of(ids)
+            start, stop = span = ids[0], ids[1]
+            if not is_finite(vector):
+                vector = np.where(np.isfinite(vector), vector, dealt[start:stop])
+            self._follow_momentum(receipt, vector, dealt[start:stop])
+            dealt[start:stop] = vector
+            self._versions.put(*span, receipt.version)
+            self._receipts.put(*span, ids)
+        dealt.flags.writeable = False
+        self.dealt = dealt
+        if not self.is_outdated:
+            self._unsettled = max(0, self._unsettled - 1)
+        elif self.version((0, len(dealt))) != LACKING:
+            self._become_current()
 
-    def assemble(self) -> bool:
-        """Take the slices that have arrived. Returns whether there is a new global model."""
-        if not self._arrived:
-            return False
-        dealt, is_new = self.dealt.copy(), np.zeros(len(self.dealt), bool)
-        for start, version, vector in self._arrived:
-            span = slice(start, start + len(vector))
-            dealt[span], is_new[span], self._versions[span] = vector, True, version
-        is_new &= np.isfinite(dealt)
-        self.dealt, self._arrived = _read_only(_where(is_new, dealt, self.dealt)), []
-        if self.lacks is not None:
-            self.lacks = self.lacks & ~is_new
-            if self.lacks.any():
-                return False
-            self.begin_again()
-            return True
-        self._news = is_new if self._news is None else self._news | is_new
-        self._unsettled = max(0, self._unsettled - 1)
-        if self._outer:
-            before = self.momentum
-            self._outer.take(self.dealt)
-            if before is not None and (after := self.momentum) is not None:
-                self._outer.recall(np.where(is_new, after, before))
-        return True
+    def _follow_momentum(self, receipt: Receipt, new: np.ndarray, old: np.ndarray) -> None:
+        if self.coast is None or not receipt.parts:
+            return
+        span = receipt.start, receipt.stop
+        before = self.version(span)
+        if PRIVATE < before < receipt.version:
+            passes = (receipt.version - before) * receipt.parts / receipt.clients
+            coast = self.coast[slice(*span)]
+            coast[:] = coast_after(self._settings, new - old, coast, passes)
+            self.coast[self.trained :] = 0
 
     def lose(self, instead: np.ndarray | None = None) -> None:
         """Note that the others have gone on without this node. instead: a model of one of them."""
-        self.lacks, self._arrived = np.ones(len(self.dealt), bool), []
+        self.is_outdated = True
+        self._versions.put(0, len(self.dealt), LACKING)
         if instead is not None:
-            self.dealt = self._dealt(instead)
+            self.dealt = self.deal(instead)
 
     def begin_again(self) -> None:
-        """Count what the node has as the global model. Its momentum and progress are gone."""
-        self._base, self.lacks, self._news, self._guess = self.dealt, None, None, None
-        if self._outer:
-            self._outer.take(self.dealt)
-            self._outer.forget()
+        """Count what the node has as its own model, since no node has the global one."""
+        self._versions.put(0, len(self.dealt), PRIVATE)
+        self._receipts.put(0, len(self.dealt), None)
+        self._become_current()
+
+    def _become_current(self) -> None:
+        self.is_outdated = False
+        if self.coast is not None:
+            self.coast[:] = 0
             self._unsettled = SETTLING
-
-    # The node's model.
-
-    def to_send(self, model: np.ndarray) -> np.ndarray:
-        """Return the dealt model for the hubs, without guesses that no answer has replaced."""
-        dealt = self._dealt(model)
-        self._base = dealt if self._guess is None else _read_only(dealt - self._guess)
-        self._guess = None
-        return self._base
-
-    def after_sending(self, trains_on: bool) -> np.ndarray:
-        """Return the model that was sent. To train on, it is moved by the outer momentum.
-
-        That much of the answer is known in advance.
-        """
-        if trains_on and self._outer:
-            self._guess = self._without_buffers(self._outer.step(self.dealt) - self.dealt)
-            self._base = self._base + self._guess
-        return self._gathered(self._base)
-
-    def merged(self, model: np.ndarray) -> np.ndarray:
-        """Return the new slices plus the unsent progress of the model; elsewhere the model."""
-        if self._news is None or self.lacks is not None:
-            return model
-        dealt, news, self._news = self._dealt(model), self._news, None
-        moved = self.dealt + self._without_buffers(dealt - self._base)
-        buffers = slice(len(dealt) - self._buffers, None)  # trained ones stay until they are sent
-        np.copyto(moved[buffers], dealt[buffers], where=dealt[buffers] != self._base[buffers])
-        self._base = _where(news, self.dealt, self._base)
-        if self._guess is not None:
-            self._guess = np.where(news, np.float32(0), self._guess)
-        return self._gathered(_where(news, moved, dealt))
-
-    def _without_buffers(self, change: np.ndarray) -> np.ndarray:
-        change[len(change) - self._buffers :] = 0  # a sum could make a variance negative
-        return change
 
 
 def _transposed(vector: np.ndarray, rows: int, columns: int) -> np.ndarray:
     """A read-only copy in which the first values, taken as a matrix, are transposed."""
-    found, count = np.empty_like(vector), rows * columns
-    found[count:] = vector[count:]
-    source, target = vector[:count].reshape(rows, columns), found[:count].reshape(columns, rows)
+    result = np.empty_like(vector)
+    count = rows * columns
+    result[count:] = vector[count:]
+    source = vector[:count].reshape(rows, columns)
+    target = result[:count].reshape(columns, rows)
     for row, column in itertools.product(range(0, rows, BLOCK), range(0, columns, BLOCK)):
-        down, across = slice(row, row + BLOCK), slice(column, column + BLOCK)
+        down = slice(row, row + BLOCK)
+        across = slice(column, column + BLOCK)
         target[across, down] = source[down, across].T
-    return _read_only(found)
-
-
-def _where(is_new: np.ndarray, new: np.ndarray, old: np.ndarray) -> np.ndarray:
-    """Like np.where, without a copy in the usual case that all values are new."""
-    return new if is_new.all() else np.where(is_new, new, old)
-
-
-def _read_only(vector: np.ndarray) -> np.ndarray:
-    vector.flags.writeable = False
-    return vector
+    result.flags.writeable = False
+    return result

@@ -1,181 +1,278 @@
-"""A hub: it averages one slice of the models of all nodes, and takes the outer step for it.
+"""A hub: it adds the clients' changes to one slice of the global model, and takes the outer step.
 
 It answers when all clients have sent, or a short while after half of them have. So neither a slow
-link nor a lost message holds up a round. A slice that comes late is moved by what the global model
-has moved since, and counts in the next average.
+link nor a lost message holds up a round. Changes come with their shares in them, so a late one
+counts in the next version with the same weight.
 
-The outer step needs the global model from which the clients have trained. If most of them continue
-a version that the hub does not have, as after a crash or a partition, it takes their plain mean.
+A new hub first *settles*: clients tell it their versions, and it fetches a newer one than its own.
+So does a hub that others have taken for dead.
 """
 
 from __future__ import annotations
 
-import statistics
-from collections.abc import Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 
-from healmpi.algorithms.averaging import Average, with_buffers
+from healmpi.algorithms.averaging import Average, is_finite
+from healmpi.algorithms.heal_fast import notes
 from healmpi.algorithms.heal_fast.client import GlobalCopy
-from healmpi.algorithms.outer_optimizers import outer_of
-from healmpi.messages import CLIENTS, Message, kind, message_of
+from healmpi.algorithms.heal_fast.momentum import coast_after, move_of
+from healmpi.algorithms.heal_fast.notes import Label, Marks, Receipt
+from healmpi.algorithms.heal_fast.piecewise import Span
 from healmpi.node import NEVER
 from healmpi.state import Stateful
-
-SLICE = kind("slice", carries_model=True)
-"""A slice of a client's model. number: see `numbered`, with the version that it continues."""
-
-GLOBAL_SLICE = kind("global_slice", carries_model=True, serves=CLIENTS)
-"""A slice of the global model. number: see `numbered`."""
-
-SLICE_REQUEST = kind("slice_request")
-"""The sender lacks the global model."""
-
-KINDS = (SLICE, GLOBAL_SLICE, SLICE_REQUEST)
-
-REMEMBERED = 4
-"""Versions of its slice that a hub keeps."""
 
 ANSWERS = 2
 """Versions that a client gets for one message, so that a lost slice does not cost the answer."""
 
+MOST_NAMED = 64
+"""With more clients, a receipt names only its receiver, or receipts would outweigh the slices.
 
-def numbered(start: int, version: int, is_counted: bool = False) -> int:
-    """The `number` of a slice.
+A change that is under way when its slice moves can then count twice, or not at all.
+"""
 
-    - start: its place in the model
-    - version: of the global model in this slice, counted from 1; 0: unknown
-    - is_counted: whether the average contains the receiver's slice
+SETTLING_HOPS = 2
+
+
+class Waits(NamedTuple):
+    """In ticks.
+
+    - hop: for a small message
+    - grace: after half of the messages of a round, for the others
+    - patience: for half of them
     """
-    return (2 * version + is_counted) << 32 | start
+
+    hop: int
+    grace: int
+    patience: int
 
 
-def start_of(number: int) -> int:
-    return number & 0xFFFFFFFF
+class Answer(NamedTuple):
+    """A version for a client. refused, is_average: see notes.py."""
 
-
-def version_of(number: int) -> int:
-    return number >> 33
-
-
-def is_counted(number: int) -> bool:
-    return bool(number >> 32 & 1)
+    client: int
+    receipt: tuple[int, ...]
+    vector: np.ndarray
+    refused: int
+    is_average: bool
 
 
 class Hub(Stateful):
     """The slice that a node serves, if any.
 
-    - span: start and stop of the slice in the model; None: the node is no hub
-    - wake: when the hub stops waiting
+    - span: None if the node is no hub
     """
 
-    def __init__(self, node: int, settings: Any, average: Average, trained: int):
-        """trained: number of values of a model before its buffers."""
-        self._node, self._settings, self._average, self._trained = node, settings, average, trained
+    def __init__(self, node: int, settings: Any, average: Average):
+        self._node = node
+        self._settings = settings
+        self._average = average
         self.resign()
 
     def resign(self) -> None:
         """Serve no slice."""
-        self.span: tuple[int, int] | None = None
-        self.wake, self._outer = NEVER, outer_of(self._settings)
-        self._versions: dict[int, np.ndarray] = {}  # ascending
-        self._slices: dict[int, tuple[int, np.ndarray]] = {}  # client -> version and slice
+        self.span: Span | None = None
+        self._values = np.zeros(0, np.float32)
+        self._trained = 0  # number of its values before the buffers
+        self._coast: np.ndarray | None = None
+        self._version = self._newest = notes.FIRST_VERSION  # its own, and the latest it knows of
+        self._pass = 0, 0  # parts and clients of the receipt
+        self._marks: dict[int, Marks] = {}  # by client; the one that has sent last is last
+        self._is_complete = True
+        self._parts: dict[int, list[tuple[int, np.ndarray]]] = {}  # client -> numbers and vectors
+        self._refused: dict[int, int] = {}
         self._owed: dict[int, int] = {}  # client -> how many answers it still gets
-        self._requesters: set[int] = set()  # those that were sent the slice on request
+        self._supplied: dict[int, int] = {}  # client -> when it was sent this version
+        self._requests: dict[int, int] = {}  # while it settles: client -> its version
+        self._answers_at = self._settles_at = NEVER
 
-    def serve(self, span: tuple[int, int], known: GlobalCopy) -> None:
+    @property
+    def wake(self) -> int:
+        """When `answers` must be called."""
+        return self._answers_at if self._settles_at == NEVER else self._settles_at
+
+    # A new slice.
+
+    def serve(self, tick: int, span: Span, known: GlobalCopy, waits: Waits) -> None:
         """Take over a slice, with the node's copy of the global model."""
         self.resign()
-        self.span, model, momentum = span, known.dealt[slice(*span)], known.momentum
-        self._versions[known.version(span)] = model
-        if self._outer and momentum is not None:
-            self._outer.take(model)
-            self._outer.recall(momentum[slice(*span)])
+        self.span = span
+        self._trained = max(0, min(span[1], known.trained) - span[0])
+        if known.coast is not None:
+            self._coast = known.coast[span[0] : span[0] + self._trained].copy()
+        self._begin_with(known.receipt(span), known.dealt[slice(*span)])
+        self._settles_at = tick + SETTLING_HOPS * waits.hop
+        self._requests = {self._node: notes.LACKING}
 
-    def collect(self, message: Message) -> None:
-        """Keep a client's slice, unless it is meant for another roster."""
-        start, vector = start_of(message.number), message.payload
-        if self.span == (start, start + len(vector)):
-            version = version_of(message.number)
-            if self._settings.keeps_slices and message.source in self._slices:
-                vector = self._with_progress_of(*self._slices[message.source], version, vector)
-            self._slices[message.source] = version, vector
-            self._owed[message.source] = ANSWERS
+    def _begin_with(self, receipt: Receipt, vector: np.ndarray) -> None:
+        self._values = vector
+        self._version = receipt.version
+        self._newest = max(self._newest, receipt.version)
+        self._pass = 0, 0
+        self._marks = receipt.all_marks()
+        self._is_complete = bool(receipt.is_complete)
 
-    def _with_progress_of(
-        self, earlier: int, late: np.ndarray, version: int, vector: np.ndarray
-    ) -> np.ndarray:
-        """Add the progress of a client's late slice to its next one, if an answer has erased it."""
-        if not 0 < earlier < version or earlier not in self._versions:
-            return vector
-        return with_buffers(vector + (late - self._versions[earlier]), self._buffers(vector))
-
-    def _buffers(self, vector: np.ndarray) -> np.ndarray:
+    def fetches(self, tick: int, version: int, waits: Waits) -> tuple[int, ...] | None:
+        """The ids of a FETCH for a client with this version; None if the hub does not need it."""
+        if version <= self._newest:
+            return None
         assert self.span is not None
-        return vector[max(0, self._trained - self.span[0]) :]
+        self._newest = version
+        self._requests[self._node] = notes.LACKING
+        self._settles_at = tick + waits.patience
+        return *self.span, self._version
 
-    def expect(self, tick: int, clients: int, grace: int, patience: int) -> None:
-        """Set `wake`: `grace` after half of the clients, or `patience` after the first one."""
-        if count := len(self._slices):
-            wait = 0 if count >= clients else grace if 2 * count >= clients else patience
-            self.wake = min(self.wake, tick + wait)
+    def fetched(self, tick: int, receipt: Receipt, vector: np.ndarray, waits: Waits) -> None:
+        if self._settles_at != NEVER and receipt.version > self._version and is_finite(vector):
+            self._begin_with(receipt, vector)
+            if receipt.version >= self._newest:
+                self._settles_at = tick + waits.hop
 
-    def requested(self, tick: int, cycle: int, client: int) -> list[Message]:
-        """Send the global slice to a node that lacks it: at once, and then with the answers."""
-        if self.span is None:
-            return []
+    # Clients.
+
+    def requested(self, tick: int, client: int, version: int, waits: Waits) -> list[Answer]:
+        """Send a client this version unless it has it, and later the next ones."""
         self._owed[client] = ANSWERS
-        if client in self._requesters:
+        if self._settles_at != NEVER:
+            self._requests.setdefault(client, version)
             return []
-        self._requesters.add(client)
-        version, vector = next(reversed(self._versions.items()))
-        number = numbered(self.span[0], version)
-        return [Message(GLOBAL_SLICE, self._node, client, cycle, tick, vector, number)]
+        is_under_way = tick < self._supplied.get(client, -NEVER) + waits.patience
+        if version == self._version or is_under_way:
+            return []
+        return self._supply(tick, [client], is_average=False)
 
-    def answer(self, tick: int, cycle: int, first: int) -> list[Message]:
-        """Average, and answer all clients. first: selects the one that is served first."""
+    def collect(self, client: int, number: int, vector: np.ndarray) -> bool:
+        """Keep a SLICE. Returns false if it is meant for another roster."""
+        if self.span is None or len(vector) != len(self._values):
+            return False
+        if Label.of(number).place != notes.place_of(self.span):
+            return False
+        self._parts.setdefault(client, []).append((number, vector))
+        self._owed[client] = ANSWERS
+        return True
+
+    def expect(self, tick: int, clients: int, waits: Waits) -> None:
+        """Answer `grace` after half of the clients, or `patience` after the first one."""
+        if count := len(self._parts):
+            wait = (
+                0 if count >= clients else waits.grace if 2 * count >= clients else waits.patience
+            )
+            self._answers_at = min(self._answers_at, tick + wait)
+
+    def answers(self, tick: int, clients: int, first: int) -> list[Answer]:
+        """What is due at `wake`. first: selects the client that is served first."""
+        answers = []
+        if self._settles_at <= tick:
+            self._settles_at = NEVER
+            if self._version < self._newest:  # clients take no version that is older than theirs
+                self._version = self._newest = min(notes.LAST_VERSION, self._newest + 1)
+            behind = [node for node, version in self._requests.items() if version != self._version]
+            answers = self._supply(tick, behind, is_average=False)
+            self._requests = {}
+        if self._answers_at > tick:
+            return answers
+        self._answers_at = NEVER
+        senders = sorted(self._parts)
+        is_new = self._add_parts(clients)
+        targets = sorted(self._owed) if is_new else senders
+        if is_new:
+            self._owed = {client: owed - 1 for client, owed in self._owed.items() if owed > 1}
+            self._supplied = {}
+        first %= len(targets)
+        return answers + self._supply(tick, targets[first:] + targets[:first], is_average=True)
+
+    def _supply(self, tick: int, targets: list[int], is_average: bool) -> list[Answer]:
         assert self.span is not None
-        slices, self._slices, self.wake = self._slices, {}, NEVER
-        vector, counted = self._next(slices)
-        if vector is None:
-            return []
-        if self._outer:
-            self._outer.take(vector)
-        claimed = statistics.median_low(version for version, _ in slices.values())
-        version = max(*self._versions, claimed) + 1
-        self._versions = dict([*self._versions.items(), (version, vector)][-REMEMBERED:])
-        clients, node = sorted(self._owed), self._node
-        self._requesters = set()
-        self._owed = {client: owed - 1 for client, owed in self._owed.items() if owed > 1}
-        first %= len(clients)
-        numbers = [numbered(self.span[0], version, flag) for flag in (False, True)]
-        return [
-            message_of((GLOBAL_SLICE, node, one, cycle, tick, vector, numbers[one in counted]))
-            for one in clients[first:] + clients[:first]
-        ]
+        head = *self.span, self._version, *self._pass
+        names_all = len(self._marks) <= MOST_NAMED
+        if names_all:
+            receipt = *head, int(self._is_complete), *notes.rows_of(self._marks)
+        answers = []
+        for client in targets:
+            if not names_all:
+                own = {client: self._marks[client]} if client in self._marks else {}
+                receipt = *head, 0, *notes.rows_of(own)
+            refused = self._refused.get(client, 0)
+            answers.append(Answer(client, receipt, self._values, refused, is_average))
+            self._supplied[client] = tick
+        return answers
 
-    def _next(
-        self, slices: Mapping[int, tuple[int, np.ndarray]]
-    ) -> tuple[np.ndarray | None, set[int]]:
-        """Return the next version of the slice, and the clients that count in it."""
-        known = self._versions.keys() - {0}
-        clients = [one for one in sorted(slices) if slices[one][0] in known]
-        if is_in_line := 2 * len(clients) > len(slices):
-            clients = sorted(slices) if self._settings.keeps_slices else clients
-            vectors = [self._caught_up(*slices[one]) for one in clients]
-        else:
-            clients = sorted(slices)
-            vectors = [slices[one][1] for one in clients]
-        mean, places = self._average.sift(vectors)
-        # The progress of one node alone is no step for all.
-        if mean is not None and self._outer and is_in_line and len(places) > 1:
-            mean = with_buffers(self._outer.step(mean), self._buffers(mean))
-        return mean, {clients[place] for place in places}
+    # The next version.
 
-    def _caught_up(self, version: int, vector: np.ndarray) -> np.ndarray:
-        latest = next(reversed(self._versions))
-        if version in (0, latest) or version not in self._versions:
-            return vector
-        moved = vector + (self._versions[latest] - self._versions[version])
-        return with_buffers(moved, self._buffers(vector))
+    def _add_parts(self, clients: int) -> bool:
+        """Returns whether any part was new."""
+        changes: list[np.ndarray] = []
+        models: list[np.ndarray] = []
+        for client, parts in sorted(self._parts.items()):
+            is_whole, vector = self._accepted(client, parts)
+            if vector is not None:
+                (models if is_whole else changes).append(vector)
+        self._parts = {}
+        if not changes and not models:
+            return False
+        clients = max(clients, len(changes) + len(models))
+        values = self._values.copy()
+        self._add_models(values, models, clients)
+        counted = self._add_changes(values, changes, clients)
+        if is_finite(values):
+            values.flags.writeable = False
+            self._values = values
+        self._pass = 0 if models else counted, clients
+        self._version = self._newest = min(notes.LAST_VERSION, self._version + 1)
+        self._forget_former_clients(clients)
+        return True
+
+    def _accepted(
+        self, client: int, parts: list[tuple[int, np.ndarray]]
+    ) -> tuple[bool, np.ndarray | None]:
+        """The sum of those parts that continue the client's marks, and whether it is a model."""
+        assert self.span is not None
+        unknown = ((*self.span, 0),) if self._is_complete else None
+        total: np.ndarray | None = None
+        is_whole = False
+        for number, vector in sorted(parts, key=lambda part: part[0]):
+            label = Label.of(number)
+            marks = self._marks.get(client, unknown)
+            # A weighted change cannot be added to a model, so the client sends it again.
+            if is_whole or (marks is not None and notes.checksum(marks) != label.follows):
+                self._refused[client] = label.change
+                continue
+            self._marks.pop(client, None)
+            self._marks[client] = ((*self.span, label.change),)
+            is_whole = label.is_whole
+            if total is not None and not is_whole:
+                vector = vector.copy()
+                vector[: self._trained] += total[: self._trained]
+            total = vector
+        return is_whole, total
+
+    def _add_models(self, values: np.ndarray, models: list[np.ndarray], clients: int) -> None:
+        mean, places = self._average.sift(models)
+        if mean is not None:
+            _move_towards(values, mean, len(places) / clients)
+
+    def _add_changes(self, values: np.ndarray, changes: list[np.ndarray], clients: int) -> int:
+        """Returns how many of them the average has accepted."""
+        mean, places = self._average.sift(changes)
+        if mean is None:
+            return 0
+        passes = len(places) / clients
+        move = mean[: self._trained] * np.float32(len(places))
+        if self._coast is not None:
+            move = move_of(self._settings, move, self._coast, passes)
+            self._coast = coast_after(self._settings, move, self._coast, passes)
+        values[: self._trained] += move
+        # A sum of differences could make a variance negative.
+        _move_towards(values[self._trained :], mean[self._trained :], passes)
+        return len(places)
+
+    def _forget_former_clients(self, clients: int) -> None:
+        for client in [*self._marks][: -max(MOST_NAMED, 2 * clients)]:
+            del self._marks[client]
+            self._refused.pop(client, None)
+            self._is_complete = False
+
+
+def _move_towards(values: np.ndarray, target: np.ndarray, fraction: float) -> None:
+    values[:] = target if fraction == 1 else values + np.float32(fraction) * (target - values)

@@ -46,11 +46,13 @@ class Probes(Stateful):
     - share: the size of a piece, as a share of that
 
     - up: ticks in which the node sends a model; UNKNOWN at first
+    - patience: see PATIENCE
     """
 
     def __init__(self, node: int, size: int, share: float = SHARE):
         self._node, self._size, self._piece = node, size, math.ceil(size * share)
         self.up = UNKNOWN
+        self.patience = PATIENCE
         self._begun: int | None = None  # the cycle in which the pieces were sent
         self._sent = 0
         self._echoes: dict[int, int] = {}
@@ -67,7 +69,7 @@ class Probes(Stateful):
         """Return the probes, if it is time for them."""
         if self._echoes:
             self._conclude()
-        if self.up != UNKNOWN or (self._begun is not None and cycle < self._begun + PATIENCE):
+        if self.up != UNKNOWN or (self._begun is not None and cycle < self._begun + self.patience):
             return []
         peers, piece = view[:PEERS], np.zeros(self._piece, np.float32)
         piece.flags.writeable = False

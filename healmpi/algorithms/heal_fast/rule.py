@@ -1,8 +1,8 @@
-"""When a node of `heal-fast` trains and sends. All nodes are clients, and some are hubs too.
+"""When a node of `heal-fast` trains and sends in a run. exchange.py has the round itself.
 
-    trained     send each hub its slice of the model
+    trained     send the change to the hubs
     meanwhile   train on; or wait, if the answers take only a small share of a training
-    answered    by all hubs, or a short while after half of them: the round has ended
+    answered    continue from the global model, plus the own changes that it lacks
 
 Rounds follow each other, not the cycles; only a training begins at most once in a cycle. If a new
 roster has few of the hubs and slices that the node waits for, it sends again at once. So does a node
@@ -11,19 +11,18 @@ that restarts in the round in which it has crashed.
 
 from __future__ import annotations
 
-import itertools
-import statistics
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Any, ClassVar
 
 import numpy as np
 
+from healmpi.algorithms.averaging import is_finite
 from healmpi.algorithms.codecs.codec import NONE, codec_option
-from healmpi.algorithms.heal_fast import hub, probes
-from healmpi.algorithms.heal_fast.client import GlobalCopy
-from healmpi.algorithms.heal_fast.hub import GLOBAL_SLICE, SLICE, SLICE_REQUEST, Hub
-from healmpi.algorithms.heal_fast.probes import Probes
+from healmpi.algorithms.heal.settings import BY_SAMPLES, check_samples, weighting_option
+from healmpi.algorithms.heal_fast import exchange, notes, probes
+from healmpi.algorithms.heal_fast.exchange import Exchange
+from healmpi.algorithms.heal_fast.hub import Waits
 from healmpi.algorithms.outer_optimizers import (
     ADAM,
     RATES,
@@ -32,7 +31,7 @@ from healmpi.algorithms.outer_optimizers import (
     outer_option,
     rate_option,
 )
-from healmpi.messages import Kind, Message, message_of, to_each
+from healmpi.messages import Kind, Message
 from healmpi.node import NEVER, SLICES, Action, Rule, Setup, Train, Trained
 from healmpi.overlay.roster.leader import UNKNOWN, Roster
 from healmpi.overlay.roster.node import RosterNode
@@ -49,6 +48,7 @@ class FastSettings(Section):
 
     title: ClassVar[str] = "rule"
     codec: str = codec_option()
+    weighting: str = weighting_option()
     outer: str = outer_option()
     outer_rate: float = rate_option()
     outer_momentum: float = momentum_option()
@@ -60,8 +60,7 @@ class FastSettings(Section):
     )
     keeps_slices: bool = option(
         False,
-        "'heal-fast': whether hubs also average slices that continue a version unknown to them, as "
-        "after a partition, and late ones after which their node has already sent the next.",
+        "'heal-fast': has no effect. Late slices always count, and so do both sides of a partition.",
     )
     probe_share: float = option(
         probes.SHARE,
@@ -78,7 +77,7 @@ class HealFast(Rule):
     name: ClassVar[str] = "heal-fast"
     Settings: ClassVar[type[Section]] = FastSettings
     needs: ClassVar[str] = SLICES
-    kinds: ClassVar[tuple[Kind, ...]] = (*hub.KINDS, *probes.KINDS)
+    kinds: ClassVar[tuple[Kind, ...]] = exchange.KINDS
     ticks: ClassVar[int] = 32  # a failed pulse, an election and a round
     asynchronous: ClassVar[bool] = True
     open_membership: ClassVar[bool] = True
@@ -97,6 +96,8 @@ class HealFast(Rule):
             raise settings.refusal("codec", f"{allowed}, which sends slices of models")
         return replace(settings, outer_rate=settings.outer_rate or RATES[settings.outer])
 
+    check_samples = staticmethod(check_samples)
+
     @classmethod
     def round_time(cls, settings: FastSettings, pace: Pace, hubs: int) -> int:
         """The time for the slices is not in it, since the leader works that out."""
@@ -104,65 +105,49 @@ class HealFast(Rule):
 
     def __init__(self, setup: Setup):
         super().__init__(setup)
-        size = len(setup.model)
-        self._global, self._probes = (
-            GlobalCopy(setup),
-            Probes(setup.node, size, setup.settings.probe_share),
-        )
-        self._hub = Hub(setup.node, setup.settings, setup.average, size - setup.buffers)
+        self._exchange = Exchange(setup)
         self.overlay.pace = setup.pace
+        self.overlay.weight = setup.samples if setup.settings.weighting == BY_SAMPLES else 1
         self._trained_in = 0  # the cycle in which the last training began
         self._is_training = False
         self._counts_training = False  # false if it began before the node became outdated
+        self._is_outdated = setup.joins
+        self._is_behind = False  # whether `model` lacks news of the global model
         self._begun = 0  # the tick in which the cycle began
         self._round_time = 0  # the expected length of a round, with its training
-        self._answer: Message | None = None  # the last one; for its age
-        self._sent = 0, setup.model  # the version that the last slices continued, and their model
-        self._repeats = False  # whether they are lost, and are to be sent again
         self._is_back = False
         self._last_tick = NEVER  # the last one of a cycle in lockstep
-        self._forget_round()
-
-    def _forget_round(self) -> None:
-        self._roster = Roster().as_ids()
-        self._spans: dict[int, tuple[int, int]] = {}  # hub -> its slice
-        self._versions: dict[int, int] = {}  # hub -> the version of its last answer
-        self._grace = self._patience = 0
-        self._has_progress = False
-        self._awaited: set[int] = set()  # the hubs that have not answered
-        self._asked = self._sent_at = 0
-        # When the round ends at the latest, the node stops waiting idly, and its link is free.
-        self._deadline, self._waits_until, self._free_at = NEVER, 0, 0
+        self._waits_until = 0  # when the node stops waiting idly
+        self._free_at = 0  # when its link has carried the last slices
 
     def set_pace(self, pace: Pace) -> None:
         super().set_pace(pace)
         self.overlay.pace = pace
-        if self._spans:
-            self._set_durations()
+        if self._exchange.spans:
+            self._set_durations(self._exchange.roster)
 
-    def _set_durations(self) -> None:
-        hop, transfer = self.pace.hop, Roster.of(self._roster).transfer
-        self._grace = int(GRACE * transfer) + hop
+    def _set_durations(self, roster: tuple[int, ...]) -> None:
+        hop = self.pace.hop
+        transfer = Roster.of(roster).transfer
+        patience = 2 * self.pace.lag + 4 * (transfer + hop)
+        self._exchange.waits = Waits(hop, int(GRACE * transfer) + hop, patience)
         self._round_time = self.pace.work + 2 * (transfer + hop)
-        self._patience = 2 * self.pace.lag + 4 * (transfer + hop)
 
     def restart(self) -> None:
-        self._is_training, self._is_back = False, True
-        self._repeats |= bool(self._awaited)
-        self._forget_round()
-        self._hub.resign()
+        self._is_training = False
+        self._is_back = True
+        self._waits_until = self._free_at = 0
+        self._exchange.restart()
         self.overlay.restart()
 
     def adopt(self, model: np.ndarray, number: int) -> None:
         self.model = model
-        self._global.lose(model)
+        self._lose(model)
 
-    def catch_up(self, tick: int) -> list[Message]:
-        """Go on receiving the global model, since hubs drop slices that continue an old version."""
-        if not self._is_training or self._global.lacks is not None:
-            return []
-        self._assemble(tick)
-        return to_each([*self._spans], SLICE_REQUEST, self.node, self._cycle, tick)
+    def _lose(self, instead: np.ndarray | None = None) -> None:
+        self._exchange.lose(instead)
+        self._is_outdated = True
+        self._counts_training = False
 
     # Events.
 
@@ -174,212 +159,109 @@ class HealFast(Rule):
 
     def begin(self, tick: int, cycle: int) -> list[Action]:
         if self._is_back and tick - self._begun > self._round_time + self.pace.work:
-            self._global.lose()
-            self._counts_training = self._repeats = False
-        self._cycle, self._begun, self._is_back = cycle, tick, False
+            self._lose()
+        self._cycle = cycle
+        self._begun = tick
+        self._is_back = False
         if self.pace.in_step:
             self._last_tick = tick + self.ticks - 1
-        sent = self._probes.begin_cycle(tick, cycle, self.overlay.view)
-        self.overlay.cost, self.overlay.standing = self._probes.cost, self._global.standing
-        sent += self.overlay.begin_cycle(tick, cycle)
-        return self._settled(tick, sent + self._requests(tick))
+        self._exchange.begin_cycle(tick, cycle)
+        self._exchange.request_lacking(tick)
+        return self._settled(tick)
 
     def trained(self, event: Trained) -> list[Action]:
         self._is_training = False
         if self._counts_training:
-            self.model, self._has_progress = event.model, True
-        return self._settled(event.tick, [])
+            trained = self._exchange.copy.trained
+            change = event.model.copy()
+            change[:trained] -= self.model[:trained]
+            if is_finite(change):
+                self._exchange.add(change)
+                self.model = event.model
+            else:
+                self.average.note(refused=1, averaged=0)
+        return self._settled(event.tick)
 
     def alarm(self, tick: int) -> list[Action]:
-        return self._settled(tick, [])
+        return self._settled(tick)
 
     def receive(self, tick: int, messages: Sequence[Message]) -> list[Action]:
-        sent: list[Message] = []
-        is_routine = True
+        exchange = self._exchange
         for message in messages:
-            if message.kind == SLICE:
-                if not is_routine and self.overlay.roster != self._roster:
-                    sent += self._take_roster(tick)  # the leader's slice comes with its roster
-                self._probes.arrived(tick, len(message.payload))
-                self._collect(tick, message)
-            elif message.kind == GLOBAL_SLICE:
-                self._probes.arrived(tick, len(message.payload))
-                self._take(tick, message)
-            else:
-                sent += self._handle(tick, message)
-                is_routine = False
-        if is_routine and self._global.lacks is None:
-            self.wake = min(self.wake, self._hub.wake, self._deadline)
+            exchange.receive(tick, message)
+        is_routine = all(message.kind in notes.KINDS for message in messages)
+        if is_routine and not (exchange.outgoing or self._is_outdated):
+            self.wake = min(self.wake, exchange.wake)
             if tick < self.wake < self._last_tick:
                 return []
-        return self._settled(tick, sent)
+        return self._settled(tick)
 
-    def _handle(self, tick: int, message: Message) -> list[Message]:
-        if message.kind == SLICE_REQUEST:
-            return self._hub.requested(tick, self._cycle, message.source)
-        if message.kind not in probes.KINDS:
-            return self.overlay.handle(tick, message)
-        before, sent = self._probes.up, self._probes.handle(tick, message)
-        if before == UNKNOWN != self._probes.up:
-            self.overlay.cost = self._probes.cost
-            sent += self.overlay.pulse(tick)
-        return sent
-
-    def _settled(self, tick: int, sent: list[Message]) -> list[Action]:
-        """Do all that is due, and set `wake`. Returns `sent` and the further actions."""
-        if self.overlay.wake <= tick:
-            sent += self.overlay.alarm(tick)
-        if self.overlay.roster != self._roster:
-            sent += self._take_roster(tick)
-        sent += self._end_round(tick)
-        if self._spans and not self._awaited and tick >= self._free_at:
-            if self._has_progress and not self._is_training:
-                sent += self._send(tick) + self._end_round(tick)
-            elif self._repeats:
-                version, model = self._sent
-                sent += self._post(tick, model, dict.fromkeys(self._spans, version))
-                sent += self._end_round(tick)
-        actions: list[Action] = [*sent] if tick < self._last_tick else []
-        waits = bool(self._awaited) and tick < self._waits_until
+    def _settled(self, tick: int) -> list[Action]:
+        """Do all that is due, and set `wake`."""
+        exchange = self._exchange
+        if exchange.has_new_roster(tick):
+            self._set_durations(self.overlay.roster)
+            exchange.take_roster(tick)
+        self._end_round(tick)
+        if exchange.spans and not exchange.awaited and tick >= self._free_at:
+            has_progress = exchange.outbox.unsent is not None and not self._is_training
+            if has_progress or exchange.must_repeat:
+                self._send(tick, has_progress)
+                self._end_round(tick)
+        actions: list[Action] = [*exchange.outgoing] if tick < self._last_tick else []
+        exchange.outgoing = []
+        waits = bool(exchange.awaited) and tick < self._waits_until
         if not (self._is_training or waits) and self._may_train():
-            self._trained_in, self._is_training, self._counts_training = self._cycle, True, True
+            self._trained_in = self._cycle
+            self._is_training = self._counts_training = True
             actions.append(Train(self.model))
-        later = [one for one in (self._waits_until, self._free_at) if one > tick]
-        wake = min(self.overlay.wake, self._hub.wake, self._deadline, *later)
+        later = [moment for moment in (self._waits_until, self._free_at) if moment > tick]
+        wake = min([exchange.wake, *later])
         self.wake = wake if wake <= self._last_tick else NEVER
         return actions
 
     def _may_train(self) -> bool:
-        is_current = self._global.lacks is None and not self._is_back
-        return is_current and self._trained_in != self._cycle
-
-    # The roster.
-
-    def _take_roster(self, tick: int) -> list[Message]:
-        self._roster = self.overlay.roster
-        roster, before, size = Roster.of(self._roster), self._spans, len(self.model)
-        ends, whole = itertools.accumulate(roster.shares, initial=0), sum(roster.shares)
-        spans = itertools.pairwise(size * end // whole for end in ends)
-        self._spans = {
-            one: span for one, span in zip(roster.hubs, spans, strict=True) if span[0] < span[1]
-        }
-        same = {one for one, span in self._spans.items() if before.get(one) == span}
-        if self._spans != before:
-            self._assemble(tick)
-            self._versions = {one: self._global.version(span) for one, span in self._spans.items()}
-        self._set_durations()
-        if self.node not in same or self._hub.span is None:
-            self._take_slice(roster)
-        self._hub.expect(tick, roster.clients, self._grace, self._patience)
-        if 2 * len(self._awaited - same) > self._asked:
-            self._awaited, self._deadline, self._repeats = set(), NEVER, True
-        elif self._awaited:
-            self._asked -= len(self._awaited - same)
-            self._awaited &= same
-            self._count_answers(tick)
-        return self._requests(tick) if self._spans != before else []
-
-    def _take_slice(self, roster: Roster) -> None:
-        span, is_outdated = self._spans.get(self.node), self._global.lacks is not None
-        # A roster can still name a node that has restarted, or whose id a newcomer has taken.
-        if span is None or (is_outdated and roster.has_model):
-            self._hub.resign()
-            return
-        if is_outdated:  # and so are all other nodes
-            self.model = self._global.model
-            self._global.begin_again()
-        self._hub.serve(span, self._global)
-
-    def _requests(self, tick: int) -> list[Message]:
-        lacks = self._global.lacks
-        if lacks is None:
-            return []
-        hubs = [one for one, span in self._spans.items() if lacks[slice(*span)].any()]
-        others = [one for one in hubs if one != self.node]
-        return to_each(others, SLICE_REQUEST, self.node, self._cycle, tick)
+        return not (self._is_outdated or self._is_back) and self._trained_in != self._cycle
 
     # A round.
 
-    def _send(self, tick: int) -> list[Message]:
-        model = self._global.to_send(self.model)
-        self._has_progress = False
-        self._sent = statistics.median_low(self._versions.values()), model
-        self.model = self._global.after_sending(trains_on=not self._waiting_time())
-        return self._post(tick, model, self._versions)
+    def _send(self, tick: int, has_progress: bool) -> None:
+        exchange = self._exchange
+        weight = self.overlay.weight
+        share = weight / max(1, weight, Roster.of(exchange.roster).weight)
+        deadline = tick + 2 * exchange.waits.patience
+        if exchange.send(tick, share if has_progress else 0.0, deadline):
+            uplink = exchange.probes.up
+            self._free_at = tick + (0 if uplink == UNKNOWN else uplink)
+            self._waits_until = min(deadline, tick + self._waiting_time())
+            self._is_behind |= exchange.copy.coast is not None
 
     def _waiting_time(self) -> int:
         """How long the node waits for answers before it trains on; 0: not at all."""
-        takes, work = 2 * (Roster.of(self._roster).transfer + self.pace.hop), self.pace.work
+        takes = 2 * (Roster.of(self._exchange.roster).transfer + self.pace.hop)
+        work = self.pace.work
         waits = not work or takes <= self.settings.longest_wait * work
         return 3 * takes + self.pace.lag - work if waits else 0
 
-    def _post(self, tick: int, model: np.ndarray, versions: Mapping[int, int]) -> list[Message]:
-        """Begin a round with a dealt model. versions: hub -> the version that its slice continues"""
-        self._repeats, self._awaited = False, set(self._spans)
-        self._asked, self._sent_at = len(self._spans), tick
-        self._deadline = tick + 2 * self._patience
-        self._free_at = tick + (0 if self._probes.up == UNKNOWN else self._probes.up)
-        self._waits_until = min(self._deadline, tick + self._waiting_time())
-        hubs = [*self._spans]
-        first, sent = self.rng.randrange(len(hubs)), []
-        for one in hubs[first:] + hubs[:first]:
-            start, stop = self._spans[one]
-            number = hub.numbered(start, versions[one])
-            message = message_of(
-                (SLICE, self.node, one, self._cycle, tick, model[start:stop], number)
-            )
-            if one == self.node:
-                self._collect(tick, message)
-            else:
-                sent.append(message)
-        return sent
-
-    def _collect(self, tick: int, message: Message) -> None:
-        self._hub.collect(message)
-        self._hub.expect(tick, self._roster[0], self._grace, self._patience)
-
-    def _take(self, tick: int, answer: Message) -> None:
-        start, source = hub.start_of(answer.number), answer.source
-        if self._spans.get(source) != (start, start + len(answer.payload)):
-            return
-        self._versions[source], self._answer = hub.version_of(answer.number), answer
-        self._global.add(start, self._versions[source], answer.payload)
-        if source in self._awaited:
-            self._awaited.remove(source)
-            self._count_answers(tick)
-
-    def _count_answers(self, tick: int) -> None:
-        if 2 * len(self._awaited) <= self._asked:
-            self._deadline = min(self._deadline, tick + self._grace if self._awaited else tick)
-
-    def _end_round(self, tick: int) -> list[Message]:
-        """Answer as a hub, and take the answers as a client, if it is time."""
-        sent = []
-        if self._hub.wake <= tick:
-            for answer in self._hub.answer(tick, self._cycle, self.rng.getrandbits(32)):
-                if answer.target == self.node:
-                    self._take(tick, answer)
-                else:
-                    sent.append(answer)
-        if self._deadline <= tick:
-            self._awaited, self._deadline, self._waits_until = set(), NEVER, 0
-            self._assemble(tick)
-        if not self._is_training:
-            if not self._awaited:
-                self._assemble(tick)
-            self.model = self._global.merged(self.model)
-        return sent
-
-    def _assemble(self, tick: int) -> None:
-        was_outdated = self._global.lacks is not None
-        if not self._global.assemble():
-            return
-        assert self._answer is not None
-        self.record_update(
-            tick, self._cycle, [self._answer._replace(payload=None)], self._global.model
-        )
-        if was_outdated:
+    def _end_round(self, tick: int) -> None:
+        """Take what the hubs have answered, if it is time."""
+        exchange = self._exchange
+        exchange.settle(tick)
+        if not exchange.awaited:
+            self._waits_until = 0
+            if not self._is_training:
+                exchange.assemble()
+        if exchange.news is not None:
+            self.record_update(tick, self._cycle, [exchange.news], exchange.copy.model)
+            exchange.news = None
+            self._is_behind = True
+        if exchange.shared_at is not None:
+            self.record_shared(exchange.shared_at)
+            exchange.shared_at = None
+        if self._is_outdated and not exchange.copy.is_outdated:
+            self._is_outdated = False
             self.record_discarded(tick)
-            self.model = self._global.model
-        elif hub.is_counted(self._answer.number):
-            self.record_shared(self._sent_at)
+            self.model = exchange.copy.model
+        if self._is_behind and not (self._is_training or self._is_outdated):
+            self._is_behind = False
+            self.model = exchange.expected()

@@ -19,44 +19,53 @@ ELECTION_HOPS = 4
 CHECK_HOPS, LATEST_HOPS = 5, 3
 """When in its cycle the leader looks for silent nodes, and how late a repeated pulse arrives."""
 
+WEIGHTS_IN_HOP = 10
+"""How often in a hop the leader publishes new weights, at most."""
+
 SHARE_OF_TRAINING, SHARE_OF_HOP = 0.015, 0.25
 """No more hubs are named once each receives its slices in these shares of a training or a hop.
 
 Nor are they once that is faster than a typical node can send its model.
 """
 
-OUTDATED, CURRENT, SETTLED = range(3)
-"""Whether a node lacks the global model, has it, or also has its outer momentum."""
+OUTDATED, CURRENT, SETTLED, ELECTED = range(4)
+"""Whether a node lacks the global model, has it, or also has its outer momentum.
+
+ELECTED: it has the model, and Elevator has made it a hub. Only peers say that.
+"""
 
 
 class Roster(NamedTuple):
     """What the leader tells all nodes.
 
-    - clients: number of nodes that send models, the hubs included
+    - clients: number of nodes that send changes, the hubs included
     - transfer: ticks in which the busiest hub receives the slices of all of them
     - has_model: 1 if the hubs have the global model; 0 if no node has it
+    - weight: the sum of the weights of all nodes; the share of a node is its part of that
     - hubs, shares: in the order of the slices; see choice.py
     """
 
     clients: int = 0
     transfer: int = 0
     has_model: int = 0
+    weight: int = 0
     hubs: tuple[int, ...] = ()
     shares: tuple[int, ...] = ()
 
     def as_ids(self) -> tuple[int, ...]:
-        return self.clients, self.transfer, self.has_model, *self.hubs, *self.shares
+        return self.clients, self.transfer, self.has_model, self.weight, *self.hubs, *self.shares
 
     @staticmethod
     def of(ids: tuple[int, ...]) -> Roster:
-        middle = (3 + len(ids)) // 2
-        return Roster(ids[0], ids[1], ids[2], ids[3:middle], ids[middle:])
+        middle = (4 + len(ids)) // 2
+        return Roster(ids[0], ids[1], ids[2], ids[3], ids[4:middle], ids[middle:])
 
 
 class Leader(Stateful):
     """What a node knows while it leads.
 
-    - followers: node -> when it was last heard, the cost of its link, and OUTDATED or the like
+    - followers: node -> when it was last heard, and its report: the cost of its link, OUTDATED or
+      the like, and its weight, which is 0 unless it trains
     - roster: the last one, as ids; it has no hubs at first
     - wake: when `review` must be called
     """
@@ -67,7 +76,7 @@ class Leader(Stateful):
 
     def resign(self) -> None:
         """Forget everything."""
-        self.followers: dict[int, tuple[int, int, int]] = {}
+        self.followers: dict[int, tuple[int, ...]] = {}
         self.roster = self._before = Roster().as_ids()
         self.wake = self._check_at = self._publish_at = NEVER
         self._begun: int | None = None  # the tick in which the cycle began
@@ -90,10 +99,15 @@ class Leader(Stateful):
             self.wake = min(self.wake, self._check_at)
         self._begun, self._delay = tick, 0
 
-    def hear(self, tick: int, node: int, cost: int, standing: int, pace: Pace) -> None:
+    def hear(self, tick: int, node: int, report: tuple[int, ...], pace: Pace) -> None:
         """Note a pulse. News wait for further ones, on a fast network longer each time."""
-        known, self.followers[node] = self.followers.get(node), (tick, cost, standing)
-        if (known is None or known[1:] != (cost, standing)) and self._publish_at == NEVER:
+        known = self.followers.get(node)
+        self.followers[node] = tick, *report
+        # Nodes weigh their next steps by the roster, so a new weight hardly waits.
+        if known is not None and known[-1] != report[-1] and Roster.of(self.roster).hubs:
+            self._publish_at = min(self._publish_at, tick + pace.hop // WEIGHTS_IN_HOP)
+            self.wake = min(self.wake, self._publish_at)
+        elif (known is None or known[1:] != report) and self._publish_at == NEVER:
             self._delay = max(2 * pace.hop, min(2 * self._delay, pace.work // 8))
             self._publish_at = tick + self._delay
             self.wake = min(self.wake, self._publish_at)
@@ -115,18 +129,28 @@ class Leader(Stateful):
 
     def _roster(self, old: Roster, pace: Pace) -> Roster:
         # If no node has the global model, the models of the hubs take its place.
-        standings = [standing for *_, standing in self.followers.values()]
-        best, clients = max(standings), sum(one != OUTDATED for one in standings) or len(standings)
-        costs = {node: cost for node, (_, cost, has) in self.followers.items() if has == best}
+        reports = {node: heard[1:] for node, heard in self.followers.items()}
+        best = max(standing for _, standing, _ in reports.values())
+        current = [weight for _, has, weight in reports.values() if has != OUTDATED or has == best]
+        costs = {node: cost for node, (cost, standing, _) in reports.items() if standing == best}
         are_measured = UNKNOWN not in costs.values()
         slowest = max({*costs.values()} - {UNKNOWN}, default=0)
         costs = {node: max(1, min(cost, slowest)) for node, cost in costs.items()}
         typical = statistics.median_low(costs.values())
         if not self._settings.by_capacity:
             costs = dict.fromkeys(costs, typical)
-        enough = max(SHARE_OF_HOP * pace.hop, SHARE_OF_TRAINING * pace.work, typical) / clients
+        enough = max(SHARE_OF_HOP * pace.hop, SHARE_OF_TRAINING * pace.work, typical) / len(current)
         before = dict(zip(old.hubs, old.shares, strict=True))
         most = self._settings.most_hubs
-        shares = choice.chosen(costs, before, enough if slowest else 1, most, are_measured)
-        transfer = min(UNKNOWN, int(clients * choice.load(shares, costs))) if slowest else 0
-        return Roster(clients, transfer, int(best != OUTDATED), (*shares,), (*shares.values(),))
+        if best == ELECTED:
+            shares = dict.fromkeys(sorted(costs)[:most], 1)
+        else:
+            shares = choice.chosen(costs, before, enough if slowest else 1, most, are_measured)
+        return Roster(
+            clients=sum(weight > 0 for weight in current),
+            transfer=min(UNKNOWN, int(len(current) * choice.load(shares, costs))) if slowest else 0,
+            has_model=int(best != OUTDATED),
+            weight=min(UNKNOWN, sum(weight for *_, weight in reports.values())),
+            hubs=(*shares,),
+            shares=(*shares.values(),),
+        )

@@ -8,7 +8,7 @@ which joins the parts of a network after a partition. A leader without followers
 knows, in each cycle.
 
 These steps are not bound to the beginning of a cycle, and no training waits for them. The rule
-therefore calls them, with its own messages and deadlines (algorithms/heal_fast/rule.py).
+therefore calls them, with its own messages and deadlines (algorithms/heal_fast/exchange.py).
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ CLAIM = kind("claim")
 """payload: the Claim of the sender's leader. number: 1 if it is no part of an election."""
 
 PULSE = kind("pulse")
-"""payload: the cycle of the receiver's Claim, and what `Leader.hear` takes."""
+"""payload: the cycle of the receiver's Claim, and the sender's report; see `Leader`."""
 
 ROSTER = kind("roster")
 """payload: `Roster.as_ids`. number: the cycle of the sender's Claim."""
@@ -53,7 +53,7 @@ class RosterNode(Overlay):
 
     - claim: that of its leader; None before its first cycle and after a restart
     - roster: the last one with hubs, as ids
-    - cost, standing: what it tells the leader; the rule sets them
+    - cost, standing, weight: what it tells the leader; the rule sets them
     - wake: when `alarm` must be called
     """
 
@@ -63,7 +63,9 @@ class RosterNode(Overlay):
     def __init__(self, start: Start, settings: Any):
         self.node, self._rng, self.pace = start.node, start.rng, LOCKSTEP
         self.view = tuple(first_view(start, settings.view_size))
-        self.cost, self.standing = UNKNOWN, SETTLED
+        self.cost = UNKNOWN
+        self.standing = SETTLED
+        self.weight = 1
         self._leader, self._cycle = Leader(settings), start.cycle
         self._dead: list[Claim] = []
         self.restart()
@@ -92,6 +94,10 @@ class RosterNode(Overlay):
     def _leads(self) -> bool:
         return self.claim is not None and self.claim[1] == self.node
 
+    @property
+    def _report(self) -> tuple[int, int, int]:
+        return self.cost, self.standing, self.weight
+
     # Events.
 
     def begin_cycle(self, tick: int, cycle: int) -> list[Message]:
@@ -113,14 +119,14 @@ class RosterNode(Overlay):
         if self.claim is None:
             return []
         if self._leads:
-            self._leader.hear(tick, self.node, self.cost, self.standing, self.pace)
+            self._leader.hear(tick, self.node, self._report, self.pace)
             return []
         if self._deadline == NEVER:
             self._deadline, self._has_repeated = tick + 2 * self.pace.hop, copies > 1
         return self._pulses(tick, self.claim, copies)
 
     def _pulses(self, tick: int, claim: Claim, copies: int) -> list[Message]:
-        told = claim[0], self.cost, self.standing
+        told = claim[0], *self._report
         return to_each([claim[1]] * copies, PULSE, self.node, self._cycle, tick, told)
 
     def alarm(self, tick: int) -> list[Message]:
@@ -151,10 +157,9 @@ class RosterNode(Overlay):
         if message.kind == INTRODUCTION:
             self._meet(message.payload[0])
             return []
-        since, cost, standing = message.payload
-        if self.claim != (since, self.node):
+        if self.claim != (message.payload[0], self.node):
             return [Message(CLAIM, self.node, message.source, self._cycle, tick, self.claim)]
-        self._leader.hear(tick, message.source, cost, standing, self.pace)
+        self._leader.hear(tick, message.source, message.payload[1:], self.pace)
         return self._rosters(tick, [message.source])
 
     # Leaders.

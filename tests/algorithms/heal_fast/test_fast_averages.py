@@ -6,7 +6,7 @@ import torch
 from serial_training import SKEWED, trained
 from simulate import check_valid, simulate
 
-from healmpi.algorithms.heal_fast.hub import SLICE
+from healmpi.algorithms.heal_fast.notes import SLICE
 
 NODES, CYCLES = 12, 6
 FAST = (*SKEWED, "run.algorithm=heal-fast", "results.audit=on", "learner.learning_rate=0.1")

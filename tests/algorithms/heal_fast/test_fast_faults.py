@@ -77,7 +77,7 @@ def test_a_byzantine_hub_goes_on_attacking_when_its_slice_changes(behaviour):
     few = "topology.most_hubs=3", "run.cycles=9"
     honest, run = simulate(*FAST, *few, plan(crash)), simulate(*FAST, *few, plan(crash, attack))
     hubs = (run.column("is_hub") & run.column("alive")).sum(axis=1)
-    assert hubs[2] > hubs[-1] and run.nodes[0].rule._hub.span
+    assert hubs[2] > hubs[-1] and run.nodes[0].rule._exchange._hub.span
     assert run.column("model_crc32")[-1, 3] != honest.column("model_crc32")[-1, 3]
 
 
@@ -130,7 +130,7 @@ def expected() -> list[dict]:
 @pytest.mark.slow
 def test_a_run_that_is_stopped_in_mid_round_resumes_with_the_same_bits(expected):
     stopped = simulate_config(Config.load(None, RUNS[1]).resolve(1), saver=Interruption(4))
-    assert any(node.rule._awaited for node in stopped.nodes.values()), "rounds outlast cycles"
+    assert any(node.rule._exchange.awaited for node in stopped.nodes.values()), "rounds outlast cycles"
     for run, whole in zip(RUNS, expected, strict=True):
         assert_same(whole, bits(run, stops=STOPS), str(run))
 

@@ -7,7 +7,7 @@ import pytest
 from compare import assert_same, bits_on_ranks
 from simulate import bits, check_valid, simulate, simulate_config
 
-from healmpi.algorithms.heal_fast.hub import SLICE
+from healmpi.algorithms.heal_fast.notes import SLICE
 from healmpi.config.configuration import Config
 from healmpi.learning.learners.learner import TrainJob, run_to_end
 from healmpi.learning.privacy.options import PrivacySettings

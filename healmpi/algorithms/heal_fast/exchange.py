@@ -1,0 +1,393 @@
+"""The rounds of one node with its hubs. All nodes are clients, and some are hubs too.
+
+    add         the node has trained
+    send        each hub gets its slice of the changes, and a round is open
+    answered    by all hubs, or a short while after half of them: the round has ended
+
+The owner decides when to train and to send: rule.py in a run, and peer/exact.py in a Peer.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterable
+from typing import ClassVar, cast
+
+import numpy as np
+
+from healmpi.algorithms.heal_fast import notes, probes
+from healmpi.algorithms.heal_fast.client import GlobalCopy
+from healmpi.algorithms.heal_fast.hub import Answer, Hub, Waits
+from healmpi.algorithms.heal_fast.notes import (
+    FETCH,
+    GLOBAL_SLICE,
+    LACKING,
+    NOTE,
+    REQUEST,
+    SLICE,
+    Receipt,
+)
+from healmpi.algorithms.heal_fast.outbox import ORIGINS, Outbox
+from healmpi.algorithms.heal_fast.piecewise import Span
+from healmpi.algorithms.heal_fast.probes import Probes
+from healmpi.messages import Message, message_of
+from healmpi.node import NEVER, Setup
+from healmpi.overlay.roster.leader import ELECTED, UNKNOWN, Roster
+from healmpi.overlay.roster.node import RosterNode
+from healmpi.state import Stateful
+
+KINDS = (*notes.KINDS, *probes.KINDS)
+
+MOST_UNCOUNTED = 6
+"""While so many changes are under way, the node seals no further one. This bounds its memory."""
+
+MOST_UNPAIRED = 8
+"""Receipts of one node that wait for their slices."""
+
+
+class Exchange(Stateful):
+    """Methods that take a tick put what is to be sent into `outgoing`.
+
+    - is_strict: only an answer that contains the node's last change ends its wait for a hub
+    - keeps_own: whether a first model that is the node's own must enter the global one
+    - is_elected: whether Elevator has made the node a hub; only in a Peer
+    - roster: the one that it follows, as ids
+    - spans: hub -> its slice
+    - awaited: the hubs that have not answered in the open round
+    - must_repeat: hubs lack changes that are not under way, and the owner should `send`
+    - news: the last answer, without its values, if `copy` has changed. The owner clears it
+    - shared_at: when the latest change in `copy` was sealed. The owner clears it
+    """
+
+    unsaved: ClassVar[frozenset[str]] = frozenset(("_overlay",))
+    not_owned: ClassVar[frozenset[str]] = unsaved
+
+    def __init__(self, setup: Setup, is_strict: bool = False):
+        self._node = setup.node
+        self._overlay = cast(RosterNode, setup.overlay)
+        self._rng = setup.rng
+        self._is_strict = is_strict
+        self.keeps_own = True
+        self.is_elected = False
+        self.copy = GlobalCopy(setup)
+        self.outbox = self._new_outbox()
+        self.probes = Probes(setup.node, len(setup.model), setup.settings.probe_share)
+        self._hub = Hub(setup.node, setup.settings, setup.average)
+        self._waits = tuple(Waits(1, 1, 1))
+        self._cycle = 0
+        self.outgoing: list[Message] = []
+        self.news: Message | None = None
+        self.shared_at: int | None = None
+        self._arrived: list[tuple[tuple[int, ...], np.ndarray]] = []  # receipts and slices
+        self._answer: Message | None = None  # the last of them
+        self.spans: dict[int, Span] = {}
+        self.restart()
+
+    def _new_outbox(self) -> Outbox:
+        return Outbox(len(self.copy.dealt), self.copy.trained, self._rng.randrange(1, ORIGINS))
+
+    def restart(self) -> None:
+        """Forget the roster and the round."""
+        for hub in self.spans:
+            self.outbox.go_back(hub)
+        self.roster = Roster().as_ids()
+        self.spans = {}
+        self._hub.resign()
+        self.awaited: set[int] = set()
+        self.must_repeat = True
+        self._asked = 0
+        self._deadline = NEVER
+        self._early: dict[tuple[int, int], Message] = {}  # they may be meant for the next roster
+        self._receipts: dict[int, dict[int, Message]] = {}  # by sender and version
+        self._slices: dict[int, Message] = {}  # by sender: the one whose receipt has not come
+        self._latest: dict[int, int] = {}  # hub -> the version of its last answer
+
+    def lose(self, instead: np.ndarray | None = None) -> None:
+        """Drop the node's changes, and fetch the global model. See `GlobalCopy.lose`."""
+        self.copy.lose(instead)
+        self.outbox = self._new_outbox()
+        self._arrived = []
+        self._latest = {}
+
+    # For the owner.
+
+    @property
+    def waits(self) -> Waits:
+        return Waits(*self._waits)
+
+    @waits.setter
+    def waits(self, waits: Waits) -> None:
+        self._waits = tuple(waits)
+
+    @property
+    def wake(self) -> int:
+        """When `settle` must be called."""
+        return min(self._overlay.wake, self._hub.wake, self._deadline)
+
+    @property
+    def is_apart(self) -> bool:
+        """Whether the node's model is still to be merged with that of a hub. See outbox.py."""
+        spans = self.spans.values() or [(0, len(self.copy.dealt))]
+        return self.keeps_own and any(self.outbox.is_apart(span, self.copy) for span in spans)
+
+    @property
+    def arrivals(self) -> int:
+        """Number of slices that wait for `assemble`."""
+        return len(self._arrived)
+
+    def expected(self) -> np.ndarray:
+        """The model from which the node trains on."""
+        return self.copy.gather(self.outbox.added_to(self.copy))
+
+    def add(self, change: np.ndarray) -> None:
+        """Take the difference that a training has made. Its buffers are the trained values."""
+        self.outbox.add(self.copy.deal(change))
+
+    def send(self, tick: int, share: float, deadline: int = NEVER) -> bool:
+        """Begin a round with all that hubs lack. Returns whether they lacked anything.
+
+        share: of the unsent changes; 0: they stay unsent
+        """
+        if share and self.outbox.unsent is not None:
+            if self.outbox.uncounted < MOST_UNCOUNTED:
+                self.outbox.seal(share, tick)
+            elif not self._is_strict:
+                self.go_back()
+        self.must_repeat = False
+        hubs = [*self.spans]
+        first = self._rng.randrange(len(hubs))
+        asked = set()
+        for hub in hubs[first:] + hubs[:first]:
+            if part := self.outbox.part_for(hub, self.spans[hub], self.copy):
+                asked.add(hub)
+                self._post(tick, SLICE, hub, *part)
+        if asked:
+            self.awaited |= asked
+            self._asked = len(self.awaited)
+            self._deadline = deadline
+        return bool(asked)
+
+    def go_back(self) -> None:
+        """Take all changes for lost that no receipt has named."""
+        for hub, span in self.spans.items():
+            if not self.outbox.has_all(span):
+                self.outbox.go_back(hub)
+                self.must_repeat = True
+
+    def request(self, tick: int, hubs: Iterable[int], insists: bool = False) -> None:
+        """Ask hubs for their next versions. insists: also for one with the number that it has."""
+        for hub in hubs:
+            span = self.spans[hub]
+            version = LACKING if insists else self.copy.version(span)
+            self._post(tick, NOTE, hub, (*span, version), REQUEST)
+
+    def is_expecting(self, hub: int, since: int) -> bool:
+        """Whether a receipt of a hub, not older than this tick, waits for its slice."""
+        return any(note.tick >= since for note in self._receipts.get(hub, {}).values())
+
+    def request_lacking(self, tick: int) -> None:
+        if self.copy.is_outdated:
+            hubs = [hub for hub, span in self.spans.items() if self.copy.version(span) == LACKING]
+            self.request(tick, hubs)
+
+    # Events.
+
+    def begin_cycle(self, tick: int, cycle: int) -> None:
+        self._cycle = cycle
+        self.outgoing += self.probes.begin_cycle(tick, cycle, self._overlay.view)
+        self._overlay.cost = self.probes.cost
+        is_elected = self.is_elected and not self.copy.is_outdated
+        self._overlay.standing = ELECTED if is_elected else self.copy.standing
+        self.outgoing += self._overlay.begin_cycle(tick, cycle)
+        oldest = tick - self.waits.patience
+        self._early = {key: early for key, early in self._early.items() if early.tick >= oldest}
+
+    def receive(self, tick: int, message: Message) -> None:
+        """Handle a message of KINDS, or of the overlay."""
+        kind = message.kind
+        if kind in (SLICE, GLOBAL_SLICE) and message.source != self._node:
+            self.probes.arrived(tick, len(message.payload))
+        if kind == SLICE or (kind == NOTE and message.number == REQUEST):
+            if not self._serve(tick, message):
+                self._early[message.source, int(kind == SLICE)] = message
+        elif kind == NOTE and message.number == FETCH:
+            self._hand_over(tick, message)
+        elif kind in (NOTE, GLOBAL_SLICE):
+            self._pair(tick, message)
+        elif kind in probes.KINDS:
+            before = self.probes.up
+            self.outgoing += self.probes.handle(tick, message)
+            if before == UNKNOWN != self.probes.up:
+                self._overlay.cost = self.probes.cost
+                self.outgoing += self._overlay.pulse(tick)
+        else:
+            self.outgoing += self._overlay.handle(tick, message)
+
+    def has_new_roster(self, tick: int) -> bool:
+        """Run the overlay. If this is true, the owner sets `waits` and calls `take_roster`."""
+        if self._overlay.wake <= tick:
+            self.outgoing += self._overlay.alarm(tick)
+        return self._overlay.roster != self.roster
+
+    def settle(self, tick: int) -> None:
+        """Answer as a hub, and end the round as a client, if it is time."""
+        while self._hub.wake <= tick:
+            clients = self.roster[0]
+            self._answer_with(tick, self._hub.answers(tick, clients, self._rng.getrandbits(32)))
+        if self._deadline <= tick:
+            self.awaited = set()
+            self._deadline = NEVER
+            self.assemble()
+
+    def assemble(self) -> None:
+        """Take the slices that have arrived into `copy`."""
+        arrived, self._arrived = self._arrived, []
+        if not arrived:
+            return
+        self.copy.take(arrived)
+        marks = [Receipt.of(ids).marks_of(self._node) or () for ids, _ in arrived]
+        if (sealed_at := self.outbox.count(marks)) is not None:
+            self.shared_at = sealed_at
+        if not self.copy.is_outdated:
+            self.news = self._answer
+
+    def _post(self, tick: int, kind: int, target: int, payload: object, number: int) -> None:
+        message = message_of((kind, self._node, target, self._cycle, tick, payload, number))
+        if target == self._node:
+            self.receive(tick, message)
+        else:
+            self.outgoing.append(message)
+
+    # The roster.
+
+    def take_roster(self, tick: int) -> None:
+        self.roster = self._overlay.roster
+        roster = Roster.of(self.roster)
+        before, self.spans = self.spans, _spans_of(roster, len(self.copy.dealt))
+        same = {hub for hub, span in self.spans.items() if before.get(hub) == span}
+        if self.spans != before:
+            self.assemble()
+        for hub in before.keys() - same:
+            self.outbox.go_back(hub)
+            self._latest.pop(hub, None)
+        self._receipts = {hub: self._receipts[hub] for hub in self._receipts.keys() & self.spans}
+        self._slices = {hub: self._slices[hub] for hub in self._slices.keys() & self.spans}
+        if self._node not in same or self._hub.span is None:
+            self._take_slice(tick, roster)
+        self._hub.expect(tick, roster.clients, self.waits)
+
+        # A node that waits for few of the new hubs sends them its changes with the next round.
+        gone = self.awaited - same
+        if 2 * len(gone) > self._asked:
+            self.awaited = set()
+            self._deadline = NEVER
+            self.must_repeat = True
+        elif self.awaited:
+            self._asked -= len(gone)
+            self.awaited -= gone
+            self._count_answers(tick)
+        new = [hub for hub in self.spans if hub not in same]
+        self.must_repeat |= self._is_strict and bool(new)
+        # All nodes have the first version, and so nothing to tell a hub.
+        first = (notes.PRIVATE, notes.FIRST_VERSION)
+        self.request(tick, [hub for hub in new if self.copy.version(self.spans[hub]) not in first])
+
+    def _take_slice(self, tick: int, roster: Roster) -> None:
+        span = self.spans.get(self._node)
+        # A roster can still name a node that has restarted, or whose id a newcomer has taken.
+        if span is None or (self.copy.is_outdated and roster.has_model):
+            self._hub.resign()
+            return
+        if self.copy.is_outdated:  # and so are all other nodes
+            self.copy.begin_again()
+        self._hub.serve(tick, span, self.copy, self.waits)
+        early, self._early = self._early, {}
+        for message in early.values():
+            self._serve(tick, message)
+
+    # As a hub.
+
+    def _serve(self, tick: int, message: Message) -> bool:
+        """Handle a SLICE or a REQUEST. Returns false if it is not meant for this node's slice."""
+        hub, client, waits = self._hub, message.source, self.waits
+        if message.kind == SLICE:
+            is_mine = hub.collect(client, message.number, message.payload)
+            hub.expect(tick, self.roster[0], waits)
+            return is_mine
+        *span, version = message.payload
+        if tuple(span) != hub.span:
+            return False
+        if ids := hub.fetches(tick, version, waits):
+            self._post(tick, NOTE, client, ids, FETCH)
+        self._answer_with(tick, hub.requested(tick, client, version, waits))
+        return True
+
+    def _answer_with(self, tick: int, answers: Iterable[Answer]) -> None:
+        for client, receipt, vector, refused, is_average in answers:
+            self._post(tick, NOTE, client, receipt, refused)
+            number = notes.numbered(receipt[0], receipt[2], is_average)
+            self._post(tick, GLOBAL_SLICE, client, vector, number)
+
+    # As a client.
+
+    def _hand_over(self, tick: int, fetch: Message) -> None:
+        """Give a new hub this node's version of its slice."""
+        start, stop, version = fetch.payload
+        if stop <= len(self.copy.dealt) and self.copy.version((start, stop)) > version:
+            receipt = self.copy.receipt((start, stop)).as_ids()
+            vector = self.copy.dealt[start:stop]
+            self._answer_with(tick, [Answer(fetch.source, receipt, vector, 0, False)])
+
+    def _pair(self, tick: int, message: Message) -> None:
+        """Bring a slice and its receipt together. Either can come first."""
+        source = message.source
+        receipts = self._receipts.setdefault(source, {})
+        if message.kind == NOTE:
+            receipts[message.payload[2]] = message
+            if len(receipts) > MOST_UNPAIRED:
+                del receipts[next(iter(receipts))]
+        else:
+            self._slices[source] = message
+        answer = self._slices.get(source)
+        if answer is None or (note := receipts.get(notes.version_of(answer.number))) is None:
+            return
+        start, stop, version = note.payload[:3]
+        if (notes.start_of(answer.number), len(answer.payload)) != (start, stop - start):
+            return
+        del self._slices[source]
+        self._receipts[source] = {later: receipts[later] for later in receipts if later > version}
+        if self.spans.get(source) == (start, stop):
+            self._take(tick, note, answer)
+        elif self._hub.span == (start, stop):
+            self._hub.fetched(tick, Receipt.of(note.payload), answer.payload, self.waits)
+
+    def _take(self, tick: int, note: Message, answer: Message) -> None:
+        hub, receipt = answer.source, Receipt.of(note.payload)
+        span = receipt.start, receipt.stop
+        if receipt.version < max(self._latest.get(hub, 0), self.copy.version(span)):
+            self.request(tick, [hub])  # unless this answer was overtaken, the hub must catch up
+            return
+        self._latest[hub] = receipt.version
+        is_refused = self.outbox.hear(hub, receipt.marks_of(self._node), note.number)
+        self.must_repeat |= is_refused and self._is_strict
+        # A node that is apart keeps its values until the hub has merged them.
+        is_apart = self.keeps_own and self.outbox.is_apart(span, self.copy)
+        if not is_apart or np.array_equal(answer.payload, self.copy.dealt[slice(*span)]):
+            self._arrived.append((note.payload, answer.payload))
+            self._answer = answer._replace(payload=None)
+        is_average = notes.is_average(answer.number)
+        has_answered = self.outbox.has_all(span) if self._is_strict else is_average
+        if hub in self.awaited and has_answered:
+            self.awaited.remove(hub)
+            self._count_answers(tick)
+
+    def _count_answers(self, tick: int) -> None:
+        if 2 * len(self.awaited) <= self._asked:
+            self._deadline = min(self._deadline, tick + self.waits.grace if self.awaited else tick)
+
+
+def _spans_of(roster: Roster, size: int) -> dict[int, Span]:
+    whole = sum(roster.shares)
+    ends = itertools.accumulate(roster.shares, initial=0)
+    spans = itertools.pairwise(size * end // whole for end in ends)
+    return {hub: span for hub, span in zip(roster.hubs, spans, strict=True) if span[0] < span[1]}

@@ -1,0 +1,140 @@
+"""The messages between clients and hubs, and what their numbers and ids mean.
+
+A client numbers the changes that it hands over. Its *marks* for a slice say, piece by piece, the
+number up to which a version contains them. There are several pieces only after slices have moved.
+"""
+
+from __future__ import annotations
+
+import itertools
+import struct
+import zlib
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from healmpi.algorithms.heal_fast.piecewise import Piece, Span
+from healmpi.messages import CLIENTS, kind
+
+SLICE = kind("slice", carries_model=True)
+"""A slice of a client's changes, times its share; buffers are values. number: see `Label`."""
+
+GLOBAL_SLICE = kind("global_slice", carries_model=True, serves=CLIENTS)
+"""A version of a slice of the global model. It counts only with its receipt. number: `numbered`."""
+
+NOTE = kind("slice_request")
+"""What the sender has of a slice. Stored runs list the kind under this name.
+
+- number REQUEST, to a hub, or FETCH, from one: it asks for a GLOBAL_SLICE. payload: start, stop and
+  the sender's version
+- any other number: the receipt of a GLOBAL_SLICE. payload: `Receipt.as_ids`. number: that of the
+  receiver's last SLICE that the hub has refused, or 0
+"""
+
+KINDS = (SLICE, GLOBAL_SLICE, NOTE)
+
+REQUEST, FETCH = -1, -2
+
+LACKING, PRIVATE, FIRST_VERSION = -1, 0, 1
+"""Versions: the node has no such values; they are its own; those with which the nodes begin."""
+
+LAST_VERSION = 2**30 - 1
+
+Marks = tuple[Piece, ...]
+
+
+class Label(NamedTuple):
+    """The `number` of a SLICE.
+
+    - change: number of the last change in it
+    - is_whole: it is the client's model, and not a change
+    - place, follows: checksums of its span, and of the marks to which it must be added
+    """
+
+    change: int
+    is_whole: bool
+    place: int
+    follows: int
+
+    def as_number(self) -> int:
+        return self.change << 32 | self.is_whole << 31 | self.place << 20 | self.follows
+
+    @staticmethod
+    def of(number: int) -> Label:
+        return Label(number >> 32, bool(number >> 31 & 1), number >> 20 & 0x7FF, number & 0xFFFFF)
+
+
+def place_of(span: Span) -> int:
+    return zlib.crc32(struct.pack("<2i", *span)) & 0x7FF
+
+
+def checksum(marks: Marks) -> int:
+    return zlib.crc32(struct.pack(f"<{3 * len(marks)}i", *itertools.chain(*marks))) & 0xFFFFF
+
+
+def numbered(start: int, version: int, is_average: bool) -> int:
+    """The `number` of a GLOBAL_SLICE. is_average: it ends a round, and was not just asked for."""
+    return (2 * version + is_average) << 32 | start
+
+
+def start_of(number: int) -> int:
+    return number & 0xFFFFFFFF
+
+
+def version_of(number: int) -> int:
+    return number >> 33
+
+
+def is_average(number: int) -> bool:
+    return bool(number >> 32 & 1)
+
+
+class Receipt(NamedTuple):
+    """What a version of a slice contains.
+
+    - parts, clients: so many clients of so many have added to the version before. No parts: the
+      difference between the two says nothing about the outer momentum
+    - is_complete: 1 if it has nothing of clients without a row; 0 if that is unknown
+    - rows: client, start, stop and number, for each piece of each client's marks
+    """
+
+    start: int
+    stop: int
+    version: int
+    parts: int
+    clients: int
+    is_complete: int
+    rows: tuple[int, ...]
+
+    def as_ids(self) -> tuple[int, ...]:
+        head = self.start, self.stop, self.version, self.parts, self.clients, self.is_complete
+        return head + self.rows
+
+    @staticmethod
+    def of(ids: tuple[int, ...]) -> Receipt:
+        return Receipt._make((*ids[:HEAD], ids[HEAD:]))
+
+    def marks_of(self, client: int) -> Marks | None:
+        """None: they are unknown."""
+        rows = self.rows
+        clients = rows[::ROW]
+        if client not in clients:
+            return ((self.start, self.stop, 0),) if self.is_complete else None
+        first = ROW * clients.index(client)
+        places = range(first, first + ROW * clients.count(client), ROW)
+        return tuple((rows[at + 1], rows[at + 2], rows[at + 3]) for at in places)
+
+    def all_marks(self) -> dict[int, Marks]:
+        rows = self.rows
+        marks: dict[int, Marks] = {}
+        for at in range(0, len(rows), ROW):
+            marks[rows[at]] = (*marks.get(rows[at], ()), (rows[at + 1], rows[at + 2], rows[at + 3]))
+        return marks
+
+
+HEAD, ROW = 6, 4
+"""Number of ids before the rows of a receipt, and in each row."""
+
+
+def rows_of(marks: Mapping[int, Marks]) -> tuple[int, ...]:
+    rows = ((client, *piece) for client, pieces in marks.items() for piece in pieces)
+    return tuple(itertools.chain.from_iterable(rows))

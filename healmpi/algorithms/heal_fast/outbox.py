@@ -1,0 +1,178 @@
+"""The changes of a node on their way into the global model.
+
+A node keeps each change until the receipts of all slices name a later one. It sends a hub what that
+hub lacks, and says to which marks this must be added. The hub refuses it if it has other marks. So a
+slice may be lost, come twice or go to a new hub, and each change still counts once.
+
+A node is *apart* in a slice if it cannot say what the hub lacks: it has begun with a model of its
+own, or the hub continues the other side of a partition. It then sends its whole model, and the hub
+moves towards that by the node's share.
+
+All vectors are dealt. In a change, the buffers are values and not differences.
+"""
+
+from __future__ import annotations
+
+import numpy as np
+
+from healmpi.algorithms.heal_fast.client import GlobalCopy
+from healmpi.algorithms.heal_fast.notes import PRIVATE, Label, Marks, checksum, place_of
+from healmpi.algorithms.heal_fast.piecewise import Piecewise, Span
+from healmpi.state import Stateful
+
+ORIGINS = 2**30
+"""A node counts from a random number below this, so that it mistakes no former life for its own."""
+
+
+class Outbox(Stateful):
+    """origin: the number before that of its first change.
+
+    - last: the number of the last change that was sealed
+    - unsent: the changes since then; None: there are none
+    """
+
+    def __init__(self, size: int, trained: int, origin: int):
+        self._size = size
+        self._trained = trained
+        self._origin = self.last = origin
+        self._forgotten = origin  # the last change that is no longer kept
+        self.unsent: np.ndarray | None = None
+        self._kept: dict[int, tuple[np.ndarray, float, int]] = {}  # change, share, tick of sealing
+        self._told = Piecewise(size, 0)  # its marks in the last receipts
+        self._counted = Piecewise(size, origin)  # its marks in its copy of the global model
+        self._sent: dict[int, int] = {}  # hub -> the last change that it should have by now
+        self._repeated: dict[int, int] = {}  # hub -> the change with which the node went back
+
+    # Changes.
+
+    def add(self, change: np.ndarray) -> None:
+        if self.unsent is not None:
+            change = change.copy()
+            change[: self._trained] += self.unsent[: self._trained]
+        self.unsent = change
+
+    def seal(self, share: float, tick: int) -> None:
+        """Give the unsent changes a number and their share."""
+        assert self.unsent is not None
+        self.last += 1
+        self._kept[self.last] = self.unsent, share, tick
+        self.unsent = None
+
+    @property
+    def uncounted(self) -> int:
+        """Number of sealed changes that the node's copy does not have in all slices."""
+        return self.last - self._counted.least((0, self._size))
+
+    def added_to(self, copy: GlobalCopy) -> np.ndarray:
+        """The global model plus the node's own changes that it lacks, in full.
+
+        While a change is under way, the outer momentum is added too. That much of the answer is
+        known in advance (eager updates: Kale, Douillard and Donchev 2025, arXiv 2502.12996).
+        """
+        if self.unsent is None and not self.uncounted:
+            return copy.dealt
+        model = self._with_uncounted(copy, (0, self._size))
+        for start, stop, mark in self._counted.pieces((0, self._size)):
+            if copy.coast is not None and mark < self.last:
+                model[start:stop] += copy.coast[start:stop]
+        if self.unsent is not None:
+            self._add_into(model, 0, (0, self._size), self.unsent)
+        return model
+
+    def _with_uncounted(self, copy: GlobalCopy, span: Span) -> np.ndarray:
+        model = copy.dealt[slice(*span)].copy()
+        for start, stop, mark in self._counted.pieces(span):
+            for number, (change, _, _) in self._kept.items():
+                if number > mark:
+                    self._add_into(model, span[0], (start, stop), change)
+        return model
+
+    def _add_into(
+        self, target: np.ndarray, offset: int, span: Span, change: np.ndarray, share: float = 1.0
+    ) -> None:
+        """Add a span of a change to a vector that begins at the place `offset`."""
+        start, stop = span
+        middle = min(stop, max(start, self._trained))
+        values = change[start:middle]
+        target[start - offset : middle - offset] += values if share == 1 else values * share
+        target[middle - offset : stop - offset] = change[middle:stop]
+
+    # Sending.
+
+    def part_for(self, hub: int, span: Span, copy: GlobalCopy) -> tuple[np.ndarray, int] | None:
+        """The vector and the number of a SLICE with what a hub lacks; None if it lacks nothing."""
+        marks = ((*span, self._sent[hub]),) if hub in self._sent else self._told.pieces(span)
+        if self._least(marks) == self.last:
+            return None
+        if hub not in self._sent:
+            self._repeated[hub] = self.last
+        self._sent[hub] = self.last
+        is_whole = self._is_apart(marks, copy)
+        vector = self._with_uncounted(copy, span) if is_whole else self._after(marks, copy)
+        vector.flags.writeable = False
+        return vector, Label(self.last, is_whole, place_of(span), checksum(marks)).as_number()
+
+    def _after(self, marks: Marks, copy: GlobalCopy) -> np.ndarray:
+        """The weighted sum of the changes after these marks."""
+        offset, end = marks[0][0], marks[-1][1]
+        total = np.zeros(end - offset, np.float32)
+        buffers = max(offset, self._trained)
+        total[buffers - offset :] = copy.dealt[buffers:end]
+        for start, stop, mark in marks:
+            for number, (change, share, _) in self._kept.items():
+                if number > self._own(mark):
+                    self._add_into(total, offset, (start, stop), change, share)
+        return total
+
+    def go_back(self, hub: int) -> None:
+        """Assume that a hub has only what the receipts have said."""
+        self._sent.pop(hub, None)
+        self._repeated.pop(hub, None)
+
+    # Receipts.
+
+    def hear(self, hub: int, marks: Marks | None, refused: int) -> bool:
+        """Note what a receipt says. Returns whether changes must be sent to its hub again."""
+        for piece in marks or ():
+            self._told.put(*piece)
+        # Slices that were sent before the node went back are refused as well.
+        is_refused = hub in self._sent and self._repeated[hub] <= refused <= self.last
+        if is_refused:
+            self.go_back(hub)
+        return is_refused
+
+    def has_all(self, span: Span) -> bool:
+        """Whether by the receipts a span contains all sealed changes."""
+        return self._least(self._told.pieces(span)) == self.last
+
+    def is_apart(self, span: Span, copy: GlobalCopy) -> bool:
+        return self._is_apart(self._told.pieces(span), copy)
+
+    def _is_apart(self, marks: Marks, copy: GlobalCopy) -> bool:
+        least = self._least(marks)
+        if least > self._origin or least < self._forgotten:
+            return least < self._forgotten
+        return copy.version((marks[0][0], marks[-1][1])) == PRIVATE
+
+    def count(self, marks: list[Marks]) -> int | None:
+        """Note the marks of slices that the copy has taken.
+
+        Returns when the latest change in them was sealed; None if they have none that is kept.
+        """
+        latest = self._origin
+        for start, stop, mark in (piece for pieces in marks for piece in pieces):
+            self._counted.put(start, stop, self._own(mark))
+            latest = max(latest, self._own(mark))
+        sealed_at = self._kept[latest][2] if latest in self._kept else None
+        # The last counted one stays, for a new hub that has missed the version with it.
+        self._forgotten = max(self._forgotten, self.last - self.uncounted - 1)
+        self._kept = {
+            number: kept for number, kept in self._kept.items() if number > self._forgotten
+        }
+        return sealed_at
+
+    def _own(self, mark: int) -> int:
+        return mark if self._origin <= mark <= self.last else self._origin
+
+    def _least(self, marks: Marks) -> int:
+        return min(self._own(mark) for _, _, mark in marks)
