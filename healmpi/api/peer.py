@@ -3,11 +3,16 @@
 from __future__ import annotations
 
 import atexit
+import logging
 import math
+import numbers
 import os
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+import numpy as np
+
+from healmpi.algorithms.heal.settings import BY_SAMPLES
 from healmpi.api import inputs
 from healmpi.api.call import File
 from healmpi.learning.borrowed import BorrowedModel
@@ -16,8 +21,8 @@ from healmpi.peer.diary import Diary, figures_of, path_for
 from healmpi.peer.envelope import LONGEST_HEAD
 from healmpi.peer.guard import Guard
 from healmpi.peer.loop import Loop
-from healmpi.peer.member import Member
-from healmpi.peer.options import config_of, described
+from healmpi.peer.member import Belongings, Member
+from healmpi.peer.options import described, plan_of
 from healmpi.peer.post import Post, TcpPost
 from healmpi.peer.rank_post import RankPost
 from healmpi.peer.runner import Layout, Runner
@@ -31,7 +36,12 @@ if TYPE_CHECKING:
     from torch.optim import Optimizer
     from torch.utils.data import DataLoader
 
+LOG = logging.getLogger("healmpi.peer")
+
 LARGEST_MODEL = 2**31 - 1
+
+MOST_SAMPLES = 2**22
+"""In a step. The sum over the peers is sent as a number of 31 bits."""
 
 LONGEST_WAIT_S = 10**6
 
@@ -56,7 +66,7 @@ class Peer:
     - options: healmpi's options, or a TOML file with them; all peers have the same
     - timeout: longest wait for the team's model, in seconds: 60, or 600 among ranks
     - linger: longest wait in `close` for the other peers to finish, in seconds: 10. Ranks wait
-      until all have finished
+      until all have finished. Unless it is 0, steps that are under way get further time
     - log: an HDF5 file to write or continue. `{peer}` in its name stands for this peer's address
     - spent: with `privacy`, a small file that keeps `epsilon` over restarts; also with `{peer}`
 
@@ -83,7 +93,9 @@ class Peer:
             if type(value) not in (int, float) or not 0 <= value <= LONGEST_WAIT_S:
                 raise UsageError(name, value, f"expected seconds, from 0 to {LONGEST_WAIT_S}")
         with inputs.Objects({}).offering() as offering:
-            config = config_of(*inputs.read(options, offering))
+            plan = plan_of(*inputs.read(options, offering))
+        config = plan.config
+        self._needs_samples = config.rule.weighting == BY_SAMPLES
         self._model, self._linger = BorrowedModel(model, config.model.local), linger
         self._unit = config.privacy.unit
         if spent is not None and self._unit == NONE:
@@ -92,8 +104,9 @@ class Peer:
         if layout.size > LARGEST_MODEL:
             why = f"it has {layout.size} trained values, and the limit is {LARGEST_MODEL}"
             raise UsageError("model", type(model).__name__, why)
-        description, values = described(config) | self._model.description(), self._model.read()
-        largest = 4 * config.chosen.vector_size(layout.size) + LONGEST_HEAD
+        own = self._belongings(layout, described(plan))
+        vectors = 4 * config.chosen.vector_size(layout.size)
+        largest = vectors + self._model.most_carried + LONGEST_HEAD
         self._ranks = _ranks(join, timeout) if listen is None else None
         post = self._ranks or _post(listen, join, key, largest)
         try:
@@ -107,13 +120,11 @@ class Peer:
         except BaseException:
             post.close()
             raise
-        self._member = Member(config, layout, description, post, values, self._diary)
-        steps = config.learner.local_steps, config.clock.period_s
-        self._loop, self._process = (
-            Loop(self._model, self._member, *steps, self._guard),
-            os.getpid(),
-        )
-        self._is_open, self._steps = True, 0
+        self._member = Member(plan, own, post, self._diary)
+        self._loop = Loop(self._model, self._member.desk, self._member.wake, self._guard)
+        self._process = os.getpid()
+        self._is_open = True
+        self._last_model: np.ndarray | None = None  # the mean of all ranks
         self._member.start()
         atexit.register(self._leave)
         if self._ranks is not None:
@@ -124,6 +135,19 @@ class Peer:
         except BaseException:
             self._leave()
             raise
+
+    def _belongings(self, layout: Layout, options: dict[str, str]) -> Belongings:
+        model = self._model
+        own = Belongings(layout, options | model.description(), model.read())
+        if self._unit == NONE:
+            return own._replace(
+                frozen_digests=model.frozen_digests,
+                carried=model.carried,
+                carried_digests=model.carried_digests,
+            )
+        # What the loop changes later has no noise.
+        digests, carried = model.frozen_digests(), model.carried()
+        return own._replace(frozen_digests=lambda: digests, carried=lambda: carried)
 
     def _why_alone(self, timeout: float) -> str:
         reasons = {
@@ -167,17 +191,28 @@ class Peer:
         """Whether `privacy.epsilon` allows another step. Without that option it is always true."""
         return self._guard is None or self._guard.budget.left > 0
 
-    def step(self) -> None:
+    def step(self, samples: int | None = None) -> None:
         """Call this after each step of your optimizer. It does not wait for the network.
 
-        Every `learner.local_steps` steps it sends the model. When the average has arrived, it
+        When a round begins, it sends what the steps have changed. When an average has arrived, it
         changes the parameters in place, and keeps what they have learnt in the meantime.
         With `privacy`, it raises UsageError for a step that the guarantee does not cover.
+
+        - samples: how many the step has used; needed with `rule.weighting = "samples"`
         """
         if not self._is_open:
             raise UsageError("this Peer is closed; make a new one to join again")
-        self._steps += 1
-        self._loop.step()
+        self._loop.step(self._count_of(samples))
+
+    def _count_of(self, samples: Any) -> int:
+        if samples is None and not self._needs_samples:
+            return 0
+        count = samples.item() if getattr(samples, "shape", None) == () else samples
+        is_whole = isinstance(count, numbers.Integral) and not isinstance(count, bool)
+        if not (is_whole and 0 <= count <= MOST_SAMPLES):
+            allowed = f"expected the number of samples in this step, from 0 to {MOST_SAMPLES}"
+            raise UsageError("samples", samples, f"{allowed}, as in `peer.step(samples=len(x))`")
+        return int(count)
 
     def record(self, /, **figures: Any) -> None:
         """Add numbers, or tensors without dimensions, to the log: `peer.record(loss=loss)`.
@@ -188,7 +223,7 @@ class Peer:
             raise UsageError("this Peer is closed, and so is its log; call `record` before that")
         found = figures_of(figures)
         if self._diary:
-            self._diary.record(found, self._steps)
+            self._diary.record(found, self._member.desk.steps)
 
     @property
     def _runner(self) -> Runner:
@@ -197,14 +232,13 @@ class Peer:
 
     @property
     def round(self) -> int:
-        """The number of rounds that the team has completed."""
+        """The number of rounds in which the team has averaged. A peer that is alone adds none."""
         return self._runner.round
 
     @property
     def is_hub(self) -> bool:
         """Whether this peer is a hub at present."""
-        node = self._runner.node
-        return self._is_open and node is not None and node.is_hub
+        return self._is_open and self._runner.is_hub
 
     @property
     def members(self) -> tuple[str, ...]:
@@ -216,33 +250,36 @@ class Peer:
 
         The tensors of `model.local` have this peer's own values.
         """
-        return self._model.copy_with(self._runner.common)
+        last = self._last_model
+        return self._model.copy_with(self._runner.common if last is None else last)
 
     def close(self) -> None:
         """Leave the team. `with` does this at its end, and leaves at once after an exception.
 
-        The peer first goes on averaging until those that it knows have finished too, for at most
-        `linger` seconds. So they end with the same model.
+        The peer first waits for the others to finish too, for at most `linger` seconds, and then
+        for the last average. So they end with the same model. Otherwise it logs a warning that says
+        what is missing.
         """
         ranks = self._ranks if self._is_open else None
         try:
             if self._is_open:
-                self._loop.finish(self._linger)
+                self._loop.hand_over_last(self._linger)
+                if missing := self._loop.take_last():
+                    LOG.warning("this peer's model may not be the team's last one: %s", missing)
             if ranks is not None:
                 ranks.result = self._loop.release()
-            elif self._is_open and self._guard:
-                self._loop.release()  # the model that the user keeps has no steps without noise
         finally:
             self._leave()
         if ranks is not None and ranks.result is not None:
-            self._runner.common = ranks.result
-            self._model.load(ranks.result)
+            self._last_model = ranks.result
+            self._model.load(ranks.result, exactly=True)
 
     def _leave(self) -> None:
         atexit.unregister(self._leave)
         if self._is_open and os.getpid() == self._process:
             self._is_open = False
             self._member.stop()
+            self._model.close()
             if self._diary:
                 self._diary.close()
             if self._guard:

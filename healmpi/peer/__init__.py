@@ -1,10 +1,15 @@
-"""A node of the benchmark around the user's own training loop (api/peer.py), with nobody in charge.
+"""A node of the benchmark around the user's own training loop (api/peer.py). Any peer may die.
 
-the user's thread    loop.py         copies the trained values out, and adds answers in
+the user's thread    loop.py         hands over the model's changes, and puts averages into it
                      guard.py        with privacy: lets out only values that have their noise
                      budget.py       counts what that costs
+between the two      desk.py         what they leave for each other
 a second thread      member.py       joins a team, and passes messages on
-                     runner.py       runs the node by the wall clock
+                     runner.py       averages by the wall clock, in one of two ways:
+                     exact.py          with hubs, so that each step counts once; it uses
+                                       share.py, turns.py and election.py
+                     by_rule.py        as any other rule says; groups.py has its hub groups
+                     ending.py       when a peer that has finished may leave
                      directory.py    the other peers: addresses, connections, who lives
                      envelope.py     the format of what peers send
                      contents.py     which messages a node can handle

@@ -6,9 +6,13 @@ from collections.abc import Mapping
 from dataclasses import fields
 from typing import Any
 
+from healmpi.algorithms.heal.rule import Heal
 from healmpi.algorithms.heal.settings import BY_SAMPLES
+from healmpi.algorithms.heal_fast.rule import HealFast
+from healmpi.algorithms.outer_optimizers import ADAM, YOGI
 from healmpi.config.catalogue import ALGORITHMS, RULES, TOPOLOGIES
 from healmpi.config.configuration import Config
+from healmpi.overlay.elevator.topology import Elevator
 from healmpi.settings import UsageError
 
 CHOOSING = "name", "factory", "options"
@@ -27,6 +31,28 @@ FIXED = {
     "lift_every": (0, "Lift draws from a fixed list of nodes"),
 }
 """Options of which a peer can follow only one value: that value, and why."""
+
+OF_PUBLISHED_ROUND = (
+    *("fanout", "delta_ticks", "group_attempts", "hub_exchange", "confirm_commits", "late"),
+    *("quorum", "outer_memory", "hub_average", "client_average"),
+)
+"""Options of HEAL's rule that the exact round cannot follow."""
+
+
+def is_exact(config: Config, table: Mapping[str, Any]) -> bool:
+    """Whether each step counts once (exact.py). table: what the user has set."""
+    chosen = config.chosen
+    is_heal = chosen.rule is Heal and isinstance(chosen.topology, Elevator)
+    return chosen.rule is HealFast or (is_heal and not inexact_options(config, table))
+
+
+def inexact_options(config: Config, table: Mapping[str, Any]) -> list[str]:
+    """The user's options for which a peer runs HEAL's round as published."""
+    if config.chosen.rule is not Heal:
+        return []
+    names = [name for name in OF_PUBLISHED_ROUND if name in table.get("rule", {})]
+    outer = ["outer"] if config.rule.outer in (ADAM, YOGI) else []
+    return [f"rule.{name}" for name in (*names, *outer)]
 
 
 def check(config: Config, table: Mapping[str, Any]) -> None:
@@ -48,8 +74,10 @@ def check(config: Config, table: Mapping[str, Any]) -> None:
             if name in FIXED and value != FIXED[name][0]:
                 allowed, why = FIXED[name]
                 raise UsageError(option, value, f"expected {str(allowed).lower()} in a Peer: {why}")
-            if (name, value) == ("weighting", BY_SAMPLES):
-                why = "expected 'hubs' or 'models' in a Peer, which does not see your samples"
+            if (name, value) == ("weighting", BY_SAMPLES) and not is_exact(config, table):
+                why = (
+                    "expected it in a Peer only with an algorithm that averages exactly, with hubs"
+                )
                 raise UsageError(option, value, why)
             if option not in known | own:
                 some = ", ".join(sorted(one for one in own if one.split(".")[1] not in FIXED))

@@ -10,7 +10,8 @@ from typing import Any
 
 import numpy as np
 
-from healmpi.algorithms.heal_fast.hub import GLOBAL_SLICE, SLICE
+from healmpi.algorithms.heal_fast import notes
+from healmpi.algorithms.heal_fast.notes import GLOBAL_SLICE, NOTE, SLICE, Receipt
 from healmpi.algorithms.heal_fast.probes import ECHO, PIECE
 from healmpi.messages import LOST, Kind
 from healmpi.overlay.roster.leader import Roster
@@ -25,7 +26,36 @@ def _has_ids(payload: Any, count: int) -> bool:
 
 
 def _is_slice(payload: Any, number: int) -> bool:
-    return payload is not None and len(payload) > 0 and 0 <= number < 2**62
+    return payload is not None and len(payload) > 0 and number >= 0
+
+
+def _is_note(payload: Any, number: int) -> bool:
+    if payload is None or len(payload) < 3 or not 0 <= payload[0] < payload[1]:
+        return False
+    if not notes.LACKING <= payload[2] <= notes.LAST_VERSION:
+        return False
+    if number in (notes.REQUEST, notes.FETCH):
+        return len(payload) == 3
+    is_whole = len(payload) >= notes.HEAD and (len(payload) - notes.HEAD) % notes.ROW == 0
+    return number in COUNTS and is_whole and min(payload) >= 0 and _is_receipt(Receipt.of(payload))
+
+
+def _is_receipt(receipt: Receipt) -> bool:
+    """Whether the rows of each client follow each other, and cover the slice."""
+    if receipt.parts > receipt.clients or receipt.version < notes.FIRST_VERSION:
+        return False
+    rows = receipt.rows
+    seen: set[int] = set()
+    end = receipt.stop
+    for at in range(0, len(rows), notes.ROW):
+        client, start, stop = rows[at : at + 3]
+        begins = end == receipt.stop and start == receipt.start and client not in seen
+        continues = at > 0 and start == end and client == rows[at - notes.ROW]
+        if not ((begins or continues) and start < stop <= receipt.stop):
+            return False
+        seen.add(client)
+        end = stop
+    return end == receipt.stop
 
 
 def _is_roster(payload: Any, number: int) -> bool:
@@ -38,10 +68,11 @@ def _is_roster(payload: Any, number: int) -> bool:
 CHECKS: dict[str, Callable[[Any, int], bool]] = {
     SLICE.name: _is_slice,
     GLOBAL_SLICE.name: _is_slice,
+    NOTE.name: _is_note,
     PIECE.name: lambda payload, number: _is_slice(payload, number) and number in COUNTS,
     ECHO.name: lambda payload, _: _has_ids(payload, 2) and payload[0] > 0,
     CLAIM.name: lambda payload, _: _has_ids(payload, 2),
-    PULSE.name: lambda payload, _: _has_ids(payload, 3),
+    PULSE.name: lambda payload, _: _has_ids(payload, 4),
     INTRODUCTION.name: lambda payload, _: _has_ids(payload, 1),
     ROSTER.name: _is_roster,
 }

@@ -15,7 +15,6 @@ from typing import Any
 
 import numpy as np
 
-from healmpi.node import Node
 from healmpi.plugins.finding import path_of
 from healmpi.results import ResultsError
 from healmpi.results.peer_log import (
@@ -98,7 +97,6 @@ class Diary:
         self._team, self._founded, self._round = 0, math.nan, 0
         self._members = {address}
         self._sent: np.ndarray | None = None
-        self._updated_in: int | None = None
         self.bytes_sent = self.bytes_received = self._steps = self._dropped = 0
         self._waiting: dict[str, list[tuple]] = {}
         self._lock, self._closing = threading.RLock(), threading.Event()
@@ -110,7 +108,8 @@ class Diary:
         """The peer has founded a team, or has joined one through an address."""
         with self._lock:
             self._team, self._founded, self._round = team, time.monotonic() - age_s, round
-            self._sent, self._steps, self._updated_in = None, 0, None
+            self._sent = None
+            self._steps = 0
             self._event(FOUNDED if through is None else JOINED, through or "")
 
     def saw(self, members: Sequence[str]) -> None:
@@ -123,16 +122,15 @@ class Diary:
         """The loop has handed over its values."""
         self._sent, self._steps = model, self._steps + steps
 
-    def offered(self, model: np.ndarray, round: int, node: Node | None) -> None:
+    def offered(self, model: np.ndarray, round: int, is_average: bool, is_hub: bool) -> None:
         """The loop is offered a model, which ends a round."""
         self._round = round
         if (sent := self._sent) is None:
             return
-        updated_in, is_hub = (node.updated_in, node.is_hub) if node else (None, False)
-        averaged, moved = updated_in not in (None, self._updated_in), _distance(model, sent)
+        moved = _distance(model, sent)
         traffic = self.bytes_sent, self.bytes_received
-        self._add("rounds", self._steps, averaged, is_hub, len(self._members), *traffic, moved)
-        self._sent, self._updated_in = None, updated_in
+        self._add("rounds", self._steps, is_average, is_hub, len(self._members), *traffic, moved)
+        self._sent = None
         self.bytes_sent = self.bytes_received = self._steps = 0
 
     def record(self, figures: Mapping[bytes, float], step: int) -> None:

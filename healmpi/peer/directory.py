@@ -9,8 +9,8 @@ is what ends a partition.
 from __future__ import annotations
 
 import random
-from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
 
 from healmpi.peer.envelope import MOST_ADDRESSES
 from healmpi.peer.post import LARGE, SMALL, Post
@@ -39,6 +39,7 @@ class Contact:
     - state: of the last connection; None: it has not come up
     - is_sought: it was lost or called, and has not entered the view since
     - round_trip, work, has_finished: see Envelope
+    - shown: see ending.py
     """
 
     id: int
@@ -52,6 +53,7 @@ class Contact:
     round_trip: int = 0
     work: int = 0
     has_finished: bool = False
+    shown: Mapping[str, str] = field(default_factory=dict)
 
 
 class Directory:
@@ -109,22 +111,29 @@ class Directory:
         else:
             contact.is_sought = True
 
-    def review(self, now: int) -> None:
-        """Close the connections that have ended, have not come up, or are not needed."""
+    def review(self, now: int) -> list[Contact]:
+        """Close the connections that have ended, have not come up, or are not needed.
+
+        Returns the live peers that are lost, which leaves out those that are just not needed.
+        """
+        lost = []
         for address, state in [*self._post.changes()]:
             contact = self.add(address, now)
             if contact is not None and contact.opened is not None:
                 contact.state = state
                 if state is not State.UP:
+                    lost += [contact] if contact.is_live else []
                     self.drop(contact)
         for one in self._contacts.values():
             if one.opened is None:
                 one.is_live &= now < one.seen + CONNECTING
             elif now > one.needed or (one.state is not State.UP and now > one.opened + CONNECTING):
+                lost += [one] if one.is_live and one.state is not State.UP else []
                 self.drop(one)
         for one in self._absent()[MOST_CONTACTS:]:
             if one.opened is None and one not in self.seeds:
                 del self._contacts[one.id]
+        return lost
 
     def _absent(self) -> list[Contact]:
         """The contacts that are not live, the most recent first."""

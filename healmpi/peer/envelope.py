@@ -20,7 +20,8 @@ HELLO, ANSWER, JOIN, WELCOME, REFUSAL, BYE, NODE = SAYINGS = range(7)
 """What an envelope says.
 
 - HELLO: asks for an ANSWER, which repeats its stamp
-- JOIN: asks for a WELCOME, whose message has the model
+- JOIN: asks for a WELCOME, whose message has the model. Its `number` of bytes for
+  BorrowedModel.load_carried follow in the same vector
 - REFUSAL: the answer to a peer with another model or other options
 - BYE: the sender leaves
 - NODE: it has a message from node to node
@@ -41,11 +42,12 @@ class Envelope(NamedTuple):
     - team: when the team was founded, by its founder's clock; 0: the sender has none yet
     - age: how long ago that was
     - round, cycle: those of the sender
-    - work: how long a training takes there
+    - work: see Runner.work
     - has_finished: its loop has ended
     - stamp: when a HELLO was sent, by its sender's clock
     - addresses: of other peers, such as those whose ids are in the message
-    - description: that of the sender, in a REFUSAL
+    - description: that of the sender, in a REFUSAL; its frozen digests, in a WELCOME; what a peer
+      shows at its end (ending.py), in a HELLO or BYE
     """
 
     says: int

@@ -8,23 +8,25 @@ the older one. The sides of a partition remain one team, and their nodes find ea
 from __future__ import annotations
 
 import logging
-import queue
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping
+from typing import NamedTuple
 
 import numpy as np
 
-from healmpi.config.configuration import Config
 from healmpi.messages import Message
-from healmpi.node import PEERS
 from healmpi.peer import envelope, options
+from healmpi.peer.by_rule import RuleRunner
 from healmpi.peer.contents import is_sound
+from healmpi.peer.desk import Desk
 from healmpi.peer.diary import Diary
 from healmpi.peer.directory import CONNECTING, Contact, Directory
+from healmpi.peer.ending import Ending
 from healmpi.peer.envelope import ANSWER, BYE, HELLO, JOIN, NODE, REFUSAL, WELCOME, Envelope
+from healmpi.peer.exact import ExactRunner
 from healmpi.peer.post import LARGE, SMALL, Post
-from healmpi.peer.runner import Layout, Offer, Runner
+from healmpi.peer.runner import Layout, Runner, Standing, Surroundings
 from healmpi.settings import UsageError
 from healmpi.transport.clock import TICKS_IN_S
 from healmpi.transport.wire import WireError
@@ -52,50 +54,55 @@ The first answer is lost if it takes the connection to a process that had this a
 HANDING_OVER = 600 * TICKS_IN_S
 """The longest time that a model may take to a newcomer."""
 
-LAST_ROUNDS, LAST_ROUNDS_WITHOUT_HUBS = 2, 12
-"""Rounds after all known peers have finished. They bring all to the same model, or near it."""
+BYTES_IN_TICK = 300
+"""How much the post copies and encrypts in a tick. Its thread has no clock of its own."""
 
 AT_A_TIME = 256
 
 
+class Belongings(NamedTuple):
+    """What the thread may ask of the user's model. See BorrowedModel for the three functions.
+
+    - description: what all peers of a team must have in common, the options included
+    - values: those with which the peer would found a team
+    """
+
+    layout: Layout
+    description: options.Description
+    values: np.ndarray
+    frozen_digests: Callable[[], Mapping[str, str]] = dict
+    carried: Callable[[], bytes] = bytes
+    carried_digests: Callable[[], Mapping[str, str]] = dict
+
+
 class Member:
-    """One peer's part in a team. model: the one with which it would found a team.
+    """One peer's part in a team. It tells the diary, if there is one, what happens.
 
-    It tells the diary, if there is one, what happens.
+    The user's thread may call `start`, `wake` and `stop`, use `desk`, and read:
 
-    The user's thread may call `start`, `trained` and `stop`, set `has_finished`, and read:
-
-    - offers: the models for its loop. None: it should look at `failure` and `is_over`
-    - failure: why this thread has ended
-    - is_over: whether all known peers have finished and have the same model
     - members: the addresses of this peer and the live ones
     - runner: None until it is in a team
     """
 
-    def __init__(
-        self,
-        config: Config,
-        layout: Layout,
-        description: options.Description,
-        post: Post,
-        model: np.ndarray,
-        diary: Diary | None = None,
-    ):
-        self._config, self._layout, self._description = config, layout, description
-        self._post, self._first_model, self._mark = post, model, options.mark_of(description)
-        self._kinds, self.directory = config.chosen.kinds, Directory(post)
+    def __init__(self, plan: options.Plan, own: Belongings, post: Post, diary: Diary | None = None):
+        self._plan = plan
+        self._own = own
+        self._post = post
         self._diary = diary
-        self.offers = queue.SimpleQueue[Offer | None]()
-        self._trained = queue.SimpleQueue[tuple[int, np.ndarray, int]]()
+        self._mark = options.mark_of(own.description)
+        self.directory = Directory(post)
+        self.desk = Desk()
         self.runner: Runner | None = None
-        self.failure: Exception | None = None
         self.members: tuple[str, ...] = (post.address,)
-        self.has_finished = self.is_over = self._must_stop = False
+        self._ending: Ending | None = None
+        self._known: set[str] = set()  # the peers that have arrived, and are not lost or gone
+        self._lost: dict[str, int] = {}  # address -> when it was lost before it had finished
+        self._must_stop = False
         self._origin = time.monotonic_ns()
         self._now = self._team = self._founded = self._next_review = 0
-        self._reviews = self._lonely = self._last_rounds = 0
+        self._reviews = self._lonely = self._bytes = 0
         self._asked: tuple[Contact, int] | None = None  # who was asked for the model; a deadline
-        self._asking = ASKING + layout.size
+        self._asking = ASKING + own.layout.size
         self._warned: set[int] = set()
         self._lock = threading.Lock()  # nobody wakes a post that is closed
         self._thread = threading.Thread(target=self._run, name="healmpi.Peer", daemon=True)
@@ -105,17 +112,13 @@ class Member:
     def start(self) -> None:
         self._thread.start()
 
-    def trained(self, team: int, model: np.ndarray, steps: int) -> None:
-        """Hand over the result of a training that began with an offer of this team."""
-        self._trained.put((team, model, steps))
-        self._wake()
-
     def stop(self) -> None:
         """Leave the team. The thread waits for nothing but `Post.close`, which has a deadline."""
-        self._wake(stops=True)
+        self.wake(stops=True)
         self._thread.join()
 
-    def _wake(self, stops: bool = False) -> None:
+    def wake(self, stops: bool = False) -> None:
+        """Make the thread look at the desk."""
         with self._lock:
             if not self._must_stop:
                 self._must_stop = stops
@@ -128,73 +131,125 @@ class Member:
             with np.errstate(over="ignore", invalid="ignore"):  # averages reject such models
                 while not self._must_stop:
                     self._post.wait((self._turn() - self._tick()) / TICKS_IN_S)
-            for contact in self.directory.live():
-                self._say(contact, BYE)
+            self._say_goodbye()
         except Exception as error:  # the user's thread raises it
-            self.failure = error
+            self.desk.failure = error
         finally:
-            self._wake(stops=True)
-            self.offers.put(None)
+            self.wake(stops=True)
+            self.desk.has_joined.set()
+            self.desk.has_ended.set()
             self._post.close()
 
     def _tick(self) -> int:
         return (time.monotonic_ns() - self._origin) // 1000
 
+    def _effort(self) -> int:
+        return time.thread_time_ns() // 1000 + self._bytes // BYTES_IN_TICK
+
     def _turn(self) -> int:
         """Do all that is due. Returns when to do so again."""
         self._now = now = self._tick()
+        if self.desk.missing is not None:  # the model must stay the one that it has shown
+            while self._post.receive() is not None:
+                pass
+            return now + REVIEW
         messages = [*self._arrived()]
         if self.runner is None and self._should_found():
-            self._enter(time.time_ns() // 1000, 0, (self._first_model, 0, 0))
+            self._enter(Standing(time.time_ns() // 1000, self._own.values, 0, 0), age=0)
         if (runner := self.runner) is not None:
-            if runner.node is None and (live := self.directory.live()):
+            self._take_handovers(runner)
+            if not runner.has_company and (live := self.directory.live()):
                 self._lonely = 0
-                runner.meet([one.id for one in live], now)
+                runner.meet([contact.id for contact in live], now)
             runner.run(now, messages)
-            while not self._trained.empty():
-                team, model, steps = self._trained.get()
-                if team == self._team:
-                    if self._diary:
-                        self._diary.trained(model, steps)
-                    runner.trained(model, steps, now)
+            if self._ending is not None:
+                self._review_end(self._ending, runner)
         if now >= self._next_review:
             self._next_review = now + REVIEW
             self._review()
         return self._next_review if runner is None else min(self._next_review, runner.wake)
 
+    def _take_handovers(self, runner: Runner) -> None:
+        while not self.desk.handovers.empty():
+            handover = self.desk.handovers.get()
+            if handover.team == self._team:
+                runner.trained(handover, self._now)
+            if handover.linger is not None:
+                runner.has_finished = True
+                self._ending = Ending(self._now, handover.linger, self._own.carried_digests())
+                self._greet(self.directory.live())
+
     def _review(self) -> None:
         directory, runner, now = self.directory, self.runner, self._now
-        directory.review(now)
-        live, self._reviews = directory.live(), self._reviews + 1
+        for contact in directory.review(now):
+            self._note_departure(contact, has_left=False)
+        live = directory.live()
+        self._reviews += 1
         if self._asked and (self._asked[0].opened is None or now > self._asked[1]):
             self._asked = None
         if runner is None:
-            for contact in directory.seeds:
-                self._say(contact, HELLO, stamp=now)
+            self._greet(directory.seeds)
             return
         self._lonely = 0 if live else self._lonely + 1
-        works = [runner.work(now), *(one.work for one in live if not one.has_finished)]
-        runner.adapt([one.round_trip for one in live], works)
-        if runner.node is not None and self._lonely >= LONELY_REVIEWS:
+        works = [runner.work(now), *(contact.work for contact in live)]
+        runner.adapt([contact.round_trip for contact in live], [*filter(None, works)])
+        runner.warn_of_silence(now, len(live))
+        if runner.has_company and self._lonely >= LONELY_REVIEWS:
             runner.part(now)
-        view, size = [], self._config.chosen.topology.view_size
-        if runner.node is not None:
-            view = directory.renewed(runner.node.view, size, now)
-            runner.node.overlay.set_view(view)
+        view: list[int] = []
+        size = self._plan.config.chosen.topology.view_size
+        if runner.has_company:
+            view = directory.renewed(runner.view, size, now)
+            runner.set_view(view)
+        called = live if self._ending else []
         if self._reviews % 2:
-            called = [*filter(None, map(directory.get, view)), *directory.to_call(len(view) < size)]
-            for contact in {one.id: one for one in called}.values():
-                self._say(contact, HELLO, stamp=now, addresses=directory.addresses(view))
+            viewed = filter(None, map(directory.get, view))
+            called = [*called, *viewed, *directory.to_call(len(view) < size)]
+        self._greet(called, addresses=directory.addresses(view))
         self._count_members()
 
+    def _greet(self, contacts: list[Contact], **fields: object) -> None:
+        shown = self._ending.shown if self._ending else {}
+        for contact in {contact.id: contact for contact in contacts}.values():
+            self._say(contact, HELLO, stamp=self._now, description=shown, **fields)
+
     def _count_members(self) -> None:
-        live = self.directory.live()
-        self.members = tuple(sorted((self._post.address, *(one.address for one in live))))
+        addresses = [contact.address for contact in self.directory.live()]
+        self.members = tuple(sorted((self._post.address, *addresses)))
+        for address in sorted({*addresses} - self._known):
+            self._known.add(address)
+            self._lost.pop(address, None)
+            LOG.info("the peer at %s has arrived; this one knows %d", address, len(addresses))
         if self._diary:
             self._diary.saw(self.members)
-        if self.has_finished and self._post.finish() and not live:
-            self.is_over = True
-            self.offers.put(None)
+
+    def _note_departure(self, contact: Contact, has_left: bool) -> None:
+        if contact.address in self._known:
+            self._known.remove(contact.address)
+            LOG.info("the peer at %s %s", contact.address, "has left" if has_left else "is lost")
+            if not (has_left or contact.has_finished):
+                self._lost[contact.address] = self._now
+
+    # The end.
+
+    def _review_end(self, ending: Ending, runner: Runner) -> None:
+        live, shown = self.directory.live(), ending.shown
+        missing = ending.missing(self._now, runner, live, self._lost, self._post.finish())
+        if missing is None:
+            if ending.shown != shown:
+                self._greet(live)
+            return
+        if runner.has_company and not live and not ending.is_agreed:
+            runner.part(self._now)
+        runner.offer_last()
+        self.desk.missing = missing
+        self.desk.has_ended.set()
+
+    def _say_goodbye(self) -> None:
+        ending = self._ending
+        proof = (ending.shown or ending.proof) if ending and ending.is_agreed else {}
+        for contact in self.directory.live():
+            self._say(contact, BYE, description=proof)
 
     # Teams.
 
@@ -202,16 +257,44 @@ class Member:
         has_waited = self._now >= FOUNDING or not self.directory.seeds
         return self._post.may_found and has_waited and self._asked is None
 
-    def _enter(
-        self, team: int, age: int, start: tuple[np.ndarray, int, int], through: str | None = None
-    ) -> None:
+    def _enter(self, standing: Standing, age: int, through: str | None = None) -> None:
+        self._announce(standing, through)
         if self._diary:
-            self._diary.entered(team, age / TICKS_IN_S, start[2], through)
-        self._team, self._founded, self._asked = team, self._now - age, None
+            self._diary.entered(standing.team, age / TICKS_IN_S, standing.round, through)
+        self._team = standing.team
+        self._founded = self._now - age
+        self._asked = None
         for contact in self.directory.live():
             contact.is_live = False
-        parts = self._config, self._layout, self.directory.id, self._send, self._offer
-        self.runner = Runner(*parts, start, self._now)
+        around = Surroundings(
+            plan=self._plan,
+            layout=self._own.layout,
+            node=self.directory.id,
+            desk=self.desk,
+            send=self._send,
+            effort=self._effort,
+            diary=self._diary,
+        )
+        runner = (ExactRunner if self._plan.exact else RuleRunner)(around, standing, self._now)
+        runner.has_finished = self._ending is not None
+        self.runner = runner
+        self.desk.has_joined.set()
+
+    def _announce(self, standing: Standing, through: str | None) -> None:
+        address = self._post.address
+        if through is None:
+            LOG.info("the peer at %s has founded a team", address)
+            return
+        LOG.info(
+            "the peer at %s has joined a team through %s, and taken its model of round %d",
+            *(address, through, standing.round),
+        )
+        if self.runner is not None and (self.desk.steps or self.runner.round):
+            LOG.warning(
+                "your trained model was replaced, after %d steps here, by that of the older team "
+                "of %s; start all peers but the first with `join`, so that there is only one team",
+                *(self.desk.steps, through),
+            )
 
     def _yields_to(self, letter: Envelope) -> bool:
         """Whether the sender's team is one that this peer should join."""
@@ -220,18 +303,6 @@ class Member:
         older_by = letter.age - (self._now - self._founded)
         return older_by > 0 if abs(older_by) > CLEARLY_OLDER else letter.team < self._team
 
-    def _offer(self, model: np.ndarray) -> None:
-        are_done = self.has_finished and self._post.finish()
-        are_done &= all(one.has_finished for one in self.directory.live())
-        self._last_rounds = self._last_rounds + 1 if are_done else 0
-        self.offers.put(Offer(self._team, model))
-        if self._diary and (runner := self.runner):
-            self._diary.offered(model, runner.round, runner.node)
-        has_hubs = self._config.chosen.rule.needs != PEERS
-        if self._last_rounds > (LAST_ROUNDS if has_hubs else LAST_ROUNDS_WITHOUT_HUBS):
-            self.is_over = True
-            self.offers.put(None)
-
     # Receiving.
 
     def _arrived(self) -> Iterator[Message]:
@@ -239,6 +310,7 @@ class Member:
         for _ in range(AT_A_TIME):
             if (data := self._post.receive()) is None:
                 return
+            self._bytes += memoryview(data).nbytes
             if self._diary:
                 self._diary.bytes_received += memoryview(data).nbytes
             try:
@@ -260,9 +332,7 @@ class Member:
         if letter.says == HELLO:
             self._say(sender, ANSWER, stamp=letter.stamp)
         elif letter.says == JOIN:
-            view = self.directory.addresses(runner.node.view if runner.node else ())
-            model = Message(0, 0, 0, 0, 0, runner.held)
-            self._say(sender, WELCOME, addresses=view, message=model)
+            self._welcome(sender, runner)
         if letter.team != self._team:
             sender.is_live = False
             return None
@@ -274,49 +344,88 @@ class Member:
     def _note(self, letter: Envelope, sender: Contact) -> None:
         """Note what a peer of the team tells of itself and of others."""
         was_live, now = sender.is_live, self._now
-        sender.is_live, sender.seen = True, now
-        sender.work, sender.has_finished = letter.work, letter.has_finished
-        if letter.says == ANSWER and was_live:  # the first one has waited for the connection
+        sender.is_live = True
+        sender.seen = now
+        sender.work = letter.work
+        if letter.says in (HELLO, ANSWER, BYE):  # models can be overtaken by these
+            sender.has_finished = letter.has_finished
+        if letter.says == HELLO:
+            sender.shown = letter.description
+        elif letter.says == ANSWER and was_live:  # the first one has waited for the connection
             sender.round_trip = max(0, min(CONNECTING, now - letter.stamp))
         elif letter.says == BYE:
             self.directory.drop(sender)
+            self._note_departure(sender, has_left=True)
+            if self._ending is not None and letter.description:
+                self._ending.proof = letter.description
         for address in letter.addresses:
             self.directory.add(address, now)
         if sender.is_live != was_live:
             self._count_members()
 
+    def _welcome(self, newcomer: Contact, runner: Runner) -> None:
+        vector, carried = runner.common, self._own.carried()
+        if carried:
+            padded = carried + bytes(-len(carried) % 4)
+            vector = np.concatenate((vector, np.frombuffer(padded, np.float32)))
+        self._say(
+            newcomer,
+            WELCOME,
+            addresses=self.directory.addresses(runner.view),
+            description=dict(self._own.frozen_digests()),
+            message=Message(0, 0, 0, 0, 0, vector, len(carried)),
+        )
+
     def _join(self, letter: Envelope, sender: Contact) -> None:
-        model = letter.message.payload if letter.says == WELCOME and letter.message else None
-        if type(model) is np.ndarray and len(model) == self._layout.size:
-            self._enter(letter.team, letter.age, (model, letter.cycle, letter.round), letter.sender)
-            for contact in filter(
-                None, (self.directory.add(a, self._now) for a in letter.addresses)
-            ):
-                self._say(contact, HELLO, stamp=self._now)
+        message = letter.message if letter.says == WELCOME else None
+        size = self._own.layout.size
+        if message and type(message.payload) is np.ndarray and len(message.payload) >= size:
+            if self._has_other_base(letter, sender):
+                return
+            self.desk.carried = message.payload[size:].tobytes()[: message.number]
+            standing = Standing(letter.team, message.payload[:size], letter.cycle, letter.round)
+            self._enter(standing, letter.age, letter.sender)
+            named = (self.directory.add(address, self._now) for address in letter.addresses)
+            self._greet([sender, *filter(None, named)])
         elif self._asked is None and letter.says != BYE:
             self._asked = sender, self._now + self._asking
             self._asking = min(2 * self._asking, HANDING_OVER)
             self._say(sender, JOIN)
 
+    def _has_other_base(self, welcome: Envelope, sender: Contact) -> bool:
+        """Whether frozen values differ. Those that a loop changes are not compared."""
+        own = self._own.frozen_digests()
+        names = [name for name in own if name in welcome.description]
+        here = {name: own[name] for name in names}
+        there = {name: welcome.description[name] for name in names}
+        if here != there:
+            cure = "frozen values that are meant to differ belong in model.local"
+            self._give_way(welcome, sender, f"{options.differences(here, there)}; {cure}")
+        return here != there
+
     def _meet_stranger(self, letter: Envelope, sender: Contact) -> None:
-        """Handle a peer with another model or other options. The newcomer gives way."""
+        """Handle a peer with another model or other options."""
         sender.is_live = False
         if letter.says == HELLO and self.runner is not None:
-            self._say(sender, REFUSAL, description=self._description)
+            self._say(sender, REFUSAL, description=self._own.description)
         elif letter.says == REFUSAL:
-            differences = options.differences(self._description, dict(letter.description))
-            text = f"the peer at {sender.address} has another model or options: {differences}"
-            if self._yields_to(letter) and not self.directory.live():
-                raise UsageError(text)
-            if sender.id not in self._warned:
-                self._warned.add(sender.id)
-                LOG.warning("%s; it is left out", text)
+            differences = options.differences(self._own.description, dict(letter.description))
+            self._give_way(letter, sender, differences)
+
+    def _give_way(self, letter: Envelope, sender: Contact, differences: str) -> None:
+        """Of two peers that differ, the newcomer gives way."""
+        text = f"the peer at {sender.address} has another model or options: {differences}"
+        if self._yields_to(letter) and not self.directory.live():
+            raise UsageError(text)
+        if sender.id not in self._warned:
+            self._warned.add(sender.id)
+            LOG.warning("%s; it is left out", text)
 
     def _for_node(self, message: Message | None, sender: Contact) -> Message | None:
         """The message in this peer's terms; None if it is not one of the run."""
-        if message is None or message.kind >= len(self._kinds):
+        if message is None or message.kind >= len(self._plan.kinds):
             return None
-        kind = self._kinds[message.kind]
+        kind = self._plan.kinds[message.kind]
         if not is_sound(kind, message.payload, message.number):
             return None
         return message._replace(kind=kind, source=sender.id, tick=self._now)
@@ -327,21 +436,22 @@ class Member:
         """Send a message of the node, with the addresses of the ids in it."""
         if (contact := self.directory.get(message.target)) is not None:
             ids = message.payload if type(message.payload) is tuple else ()
-            message = message._replace(kind=self._kinds.index(message.kind))
+            message = message._replace(kind=self._plan.kinds.index(message.kind))
             self._say(contact, NODE, addresses=self.directory.addresses(ids), message=message)
 
     def _say(self, to: Contact, says: int, **fields: object) -> None:
         now, runner = self._now, self.runner
         letter = Envelope(says, self._post.address, self._mark, self._team, now - self._founded)
-        letter = letter._replace(has_finished=self.has_finished, **fields)  # type: ignore[arg-type]
-        needed_for = CONNECTING + (says in (JOIN, WELCOME)) * min(
-            HANDING_OVER, 30 * self._layout.size
-        )
+        letter = letter._replace(has_finished=self._ending is not None, **fields)  # type: ignore[arg-type]
+        needed_for = CONNECTING
+        if says in (JOIN, WELCOME):
+            needed_for += min(HANDING_OVER, 30 * self._own.layout.size)
         if runner is not None:
             letter = letter._replace(round=runner.round, cycle=runner.cycle, work=runner.work(now))
-            needed_for += 4 * runner.pace.work * (says == NODE)
+            needed_for += runner.patience if says == NODE else 0
         is_large = letter.message is not None and type(letter.message.payload) is np.ndarray
         data = envelope.encode(letter.within_limits())
+        self._bytes += len(data)
         if self._diary:
             self._diary.bytes_sent += len(data)
         self.directory.send(to, data, LARGE if is_large else SMALL, now, needed_for)

@@ -4,19 +4,34 @@ from __future__ import annotations
 
 import hashlib
 import json
+import logging
 import tomllib
 from collections.abc import Mapping
 from importlib import resources
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
+from healmpi.algorithms import outer_optimizers
+from healmpi.algorithms.heal_fast.rule import FastSettings, HealFast
 from healmpi.config import sections
 from healmpi.config.catalogue import TOPOLOGIES
 from healmpi.config.configuration import Config
 from healmpi.learning.privacy.accounting import require_opacus
 from healmpi.learning.privacy.options import NONE
+from healmpi.messages import Kind, kind
+from healmpi.overlay.roster.topology import Rosters, RosterSettings
+from healmpi.overlay.topology import Topology
 from healmpi.peer import algorithms
 from healmpi.settings import UsageError
+from healmpi.transport.clock import TICKS_IN_S
+
+LOG = logging.getLogger("healmpi.peer")
+
+PROTOCOL = "2"
+"""The version of what peers say to each other. Those that differ in it refuse each other."""
+
+CALL = kind("call")
+"""The sender has begun a round, see turns.py."""
 
 SECTIONS = ("topology", "rule", "privacy", *sorted(TOPOLOGIES.keys() & sections.SECTIONS.keys()))
 SINGLE = (
@@ -36,7 +51,76 @@ Description = dict[str, str]
 """What peers must agree on, as texts by name."""
 
 
-def config_of(table: Mapping[str, Any], folder: Path | None) -> Config:
+class Cadence(NamedTuple):
+    """How often a loop hands over.
+
+    - steps, period: the steps and the ticks after which it begins a round
+    - is_fixed: they count from the last answer, and no other peer can shorten them
+    """
+
+    steps: int
+    period: int
+    is_fixed: bool
+
+
+class Exact(NamedTuple):
+    """The parts of an exact round. elevator: elects the hubs; None: the leader chooses them."""
+
+    settings: FastSettings
+    rosters: Topology
+    elevator: Topology | None
+
+
+class Plan(NamedTuple):
+    """What a peer does. exact: None if it follows the round of its rule."""
+
+    config: Config
+    cadence: Cadence
+    exact: Exact | None
+    kinds: tuple[Kind, ...]
+
+
+def plan_of(table: Mapping[str, Any], folder: Path | None) -> Plan:
+    """The plan for the user's options. Raises UsageError."""
+    config = _config_of(table, folder)
+    steps = config.learner.local_steps
+    period = max(1, round(TICKS_IN_S * config.clock.period_s))
+    if not algorithms.is_exact(config, table):
+        if inexact := algorithms.inexact_options(config, table):
+            LOG.warning(
+                "with %s, peers run HEAL's round as published, in which the weight of a step "
+                "depends on the timing",
+                ", ".join(inexact),
+            )
+        return Plan(config, Cadence(steps, period, is_fixed=True), None, config.chosen.kinds)
+    is_private = config.privacy.unit != NONE
+    if not is_private:
+        # An outer optimizer needs rounds that are long beside the time in which they are answered.
+        has_outer = config.rule.outer != outer_optimizers.NONE
+        steps = steps if has_outer or "local_steps" in table.get("learner", {}) else 1
+        period = period if "period_s" in table.get("clock", {}) else 0
+    exact = _exact_of(config)
+    electing = exact.elevator.kinds if exact.elevator else ()
+    kinds = (*electing, *exact.rosters.kinds, *HealFast.kinds, CALL)
+    return Plan(config, Cadence(steps, period, is_fixed=is_private), exact, kinds)
+
+
+def _exact_of(config: Config) -> Exact:
+    chosen = config.chosen
+    if chosen.rule is HealFast:
+        return Exact(chosen.rule_settings, chosen.topology, None)
+    settings = FastSettings(
+        weighting=config.rule.weighting,
+        outer=config.rule.outer,
+        outer_rate=config.rule.outer_rate,
+        outer_momentum=config.rule.outer_momentum,
+        probe_share=config.rule.probe_share,
+    )
+    views = RosterSettings(view_size=chosen.topology.view_size)
+    return Exact(settings, Rosters(views, config.run.nodes, config.run.seed), chosen.topology)
+
+
+def _config_of(table: Mapping[str, Any], folder: Path | None) -> Config:
     """The resolved configuration for the user's options. Raises UsageError."""
     Config.from_table(table, folder)  # names unknown options
     found = tomllib.loads((resources.files(__package__) / "defaults.toml").read_text("utf-8"))
@@ -66,18 +150,18 @@ def _has_effect(title: str, name: str) -> bool:
     return title in SECTIONS or f"{title}.{name}" in SINGLE
 
 
-def described(config: Config) -> Description:
+def described(plan: Plan) -> Description:
     """The options that have an effect, and the messages that they imply."""
-    found = {
-        f"{title}.{name}": json.dumps(value, sort_keys=True)
-        for title, section in config.to_table().items()
-        for name, value in section.items()
-        if _has_effect(title, name)
-        # Peers of versions without these options can be in a team that does not use them.
-        and (title != "privacy" or config.privacy.unit != NONE)
-        and (title != "model" or value)
-    }
-    return found | {"the kinds of messages": " ".join(map(repr, config.chosen.kinds))}
+    config = plan.config
+    description = {"the version of the protocol": PROTOCOL}
+    for title, section in config.to_table().items():
+        for name, value in section.items():
+            if _has_effect(title, name):
+                description[f"{title}.{name}"] = json.dumps(value, sort_keys=True)
+    description["learner.local_steps"] = str(plan.cadence.steps)
+    description["clock.period_s"] = f"{plan.cadence.period / TICKS_IN_S:g}"
+    description["the kinds of messages"] = " ".join(map(repr, plan.kinds))
+    return description
 
 
 def mark_of(description: Description) -> str:

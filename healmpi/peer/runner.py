@@ -1,4 +1,4 @@
-"""Runs the node of a peer by the wall clock. Its trainings are done by the user's loop (loop.py).
+"""What both ways of averaging have in common: cycles, rounds, and a peer that is alone.
 
 Cycles are counted by each peer for itself, from the count of the peer through which it has joined.
 A peer that is alone has no node: its own model is the common one, until it meets another peer.
@@ -8,31 +8,34 @@ from __future__ import annotations
 
 import logging
 import secrets
-import statistics
 from collections.abc import Callable, Mapping, Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 
 from healmpi import streams
-from healmpi.algorithms.averaging import Counts, is_finite
+from healmpi.algorithms.averaging import Counts
 from healmpi.clocks import timeouts
-from healmpi.config.configuration import Config
 from healmpi.lineage import Lineage
 from healmpi.messages import Message
-from healmpi.node import HUBS, Action, CycleStarted, EnterGroup, Node, Setup, Step, Train, Trained
-from healmpi.overlay.topology import Start
+from healmpi.node import Overlay, Setup
+from healmpi.overlay.topology import Start, Topology
 from healmpi.pace import Pace
-from healmpi.peer.groups import Groups
+from healmpi.peer.desk import Desk, Handover, Offer, Turn
+from healmpi.peer.diary import Diary
+from healmpi.peer.options import Plan
 from healmpi.transport.clock import TICKS_IN_S
 
 LOG = logging.getLogger("healmpi.peer")
 
-BEHIND = 2
-"""Each time the others have made this many rounds during its training, a node catches up."""
-
 AWAY = 2 * TICKS_IN_S
 """A peer that is this late for a cycle was frozen. Its node is told of the cycles that it missed."""
+
+ALONE = TICKS_IN_S // 4
+"""Least time between two hand-overs of a peer that is alone, unless the user has set one."""
+
+LONG = 60 * TICKS_IN_S
+"""After this time without an average, a peer that trains warns. The time then doubles."""
 
 
 class Layout(NamedTuple):
@@ -43,187 +46,209 @@ class Layout(NamedTuple):
     parameters: Mapping[str, tuple[int, int, tuple[int, ...]]]
 
 
-class Offer(NamedTuple):
-    """A model from which the loop shall continue.
+class Surroundings(NamedTuple):
+    """What a runner needs of its peer.
 
-    - team: the team whose model it is. The loop keeps its own progress only within a team
+    - node: its id
+    - send: takes a message for another peer
+    - effort: returns the ticks of processor time that the thread and the post have used so far
     """
+
+    plan: Plan
+    layout: Layout
+    node: int
+    desk: Desk
+    send: Callable[[Message], None]
+    effort: Callable[[], int]
+    diary: Diary | None
+
+
+class Standing(NamedTuple):
+    """Where a team stands when a peer enters it. A founder begins in cycle 0."""
 
     team: int
     model: np.ndarray
+    cycle: int
+    round: int
 
 
 class Runner:
-    """The node of one peer in one team. Times are ticks.
+    """One peer's averaging in one team. Times are ticks.
 
-    - send, offer: take a message for another peer, and a model for the loop
-    - model, cycle, round: where the team stands
-
-    - held: the model from which the loop continues
-    - common: the last common model
-    - round: the number of the training that is under way
+    - round: the number of averages that the team has made
     - heard_round, heard_cycle: the largest ones of other peers
+    - has_finished: whether the loop has made its last hand-over
     """
 
-    def __init__(
-        self,
-        config: Config,
-        layout: Layout,
-        identity: int,
-        send: Callable[[Message], None],
-        offer: Callable[[np.ndarray], None],
-        start: tuple[np.ndarray, int, int],
-        now: int,
-    ):
-        self._config, self._layout, self._id = config, layout, identity
-        self._send, self._offer = send, offer
-        self.held, self.cycle, self.round = start
-        self.common, self.heard_round, self.heard_cycle = self.held, 0, 0
-        self.node: Node | None = None
-        self._joins = self.cycle > 0  # a founder begins at 0
-        self._unsent: np.ndarray | None = None  # progress for which the node has not asked yet
-        self._caught_up = 0  # the round of the others when the node last did so
-        self._has_diverged = False
-        self._period = round(TICKS_IN_S * config.clock.period_s)
-        self._next_cycle, self._last_work = now, self._period
-        self._begun: int | None = now  # when the training began; None: there is none
-        self._own: list[Message] = []  # messages of the node to itself
-        average = config.chosen.average.at(identity, Counts()).among_hubs
-        self._groups = Groups(identity, layout.size, average, send)
-        self.pace = self._pace_of((), ())
-        offer(self.held)
+    def __init__(self, around: Surroundings, standing: Standing, period: int, now: int):
+        self._around = around
+        self._team = standing.team
+        self._common = standing.model
+        self.cycle = standing.cycle
+        self.round = standing.round
+        self.heard_round = 0
+        self.heard_cycle = 0
+        self.has_finished = False
+        self._joins = self.cycle > 0
+        self._period = period
+        self._next_cycle = now
+        self._serial = 0
+        self._handed_step = around.desk.steps
+        self._handed_at = now
+        self._waiting_since: int | None = None  # of the first hand-over after the last average
+        self._long = LONG
+        self._offer(standing.model)
 
-    # Durations.
+    # For the member. The user's thread may read `common`, `is_hub` and `round`.
 
-    def work(self, now: int) -> int:
-        """How long a training takes here."""
-        return max(self._last_work, 0 if self._begun is None else now - self._begun)
+    @property
+    def common(self) -> np.ndarray:
+        """The last common model."""
+        return self._common
 
-    def adapt(self, round_trips: Sequence[int], works: Sequence[int]) -> None:
-        """Let the node wait as long as the live peers need."""
-        self.pace = self._pace_of(round_trips, works)
-        if self.node is not None:
-            self.node.set_pace(self.pace)
+    @property
+    def has_company(self) -> bool:
+        """Whether it has a node."""
+        raise NotImplementedError
 
-    def _pace_of(self, round_trips: Sequence[int], works: Sequence[int]) -> Pace:
-        slack = round(1000 * self._config.clock.slack_ms)
-        hop = slack + timeouts.way_of(max(round_trips, default=0))
-        work = statistics.median_high(works or [self._period])
-        # Peers begin their trainings at any time, and then need as long again.
-        pace = Pace(hop, hop, hop, hop, work, 2 * work + 2 * hop, asynchronous=True)
-        has_groups = self._config.chosen.rule.needs == HUBS
-        return self._groups.paced(pace, len(round_trips)) if has_groups else pace
+    @property
+    def is_hub(self) -> bool:
+        raise NotImplementedError
+
+    @property
+    def view(self) -> Sequence[int]:
+        """The ids that its node knows."""
+        raise NotImplementedError
+
+    def set_view(self, view: Sequence[int]) -> None:
+        raise NotImplementedError
 
     @property
     def wake(self) -> int:
         """When `run` must be called even if nothing arrives."""
-        if self.node is None:
-            return self._next_cycle
-        wake = min(self.node.wake, self._groups.wake)
-        return wake if self.node.is_stepping else min(wake, self._next_cycle)
+        raise NotImplementedError
 
-    # Company.
+    @property
+    def patience(self) -> int:
+        """How long a message and its answer may take."""
+        raise NotImplementedError
+
+    def work(self, now: int) -> int:
+        """How long others must wait for this peer's part in a round; 0: it has none."""
+        raise NotImplementedError
+
+    def adapt(self, round_trips: Sequence[int], works: Sequence[int]) -> None:
+        """Wait as long as the live peers need."""
+        raise NotImplementedError
 
     def meet(self, known: Sequence[int], now: int) -> None:
         """Create the node, since there are other peers."""
-        chosen, layout, seed = self._config.chosen, self._layout, secrets.randbits(31)
-        start = Start(self._id, sorted(known), self.cycle + 1, streams.picker(seed, "overlay"))
-        overlay = chosen.topology.open_overlay(start)
-        setup = Setup(
-            self._id,
-            self._config.run.nodes,
-            chosen.rule_settings,
+        raise NotImplementedError
+
+    def part(self, now: int) -> None:
+        """Drop the node, since no other peer is left."""
+        raise NotImplementedError
+
+    def run(self, now: int, messages: Sequence[Message]) -> None:
+        """Begin a cycle if it is time, and handle messages and deadlines."""
+        raise NotImplementedError
+
+    def trained(self, handover: Handover, now: int) -> None:
+        """Take the loop's steps. Subclasses call this first."""
+        self._serial = handover.serial
+        self._handed_step = handover.step
+        self._handed_at = now
+        self.has_finished = handover.linger is not None
+        if self._waiting_since is None:
+            self._waiting_since = now
+        if diary := self._around.diary:
+            diary.trained(handover.values, handover.steps)
+        if not self.has_company:
+            self._common = handover.values
+            self._record(handover.values, is_average=False)
+
+    def warn_of_silence(self, now: int, others: int) -> None:
+        """Warn if the loop's steps have not been averaged for long. others: the live ones."""
+        since = self._waiting_since
+        if since is not None and now - since >= self._long + self.patience:
+            self._long = 2 * (now - since)
+            cause = (
+                f"although this peer is connected to {others} others; check the links and firewalls"
+                if others
+                else "since this peer has no other; it trains alone"
+            )
+            LOG.warning("no average for %.0f s, %s", (now - since) / TICKS_IN_S, cause)
+
+    # For ending.py.
+
+    @property
+    def hubs(self) -> Sequence[int]:
+        """The peers without which it cannot know that its model is the last one."""
+        return ()
+
+    @property
+    def has_delivered(self) -> bool:
+        """Whether the common model is known to contain all hand-overs."""
+        raise NotImplementedError
+
+    def conclude(self, now: int) -> str:
+        """All known peers have finished. Returns a text that is equal in all once they may leave.
+
+        It is '' until there is one.
+        """
+        raise NotImplementedError
+
+    def offer_last(self) -> None:
+        """Leave the model with which the loop ends on the desk."""
+
+    # For subclasses.
+
+    def _hop(self, round_trips: Sequence[int]) -> int:
+        slack = round(1000 * self._around.plan.config.clock.slack_ms)
+        return slack + timeouts.way_of(max(round_trips, default=0))
+
+    def _begins_cycle(self, now: int) -> bool:
+        """Count the next cycle if it is time."""
+        late = now - self._next_cycle
+        if late < 0:
+            return False
+        self.cycle += 1 + (max(1, late // self._period) if late > AWAY else 0)
+        self._next_cycle = now + self._period - (late if late < self._period / 2 else 0)
+        return True
+
+    def _overlay_of(self, topology: Topology, known: Sequence[int]) -> Overlay:
+        rng = streams.picker(secrets.randbits(31), "overlay")
+        return topology.open_overlay(Start(self._around.node, sorted(known), self.cycle + 1, rng))
+
+    def _setup(self, settings: Any, overlay: Overlay, model: np.ndarray, pace: Pace) -> Setup:
+        plan, layout, node = self._around[:3]
+        return Setup(
+            node,
+            plan.config.run.nodes,
+            settings,
             overlay,
-            self.held,
-            streams.picker(seed, "learning"),
-            chosen.average.at(self._id, Counts()),
-            pace=self.pace,
+            model,
+            streams.picker(secrets.randbits(31), "learning"),
+            plan.config.chosen.average.at(node, Counts()),
+            pace=pace,
             joins=self._joins,
             buffers=layout.buffers,
             parameters=layout.parameters,
             lineage=Lineage(counts_steps=False),
         )
-        self.node, self._next_cycle = Node(self._id, overlay, chosen.rule(setup), self.pace), now
-        self.run(now, ())
 
-    def part(self, now: int) -> None:
-        """Drop the node, since no other peer is left."""
-        self.node, self._joins = None, False
-        self._train(self.held, now)
+    def _offer(self, model: np.ndarray) -> None:
+        self._around.desk.offer = Offer(self._team, self._serial, model)
 
-    # Events.
+    def _give_turn(self, step: int) -> None:
+        self._around.desk.turn = Turn(self._team, self._serial, step)
 
-    def run(self, now: int, messages: Sequence[Message]) -> None:
-        """Begin a cycle if it is time, and let the node handle messages and deadlines."""
-        node = self.node
-        # An overlay that waits for a silent peer can need longer than a period.
-        if (late := now - self._next_cycle) >= 0 and not (node and node.is_stepping):
-            self.cycle += 1 + (max(1, late // self._period) if late > AWAY else 0)
-            if not self._config.chosen.rule.follows_rounds:  # such a rule has counters of its own
-                self.cycle = max(self.cycle, self.heard_cycle)
-            self._next_cycle = now + self._period - (late if late < self._period / 2 else 0)
-            if node is not None:
-                self._carry_out(node.handle(CycleStarted(now, self.cycle)), now)
-        if node and node.rule and self.heard_round >= max(self.round, self._caught_up) + BEHIND:
-            self._caught_up = self.heard_round
-            self._carry_out(node.rule.catch_up(now), now)
-        messages = self._groups.take(messages)
-        for event in self._groups.outcomes(now):
-            if node is not None:
-                self._carry_out(node.handle(event), now)
-        while node is not None and (messages or self._own or node.wake <= now):
-            arrived = sorted((*messages, *self._own), key=lambda one: one.source)
-            messages, self._own = (), []
-            self._carry_out(node.handle(Step(now, arrived)), now)
-            node.take_ages()
-            if not self._own:
-                break
-
-    def trained(self, model: np.ndarray, steps: int, now: int) -> None:
-        """The loop has made its steps."""
-        model = self._usable(model)
-        node, before, self.held = self.node, self.held, model
-        if self._begun is None:
-            return
-        self._last_work, self._begun = now - self._begun, None
-        if node is None:
-            self._train(model, now)
-        elif node.training:
-            node.training = False
-            self._carry_out(node.handle(Trained(now, model, steps)), now)
-        else:  # a newcomer's node still waits for the global model
-            self.held, self._unsent = before, model - before
-            self._unsent[len(model) - self._layout.buffers :] = 0
-
-    def _usable(self, model: np.ndarray) -> np.ndarray:
-        """The trained model; if the training has diverged, the one with which it began."""
-        has_diverged = not is_finite(model) and is_finite(self.held)
-        if has_diverged and not self._has_diverged:
-            LOG.warning(
-                "this peer's model is not finite, so it is reset to the last average; "
-                "if the optimizer's state is not finite either, restart the peer"
-            )
-        self._has_diverged = has_diverged
-        return self.held if has_diverged else model
-
-    def _carry_out(self, actions: Sequence[Action], now: int) -> None:
-        assert self.node is not None
-        for action in actions:
-            if type(action) is Message:
-                (self._own.append if action.target == self._id else self._send)(action)
-            elif type(action) is EnterGroup:
-                self._groups.enter(action, now)
-            elif type(action) is Train:
-                self.node.training = True
-                self._train(action.model, now)
-
-    def _train(self, model: np.ndarray, now: int) -> None:
-        if self._begun is not None and model is self.held:
-            return  # the loop is at it already
-        rule = self.node and self.node.rule
-        self.common = rule.hand_over()[0] if rule else model
+    def _count_average(self) -> None:
         self.round = max(self.round + 1, self.heard_round)
-        if self._unsent is not None:
-            model, self._unsent = model + self._unsent, None
-        self.held, self._begun = model, now
-        self._offer(model)
+        self._waiting_since = None
+        self._long = LONG
+
+    def _record(self, model: np.ndarray, is_average: bool) -> None:
+        """End a round in the log."""
+        if diary := self._around.diary:
+            diary.offered(model, self.round, is_average, self.is_hub)

@@ -1,0 +1,33 @@
+"""Elevator among peers whose hubs average exactly: it says which of them become hubs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from healmpi.messages import Message
+from healmpi.node import CycleStarted, Node, Overlay, Step
+from healmpi.pace import Pace
+
+
+class Election:
+    """The overlay of one peer, without a rule. send: takes a message for another peer."""
+
+    def __init__(self, node: int, overlay: Overlay, pace: Pace, send: Callable[[Message], None]):
+        self.node = Node(node, overlay, None, pace)
+        self._send = send
+
+    def run(self, now: int, cycle: int | None, messages: Sequence[Message]) -> None:
+        """Handle messages and deadlines. cycle: one that begins now."""
+        node = self.node
+        sent = []
+        # An overlay that waits for a silent peer can need longer than a cycle.
+        if cycle is not None and not node.is_stepping:
+            sent = node.handle(CycleStarted(now, cycle))
+        arrived = [*messages]
+        while sent or arrived or node.wake <= now:
+            for message in sent:
+                assert type(message) is Message
+                (arrived.append if message.target == node.id else self._send)(message)
+            arrived.sort(key=lambda message: message.source)
+            sent = node.handle(Step(now, arrived))
+            arrived = []
