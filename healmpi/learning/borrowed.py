@@ -184,12 +184,6 @@ class BorrowedModel:
                 # torch warns of an array that is read-only.
                 tensor.copy_(torch.from_numpy(values if values.flags.writeable else values.copy()))
 
-    def move(self, old: np.ndarray, new: np.ndarray) -> None:
-        """Add `new - old` to the parameters. Buffers take `new`, so variances stay positive."""
-        vector = self.read() + (new - old)
-        vector[self.size - self.buffers :] = new[self.size - self.buffers :]
-        self.load(vector)
-
     def after_step(self) -> None:
         """Call this after each step of the loop, before `read` and `load`."""
         self._own_weights.after_step(lambda: self._placed(self.names()))
