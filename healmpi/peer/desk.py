@@ -59,6 +59,7 @@ class Desk:
     From the thread:
 
     - offer, turn: the latest ones
+    - awaits_step: whether each step must wake it, because the peer's share depends on that
     - carried: what came with the team's model, see BorrowedModel.carried
     - failure: why the thread has ended
     - missing: None until a peer that has finished may leave; then what its model lacks, or ''
@@ -72,6 +73,7 @@ class Desk:
         self.taken: Offer | None = None
         self.offer: Offer | None = None
         self.turn: Turn | None = None
+        self.awaits_step = False
         self.carried = b""
         self.failure: Exception | None = None
         self.missing: str | None = None

@@ -17,7 +17,9 @@ MODEL = ""
 """The name of the model's digest among those of tensors."""
 
 LAST_TRANSFERS = 30 * TICKS_IN_S
-"""After `linger`, the time for steps that are under way, and twice the patience of the runner."""
+"""After `linger`, the wait for each next average, with twice the patience of the runner."""
+
+MOST_TRANSFERS = 10
 
 RETURNING, RECENTLY = 5 * TICKS_IN_S, 30 * TICKS_IN_S
 """How long a peer that is alone waits for a lost one, and how old a loss may be that it reports."""
@@ -67,7 +69,8 @@ class Ending:
             return "; ".join(self._remarks(live, lost))
         is_under_way = have_finished or not runner.has_delivered
         more = LAST_TRANSFERS + 2 * runner.patience if self._linger and is_under_way else 0
-        if now < self._begun + self._linger + more:
+        end = self._begun + self._linger
+        if now < min(max(end, runner.heard_at) + more, end + MOST_TRANSFERS * more):
             return None
         return "; ".join([*self._causes(runner, training, may_be_all), *self._remarks((), lost)])
 

@@ -26,7 +26,8 @@ from healmpi.overlay.roster.node import Claim, RosterNode
 from healmpi.pace import Pace
 from healmpi.peer.desk import Handover
 from healmpi.peer.election import Election
-from healmpi.peer.options import CALL
+from healmpi.peer.options import CALL, PING, PONG
+from healmpi.peer.repair import Repair
 from healmpi.peer.runner import ALONE, Runner, Standing, Surroundings
 from healmpi.peer.share import Share
 from healmpi.peer.turns import Turns
@@ -37,6 +38,9 @@ LONGEST_CYCLE = TICKS_IN_S // 4
 
 TICKS_FOR_VALUE = 16
 """The time that a value is allowed until a link is measured: 2 Mbit/s."""
+
+LONGEST_ROUND = 600 * TICKS_IN_S
+"""A round that is still open lengthens all waits, up to this time."""
 
 LEEWAY = TICKS_IN_S // 200
 """For threads to wake up."""
@@ -59,6 +63,7 @@ class ExactRunner(Runner):
         self._exchange: Exchange | None = None
         self._overlay: RosterNode | None = None
         self._election: Election | None = None
+        self._repair: Repair | None = None
         self._pace = Pace()
         self._latency = 0
         self._claim: Claim | None = None  # of its leader
@@ -69,9 +74,7 @@ class ExactRunner(Runner):
         self._opened_at: int | None = None  # of the open round
         self._effort = 0  # see Surroundings; its value then, less the loop's cost
         self._loop_cost = 0
-        self._round_time = self._around.layout.size * TICKS_FOR_VALUE // 3
-        self._repeats = 0  # of the last changes
-        self._repeat_at = NEVER
+        self._round_time = 0
         self._assemble_at = NEVER
         self._heard_at = now  # when the global model last changed
         self._version = 0  # its oldest slice then
@@ -112,19 +115,22 @@ class ExactRunner(Runner):
     @property
     def patience(self) -> int:
         usual = self._exchange.waits.patience if self._exchange else 0
-        return max(2 * usual, 3 * self._round_time)
+        open_for = 0 if self._opened_at is None else self._next_cycle - self._opened_at
+        return max(usual, 2 * self._round_time, min(open_for, LONGEST_ROUND))
 
     def work(self, now: int) -> int:
         cadence = self._around.plan.cadence
         if not self._share.weight:
             return 0
+        work = self._share.step_time
         if cadence.is_fixed:  # nobody is called, so a hub waits for half a training
-            return max(cadence.period, cadence.steps * self._share.step_time) // 2
-        return self._share.step_time
+            work = max(cadence.period, cadence.steps * work) // 2
+        # This tells a hub, too, that links have become slower than they were measured.
+        return work + (self._exchange.lag if self._exchange else 0)
 
     def adapt(self, round_trips: Sequence[int], works: Sequence[int]) -> None:
         hop = self._hop(round_trips)
-        work = statistics.median_low(works or [0])
+        work = statistics.median_high(works or [0])
         self._latency = LEEWAY + timeouts.way_of(statistics.median_low(round_trips or [0]))
         self._pace = Pace(hop, hop, hop, hop, work, 2 * work + 2 * hop, asynchronous=True)
         if self._election is not None:
@@ -135,18 +141,18 @@ class ExactRunner(Runner):
 
     def _waits(self, roster: tuple[int, ...]) -> Waits:
         hop, work = self._pace.hop, self._pace.work
-        transfer = Roster.of(roster).transfer
-        grace = transfer + work + 2 * self._latency
+        transfer = max(Roster.of(roster).transfer, self._exchange.lag if self._exchange else 0)
+        grace = max(transfer + work // 2, 3 * work // 2) + 2 * self._latency
         return Waits(hop, grace, patience=2 * (grace + transfer + hop))
 
     @property
     def wake(self) -> int:
-        moments = [self._next_cycle, self._repeat_at, self._assemble_at]
+        moments = [self._next_cycle, self._assemble_at]
         turn = self._around.desk.turn
         if self._may_hand_over() and (turn is None or turn[1:] != (self._serial, self._turns.step)):
             moments.append(self._opens_at())
-        if self._exchange is not None:
-            moments += self._exchange.wake, self._share.wake
+        if self._exchange is not None and self._repair is not None:
+            moments += self._exchange.wake, self._repair.wake
         if self._election is not None:
             moments.append(self._election.node.wake)
         return min(moments)
@@ -169,6 +175,7 @@ class ExactRunner(Runner):
             overlay = self._overlay_of(exact.elevator, known)
             self._election = Election(around.node, overlay, self._pace, around.send)
         self._share = Share(around.desk, exact.settings.weighting == BY_SAMPLES, now)
+        self._repair = Repair(around.node, exchange)
         self._exchange = exchange
         self._next_cycle = now
         self.run(now, ())
@@ -186,7 +193,8 @@ class ExactRunner(Runner):
         self._has_trained_alone = outbox.unsent is not None or outbox.uncounted > 0
         self._common = exchange.expected()
         self._offer(self._common)
-        self._exchange = self._overlay = self._election = None
+        self._exchange = self._overlay = self._election = self._repair = None
+        self._around.desk.awaits_step = False
         self._joins = False
         self._forget_rounds(now)
 
@@ -220,14 +228,16 @@ class ExactRunner(Runner):
 
     def run(self, now: int, messages: Sequence[Message]) -> None:
         begins_cycle = self._begins_cycle(now)
-        if (exchange := self._exchange) is not None:
+        if (exchange := self._exchange) is not None and self._repair is not None:
             messages = self._elect(now, begins_cycle, messages)
             if begins_cycle:
                 exchange.begin_cycle(now, self.cycle)
             self._receive(exchange, now, messages)
             self._review_share(exchange, now)
+            self._repair.run(now, 2 * exchange.waits.patience)
             self._send(exchange, now)
             self._end_round(exchange, now)
+            self._repair.run(now, 2 * exchange.waits.patience)
             if begins_cycle:
                 self._follow_team(exchange, now)
             outgoing, exchange.outgoing = exchange.outgoing, []
@@ -251,9 +261,11 @@ class ExactRunner(Runner):
         return [message for message in messages if message.kind not in kinds]
 
     def _receive(self, exchange: Exchange, now: int, messages: Sequence[Message]) -> None:
-        assert self._overlay is not None
+        assert self._overlay is not None and self._repair is not None
         for message in messages:
-            if message.kind != CALL:
+            if message.kind in (PING, PONG):
+                self._repair.receive(now, message)
+            elif message.kind != CALL:
                 exchange.receive(now, message)
             elif self._opened_at is None:  # or it is for the round in which the peer is already
                 self._turns.call()
@@ -289,10 +301,6 @@ class ExactRunner(Runner):
         return max(self._turns.opens_at, self._handed_at + ALONE)
 
     def _send(self, exchange: Exchange, now: int) -> None:
-        if now >= self._repeat_at:
-            self._repeat_at = NEVER
-            exchange.go_back()
-            self._repeats += exchange.must_repeat
         if not exchange.spans or exchange.copy.is_outdated:
             return
         last = exchange.outbox.last
@@ -303,8 +311,6 @@ class ExactRunner(Runner):
             return
         if exchange.outbox.last != last:
             self._share.sealed()
-            self._repeats = 0
-        self._repeat_at = now + (self.patience << min(self._repeats, 4))
         if self._opened_at is None:
             self._opened_at = now
             self._effort = effort - self._loop_cost
@@ -329,8 +335,7 @@ class ExactRunner(Runner):
             if has_ended:
                 self._record(model, is_average)
         if has_ended and self._opened_at is not None:
-            if not self._repeats:
-                self._round_time = now - self._opened_at
+            self._round_time = now - self._opened_at
             self._opened_at = None
             cost = self._around.effort() - self._effort
             self._turns.answered(now, self._around.desk.steps, cost)
@@ -356,8 +361,7 @@ class ExactRunner(Runner):
         insists = now >= self._insists_at
         if insists:
             self._insists_at = NEVER
-        since = now - self.patience
-        hubs = [hub for hub in exchange.spans if not exchange.is_expecting(hub, since)]
+        hubs = [hub for hub in exchange.spans if not exchange.awaited_of(hub)]
         exchange.request(now, hubs, insists)
 
     # The end.
@@ -374,6 +378,10 @@ class ExactRunner(Runner):
             return True
         is_pending = exchange.outbox.unsent is not None or exchange.outbox.uncounted > 0
         return not (is_pending or exchange.copy.is_outdated)
+
+    @property
+    def heard_at(self) -> int:
+        return self._heard_at
 
     def conclude(self, now: int) -> str:
         if not self.has_delivered:

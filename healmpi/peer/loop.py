@@ -60,6 +60,8 @@ class Loop:
             self._guard.step(self._base)
         desk.samples += samples
         desk.steps += 1
+        if desk.awaits_step:
+            self._wake()
         turn = desk.turn
         if desk.offer is self._offer and (turn is None or desk.steps < turn.step):
             return

@@ -33,6 +33,9 @@ PROTOCOL = "2"
 CALL = kind("call")
 """The sender has begun a round, see turns.py."""
 
+PING, PONG = kind("ping", carries_model=True), kind("pong", carries_model=True)
+"""See repair.py. number: when the PING was sent."""
+
 SECTIONS = ("topology", "rule", "privacy", *sorted(TOPOLOGIES.keys() & sections.SECTIONS.keys()))
 SINGLE = (
     "run.algorithm",
@@ -101,7 +104,7 @@ def plan_of(table: Mapping[str, Any], folder: Path | None) -> Plan:
         period = period if "period_s" in table.get("clock", {}) else 0
     exact = _exact_of(config)
     electing = exact.elevator.kinds if exact.elevator else ()
-    kinds = (*electing, *exact.rosters.kinds, *HealFast.kinds, CALL)
+    kinds = (*electing, *exact.rosters.kinds, *HealFast.kinds, CALL, PING, PONG)
     return Plan(config, Cadence(steps, period, is_fixed=is_private), exact, kinds)
 
 

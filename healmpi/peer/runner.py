@@ -191,6 +191,11 @@ class Runner:
         """Whether the common model is known to contain all hand-overs."""
         raise NotImplementedError
 
+    @property
+    def heard_at(self) -> int:
+        """When the common model last changed, if that shows that the end draws near."""
+        return 0
+
     def conclude(self, now: int) -> str:
         """All known peers have finished. Returns a text that is equal in all once they may leave.
 

@@ -10,7 +10,6 @@ import collections
 import statistics
 from typing import NamedTuple
 
-from healmpi.node import NEVER
 from healmpi.peer.desk import Desk
 from healmpi.transport.clock import TICKS_IN_S
 
@@ -29,8 +28,6 @@ TOLERANCE = 0.02
 """A weight by samples is reported anew when it has changed by this share."""
 
 MEASURED_STEPS = 5
-
-LOOKING = TICKS_IN_S // 100
 
 
 class Unconfirmed(NamedTuple):
@@ -58,6 +55,7 @@ class Share:
         self._active_at: int | None = None  # when the loop last seemed to learn
         self._has_changed = False  # whether any hand-over has changed the model
         self._is_empty = False  # whether the last one has not
+        self._has_finished = False
         self._reviewed_at = now
         self._total = 0
         self._electing_until = now
@@ -70,11 +68,6 @@ class Share:
         """How long a step takes; 0: unknown."""
         return statistics.median_low(self._durations) if self._durations else 0
 
-    @property
-    def wake(self) -> int:
-        """When `review` must be called, since the loop's steps wake nobody."""
-        return self._reviewed_at + LOOKING if self._unconfirmed else NEVER
-
     def handed_over(self, now: int, is_empty: bool) -> None:
         self._count_steps(now)
         self._is_empty = is_empty
@@ -85,6 +78,7 @@ class Share:
             self._active_at = None
 
     def finish(self) -> None:
+        self._has_finished = True
         self._active_at = None
         self._is_empty = True
 
@@ -110,7 +104,7 @@ class Share:
         - total: the sum of the weights in the roster; 0 if there is none
         """
         self._count_steps(now)
-        if self._current:
+        if self._current and not (self._has_finished and self._time):
             self._time += now - self._reviewed_at
             self._sum += self._current * (now - self._reviewed_at)
         self._reviewed_at = now
@@ -128,6 +122,7 @@ class Share:
         is_confirmed = self.weight and self._unconfirmed is None
         is_known = is_confirmed and self._total >= self.weight * (1 - 2 * TOLERANCE)
         self._current = self.weight / max(self.weight, self._total) if is_known else 0.0
+        self._desk.awaits_step = not (is_confirmed or self._is_empty)
 
     def _weight_in_training(self) -> int:
         if not self._by_samples:
@@ -138,8 +133,12 @@ class Share:
 
     @property
     def of_unsealed(self) -> float:
-        """The mean share since `sealed`; 0: it is not known yet."""
-        return self._sum / self._time if self._time else self._current
+        """The mean share since `sealed`; 0: it is not known yet.
+
+        It is at most the present one, so that the shares of one round add up to at most 1.
+        """
+        mean = self._sum / self._time if self._time else self._current
+        return min(mean, self._current or mean)
 
     def sealed(self) -> None:
         self._time = 0

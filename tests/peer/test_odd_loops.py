@@ -67,7 +67,7 @@ def test_peers_die_hang_and_leave_down_to_the_last_which_can_be_joined(tmp_path)
             fault(max(team.awake, key=lambda place: team.board["is_hub"][place]))
             team.until_mixed()
         (last,) = team.awake
-        goal = team.board["round"][last] + 3
-        team.until(lambda: team.board["round"][last] >= goal, "the last peer trains on")
+        goal = team.board["steps"][last] + 20
+        team.until(lambda: team.board["steps"][last] >= goal, "the last peer trains on")
         team.start(4, [last])
         team.until_mixed()

@@ -19,6 +19,7 @@ BRISK = QUICK | {"clock.period_s": 0.04, "clock.slack_ms": 40}
     [
         ("heal", {}),
         ("heal+", {"elevator.hub_count": 2}),
+        ("heal", {"rule.hub_exchange": "group"}),
         ("gossip", {}),
         ("epidemic", {"topology.view_size": 2}),
     ],
@@ -49,7 +50,6 @@ def test_an_algorithm_for_fixed_nodes_is_refused_with_those_that_work(algorithm)
     [
         ("rule.codec", "int8"),
         ("rule.participation", 0.5),
-        ("rule.weighting", "samples"),
         ("rule.hubs_train", False),
         ("rule.merge", "age"),
         ("elevator.lift_cycle", 5),

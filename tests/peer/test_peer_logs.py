@@ -36,7 +36,7 @@ def record(path, values):
 @pytest.mark.slow
 def test_logs_have_the_rounds_events_and_figures_of_their_peers(team, tmp_path):
     first = team.add(0, log=tmp_path / "logs" / "{peer}.h5")
-    team.rounds(2)
+    team.until(lambda: first.global_model().counts[0] > 0)
     second = team.add(1, [0], log=tmp_path / "b.h5")
     team.until_mixed()
     team.until(lambda: first.is_hub or second.is_hub)

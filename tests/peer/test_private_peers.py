@@ -198,7 +198,7 @@ def test_a_node_refuses_buffers_that_change_unless_they_are_local(tmp_path):
         assert model.table.tolist() == [1, 1, 1]
         model.table += 1
         with pytest.raises(UsageError, match="table has changed without noise"):
-            team.rounds(3)
+            team.until(lambda: False)
         assert peer.global_model().table.tolist() == [1, 1, 1]
 
 

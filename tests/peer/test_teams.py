@@ -21,10 +21,11 @@ def team(tmp_path):
 
 def test_a_peer_that_is_alone_leaves_its_model_as_the_loop_made_it(team):
     peer, steps = team.add(0), 0
-    while peer.round < 3:
+    while peer.global_model().counts[0] < 30:
         team.until(iter([False, True]).__next__)
         steps += 1
     peer.close()
+    assert peer.round == 0, "nothing was averaged"
     assert team.models[0].counts.tolist() == [steps] + [0] * 299
     assert torch.equal(peer.global_model().counts[1:], torch.zeros(299))
     assert not peer.is_hub
@@ -34,9 +35,9 @@ def test_a_peer_that_is_alone_leaves_its_model_as_the_loop_made_it(team):
 
 def test_a_newcomer_takes_the_model_and_the_round_through_any_peer(team):
     team.add(0, model=Tally(start=5.0))
-    team.rounds(3)
     team.add(1, [0])
     team.until_mixed()
+    team.rounds(4)
     team.remove(0)
     before = team.peers[1].round
     peer = team.add(2, [0, 1], model=Tally(start=-100.0))
@@ -57,8 +58,8 @@ def test_all_peers_end_with_the_same_model_which_has_the_steps_of_each(team):
     assert (first[:4] > 0).all()
     assert not first[4:].any()
     for number, peer in team.peers.items():
-        assert torch.allclose(team.models[number].counts, first, rtol=0.05, atol=0.5)
-        assert torch.allclose(peer.global_model().counts, team.models[number].counts, atol=1e-3)
+        assert torch.equal(team.models[number].counts, first)
+        assert torch.equal(peer.global_model().counts, first)
 
 
 def test_the_first_peer_restarts_without_join_and_does_not_replace_the_model(team):

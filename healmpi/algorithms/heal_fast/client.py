@@ -81,9 +81,9 @@ class GlobalCopy(Stateful):
             for low, high, ids in self._receipts.pieces(span)
         ]
         is_complete = all(receipt.is_complete for *_, receipt in pieces)
-        clients = {client for *_, receipt in pieces for client in receipt.all_marks()}
+        clients = dict.fromkeys(client for *_, receipt in pieces for client in receipt.all_marks())
         marks = {}
-        for client in sorted(clients):
+        for client in clients:
             known = Piecewise(stop, None)
             for low, high, receipt in pieces:
                 for first, last, number in receipt.marks_of(client) or ():
@@ -92,7 +92,8 @@ class GlobalCopy(Stateful):
             if all(number is not None for *_, number in known.pieces(span)):
                 marks[client] = known.pieces(span)
         version = max(FIRST_VERSION, self.version(span))
-        return Receipt(start, stop, version, 0, 0, int(is_complete), rows_of(marks))
+        senders = max(receipt.clients for *_, receipt in pieces)
+        return Receipt(start, stop, version, 0, senders, int(is_complete), rows_of(marks))
 
     def take(self, slices: list[tuple[tuple[int, ...], np.ndarray]]) -> None:
         """Continue with these slices, each with the ids of its receipt. Some must be given."""

@@ -38,8 +38,14 @@ from healmpi.state import Stateful
 
 KINDS = (*notes.KINDS, *probes.KINDS)
 
-MOST_UNCOUNTED = 6
-"""While so many changes are under way, the node seals no further one. This bounds its memory."""
+MOST_UNCOUNTED = {False: 6, True: 3}
+"""By `is_strict`: while so many changes are under way, the node seals no further one.
+
+This bounds its memory and its queues.
+"""
+
+ANSWERS = {False: 2, True: 1}
+"""By `is_strict`: versions that a client gets for one message. A second one covers a lost slice."""
 
 MOST_UNPAIRED = 8
 """Receipts of one node that wait for their slices."""
@@ -48,7 +54,9 @@ MOST_UNPAIRED = 8
 class Exchange(Stateful):
     """Methods that take a tick put what is to be sent into `outgoing`.
 
-    - is_strict: only an answer that contains the node's last change ends its wait for a hub
+    - is_strict: the owner looks after lost messages, and only an answer that contains the node's
+      last change ends its wait for a hub
+    - lag: by how much slices have lately arrived after their receipts
     - keeps_own: whether a first model that is the node's own must enter the global one
     - is_elected: whether Elevator has made the node a hub; only in a Peer
     - roster: the one that it follows, as ids
@@ -75,6 +83,7 @@ class Exchange(Stateful):
         self._hub = Hub(setup.node, setup.settings, setup.average)
         self._waits = tuple(Waits(1, 1, 1))
         self._cycle = 0
+        self.lag = 0
         self.outgoing: list[Message] = []
         self.news: Message | None = None
         self.shared_at: int | None = None
@@ -128,7 +137,11 @@ class Exchange(Stateful):
     def is_apart(self) -> bool:
         """Whether the node's model is still to be merged with that of a hub. See outbox.py."""
         spans = self.spans.values() or [(0, len(self.copy.dealt))]
-        return self.keeps_own and any(self.outbox.is_apart(span, self.copy) for span in spans)
+        return any(map(self._is_apart, spans))
+
+    def _is_apart(self, span: Span) -> bool:
+        is_worth_keeping = self.keeps_own or self.copy.version(span) != notes.PRIVATE
+        return is_worth_keeping and self.outbox.is_apart(span, self.copy)
 
     @property
     def arrivals(self) -> int:
@@ -149,10 +162,11 @@ class Exchange(Stateful):
         share: of the unsent changes; 0: they stay unsent
         """
         if share and self.outbox.unsent is not None:
-            if self.outbox.uncounted < MOST_UNCOUNTED:
+            if self.outbox.uncounted < MOST_UNCOUNTED[self._is_strict]:
                 self.outbox.seal(share, tick)
             elif not self._is_strict:
-                self.go_back()
+                for hub in self.spans:
+                    self.outbox.go_back(hub)
         self.must_repeat = False
         hubs = [*self.spans]
         first = self._rng.randrange(len(hubs))
@@ -167,12 +181,22 @@ class Exchange(Stateful):
             self._deadline = deadline
         return bool(asked)
 
-    def go_back(self) -> None:
-        """Take all changes for lost that no receipt has named."""
-        for hub, span in self.spans.items():
-            if not self.outbox.has_all(span):
-                self.outbox.go_back(hub)
-                self.must_repeat = True
+    def awaited_of(self, hub: int) -> tuple[int, int] | None:
+        """The last change that a hub has not confirmed, and the first version that is on its way.
+
+        Either is 0 if there is none. None: there is neither.
+        """
+        change = 0 if self.outbox.has_all(self.spans[hub]) else self.outbox.last
+        version = min(self._receipts.get(hub, ()), default=0)
+        return (change, version) if change or version else None
+
+    def give_up(self, tick: int, hub: int) -> None:
+        """Take all for lost that is awaited of a hub."""
+        if self._receipts.pop(hub, None):
+            self.request(tick, [hub])
+        else:
+            self.outbox.go_back(hub)
+            self.must_repeat = True
 
     def request(self, tick: int, hubs: Iterable[int], insists: bool = False) -> None:
         """Ask hubs for their next versions. insists: also for one with the number that it has."""
@@ -180,10 +204,6 @@ class Exchange(Stateful):
             span = self.spans[hub]
             version = LACKING if insists else self.copy.version(span)
             self._post(tick, NOTE, hub, (*span, version), REQUEST)
-
-    def is_expecting(self, hub: int, since: int) -> bool:
-        """Whether a receipt of a hub, not older than this tick, waits for its slice."""
-        return any(note.tick >= since for note in self._receipts.get(hub, {}).values())
 
     def request_lacking(self, tick: int) -> None:
         if self.copy.is_outdated:
@@ -312,11 +332,14 @@ class Exchange(Stateful):
         hub, client, waits = self._hub, message.source, self.waits
         if message.kind == SLICE:
             is_mine = hub.collect(client, message.number, message.payload)
+            if is_mine:
+                hub.owe(client, ANSWERS[self._is_strict])
             hub.expect(tick, self.roster[0], waits)
             return is_mine
         *span, version = message.payload
         if tuple(span) != hub.span:
             return False
+        hub.owe(client, ANSWERS[self._is_strict])
         if ids := hub.fetches(tick, version, waits):
             self._post(tick, NOTE, client, ids, FETCH)
         self._answer_with(tick, hub.requested(tick, client, version, waits))
@@ -355,6 +378,8 @@ class Exchange(Stateful):
         if (notes.start_of(answer.number), len(answer.payload)) != (start, stop - start):
             return
         del self._slices[source]
+        if self._is_strict and source != self._node:  # a peer stamps messages when they arrive
+            self.lag += (max(0, answer.tick - note.tick) - self.lag) // 2
         self._receipts[source] = {later: receipts[later] for later in receipts if later > version}
         if self.spans.get(source) == (start, stop):
             self._take(tick, note, answer)
@@ -371,8 +396,8 @@ class Exchange(Stateful):
         is_refused = self.outbox.hear(hub, receipt.marks_of(self._node), note.number)
         self.must_repeat |= is_refused and self._is_strict
         # A node that is apart keeps its values until the hub has merged them.
-        is_apart = self.keeps_own and self.outbox.is_apart(span, self.copy)
-        if not is_apart or np.array_equal(answer.payload, self.copy.dealt[slice(*span)]):
+        own = self.copy.dealt[slice(*span)]
+        if not self._is_apart(span) or np.array_equal(answer.payload, own):
             self._arrived.append((note.payload, answer.payload))
             self._answer = answer._replace(payload=None)
         is_average = notes.is_average(answer.number)

@@ -23,9 +23,6 @@ from healmpi.algorithms.heal_fast.piecewise import Span
 from healmpi.node import NEVER
 from healmpi.state import Stateful
 
-ANSWERS = 2
-"""Versions that a client gets for one message, so that a lost slice does not cost the answer."""
-
 MOST_NAMED = 64
 """With more clients, a receipt names only its receiver, or receipts would outweigh the slices.
 
@@ -80,6 +77,7 @@ class Hub(Stateful):
         self._pass = 0, 0  # parts and clients of the receipt
         self._marks: dict[int, Marks] = {}  # by client; the one that has sent last is last
         self._is_complete = True
+        self._represented = 0  # how many of the last of them the values stand for
         self._parts: dict[int, list[tuple[int, np.ndarray]]] = {}  # client -> numbers and vectors
         self._refused: dict[int, int] = {}
         self._owed: dict[int, int] = {}  # client -> how many answers it still gets
@@ -112,6 +110,7 @@ class Hub(Stateful):
         self._pass = 0, 0
         self._marks = receipt.all_marks()
         self._is_complete = bool(receipt.is_complete)
+        self._represented = receipt.clients
 
     def fetches(self, tick: int, version: int, waits: Waits) -> tuple[int, ...] | None:
         """The ids of a FETCH for a client with this version; None if the hub does not need it."""
@@ -131,9 +130,12 @@ class Hub(Stateful):
 
     # Clients.
 
+    def owe(self, client: int, answers: int) -> None:
+        """Send a client so many of the next versions."""
+        self._owed[client] = answers
+
     def requested(self, tick: int, client: int, version: int, waits: Waits) -> list[Answer]:
-        """Send a client this version unless it has it, and later the next ones."""
-        self._owed[client] = ANSWERS
+        """Send a client this version unless it has it."""
         if self._settles_at != NEVER:
             self._requests.setdefault(client, version)
             return []
@@ -149,7 +151,6 @@ class Hub(Stateful):
         if Label.of(number).place != notes.place_of(self.span):
             return False
         self._parts.setdefault(client, []).append((number, vector))
-        self._owed[client] = ANSWERS
         return True
 
     def expect(self, tick: int, clients: int, waits: Waits) -> None:
@@ -204,16 +205,20 @@ class Hub(Stateful):
         """Returns whether any part was new."""
         changes: list[np.ndarray] = []
         models: list[np.ndarray] = []
+        represented = set([*reversed(self._marks)][: self._represented])
+        merging = set()
         for client, parts in sorted(self._parts.items()):
             is_whole, vector = self._accepted(client, parts)
             if vector is not None:
                 (models if is_whole else changes).append(vector)
+                (merging if is_whole else represented).add(client)
         self._parts = {}
         if not changes and not models:
             return False
         clients = max(clients, len(changes) + len(models))
         values = self._values.copy()
-        self._add_models(values, models, clients)
+        self._add_models(values, models, len((represented or {self._node}) - merging))
+        self._represented = min(clients, len(represented | merging))
         counted = self._add_changes(values, changes, clients)
         if is_finite(values):
             values.flags.writeable = False
@@ -247,10 +252,11 @@ class Hub(Stateful):
             total = vector
         return is_whole, total
 
-    def _add_models(self, values: np.ndarray, models: list[np.ndarray], clients: int) -> None:
+    def _add_models(self, values: np.ndarray, models: list[np.ndarray], others: int) -> None:
+        """Take the mean with the models of clients. others: for how many the values stand."""
         mean, places = self._average.sift(models)
         if mean is not None:
-            _move_towards(values, mean, len(places) / clients)
+            _move_towards(values, mean, len(places) / (others + len(places)))
 
     def _add_changes(self, values: np.ndarray, changes: list[np.ndarray], clients: int) -> int:
         """Returns how many of them the average has accepted."""

@@ -6,7 +6,7 @@ slice may be lost, come twice or go to a new hub, and each change still counts o
 
 A node is *apart* in a slice if it cannot say what the hub lacks: it has begun with a model of its
 own, or the hub continues the other side of a partition. It then sends its whole model, and the hub
-moves towards that by the node's share.
+takes the mean of all such models and its own, weighted by the nodes for which each stands.
 
 All vectors are dealt. In a change, the buffers are values and not differences.
 """

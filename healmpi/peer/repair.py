@@ -1,0 +1,62 @@
+"""Finds out whether a slice that is overdue is lost, or only slow.
+
+Sending it again after a timeout would jam a link that has become slow. So a peer sends a PING that
+waits behind its slices, and the hub's PONG waits behind those of the hub. What has not come then, and
+a while later, is lost.
+"""
+
+from __future__ import annotations
+
+import numpy as np
+
+from healmpi.algorithms.heal_fast.exchange import Exchange
+from healmpi.messages import Message
+from healmpi.node import NEVER
+from healmpi.peer.options import PING, PONG
+
+EMPTY = np.zeros(0, np.float32)
+"""A vector, so that the message takes the lane of the slices."""
+
+
+class Repair:
+    """Times are ticks. wake: when `run` must be called."""
+
+    def __init__(self, node: int, exchange: Exchange):
+        self._node = node
+        self._exchange = exchange
+        self._overdue_at: dict[int, int] = {}  # hub -> when to send it a PING
+        self._lost_at: dict[int, int] = {}  # hub -> when to give up, after its PONG
+        self._awaited: dict[int, tuple[int, int]] = {}  # hub -> what is awaited of it
+        self._since: dict[int, int] = {}  # hub -> since when
+        self.wake = NEVER
+
+    def receive(self, now: int, message: Message) -> None:
+        """Handle a PING or a PONG."""
+        sender = message.source
+        if message.kind == PING:
+            pong = Message(PONG, self._node, sender, 0, now, EMPTY, message.number)
+            self._exchange.outgoing.append(pong)
+        elif message.number >= self._since.get(sender, NEVER):
+            # The hub may still wait for other clients.
+            self._lost_at.setdefault(sender, now + self._exchange.waits.patience)
+
+    def run(self, now: int, timeout: int) -> None:
+        exchange = self._exchange
+        awaited = {hub: what for hub in exchange.spans if (what := exchange.awaited_of(hub))}
+        for hub, what in self._awaited.items():
+            if awaited.get(hub) != what:
+                self._forget(hub)
+        self._awaited = awaited
+        for hub in awaited:
+            self._since.setdefault(hub, now)
+            if now >= self._lost_at.get(hub, NEVER):
+                self._forget(hub)
+                exchange.give_up(now, hub)
+            elif now >= self._overdue_at.setdefault(hub, now + timeout):
+                self._overdue_at[hub] = now + timeout
+                exchange.outgoing.append(Message(PING, self._node, hub, 0, now, EMPTY, now))
+        self.wake = min((*self._overdue_at.values(), *self._lost_at.values()), default=NEVER)
+
+    def _forget(self, hub: int) -> None:
+        for moments in (self._since, self._overdue_at, self._lost_at):
+            moments.pop(hub, None)

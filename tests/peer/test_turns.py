@@ -1,0 +1,78 @@
+"""How often a team averages. The network is simulated, and a step takes 0.1 s."""
+
+import itertools
+
+import pytest
+from peer_network import Network, ticks
+
+from healmpi.peer.options import described, plan_of
+
+pytestmark = pytest.mark.slow
+
+
+def settled(options=None, count=3):
+    team = Network(options)
+    for number in range(count):
+        team.add(number, [0][:number])
+        team.run(0.7)
+    team.run(6)
+    return team
+
+
+def steps_in_round(team, seconds=20):
+    member = team.members[0]
+    steps, rounds = member.desk.steps, member.runner.round
+    team.run(seconds)
+    return (member.desk.steps - steps) / (member.runner.round - rounds)
+
+
+def test_by_default_a_team_averages_every_step_or_two():
+    assert 1 <= steps_in_round(settled(), seconds=5) <= 2
+
+
+@pytest.mark.parametrize(
+    ("options", "steps"),
+    [
+        ({"learner": {"local_steps": 10}}, 10),
+        ({"clock": {"period_s": 1.5}}, 15),
+        ({"rule": {"outer": "nesterov"}}, 20),
+    ],
+)
+def test_peers_that_began_apart_keep_the_rounds_that_the_user_has_set(options, steps):
+    assert steps_in_round(settled(options)) == pytest.approx(steps, rel=0.12)
+
+
+def test_a_slow_link_lengthens_the_rounds_and_no_queue_grows():
+    team = settled()
+    for post in team.posts.values():
+        post.bytes_in_s = 2000  # a model takes 0.6 s, and a round at least 0.8 s
+    team.run(5)
+    assert 6 < steps_in_round(team) < 30
+    assert all(post._free_at < team.now + ticks(3) for post in team.posts.values())
+
+
+def test_averaging_takes_a_tenth_of_the_time():
+    team = Network()
+    for number in range(3):
+        team.add(number, [0][:number])
+        # The clock is read when a round begins and when it ends.
+        team.members[number]._effort = itertools.count(0, ticks(0.1)).__next__
+    team.run(6)
+    assert steps_in_round(team) > 9
+
+
+def test_a_private_peer_keeps_the_rounds_of_its_budget():
+    pytest.importorskip("opacus")
+    private = {"privacy": {"unit": "node", "noise": 1.0}}
+    assert plan_of(private, None).cadence == (20, ticks(0.25), True)
+    team = settled(private | {"learner": {"local_steps": 10}})
+    team.step_s[1] = 0.3
+    loop = team.loops[1]
+    steps, handovers = team.members[1].desk.steps, loop._serial
+    team.run(30)
+    assert 10 <= (team.members[1].desk.steps - steps) / (loop._serial - handovers - 1) < 14
+
+
+def test_peers_that_set_the_former_default_differ_from_those_that_set_nothing():
+    twenty = described(plan_of({"learner": {"local_steps": 20}}, None))
+    assert twenty != described(plan_of({}, None))
