@@ -18,7 +18,7 @@ import threading
 import weakref
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 import torch
 from torch.optim import Optimizer
@@ -65,6 +65,10 @@ class _Sighting:
     owner: weakref.ref[torch.Tensor]
     total: float
 
+    @staticmethod
+    def of(place: Place) -> _Sighting:
+        return _Sighting(weakref.ref(place.owner), float(place.values.double().sum()))
+
 
 @dataclass(slots=True, eq=False)
 class _Weight:
@@ -86,12 +90,19 @@ class _Weight:
     trials: int = 0
     is_plain: bool = False
     is_overwritten: bool = False
-    sighting: _Sighting | None = None
+    sightings: list[_Sighting] = field(default_factory=list)
     doubts: int = 0
 
     def forget_loads(self) -> None:
         self.missed = None
         self.written = None
+
+    def take_as_master(self, places: list[Place]) -> None:
+        """Among equal places none is chosen yet. Equal layers differ after a few steps."""
+        if len(places) == 1:
+            self.master = places[0]
+        else:
+            self.is_overwritten = True
 
     def has_gone_back(self) -> bool:
         """Whether it is nearer to its values without the missed change than to those with it."""
@@ -253,11 +264,8 @@ class OwnWeights:
         search = Search(self._unclaimed(self._optimized()))
         unexplained = []
         for weight in sought:
-            places = search.places_of(weight.tensor)
-            if len(places) == 1:
-                weight.master = places[0]
-            elif places:  # equal layers will differ after a few steps
-                weight.is_overwritten = True
+            if places := search.places_of(weight.tensor):
+                weight.take_as_master(places)
             else:
                 unexplained.append(weight)
         self._scan([weight for weight in unexplained if weight.tensor.itemsize < 4])
@@ -299,19 +307,24 @@ class OwnWeights:
             places = search.places_of(weight.tensor)
             # A copy that was taken from the model has no more digits than the model.
             places = [place for place in places if distance(place.values, weight.tensor) > 0]
-            if len(places) != 1:
-                continue
-            total = float(places[0].values.double().sum())
-            earlier = weight.sighting
-            weight.sighting = _Sighting(weakref.ref(places[0].owner), total)
-            if earlier is None or earlier.total == total:
-                continue
-            if earlier.owner() is places[0].owner:
-                weight.master = places[0]
-            elif not weight.is_overwritten and weight.has_gone_back():
-                weight.doubts += 1
-                if weight.doubts == DOUBTS:
-                    self._warn(MAY_BE_OVERWRITTEN, weight)
+            self._compare_sightings(weight, places)
+
+    def _compare_sightings(self, weight: _Weight, places: list[Place]) -> None:
+        earlier = weight.sightings
+        weight.sightings = [_Sighting.of(place) for place in places]
+        totals = {sighting.total for sighting in earlier}
+        changed = [place for place in places if _Sighting.of(place).total not in totals]
+        lasting = [
+            place
+            for place in changed
+            if any(sighting.owner() is place.owner for sighting in earlier)
+        ]
+        if lasting:
+            weight.take_as_master(lasting)
+        elif earlier and changed and not weight.is_overwritten and weight.has_gone_back():
+            weight.doubts += 1
+            if weight.doubts == DOUBTS:
+                self._warn(MAY_BE_OVERWRITTEN, weight)
 
     def _repair(self, weight: _Weight) -> None:
         assert weight.missed is not None
@@ -379,5 +392,5 @@ def _have_undone(weights: list[_Weight]) -> bool:
         squared_spread += float((start - start.mean()).square().sum())
     is_back = abs(along) < UNDONE * squared_load and 4 * squared_step < squared_load
     if squared_spread == 0:  # values that are all equal have no pattern to recognize
-        return is_back and any(weight.sighting for weight in weights)
+        return is_back and any(weight.sightings for weight in weights)
     return is_back and 4 * squared_step < squared_spread

@@ -327,6 +327,25 @@ def test_two_models_with_equal_masters_in_one_thread_keep_their_own_loads(caplog
     assert not caplog.records
 
 
+@pytest.mark.parametrize("kind", [own_loops.Masters, own_loops.MastersByHand])
+def test_an_equal_loop_without_a_peer_is_left_alone_and_hides_no_master(kind):
+    """The gradient is constant, so the masters of both loops stay equal."""
+    loop, twin, alone = (
+        kind(network(BFLOAT16), lambda net: parameters_to_vector(net.parameters()).sum() / 10)
+        for _ in range(3)
+    )
+    with borrowed(loop.net) as model:
+        for _ in range(8):
+            model.load(model.read() + 0.25)
+            loop.step()
+            twin.step()
+            model.after_step()
+    for _ in range(8):
+        alone.step()
+    assert torch.equal(values_of(twin.net), values_of(alone.net))
+    assert 1.7 < (values_of(loop.net) - values_of(alone.net)).mean() < 2.05
+
+
 def test_a_last_load_from_another_thread_reaches_the_slow_weights():
     loop = own_loops.Lookahead(network(FLOAT32), loss_of)
     with borrowed(loop.net) as model:
