@@ -98,13 +98,13 @@ def test_only_adapters_travel_and_another_base_is_named(tmp_path):
     with Team(tmp_path) as team:
         peer = team.add(0, model=lora())
         adapters, own, statistics = 2 * 4 + 8 * 2, 2, 2 * 4
-        assert len(peer._runner.held) == adapters + own + statistics
+        assert len(peer._runner.common) == adapters + own + statistics
         with pytest.raises(
             UsageError, match=r"frozen base_model\.model\.words\.weight is \w+ here"
         ):
             team.add(1, through=[0], model=lora(base_seed=1))
         team.add(2, through=[0], model=lora())
-        team.rounds(2)
+        torch.testing.assert_close(team.models[2].state_dict(), team.models[0].state_dict())
 
 
 def test_a_module_that_refers_to_its_peer_has_a_global_model(tmp_path):
