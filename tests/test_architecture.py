@@ -229,12 +229,15 @@ HOMONYMS = {
         "healmpi/config/resolution/checks.py",
         "healmpi/overlay/elevator/node.py",
     ),
-    "roster": ("healmpi/overlay/roster/node.py",),
+    "roster": (
+        "healmpi/engine/checkpoints/heal_fast_format_6.py",
+        "healmpi/overlay/roster/node.py",
+    ),
     "uniform": ("healmpi/network/",),
 }
 """Files in which a name of a topology or rule means something else: whether a run is complete, an
 algorithm of a publication, a suite, a section of the settings, a probability distribution, a kind of
-message, or the collective of MPI.
+message, the collective of MPI, or a stored attribute.
 """
 
 

@@ -16,6 +16,7 @@ from typing import NamedTuple
 from healmpi.algorithms.adpsgd import AdPsgd
 from healmpi.algorithms.asynchronous_server import FedBuff
 from healmpi.algorithms.gasloc import GASLoC
+from healmpi.algorithms.heal_fast.rule import HealFast
 from healmpi.learning.learners.learner import Learner
 from healmpi.learning.models import modes
 from healmpi.learning.models.flat import FlatModel
@@ -23,7 +24,7 @@ from healmpi.learning.models.huggingface.model import HuggingFace
 from healmpi.learning.tasks.regression import Regression
 from healmpi.runs.preparation import Prepared
 
-VERSION = 3
+VERSION = 4
 
 UNRECORDED = 2
 """The version to assume for results that record none: those of healmpi 0.1."""
@@ -92,6 +93,10 @@ def _attends_on_gpu(run: Prepared, learner: Learner) -> bool:
     return run.config.learner.device == "cuda" and (model.reads_tokens or not model.name)
 
 
+def _is_heal_fast(run: Prepared, learner: Learner) -> bool:
+    return issubclass(run.config.chosen.rule, HealFast)
+
+
 CORRECTIONS = (
     Correction(2, "control variates add to network.model_mb", _doubles_vectors),
     Correction(3, "buffers are averaged instead of extrapolated", _adds_to_buffers),
@@ -102,6 +107,7 @@ CORRECTIONS = (
     Correction(3, "an evaluation does not rescale the weights of RWKV", _is_rwkv),
     Correction(3, "own scores use only a node's own test samples", _has_own_scores),
     Correction(3, "attention on a GPU is not fused", _attends_on_gpu),
+    Correction(4, "heal-fast counts each change once, with its node's share", _is_heal_fast),
 )
 """A change of how data are read needs no entry: conversion.py compares the samples."""
 

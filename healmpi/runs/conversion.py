@@ -93,7 +93,10 @@ def read(prepared: Prepared, folder: PartsFolder, index: Index) -> Conversion:
             break
         hosts.setdefault(rank, checkpoint.read_state(folder, index, rank, mapped=True)["host"])
     try:
-        hosts = {rank: migrations.migrated(host, index.version) for rank, host in hosts.items()}
+        hosts = {
+            rank: migrations.migrated(host, index.version, prepared.config.rule)
+            for rank, host in hosts.items()
+        }
         host = redistribution.state_for(
             nodes, [Source(before[at], hosts[at]) for at in sorted(hosts)]
         )

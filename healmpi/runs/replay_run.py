@@ -56,7 +56,9 @@ def replay(out: Path) -> Report:
     findings = played.play(entries(path) for path in folder.journals_there())
     wrong = differences(findings, crc, cycles)
     corrected = computation.differences(prepared, facts.get("computation", computation.UNRECORDED))
-    if wrong and (why := "; ".join(corrected) or facts.get(COMPUTED_DIFFERENTLY)):
+    # Nodes that send other messages than those in the journal do not get as far as a wrong model.
+    has_failed = bool(wrong or findings.left)
+    if has_failed and (why := "; ".join(corrected) or facts.get(COMPUTED_DIFFERENTLY)):
         allowed = (
             "it cannot be replayed, since another version of healmpi computed the run or a part of "
             f"it, and this version computes it differently ({why})"

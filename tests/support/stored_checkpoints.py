@@ -1,10 +1,10 @@
 """Stores checkpoints of this version, which every later one must resume (test_stored_checkpoints.py).
 
-    mpirun -n 2 python -m mpi4py tests/support/stored_checkpoints.py tests/support/checkpoints/format-6.tar.xz
+    mpirun -n 2 python -m mpi4py tests/support/stored_checkpoints.py tests/support/checkpoints/format-7.tar.xz
 
 Run it when the format or the version of the computation is raised, and keep the earlier archives.
 An archive has the parts of runs that were stopped after cycle 4, and in `expected.json` what the
-same runs gave without a stop.
+same runs gave without a stop. format-6-heal-fast.tar.xz has FAST_RUNS, as c02d49d7 wrote them.
 """
 
 import contextlib
@@ -43,6 +43,9 @@ RESTARTS = (
     "faults.plan=[{cycle=2, hubs='all', dose=3, restart_after=2, restart_from='ask'},"
     " {cycle=3, fraction=0.3, point='after_send', restart_after=3}]"
 )
+FAST = [*BASE, "run.algorithm=heal-fast", "run.cycles=12", "rule.outer=nesterov"]
+FAST_BUSY = [*FAST, *BUSY, "clock.period_s=1"]
+TRAINS_ON = ["rule.longest_wait=0", "compute.sample_ms=150"]
 OVERLAY = ["run.algorithm=elevator", "run.nodes=30", "run.cycles=8", *FAULTS[1:]]
 
 NETWORK = """from torch import nn
@@ -52,6 +55,17 @@ def normed(shape, classes):
     return nn.Sequential(nn.Linear(shape[0], 4), nn.BatchNorm1d(4), nn.Linear(4, classes))
 """
 NORMED = ["data.samples=200", "model.name=custom", "model.factory=network:normed"]
+
+# The seeds are those with which pulses, rosters, requests and lost messages are under way at the stop.
+FAST_RUNS = {
+    "fast": [*FAST, *FAULTS, "rule.outer=momentum"],
+    "fast-busy": [*FAST_BUSY, *FAULTS, "run.seed=17"],
+    "fast-eager": [*FAST_BUSY, *TRAINS_ON, "rule.weighting=samples", "model.initial=independent", "run.seed=8"],
+    "fast-restarts": [*FAST_BUSY, RESTARTS],
+    "fast-attacked": [*FAST_BUSY, "rule.average=median", ATTACK.format("behaviour='sign_flip+poison'"), "run.seed=19"],
+    "fast-normed": [*FAST, *NORMED, "data.features=64"],  # enough values for dealing to move them
+    "fast-real-time": [*FAST, "run.cycles=16", "clock.kind=realtime", "clock.period_s=0.3", "network.profile=aws"],
+}  # fmt: skip
 
 RUNS = {
     "heal": [*BASE, *FAULTS],
@@ -80,6 +94,7 @@ RUNS = {
     **{name: [*BASE, *FAULTS, *BUSY, f"run.algorithm={name}"] for name in ("base-k", "relaysum", "sgp", "gradient-tracking")},
     **{f"{name}-restarts": [*BASE, *BUSY, f"run.algorithm={name}", RESTARTS] for name in ("diloco", "sgp")},
     "heal-bursts": [*BASE, *BUSY, "faults.plan=[{kind='bursts', mtbf_cycles=1.5}, {kind='loss', fraction=0.1, at_s=0.5}]"],
+    **FAST_RUNS,
 }  # fmt: skip
 """Every shipped rule and overlay with a state, on every clock. `-alone`: in one process."""
 
@@ -107,7 +122,7 @@ def store(archive: Path, runs: dict[str, list[str]], ranks: Ranks) -> None:
                 continue
             simulate.until(overrides, Path(f"{name}.h5"), STOP, those)
             found[name] = {"set": overrides}
-            if name != "real-time":
+            if not name.endswith("real-time"):
                 whole = simulate.until(overrides, Path("whole", f"{name}.h5"), None, those)
                 found[name] |= expected(whole) if ranks.rank == 0 else {}
     if ranks.rank == 0:

@@ -36,7 +36,7 @@ from healmpi.results.schema import COMMITTED, ResultsError
 from healmpi.settings import Misuse, UsageError
 from healmpi.state import NotPlain, record
 
-VERSION = 6
+VERSION = 7
 
 OLDEST = 3
 """The oldest format that can be read. Before it states were pickles, which can run code."""

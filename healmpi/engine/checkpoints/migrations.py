@@ -3,6 +3,7 @@
     format 3 -> 4    classes, attributes and parts of the state got other names
     format 4 -> 5    only the index changed (checkpoint.py)
     format 5 -> 6    HEAL's rule keeps the states of its client, its hub and its variant apart
+    format 6 -> 7    heal-fast sends numbered changes instead of models (heal_fast_format_6.py)
 
 A change of what a shipped class stores needs a new format and a step here. The stored checkpoints
 of tests/engine/checkpoints/test_stored_checkpoints.py notice such a change.
@@ -10,29 +11,48 @@ of tests/engine/checkpoints/test_stored_checkpoints.py notice such a change.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
+from healmpi.engine.checkpoints import heal_fast_format_6
 from healmpi.faults.behaviours.behaviour import AND
+from healmpi.messages import Message
 from healmpi.state import KEEPS_OTHERS
 
 State = dict[str, Any]
 
 
-def migrated(host: State, version: int) -> State:
+def migrated(host: State, version: int, rule: Any) -> State:
     """The state of a host, saved in this format, in the current format.
+
+    - rule: the section `rule` of the run's configuration
 
     Raises LookupError, TypeError or ValueError if it is not a state of that format.
     """
     for since, step in STEPS.items():
         if version <= since:
-            host = step(host)
+            host = step(host, rule)
     return host
 
 
 def _is_state(value: Any) -> bool:
     """Whether `Stateful.state` has made this value."""
     return type(value) is dict and {"class", "own", "parts"} <= value.keys()
+
+
+def _states_of_nodes(host: State) -> Iterator[State]:
+    """The states of all nodes and their parts, wherever a node or a custom class has put them."""
+    waiting = [host.get("population", {}).get("nodes", {})]
+    seen = {}  # holding a container keeps its id from being reused
+    while waiting:
+        container = waiting.pop()
+        if id(container) in seen:
+            continue
+        seen[id(container)] = container
+        inner = container.values() if type(container) is dict else container
+        waiting += [value for value in inner if type(value) in (dict, list, tuple)]
+        if _is_state(container):
+            yield container
 
 
 # Format 3.
@@ -77,7 +97,7 @@ _ATTRIBUTES_OF_3 = (
 )
 
 
-def _from_3(host: State) -> State:
+def _from_3(host: State, rule: Any) -> State:
     if "masses" in host:  # of engine/overlay_only.py
         overlay = dict(host["masses"])
         overlay["unanswered"] = overlay.pop("missed")
@@ -164,18 +184,11 @@ _OF_HUB = ["_begun", "_models", "_late", "_usual", "_vector_size", "_trains_on"]
 _NO_LONGER_STORED = ["_counts", "_most", "_rate", "variates", "outer"]
 
 
-def _from_5(host: State) -> State:
-    """Convert all states of HEAL's rule in place, wherever a node or a custom class has put them."""
-    waiting, seen = [host.get("population", {}).get("nodes", {})], set()
-    while waiting:
-        one = waiting.pop()
-        if id(one) in seen:
-            continue
-        seen.add(id(one))
-        inner = one.values() if type(one) is dict else one
-        waiting += [value for value in inner if type(value) in (dict, list, tuple)]
-        if _is_state(one) and {"model", "_usual", "agreement"} <= {*one["own"], *one["parts"]}:
-            _split_heal(one)
+def _from_5(host: State, rule: Any) -> State:
+    """Convert all states of HEAL's rule in place."""
+    for state in _states_of_nodes(host):
+        if {"model", "_usual", "agreement"} <= {*state["own"], *state["parts"]}:
+            _split_heal(state)
     return host
 
 
@@ -203,5 +216,35 @@ def _split_heal(rule: State) -> None:
         rule["class"] = "Heal"
 
 
-STEPS: dict[int, Callable[[State], State]] = {3: _from_3, 5: _from_5}
+# Format 6.
+
+
+def _from_6(host: State, rule: Any) -> State:
+    """Convert the rule, the overlay and the messages of heal-fast."""
+    states = list(_states_of_nodes(host))
+    overlays = [state for state in states if heal_fast_format_6.is_overlay(state)]
+    if not overlays:
+        return host
+    for overlay in overlays:
+        heal_fast_format_6.convert_overlay(overlay)
+    for state in states:
+        if heal_fast_format_6.is_rule(state):
+            heal_fast_format_6.convert_rule(state, rule.outer_momentum)
+        elif {"held", "_offers"} <= state["own"].keys():  # a node that asks for a model
+            held: dict[Any, Message] = state["own"]["held"]
+            held.update({key: heal_fast_format_6.converted(held[key]) for key in held})
+    for mail in _mail_under_way(host):
+        mail[:] = [(due, heal_fast_format_6.converted(message)) for due, message in mail]
+    return host
+
+
+def _mail_under_way(host: State) -> Sequence[list[tuple[int, Message]]]:
+    """The result of TimedQueue.state. In lockstep no message outlasts its cycle."""
+    if "schedule" not in host:
+        return ()
+    below = host["transport"][3]
+    return below[1] if "real_time" in host else below[1][0]
+
+
+STEPS: dict[int, Callable[[State, Any], State]] = {3: _from_3, 5: _from_5, 6: _from_6}
 """For each format whose states differ from those of the next one: the conversion."""

@@ -415,7 +415,7 @@ def test_a_checkpoint_of_an_earlier_version_is_rejected_as_such(tmp_path):
     )
     with pytest.raises(
         Unusable,
-        match=r"of an earlier version of healmpi: its format is 2, and this version reads 3 to 6; --force starts again",
+        match=r"of an earlier version of healmpi: its format is 2, and this version reads 3 to 7; --force starts again",
     ):
         checkpoint.find(PartsFolder(tmp_path / "x.h5"))
 

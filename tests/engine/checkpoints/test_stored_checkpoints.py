@@ -15,8 +15,9 @@ import numpy as np
 import pytest
 from digests import LEARNT, probe
 from launch import SUPPORT
+from realtime_runs import overload
 from simulate import until
-from stored_checkpoints import RUNS, STOP, expected
+from stored_checkpoints import FAST_RUNS, RUNS, STOP, expected
 
 from healmpi.engine.checkpoints import checkpoint
 from healmpi.results import info
@@ -24,12 +25,13 @@ from healmpi.results.folder import PartsFolder
 from healmpi.results.part_integrity import chain_again
 from healmpi.runs import computation
 from healmpi.runs.replay_run import replay
+from healmpi.settings import UsageError
 
 pytestmark = pytest.mark.slow
 
 ARCHIVES = {path.name.partition(".")[0]: path for path in (SUPPORT / "checkpoints").iterdir()}
 
-CORRECTED = {"federated-scaffold": 2, "fedbuff-normed": 3}
+CORRECTED = {"federated-scaffold": 2, "fedbuff-normed": 3} | dict.fromkeys(FAST_RUNS, 4)
 """Runs that a correction concerns, with the first version of the computation that has it."""
 
 
@@ -39,6 +41,10 @@ def contents(archive: Path) -> dict:
 
 
 STORED = {name: contents(path) for name, path in sorted(ARCHIVES.items())}
+
+
+def is_real(run: str) -> bool:
+    return run.endswith("real-time")
 
 
 def runs(wanted) -> list[tuple[str, str]]:
@@ -80,7 +86,7 @@ def test_there_are_checkpoints_of_all_formats_and_of_this_computation():
     assert [one["runs"].keys() for one in newest][-1:] == [RUNS.keys()]
 
 
-SAME = runs(lambda run, is_corrected: run != "real-time" and not is_corrected)
+SAME = runs(lambda run, is_corrected: not is_real(run) and not is_corrected)
 
 
 @pytest.mark.parametrize(("name", "run"), SAME)
@@ -103,7 +109,10 @@ def test_with_the_same_torch_its_models_have_the_same_bits(name, run, resumed, t
     assert [found[table] for table in LEARNT] == [stored[table] for table in LEARNT]
 
 
-@pytest.mark.parametrize(("name", "run"), runs(lambda run, is_corrected: is_corrected))
+DIFFERENT = runs(lambda run, is_corrected: is_corrected and not is_real(run))
+
+
+@pytest.mark.parametrize(("name", "run"), DIFFERENT)
 def test_a_corrected_run_continues_says_so_and_records_the_cycle(name, run, resumed, capfd):
     out = resumed(name, run)
     assert f"from cycle {STOP + 1} on the run is computed differently: " in capfd.readouterr().err
@@ -114,7 +123,10 @@ def test_a_corrected_run_continues_says_so_and_records_the_cycle(name, run, resu
         assert file["summary"].attrs["verdict"] == "VALID"
 
 
-@pytest.mark.parametrize(("name", "run"), runs(lambda run, is_corrected: run == "real-time"))
+REAL = runs(lambda run, is_corrected: is_real(run) and not is_corrected)
+
+
+@pytest.mark.parametrize(("name", "run"), REAL)
 def test_a_stored_run_in_real_time_resumes_and_can_be_replayed(name, run, resumed, this_torch):
     out = resumed(name, run)
     assert info.identity(out)[0], "the run is complete"
@@ -123,6 +135,22 @@ def test_a_stored_run_in_real_time_resumes_and_can_be_replayed(name, run, resume
     if this_torch != STORED[name]["probe"]:
         pytest.skip("torch gives other last bits here, so the first models cannot be recomputed")
     assert report.good, report.text
+
+
+CORRECTED_REAL = runs(lambda run, is_corrected: is_real(run) and is_corrected)
+
+
+@pytest.mark.parametrize(("name", "run"), CORRECTED_REAL)
+def test_a_corrected_run_in_real_time_resumes_and_says_why_it_has_no_replay(name, run, resumed):
+    out = resumed(name, run)
+    assert info.identity(out)[0], "the run is complete"
+    of_a_busy_machine = overload(out)
+    for reason in info.conclusion(out)[0]:
+        assert any(words in reason for words in of_a_busy_machine), reason
+    with h5py.File(out) as file:
+        assert "computed_differently" in file["provenance"].attrs
+    with pytest.raises(UsageError, match="cannot be replayed, since another version of healmpi"):
+        replay(out)
 
 
 def test_a_run_whose_samples_were_split_differently_says_so(tmp_path, capfd):
