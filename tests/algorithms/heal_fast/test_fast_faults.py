@@ -130,7 +130,9 @@ def expected() -> list[dict]:
 @pytest.mark.slow
 def test_a_run_that_is_stopped_in_mid_round_resumes_with_the_same_bits(expected):
     stopped = simulate_config(Config.load(None, RUNS[1]).resolve(1), saver=Interruption(4))
-    assert any(node.rule._exchange.awaited for node in stopped.nodes.values()), "rounds outlast cycles"
+    assert any(node.rule._exchange.awaited for node in stopped.nodes.values()), (
+        "rounds outlast cycles"
+    )
     for run, whole in zip(RUNS, expected, strict=True):
         assert_same(whole, bits(run, stops=STOPS), str(run))
 
