@@ -1,7 +1,7 @@
 """Training while an average is under way (`rule.trains_on`).
 
 A node continues from the average plus its progress since it sent its model: eager updates (Kale,
-Douillard and Donchev 2025, arXiv 2502.12996). heal_fast/client.py does the same slice by slice.
+Douillard and Donchev 2025, arXiv 2502.12996). heal_fast/outbox.py does the same slice by slice.
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ from transcripts.watching import Moment, Names
 
 from healmpi.algorithms.allreduce.quorum import KINDS as COPIED
 from healmpi.algorithms.heal.agreement import read_commit
-from healmpi.algorithms.heal_fast.notes import version_of
+from healmpi.algorithms.heal_fast.notes import FETCH, REQUEST, Receipt, version_of
 from healmpi.messages import Commitment, Message, numbered
 from healmpi.node import (
     EnterGroup,
@@ -50,6 +50,13 @@ def ids(numbers: Iterable[int]) -> str:
 def _group(group: EnterGroup | Commitment) -> str:
     reused = " (reused)" if group.reused else ""
     return f"group {group.epoch}{reused} of {ids(group.members)}, weights {' '.join(map(str, group.weights))}"
+
+
+def _note(message: Message) -> str:
+    if message.number in (REQUEST, FETCH):
+        return f"has version {message.payload[2]}"
+    receipt = Receipt.of(message.payload)
+    return f"receipt of version {receipt.version} with {ids(sorted(receipt.all_marks()))}"
 
 
 class Wording:
@@ -171,8 +178,12 @@ class Wording:
             return f"weight {number}"
         if kind in ("news_request", "news_reply"):
             return " ".join(f"{entry & IDS}@{entry >> 20}" for entry in payload)
-        if kind in ("slice", "global_slice"):
-            return f"{self.model(payload)} of version {version_of(number)}"
+        if kind == "slice":
+            return self.model(payload)
+        if kind == "global_slice":
+            return f"version {version_of(number)}"
+        if kind == "slice_request":
+            return _note(message)
         if kind == "roster":
             return f"hubs {ids(Roster.of(payload).hubs)}"
         if kind == "claim":
