@@ -27,6 +27,7 @@ from healmpi.node import (
 )
 from healmpi.pace import Pace
 from healmpi.peer.desk import Handover
+from healmpi.peer.directory import Contact
 from healmpi.peer.groups import Groups
 from healmpi.peer.runner import Runner, Standing, Surroundings
 
@@ -84,8 +85,8 @@ class RuleRunner(Runner):
             return 0
         return max(self._last_work, 0 if self._begun is None else now - self._begun)
 
-    def adapt(self, round_trips: Sequence[int], works: Sequence[int]) -> None:
-        self._pace = self._pace_of(round_trips, works)
+    def adapt(self, now: int, live: Sequence[Contact]) -> None:
+        self._pace = self._pace_of([contact.round_trip for contact in live], self._works(now, live))
         if self.node is not None:
             self.node.set_pace(self._pace)
 

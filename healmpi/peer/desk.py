@@ -19,7 +19,7 @@ class Handover(NamedTuple):
     - values: its model
     - change: what its own steps have changed since the last hand-over; buffers are values
     - step, steps: the count of its steps, and how many of them are in the change
-    - cost: the ticks of processor time that it has spent on the peer since then
+    - cost, work: the ticks of processor time that it has spent since then on the peer, and in all
     - linger: None unless the loop has ended; then the ticks that it waits for others
     """
 
@@ -30,6 +30,7 @@ class Handover(NamedTuple):
     step: int
     steps: int
     cost: int = 0
+    work: int = 0
     linger: int | None = None
 
 
@@ -42,11 +43,15 @@ class Offer(NamedTuple):
 
 
 class Turn(NamedTuple):
-    """The loop shall make its next hand-over when its count of steps has reached `step`."""
+    """The loop shall make its next hand-over when its count of steps has reached `step`.
+
+    - kept: how much of that change its model keeps until the answer comes; see turns.py
+    """
 
     team: int
     serial: int
     step: int
+    kept: float = 1.0
 
 
 class Desk:

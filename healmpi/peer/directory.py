@@ -38,7 +38,7 @@ class Contact:
     - needed: until when the connection is kept
     - state: of the last connection; None: it has not come up
     - is_sought: it was lost or called, and has not entered the view since
-    - round_trip, work, has_finished: see Envelope
+    - round_trip, work, lag, has_finished: see Envelope
     - shown: see ending.py
     """
 
@@ -52,6 +52,7 @@ class Contact:
     is_sought: bool = False
     round_trip: int = 0
     work: int = 0
+    lag: int = 0
     has_finished: bool = False
     shown: Mapping[str, str] = field(default_factory=dict)
 

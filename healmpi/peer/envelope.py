@@ -44,7 +44,7 @@ class Envelope(NamedTuple):
     - round, cycle: those of the sender
     - work: see Runner.work
     - has_finished: its loop has ended
-    - stamp: when a HELLO was sent, by its sender's clock
+    - stamp: when a HELLO was sent, by its sender's clock. In a NODE: see Runner.lag
     - addresses: of other peers, such as those whose ids are in the message
     - description: that of the sender, in a REFUSAL; its frozen digests, in a WELCOME; what a peer
       shows at its end (ending.py), in a HELLO or BYE

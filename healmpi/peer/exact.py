@@ -21,10 +21,11 @@ from healmpi.algorithms.heal_fast.notes import FIRST_VERSION
 from healmpi.clocks import timeouts
 from healmpi.messages import Message, to_each
 from healmpi.node import NEVER
-from healmpi.overlay.roster.leader import Roster
+from healmpi.overlay.roster.leader import UNKNOWN, Roster
 from healmpi.overlay.roster.node import Claim, RosterNode
 from healmpi.pace import Pace
 from healmpi.peer.desk import Handover
+from healmpi.peer.directory import Contact
 from healmpi.peer.election import Election
 from healmpi.peer.options import CALL, PING, PONG
 from healmpi.peer.repair import Repair
@@ -42,8 +43,13 @@ TICKS_FOR_VALUE = 16
 LONGEST_ROUND = 600 * TICKS_IN_S
 """A round that is still open lengthens all waits, up to this time."""
 
-LEEWAY = TICKS_IN_S // 200
+LEEWAY = TICKS_IN_S // 500
 """For threads to wake up."""
+
+ANSWERING = 0.9
+"""If there is a round for each step, a hub answers within this share of a step. Waiting for the
+last peer would make the first miss its next step.
+"""
 
 INSISTING = 2 * TICKS_IN_S
 """If the last models still differ after this time and `patience`, a peer fetches all of its own."""
@@ -66,14 +72,14 @@ class ExactRunner(Runner):
         self._repair: Repair | None = None
         self._pace = Pace()
         self._latency = 0
+        self._usual_lag = 0
         self._claim: Claim | None = None  # of its leader
         self._forget_rounds(now)
-        self.adapt((), ())
+        self.adapt(now, ())
 
     def _forget_rounds(self, now: int) -> None:
         self._opened_at: int | None = None  # of the open round
-        self._effort = 0  # see Surroundings; its value then, less the loop's cost
-        self._loop_cost = 0
+        self._effort = 0  # see Surroundings; its value then
         self._round_time = 0
         self._assemble_at = NEVER
         self._heard_at = now  # when the global model last changed
@@ -122,15 +128,20 @@ class ExactRunner(Runner):
         cadence = self._around.plan.cadence
         if not self._share.weight:
             return 0
-        work = self._share.step_time
         if cadence.is_fixed:  # nobody is called, so a hub waits for half a training
-            work = max(cadence.period, cadence.steps * work) // 2
-        # This tells a hub, too, that links have become slower than they were measured.
-        return work + (self._exchange.lag if self._exchange else 0)
+            return max(cadence.period, cadence.steps * self._share.step_time) // 2
+        return self._share.step_time
 
-    def adapt(self, round_trips: Sequence[int], works: Sequence[int]) -> None:
+    @property
+    def lag(self) -> int:
+        return self._exchange.lag if self._exchange else 0
+
+    def adapt(self, now: int, live: Sequence[Contact]) -> None:
+        round_trips = [contact.round_trip for contact in live]
         hop = self._hop(round_trips)
-        work = statistics.median_high(works or [0])
+        work = statistics.median_low(self._works(now, live) or [0])
+        lags = [self.lag, *(contact.lag for contact in live)]
+        self._usual_lag = min(LONGEST_ROUND, statistics.median_high(lags))
         self._latency = LEEWAY + timeouts.way_of(statistics.median_low(round_trips or [0]))
         self._pace = Pace(hop, hop, hop, hop, work, 2 * work + 2 * hop, asynchronous=True)
         if self._election is not None:
@@ -140,16 +151,30 @@ class ExactRunner(Runner):
             self._exchange.waits = self._waits(self._exchange.roster)
 
     def _waits(self, roster: tuple[int, ...]) -> Waits:
-        hop, work = self._pace.hop, self._pace.work
-        transfer = max(Roster.of(roster).transfer, self._exchange.lag if self._exchange else 0)
-        grace = max(transfer + work // 2, 3 * work // 2) + 2 * self._latency
-        return Waits(hop, grace, patience=2 * (grace + transfer + hop))
+        hop = self._pace.hop
+        transfer = max(Roster.of(roster).transfer, self._usual_lag)
+        grace = transfer + 3 * self._pace.work // 2 + 2 * self._latency
+        waits = Waits(hop, grace, patience=2 * (grace + transfer + hop))
+        step_time = self._share.step_time
+        window = round(ANSWERING * step_time) - 2 * (self._latency + self._usual_lag)
+        is_prompt = self._turns.takes_each_step(step_time) and 4 * window > step_time
+        return waits._replace(window=window) if is_prompt else waits
+
+    def _least_cost(self, exchange: Exchange) -> int:
+        """The time for a model on a link, by the usual lag. Links may be slower than their probes."""
+        roster = Roster.of(exchange.roster)
+        if not roster.hubs:
+            return 0
+        models = max(2, roster.clients) * max(roster.shares) / sum(roster.shares)
+        return min(UNKNOWN - 1, round(self._usual_lag / models))
 
     @property
     def wake(self) -> int:
         moments = [self._next_cycle, self._assemble_at]
         turn = self._around.desk.turn
-        if self._may_hand_over() and (turn is None or turn[1:] != (self._serial, self._turns.step)):
+        if self._may_hand_over() and (
+            turn is None or turn[1:3] != (self._serial, self._turns.step)
+        ):
             moments.append(self._opens_at())
         if self._exchange is not None and self._repair is not None:
             moments += self._exchange.wake, self._repair.wake
@@ -204,8 +229,7 @@ class ExactRunner(Runner):
         super().trained(handover, now)
         is_empty = not handover.change[: len(handover.change) - self._around.layout.buffers].any()
         self._share.handed_over(now, is_empty)
-        calls = self._turns.handed_over(now, handover.step)
-        self._loop_cost = handover.cost
+        calls = self._turns.handed_over(now, handover)
         if self._exchange is None:
             self._has_trained_alone |= not is_empty
         elif not is_empty or (handover.steps and self._share.weight):
@@ -231,7 +255,7 @@ class ExactRunner(Runner):
         if (exchange := self._exchange) is not None and self._repair is not None:
             messages = self._elect(now, begins_cycle, messages)
             if begins_cycle:
-                exchange.begin_cycle(now, self.cycle)
+                exchange.begin_cycle(now, self.cycle, self._least_cost(exchange))
             self._receive(exchange, now, messages)
             self._review_share(exchange, now)
             self._repair.run(now, 2 * exchange.waits.patience)
@@ -244,7 +268,7 @@ class ExactRunner(Runner):
             for message in outgoing:
                 self._around.send(message)
         if self._may_hand_over() and now >= self._opens_at():
-            self._give_turn(self._turns.step)
+            self._give_turn(self._turns.step, self._turns.kept if self._exchange else 1.0)
 
     def _elect(
         self, now: int, begins_cycle: bool, messages: Sequence[Message]
@@ -313,7 +337,7 @@ class ExactRunner(Runner):
             self._share.sealed()
         if self._opened_at is None:
             self._opened_at = now
-            self._effort = effort - self._loop_cost
+            self._effort = effort
 
     def _end_round(self, exchange: Exchange, now: int) -> None:
         exchange.settle(now)

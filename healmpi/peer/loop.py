@@ -43,6 +43,7 @@ class Loop:
         self._base = np.zeros(0, np.float32)  # the model without the steps that are not handed over
         self._handed_step = 0
         self._cost_ns = 0
+        self._handed_ns = time.thread_time_ns()
         self._has_diverged = False
 
     def join(self, timeout_s: float) -> bool:
@@ -68,14 +69,14 @@ class Loop:
         begun_ns = time.thread_time_ns()
         values = self._take()
         if turn and turn[:2] == (self._team, self._serial) and desk.steps >= turn.step:
-            self._hand_over(values)
+            self._hand_over(values, turn.kept)
         self._cost_ns += time.thread_time_ns() - begun_ns
 
     def hand_over_last(self, linger_s: float) -> None:
         """End the loop. linger_s: how long the thread shall wait for other loops."""
         self._raise_failure()
         self._model.after_step()
-        self._hand_over(self._take(), round(linger_s * TICKS_IN_S))
+        self._hand_over(self._take(), linger=round(linger_s * TICKS_IN_S))
 
     def take_last(self) -> str:
         """Wait for the end, and load the last model. Returns what it lacks, or ''."""
@@ -139,7 +140,9 @@ class Loop:
             with contextlib.suppress(ValueError):  # the sender is faulty
                 self._model.load_carried(self._desk.carried)
 
-    def _hand_over(self, values: np.ndarray | None, linger: int | None = None) -> None:
+    def _hand_over(
+        self, values: np.ndarray | None, kept: float = 1.0, linger: int | None = None
+    ) -> None:
         """values: of the model, if they have just been read."""
         if values is None or self._guard:
             values = self.release()
@@ -149,6 +152,7 @@ class Loop:
         change = values.copy()
         change[: self._trained] -= self._base[: self._trained]
         step = self._desk.steps
+        now_ns = time.thread_time_ns()
         self._serial += 1
         handover = Handover(
             team=self._team,
@@ -158,13 +162,20 @@ class Loop:
             step=step,
             steps=step - self._handed_step,
             cost=self._cost_ns // 1000,
+            work=(now_ns - self._handed_ns) // 1000,
             linger=linger,
         )
         self._base = values
         self._handed_step = step
+        self._handed_ns = now_ns
         self._cost_ns = 0
         self._desk.handovers.put(handover)
         self._wake()
+        if kept < 1:
+            damped = values.copy()
+            damped[: self._trained] -= np.float32(1 - kept) * change[: self._trained]
+            with self._changing():
+                self._base = self._model.load(damped)
 
     def _diverges(self, values: np.ndarray) -> bool:
         with np.errstate(over="ignore", invalid="ignore"):

@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from healmpi.algorithms.heal_fast.notes import NOTE
 from healmpi.messages import Message
 from healmpi.peer import envelope, options
 from healmpi.peer.by_rule import RuleRunner
@@ -191,8 +192,7 @@ class Member:
             self._greet(directory.seeds)
             return
         self._lonely = 0 if live else self._lonely + 1
-        works = [runner.work(now), *(contact.work for contact in live)]
-        runner.adapt([contact.round_trip for contact in live], [*filter(None, works)])
+        runner.adapt(now, live)
         runner.warn_of_silence(now, len(live))
         if runner.has_company and self._lonely >= LONELY_REVIEWS:
             runner.part(now)
@@ -349,7 +349,9 @@ class Member:
         sender.work = letter.work
         if letter.says in (HELLO, ANSWER, BYE):  # models can be overtaken by these
             sender.has_finished = letter.has_finished
-        if letter.says == HELLO:
+        if letter.says == NODE:
+            sender.lag = letter.stamp
+        elif letter.says == HELLO:
             sender.shown = letter.description
         elif letter.says == ANSWER and was_live:  # the first one has waited for the connection
             sender.round_trip = max(0, min(CONNECTING, now - letter.stamp))
@@ -435,9 +437,12 @@ class Member:
     def _send(self, message: Message) -> None:
         """Send a message of the node, with the addresses of the ids in it."""
         if (contact := self.directory.get(message.target)) is not None:
-            ids = message.payload if type(message.payload) is tuple else ()
+            names_peers = type(message.payload) is tuple and message.kind != NOTE
+            ids = message.payload if names_peers else ()
             message = message._replace(kind=self._plan.kinds.index(message.kind))
-            self._say(contact, NODE, addresses=self.directory.addresses(ids), message=message)
+            lag = self.runner.lag if self.runner else 0
+            addresses = self.directory.addresses(ids)
+            self._say(contact, NODE, stamp=lag, addresses=addresses, message=message)
 
     def _say(self, to: Contact, says: int, **fields: object) -> None:
         now, runner = self._now, self.runner

@@ -23,6 +23,7 @@ from healmpi.overlay.topology import Start, Topology
 from healmpi.pace import Pace
 from healmpi.peer.desk import Desk, Handover, Offer, Turn
 from healmpi.peer.diary import Diary
+from healmpi.peer.directory import Contact
 from healmpi.peer.options import Plan
 from healmpi.transport.clock import TICKS_IN_S
 
@@ -137,7 +138,12 @@ class Runner:
         """How long others must wait for this peer's part in a round; 0: it has none."""
         raise NotImplementedError
 
-    def adapt(self, round_trips: Sequence[int], works: Sequence[int]) -> None:
+    @property
+    def lag(self) -> int:
+        """How long its answers have lately been under way; 0: unknown."""
+        return 0
+
+    def adapt(self, now: int, live: Sequence[Contact]) -> None:
         """Wait as long as the live peers need."""
         raise NotImplementedError
 
@@ -208,6 +214,10 @@ class Runner:
 
     # For subclasses.
 
+    def _works(self, now: int, live: Sequence[Contact]) -> list[int]:
+        """Those of the peers that train."""
+        return [*filter(None, (self.work(now), *(contact.work for contact in live)))]
+
     def _hop(self, round_trips: Sequence[int]) -> int:
         slack = round(1000 * self._around.plan.config.clock.slack_ms)
         return slack + timeouts.way_of(max(round_trips, default=0))
@@ -245,8 +255,8 @@ class Runner:
     def _offer(self, model: np.ndarray) -> None:
         self._around.desk.offer = Offer(self._team, self._serial, model)
 
-    def _give_turn(self, step: int) -> None:
-        self._around.desk.turn = Turn(self._team, self._serial, step)
+    def _give_turn(self, step: int, kept: float = 1.0) -> None:
+        self._around.desk.turn = Turn(self._team, self._serial, step, kept)
 
     def _count_average(self) -> None:
         self.round = max(self.round + 1, self.heard_round)

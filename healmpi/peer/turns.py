@@ -3,14 +3,29 @@
 The next round begins when the last one has ended, so a slow link lengthens it. A peer also pauses,
 so that averaging takes a small share of its time. The first peer whose steps and pause are over
 *calls* the others, which then hand over at their next step. That keeps a team in step.
+
+While an answer is under way, the loop trains on from its own change. If that takes many steps, it
+undoes the noise in that change, which the answer then takes away a second time. So a loop whose
+answers are late keeps only a part of the change until they come. The team gets all of it.
 """
 
 from __future__ import annotations
 
+from healmpi.peer.desk import Handover
 from healmpi.peer.options import Cadence
 
 AFFORDABLE = 0.1
-"""The share of the time that a peer spends on averaging, in its loop and beside it."""
+"""The share of the loop's time that averaging may take from it."""
+
+BESIDE = 0.4
+"""The share of a core that averaging may take beside a loop that mostly waits, as for a GPU."""
+
+KEPT, PROMPT_STEPS, HALVING_STEPS = 0.65, 2, 3
+"""A loop keeps all of its change if answers come within PROMPT_STEPS, and else down to KEPT of it.
+
+With 14 steps in a round and as many until its answer, a small transformer ends at a loss of 2.34
+with this, and at 2.40 without. With answers after 2 steps, keeping a half is worse: 2.34 for 2.26.
+"""
 
 SMOOTHING = 0.3
 """The weight of the last round in the estimate of what a round costs."""
@@ -26,20 +41,27 @@ class Turns:
         self._cadence = cadence
         self._since = now
         self._step = step
-        self._cost = 0.0
+        self._pause = 0.0
+        self._loop_cost = 0
+        self._load = 1.0  # how far work beside the loop holds it up
+        self._late_steps = 0  # that it made until the last answer came
         self._is_called = False
 
-    def handed_over(self, now: int, step: int) -> bool:
+    def handed_over(self, now: int, handover: Handover) -> bool:
         """Returns whether the peer should call the others."""
-        calls = not self._is_called and step - self._step > UNCALLED_STEPS
+        calls = not self._is_called and handover.steps > UNCALLED_STEPS
+        self._loop_cost = handover.cost
+        self._load = min(1.0, 2 * max(0, handover.work) / max(1, now - self._since))
         self._since = now
-        self._step = step
+        self._step = handover.step
         self._is_called = False
         return calls and not self._cadence.is_fixed
 
     def answered(self, now: int, step: int, cost: int) -> None:
-        """The round has ended. cost: the processor time that it has taken."""
-        self._cost += SMOOTHING * (cost - self._cost) if self._cost else cost
+        """The round has ended. cost: the processor time that it has taken beside the loop."""
+        pause = max((self._loop_cost + self._load * cost) / AFFORDABLE, cost / BESIDE)
+        self._pause += SMOOTHING * (pause - self._pause) if self._pause else pause
+        self._late_steps = step - self._step
         if self._cadence.is_fixed:
             self._since = now
             self._step = step
@@ -52,8 +74,19 @@ class Turns:
         """The earliest time for the next hand-over."""
         if self._cadence.is_fixed:
             return self._since + self._cadence.period
-        pause = round(self._cost / AFFORDABLE)
+        pause = round(self._pause)
         return self._since + (pause // 2 if self._is_called else max(pause, self._cadence.period))
+
+    @property
+    def kept(self) -> float:
+        """How much of its next change the loop keeps until the answer."""
+        halvings = max(0, self._late_steps - PROMPT_STEPS) / HALVING_STEPS
+        return 1 - (1 - KEPT) * (1 - 0.5**halvings)
+
+    def takes_each_step(self, step_time: int) -> bool:
+        """Whether the peer can afford a round for each step, and may make it."""
+        is_free = self._cadence.steps == 1 and not self._cadence.is_fixed
+        return is_free and max(self._pause, self._cadence.period) < step_time
 
     @property
     def step(self) -> int:

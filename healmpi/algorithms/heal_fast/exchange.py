@@ -15,6 +15,7 @@ from typing import ClassVar, cast
 
 import numpy as np
 
+from healmpi.algorithms.heal.settings import BY_SAMPLES
 from healmpi.algorithms.heal_fast import notes, probes
 from healmpi.algorithms.heal_fast.client import GlobalCopy
 from healmpi.algorithms.heal_fast.hub import Answer, Hub, Waits
@@ -67,7 +68,7 @@ class Exchange(Stateful):
     - shared_at: when the latest change in `copy` was sealed. The owner clears it
     """
 
-    unsaved: ClassVar[frozenset[str]] = frozenset(("_overlay",))
+    unsaved: ClassVar[frozenset[str]] = frozenset(("_overlay", "_by_samples"))
     not_owned: ClassVar[frozenset[str]] = unsaved
 
     def __init__(self, setup: Setup, is_strict: bool = False):
@@ -75,6 +76,7 @@ class Exchange(Stateful):
         self._overlay = cast(RosterNode, setup.overlay)
         self._rng = setup.rng
         self._is_strict = is_strict
+        self._by_samples = setup.settings.weighting == BY_SAMPLES
         self.keeps_own = True
         self.is_elected = False
         self.copy = GlobalCopy(setup)
@@ -212,10 +214,11 @@ class Exchange(Stateful):
 
     # Events.
 
-    def begin_cycle(self, tick: int, cycle: int) -> None:
+    def begin_cycle(self, tick: int, cycle: int, least_cost: int = 0) -> None:
+        """least_cost: the ticks that a model takes on a link, whatever the probes have found."""
         self._cycle = cycle
         self.outgoing += self.probes.begin_cycle(tick, cycle, self._overlay.view)
-        self._overlay.cost = self.probes.cost
+        self._overlay.cost = max(self.probes.cost, least_cost)
         is_elected = self.is_elected and not self.copy.is_outdated
         self._overlay.standing = ELECTED if is_elected else self.copy.standing
         self.outgoing += self._overlay.begin_cycle(tick, cycle)
@@ -252,7 +255,8 @@ class Exchange(Stateful):
     def settle(self, tick: int) -> None:
         """Answer as a hub, and end the round as a client, if it is time."""
         while self._hub.wake <= tick:
-            clients = self.roster[0]
+            # Newcomers that still fetch the model are not waited for, but have their share.
+            clients = self.roster[0] if self._by_samples else Roster.of(self.roster).weight
             self._answer_with(tick, self._hub.answers(tick, clients, self._rng.getrandbits(32)))
         if self._deadline <= tick:
             self.awaited = set()
