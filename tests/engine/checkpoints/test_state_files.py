@@ -353,7 +353,7 @@ def test_a_change_of_any_byte_of_an_index_is_noticed(tmp_path):
     "change",
     [
         {"step": 0}, {"cycle": 9}, {"ranks": 0}, {"ranks": 3}, {"step": 4.0}, {"step": True}, {"run_id": None}, {"sources": []},
-        {"sources": {"a": 1}}, {"states": ["x", "y"]}, {"states": "xy"}, {"more": 1}, {"step": "4"}, {"version": 7},
+        {"sources": {"a": 1}}, {"states": ["x", "y"]}, {"states": "xy"}, {"more": 1}, {"step": "4"}, {"version": 8},
         {"config": "[]"}, {"config": "{"}, {"computation": "1"},
     ],
     ids=str,

@@ -69,9 +69,10 @@ def test_what_leaves_a_node_has_the_promised_noise(monkeypatch, how, unit):
     private, deviation = UNITS[unit]
     starts, noisy = sent(monkeypatch, *how, STILL), sent(monkeypatch, *how, *private)
     assert noisy.keys() == starts.keys()
+    share = 1 / 8 if "run.algorithm=heal-fast" in how else 1  # a factor of change and noise alike
     by_node: dict[int, list[np.ndarray]] = {}
     for link, payload in noisy.items():
-        by_node.setdefault(link[0], []).append(payload - starts[link])
+        by_node.setdefault(link[0], []).append((payload - starts[link]) / share)
     assert len(by_node) >= 5
     for noise in map(np.concatenate, by_node.values()):
         assert len(noise) >= 2000
