@@ -68,7 +68,7 @@ class Desk:
     - carried: what came with the team's model, see BorrowedModel.carried
     - failure: why the thread has ended
     - missing: None until a peer that has finished may leave; then what its model lacks, or ''
-    - has_joined, has_ended: set after the first offer, and after `missing`; both after a failure
+    - has_joined, has_ended: set when the loop may begin, and after `missing`; both after a failure
     """
 
     def __init__(self) -> None:

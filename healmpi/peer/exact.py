@@ -21,7 +21,7 @@ from healmpi.algorithms.heal_fast.notes import FIRST_VERSION
 from healmpi.clocks import timeouts
 from healmpi.messages import Message, to_each
 from healmpi.node import NEVER
-from healmpi.overlay.roster.leader import UNKNOWN, Roster
+from healmpi.overlay.roster.leader import Roster
 from healmpi.overlay.roster.node import Claim, RosterNode
 from healmpi.pace import Pace
 from healmpi.peer.desk import Handover
@@ -45,11 +45,6 @@ LONGEST_ROUND = 600 * TICKS_IN_S
 
 LEEWAY = TICKS_IN_S // 500
 """For threads to wake up."""
-
-ANSWERING = 0.9
-"""If there is a round for each step, a hub answers within this share of a step. Waiting for the
-last peer would make the first miss its next step.
-"""
 
 INSISTING = 2 * TICKS_IN_S
 """If the last models still differ after this time and `patience`, a peer fetches all of its own."""
@@ -96,6 +91,11 @@ class ExactRunner(Runner):
     @property
     def has_company(self) -> bool:
         return self._exchange is not None
+
+    @property
+    def is_ready(self) -> bool:
+        exchange = self._exchange
+        return not self._joins or (exchange is not None and not exchange.copy.is_outdated)
 
     @property
     def is_hub(self) -> bool:
@@ -154,19 +154,7 @@ class ExactRunner(Runner):
         hop = self._pace.hop
         transfer = max(Roster.of(roster).transfer, self._usual_lag)
         grace = transfer + 3 * self._pace.work // 2 + 2 * self._latency
-        waits = Waits(hop, grace, patience=2 * (grace + transfer + hop))
-        step_time = self._share.step_time
-        window = round(ANSWERING * step_time) - 2 * (self._latency + self._usual_lag)
-        is_prompt = self._turns.takes_each_step(step_time) and 4 * window > step_time
-        return waits._replace(window=window) if is_prompt else waits
-
-    def _least_cost(self, exchange: Exchange) -> int:
-        """The time for a model on a link, by the usual lag. Links may be slower than their probes."""
-        roster = Roster.of(exchange.roster)
-        if not roster.hubs:
-            return 0
-        models = max(2, roster.clients) * max(roster.shares) / sum(roster.shares)
-        return min(UNKNOWN - 1, round(self._usual_lag / models))
+        return Waits(hop, grace, patience=2 * (grace + transfer + hop))
 
     @property
     def wake(self) -> int:
@@ -255,7 +243,7 @@ class ExactRunner(Runner):
         if (exchange := self._exchange) is not None and self._repair is not None:
             messages = self._elect(now, begins_cycle, messages)
             if begins_cycle:
-                exchange.begin_cycle(now, self.cycle, self._least_cost(exchange))
+                exchange.begin_cycle(now, self.cycle)
             self._receive(exchange, now, messages)
             self._review_share(exchange, now)
             self._repair.run(now, 2 * exchange.waits.patience)
@@ -314,8 +302,20 @@ class ExactRunner(Runner):
 
     def _may_hand_over(self) -> bool:
         exchange = self._exchange
-        is_busy = exchange is not None and (exchange.awaited or exchange.outbox.unsent is not None)
-        return not (is_busy or self.has_finished)
+        if self.has_finished or exchange is None:
+            return not self.has_finished
+        return exchange.outbox.unsent is None and self._may_send(exchange)
+
+    def _may_send(self, exchange: Exchange) -> bool:
+        """On a fast link a second change may follow at the next step.
+
+        A hub waits up to a step for the last peer, so the first one would otherwise miss a round.
+        """
+        if not exchange.awaited:
+            return True
+        step_time = self._share.step_time
+        is_fast = self._latency + self._usual_lag < step_time // 2
+        return is_fast and exchange.outbox.uncounted < 2 and self._turns.takes_each_step(step_time)
 
     def _opens_at(self) -> int:
         """A peer that has nobody to average with, or nothing to add, hands over less often."""
@@ -328,7 +328,9 @@ class ExactRunner(Runner):
         if not exchange.spans or exchange.copy.is_outdated:
             return
         last = exchange.outbox.last
-        is_due = exchange.outbox.unsent is not None and (self.has_finished or not exchange.awaited)
+        is_due = exchange.outbox.unsent is not None and (
+            self.has_finished or self._may_send(exchange)
+        )
         share = self._share.of_unsealed if is_due else 0.0
         effort = self._around.effort()
         if not (share or exchange.must_repeat) or not exchange.send(now, share):
@@ -341,17 +343,14 @@ class ExactRunner(Runner):
 
     def _end_round(self, exchange: Exchange, now: int) -> None:
         exchange.settle(now)
-        if exchange.awaited:
-            self._assemble_at = NEVER
-            return
-        if exchange.arrivals:  # of a round of others
+        if exchange.arrivals >= len(exchange.spans) or now >= self._assemble_at:
+            exchange.assemble()
+        if exchange.arrivals and not exchange.awaited:  # of a round of others
             self._assemble_at = min(self._assemble_at, now + exchange.waits.grace)
-            if exchange.arrivals >= len(exchange.spans) or now >= self._assemble_at:
-                exchange.assemble()
-        if not exchange.arrivals:
+        else:
             self._assemble_at = NEVER
         is_average = exchange.news is not None and self._take_news(exchange, now)
-        has_ended = self._opened_at is not None and not exchange.must_repeat
+        has_ended = self._opened_at is not None and not (exchange.awaited or exchange.must_repeat)
         if not (self._is_offered or exchange.copy.is_outdated or self.has_finished):
             self._is_offered = True
             model = exchange.expected()

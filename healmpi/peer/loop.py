@@ -165,15 +165,15 @@ class Loop:
             work=(now_ns - self._handed_ns) // 1000,
             linger=linger,
         )
-        self._base = values
+        before, self._base = self._base, values
         self._handed_step = step
         self._handed_ns = now_ns
         self._cost_ns = 0
         self._desk.handovers.put(handover)
         self._wake()
         if kept < 1:
-            damped = values.copy()
-            damped[: self._trained] -= np.float32(1 - kept) * change[: self._trained]
+            damped = before.copy()  # with the team's buffers
+            damped[: self._trained] += np.float32(kept) * change[: self._trained]
             with self._changing():
                 self._base = self._model.load(damped)
 

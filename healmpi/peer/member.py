@@ -55,6 +55,12 @@ The first answer is lost if it takes the connection to a process that had this a
 HANDING_OVER = 600 * TICKS_IN_S
 """The longest time that a model may take to a newcomer."""
 
+READYING = 5 * TICKS_IN_S
+"""The longest that a newcomer with the model waits for its hubs, before its loop begins.
+
+Steps that peers make apart at the start of a training are worth little.
+"""
+
 BYTES_IN_TICK = 300
 """How much the post copies and encrypts in a tick. Its thread has no clock of its own."""
 
@@ -100,7 +106,7 @@ class Member:
         self._lost: dict[str, int] = {}  # address -> when it was lost before it had finished
         self._must_stop = False
         self._origin = time.monotonic_ns()
-        self._now = self._team = self._founded = self._next_review = 0
+        self._now = self._team = self._founded = self._entered = self._next_review = 0
         self._reviews = self._lonely = self._bytes = 0
         self._asked: tuple[Contact, int] | None = None  # who was asked for the model; a deadline
         self._asking = ASKING + own.layout.size
@@ -163,6 +169,8 @@ class Member:
                 self._lonely = 0
                 runner.meet([contact.id for contact in live], now)
             runner.run(now, messages)
+            if runner.is_ready or now >= self._entered + READYING:
+                self.desk.has_joined.set()
             if self._ending is not None:
                 self._review_end(self._ending, runner)
         if now >= self._next_review:
@@ -278,7 +286,7 @@ class Member:
         runner = (ExactRunner if self._plan.exact else RuleRunner)(around, standing, self._now)
         runner.has_finished = self._ending is not None
         self.runner = runner
-        self.desk.has_joined.set()
+        self._entered = self._now
 
     def _announce(self, standing: Standing, through: str | None) -> None:
         address = self._post.address

@@ -113,6 +113,11 @@ class Runner:
         raise NotImplementedError
 
     @property
+    def is_ready(self) -> bool:
+        """Whether steps that the loop makes now would be averaged without delay."""
+        return True
+
+    @property
     def is_hub(self) -> bool:
         raise NotImplementedError
 

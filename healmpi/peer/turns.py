@@ -84,7 +84,7 @@ class Turns:
         return 1 - (1 - KEPT) * (1 - 0.5**halvings)
 
     def takes_each_step(self, step_time: int) -> bool:
-        """Whether the peer can afford a round for each step, and may make it."""
+        """Whether the peer may hand over at each step, and can afford it."""
         is_free = self._cadence.steps == 1 and not self._cadence.is_fixed
         return is_free and max(self._pause, self._cadence.period) < step_time
 

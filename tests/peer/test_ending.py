@@ -122,5 +122,6 @@ def test_close_warns_if_another_peer_trains_on(tmp_path, caplog):
 @pytest.mark.parametrize("samples", [None, -1, 1.5, True, "8", 2**23])
 def test_weighting_by_samples_needs_their_number(samples, tmp_path):
     with Team(tmp_path, {"rule.weighting": "samples"}) as team:
+        peer = team.add(0)
         with pytest.raises(healmpi.UsageError, match=r"samples = .*peer.step\(samples=len\(x\)\)"):
-            team.add(0).step(samples)
+            peer.step(samples)

@@ -1,11 +1,11 @@
 """How often a team averages. The network is simulated, and a step takes 0.1 s."""
 
-import itertools
-
 import pytest
 from peer_network import Network, ticks
 
+from healmpi.peer.desk import Handover
 from healmpi.peer.options import described, plan_of
+from healmpi.peer.turns import Turns
 
 pytestmark = pytest.mark.slow
 
@@ -51,14 +51,27 @@ def test_a_slow_link_lengthens_the_rounds_and_no_queue_grows():
     assert all(post._free_at < team.now + ticks(3) for post in team.posts.values())
 
 
-def test_averaging_takes_a_tenth_of_the_time():
-    team = Network()
-    for number in range(3):
-        team.add(number, [0][:number])
-        # The clock is read when a round begins and when it ends.
-        team.members[number]._effort = itertools.count(0, ticks(0.1)).__next__
-    team.run(6)
-    assert steps_in_round(team) > 9
+@pytest.mark.parametrize(("work_s", "pause_s"), [(1.0, 0.5), (0.01, 0.125)])
+def test_averaging_takes_a_tenth_of_a_busy_loop_and_more_beside_one_that_waits(work_s, pause_s):
+    turns = Turns(plan_of({}, None).cadence, now=0, step=0)
+    turns.handed_over(ticks(1), Handover(1, 1, None, None, step=1, steps=1, work=ticks(work_s)))
+    turns.answered(ticks(1.06), step=1, cost=ticks(0.05))
+    assert turns.opens_at == ticks(1 + pause_s)
+
+
+@pytest.mark.parametrize(("bytes_in_s", "kept"), [(1e9, 1), (1000, 0.65)])
+def test_a_loop_keeps_only_a_part_of_a_change_whose_answer_is_late(bytes_in_s, kept):
+    team = settled({"learner": {"local_steps": 40}})
+    for post in team.posts.values():
+        post.bytes_in_s = bytes_in_s
+    team.run(20)
+    team.models[1][-1] += 1
+    serial = team.loops[1]._serial
+    while team.loops[1]._serial == serial:
+        team.run(0.001)
+    assert team.models[1][-1] == pytest.approx(kept, abs=0.03)
+    team.close_all()
+    assert team.models[1][-1] == pytest.approx(1 / 3)
 
 
 def test_a_private_peer_keeps_the_rounds_of_its_budget():

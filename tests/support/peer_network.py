@@ -232,7 +232,8 @@ class Network:
             return
         loop, step_s = self.loops[number], self.step_s[number]
         if not loop._team:
-            loop.join(0)
+            if member.desk.has_joined.is_set():
+                loop.join(0)
         elif step_s is not None and number not in self.frozen:
             loop.step(self.learn(number) or 0)
         duration = (step_s or 0.1) * self.rng.uniform(0.8, 1.2)

@@ -214,11 +214,10 @@ class Exchange(Stateful):
 
     # Events.
 
-    def begin_cycle(self, tick: int, cycle: int, least_cost: int = 0) -> None:
-        """least_cost: the ticks that a model takes on a link, whatever the probes have found."""
+    def begin_cycle(self, tick: int, cycle: int) -> None:
         self._cycle = cycle
         self.outgoing += self.probes.begin_cycle(tick, cycle, self._overlay.view)
-        self._overlay.cost = max(self.probes.cost, least_cost)
+        self._overlay.cost = self.probes.cost
         is_elected = self.is_elected and not self.copy.is_outdated
         self._overlay.standing = ELECTED if is_elected else self.copy.standing
         self.outgoing += self._overlay.begin_cycle(tick, cycle)

@@ -38,13 +38,11 @@ class Waits(NamedTuple):
     - hop: for a small message
     - grace: after half of the messages of a round, for the others
     - patience: for half of them
-    - window: the longest that a hub keeps a part, whatever else has come
     """
 
     hop: int
     grace: int
     patience: int
-    window: int = NEVER
 
 
 class Answer(NamedTuple):
@@ -161,7 +159,7 @@ class Hub(Stateful):
             wait = (
                 0 if count >= clients else waits.grace if 2 * count >= clients else waits.patience
             )
-            self._answers_at = min(self._answers_at, tick + min(wait, waits.window))
+            self._answers_at = min(self._answers_at, tick + wait)
 
     def answers(self, tick: int, clients: int, first: int) -> list[Answer]:
         """What is due at `wake`. first: selects the client that is served first."""
@@ -208,7 +206,7 @@ class Hub(Stateful):
         changes: list[np.ndarray] = []
         models: list[np.ndarray] = []
         represented = set([*reversed(self._marks)][: self._represented])
-        merging = set()
+        merging: set[int] = set()
         for client, parts in sorted(self._parts.items()):
             is_whole, vector = self._accepted(client, parts)
             if vector is not None:

@@ -146,11 +146,15 @@ class Leader(Stateful):
             shares = dict.fromkeys(sorted(costs)[:most], 1)
         else:
             shares = choice.chosen(costs, before, enough if slowest else 1, most, are_measured)
+        weight = sum(weight for *_, weight in reports.values())
+        # Nodes whose cycles begin at other times notice the last leader's death up to a cycle later.
+        if not self._period and pace.lag > pace.work + 2 * pace.hop:
+            weight = max(weight, Roster.of(self._before).weight)
         return Roster(
             clients=sum(weight > 0 for weight in current),
             transfer=min(UNKNOWN, int(len(current) * choice.load(shares, costs))) if slowest else 0,
             has_model=int(best != OUTDATED),
-            weight=min(UNKNOWN, sum(weight for *_, weight in reports.values())),
+            weight=min(UNKNOWN, weight),
             hubs=(*shares,),
             shares=(*shares.values(),),
         )

@@ -193,7 +193,10 @@ class RosterNode(Overlay):
             is_usable = claim not in self._dead and claim[1] != self.node
             return self._follow(tick, claim if is_usable else (self._cycle, self.node))
         if claim > self.claim:
-            return [Message(CLAIM, *answer, self.claim)] * (self._is_confirmed or is_gossip)
+            # A node that has noticed a death later than this leader has ignored its claim.
+            has_missed = self._leads and claim[0] > self.claim[0]
+            tells = self._is_confirmed or is_gossip or has_missed
+            return [Message(CLAIM, *answer, self.claim)] if tells else []
         if claim[1] == self.node:  # of this node before its restart
             return []
         if claim not in self._dead:
