@@ -29,7 +29,7 @@ from healmpi.peer.directory import Contact
 from healmpi.peer.election import Election
 from healmpi.peer.options import CALL, PING, PONG
 from healmpi.peer.repair import Repair
-from healmpi.peer.runner import ALONE, Runner, Standing, Surroundings
+from healmpi.peer.runner import Runner, Standing, Surroundings
 from healmpi.peer.share import Share
 from healmpi.peer.turns import Turns
 from healmpi.transport.clock import TICKS_IN_S
@@ -320,9 +320,7 @@ class ExactRunner(Runner):
     def _opens_at(self) -> int:
         """A peer that has nobody to average with, or nothing to add, hands over less often."""
         is_averaging = self._exchange is not None and (self._share.weight or not self._serial)
-        if is_averaging or self._around.plan.cadence.period:
-            return self._turns.opens_at
-        return max(self._turns.opens_at, self._handed_at + ALONE)
+        return self._turns.opens_at if is_averaging else self._turns.opens_when_idle
 
     def _send(self, exchange: Exchange, now: int) -> None:
         if not exchange.spans or exchange.copy.is_outdated:

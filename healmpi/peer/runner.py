@@ -32,9 +32,6 @@ LOG = logging.getLogger("healmpi.peer")
 AWAY = 2 * TICKS_IN_S
 """A peer that is this late for a cycle was frozen. Its node is told of the cycles that it missed."""
 
-ALONE = TICKS_IN_S // 4
-"""Least time between two hand-overs of a peer that is alone, unless the user has set one."""
-
 LONG = 60 * TICKS_IN_S
 """After this time without an average, a peer that trains warns. The time then doubles."""
 
@@ -94,8 +91,6 @@ class Runner:
         self._period = period
         self._next_cycle = now
         self._serial = 0
-        self._handed_step = around.desk.steps
-        self._handed_at = now
         self._waiting_since: int | None = None  # of the first hand-over after the last average
         self._long = LONG
         self._offer(standing.model)
@@ -167,8 +162,6 @@ class Runner:
     def trained(self, handover: Handover, now: int) -> None:
         """Take the loop's steps. Subclasses call this first."""
         self._serial = handover.serial
-        self._handed_step = handover.step
-        self._handed_at = now
         self.has_finished = handover.linger is not None
         if self._waiting_since is None:
             self._waiting_since = now

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from healmpi.peer.desk import Handover
 from healmpi.peer.options import Cadence
+from healmpi.transport.clock import TICKS_IN_S
 
 AFFORDABLE = 0.1
 """The share of the loop's time that averaging may take from it."""
@@ -29,6 +30,9 @@ with this, and at 2.40 without. With answers after 2 steps, keeping a half is wo
 
 SMOOTHING = 0.3
 """The weight of the last round in the estimate of what a round costs."""
+
+IDLE = TICKS_IN_S // 4
+"""Least time between hand-overs that begin no round, unless the user has set one."""
 
 UNCALLED_STEPS = 2
 """Peers with at most so many steps in a round stay in step without calls."""
@@ -76,6 +80,12 @@ class Turns:
             return self._since + self._cadence.period
         pause = round(self._pause)
         return self._since + (pause // 2 if self._is_called else max(pause, self._cadence.period))
+
+    @property
+    def opens_when_idle(self) -> int:
+        """The same for a peer whose hand-overs begin no round."""
+        pause = max(self._cadence.period or IDLE, round(self._loop_cost / AFFORDABLE))
+        return self.opens_at if self._cadence.is_fixed else self._since + pause
 
     @property
     def kept(self) -> float:
