@@ -74,12 +74,8 @@ def test_with_uneven_speeds_and_losses_each_training_has_the_weight_one_nth(
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_if_all_hubs_crash_each_training_of_the_others_still_counts_once(seed, monkeypatch):
-    """A change keeps the share that its node had when it was first sent.
-
-    With common phases all nodes notice the crash together, so the next roster lacks none of them.
-    """
-    options = f"run.seed={seed}", "clock.phases=common", plan(LOSS, CRASH)
-    run, weights = weights_of_trainings(monkeypatch, *options)
+    """A change keeps the share that its node had when it was first sent."""
+    run, weights = weights_of_trainings(monkeypatch, f"run.seed={seed}", plan(LOSS, CRASH))
     alive = run.column("alive")[-1]
     team_sizes = np.arange(alive.sum(), NODES + 1)
     has_share = np.isclose(weights[..., np.newaxis], 1 / team_sizes, atol=1e-5)
