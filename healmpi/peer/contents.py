@@ -35,7 +35,7 @@ def _is_note(payload: Any, number: int) -> bool:
     if not notes.LACKING <= payload[2] <= notes.LAST_VERSION:
         return False
     if number in (notes.REQUEST, notes.FETCH):
-        return len(payload) == 3
+        return len(payload) == 4 and payload[3] >= 0
     is_whole = len(payload) >= notes.HEAD and (len(payload) - notes.HEAD) % notes.ROW == 0
     return number in COUNTS and is_whole and min(payload) >= 0 and _is_receipt(Receipt.of(payload))
 

@@ -267,7 +267,7 @@ class ExactRunner(Runner):
         kinds = self._election.node.overlay.kinds
         if begins_cycle:
             self.cycle = max(self.cycle, self.heard_cycle)
-            self._exchange.is_elected = self._election.node.is_hub
+            self._exchange.is_elected = self._election.is_elected
         own = [message for message in messages if message.kind in kinds]
         self._election.run(now, self.cycle if begins_cycle else None, own)
         return [message for message in messages if message.kind not in kinds]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import random
 from typing import NamedTuple
 
@@ -10,8 +11,10 @@ from peer_network import Network, ticks
 
 PLACES, SIZE = 8, 4000
 
-NOTICING_S, WAITING_S = 8.0, 4.0
-"""A step may have the share of a moment so much earlier, or so much later."""
+NEAR_S = 8.0
+"""A step may have the share of a moment so much earlier or later: a team needs time to notice."""
+
+CALM_S = 4.0
 
 
 class Step(NamedTuple):
@@ -76,7 +79,7 @@ def random_life(seed: int, options: dict | None = None) -> None:
         start(number)
         team.run(rng.uniform(0, 1))
     del sizes[:-1]
-    team.run(WAITING_S)
+    team.run(CALM_S)
     settled = team.now
     team.loss = rng.choice((0, 0, 0.01, 0.03))
     for _ in range(5):
@@ -95,10 +98,10 @@ def random_life(seed: int, options: dict | None = None) -> None:
             sizes.append((team.now, len(team.members)))
         elif free := [place for place in range(PLACES) if place not in team.members]:
             start(rng.choice(free))
-    team.run(WAITING_S)
+    team.run(CALM_S)
     ending = team.now
     team.loss = 0
-    team.run(WAITING_S)
+    team.run(CALM_S)
     team.close_all()
 
     team.assert_same_models()
@@ -106,9 +109,10 @@ def random_life(seed: int, options: dict | None = None) -> None:
     for step, weight in zip(team.steps, weights, strict=True):
         if not settled <= step.tick < ending:
             continue
-        first, last = step.tick - ticks(NOTICING_S), step.tick + ticks(WAITING_S)
+        first, last = step.tick - ticks(NEAR_S), step.tick + ticks(NEAR_S)
         before = [size for tick, size in sizes if tick <= first][-1:]
         near = [*before, *(size for tick, size in sizes if first < tick <= last)]
-        may_be_lost = deaths.get(step[:2], np.inf) < step.tick + ticks(NOTICING_S)
-        is_right = 1 / max(near) - 1e-4 <= weight <= 1 / min(near) + 1e-4
+        may_be_lost = deaths.get(step[:2], np.inf) < step.tick + ticks(NEAR_S)
+        joins = sum(later > earlier for earlier, later in itertools.pairwise(near))
+        is_right = 1 / (near[0] + joins) - 1e-4 <= weight <= 1 / min(near) + 1e-4
         assert is_right or (may_be_lost and abs(weight) < 1e-4), (seed, step, weight, near)

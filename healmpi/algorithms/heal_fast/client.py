@@ -7,13 +7,23 @@ of each layer, and a model that lacks the latest version of some slices lies bet
 from __future__ import annotations
 
 import itertools
+import math
 from typing import Any
 
 import numpy as np
 
 from healmpi.algorithms.averaging import is_finite
 from healmpi.algorithms.heal_fast.momentum import coast_after
-from healmpi.algorithms.heal_fast.notes import FIRST_VERSION, LACKING, PRIVATE, Receipt, rows_of
+from healmpi.algorithms.heal_fast.notes import (
+    FINE,
+    FIRST_VERSION,
+    LACKING,
+    LAST_VERSION,
+    PRIVATE,
+    Receipt,
+    State,
+    rows_of,
+)
 from healmpi.algorithms.heal_fast.piecewise import Piecewise, Span
 from healmpi.algorithms.outer_optimizers import NONE
 from healmpi.node import Setup
@@ -73,6 +83,16 @@ class GlobalCopy(Stateful):
         """The oldest version in a span."""
         return self._versions.least(span)
 
+    def state_of(self, span: Span) -> State:
+        """How new it is in a span. That is LACKING or PRIVATE if any part of it is."""
+        pieces = self._versions.pieces(span)
+        versions = [version for _, _, version in pieces]
+        if min(versions) < FIRST_VERSION:
+            return State(min(versions))
+        newest = max(versions)
+        missed = sum((stop - start) * (newest - version) for start, stop, version in pieces)
+        return State(newest, min(LAST_VERSION, math.ceil(FINE * missed / (span[1] - span[0]))))
+
     def receipt(self, span: Span) -> Receipt:
         """What the values in a span contain, put together from the receipts of their slices."""
         start, stop = span
@@ -91,7 +111,7 @@ class GlobalCopy(Stateful):
                         known.put(max(low, first), min(high, last), number)
             if all(number is not None for *_, number in known.pieces(span)):
                 marks[client] = known.pieces(span)
-        version = max(FIRST_VERSION, self.version(span))
+        version = max(FIRST_VERSION, self.state_of(span).version)
         senders = max(receipt.clients for *_, receipt in pieces)
         return Receipt(start, stop, version, 0, senders, int(is_complete), rows_of(marks))
 

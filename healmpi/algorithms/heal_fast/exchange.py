@@ -27,6 +27,7 @@ from healmpi.algorithms.heal_fast.notes import (
     REQUEST,
     SLICE,
     Receipt,
+    State,
 )
 from healmpi.algorithms.heal_fast.outbox import ORIGINS, Outbox
 from healmpi.algorithms.heal_fast.piecewise import Span
@@ -204,8 +205,8 @@ class Exchange(Stateful):
         """Ask hubs for their next versions. insists: also for one with the number that it has."""
         for hub in hubs:
             span = self.spans[hub]
-            version = LACKING if insists else self.copy.version(span)
-            self._post(tick, NOTE, hub, (*span, version), REQUEST)
+            state = State(LACKING) if insists else self.copy.state_of(span)
+            self._post(tick, NOTE, hub, (*span, *state), REQUEST)
 
     def request_lacking(self, tick: int) -> None:
         if self.copy.is_outdated:
@@ -339,13 +340,13 @@ class Exchange(Stateful):
                 hub.owe(client, ANSWERS[self._is_strict])
             hub.expect(tick, self.roster[0], waits)
             return is_mine
-        *span, version = message.payload
-        if tuple(span) != hub.span:
+        if message.payload[:2] != hub.span:
             return False
+        state = State(*message.payload[2:])
         hub.owe(client, ANSWERS[self._is_strict])
-        if ids := hub.fetches(tick, version, waits):
+        if ids := hub.fetches(tick, client, state, waits):
             self._post(tick, NOTE, client, ids, FETCH)
-        self._answer_with(tick, hub.requested(tick, client, version, waits))
+        self._answer_with(tick, hub.requested(tick, client, state, waits))
         return True
 
     def _answer_with(self, tick: int, answers: Iterable[Answer]) -> None:
@@ -358,8 +359,10 @@ class Exchange(Stateful):
 
     def _hand_over(self, tick: int, fetch: Message) -> None:
         """Give a new hub this node's version of its slice."""
-        start, stop, version = fetch.payload
-        if stop <= len(self.copy.dealt) and self.copy.version((start, stop)) > version:
+        start, stop, *state = fetch.payload
+        if stop > len(self.copy.dealt):
+            return
+        if self.copy.state_of((start, stop)).rank > State(*state).rank:
             receipt = self.copy.receipt((start, stop)).as_ids()
             vector = self.copy.dealt[start:stop]
             self._answer_with(tick, [Answer(fetch.source, receipt, vector, 0, False)])
@@ -387,7 +390,7 @@ class Exchange(Stateful):
         if self.spans.get(source) == (start, stop):
             self._take(tick, note, answer)
         elif self._hub.span == (start, stop):
-            self._hub.fetched(tick, Receipt.of(note.payload), answer.payload, self.waits)
+            self._hub.fetched(tick, source, Receipt.of(note.payload), answer.payload, self.waits)
 
     def _take(self, tick: int, note: Message, answer: Message) -> None:
         hub, receipt = answer.source, Receipt.of(note.payload)

@@ -18,7 +18,7 @@ from healmpi.algorithms.averaging import Average, is_finite
 from healmpi.algorithms.heal_fast import notes
 from healmpi.algorithms.heal_fast.client import GlobalCopy
 from healmpi.algorithms.heal_fast.momentum import coast_after, move_of
-from healmpi.algorithms.heal_fast.notes import Label, Marks, Receipt
+from healmpi.algorithms.heal_fast.notes import Label, Marks, Receipt, State
 from healmpi.algorithms.heal_fast.piecewise import Span
 from healmpi.node import NEVER
 from healmpi.state import Stateful
@@ -74,6 +74,8 @@ class Hub(Stateful):
         self._trained = 0  # number of its values before the buffers
         self._coast: np.ndarray | None = None
         self._version = self._newest = notes.FIRST_VERSION  # its own, and the latest it knows of
+        self._behind = 0  # see State
+        self._wanted: dict[int, tuple[int, ...]] = {}  # client -> the State that it is asked for
         self._pass = 0, 0  # parts and clients of the receipt
         self._marks: dict[int, Marks] = {}  # by client; the one that has sent last is last
         self._is_complete = True
@@ -82,7 +84,7 @@ class Hub(Stateful):
         self._refused: dict[int, int] = {}
         self._owed: dict[int, int] = {}  # client -> how many answers it still gets
         self._supplied: dict[int, int] = {}  # client -> when it was sent this version
-        self._requests: dict[int, int] = {}  # while it settles: client -> its version
+        self._requests: dict[int, int] = {}  # while it settles: client -> the rank of its copy
         self._answers_at = self._settles_at = NEVER
 
     @property
@@ -99,12 +101,15 @@ class Hub(Stateful):
         self._trained = max(0, min(span[1], known.trained) - span[0])
         if known.coast is not None:
             self._coast = known.coast[span[0] : span[0] + self._trained].copy()
-        self._begin_with(known.receipt(span), known.dealt[slice(*span)])
+        self._begin_with(
+            known.receipt(span), known.dealt[slice(*span)], known.state_of(span).behind
+        )
         self._settles_at = tick + SETTLING_HOPS * waits.hop
-        self._requests = {self._node: notes.LACKING}
+        self._requests = {self._node: State(notes.LACKING).rank}
 
-    def _begin_with(self, receipt: Receipt, vector: np.ndarray) -> None:
+    def _begin_with(self, receipt: Receipt, vector: np.ndarray, behind: int) -> None:
         self._values = vector
+        self._behind = behind
         self._version = receipt.version
         self._newest = max(self._newest, receipt.version)
         self._pass = 0, 0
@@ -112,21 +117,32 @@ class Hub(Stateful):
         self._is_complete = bool(receipt.is_complete)
         self._represented = receipt.clients
 
-    def fetches(self, tick: int, version: int, waits: Waits) -> tuple[int, ...] | None:
-        """The ids of a FETCH for a client with this version; None if the hub does not need it."""
-        if version <= self._newest:
+    @property
+    def _state(self) -> State:
+        return State(self._version, self._behind)
+
+    def fetches(self, tick: int, client: int, state: State, waits: Waits) -> tuple[int, ...] | None:
+        """The ids of a FETCH for a client's copy; None if the hub does not need it."""
+        best = max([self._state.rank, *(State(*wanted).rank for wanted in self._wanted.values())])
+        if state.rank <= best:
             return None
         assert self.span is not None
-        self._newest = version
-        self._requests[self._node] = notes.LACKING
+        self._wanted[client] = tuple(state)
+        self._newest = max(self._newest, state.version)
+        self._requests[self._node] = State(notes.LACKING).rank
         self._settles_at = tick + waits.patience
-        return *self.span, self._version
+        return *self.span, *self._state
 
-    def fetched(self, tick: int, receipt: Receipt, vector: np.ndarray, waits: Waits) -> None:
-        if self._settles_at != NEVER and receipt.version > self._version and is_finite(vector):
-            self._begin_with(receipt, vector)
-            if receipt.version >= self._newest:
-                self._settles_at = tick + waits.hop
+    def fetched(
+        self, tick: int, client: int, receipt: Receipt, vector: np.ndarray, waits: Waits
+    ) -> None:
+        if client not in self._wanted:
+            return
+        state = State(*self._wanted.pop(client))
+        if state.rank > self._state.rank and is_finite(vector):
+            self._begin_with(receipt, vector, state.behind)
+        if not self._wanted:
+            self._settles_at = tick + waits.hop
 
     # Clients.
 
@@ -134,13 +150,13 @@ class Hub(Stateful):
         """Send a client so many of the next versions."""
         self._owed[client] = answers
 
-    def requested(self, tick: int, client: int, version: int, waits: Waits) -> list[Answer]:
+    def requested(self, tick: int, client: int, state: State, waits: Waits) -> list[Answer]:
         """Send a client this version unless it has it."""
         if self._settles_at != NEVER:
-            self._requests.setdefault(client, version)
+            self._requests.setdefault(client, state.rank)
             return []
         is_under_way = tick < self._supplied.get(client, -NEVER) + waits.patience
-        if version == self._version or is_under_way:
+        if state == self._state or is_under_way:
             return []
         return self._supply(tick, [client], is_average=False)
 
@@ -166,9 +182,10 @@ class Hub(Stateful):
         answers = []
         if self._settles_at <= tick:
             self._settles_at = NEVER
-            if self._version < self._newest:  # clients take no version that is older than theirs
-                self._version = self._newest = min(notes.LAST_VERSION, self._newest + 1)
-            behind = [node for node, version in self._requests.items() if version != self._version]
+            if self._wanted or self._version < self._newest:  # clients take no older version
+                self._count_version()
+            self._wanted = {}
+            behind = [node for node, rank in self._requests.items() if rank != self._state.rank]
             answers = self._supply(tick, behind, is_average=False)
             self._requests = {}
         if self._answers_at > tick:
@@ -224,9 +241,13 @@ class Hub(Stateful):
             values.flags.writeable = False
             self._values = values
         self._pass = 0 if models else counted, clients
-        self._version = self._newest = min(notes.LAST_VERSION, self._version + 1)
+        self._count_version()
         self._forget_former_clients(clients)
         return True
+
+    def _count_version(self) -> None:
+        self._version = self._newest = min(notes.LAST_VERSION, self._newest + 1)
+        self._behind = 0
 
     def _accepted(
         self, client: int, parts: list[tuple[int, np.ndarray]]

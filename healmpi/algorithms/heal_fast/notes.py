@@ -25,7 +25,7 @@ NOTE = kind("slice_request")
 """What the sender has of a slice. Stored runs list the kind under this name.
 
 - number REQUEST, to a hub, or FETCH, from one: it asks for a GLOBAL_SLICE. payload: start, stop and
-  the sender's version
+  the sender's `State`
 - any other number: the receipt of a GLOBAL_SLICE. payload: `Receipt.as_ids`. number: that of the
   receiver's last SLICE that the hub has refused, or 0
 """
@@ -40,6 +40,25 @@ LACKING, PRIVATE, FIRST_VERSION = -1, 0, 1
 LAST_VERSION = 2**30 - 1
 
 Marks = tuple[Piece, ...]
+
+
+class State(NamedTuple):
+    """How new a copy of a slice is. Just after slices have moved, it can have several versions.
+
+    - version: the newest of them
+    - behind: by how much their mean is lower, in steps of 1 / FINE
+    """
+
+    version: int
+    behind: int = 0
+
+    @property
+    def rank(self) -> int:
+        """It is higher for a newer copy."""
+        return FINE * self.version - self.behind
+
+
+FINE = 256
 
 
 class Label(NamedTuple):

@@ -194,7 +194,7 @@ class RosterNode(Overlay):
             return self._follow(tick, claim if is_usable else (self._cycle, self.node))
         if claim > self.claim:
             # A node that has noticed a death later than this leader has ignored its claim.
-            has_missed = self._leads and claim[0] > self.claim[0]
+            has_missed = self._leads and bool(Roster.of(self.roster).hubs)
             tells = self._is_confirmed or is_gossip or has_missed
             return [Message(CLAIM, *answer, self.claim)] if tells else []
         if claim[1] == self.node:  # of this node before its restart
