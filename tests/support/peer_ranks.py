@@ -67,7 +67,7 @@ def mishaps():
     with healmpi.Peer(model, options=QUICK) as peer:
         if rank == 0:
             raise KeyError("mishap")
-        learn(peer, model, lambda: (model.counts[1:last] > 5).all())
+        learn(peer, model, lambda: (peer.global_model().counts[1:last] > 5).all())
     return summary(model)
 
 
