@@ -41,6 +41,9 @@ from healmpi.settings import Section, option
 GRACE = 0.5
 """After half of the slices, the wait for the others, as a share of the time for all of them."""
 
+MEETING_CYCLES = 3
+"""In the first cycles of a run, the leader may not have heard of all nodes yet."""
+
 
 @dataclass(frozen=True, slots=True)
 class FastSettings(Section):
@@ -84,6 +87,8 @@ class HealFast(Rule):
     sends_entries: ClassVar[bool] = True
     keeps_record: ClassVar[bool] = False
     follows_rounds: ClassVar[bool] = True
+    unsaved: ClassVar[frozenset[str]] = frozenset(("_nodes",))
+    not_owned: ClassVar[frozenset[str]] = unsaved
     overlay: RosterNode
 
     @classmethod
@@ -108,6 +113,7 @@ class HealFast(Rule):
         self._exchange = Exchange(setup)
         self.overlay.pace = setup.pace
         self.overlay.weight = setup.samples if setup.settings.weighting == BY_SAMPLES else 1
+        self._nodes = setup.nodes
         self._trained_in = 0  # the cycle in which the last training began
         self._is_training = False
         self._counts_training = False  # false if it began before the node became outdated
@@ -227,14 +233,21 @@ class HealFast(Rule):
 
     def _send(self, tick: int, has_progress: bool) -> None:
         exchange = self._exchange
-        weight = self.overlay.weight
-        share = weight / max(1, weight, Roster.of(exchange.roster).weight)
         deadline = tick + 2 * exchange.waits.patience
-        if exchange.send(tick, share if has_progress else 0.0, deadline):
+        if exchange.send(tick, self._share() if has_progress else 0.0, deadline):
             uplink = exchange.probes.up
             self._free_at = tick + (0 if uplink == UNKNOWN else uplink)
             self._waits_until = min(deadline, tick + self._waiting_time())
             self._is_behind |= exchange.copy.coast is not None
+
+    def _share(self) -> float:
+        """The node's part of all weights; 0: it is not known yet, so the change must wait."""
+        roster = Roster.of(self._exchange.roster)
+        weight = self.overlay.weight
+        may_lack_nodes = self._cycle <= MEETING_CYCLES and not self.pace.in_step
+        if may_lack_nodes and roster.clients < self._nodes:
+            return 0.0 if self.settings.weighting == BY_SAMPLES else 1 / self._nodes
+        return weight / max(1, weight, roster.weight)
 
     def _waiting_time(self) -> int:
         """How long the node waits for answers before it trains on; 0: not at all."""

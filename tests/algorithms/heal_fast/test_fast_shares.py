@@ -14,9 +14,6 @@ NODES = 9
 MARKED = 5
 """Number of trainings of each node that change its model. Later ones let the run come to rest."""
 
-FIRST_CYCLE = 4
-"""Earlier trainings change nothing, since the leader does not know all nodes and links at first."""
-
 UNEVEN = (
     *("run.algorithm=heal-fast", f"run.nodes={NODES}", "run.cycles=55", "topology.most_hubs=3"),
     *("data.dataset=synthetic", "data.samples=160", "data.features=200", "model.name=logistic"),
@@ -28,10 +25,10 @@ UNEVEN = (
 """A training takes 0.6 s, and several cycles on a straggler."""
 
 LOSS = {"kind": "loss", "cycle": 2, "last_cycle": 30, "fraction": 0.05}
-CRASH = {"kind": "crash", "cycle": 7, "hubs": "all", "point": "after_send"}
+CRASH = {"kind": "crash", "cycle": 4, "hubs": "all", "point": "after_send"}
 
 
-def weights_of_trainings(monkeypatch, *overrides: str):
+def weights_of_trainings(monkeypatch, *overrides: str, first_cycle: int = 1):
     """Return a run, and how far each marked training has moved the global model.
 
     A marked training adds 1 to places of its own, which lie in all slices. The weights are
@@ -42,7 +39,7 @@ def weights_of_trainings(monkeypatch, *overrides: str):
 
     def take_marked(rule, event):
         model = rule.model.copy()
-        is_due = rule._cycle >= FIRST_CYCLE
+        is_due = rule._cycle >= first_cycle
         if is_due and counts[rule.node] < MARKED:
             model[rule.node * MARKED + counts[rule.node] :: NODES * MARKED] += 1
         counts[rule.node] += is_due
@@ -85,9 +82,20 @@ def test_if_all_hubs_crash_each_training_of_the_others_still_counts_once(seed, m
     assert (has_share.any(axis=3) | is_lost)[~alive].all(), weights[~alive]
 
 
+@pytest.mark.parametrize("seed", [1, 3])
+def test_weighted_by_samples_even_the_first_training_has_its_nodes_share(seed, monkeypatch):
+    skewed = "data.partition=dirichlet", "data.alpha=0.5", "rule.weighting=samples"
+    run, weights = weights_of_trainings(monkeypatch, f"run.seed={seed}", *skewed)
+    samples = sizes(run)
+    assert samples.max() > 2 * samples.min()
+    shares = samples / samples.sum()
+    np.testing.assert_allclose(weights.T, np.broadcast_to(shares, weights.T.shape), atol=1e-5)
+
+
 def test_with_nesterov_each_training_moves_the_model_by_its_share_of_the_whole_step(monkeypatch):
+    """In the first cycles slices still move, and a new hub only estimates their momentum."""
     outer = "rule.outer=nesterov", "rule.outer_rate=0.7", "rule.outer_momentum=0.5"
-    _, weights = weights_of_trainings(monkeypatch, *outer)
+    _, weights = weights_of_trainings(monkeypatch, *outer, first_cycle=4)
     np.testing.assert_allclose(weights, 0.7 / (1 - 0.5) / NODES, rtol=1e-3)
 
 
