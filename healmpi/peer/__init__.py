@@ -7,10 +7,11 @@ between the two      desk.py         what they leave for each other
 a second thread      member.py       joins a team, and passes messages on
                      runner.py       averages by the wall clock, in one of two ways:
                      exact.py          with hubs, so that each step counts once; it uses
-                                       share.py, turns.py, repair.py and election.py
+                                       share.py, turns.py, durations.py, repair.py and election.py
                      by_rule.py        as any other rule says; groups.py has its hub groups
                      ending.py       when a peer that has finished may leave
                      directory.py    the other peers: addresses, connections, who lives
+                     attendance.py   logs who comes and goes
                      envelope.py     the format of what peers send
                      contents.py     which messages a node can handle
                      post.py         carries the bytes; rank_post.py does so with MPI

@@ -7,7 +7,6 @@ asks its hubs for new versions, so it follows the team even if its loop does not
 
 from __future__ import annotations
 
-import statistics
 import zlib
 from collections.abc import Sequence
 from typing import cast
@@ -16,16 +15,14 @@ import numpy as np
 
 from healmpi.algorithms.heal.settings import BY_SAMPLES
 from healmpi.algorithms.heal_fast.exchange import Exchange
-from healmpi.algorithms.heal_fast.hub import Waits
 from healmpi.algorithms.heal_fast.notes import FIRST_VERSION
-from healmpi.clocks import timeouts
 from healmpi.messages import Message, to_each
 from healmpi.node import NEVER
 from healmpi.overlay.roster.leader import Roster
 from healmpi.overlay.roster.node import Claim, RosterNode
-from healmpi.pace import Pace
 from healmpi.peer.desk import Handover
 from healmpi.peer.directory import Contact
+from healmpi.peer.durations import LONGEST_ROUND, Durations
 from healmpi.peer.election import Election
 from healmpi.peer.options import CALL, PING, PONG
 from healmpi.peer.repair import Repair
@@ -40,12 +37,6 @@ LONGEST_CYCLE = TICKS_IN_S // 4
 TICKS_FOR_VALUE = 16
 """The time that a value is allowed until a link is measured: 2 Mbit/s."""
 
-LONGEST_ROUND = 600 * TICKS_IN_S
-"""A round that is still open lengthens all waits, up to this time."""
-
-LEEWAY = TICKS_IN_S // 500
-"""For threads to wake up."""
-
 INSISTING = 2 * TICKS_IN_S
 """If the last models still differ after this time and `patience`, a peer fetches all of its own."""
 
@@ -54,7 +45,8 @@ class ExactRunner(Runner):
     """See Runner."""
 
     def __init__(self, around: Surroundings, standing: Standing, now: int):
-        cadence, exact = around.plan.cadence, around.plan.exact
+        cadence = around.plan.cadence
+        exact = around.plan.exact
         assert exact is not None
         super().__init__(around, standing, min(cadence.period or NEVER, LONGEST_CYCLE), now)
         self._exact = exact
@@ -65,9 +57,7 @@ class ExactRunner(Runner):
         self._overlay: RosterNode | None = None
         self._election: Election | None = None
         self._repair: Repair | None = None
-        self._pace = Pace()
-        self._latency = 0
-        self._usual_lag = 0
+        self._durations = Durations()
         self._claim: Claim | None = None  # of its leader
         self._forget_rounds(now)
         self.adapt(now, ())
@@ -138,23 +128,14 @@ class ExactRunner(Runner):
 
     def adapt(self, now: int, live: Sequence[Contact]) -> None:
         round_trips = [contact.round_trip for contact in live]
-        hop = self._hop(round_trips)
-        work = statistics.median_low(self._works(now, live) or [0])
         lags = [self.lag, *(contact.lag for contact in live)]
-        self._usual_lag = min(LONGEST_ROUND, statistics.median_high(lags))
-        self._latency = LEEWAY + timeouts.way_of(statistics.median_low(round_trips or [0]))
-        self._pace = Pace(hop, hop, hop, hop, work, 2 * work + 2 * hop, asynchronous=True)
+        works = self._works(now, live)
+        self._durations = Durations.measured(self._hop(round_trips), works, round_trips, lags)
         if self._election is not None:
-            self._election.node.set_pace(self._pace)
+            self._election.node.set_pace(self._durations.pace)
         if self._exchange is not None and self._overlay is not None:
-            self._overlay.pace = self._pace
-            self._exchange.waits = self._waits(self._exchange.roster)
-
-    def _waits(self, roster: tuple[int, ...]) -> Waits:
-        hop = self._pace.hop
-        transfer = max(Roster.of(roster).transfer, self._usual_lag)
-        grace = transfer + 3 * self._pace.work // 2 + 2 * self._latency
-        return Waits(hop, grace, patience=2 * (grace + transfer + hop))
+            self._overlay.pace = self._durations.pace
+            self._exchange.waits = self._durations.waits(self._exchange.roster)
 
     @property
     def wake(self) -> int:
@@ -173,20 +154,22 @@ class ExactRunner(Runner):
     # Company.
 
     def meet(self, known: Sequence[int], now: int) -> None:
-        exact, around = self._exact, self._around
+        exact = self._exact
+        around = self._around
+        pace = self._durations.pace
         self._overlay = cast(RosterNode, self._overlay_of(exact.rosters, known))
-        self._overlay.pace = self._pace
+        self._overlay.pace = pace
         self._overlay.weight = 0
-        setup = self._setup(exact.settings, self._overlay, self._common, self._pace)
+        setup = self._setup(exact.settings, self._overlay, self._common, pace)
         exchange = Exchange(setup, is_strict=True)
-        exchange.waits = self._waits(exchange.roster)
+        exchange.waits = self._durations.waits(exchange.roster)
         exchange.probes.patience += around.layout.size * TICKS_FOR_VALUE // self._period
         exchange.keeps_own = self._has_trained_alone
         if self._has_trained_alone:  # its model goes to the hubs with its next change
             exchange.add(self._without_change(self._common))
         if exact.elevator is not None:
             overlay = self._overlay_of(exact.elevator, known)
-            self._election = Election(around.node, overlay, self._pace, around.send)
+            self._election = Election(around.node, overlay, pace, around.send)
         self._share = Share(around.desk, exact.settings.weighting == BY_SAMPLES, now)
         self._repair = Repair(around.node, exchange)
         self._exchange = exchange
@@ -246,10 +229,10 @@ class ExactRunner(Runner):
                 exchange.begin_cycle(now, self.cycle)
             self._receive(exchange, now, messages)
             self._review_share(exchange, now)
-            self._repair.run(now, 2 * exchange.waits.patience)
+            self._repair.run(now)  # finds what must be sent again
             self._send(exchange, now)
             self._end_round(exchange, now)
-            self._repair.run(now, 2 * exchange.waits.patience)
+            self._repair.run(now)  # sets deadlines for what has just been sent
             if begins_cycle:
                 self._follow_team(exchange, now)
             outgoing, exchange.outgoing = exchange.outgoing, []
@@ -282,7 +265,7 @@ class ExactRunner(Runner):
             elif self._opened_at is None:  # or it is for the round in which the peer is already
                 self._turns.call()
         if exchange.has_new_roster(now):
-            exchange.waits = self._waits(self._overlay.roster)
+            exchange.waits = self._durations.waits(self._overlay.roster)
             exchange.take_roster(now)
         self._end_round(exchange, now)
 
@@ -292,8 +275,8 @@ class ExactRunner(Runner):
         owes = exchange.outbox.unsent is not None or (not exchange.awaited and exchange.is_apart)
         if overlay.claim != self._claim:
             self._claim = overlay.claim
-            self._share.leader_changed(now, self._pace.hop)
-        self._share.review(now, owes, Roster.of(exchange.roster).weight, self._pace.hop)
+            self._share.leader_changed(now, self._durations.hop)
+        self._share.review(now, owes, Roster.of(exchange.roster).weight, self._durations.hop)
         if overlay.weight != self._share.weight:
             overlay.weight = self._share.weight
             exchange.outgoing += overlay.pulse(now)
@@ -314,7 +297,7 @@ class ExactRunner(Runner):
         if not exchange.awaited:
             return True
         step_time = self._share.step_time
-        is_fast = self._latency + self._usual_lag < step_time // 2
+        is_fast = self._durations.latency + self._durations.lag < step_time // 2
         return is_fast and exchange.outbox.uncounted < 2 and self._turns.takes_each_step(step_time)
 
     def _opens_at(self) -> int:

@@ -18,6 +18,7 @@ import numpy as np
 from healmpi.algorithms.heal_fast.notes import NOTE
 from healmpi.messages import Message
 from healmpi.peer import envelope, options
+from healmpi.peer.attendance import Attendance
 from healmpi.peer.by_rule import RuleRunner
 from healmpi.peer.contents import is_sound
 from healmpi.peer.desk import Desk
@@ -102,8 +103,7 @@ class Member:
         self.runner: Runner | None = None
         self.members: tuple[str, ...] = (post.address,)
         self._ending: Ending | None = None
-        self._known: set[str] = set()  # the peers that have arrived, and are not lost or gone
-        self._lost: dict[str, int] = {}  # address -> when it was lost before it had finished
+        self._attendance = Attendance()
         self._must_stop = False
         self._origin = time.monotonic_ns()
         self._now = self._team = self._founded = self._entered = self._next_review = 0
@@ -191,7 +191,7 @@ class Member:
     def _review(self) -> None:
         directory, runner, now = self.directory, self.runner, self._now
         for contact in directory.review(now):
-            self._note_departure(contact, has_left=False)
+            self._attendance.note_departure(now, contact, has_left=False)
         live = directory.live()
         self._reviews += 1
         if self._asked and (self._asked[0].opened is None or now > self._asked[1]):
@@ -224,25 +224,17 @@ class Member:
     def _count_members(self) -> None:
         addresses = [contact.address for contact in self.directory.live()]
         self.members = tuple(sorted((self._post.address, *addresses)))
-        for address in sorted({*addresses} - self._known):
-            self._known.add(address)
-            self._lost.pop(address, None)
-            LOG.info("the peer at %s has arrived; this one knows %d", address, len(addresses))
+        self._attendance.note_arrivals(addresses)
         if self._diary:
             self._diary.saw(self.members)
-
-    def _note_departure(self, contact: Contact, has_left: bool) -> None:
-        if contact.address in self._known:
-            self._known.remove(contact.address)
-            LOG.info("the peer at %s %s", contact.address, "has left" if has_left else "is lost")
-            if not (has_left or contact.has_finished):
-                self._lost[contact.address] = self._now
 
     # The end.
 
     def _review_end(self, ending: Ending, runner: Runner) -> None:
-        live, shown = self.directory.live(), ending.shown
-        missing = ending.missing(self._now, runner, live, self._lost, self._post.finish())
+        live = self.directory.live()
+        shown = ending.shown
+        lost = self._attendance.lost
+        missing = ending.missing(self._now, runner, live, lost, self._post.finish())
         if missing is None:
             if ending.shown != shown:
                 self._greet(live)
@@ -365,7 +357,7 @@ class Member:
             sender.round_trip = max(0, min(CONNECTING, now - letter.stamp))
         elif letter.says == BYE:
             self.directory.drop(sender)
-            self._note_departure(sender, has_left=True)
+            self._attendance.note_departure(now, sender, has_left=True)
             if self._ending is not None and letter.description:
                 self._ending.proof = letter.description
         for address in letter.addresses:

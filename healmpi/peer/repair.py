@@ -40,8 +40,9 @@ class Repair:
             # The hub may still wait for other clients.
             self._lost_at.setdefault(sender, now + self._exchange.waits.patience)
 
-    def run(self, now: int, timeout: int) -> None:
+    def run(self, now: int) -> None:
         exchange = self._exchange
+        timeout = 2 * exchange.waits.patience
         awaited = {hub: what for hub in exchange.spans if (what := exchange.awaited_of(hub))}
         for hub, what in self._awaited.items():
             if awaited.get(hub) != what:
