@@ -27,6 +27,7 @@ from healmpi.transport.clock import TICKS_IN_S
 
 LOG = logging.getLogger("healmpi.peer")
 
+PROTOCOL_NAME = "the version of the protocol"
 PROTOCOL = "2"
 """The version of what peers say to each other. Those that differ in it refuse each other."""
 
@@ -59,11 +60,13 @@ class Cadence(NamedTuple):
 
     - steps, period: the steps and the ticks after which it begins a round
     - is_fixed: they count from the last answer, and no other peer can shorten them
+    - pauses: a peer waits longer if averaging would otherwise take too much of its time
     """
 
     steps: int
     period: int
     is_fixed: bool
+    pauses: bool = False
 
 
 class Exact(NamedTuple):
@@ -86,8 +89,8 @@ class Plan(NamedTuple):
 def plan_of(table: Mapping[str, Any], folder: Path | None) -> Plan:
     """The plan for the user's options. Raises UsageError."""
     config = _config_of(table, folder)
-    steps = config.learner.local_steps
     period = max(1, round(TICKS_IN_S * config.clock.period_s))
+    fixed = Cadence(config.learner.local_steps, period, is_fixed=True)
     if not algorithms.is_exact(config, table):
         if inexact := algorithms.inexact_options(config, table):
             LOG.warning(
@@ -95,17 +98,27 @@ def plan_of(table: Mapping[str, Any], folder: Path | None) -> Plan:
                 "depends on the timing",
                 ", ".join(inexact),
             )
-        return Plan(config, Cadence(steps, period, is_fixed=True), None, config.chosen.kinds)
+        return Plan(config, fixed, None, config.chosen.kinds)
     is_private = config.privacy.unit != NONE
-    if not is_private:
-        # An outer optimizer needs rounds that are long beside the time in which they are answered.
-        has_outer = config.rule.outer != outer_optimizers.NONE
-        steps = steps if has_outer or "local_steps" in table.get("learner", {}) else 1
-        period = period if "period_s" in table.get("clock", {}) else 0
     exact = _exact_of(config)
     electing = exact.elevator.kinds if exact.elevator else ()
     kinds = (*electing, *exact.rosters.kinds, *HealFast.kinds, CALL, PING, PONG)
-    return Plan(config, Cadence(steps, period, is_fixed=is_private), exact, kinds)
+    cadence = fixed if is_private else _free(fixed, config, table)
+    return Plan(config, cadence, exact, kinds)
+
+
+def _free(usual: Cadence, config: Config, table: Mapping[str, Any]) -> Cadence:
+    """As many rounds as a peer can afford, unless the user has said how many."""
+    has_steps = "local_steps" in table.get("learner", {})
+    has_period = "period_s" in table.get("clock", {})
+    # An outer optimizer needs rounds that are long beside the time in which they are answered.
+    has_outer = config.rule.outer != outer_optimizers.NONE
+    return Cadence(
+        steps=usual.steps if has_steps or has_outer else 1,
+        period=usual.period if has_period else 0,
+        is_fixed=False,
+        pauses=not (has_steps or has_period),
+    )
 
 
 def _exact_of(config: Config) -> Exact:
@@ -156,7 +169,7 @@ def _has_effect(title: str, name: str) -> bool:
 def described(plan: Plan) -> Description:
     """The options that have an effect, and the messages that they imply."""
     config = plan.config
-    description = {"the version of the protocol": PROTOCOL}
+    description = {PROTOCOL_NAME: PROTOCOL}
     for title, section in config.to_table().items():
         for name, value in section.items():
             if _has_effect(title, name):
@@ -174,6 +187,8 @@ def mark_of(description: Description) -> str:
 
 def differences(here: Description, there: Description) -> str:
     """What differs, as part of a sentence."""
+    if here.get(PROTOCOL_NAME) != there.get(PROTOCOL_NAME):
+        return "its healmpi speaks another protocol; install the same version for all peers"
     found = [
         f"{name} is {here.get(name, 'missing')} here and {there.get(name, 'missing')} there"
         for name in here | there

@@ -1,8 +1,8 @@
 """When the loop of a peer makes its next hand-over.
 
-The next round begins when the last one has ended, so a slow link lengthens it. A peer also pauses,
-so that averaging takes a small share of its time. The first peer whose steps and pause are over
-*calls* the others, which then hand over at their next step. That keeps a team in step.
+The next round begins when the last one has ended, so a slow link lengthens it. By default a peer
+also pauses, so that averaging takes a small share of its time. The first peer whose steps and pause
+are over *calls* the others, which then hand over at their next step. That keeps a team in step.
 
 While an answer is under way, the loop trains on from its own change. If that takes many steps, it
 undoes the noise in that change, which the answer then takes away a second time. So a loop whose
@@ -63,8 +63,9 @@ class Turns:
 
     def answered(self, now: int, step: int, cost: int) -> None:
         """The round has ended. cost: the processor time that it has taken beside the loop."""
-        pause = max((self._loop_cost + self._load * cost) / AFFORDABLE, cost / BESIDE)
-        self._pause += SMOOTHING * (pause - self._pause) if self._pause else pause
+        if self._cadence.pauses:
+            pause = max((self._loop_cost + self._load * cost) / AFFORDABLE, cost / BESIDE)
+            self._pause += SMOOTHING * (pause - self._pause) if self._pause else pause
         self._late_steps = step - self._step
         if self._cadence.is_fixed:
             self._since = now

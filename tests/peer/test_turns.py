@@ -59,6 +59,17 @@ def test_averaging_takes_a_tenth_of_a_busy_loop_and_more_beside_one_that_waits(w
     assert turns.opens_at == ticks(1 + pause_s)
 
 
+@pytest.mark.parametrize(
+    ("options", "pause_s"),
+    [({"learner": {"local_steps": 5}}, 0), ({"clock": {"period_s": 0.1}}, 0.1)],
+)
+def test_rounds_that_the_user_has_set_are_kept_whatever_they_cost(options, pause_s):
+    turns = Turns(plan_of(options, None).cadence, now=0, step=0)
+    turns.handed_over(ticks(1), Handover(1, 1, None, None, step=5, steps=5, work=ticks(1)))
+    turns.answered(ticks(1.06), step=5, cost=ticks(0.05))
+    assert turns.opens_at == ticks(1 + pause_s)
+
+
 @pytest.mark.parametrize(("bytes_in_s", "kept"), [(1e9, 1), (1000, 0.65)])
 def test_a_loop_keeps_only_a_part_of_a_change_whose_answer_is_late(bytes_in_s, kept):
     team = settled({"learner": {"local_steps": 40}})
@@ -77,7 +88,7 @@ def test_a_loop_keeps_only_a_part_of_a_change_whose_answer_is_late(bytes_in_s, k
 def test_a_private_peer_keeps_the_rounds_of_its_budget():
     pytest.importorskip("opacus")
     private = {"privacy": {"unit": "node", "noise": 1.0}}
-    assert plan_of(private, None).cadence == (20, ticks(0.25), True)
+    assert plan_of(private, None).cadence == (20, ticks(0.25), True, False)
     team = settled(private | {"learner": {"local_steps": 10}})
     team.step_s[1] = 0.3
     loop = team.loops[1]
