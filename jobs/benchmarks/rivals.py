@@ -115,10 +115,12 @@ def print_slowdown(options: argparse.Namespace) -> None:
     print("| case | program | ms/step | wall / bare | processor / bare | averages in 1000 steps |")
     print("|---|---|---:|---|---|---:|")
     for case in options.cases:
-        costs = {name: [] for name in ("bare", *options.programs)}
+        work, steps = slowdown.CASES[case]
+        names = [name for name in options.programs if work.local_steps or name == "healmpi"]
+        costs = {name: [] for name in ("bare", *names)}
         for _ in range(options.rounds):
             for name, mine in costs.items():
-                mine.append(slowdown.cost(PROGRAMS[name], *slowdown.CASES[case], options.log))
+                mine.append(slowdown.cost(PROGRAMS[name], work, steps, options.log))
         for name, mine in costs.items():
             turns = list(zip(mine, costs["bare"], strict=True))
             print(

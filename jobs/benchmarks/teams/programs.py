@@ -53,7 +53,7 @@ def peer(model: torch.nn.Module, optimizer: torch.optim.SGD, place: Place) -> It
         listen=others.pop(place.index),
         join=[] if place.founds else others,
         key=place.folder / "team.key",
-        options={"learner.local_steps": place.local_steps},
+        options={"learner.local_steps": place.local_steps} if place.local_steps else {},
     ) as mine:
         yield Member(optimizer, lambda: mine.round, after_step=mine.step)
 

@@ -9,11 +9,12 @@ from typing import NamedTuple
 from teams.programs import Program
 from teams.team import Team, Work
 
-# name -> (work, measured steps of each process)
+# name -> (work, measured steps of each process). With 0 local steps, healmpi chooses.
 CASES = {
     "small": (Work(2, (32,), 1000), 6000),
     "large": (Work(2, (2048, 1024), 20), 160),
     "large-rarely": (Work(2, (2048, 1024), 200), 400),
+    "large-default": (Work(2, (2048, 1024), 0), 400),
 }
 
 

@@ -1,0 +1,92 @@
+"""A network for one team, in namespaces that end with its processes. Nothing else is reachable.
+
+The processes share loopback, or each has a namespace of its own with a slow link to a switch.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import signal
+import subprocess
+from pathlib import Path
+
+CLONE_NEWUSER = 0x10000000
+CLONE_NEWNET = 0x40000000
+PR_SET_PDEATHSIG = 1
+FIRST_PORT = 7460
+COMMAND_S = 30
+
+
+def _system_call(name: str, *arguments: int) -> None:
+    """Python has `os.unshare` and `os.setns` only from 3.12 on."""
+    if getattr(ctypes.CDLL(None, use_errno=True), name)(*arguments):
+        raise OSError(ctypes.get_errno(), f"{name}: {os.strerror(ctypes.get_errno())}")
+
+
+def _execute(command: str) -> None:
+    subprocess.run(command.split(), check=True, timeout=COMMAND_S)
+
+
+def end_with_parent() -> None:
+    """Let the system kill this process when its parent ends, however that happens."""
+    _system_call("prctl", PR_SET_PDEATHSIG, signal.SIGKILL)
+
+
+def _new_namespace() -> int:
+    """Move this process to a network that has only loopback, and return its file descriptor."""
+    _system_call("unshare", CLONE_NEWNET)
+    _execute("ip link set lo up")
+    return os.open("/proc/self/ns/net", os.O_RDONLY)
+
+
+def _become_root() -> None:
+    """Enter a user namespace, in which an ordinary user may create networks."""
+    user = os.getuid()
+    group = os.getgid()
+    _system_call("unshare", CLONE_NEWUSER)
+    Path("/proc/self/setgroups").write_text("deny")
+    Path("/proc/self/uid_map").write_text(f"0 {user} 1")
+    Path("/proc/self/gid_map").write_text(f"0 {group} 1")
+
+
+class Network:
+    """Moves the process that creates it into a new network. Its children then call `enter`."""
+
+    def __init__(self, processes: int, link_mbit: float) -> None:
+        _become_root()
+        self._switch = _new_namespace()
+        self._namespaces: list[int] = []
+        hosts = ["127.0.0.1"] * processes
+        if link_mbit:
+            _execute("ip link add name switch up type bridge")
+            hosts = [self._add_host(index, link_mbit) for index in range(processes)]
+        self.addresses = [f"{host}:{FIRST_PORT + index}" for index, host in enumerate(hosts)]
+
+    def _add_host(self, index: int, link_mbit: float) -> str:
+        host = f"10.0.0.{index + 1}"
+        limit = f"root tbf rate {link_mbit}mbit burst 4kb latency 100ms"
+        switch = f"/proc/{os.getpid()}/fd/{self._switch}"
+
+        self._namespaces.append(_new_namespace())
+        _execute(f"ip link add name uplink type veth peer name port{index} netns {switch}")
+        _execute(f"ip address add {host}/24 dev uplink")
+        _execute("ip link set uplink up")
+        _execute(f"tc qdisc add dev uplink {limit}")
+
+        _system_call("setns", self._switch, CLONE_NEWNET)
+        _execute(f"ip link set port{index} master switch up")
+        _execute(f"tc qdisc add dev port{index} {limit}")
+        return host
+
+    def enter(self, index: int) -> None:
+        """Move this process to its host."""
+        if self._namespaces:
+            _system_call("setns", self._namespaces[index], CLONE_NEWNET)
+        os.environ["GLOO_SOCKET_IFNAME"] = "uplink" if self._namespaces else "lo"
+
+    def bytes_sent(self) -> int:
+        """Return what all hosts have sent so far: what loopback or the switch's ports have got."""
+        lines = Path("/proc/self/net/dev").read_text().splitlines()
+        interfaces = [line.replace(":", " ").split() for line in lines]
+        return sum(int(fields[1]) for fields in interfaces if fields[0].startswith(("lo", "port")))

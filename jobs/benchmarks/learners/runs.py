@@ -1,0 +1,104 @@
+"""What defines a run, what it yields, and the file that keeps both."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import asdict, dataclass
+from pathlib import Path
+
+ALONE = "alone"
+DDP = "ddp"
+LOCAL = "local"
+PEER = "peer"
+METHODS = (ALONE, DDP, LOCAL, PEER)
+
+
+@dataclass(frozen=True, slots=True)
+class Run:
+    """One training of one team.
+
+    - steps, step_s: the steps of each process, and the least time of one
+    - link_mbit: the rate of each process's link in each direction, or 0 for loopback. With a link
+      the run lasts for `steps * step_s`, however many steps fit into that time
+    - period: steps between averages. With 0, peers choose
+    - outer_momentum: that of Nesterov's outer optimizer, or 0 for a plain average
+    - kills: whether each process is killed once, and restarted
+    """
+
+    model: str
+    steps: int
+    step_s: float
+    method: str = ALONE
+    processes: int = 1
+    optimizer: str = "adamw"
+    rate: float = 0.0
+    seed: int = 0
+    link_mbit: float = 0.0
+    period: int = 0
+    outer_momentum: float = 0.0
+    kills: bool = False
+
+    @property
+    def sleeps(self) -> bool:
+        """Whether time affects the result. If not, steps follow each other without a pause."""
+        return self.method == PEER or self.link_mbit > 0
+
+    @property
+    def restarts(self) -> int:
+        return self.processes if self.kills else 0
+
+    @property
+    def duration_s(self) -> float:
+        return self.steps * self.step_s
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """What a run has yielded. Figures are means over its processes.
+
+    - loss, loss_range: on the held-out samples, and by how much the processes differ in it
+    - averages: until the last step
+    - stepping_s: the time in steps, with the exchanges of DDP. A busy machine stretches it
+    - training_s, closing_s: the time until the last step, and from then to the final model
+    - bytes_sent: counted by the network interfaces, with headers, until the final model
+    - output: what the processes have printed, such as warnings
+    """
+
+    loss: float
+    loss_range: float
+    steps: float
+    averages: float
+    stepping_s: float
+    training_s: float
+    closing_s: float
+    bytes_sent: float
+    restarts: int
+    output: str
+
+
+class Results:
+    """Finished runs, in a file with a line of JSON for each.
+
+    Runs that are asked for and are not in the file are noted in `missing`.
+    """
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._outcomes: dict[Run, Outcome] = {}
+        self.missing: list[Run] = []
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.touch()
+        for line in path.read_text().splitlines():
+            record = json.loads(line)
+            self._outcomes[Run(**record["run"])] = Outcome(**record["outcome"])
+
+    def add(self, run: Run, outcome: Outcome) -> None:
+        self._outcomes[run] = outcome
+        with self._path.open("a") as file:
+            file.write(json.dumps({"run": asdict(run), "outcome": asdict(outcome)}) + "\n")
+
+    def of(self, runs: list[Run]) -> list[Outcome]:
+        """Return the outcomes of all these runs, or none if one of them is missing."""
+        missing = [run for run in runs if run not in self._outcomes]
+        self.missing += missing
+        return [] if missing else [self._outcomes[run] for run in runs]

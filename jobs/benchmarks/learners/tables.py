@@ -1,0 +1,219 @@
+"""The four comparisons. Each asks the results for its runs, and has the rows whose runs are there.
+
+So the same code says which runs are missing, and prints the tables.
+"""
+
+from __future__ import annotations
+
+import math
+import statistics
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from typing import NamedTuple
+
+from learners.runs import ALONE, DDP, LOCAL, PEER, Outcome, Results, Run
+from learners.workloads import WORKLOADS
+from scipy.special import stdtrit
+
+Row = dict[str, str]
+
+TEAM = 4
+"""The number of processes in all comparisons but the first."""
+
+LOOPBACK_PERIODS = (2, 20)
+LINK_PERIODS = (10, 20, 40, 80)
+OUTER_PERIOD = 20
+OUTER_MOMENTA = (0.0, 0.5, 0.9)
+USUAL_SGD_RATE = 0.512
+TOO_SMALL_RATE = 0.0005
+MOST_RATES = 7
+
+
+class Series(NamedTuple):
+    """A run with its learning rate, and its outcome for each seed."""
+
+    run: Run
+    outcomes: list[Outcome]
+    rate_text: str
+
+    @property
+    def losses(self) -> list[float]:
+        return [outcome.loss for outcome in self.outcomes]
+
+    def mean(self, figure: str) -> float:
+        return statistics.fmean(getattr(outcome, figure) for outcome in self.outcomes)
+
+
+def half_width(values: list[float]) -> float:
+    """Return half the width of Student's 95 % interval for the mean of two or more values."""
+    return stdtrit(len(values) - 1, 0.975) * statistics.stdev(values) / math.sqrt(len(values))
+
+
+def interval(values: list[float], sign: str = "") -> str:
+    mean = statistics.fmean(values)
+    if not math.isfinite(mean):
+        return "diverges"
+    return f"{mean:{sign}.3f}" + (f" ± {half_width(values):.3f}" if len(values) > 1 else "")
+
+
+def _differences(losses: list[float], others: list[float]) -> list[float]:
+    return [loss - other for loss, other in zip(losses, others, strict=True)]
+
+
+def share_of_gain(losses: list[float], alone: list[float], ddp: list[float]) -> str:
+    """Return the mean gain over one process divided by DDP's, with the delta method's interval."""
+    gains = _differences(alone, losses)
+    ddp_gains = _differences(alone, ddp)
+    ddp_gain = statistics.fmean(ddp_gains)
+    if not (ddp_gain > 0 and math.isfinite(sum(gains) + ddp_gain)):
+        return "none"
+    share = statistics.fmean(gains) / ddp_gain
+    if len(gains) == 1:
+        return f"{100 * share:.0f}"
+    residuals = _differences(gains, [share * gain for gain in ddp_gains])
+    return f"{100 * share:.0f} ± {100 * half_width(residuals) / ddp_gain:.0f}"
+
+
+def _name(run: Run) -> str:
+    names = {ALONE: "one process", DDP: "DDP", LOCAL: f"local SGD, period {run.period}"}
+    return names.get(run.method, "peers")
+
+
+def _row(series: Series) -> Row:
+    run = series.run
+    averages = series.mean("averages")
+    return {
+        "model": run.model,
+        "processes": str(run.processes),
+        "method": _name(run),
+        "rate": series.rate_text,
+        "loss": interval(series.losses),
+        "steps per average": f"{series.mean('steps') / averages:.1f}" if averages else "-",
+    }
+
+
+def _excess(series: Series | None, reference: Series | None) -> str:
+    if series is None or reference is None or series is reference:
+        return "-"
+    return interval(_differences(series.losses, reference.losses), sign="+")
+
+
+@dataclass(frozen=True, slots=True)
+class Study:
+    """What is compared. `base` is the run of one process, from which all others are derived."""
+
+    results: Results
+    base: Run
+    team_sizes: list[int]
+    seeds: int
+    link_mbit: float
+    searches_rate: bool
+
+    def series(self, run: Run, note: str = "") -> Series | None:
+        outcomes = self.results.of([replace(run, seed=seed) for seed in range(self.seeds)])
+        return Series(run, outcomes, f"{run.rate:g}{note}") if outcomes else None
+
+    def tuned(self, run: Run) -> Series | None:
+        """Try three rates on the first seed, and further ones while the best is at an end."""
+        usual = USUAL_SGD_RATE if run.optimizer == "sgd" else WORKLOADS[run.model].usual_rate
+        if not self.searches_rate:
+            return self.series(replace(run, rate=usual))
+        if run.method == PEER and run.processes >= TEAM and not run.link_mbit:
+            usual *= 2  # their best is usually higher, and their runs take the longest
+        rates = [usual / 2, usual, usual * 2]
+        while outcomes := self.results.of([replace(run, rate=rate) for rate in rates]):
+            losses = [outcome.loss for outcome in outcomes]
+            best = rates[losses.index(min(losses))]
+            if rates[0] < best < rates[-1]:
+                return self.series(replace(run, rate=best))
+            if len(rates) == MOST_RATES:
+                return self.series(replace(run, rate=best), note=" (the last one tried)")
+            rates = [best / 2, *rates] if best == rates[0] else [*rates, best * 2]
+        return None
+
+    def loopback(self) -> Iterator[Row]:
+        alone = self.tuned(self.base)
+        if alone:
+            yield _row(alone) | {"share of DDP's gain, %": "0"}
+        for size in self.team_sizes:
+            team = replace(self.base, processes=size)
+            ddp = self.tuned(replace(team, method=DDP))
+            others = [replace(team, method=LOCAL, period=period) for period in LOOPBACK_PERIODS]
+            # Larger teams take longer steps, or their peers would wait for the cores that they share.
+            others.append(replace(team, method=PEER, step_s=team.step_s * max(1, size / TEAM)))
+            for series in filter(None, [ddp, *map(self.tuned, others)]):
+                share = "-"
+                if alone and ddp:
+                    share = share_of_gain(series.losses, alone.losses, ddp.losses)
+                yield _row(series) | {"share of DDP's gain, %": "100" if series is ddp else share}
+
+    def link(self) -> Iterator[Row]:
+        alone = replace(self.base, link_mbit=self.link_mbit)
+        team = replace(alone, processes=TEAM)
+        peers = self.tuned(replace(team, method=PEER))
+        rows = [(self.tuned(alone), ""), (self.tuned(replace(team, method=DDP)), "")]
+        local = [self.tuned(replace(team, method=LOCAL, period=period)) for period in LINK_PERIODS]
+        rows += [(series, "") for series in local]
+        if peers and local[0]:
+            period = period_for_bytes(peers.mean("bytes_sent"), local[0])
+            rows.append((self.tuned(replace(team, method=LOCAL, period=period)), ", same bytes"))
+        for series, note in [*rows, (peers, "")]:
+            if series:
+                yield _row(series) | {
+                    "method": _name(series.run) + note,
+                    "above peers": _excess(series, peers),
+                    "steps": f"{series.mean('steps'):.0f}",
+                    "MB sent": f"{series.mean('bytes_sent') / 1e6:.1f}",
+                    "end, s": f"{series.mean('training_s') + series.mean('closing_s'):.1f}",
+                }
+
+    def kills(self) -> Iterator[Row]:
+        calm = self.tuned(replace(self.base, method=PEER, processes=TEAM))
+        killed = self.series(replace(calm.run, kills=True)) if calm else None
+        for series in filter(None, (calm, killed)):
+            yield _row(series) | {
+                "restarts": f"{series.mean('restarts'):.0f}",
+                "above no faults": _excess(series, calm),
+            }
+
+    def outer(self) -> Iterator[Row]:
+        """Peers get the rate of their synchronous counterpart, so that only the timing differs."""
+        team = replace(self.base, method=LOCAL, processes=TEAM, period=OUTER_PERIOD)
+        for inner in ("AdamW", "AdamW, small rate", "SGD"):
+            for momentum in OUTER_MOMENTA:
+                run = replace(team, outer_momentum=momentum)
+                if inner == "AdamW, small rate":
+                    synchronous = self.series(replace(run, rate=TOO_SMALL_RATE))
+                else:
+                    synchronous = self.tuned(replace(run, optimizer=inner.lower()))
+                if synchronous is None:
+                    continue
+                peers = self.series(replace(synchronous.run, method=PEER))
+                yield {
+                    "model": run.model,
+                    "inner optimizer": inner,
+                    "outer momentum": f"{momentum:g}" if momentum else "none",
+                    "rate": synchronous.rate_text,
+                    "synchronous": interval(synchronous.losses),
+                    "peers": interval(peers.losses) if peers else "-",
+                    "peers above synchronous": _excess(peers, synchronous),
+                    "steps per average": _row(peers)["steps per average"] if peers else "-",
+                }
+
+
+def period_for_bytes(bytes_sent: float, known: Series) -> int:
+    """Return the period with which local SGD sends these bytes, from its costs with another one."""
+    run = known.run
+    averages = known.mean("averages")
+    elapsed_s = known.mean("training_s") + known.mean("closing_s")
+    wanted_averages = averages * bytes_sent / known.mean("bytes_sent")
+    # Each average costs its own time, and that of the steps before it.
+    further_s = elapsed_s / wanted_averages - elapsed_s / averages
+    return max(1, round(run.period + further_s / run.step_s))
+
+
+def markdown(rows: list[Row]) -> str:
+    if not rows:
+        return "No row is complete."
+    lines = [list(rows[0]), ["---"] * len(rows[0]), *(list(row.values()) for row in rows)]
+    return "\n".join(f"| {' | '.join(cells)} |" for cells in lines)

@@ -1,0 +1,118 @@
+"""Compares what healmpi.Peer learns with one process, torch's DDP and synchronous local SGD.
+
+    python jobs/benchmarks/learning.py loopback link kills
+    python jobs/benchmarks/learning.py outer --models transformer
+
+loopback  Equal steps in each process. The gain over one process is divided by that of DDP.
+link      Equal time, with a slow link for each of four processes.
+kills     Each of four peers is killed once and restarted: every 100 of the 400 steps.
+outer     Averages every 20 steps, with and without the outer optimizer of DiLoCo.
+
+Finished runs are kept in the file of --results and are not repeated, so delete it when the code has
+changed. docs/performance.md explains the figures. Each team has a network namespace of its own.
+This needs Linux with user namespaces, `ip`, `tc` and scipy.
+"""
+
+from __future__ import annotations
+
+import argparse
+import gc
+import importlib
+import math
+import shutil
+import signal
+import sys
+from pathlib import Path
+
+import torch
+from costs.common import machine
+from learners.process import optimizer_for
+from learners.runs import METHODS, Results, Run
+from learners.tables import Row, Study, markdown
+from learners.team import carry_out
+from learners.workloads import WORKLOADS
+
+PARTS = {"loopback": Study.loopback, "link": Study.link, "kills": Study.kills, "outer": Study.outer}
+MOST_PROCESSES = 64
+
+
+def main() -> None:
+    options, results = arguments()
+    studies = [
+        Study(
+            results=results,
+            base=Run(model, options.steps, options.step_ms / 1000),
+            team_sizes=options.processes,
+            seeds=options.seeds,
+            link_mbit=options.link_mbit,
+            searches_rate=not options.usual_rate,
+        )
+        for model in options.models
+    ]
+
+    def rows(part: str) -> list[Row]:
+        return [row for study in studies for row in PARTS[part](study)]
+
+    def wanted() -> list[Run]:
+        results.missing.clear()
+        for part in options.parts:
+            rows(part)
+        return [run for run in results.missing if run.method in options.methods]
+
+    prepare(options.models)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that temporary files go too
+    failed = carry_out(wanted, results, options.side_by_side)
+    print(f"Machine: {machine()}.")
+    for part in options.parts:
+        print(f"\n{part}\n\n{markdown(rows(part))}")
+    if failed:
+        sys.exit(f"Runs that have failed, and whose rows are left out: {len(failed)}.")
+
+
+def prepare(models: list[str]) -> None:
+    """Import and load here what each forked process would otherwise have to."""
+    torch.set_num_threads(1)
+    importlib.import_module("healmpi.api.peer")
+    optimizer_for(torch.nn.Linear(1, 1), "adamw").step()
+    for model in models:
+        WORKLOADS[model].split()
+    gc.freeze()  # or the first collection in each process would copy most of the memory
+
+
+def arguments() -> tuple[argparse.Namespace, Results]:
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    add = parser.add_argument
+    add("parts", nargs="+", choices=PARTS)
+    add("--models", nargs="+", choices=WORKLOADS, default=[*WORKLOADS])
+    add("--methods", nargs="*", choices=METHODS, default=METHODS, help="to run; none only prints")
+    add("--processes", nargs="+", type=int, default=[2, 4, 8], help="for loopback")
+    add("--seeds", type=int, default=3, help="number of seeds")
+    add("--steps", type=int, default=400)
+    add("--step-ms", type=int, default=50, help="least time of a step, where time matters")
+    add("--link-mbit", type=float, default=4.0, help="for each process and direction")
+    add("--usual-rate", action="store_true", help="do not search for the best learning rate")
+    add("--side-by-side", type=int, default=8, help="number of sleeping processes at a time")
+    add("--results", type=Path, default=Path("out/learning.jsonl"))
+    options = parser.parse_args()
+
+    for name in ("seeds", "steps", "step-ms", "side-by-side"):
+        if (value := getattr(options, name.replace("-", "_"))) < 1:
+            parser.error(f"--{name} = {value} is not allowed: expected 1 or more")
+    for size in options.processes:
+        if not 2 <= size <= MOST_PROCESSES:
+            parser.error(f"--processes = {size} is not allowed: expected 2 to {MOST_PROCESSES}")
+    if not 0.1 <= options.link_mbit < math.inf:
+        parser.error(f"--link-mbit = {options.link_mbit} is not allowed: expected 0.1 or more")
+    for program in ("ip", "tc"):
+        if options.methods and not shutil.which(program):
+            parser.error(f"this script needs the program {program}")
+    try:
+        return options, Results(options.results)
+    except (OSError, ValueError, KeyError, TypeError) as error:
+        parser.error(f"--results = {options.results} is not usable as a file of results: {error}")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,109 @@
+"""jobs/benchmarks/learning.py compares what peers learn with one process, DDP and local SGD."""
+
+from __future__ import annotations
+
+import runpy
+import shutil
+import subprocess
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from launch import ROOT, Done, finish, python, start
+from learners.runs import Outcome, Results, Run
+from learners.tables import Series, Study, interval, period_for_bytes, share_of_gain
+
+pytestmark = pytest.mark.slow
+
+SCRIPT = ROOT / "jobs/benchmarks/learning.py"
+RUN = Run("transformer", steps=400, step_s=0.05)
+OUTCOME = Outcome(
+    loss=2.0,
+    loss_range=0.0,
+    steps=200,
+    averages=20,
+    stepping_s=10.0,
+    training_s=19.5,
+    closing_s=0.5,
+    bytes_sent=4e6,
+    restarts=0,
+    output="",
+)
+SMALL = "--models cnn --seeds 1 --usual-rate --steps 20 --step-ms 10 --side-by-side 32"
+
+
+def learning(folder: Path, arguments: str) -> Done:
+    command = [python(), SCRIPT, *arguments.split()]
+    return finish(start(command, folder, PYTHONPATH=str(ROOT)), 280)
+
+
+def tables(done: Done) -> list[list[dict[str, str]]]:
+    assert done.code == 0, done.err
+    parsed = []
+    for paragraph in done.out.split("\n\n"):
+        if paragraph.startswith("|"):
+            head, _, *rows = (line.strip("| ").split(" | ") for line in paragraph.splitlines())
+            parsed.append([dict(zip(head, row, strict=True)) for row in rows])
+    return parsed
+
+
+def can_shape_links() -> bool:
+    if not all(map(shutil.which, ("unshare", "ip", "tc"))):
+        return False
+    link = (
+        "ip link add name switch type bridge && ip link add name port type veth"
+        " && tc qdisc add dev port root tbf rate 1mbit burst 4kb latency 100ms"
+    )
+    return subprocess.call(["unshare", "-rn", "sh", "-c", link], timeout=60) == 0
+
+
+def test_an_interval_is_students_and_a_share_of_the_gain_is_paired_by_seeds():
+    assert interval([1.0, 2.0, 3.0]) == "2.000 ± 2.484"
+    alone = [3.0, 5.0, 7.0]
+    assert share_of_gain([2.5, 4.0, 5.5], alone, ddp=[2.0, 3.0, 4.0]) == "50 ± 0"
+    assert share_of_gain([2.6, 4.5, 6.4], alone, ddp=[2.0, 4.0, 6.0]) == "50 ± 25"
+    assert share_of_gain([2.6, 4.5, 6.4], alone, ddp=alone) == "none"
+
+
+def test_the_search_for_a_rate_goes_on_until_the_best_is_not_at_an_end(tmp_path):
+    results = Results(tmp_path / "results.jsonl")
+    study = Study(results, RUN, team_sizes=[], seeds=2, link_mbit=4.0, searches_rate=True)
+    tried = []
+    while (series := study.tuned(RUN)) is None:
+        run = results.missing[0]
+        results.missing.clear()
+        results.add(run, replace(OUTCOME, loss=abs(run.rate - 0.016)))
+        tried.append((run.rate, run.seed))
+    assert tried == [(0.002, 0), (0.004, 0), (0.008, 0), (0.016, 0), (0.032, 0), (0.016, 1)]
+    assert series.run.rate == 0.016
+    assert Results(tmp_path / "results.jsonl").of([series.run]) == series.outcomes[:1]
+
+
+def test_half_the_bytes_leave_local_sgd_the_time_of_an_average_and_a_period_for_further_steps():
+    known = Series(replace(RUN, period=10), [OUTCOME], rate_text="")
+    assert [period_for_bytes(sent, known) for sent in (2e6, 4e6, 1e9)] == [30, 10, 1]
+
+
+def test_all_methods_train_on_loopback_on_a_slow_link_and_through_kills(tmp_path):
+    if not can_shape_links():
+        pytest.skip("learning.py needs ip, tc and the permission to create namespaces")
+    done = learning(tmp_path, f"loopback link kills --processes 2 --link-mbit 20 {SMALL}")
+    loopback, link, kills = tables(done)
+    assert [row["method"] for row in loopback] == [
+        "one process",
+        "DDP",
+        "local SGD, period 2",
+        "local SGD, period 20",
+        "peers",
+    ]
+    assert [row["steps per average"] for row in loopback[1:4]] == ["1.0", "2.0", "20.0"]
+    assert float(loopback[1]["loss"]) < float(loopback[0]["loss"])
+    assert [float(row["MB sent"]) > 0 for row in link] == [False] + [True] * 7
+    assert [row["restarts"] for row in kills] == ["0", "4"]
+
+
+def test_a_bad_argument_is_refused_with_a_sentence(monkeypatch, capsys):
+    monkeypatch.setattr("sys.argv", ["learning.py", "loopback", "--processes", "1"])
+    with pytest.raises(SystemExit, match="2"):
+        runpy.run_path(str(SCRIPT), run_name="__main__")
+    assert "--processes = 1 is not allowed: expected 2 to 64" in capsys.readouterr().err
