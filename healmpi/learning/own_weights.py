@@ -44,6 +44,9 @@ UNDONE = 0.05
 DOUBTS = 2
 """After so many doubtful steps the user is told. Nothing is changed on a doubt."""
 
+TELLING_VALUES = 4
+"""A parameter with fewer values raises no doubt, since other tensors have them by chance."""
+
 OVERWRITTEN = (
     "your loop overwrites %s from a copy that the Peer cannot find, so the team's changes are added "
     "again in each peer.step(). The copy lacks them: weight decay on it is inexact, and a checkpoint "
@@ -60,14 +63,19 @@ Tensors = Mapping[str, torch.Tensor]
 
 @dataclass(frozen=True, slots=True)
 class _Sighting:
-    """A tensor of no optimizer that has looked like a master, and the sum of those values."""
+    """A place of no optimizer that has looked like a master, and the sum of its values then."""
 
     owner: weakref.ref[torch.Tensor]
+    start: int
     total: float
 
     @staticmethod
     def of(place: Place) -> _Sighting:
-        return _Sighting(weakref.ref(place.owner), float(place.values.double().sum()))
+        return _Sighting(weakref.ref(place.owner), place.start, float(place.values.double().sum()))
+
+    def is_at(self, place: Place) -> bool:
+        """A long tensor may have each value of a small parameter somewhere, so the start counts."""
+        return self.owner() is place.owner and self.start == place.start
 
 
 @dataclass(slots=True, eq=False)
@@ -314,14 +322,11 @@ class OwnWeights:
         weight.sightings = [_Sighting.of(place) for place in places]
         totals = {sighting.total for sighting in earlier}
         changed = [place for place in places if _Sighting.of(place).total not in totals]
-        lasting = [
-            place
-            for place in changed
-            if any(sighting.owner() is place.owner for sighting in earlier)
-        ]
+        lasting = [place for place in changed if any(seen.is_at(place) for seen in earlier)]
+        is_telling = bool(earlier and changed) and weight.tensor.numel() >= TELLING_VALUES
         if lasting:
             weight.take_as_master(lasting)
-        elif earlier and changed and not weight.is_overwritten and weight.has_gone_back():
+        elif is_telling and not weight.is_overwritten and weight.has_gone_back():
             weight.doubts += 1
             if weight.doubts == DOUBTS:
                 self._warn(MAY_BE_OVERWRITTEN, weight)

@@ -175,6 +175,20 @@ def test_a_newcomer_with_masters_that_begin_at_zero_keeps_the_first_load():
         assert model.read().tolist() == [5] * 4
 
 
+def test_a_table_that_has_each_value_of_a_small_parameter_is_not_taken_for_its_master(caplog):
+    table = 1.001 + torch.arange(128) / 128  # it rounds to each bfloat16 from 1 to 2
+    unchanged = table.tolist()
+    net = nn.Linear(100, 1).bfloat16()
+    nn.init.constant_(net.bias, 1.75)
+    with borrowed(net) as model:
+        for _ in range(6):
+            model.load(model.read() + np.float32(1 / 64))
+            net.bias.data -= 1 / 16
+            model.after_step()
+    assert table.tolist() == unchanged and not caplog.records
+    assert net.bias.item() == 1.75 + 6 / 64 - 6 / 16
+
+
 def test_loads_are_not_added_again_if_the_loop_has_made_no_step():
     loop = own_loops.HiddenMasters(network(FLOAT32), loss_of)
     with borrowed(loop.net) as model:
