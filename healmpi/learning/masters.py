@@ -39,23 +39,27 @@ class Place:
 
 
 class Search:
-    """Looks for the masters of parameters among some tensors. Ask in the order of the model."""
+    """Looks for the masters of parameters among some tensors. Ask in the order of the model.
 
-    def __init__(self, candidates: Iterable[torch.Tensor]):
+    claimed: places that are known to be masters of other parameters
+    """
+
+    def __init__(self, candidates: Iterable[torch.Tensor], claimed: Iterable[Place]):
         self._candidates = [*candidates]
+        self._claimed = {(id(place.owner), place.start) for place in claimed}
         self._last_places: dict[int, Place] = {}  # by the id of a flat buffer
 
     def places_of(self, parameter: torch.Tensor) -> list[Place]:
         """The places whose values round to exactly those of the parameter. Views count once."""
         wanted = parameter.detach()
-        places = _matching(wanted, self._next_places(wanted))
+        places = self._matching(wanted, self._next_places(wanted))
         if not places:
             everywhere = (
                 Place(candidate, start, wanted.shape)
                 for candidate in self._candidates
                 for start in _starts(wanted, candidate.detach())
             )
-            places = _matching(wanted, everywhere)
+            places = self._matching(wanted, everywhere)
         if len(places) == 1 and places[0].owner.shape != wanted.shape:
             self._last_places[id(places[0].owner)] = places[0]
         return places
@@ -69,10 +73,10 @@ class Search:
             if start + wanted.numel() <= last.owner.numel():
                 yield Place(last.owner, start, wanted.shape)
 
-
-def _matching(wanted: torch.Tensor, places: Iterable[Place]) -> list[Place]:
-    matching = (place for place in places if torch.equal(place.values.to(wanted), wanted))
-    return [*{place.values.data_ptr(): place for place in matching}.values()]
+    def _matching(self, wanted: torch.Tensor, places: Iterable[Place]) -> list[Place]:
+        free = (place for place in places if (id(place.owner), place.start) not in self._claimed)
+        matching = (place for place in free if torch.equal(place.values.to(wanted), wanted))
+        return [*{place.values.data_ptr(): place for place in matching}.values()]
 
 
 def _starts(wanted: torch.Tensor, candidate: torch.Tensor) -> list[int]:

@@ -269,7 +269,7 @@ class OwnWeights:
         sought = [weight for weight in changed if _is_due(weight.trials)]
         if not sought:
             return
-        search = Search(self._unclaimed(self._optimized()))
+        search = _search_among(self._optimized())
         unexplained = []
         for weight in sought:
             if places := search.places_of(weight.tensor):
@@ -288,29 +288,13 @@ class OwnWeights:
             if weight.tensor.dtype == dtype and not weight.is_plain and weight.master is None:
                 weight.is_overwritten = True
 
-    def _unclaimed(self, tensors: list[torch.Tensor]) -> list[torch.Tensor]:
-        """Those that are neither in a model of this process, nor another parameter's master."""
-        models = [listener._weights for listener in STEP_HOOK.listeners()]
-        in_models = {memory_of(weight.tensor) for weights in models for weight in weights}
-        masters = [weight.master for weights in models for weight in weights]
-        claimed = {
-            id(place.owner) for place in masters if place and place.owner.shape == place.shape
-        }
-        return [
-            tensor
-            for tensor in tensors
-            if is_ordinary(tensor)
-            and id(tensor) not in claimed
-            and memory_of(tensor) not in in_models
-        ]
-
     def _scan(self, weights: list[_Weight]) -> None:
         """Take as a master what has changed in place, and has rounded to a parameter both times."""
         if not weights or self._scans >= MOST_SCANS:
             return
         self._scans += 1
         padded_size = 2 * sum(weight.tensor.numel() for weight in self._weights)
-        search = Search(self._unclaimed([*living_tensors(padded_size)]))
+        search = _search_among([*living_tensors(padded_size)])
         for weight in weights:
             places = search.places_of(weight.tensor)
             # A copy that was taken from the model has no more digits than the model.
@@ -354,6 +338,17 @@ class OwnWeights:
         if not self._has_warned:
             self._has_warned = True
             LOG.warning(message, weight.name)
+
+
+def _search_among(tensors: list[torch.Tensor]) -> Search:
+    """It leaves out the models of this process, and the masters of other parameters."""
+    weights = [weight for listener in STEP_HOOK.listeners() for weight in listener._weights]
+    in_models = {memory_of(weight.tensor) for weight in weights}
+    candidates = [
+        tensor for tensor in tensors if is_ordinary(tensor) and memory_of(tensor) not in in_models
+    ]
+    masters = [weight.master for weight in weights]
+    return Search(candidates, claimed=filter(None, masters))
 
 
 def _parameters_of(optimizer: Optimizer) -> list[torch.Tensor]:

@@ -189,6 +189,27 @@ def test_a_table_that_has_each_value_of_a_small_parameter_is_not_taken_for_its_m
     assert net.bias.item() == 1.75 + 6 / 64 - 6 / 16
 
 
+@pytest.mark.parametrize("kind", [own_loops.Masters, own_loops.FlatMasters])
+def test_two_equal_models_in_one_thread_each_find_their_own_masters(kind, caplog, monkeypatch):
+    monkeypatch.setattr(own_loops, "DECAY", 0)
+    torch.manual_seed(0)
+    nets = [nn.Linear(8, 4, bias=False, dtype=FLOAT16) for _ in range(2)]
+    for net in nets:
+        net.weight.data /= 8
+    loops = [kind(net, lambda net: net.weight.float().sum()) for net in nets]
+    with borrowed(nets[0]) as founder, borrowed(nets[1]) as newcomer:
+        founder.load(founder.read())
+        newcomer.load(founder.read())
+        for _ in range(20):
+            for loop in loops:
+                loop.step()
+            newcomer.after_step()
+            founder.after_step()
+            founder.load(founder.read() + np.float32(1 / 64))
+    ahead = values_of(nets[0]) - values_of(nets[1])
+    assert ahead.tolist() == pytest.approx([20 / 64] * 32, abs=0.01) and not caplog.records
+
+
 def test_loads_are_not_added_again_if_the_loop_has_made_no_step():
     loop = own_loops.HiddenMasters(network(FLOAT32), loss_of)
     with borrowed(loop.net) as model:
