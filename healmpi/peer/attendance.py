@@ -26,6 +26,8 @@ class Attendance:
 
     def note_departure(self, now: int, contact: Contact, has_left: bool) -> None:
         """has_left: whether it has said goodbye."""
+        if has_left:  # its goodbye can come after the end of the connection
+            self.lost.pop(contact.address, None)
         if contact.address not in self._present:
             return
         self._present.remove(contact.address)

@@ -38,6 +38,7 @@ class Contact:
     - needed: until when the connection is kept
     - state: of the last connection; None: it has not come up
     - is_sought: it was lost or called, and has not entered the view since
+    - is_welcomed: it was sent the model over this connection, and so takes this peer for live
     - round_trip, work, lag, has_finished: see Envelope
     - shown: see ending.py
     """
@@ -50,6 +51,7 @@ class Contact:
     needed: int = 0
     state: State | None = None
     is_sought: bool = False
+    is_welcomed: bool = False
     round_trip: int = 0
     work: int = 0
     lag: int = 0
@@ -92,6 +94,11 @@ class Directory:
     def live(self) -> list[Contact]:
         return [one for one in self._contacts.values() if one.is_live]
 
+    def acquainted(self) -> list[Contact]:
+        """The live peers, and newcomers that have not spoken yet."""
+        contacts = self._contacts.values()
+        return [contact for contact in contacts if contact.is_live or contact.is_welcomed]
+
     # Connections.
 
     def send(self, to: Contact, data: bytes, lane: int, now: int, needed_for: int) -> None:
@@ -106,7 +113,9 @@ class Directory:
     def drop(self, contact: Contact) -> None:
         """Close the connection to a peer, which then does not count as live."""
         self._post.forget(contact.address)
-        contact.is_live, contact.opened = False, None
+        contact.is_live = False
+        contact.is_welcomed = False
+        contact.opened = None
         if contact.state is State.UP:
             contact.state = State.LOST
         else:

@@ -248,7 +248,7 @@ class Member:
     def _say_goodbye(self) -> None:
         ending = self._ending
         proof = (ending.shown or ending.proof) if ending and ending.is_agreed else {}
-        for contact in self.directory.live():
+        for contact in self.directory.acquainted():
             self._say(contact, BYE, description=proof)
 
     # Teams.
@@ -366,7 +366,9 @@ class Member:
             self._count_members()
 
     def _welcome(self, newcomer: Contact, runner: Runner) -> None:
-        vector, carried = runner.common, self._own.carried()
+        newcomer.is_welcomed = True
+        vector = runner.common
+        carried = self._own.carried()
         if carried:
             padded = carried + bytes(-len(carried) % 4)
             vector = np.concatenate((vector, np.frombuffer(padded, np.float32)))

@@ -95,6 +95,19 @@ def test_the_log_has_the_founding_joins_arrivals_and_losses(caplog):
     assert {record.levelname for record in caplog.records} == {"INFO"}
 
 
+def test_a_peer_that_leaves_right_after_a_welcome_does_not_count_as_lost(caplog):
+    caplog.set_level(logging.INFO, "healmpi")
+    team = team_of(1)
+    team.add(1, [0], step_s=None)
+    while team.members[1].runner is None:
+        team.run(0.0001)
+    assert not team.members[0].directory.live()
+    team.members[0]._say_goodbye()
+    team._remove(0)
+    team.run(8)
+    assert "the peer at 0 has left" in caplog.text and "is lost" not in caplog.text
+
+
 def test_a_peer_whose_trained_model_is_replaced_warns(caplog):
     team = team_of(1)
     team.run(6)
