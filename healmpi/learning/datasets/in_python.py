@@ -15,6 +15,7 @@ import numpy as np
 
 from healmpi.learning import lazy_rows
 from healmpi.learning.data import Data, Dataset
+from healmpi.learning.datasets import class_numbers
 from healmpi.learning.datasets.arrow import given
 from healmpi.learning.datasets.npz_file import LAST, Names, Npz, Read
 from healmpi.learning.datasets.python_shards import Shard, check_alike, is_per_node, shards_of
@@ -79,12 +80,15 @@ class Parts(NamedTuple):
     """The shards of the training part and of the test part, which may have none.
 
     - is_per_node, has_own_tests: whether the training part, and the test part, is a list
+    - classes, note_on_classes: see class_numbers.Aligned
     """
 
     train: Sequence[Shard]
     test: Sequence[Shard]
     is_per_node: bool
     has_own_tests: bool
+    classes: Mapping[int, str]
+    note_on_classes: str
 
     @classmethod
     def of(cls, train: Any, test: Any) -> Parts:
@@ -99,7 +103,8 @@ class Parts(NamedTuple):
             check_alike(shards[0][0], other)
         if test is None and sum(len(one.y) for one in shards[0]) < 2:
             raise shards[0][0].refusal("expected at least two samples, since one is held out")
-        return cls(*shards, is_list, has_own)
+        aligned = class_numbers.aligned(*shards)
+        return cls(aligned.train, aligned.test, is_list, has_own, aligned.classes, aligned.note)
 
     def task(self) -> str:
         """The task that `task.name = "auto"` selects: regression if a target is a fraction."""
@@ -154,7 +159,10 @@ class InPython(Npz):
             data = data.with_scaling()
         may_lack = data.train_x.ndim == 3 and not self.settings.channels
         data = replace(data, source=source, may_lack_channel=may_lack, digest=self.parts.digest())
-        return data.noting(*self.parts.notes())
+        if self.parts.classes and data.has_classes:
+            names = tuple(self.parts.classes[int(number)] for number in data.labels)
+            data = replace(data, labels=names)
+        return data.noting(self.parts.note_on_classes, *self.parts.notes())
 
     def _given(self) -> Read:
         """The parts as the arrays of a file."""

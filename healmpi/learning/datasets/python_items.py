@@ -158,13 +158,13 @@ class Items:
                 raise self._refusal(f"expected items of one type; {has}")
 
 
-def _reads_like(dataset: Any, name: str) -> bool:
+def reads_like(dataset: Any, name: str) -> bool:
     """Whether a data set reads its items with the code of this class of torch.utils.data."""
     kind = getattr(sys.modules.get("torch.utils.data"), name, None)
     return kind is not None and type(dataset).__getitem__ is kind.__getitem__
 
 
-def _rows_of(subset: Any, count: int) -> np.ndarray | None:
+def rows_of(subset: Any, count: int) -> np.ndarray | None:
     """The indices of a Subset of `count` items; None unless all of them are valid."""
     rows = np.asarray(subset.indices)
     is_valid = rows.dtype.kind in "iu" and rows.shape == (len(subset),) and rows.size
@@ -176,10 +176,10 @@ def _tensors_of(dataset: Any) -> tuple[np.ndarray, np.ndarray, np.ndarray] | Non
 
     With them a batch takes one call instead of one for each item.
     """
-    if _reads_like(dataset, "Subset") and (inner := _tensors_of(dataset.dataset)):
-        rows = _rows_of(dataset, len(inner[2]))
+    if reads_like(dataset, "Subset") and (inner := _tensors_of(dataset.dataset)):
+        rows = rows_of(dataset, len(inner[2]))
         return None if rows is None else (inner[0], inner[1], inner[2][rows])
-    if not _reads_like(dataset, "TensorDataset"):
+    if not reads_like(dataset, "TensorDataset"):
         return None
     try:
         x, y = (one.detach().numpy() for one in dataset.tensors)
@@ -193,10 +193,10 @@ def _stated_targets(dataset: Any) -> np.ndarray | None:
 
     Any other `targets` may differ from what `__getitem__` returns.
     """
-    if _reads_like(dataset, "Subset") and (inner := _stated_targets(dataset.dataset)) is not None:
-        rows = _rows_of(dataset, len(inner))
+    if reads_like(dataset, "Subset") and (inner := _stated_targets(dataset.dataset)) is not None:
+        rows = rows_of(dataset, len(inner))
         return None if rows is None else inner[rows]
-    if _reads_like(dataset, "ConcatDataset"):
+    if reads_like(dataset, "ConcatDataset"):
         parts = [one for one in map(_stated_targets, dataset.datasets) if one is not None]
         return np.concatenate(parts) if len(parts) == len(dataset.datasets) else None
     home = getattr(type(dataset).__getitem__, "__module__", None) or ""

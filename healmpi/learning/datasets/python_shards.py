@@ -33,6 +33,7 @@ class Shard(NamedTuple):
     - digest: their SHA-256
     - is_random: whether the inputs have random transforms
     - columns: the names of the features, if they come from a table
+    - dataset: the Dataset; None for arrays
     """
 
     name: str
@@ -42,6 +43,7 @@ class Shard(NamedTuple):
     digest: str
     is_random: bool = False
     columns: tuple[str, ...] = ()
+    dataset: Any = None
 
     def refusal(self, allowed: str) -> UsageError:
         """The exception to raise if the shard cannot be used."""
@@ -130,7 +132,7 @@ def _shard(value: Any, name: str) -> Shard:
         raise UsageError(name, kind, reason)
     if is_dataset(value) or _has_labelled_items(value):
         items = Items(value, name)
-        return Shard(name, kind, items.x, items.y, items.digest, items.is_random)
+        return Shard(name, kind, items.x, items.y, items.digest, items.is_random, dataset=value)
     try:
         x, y = _arrays(*value)
     except ValueError as error:
