@@ -31,6 +31,7 @@ from healmpi.learning.learners import (
     ignored_targets,
     model_checks,
     optimizers,
+    probabilities,
     task_checks,
 )
 from healmpi.learning.learners.learner import (
@@ -81,6 +82,7 @@ class SerialLearner(Learner):
 
     - flat: the network that serves all nodes
     - staging: copies models into and out of it
+    - logits: how its outputs become those that the task gets
     """
 
     kind = "serial"
@@ -124,6 +126,10 @@ class SerialLearner(Learner):
         self._unused: frozenset[str] = frozenset()
         if isinstance(model, CustomModel):
             self._unused = self._check_model(model, given.sizes)
+        self.logits = probabilities.Logits()
+        if self._custom and probabilities.expects_logits(self.task):
+            self.logits = self._find_logits(given.sizes)
+            self.remark = "; ".join(filter(None, (self.remark, self.logits.remark)))
         module = self._build(streams.whole(self._seed, "init common")) if first is None else first
         hashes = model_checks.hashes if self._custom else model_checks.frozen_hashes
         self.model_hashes = hashes(module)
@@ -207,6 +213,15 @@ class SerialLearner(Learner):
         self.flat.module.train()
         global_generators.seed_all(1, self._device.type == "cuda")
         self._by_autograd(*self._tensors(*trial_samples(data, count)))
+
+    def _find_logits(self, sizes: Mapping[int, int]) -> probabilities.Logits:
+        """Try whether a custom network returns probabilities. All ranks find the same."""
+        count = min(self._settings.batch_size, max(sizes.values()))
+        module = self._build(streams.whole(self._seed, "init common")).to(self._device)
+        batch = self._tensors(*trial_samples(self.dataset, count))
+        with global_generators.isolated():
+            global_generators.seed_all(1, self._device.type == "cuda")
+            return probabilities.logits_for(self.task, module, batch.x)
 
     def _check_task(self) -> None:
         """Try a custom task before the run. Raises UsageError."""
@@ -367,10 +382,11 @@ class SerialLearner(Learner):
         """
         network = network or self.flat.module
         if self._settings.precision == "float32":
-            return network(x)
+            return self.logits.in_training(network(x))
         with torch.autocast(self._device.type, torch.bfloat16):
             outputs = network(x)
-        return outputs.float() if isinstance(outputs, torch.Tensor) else outputs
+        outputs = outputs.float() if isinstance(outputs, torch.Tensor) else outputs
+        return self.logits.in_training(outputs)
 
     def _adjustment(self, job: TrainJob) -> Callable[[], None] | None:
         """A function to call before each step of the optimizer; None if there is nothing to do.
@@ -509,7 +525,7 @@ class SerialLearner(Learner):
     def _outputs(self, x: torch.Tensor) -> torch.Tensor:
         if self._custom:
             # The module may change its input, which the next model needs, too.
-            return self.flat.module(x.clone())
+            return self.logits.in_evaluation(self.flat.module(x.clone()))
         parts = [self.flat.module(part) for part in x.split(FORWARD_BATCH)]
         return parts[0] if len(parts) == 1 else torch.cat(parts)
 
