@@ -8,8 +8,8 @@ A topology, rule, data set and so on declares its options in its own file, as a 
         degree: int = option(0, "Links of a node. 0: 10.", low=0, high=100_000)
 
 `assemble` creates the sections of the configuration from these declarations. An option that several
-classes declare, such as `topology.view_size`, is one object that they share. This module imports
-nothing of healmpi.
+classes declare, such as `topology.view_size`, is one object that they share. Of healmpi, this
+module imports only nesting.py.
 
 msgspec, attrs or pydantic would replace about a sixth of this file, and delay the start of each
 rank by 16 to 93 ms. OmegaConf reads YAML, so `--set` could not take the values of a TOML file.
@@ -34,6 +34,8 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, fields
 from datetime import date, time
 from typing import Any, ClassVar, TypeVar
+
+from healmpi.nesting import DEEPEST, TooDeep, parse_toml
 
 SectionType = TypeVar("SectionType", bound="Section")
 
@@ -427,10 +429,12 @@ def override(table: dict[str, Any], text: str, sections: Mapping[str, type[Secti
     if not equals or not section or not names or not all(names):
         allowed = "expected section.field=value, for example faults.crash_fraction=0.2"
         raise UsageError("--set", text, allowed)
+    if len(names) >= DEEPEST:
+        raise UsageError("--set", f"{text:.40}...", str(TooDeep()))
     is_text = section in sections and hints_of(sections[section]).get(".".join(names)) is str
     is_number = re.fullmatch(r"\s*[+-]?(\.\d+|\d+\.)\s*", raw)  # as .5 or 5., which TOML refuses
     try:
-        read = {"value": float(raw)} if is_number else tomllib.loads(f"value = {raw}")
+        read = {"value": float(raw)} if is_number else parse_toml(f"value = {raw}")
         if list(read) != ["value"]:
             raise UsageError("--set", text, "expected one field per --set")
         value = read["value"]
@@ -439,6 +443,8 @@ def override(table: dict[str, Any], text: str, sections: Mapping[str, type[Secti
             value = raw.strip()
     except tomllib.TOMLDecodeError:
         value = raw.strip()
+    except TooDeep as error:
+        raise UsageError("--set", f"{text:.40}...", str(error)) from None
     inner = table
     for place, name in enumerate((section, *names[:-1]), 1):
         inner = inner.setdefault(name, {})
@@ -550,8 +556,10 @@ def read_toml(name: str, path: Any, missing: str = "it cannot be read ({})") -> 
     Raises UsageError.
     """
     try:
-        return tomllib.loads(as_text(path.read_bytes()))
+        return parse_toml(as_text(path.read_bytes()))
     except OSError as error:
         raise UsageError(name, str(path), missing.format(error.strerror)) from None
+    except TooDeep as error:
+        raise UsageError(name, str(path), str(error)) from None
     except ValueError as error:  # of the encoding or of the TOML
         raise UsageError(name, str(path), f"the file is not valid TOML ({error})") from None

@@ -45,6 +45,7 @@ LAYERS = {
     "Used everywhere, so drawn without arrows": [
         ("plugins: finds custom classes", "messages: kinds and fields", "streams: seeded random numbers"),
         ("settings: options and TOML", "machine: cores and memory", "version: its number"),
+        ("", "nesting: TOML and JSON of limited depth", ""),
     ],
 }  # fmt: skip
 """Groups of rows, from top to bottom. A package may import only from the rows below its own."""

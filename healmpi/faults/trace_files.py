@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from healmpi.learning.datasets.csv import dialect, packed
+from healmpi.nesting import TooDeep, parse_json
 
 LARGEST_MB, MOST_ROWS = 64, 200_000
 """Limits of a file after decompression. Every rank reads it."""
@@ -102,8 +103,10 @@ def _rows(rows: Iterable[Any]) -> list[Any]:
 
 def _of_json(data: bytes) -> list[Outage]:
     try:
-        events = json.loads(data)
-    except (ValueError, RecursionError) as error:
+        events = parse_json(data)
+    except TooDeep:
+        raise
+    except ValueError as error:
         raise ValueError(f"it is not valid JSON ({error})") from None
     if not isinstance(events, list):
         raise ValueError(f"expected a list of events with {', '.join(EVENT)}")

@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from healmpi.messages import Message
+from healmpi.nesting import parse_json
 from healmpi.transport import wire
 from healmpi.transport.wire import WireError
 
@@ -89,8 +90,8 @@ def decode(buffer: Any) -> Envelope:
     if end > min(len(whole), LONGEST_HEAD) or end % 4:
         raise WireError(f"an envelope of {len(whole)} bytes cannot have a head that ends at {end}")
     try:
-        head = json.loads(str(whole[4:end], "ascii"))
-    except (ValueError, RecursionError):
+        head = parse_json(str(whole[4:end], "ascii"))
+    except ValueError:
         raise WireError("the head of an envelope is not JSON") from None
     if type(head) is not list or [*map(type, head)] != TYPES or head[0] != VERSION:
         raise WireError(f"the head of an envelope is not one of version {VERSION}")

@@ -20,6 +20,7 @@ import numpy as np
 from healmpi.config.catalogue import DIGEST
 from healmpi.config.configuration import Config, hash_of
 from healmpi.config.identity import Identity, changed, text_of
+from healmpi.nesting import parse_json
 from healmpi.results import peer_log
 from healmpi.results.folder import PartsFolder
 from healmpi.results.integrity import FAULTS, Opened, attribute_of, first_line, printable
@@ -91,7 +92,7 @@ def identity_of(file: h5py.File) -> Identity:
     sources = {
         name: str(one) for name, one in file["provenance"].attrs.items() if name.endswith(DIGEST)
     }
-    return Identity(json.loads(file["config"].attrs["json"]), sources)
+    return Identity(parse_json(file["config"].attrs["json"]), sources)
 
 
 def _read(
@@ -193,10 +194,10 @@ def _saved_cycle(folder: PartsFolder) -> str | None:
         if not stat.S_ISREG(folder.index.lstat().st_mode):
             return None
         with folder.index.open("rb") as stream:
-            index = json.loads(stream.read(_INDEX_BYTES))
-        run = json.loads(index["config"])["run"]
+            index = parse_json(stream.read(_INDEX_BYTES))
+        run = parse_json(index["config"])["run"]
         cycle, cycles = index["cycle"], run["cycles"]
-    except (OSError, ValueError, TypeError, KeyError, RecursionError):
+    except (OSError, ValueError, TypeError, KeyError):
         return None
     if type(cycle) is not int or type(cycles) is not int:
         return None
@@ -207,7 +208,7 @@ def _saved_cycle(folder: PartsFolder) -> str | None:
 
 
 def _heading(file: h5py.File) -> list[str]:
-    table = json.loads(file["config"].attrs["json"])
+    table = parse_json(file["config"].attrs["json"])
     run, data = (table.get(name, {}) for name in ("run", "data"))
     nodes, ranks = (plural(int(file.attrs[f"{one}s"]), one) for one in ("node", "rank"))
     cycles = plural(len(file["cycles/cycle"]), "cycle")
@@ -263,7 +264,7 @@ _SHOWN = (
 
 def _differences(file: h5py.File) -> list[str]:
     """Options that differ from their defaults and do not follow from the heading."""
-    table = json.loads(file["config"].attrs["json"])
+    table = parse_json(file["config"].attrs["json"])
     defaults = _defaults(table, int(file.attrs["ranks"]))
     brief = changed(table)  # an entry of the fault plan has the fields of all kinds of faults
     found = [

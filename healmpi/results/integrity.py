@@ -731,19 +731,37 @@ def storable(value: Any) -> Any:
     )
 
 
+DEEPEST_CONFIG = 100
+"""The limit of healmpi/nesting.py, which the analysis cannot import."""
+
+
 def table_of(text: str) -> dict[str, Any]:
     """Parse the JSON of a configuration.
 
-    Raises ValueError or RecursionError. NaN, infinity and repeated names are errors.
+    Raises ValueError. NaN, infinity, repeated names and deep nesting are errors.
     """
-    table = json.loads(
-        text, parse_constant=_no_number, parse_float=_finite, object_pairs_hook=_fields
-    )
+    try:
+        table = json.loads(
+            text, parse_constant=_no_number, parse_float=_finite, object_pairs_hook=_fields
+        )
+        _check_depth(table, DEEPEST_CONFIG)
+    except RecursionError:
+        raise ValueError(
+            f"lists and tables are nested more than {DEEPEST_CONFIG} levels deep"
+        ) from None
     if not isinstance(table, dict) or not all(
         isinstance(section, dict) for section in table.values()
     ):
         raise ValueError("expected a JSON object with one object per section")
     return table
+
+
+def _check_depth(value: Any, levels: int) -> None:
+    if isinstance(value, dict | list):
+        if not levels:
+            raise RecursionError
+        for inner in value.values() if isinstance(value, dict) else value:
+            _check_depth(inner, levels - 1)
 
 
 def _no_number(word: str) -> NoReturn:

@@ -17,6 +17,7 @@ from healmpi.learning.data import Dataset
 from healmpi.learning.learners.learner import Learner
 from healmpi.learning.models import files
 from healmpi.learning.task import Task
+from healmpi.nesting import parse_json
 from healmpi.results import hosting
 from healmpi.results.final_models import NETWORK_FACTS
 from healmpi.results.scores import OWN_SAMPLES, TESTED_ON
@@ -133,7 +134,7 @@ def learner_without_samples(config: Config, results: Path, stored: str) -> Learn
     - stored: NETWORK_FACTS of the run
     """
     try:
-        known = json.loads(stored)
+        known = parse_json(stored)
         meaning, chosen = known["facts"], config.chosen
         x, y = (np.zeros((2, *shape), kind) for kind, shape in known["arrays"])
         scale = np.array(meaning.get("mean", 0.0)), np.array(meaning.get("std", 1.0))

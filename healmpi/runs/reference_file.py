@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+from healmpi.nesting import parse_json
 from healmpi.results.commit import PACKAGE
 from healmpi.settings import UsageError
 from healmpi.version import __version__
@@ -65,7 +66,7 @@ def read(path: Path) -> list[Reference]:
     if content != body + _last_line(body):
         raise Unusable(f"{path} is damaged or has no references: its last line is not its SHA-256")
     try:
-        head, *runs = map(json.loads, body.splitlines())
+        head, *runs = map(parse_json, body.splitlines())
         if head["format"] == FORMAT:
             platforms = head["platforms"]
             return [Reference(**one | {"platform": platforms[one["platform"]]}) for one in runs]

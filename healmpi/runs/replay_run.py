@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -12,6 +11,7 @@ from healmpi.config.configuration import Config
 from healmpi.faults.kinds import Byzantine
 from healmpi.learning import uncorrected_data
 from healmpi.messages import KIND_OF, named
+from healmpi.nesting import parse_json
 from healmpi.pace import Pace
 from healmpi.results.folder import PartsFolder
 from healmpi.results.info import open_run
@@ -84,7 +84,7 @@ def _prepared(out: Path, head: dict[str, Any]) -> Prepared:
 
 def _head(folder: PartsFolder) -> dict[str, Any]:
     try:
-        return json.loads((folder.journals / "head.json").read_text(encoding="utf-8"))
+        return parse_json((folder.journals / "head.json").read_text(encoding="utf-8"))
     except (OSError, ValueError):
         allowed = "expected the results of a run with clock.kind = 'realtime', with its journals in"
         raise UsageError("OUT.h5", str(folder.out), f"{allowed} {folder.journals}") from None

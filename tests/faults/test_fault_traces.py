@@ -108,7 +108,7 @@ def test_a_repair_without_a_fault_ends_one_that_began_before_the_trace(saved):
         ("node,start,end\n1,2,3\n#REF!,2,3\n", "line 3: '#REF!' is not the name of a machine"),
         ("node;start;end\n1;1.234;2.345\n", "can mean 1234 or 1.234"),
         (EVENTS[:-9], "it is not valid JSON"),
-        ("[" * 100_000, "it is not valid JSON"),
+        ("[" * 100_000, "nested more than 100 levels deep"),
         ('{"events": []}', "expected a list of events"),
         ('[{"node_id": "a"}]', "event 1 needs a text or number as its event_time"),
         (as_json(("a", 1, "begin")), "event 1: event_type is 'fault_begin'"),

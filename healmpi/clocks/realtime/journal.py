@@ -26,6 +26,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from healmpi.messages import KIND_OF, Message, named
+from healmpi.nesting import parse_json
 from healmpi.node import CycleStarted, Event, GroupAbandoned, GroupAveraged, Step
 from healmpi.pace import Pace
 
@@ -218,7 +219,7 @@ def write_head(folder: Path, config_json: str, run_id: str, pace: Pace) -> None:
     kinds = {number_of(number): kind.name for number, kind in KIND_OF.items()}
     head = {
         "run_id": run_id,
-        "config": json.loads(config_json),
+        "config": parse_json(config_json),
         "pace": tuple(pace),
         "kinds": kinds,
     }
@@ -228,7 +229,7 @@ def write_head(folder: Path, config_json: str, run_id: str, pace: Pace) -> None:
 def kinds_in(folder: Path) -> dict[int, str]:
     """The names of the message kinds in these journals, by number. Raises OSError."""
     try:
-        kinds = json.loads((folder / "head.json").read_text(encoding="utf-8"))["kinds"]
+        kinds = parse_json((folder / "head.json").read_text(encoding="utf-8"))["kinds"]
         return {int(number): name for number, name in kinds.items()}
     except (ValueError, LookupError, TypeError, AttributeError):
         raise OSError(f"{folder / 'head.json'} is damaged") from None

@@ -28,6 +28,7 @@ from typing import Any
 from healmpi.config.identity import MAY_CHANGE, Identity
 from healmpi.engine.checkpoints import state_file
 from healmpi.engine.checkpoints.state_file import Damaged
+from healmpi.nesting import parse_json
 from healmpi.results.folder import PartsFolder, write_whole
 from healmpi.results.integrity import table_of
 from healmpi.results.merge import PartsState, state_of_parts
@@ -102,13 +103,13 @@ class Index:
             raise Damaged(f"it has {len(self.states)} digests for {self.ranks} ranks")
         try:
             table_of(self.config)
-        except (ValueError, RecursionError) as error:
+        except ValueError as error:
             raise Damaged(f"config is not a configuration: {error}") from None
 
     @property
     def identity(self) -> Identity:
         """What identifies the run that wrote the checkpoint."""
-        return Identity(json.loads(self.config), self.sources)
+        return Identity(parse_json(self.config), self.sources)
 
 
 class Unusable(UsageError):
@@ -190,9 +191,9 @@ def find(folder: PartsFolder, parts: PartsState | None = None) -> Index | None:
 def _index(folder: PartsFolder, content: bytes, parts: PartsState | None) -> Index:
     """Parse an index file. Raises Damaged, Unusable and OSError."""
     try:
-        table = json.loads(content)
+        table = parse_json(content)
         version = table["version"]
-    except (ValueError, TypeError, KeyError, RecursionError):
+    except (ValueError, TypeError, KeyError):
         raise Damaged("it is not a JSON object with a version") from None
     if type(version) is int and not OLDEST <= version <= VERSION:
         which, kind = ("an earlier", TooOld) if version < OLDEST else ("a later", Unusable)

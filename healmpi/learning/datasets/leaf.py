@@ -8,7 +8,6 @@ as in Shakespeare; a text with a class, as in Sent140; or the name of an image f
 
 from __future__ import annotations
 
-import json
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -33,6 +32,7 @@ from healmpi.learning.datasets.sentences.options import (
 )
 from healmpi.learning.datasets.user_files import UserData, file_option, folder_option, in_order
 from healmpi.learning.targets import FLAGS, NUMBERS, TOKENS
+from healmpi.nesting import TooDeep, parse_json
 from healmpi.settings import Section, UsageError
 
 _IMAGE = (28, 28)  # FEMNIST's images are lists of 784 numbers
@@ -134,7 +134,7 @@ class Leaf(UserData):
         name = ""
         try:
             found = []
-            for name, samples in json.loads(path.read_bytes())["user_data"].items():
+            for name, samples in parse_json(path.read_bytes())["user_data"].items():
                 for part in "xy":
                     self._refuse_null(f"{path.name}, user {name}", part, samples[part])
                 y = _array(samples["y"])
@@ -149,6 +149,8 @@ class Leaf(UserData):
             return found
         except UsageError:
             raise
+        except TooDeep as error:
+            raise self.refused(f"in {path.name}, {error}") from error
         except (OSError, ValueError, TypeError, KeyError, AttributeError, OverflowError) as error:
             if format_of(path).kind not in ("", "json"):
                 raise self.refused(f"expected JSON; {path.name} is {what_is(path)}") from error

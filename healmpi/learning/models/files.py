@@ -20,6 +20,7 @@ import numpy as np
 from healmpi.learning.data import Dataset
 from healmpi.learning.models.huggingface import adapters
 from healmpi.learning.models.huggingface.folders import ADAPTER_CONFIG
+from healmpi.nesting import parse_json
 from healmpi.settings import UsageError, error_text, installing
 
 if TYPE_CHECKING:
@@ -141,7 +142,7 @@ def read(option: str, path: Path) -> tuple[dict[str, torch.Tensor], dict[str, An
             with safe_open(path, "pt") as file:
                 texts = file.metadata() or {}
             if _are_facts(texts):
-                found[FACTS] = {name: json.loads(text) for name, text in texts.items()}
+                found[FACTS] = {name: parse_json(text) for name, text in texts.items()}
         else:
             found = torch.load(path, map_location="cpu", weights_only=True)
     except Exception as error:  # the libraries raise many kinds, e.g. for truncated files

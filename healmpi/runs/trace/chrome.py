@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from healmpi.config.sections import LOCKSTEP, REALTIME
+from healmpi.nesting import parse_json
 from healmpi.results.folder import write_whole
 from healmpi.runs.trace.alignment import Anchor, converter
 from healmpi.runs.trace.timeline import ACTIVITIES
@@ -48,7 +49,7 @@ class Head:
 
 def heads_in(folder: Path, run_id: str) -> list[Head]:
     """The heads of the pieces of a run, by launch and rank. Raises OSError."""
-    found = [Head(**json.loads(path.read_bytes())) for path in folder.glob(f"{run_id}-*.json")]
+    found = [Head(**parse_json(path.read_bytes())) for path in folder.glob(f"{run_id}-*.json")]
     return sorted(found, key=lambda head: (head.launch, head.rank))
 
 
@@ -86,7 +87,7 @@ class Joiner:
             for line in file:
                 if not line.endswith(b"\n"):  # the rank died while it wrote
                     break
-                batch = json.loads(line)
+                batch = parse_json(line)
                 for begun, last, name in batch["cycles"]:
                     length = (at(last) - at(begun)) / 1000
                     yield _event("X", name, "cycle", process, at(begun), dur=length)

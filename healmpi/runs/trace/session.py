@@ -84,7 +84,7 @@ class Session:
             )
         try:
             self._join(remarks, max(errors_ns), may_go_on)
-        except OSError as found:
+        except (OSError, ValueError) as found:  # the second for a damaged piece
             say(f"the trace {self._request.path} cannot be written: {found}")
 
     def _join(self, remarks: list[str], error_ns: int, may_go_on: bool) -> None:

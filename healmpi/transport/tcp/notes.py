@@ -12,6 +12,7 @@ import stat
 from pathlib import Path
 from typing import Any
 
+from healmpi.nesting import parse_json
 from healmpi.settings import UsageError
 
 LARGEST_BYTES = 2**20
@@ -61,8 +62,8 @@ def read(path: Path) -> dict[str, Any] | None:
         with open(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file:
             # The open file is checked too, since its name can be given to another one at any time.
             _check_private(path, os.fstat(file.fileno()))
-            with contextlib.suppress(ValueError, RecursionError):
-                found = json.loads(file.read(LARGEST_BYTES))
+            with contextlib.suppress(ValueError):
+                found = parse_json(file.read(LARGEST_BYTES))
                 return found if isinstance(found, dict) else None
     return None
 

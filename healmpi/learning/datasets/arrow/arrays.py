@@ -32,6 +32,9 @@ _TOKENS = "input_ids"
 _PUBLIC = "/"
 """Stands for the owner of a test file that is for all owners. No file has this name."""
 
+_MOST_AXES = 30
+"""Of a sample or a target. The arrays of numpy 1 have at most 32 axes."""
+
 
 def sample_column(piece: Piece, settings: Any, label: str) -> str:
     """The name of the column with whole samples; '' if there is none. Raises TableError."""
@@ -297,13 +300,15 @@ def _entries(name: str, array: Any) -> np.ndarray:
 
 def _stacked(name: str, columns: Sequence[Any]) -> np.ndarray:
     """Lists of one shape as an array [rows, ...]."""
+    how = f"set data.drop = {json.dumps([name], ensure_ascii=False)} to leave it out"
+    if (axes := max(_axes(column.type) for column in columns)) > _MOST_AXES:
+        raise TableError(f"lists of at most {_MOST_AXES} levels; {name} has {axes}; {how}")
     parts = []
     for array in (values.plain(one) for one in columns if len(one)):
         shape = [len(array)]
         while values.is_list(array.type):
             sizes = np.unique(values.lengths(array))
             if len(sizes) != 1 or sizes[0] < 1:
-                how = f"set data.drop = {json.dumps([name], ensure_ascii=False)} to leave it out"
                 raise TableError(f"lists of one shape in {name}; {how}")
             shape.append(sizes[0])
             array = values.plain(array.flatten())

@@ -8,7 +8,6 @@ city=Bonn/part-0.parquet                partitions of Hive, whose keys become co
 
 from __future__ import annotations
 
-import json
 import re
 import urllib.parse
 from collections import Counter
@@ -20,6 +19,7 @@ from healmpi.learning.datasets.arrow.formats import ENDINGS
 from healmpi.learning.datasets.arrow.piece import Piece
 from healmpi.learning.datasets.csv.dialect import TableError
 from healmpi.learning.datasets.user_files import in_order
+from healmpi.nesting import parse_json
 
 _STATE, _SPLITS = "state.json", "dataset_dict.json"
 
@@ -126,7 +126,7 @@ def _is_listed(path: Path) -> bool:
 
 def _json(path: Path) -> dict[str, Any]:
     try:
-        found = json.loads(path.read_bytes()) if path.is_file() else {}
+        found = parse_json(path.read_bytes()) if path.is_file() else {}
     except (OSError, ValueError) as error:
         raise TableError(f"a readable, complete file {path} ({error})") from error
     return found if isinstance(found, dict) else {}

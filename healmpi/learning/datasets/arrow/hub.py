@@ -18,6 +18,7 @@ from typing import Any, ClassVar
 from healmpi.learning.datasets.arrow import formats, libraries
 from healmpi.learning.datasets.arrow.base import ArrowData, ArrowSettings, Named
 from healmpi.learning.datasets.arrow.piece import Piece
+from healmpi.nesting import parse_json
 from healmpi.settings import UsageError, error_text, option
 
 _NAME = re.compile(r"(?!buckets/)\w[\w.-]*/\w[\w.-]*(?<!\.py)")
@@ -152,7 +153,7 @@ class Hub(ArrowData):
 def _recorded(record: Path) -> Named:
     """The files that a record lists; empty unless all of them still exist."""
     try:
-        found = [(str(name), Path(path)) for name, path in json.loads(record.read_text())]
+        found = [(str(name), Path(path)) for name, path in parse_json(record.read_text())]
     except (FileNotFoundError, ValueError, TypeError):
         return []
     return found if all(path.is_file() for _, path in found) else []

@@ -12,6 +12,7 @@ from healmpi.learning.datasets.arrow.piece import Piece, from_extra
 from healmpi.learning.datasets.arrow.values import column_of
 from healmpi.learning.datasets.csv import packed
 from healmpi.learning.datasets.csv.dialect import TableError
+from healmpi.nesting import TooDeep, is_too_deep, parse_json
 
 _HEAD_BYTES = 2**20
 
@@ -33,7 +34,7 @@ def read(path: Path) -> Piece:
         import pyarrow as pa
         import pyarrow.json as reader
     content = _content(path)
-    if not re.match(rb"\s*\[", content):
+    if not (re.match(rb"\s*\[", content) or is_too_deep(content)):
         try:
             # With threads, the order of the columns would depend on which block is ready first.
             options = reader.ReadOptions(use_threads=False, block_size=2**24)
@@ -57,11 +58,14 @@ def _records(content: bytes) -> list[dict[str, Any]]:
     records: list[dict[str, Any]] = []
     for number, line in enumerate([content] if is_list else content.split(b"\n")):
         try:
-            found = json.loads(line.decode()) if line.strip() else {}
+            found = parse_json(line.decode()) if line.strip() else {}
         except json.JSONDecodeError as error:
             where = f"line {number + error.lineno}, character {error.colno}"
             raise TableError(f"records in JSON; there is a mistake in {where}") from error
-        except (UnicodeDecodeError, RecursionError) as error:
+        except TooDeep as error:
+            where = "" if is_list else f"in line {number + 1}, "
+            raise TableError(f"flatter records; {where}{error}") from error
+        except UnicodeDecodeError as error:
             what = "Parquet, Arrow, a workbook, or records in JSON as UTF-8"
             raise TableError(f"{what}; the file is none of these") from error
         if line.strip():

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import contextlib
-import json
 import re
 from collections.abc import Collection, Iterator, Sequence
 from typing import Any, NamedTuple
 
 from healmpi.learning.datasets.csv.dialect import TableError
+from healmpi.nesting import parse_json
 from healmpi.settings import installing
 
 _UNNAMED_INDEX = re.compile(r"__index_level_\d+__")
@@ -95,6 +95,6 @@ def without_records(piece: Piece, whole: Collection[str | int]) -> Piece:
 
 def _metadata(table: Any, key: bytes) -> Any:
     try:
-        return json.loads((table.schema.metadata or {}).get(key, b"{}"))
+        return parse_json((table.schema.metadata or {}).get(key, b"{}"))
     except ValueError:
         return {}  # the columns can be read without

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import json
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from healmpi.nesting import TooDeep, parse_json
 from healmpi.plugins.finding import path_of
+from healmpi.settings import UsageError
 
 if TYPE_CHECKING:
     import torch
@@ -68,11 +69,13 @@ class Folder:
     def table(self, file: str) -> dict[str, Any]:
         """The content of a JSON file on this machine; empty if it is missing or no table.
 
-        Loading reports a file that is damaged.
+        Loading reports a file that is damaged. Raises UsageError if it is nested too deeply.
         """
         path = self.find(file)
         try:
-            found = json.loads(path.read_bytes()) if path else {}
+            found = parse_json(path.read_bytes()) if path else {}
+        except TooDeep as error:
+            raise UsageError(file, str(path), str(error)) from None
         except (OSError, ValueError):
             return {}
         return found if isinstance(found, dict) else {}
