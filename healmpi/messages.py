@@ -49,7 +49,7 @@ CLIENTS, HUBS = "clients", "hubs"
 class Kind(int):
     """A kind of message: an integer with a name.
 
-    - carries_model: the payload is a model
+    - carries_model: the payload is a model, or a part of one
     - promises: the sender promises to take part in a hub group
     - commitment: returns the group that the receiver of a message must enter; None: there is none
     - ids_mean: VIEW or ASKERS if the ids in the payload have this meaning, otherwise ''
@@ -205,6 +205,13 @@ class Message(NamedTuple):
 
 message_of = functools.partial(tuple.__new__, Message)
 """Creates a message from the tuple of its fields, in half the time of Message(...)."""
+
+
+def counts_as_model(message: Message) -> bool:
+    """Whether the payload grows with `network.model_mb`: floats always, ids if their kind says so."""
+    if type(message.payload) is tuple:
+        return KIND_OF[message.kind].carries_model
+    return message.payload is not None and message.payload is not LOST
 
 
 def to_each(

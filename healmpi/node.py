@@ -380,7 +380,10 @@ class Rule(Stateful):
 
     @classmethod
     def vector_size(cls, settings: Any, model_size: int) -> int:
-        """Return the number of floats in the vectors that nodes send and hubs average."""
+        """Return the number of floats in the vectors that nodes send and hubs average.
+
+        `pace.model_hop` and the default period allow for that many.
+        """
         return len(cls.message_vectors) * model_size
 
     @classmethod

@@ -13,7 +13,7 @@ class Pace(NamedTuple):
     """Expected durations in ticks. The defaults are those of lockstep.
 
     - hop: time allowed for a message without a model
-    - model_hop: time allowed for a message with a model
+    - model_hop: time allowed for a message with a model, or with what the rule sends of one
     - gather: time allowed for all models that a hub receives in a round
     - scatter: time allowed for all models that a hub sends in a round
     - work: time allowed for the training of other nodes
@@ -21,6 +21,7 @@ class Pace(NamedTuple):
     - start_lag: how much later other nodes may begin the same round
     - asynchronous: there are no common cycles; a message can arrive in a later cycle than it was
       sent in
+    - handover: time allowed for fetching a whole model, if the rule sends less; otherwise 0
     """
 
     hop: int = 1
@@ -31,6 +32,7 @@ class Pace(NamedTuple):
     lag: int = 0
     asynchronous: bool = False
     start_lag: int = 0
+    handover: int = 0
 
     @property
     def in_step(self) -> bool:

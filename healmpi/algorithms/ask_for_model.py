@@ -89,7 +89,9 @@ class Asker(Rule):
         latest = max(self._offers.values())
         donor = self.rng.choice(sorted(one for one, at in self._offers.items() if at == latest))
         # The model may have to wait for all others that a hub sends.
-        self._has_fetched, self.wake = True, tick + 2 * max(self.pace.model_hop, self.pace.scatter)
+        wait = 2 * max(self.pace.model_hop, self.pace.scatter)
+        self.wake = tick + max(wait, self.pace.handover)
+        self._has_fetched = True
         return [Message(FETCH, self.node, donor, self._cycle, tick)]
 
 

@@ -59,6 +59,7 @@ def clock_of(
     needs: Sequence[Needs] = (Needs(),),
     buffers: int = 0,
     local: int = 0,
+    rehearsed: int = 0,
 ) -> Clock:
     """The clock of the run.
 
@@ -67,13 +68,14 @@ def clock_of(
     - needs: measured times of each rank; used only in real time
     - buffers: how many of a model's floats belong to buffers
     - local: number of further floats that stay on their node; `network.model_mb` includes them
+    - rehearsed: floats that a custom rule sends, see simulated/rehearsal.py; 0: as it declares
 
     Raises UsageError.
     """
     if config.clock.kind == LOCKSTEP:
         return Lockstep()
     chosen, links, machines = config.chosen, _links(config, model_size + local), _machines(config)
-    load = timeouts.load_of(config, model_size, buffers, sizes)
+    load = timeouts.load_of(config, model_size, buffers, sizes, rehearsed)
     hosted = placement.hosted
     slowest = Needs(*map(max, zip(*needs, strict=True))) if config.clock.kind == REALTIME else None
     pace, period, phases, timeless = timeouts.durations_of(
@@ -82,7 +84,10 @@ def clock_of(
     timing = pace, period, phases, links, machines.work, _absences(config, period)
     if slowest is None:
         lookahead = 1 if links is None else links.shortest(hosted) or period
-        return SimulatedClock(*timing, lookahead, timeless)
+        for_floats = functools.partial(
+            clock_of, config, model_size, sizes, placement, needs, buffers, local
+        )
+        return SimulatedClock(*timing, lookahead, timeless, rehearsed, for_floats)
     return RealTimeClock(
         *timing,
         precision=pace.hop,

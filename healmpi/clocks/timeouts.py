@@ -5,6 +5,7 @@ Rules derive their deadlines from the Pace: a hub waits algorithms/heal/hub.py:H
     what                            is                                              function
     hop                             the longest way through the network             _network_pace
     model_hop, gather, scatter      a hop, plus the models that share a link        _network_pace
+    handover                        two hops and a whole model                      _network_pace
     work                            the training of all but the slowest nodes       durations_of
     lag, start_lag                  the latest phase and a round; an overlay step   _with_lag
     a cycle in lockstep             an overlay step and a round                     lockstep_cycle
@@ -73,12 +74,14 @@ class Load(NamedTuple):
     - whole: floats that are sent as a model, without a codec; hub groups always average that many
     - usual, largest: the same with the codec of the run
     - samples: samples of an average node in one training
+    - handover: floats in a model, if the rule sends fewer; otherwise 0
     """
 
     whole: int
     usual: int
     largest: int
     samples: int
+    handover: int = 0
 
 
 @record
@@ -119,14 +122,19 @@ def lockstep_cycle(chosen: Chosen, learns: bool) -> int:
     return chosen.overlay_ticks + 1 + (chosen.round_ticks if learns else 0)
 
 
-def load_of(config: Config, model_size: int, buffers: int, sizes: Sequence[int]) -> Load:
+def load_of(
+    config: Config, model_size: int, buffers: int, sizes: Sequence[int], rehearsed: int = 0
+) -> Load:
     """The load of a run. For the arguments see choose.py:clock_of."""
     chosen = config.chosen
     whole, vectors = chosen.vector_size(model_size), len(chosen.rule.message_vectors)
     each = whole // vectors
     usual, largest = floats_sent(config.rule, each, exact_floats(each, model_size, buffers))
     samples = chosen.learner.samples_of_job(round(sum(sizes) / len(sizes))) if sizes else 0
-    return Load(whole, vectors * usual, vectors * largest, samples)
+    if rehearsed:
+        return Load(whole, rehearsed, rehearsed, samples, handover=model_size)
+    handover = model_size if whole < model_size else 0
+    return Load(whole, vectors * usual, vectors * largest, samples, handover)
 
 
 def durations_of(
@@ -177,7 +185,8 @@ def _network_pace(config: Config, links: Links | None, load: Load) -> Pace:
     model_hop = hop + links.transfer(whole, 1, 1)
     gather = hop + links.transfer(load.largest, 1, at_once)
     scatter = hop + links.transfer(load.largest, at_once, 1)
-    return Pace(hop, model_hop, gather, scatter, asynchronous=True)
+    handover = 2 * hop + links.transfer(load.handover) if load.handover else 0
+    return Pace(hop, model_hop, gather, scatter, asynchronous=True, handover=handover)
 
 
 def _in_real_time(config: Config, pace: Pace, needs: Needs, hosted: int) -> Pace:

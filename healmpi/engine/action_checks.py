@@ -8,6 +8,7 @@ with a clear message. Shipped classes are not checked, since that takes time.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from types import NoneType
 from typing import Any
 
 import numpy as np
@@ -49,7 +50,9 @@ class ActionChecks:
     def __call__(
         self, node: Node, event: Event, tick: int, end: int, actions: Sequence[Action]
     ) -> None:
-        """Raise Misuse if an action cannot be carried out. Makes all vectors read-only.
+        """Raise Misuse if an action cannot be carried out.
+
+        Makes all vectors read-only, and those in messages plain arrays.
 
         - event: the event to which the node has responded
         - end: tick before which the node must complete its cycle; NEVER if its round may take
@@ -62,9 +65,12 @@ class ActionChecks:
             )
         if type(event) is CycleStarted:
             self._has_trained.discard(node.id)
-        for action in actions:
+        for place, action in enumerate(actions):
             if type(action) is Message:
                 self._check_message(node.id, tick, end, action)
+                if type(action.payload) not in (NoneType, tuple, np.ndarray):
+                    # Counters and codecs know no subclasses, and other ranks get none either.
+                    actions[place] = action._replace(payload=np.asarray(action.payload))
             elif type(action) is Train:
                 self._check_once(node)
                 what = f"node {node.id} trains a model that is"

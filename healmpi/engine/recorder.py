@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from healmpi.algorithms.ask_for_model import HANDOVER
 from healmpi.faults.boundary import Traffic
 from healmpi.learning.learners.learner import Evaluation, TrainResult
 from healmpi.messages import GROUP_REDUCTION, HEADER_BYTES, Kind
@@ -166,7 +165,7 @@ class Recorder:
     ):
         self._nodes, self._view_size, self._classes = nodes, view_size, classes
         self._scores = scores
-        self._models = [kind for kind in kinds if kind.carries_model or kind == HANDOVER]
+        self._models = [kind for kind in kinds if kind.carries_model]
         self._headers = [0 if kind == GROUP_REDUCTION else HEADER_BYTES for kind in self._models]
         self.cycle = 0
         self.traffic = Traffic(nodes, kinds, model_size)
@@ -191,13 +190,14 @@ class Recorder:
     def link_bytes(self, scale: float) -> np.ndarray:
         """Bytes that each node has sent in this cycle, float64 [nodes], all whole numbers.
 
-        scale: the factor by which models count as larger than they are
+        scale: the factor by which models count as larger than they are, see `counts_as_model`
         """
         messages, sizes = self.traffic.sent_so_far()
         found: np.ndarray = sizes.sum(axis=1).astype(np.float64)
         if scale != 1.0:
             models = sizes[:, self._models] - messages[:, self._models] * self._headers
-            found += np.round(models.sum(axis=1) * (scale - 1.0))
+            model_bytes = models.sum(axis=1) + 4 * self.traffic.unmarked_floats
+            found += np.round(model_bytes * (scale - 1.0))
         return found
 
     @functools.cached_property

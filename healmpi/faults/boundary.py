@@ -95,6 +95,8 @@ class Traffic:
     - kinds: kinds of messages of the run, in the order of the results
     - model_size: number of floats that are sent as a model
 
+    - unmarked_floats: for each node, the floats that it has sent in kinds without `carries_model`
+
     The counters are arrays of Python's `array` module, where adding to one element is as fast as in
     a list. The numpy tables are views of the same memory.
     """
@@ -103,6 +105,8 @@ class Traffic:
         self._hosted, self._kinds, self._model_size = hosted, list(kinds), model_size
         # Messages are computed instead of sent only for nodes with consecutive ids.
         self._first = hosted[0] if hosted else 0
+        self._unmarked = frozenset(kind for kind in kinds if not kind.carries_model)
+        self.unmarked_floats = np.zeros(len(hosted), np.int64)
         self._width = kind_count()  # numbers of kinds are below it
         shape = len(hosted), self._width
         self._out, self._into, self._lost, self._bytes_out, self._bytes_in = counts = [
@@ -121,6 +125,7 @@ class Traffic:
     def clear(self) -> None:
         for table in self._tables.values():
             table[:] = 0
+        self.unmarked_floats[:] = 0
 
     def sent(self, node: int, actions: Sequence[Action]) -> None:
         """Count the messages among the actions of a node."""
@@ -130,6 +135,8 @@ class Traffic:
                 place, payload = row + action[0], action[5]
                 out[place] += 1
                 size[place] += HEADER_BYTES if payload is None else HEADER_BYTES + 4 * len(payload)
+                if type(payload) is np.ndarray and action[0] in self._unmarked:
+                    self.unmarked_floats[row // self._width] += len(payload)
 
     def accepted(self, node: int, messages: Sequence[Message]) -> None:
         """Count messages that a node received."""

@@ -20,10 +20,8 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Any
 
-import numpy as np
-
 from healmpi import streams
-from healmpi.messages import HEADER_BYTES, LONGEST_WAY, LOST, Message
+from healmpi.messages import HEADER_BYTES, KIND_OF, LONGEST_WAY, LOST, Message, counts_as_model
 from healmpi.network.profiles import Network, ticks
 
 UP, DOWN = 0, 1
@@ -120,14 +118,12 @@ class Links:
         """An upper bound, rarely exceeded, on the ticks that a message without a model takes."""
         return max(map(max, self._latency)) + math.ceil(RARE[self._network.jitter] * self._scale)
 
-    def _bytes(self, payload: Any) -> int:
-        """Size of a message on a link; 0 if it does not wait for others.
-
-        payload: None, a tuple of ids, or a model
-        """
-        if type(payload) is tuple:
-            return _counted(4 * len(payload))
-        return self._of_model(len(payload)) if type(payload) is np.ndarray else 0
+    def _bytes(self, message: Message) -> int:
+        """Size of a message on a link; 0 if it does not wait for others."""
+        payload = message.payload
+        if counts_as_model(message):
+            return self._of_model(len(payload))
+        return _counted(4 * len(payload)) if type(payload) is tuple else 0
 
     def _of_model(self, floats: int) -> int:
         return _counted(round(self._float_bytes * floats))
@@ -213,13 +209,17 @@ class Links:
         Returns the tick in which it reaches the receiver's downlink, and the message. If the
         network loses the message, its payload is replaced by LOST.
         """
-        _, source, target, _, _, payload, _ = message
+        kind, source, target, _, _, payload, _ = message
         here, there = self.region[source], self.region[target]
         due = tick + self._latency[here][there]
         if (
             payload is not None
-            and (type(payload) is not tuple or len(payload) > PACKET_IDS)
-            and (size := self._bytes(payload))
+            and (
+                type(payload) is not tuple
+                or len(payload) > PACKET_IDS
+                or KIND_OF[kind].carries_model
+            )
+            and (size := self._bytes(message))
         ):
             rate = self._rate[here][there] if self._rate else self._up[source] if self._up else 0.0
             due += self._through(UP, source, tick, size / rate) - tick if rate else 0
@@ -265,7 +265,7 @@ class Links:
 
         Messages must be given in the order in which they reach it.
         """
-        target, size = message.target, self._bytes(message.payload) if self._down else 0
+        target, size = message.target, self._bytes(message) if self._down else 0
         return self._through(DOWN, target, tick, size / self._down[target]) if size else tick
 
     def take_busy(self) -> tuple[dict[int, int], dict[int, int]]:

@@ -21,6 +21,7 @@ from healmpi.algorithms.outer_optimizers import unused_options
 from healmpi.clocks.choose import clock_of
 from healmpi.clocks.lockstep.clock import Lockstep
 from healmpi.clocks.realtime.calibration import measured, with_network
+from healmpi.clocks.simulated import rehearsal
 from healmpi.clocks.timeouts import Needs
 from healmpi.config.catalogue import DIGEST, Chosen
 from healmpi.config.configuration import Config
@@ -270,10 +271,13 @@ def _in_time(prepared: Prepared, ranks: Ranks) -> Prepared:
             mine = with_network(mine, ranks.job, prepared.vector_size, config.limits.step_timeout_s)
         needs = ranks.of_all(mine)
     sizes = [len(part) for part in prepared.parts]
+    rehearsed = 0
+    if (learner := prepared.learner) is not None and rehearsal.is_needed(config):
+        rehearsed = ranks.of_first(lambda: rehearsal.floats_in_round(config, learner, sizes))
     with ranks.refuse_together():
         buffers = prepared.learner.buffers if prepared.learner else 0
         size, local = prepared.model_size, prepared.whole_size - prepared.model_size
-        clock = clock_of(config, size, sizes, prepared.placement, needs, buffers, local)
+        clock = clock_of(config, size, sizes, prepared.placement, needs, buffers, local, rehearsed)
     audits_now = audits_in_place(config, clock.pace.asynchronous, ranks.size)
     if prepared.learner and audits_now and wants_audit(config, prepared.vector_size):
         config = config.with_average(Recomputed(config.chosen.average))

@@ -7,13 +7,18 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from healmpi.clocks import timeouts
 from healmpi.clocks.realtime.clock import RealTimeClock
+from healmpi.clocks.simulated import rehearsal
+from healmpi.clocks.simulated.clock import SimulatedClock
+from healmpi.config.catalogue import RULES
 from healmpi.config.configuration import hash_of
 from healmpi.config.identity import text_of
 from healmpi.engine import provenance, spending
 from healmpi.engine.end_of_cycle import RankResult
 from healmpi.faults import plan
 from healmpi.learning.learners.learner import Learner
+from healmpi.results.custom_rule import RULE_MESSAGES
 from healmpi.results.folder import PartsFolder
 from healmpi.results.hosting import as_index
 from healmpi.results.schema import PRIVACY_PLAN
@@ -121,10 +126,33 @@ def _facts(prepared: Prepared, ranks: Ranks) -> Facts:
         facts["learner"] = prepared.learner.kind
     if prepared.learner is not None and prepared.learner.noise:
         facts[PRIVACY_PLAN] = _privacy_plan(prepared, prepared.learner)
+    if prepared.learner is not None and config.chosen.choices["rule"].own:
+        facts[RULE_MESSAGES] = _rule_messages(prepared, prepared.learner)
     if prepared.clock.links is not None:
         facts["regions"] = prepared.clock.links.placement()
     versions = {"code": prepared.code, "computation": computation.VERSION}
     return {**facts, **prepared.data, **prepared.sources, **versions}
+
+
+def _rule_messages(prepared: Prepared, learner: Learner) -> str:
+    """See results/custom_rule.py:RULE_MESSAGES."""
+    config = prepared.config
+    clock = prepared.clock
+    rule = config.chosen.rule
+    most = fewest = 0
+    if isinstance(clock, SimulatedClock) and clock.rehearsed:
+        most = clock.rehearsed
+    elif clock.links is not None and not issubclass(rule, tuple(RULES.values())):
+        load = timeouts.load_of(config, learner.size, learner.buffers, ())
+        most = load.largest
+        fewest = 0 if rehearsal.declares_size(config) else load.usual // 2
+    expected = {
+        "kinds": [kind.name for kind in rule.kinds],
+        "model_floats": learner.size,
+        "most_floats": most,
+        "fewest_floats": fewest,
+    }
+    return json.dumps(expected)
 
 
 def _privacy_plan(prepared: Prepared, learner: Learner) -> str:

@@ -187,7 +187,7 @@ def _converted(
     host = _host(trial, ranks, transport, lambda *rows: None, lambda now: None, None, taken.saved)
     _restore(ranks, transport, host, taken.saved, folder)
     host.finish()
-    index = conversion.write(prepared, ranks, folder, index, taken)
+    index = conversion.write(trial, ranks, folder, index, taken)
     with ranks.refuse_together():
         return index, checkpoint.read_state(folder, index, ranks.rank)
 

@@ -65,7 +65,7 @@ class SimulatedHost(Host):
 
     def state(self) -> dict[str, Any]:
         schedule = self._driver.state()  # first, since it computes trainings
-        return super().state() | {"schedule": schedule}
+        return super().state() | self._clock.state() | {"schedule": schedule}
 
     def resume(self, cycle: int, state: dict[str, Any]) -> None:
         super().resume(cycle, state)
