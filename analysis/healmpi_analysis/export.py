@@ -19,7 +19,7 @@ from typing import Any
 import numpy as np
 import pandas as pd
 
-from healmpi_analysis import metrics
+from healmpi_analysis import escaping, metrics
 from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.folder import Folder
 from healmpi_analysis.records import Record, column_of, read_all
@@ -66,7 +66,7 @@ def export(
 def _save(folder: Folder, name: str, record: Record, write: Writer | None) -> Path:
     table = series(record)
     if write is None:
-        folder.save(f"{name}.csv", table.to_csv(lineterminator="\n").encode())
+        folder.save(f"{name}.csv", escaping.csv(table.reset_index()).encode())
         return folder.out / f"{name}.csv"
     with folder.scratch() as place:
         write(place, table.rename(columns=_tags(record, table)), started(record))

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 
 import pandas as pd
 
+from healmpi_analysis import escaping
 from healmpi_analysis.recovery import TOLERANCE
 from healmpi_analysis.results.scores import ACCURACY, StoredScore
 from healmpi_analysis.statistics import FEWEST_FOR_MEDIAN, INTERVAL, Bounds
@@ -208,17 +209,17 @@ class Table:
         for name in frame.select_dtypes("number").columns.difference(self.scores, sort=False):
             if (never := frame[name] == math.inf).any():
                 frame[name] = frame[name].astype(object).mask(never, NEVER)
-        return frame.to_csv(index=False, lineterminator="\n")
+        return escaping.csv(frame)
 
     def markdown(self) -> str:
         """Return a pipe table with title and note."""
         rule = ["---:" if column.numeric else "---" for column in self.columns]
         headers, *rows = [
-            [text.replace("\\", "\\\\").replace("|", "\\|").replace("\n", " ") for text in row]
+            [escaping.markdown(text) for text in row]
             for row in ([column.header for column in self.columns], *self.rows())
         ]
         body = "\n".join(f"| {' | '.join(line)} |" for line in (headers, rule, *rows))
-        return f"## {self.title}\n\n{body}\n\n{self.note}\n"
+        return f"## {escaping.markdown(self.title)}\n\n{body}\n\n{escaping.markdown(self.note)}\n"
 
     def text(self) -> str:
         """Return headers and rows in aligned columns, for a terminal."""
@@ -233,24 +234,12 @@ class Table:
         """Return a `table` environment for booktabs, with title and note as its caption."""
         alignment = "".join("r" if column.numeric else "l" for column in self.columns)
         headers, *rows = [
-            " & ".join(map(_latex, row)) + r" \\"
+            " & ".join(map(escaping.latex, row)) + r" \\"
             for row in ([column.header for column in self.columns], *self.rows())
         ]
-        caption = rf"\caption{{{_latex(self.title)}. {_latex(self.note)}}}"
-        label = rf"\label{{tab:{self.name.replace('_', '-')}}}"
+        caption = rf"\caption{{{escaping.latex(self.title)}. {escaping.latex(self.note)}}}"
+        label = rf"\label{{tab:{escaping.latex_label(self.name)}}}"
         begin = ["% needs \\usepackage{booktabs}", r"\begin{table}", r"\centering", caption, label]
         head = [rf"\begin{{tabular}}{{{alignment}}}", r"\toprule", headers, r"\midrule"]
         end = [r"\bottomrule", r"\end{tabular}", r"\end{table}", ""]
         return "\n".join([*begin, *head, *rows, *end])
-
-
-_LATEX = str.maketrans(
-    {
-        "\\": r"\textbackslash{}", "&": r"\&", "%": r"\%", "$": r"\$", "#": r"\#", "_": r"\_", "{": r"\{", "}": r"\}",
-        "~": r"\textasciitilde{}", "^": r"\textasciicircum{}", "\n": " ",
-    }
-)  # fmt: skip
-
-
-def _latex(text: str) -> str:
-    return text.translate(_LATEX)

@@ -17,7 +17,7 @@ from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
 from matplotlib.patches import Patch
 
-from healmpi_analysis import page
+from healmpi_analysis import escaping, page
 from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.figures import style
 from healmpi_analysis.figures.picture import Picture
@@ -82,7 +82,7 @@ def write_report(
                 for ending, data in files.items():
                     folder.save(f"{place}.{ending}", data)
                 drawn.append(page.picture(one, place, files))
-        folder.save("tables/peers.csv", _table(logs, names).to_csv(index=False))
+        folder.save("tables/peers.csv", escaping.csv(_table(logs, names)))
         for name in ("bytes sent", "bytes received"):
             table[name] = table[name].map(size)
         rows = ([_cell(one) for one in row] for row in table.itertuples(index=False))

@@ -74,3 +74,9 @@ def test_what_is_meant_for_runs_is_refused_for_logs(tmp_path, capsys):
     ):
         assert main([*arguments, "-o", out]) == 2
         assert why in capsys.readouterr().err
+
+
+def test_the_name_of_a_peer_is_no_formula_in_the_table(tmp_path):
+    log = write(tmp_path / "=1+1.h5", 0, 0)
+    assert main([log, "--no-figures", "-o", str(tmp_path / "report")]) == 0
+    assert pd.read_csv(tmp_path / "report/tables/peers.csv")["peer"].tolist() == ["'=1+1"]

@@ -22,6 +22,7 @@ from matplotlib.collections import PolyCollection
 from matplotlib.figure import Figure
 from matplotlib.ticker import FixedLocator
 
+from healmpi_analysis import escaping
 from healmpi_analysis.figures.style import chunks, house_style, legend_below, new_figure, wrapped
 from healmpi_analysis.groups import Group
 from healmpi_analysis.records import by
@@ -62,7 +63,7 @@ class Picture:
     def csv(self) -> bytes:
         """Return the numbers of the figure."""
         frame = numbers_of(self.figure) if self.frame is None else self.frame
-        return frame.to_csv(index=False, lineterminator="\n", float_format="%.10g").encode()
+        return escaping.csv(frame, float_format="%.10g").encode()
 
     def png(self) -> bytes:
         return self._saved("png", metadata={"Software": None})

@@ -14,6 +14,7 @@ from pathlib import Path
 
 import numpy as np
 
+from healmpi_analysis import escaping
 from healmpi_analysis.errors import AnalysisError
 
 _NAMES = ("task", "algorithm", "scenario")
@@ -127,7 +128,8 @@ def to_csv(runs: Sequence[Run]) -> str:
         numbers = ["" if np.isnan(run[name]) else f"{run[name]:.6g}" for name in measures]
         curve = " ".join(f"{cycle}:{accuracy:.4f}" for cycle, accuracy in (run.curve or {}).items())
         names, options = ([run.fields.get(name, "") for name in some] for some in (_NAMES, fields))
-        writer.writerow([*names, run.seed, *options, *numbers, run.version, curve])
+        cells = [*names, run.seed, *options, *numbers, run.version, curve]
+        writer.writerow(map(escaping.csv_cell, cells))
     return buffer.getvalue()
 
 
@@ -152,6 +154,7 @@ def read_csv(path: Path) -> list[Run]:
 
 
 def _run(row: dict[str, str]) -> Run:
+    row = {name: escaping.from_csv_cell(text) for name, text in row.items()}
     filled = {name: text for name, text in row.items() if text and name not in (_SEED, *_LAST)}
     fields = {name: _value(text) for name, text in filled.items() if _is_field(name)}
     numbers = {name: float(text) for name, text in filled.items() if not _is_field(name)}

@@ -1,0 +1,147 @@
+"""Users' names stay plain text in every export, and numbers stay numbers."""
+
+import csv
+import html
+import io
+import math
+import re
+import shutil
+import subprocess
+
+import pytest
+
+pytest.importorskip("matplotlib", reason="the extra `analysis` is not installed")
+
+import pandas as pd
+from analysis_sample import KINDS, config, write
+from healmpi_analysis import escaping
+from healmpi_analysis.cli import main
+from healmpi_analysis.formatting import Column, Table
+from healmpi_analysis.published.runs import Run, from_csv, to_csv
+
+FORMULAS = ["=1+1", "+A1", "-A1", "@SUM(A1)", "-1+2", " =1+1", "\t=1+1", '=T("a,b")']
+MARKUP = [
+    r"50% & $x_1^2$ #3 {a} ~b \alpha",
+    "[v2] first",
+    "*starred* `code` _under_ ~~gone~~",
+    '<b>a</b> | "c" > d &amp;',
+    "[a](b) ![c](d) a--b !` ?`",
+    "snake_case [0.1, 0.2] < 3",
+    "ends in \\",
+]
+
+
+def table_of(names: list[str], title: str = "Title") -> Table:
+    frame = pd.DataFrame({"name": names, "change": -0.5})
+    columns = (
+        Column("name", lambda row: row["name"], numeric=False),
+        Column(title, lambda row: f"{row['change']}"),
+    )
+    return Table(title, title, title, frame, columns)
+
+
+def cells_of(text: str) -> list[list[str]]:
+    return list(csv.reader(io.StringIO(text, newline="")))
+
+
+def assert_no_formula(text: str) -> None:
+    for cell in (cell for row in cells_of(text) for cell in row):
+        if cell.lstrip().startswith(("=", "+", "-", "@")):
+            assert cell.startswith("-") and not math.isnan(float(cell))
+
+
+def test_a_text_that_begins_like_a_formula_gets_an_apostrophe():
+    rows = cells_of(table_of(FORMULAS + MARKUP).csv())[1:]
+    assert [name for name, _ in rows] == [f"'{name}" for name in FORMULAS] + MARKUP
+    assert {change for _, change in rows} == {"-0.5"}
+
+
+def test_headers_and_mixed_columns_are_protected_and_their_numbers_stay():
+    mixed = pd.Series(["=a", -2, "-1e-05", None, "a\r=b"], dtype=object)
+    counts = pd.Series([1, None, -3, 4, 5], dtype=object)
+    frame = pd.DataFrame({"=x": mixed, "n": counts, "kind": pd.Categorical(["@k"] * 5)})
+    assert cells_of(escaping.csv(frame)) == [
+        ["'=x", "n", "kind"],
+        ["'=a", "1", "'@k"],
+        ["-2", "", "'@k"],
+        ["-1e-05", "-3", "'@k"],
+        ["", "4", "'@k"],
+        ["a\n=b", "5", "'@k"],
+    ]
+
+
+@pytest.mark.parametrize("name", [*FORMULAS, *MARKUP, "'=1", "''@a", "'plain", "'-1"])
+def test_the_rows_of_published_are_read_back_as_they_were(name):
+    fields = {"task": "spambase", "algorithm": name, "scenario": name, "rule.text": name}
+    run = Run(fields | {"rule.rate": -0.5}, 1, {"drop": -0.25, "worst": -math.inf}, "1.0")
+    text = to_csv([run])
+    assert_no_formula(text)
+    assert from_csv(text) == [run]
+
+
+@pytest.mark.parametrize("name", FORMULAS[:5] + MARKUP)
+def test_a_renderer_of_markdown_shows_the_names(name):
+    markdown = pytest.importorskip("markdown", reason="the extra `docs` is not installed")
+    page = markdown.markdown(table_of([name], f"of {name}").markdown(), extensions=["tables"])
+    texts = re.findall(r"<(?:h2|th|td|p)\b[^>]*>(.*?)</(?:h2|th|td|p)>", page)
+    assert not any("<" in text for text in texts)
+    title = f"of {name}"
+    assert [*map(html.unescape, texts)] == [title, "name", title, name, "-0.5", title]
+
+
+def test_markdown_without_markup_stays_readable():
+    assert escaping.markdown("crash_hubs [0.1, 0.2] < 3 & -1") == "crash_hubs [0.1, 0.2] < 3 & -1"
+
+
+def test_latex_gets_commands_for_its_special_characters():
+    lines = table_of(["[v2] a--b", "*<a>|", "5% $&#_"], "a%b_c").latex().splitlines()
+    assert r"\label{tab:a-b-c}" in lines
+    assert lines[-6:-3] == [
+        r"{}[v2] a-{}-b & -0.5 \\",
+        r"{}*\textless{}a\textgreater{}\textbar{} & -0.5 \\",
+        r"5\% \$\&\#\_ & -0.5 \\",
+    ]
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(
+    not (shutil.which("pdflatex") and shutil.which("pdftotext")),
+    reason="pdflatex or pdftotext is not installed",
+)
+def test_pdflatex_prints_the_names(tmp_path):
+    names = FORMULAS + MARKUP
+    head = r"\documentclass{article}\usepackage{booktabs}\begin{document}"
+    (tmp_path / "a.tex").write_text(head + table_of(names, "a%b #{").latex() + r"\end{document}")
+    for command in (["pdflatex", "-halt-on-error", "a.tex"], ["pdftotext", "-raw", "a.pdf"]):
+        subprocess.run(command, cwd=tmp_path, stdin=subprocess.DEVNULL, check=True, timeout=280)
+
+    def comparable(text: str) -> str:
+        """The default fonts draw an underscore as a rule, and have ^, ~ and ` only as accents."""
+        return re.sub(r"[\s_^~`ˆ˜]", "", text)
+
+    printed = comparable((tmp_path / "a.txt").read_text(encoding="utf-8"))
+    assert [name for name in names if comparable(f"{name}-0.5") not in printed] == []
+
+
+@pytest.mark.slow
+def test_no_file_of_a_report_or_an_export_has_a_formula_or_markup(tmp_path):
+    name = r"=1+1 $\frac{ <i>&"
+    kinds = (*KINDS[:-1], "=kind")
+    for seed in (1, 2):
+        settings = config(run__seed=seed)
+        write(tmp_path / f"={seed}.h5", settings, title=name, scenario=f"@{name}", kinds=kinds)
+    runs = [str(path) for path in tmp_path.glob("*.h5")]
+    assert main([*runs, "-q", "-o", str(tmp_path / "report")]) == 0
+    assert main(["export", *runs, "-q", "-o", str(tmp_path / "series")]) == 0
+
+    def texts(pattern: str) -> list[str]:
+        return [path.read_text(encoding="utf-8") for path in tmp_path.rglob(pattern)]
+
+    for text in texts("*.csv"):
+        assert_no_formula(text)
+    for folder in ("tables", "figures"):
+        assert any(f"'{name}" in text for text in texts(f"{folder}/*.csv"))
+    assert not any(
+        "<i>" in text for ending in ("html", "md", "tex") for text in texts(f"*.{ending}")
+    )
+    assert any(html.escape(name) in text for text in texts("*.html"))
