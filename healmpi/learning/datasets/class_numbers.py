@@ -20,6 +20,9 @@ from healmpi.learning.datasets.python_values import as_array
 from healmpi.learning.splits.labels import plain
 from healmpi.plugins import global_generators
 
+MATCHED = "the classes were matched by their names"
+"""The end of the note on data whose labels were changed."""
+
 _MOST_WRAPPERS = 8
 """Number of custom Datasets around each other that are looked into; they may form a circle."""
 
@@ -99,7 +102,7 @@ def aligned(train: Sequence[Shard], test: Sequence[Shard]) -> Aligned:
         [shard._replace(y=targets[shard.name]) for shard in train],
         [shard._replace(y=targets[shard.name]) for shard in test],
         classes,
-        f"by class_to_idx, {contradiction}, so the classes were matched by their names",
+        f"by class_to_idx, {contradiction}, so {MATCHED}",
     )
 
 
