@@ -118,7 +118,7 @@ class Replay:
         elif code is Code.RETURNED:
             self.population.incarnation[node] = more[0]
         elif code is Code.PACED:
-            self.population.nodes[node].set_pace(Pace._make(more))
+            self.population.nodes[node].set_pace(Pace(*more))
         elif code is Code.EVALUATED:
             model = self.population.nodes[node].model
             assert model is not None and self._learner is not None
