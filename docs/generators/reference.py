@@ -17,21 +17,14 @@ from typing import Any
 
 import numpy as np
 
-from healmpi.config.catalogue import (
-    AVERAGES,
-    DATASETS,
-    LEARNERS,
-    MODELS,
-    PARTITIONS,
-    RULES,
-    TOPOLOGIES,
-)
-from healmpi.config.sections import EFFECT, SECTIONS
-from healmpi.faults.plan import FAULTS, FaultEvent
+from healmpi.config.effects.conditions import Condition, OneOf
+from healmpi.config.effects.needs import CATALOGUES, OF_SECTION, needs_of
+from healmpi.config.sections import SECTIONS
+from healmpi.faults.plan import FaultEvent
 from healmpi.network import profiles
 from healmpi.results.schema import FIGURES, MEANINGS, TABLES, Column
 from healmpi.runs import suite_file
-from healmpi.settings import Section, full_name, hints_of, toml_value
+from healmpi.settings import Section, hints_of, toml_value
 
 DOCUMENT = Path(__file__).resolve().parents[1] / "reference.md"
 
@@ -46,24 +39,14 @@ All options, suites, figures of merit and datasets. This page is generated from 
 """
 
 OPTIONS = """An option is set in a TOML file (`[section]`, `option = value`) or by `--set section.option=value`. `healmpi run --dry-run`
-prints all options with the values that a run would use. An option has an effect only with the choices in the column *applies to*.
+prints all options with the values that a run would use. An option has an effect only if all conditions in the column
+*applies to* are met. If it is set otherwise, the run is refused or prints a note, as it does for a fault that hits nothing. A suite
+notes an option only if it has an effect in none of the experiments that set it. An option at its default counts as not set.
 """
 
 DATASETS_TEXT = """[The results file](results.md) explains units, missing values, booleans and strings. Each dimension is also a dataset of
 its group.
 """
-
-CATALOGUES: dict[str, Mapping[str, Any]] = {
-    "data.dataset": DATASETS,
-    "data.partition": PARTITIONS,
-    "model.name": MODELS,
-    "learner.kind": LEARNERS,
-    "topology.name": TOPOLOGIES,
-    "rule.name": RULES,
-    "rule.average": AVERAGES,
-    "faults.plan.kind": FAULTS,
-}
-"""Option -> its choices. Each choice declares options of its own."""
 
 
 def page() -> str:
@@ -118,7 +101,7 @@ def _title(name: str) -> str:
 
 def _section(title: str, kind: type[Section]) -> list[str]:
     items, hints = dataclasses.fields(kind), hints_of(kind)
-    only = {item.name: _only_with(title, item) for item in items}
+    only = {item.name: _applies_to(title, item.name) for item in items}
     head = (
         "option",
         "type",
@@ -139,7 +122,7 @@ def _section(title: str, kind: type[Section]) -> list[str]:
     lines = [
         f"### Section `{title}`",
         "",
-        (kind.__doc__ or "").strip().splitlines()[0],
+        (kind.__doc__ or "").strip().splitlines()[0] + _for_all_options(title),
         "",
         *_table(head, rows),
     ]
@@ -204,26 +187,22 @@ def _number(value: float) -> str:
     )
 
 
-def _only_with(title: str, item: dataclasses.Field) -> str:
-    """Return the choices with which an option has an effect, or "" for all."""
-    if (title, item.name) in EFFECT:
-        name, values = EFFECT[title, item.name]
-        return f"`{name}`: {', '.join(values)}"
-    for choice, catalogue in CATALOGUES.items():
-        takers = [
-            name
-            for name, one in catalogue.items()
-            if f"{title}.{item.name}" in _declared(choice, one)
-        ]
-        if takers and len(takers) < len(catalogue):
-            return f"`{choice.removeprefix(f'{title}.')}`: {', '.join(takers)}"
-    return ""
+def _for_all_options(title: str) -> str:
+    """Return a sentence with the conditions of a whole section, or "" if it has none."""
+    needs = "; ".join(_condition(title, need) for need in OF_SECTION.get(title, ()))
+    return f" All options apply only to {needs}." if needs else ""
 
 
-def _declared(choice: str, one: Any) -> set[str]:
-    """Return the full names of the options that a choice declares."""
-    kind = one.Event if choice == "faults.plan.kind" else one.Settings
-    return {full_name(kind, item) for item in dataclasses.fields(kind)}
+def _applies_to(title: str, name: str) -> str:
+    """Return the conditions of an option besides those of its section, or "" if it has none."""
+    needs = [need for need in needs_of(f"{title}.{name}") if need not in OF_SECTION.get(title, ())]
+    return "; ".join(_condition(title, need) for need in needs)
+
+
+def _condition(title: str, need: Condition) -> str:
+    if isinstance(need, OneOf):
+        return f"`{need.option.removeprefix(f'{title}.')}`: {', '.join(need.values)}"
+    return need.text
 
 
 # Datasets.

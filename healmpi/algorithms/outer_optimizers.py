@@ -32,7 +32,6 @@ them.
 from __future__ import annotations
 
 import math
-from dataclasses import fields
 from typing import Any
 
 import numpy as np
@@ -51,9 +50,6 @@ TAU_SQUARED, ZERO = "tau_squared", "zero"
 
 FLOWER = "flower"
 """Adam's bias correction with a count of steps that is one ahead, as in Flower's FedAdam."""
-
-ADAPTIVE_OPTIONS = ("outer_decay", "outer_tau", "outer_initial", "outer_correction")
-"""Options that only Adam and Yogi use."""
 
 
 def outer_option(default: str = NONE) -> Any:
@@ -125,31 +121,11 @@ def correction_option() -> Any:
     )
 
 
-def unused_options(section: Any, settings: Any) -> str:
-    """Return a remark if options of outer optimizers are set but have no effect; otherwise ''.
-
-    This is not an error, since a suite can set them for all of its algorithms.
-
-    - section: `rule` of the configuration
-    - settings: the settings of the chosen rule
-    """
-    outer = getattr(settings, "outer", "")
-    ignored = ADAPTIVE_OPTIONS if outer in (MOMENTUM, NESTEROV) else ()
-    unused = [
-        f"rule.{one.name}"
-        for one in fields(section)
-        if one.name.startswith("outer") and getattr(section, one.name) != one.default
-        if outer == NONE or one.name in ignored or not hasattr(settings, one.name)
-    ]
-    cause = f"rule.outer = {outer!r}" if outer else f"rule.name = {section.name!r}"
-    return f"options that have no effect with {cause}: {', '.join(unused)}" if unused else ""
-
-
 class Outer(Stateful):
     """The outer optimizer of one node. `outer_of` creates it.
 
     - settings: has `outer_rate` (0: the optimizer's default) and `outer_momentum`; for Adam and Yogi
-      also `ADAPTIVE_OPTIONS`
+      also `outer_decay`, `outer_tau`, `outer_initial` and `outer_correction`
     - buffers: number of values at the end of a model that are only averaged, such as BatchNorm's
       statistics
     - model: phi, the last global model that the node has adopted, float32 [size]; None: none yet

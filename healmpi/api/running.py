@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from healmpi.config.configuration import Config
+from healmpi.config.effects.notes import notes_on
 from healmpi.config.sections import REALTIME
 from healmpi.engine import stop_conditions
 from healmpi.engine.stop_conditions import Limits
@@ -41,7 +42,7 @@ def limits(time_limit: str | None, every: int, keep: bool = False, used_s: float
 
 
 def resolved(given: Config, ranks: Ranks, out: OutputPath | None, how: Options) -> Config:
-    """Resolve and check a configuration, and compare it between the ranks."""
+    """Resolve and check a configuration, compare it between the ranks, and print its notes."""
     resumed = out if how.resume else None
     ranks.check_same({"data.local": given.data.local})
     with ranks.refuse_together():
@@ -65,6 +66,8 @@ def resolved(given: Config, ranks: Ranks, out: OutputPath | None, how: Options) 
     ranks.check_same(
         {f"{title}.{name}": table[title][name] for title in table for name in table[title]}
     )
+    for text in notes_on([config]):
+        process.note(text)
     return config
 
 

@@ -16,6 +16,7 @@ from healmpi.cli.arguments import (
     limits_of,
 )
 from healmpi.config.configuration import Config
+from healmpi.config.effects.notes import notes_on
 from healmpi.engine.guard import RunFailed
 from healmpi.engine.stop_conditions import Stopped
 from healmpi.plugins.finding import path_of
@@ -113,6 +114,8 @@ def execute(options: argparse.Namespace) -> int:
         given = Config.load(options.file, options.overrides).with_local_files(is_preview=True)
         config = given.resolve().with_owners()
         unused_options.check_all(config)
+        for text in notes_on([config]):
+            process.note(text)
         return _show(config, data_summary(config))
     key_file = key_file_of(options, lambda out: out.with_name(f".{out.name}.key"))
     ranks = process.join(options, lambda: _left(options.out), key_file=key_file)

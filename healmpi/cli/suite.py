@@ -15,6 +15,7 @@ from healmpi.cli.arguments import (
     key_file_of,
     limits_of,
 )
+from healmpi.config.effects.notes import notes_on
 from healmpi.engine.stop_conditions import Limits, Stopped
 from healmpi.plugins.finding import path_of
 from healmpi.runs import process
@@ -115,5 +116,7 @@ def _list(options: argparse.Namespace) -> int:
     if options.tune:
         raise UsageError("--tune", True, "it cannot be combined with --list")
     suite = suites.load(options.file, options.overrides, only=options.only, out=options.out)
+    for text in notes_on(experiment.config for experiment in suite.experiments):
+        process.note(text)
     print(listing(suite, options.out, options.verify))
     return VALID

@@ -22,7 +22,7 @@ import functools
 import hashlib
 import tomllib
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, field, fields
 from importlib import resources
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -214,6 +214,8 @@ class Chosen:
     """Whether nodes that restart can ask others for a model."""
     local: LocalFiles | None = None
     """With `data.local`, the files of all ranks."""
+    given: Mapping[str, Any] = field(default_factory=dict)
+    """The sections by title, before anything was filled in."""
 
     @property
     def kinds(self) -> tuple[Kind, ...]:

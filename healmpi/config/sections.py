@@ -7,12 +7,11 @@ has no null.
 
 from __future__ import annotations
 
-import itertools
 from collections.abc import Mapping
-from dataclasses import dataclass, fields
+from dataclasses import dataclass
 from typing import Any, ClassVar
 
-from healmpi.algorithms.codecs.codec import TOPK, codec_option, share_option
+from healmpi.algorithms.codecs.codec import codec_option, share_option
 from healmpi.config.catalogue import (
     ALGORITHMS,
     AUTO,
@@ -30,7 +29,7 @@ from healmpi.learning.augmentation import augment_option
 from healmpi.learning.privacy.options import PrivacySettings
 from healmpi.learning.tasks.classification import Classification
 from healmpi.network import machines, profiles
-from healmpi.settings import LENGTH, NOTHING, RECORD, Section, assemble, field_names, option
+from healmpi.settings import LENGTH, NOTHING, RECORD, Section, assemble, option
 
 DEFAULT_DATASET = "mnist10k"
 
@@ -463,46 +462,6 @@ class ComputeSection(Section):
     off_s: float = option(
         60.0, "'markov': mean time for which a node is absent.", above=0.0, high=1e9
     )
-
-
-def _options_of_files() -> dict[tuple[str, str], tuple[str, tuple[str, ...]]]:
-    """Options about data files, and the data sets that use them.
-
-    `test_fraction` and the options of 'synthetic' are left out. Their descriptions say when they
-    apply. A section lists in `unused` the options that it only inherits.
-    """
-    options = {
-        name: {*field_names(kind.Settings)} - {*getattr(kind.Settings, "unused", ())}
-        for name, kind in DATASETS.items()
-        if any("path" in item.metadata for item in fields(kind.Settings))
-    }
-    return {
-        ("data", name): ("dataset", tuple(one for one in options if name in options[one]))
-        for name in sorted({*itertools.chain(*options.values())} - {"test_fraction"})
-    }
-
-
-EFFECT: dict[tuple[str, str], tuple[str, tuple[str, ...]]] = {
-    **_options_of_files(),
-    ("network", "latency_ms"): ("profile", (profiles.UNIFORM,)),
-    ("network", "jitter_ms"): ("profile", (profiles.UNIFORM,)),
-    ("network", "rate_mbit"): ("profile", (profiles.UNIFORM,)),
-    ("clock", "slack_ms"): ("kind", (REALTIME,)),
-    **{("ledger", name): ("kind", (LOG,)) for name in ("check_rate", "unanswered_limit", "keys")},
-    ("rule", "codec_share"): ("codec", (TOPK,)),
-    ("compute", "sample_ms"): (
-        "profile",
-        tuple(name for name in machines.PROFILES if name != machines.NONE),
-    ),
-    ("compute", "straggler_share"): ("profile", (machines.STRAGGLERS,)),
-    ("compute", "straggler_factor"): ("profile", (machines.STRAGGLERS,)),
-    ("compute", "on_s"): ("availability", (machines.MARKOV,)),
-    ("compute", "off_s"): ("availability", (machines.MARKOV,)),
-}
-"""Options that have an effect only with certain values of another option of their section.
-
-The entries are the name of the other option and these values.
-"""
 
 
 @dataclass(frozen=True, slots=True)

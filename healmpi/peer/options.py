@@ -16,6 +16,7 @@ from healmpi.algorithms.heal_fast.rule import FastSettings, HealFast
 from healmpi.config import sections
 from healmpi.config.catalogue import TOPOLOGIES
 from healmpi.config.configuration import Config
+from healmpi.config.effects.notes import notes_on_options, unmet_conditions
 from healmpi.learning.privacy.accounting import require_opacus
 from healmpi.learning.privacy.options import NONE
 from healmpi.messages import Kind, kind
@@ -89,6 +90,7 @@ class Plan(NamedTuple):
 def plan_of(table: Mapping[str, Any], folder: Path | None) -> Plan:
     """The plan for the user's options. Raises UsageError."""
     config = _config_of(table, folder)
+    _warn_of_unused(config, table)
     period = max(1, round(TICKS_IN_S * config.clock.period_s))
     fixed = Cadence(config.learner.local_steps, period, is_fixed=True)
     if not algorithms.is_exact(config, table):
@@ -160,6 +162,15 @@ def _config_of(table: Mapping[str, Any], folder: Path | None) -> Config:
     if config.privacy.unit != NONE:
         require_opacus(config.privacy)
     return config
+
+
+def _warn_of_unused(config: Config, table: Mapping[str, Any]) -> None:
+    """Log the notes of a run on the user's options for the algorithm."""
+    given = {f"{title}.{name}" for title in table if title in SECTIONS for name in table[title]}
+    given.discard("rule.newcomers_ask")  # Peers join without a plan of churn.
+    unmet = {option: need for option, need in unmet_conditions(config).items() if option in given}
+    for text in notes_on_options(unmet):
+        LOG.warning("%s", text)
 
 
 def _has_effect(title: str, name: str) -> bool:

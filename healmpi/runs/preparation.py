@@ -16,8 +16,6 @@ from typing import Any, cast
 import numpy as np
 
 from healmpi import streams
-from healmpi.algorithms.averages.robust_base import unused_step
-from healmpi.algorithms.outer_optimizers import unused_options
 from healmpi.clocks.choose import clock_of
 from healmpi.clocks.lockstep.clock import Lockstep
 from healmpi.clocks.realtime.calibration import measured, with_network
@@ -179,8 +177,6 @@ def prepare(config: Config, ranks: Ranks) -> Prepared:
         _erased_embeddings(config, learner),
         _high_rate(config, learner),
         start.remark if start else "",
-        unused_step(config.chosen.average),
-        unused_options(config.rule, config.chosen.rule_settings),
         *prepared.data.get("privacy_remarks", "").splitlines(),
     ):
         if remark and ranks.rank == 0:
@@ -227,9 +223,6 @@ def say_data(prepared: Prepared) -> None:
 def _note_data(config: Config, data: Dataset) -> None:
     for text in (*data.notes, *local_data.notes(config, data)):
         note(text)
-    if config.model.pretrained and not config.chosen.data.pretrained:
-        how = "set model.name = 'huggingface' to train it on texts or tokens"
-        note(f"model.pretrained is not used, since the model is {config.model.name!r}; {how}")
 
 
 SURVIVES = (5, 0, 11)

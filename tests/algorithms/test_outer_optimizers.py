@@ -16,9 +16,9 @@ from healmpi.algorithms.outer_optimizers import (
     RATES,
     YOGI,
     outer_of,
-    unused_options,
 )
 from healmpi.config.configuration import Config
+from healmpi.config.effects.notes import notes_on
 from healmpi.learning.learners.learner import TrainJob
 from healmpi.settings import UsageError
 
@@ -293,15 +293,19 @@ def test_scaffold_and_an_outer_optimizer_are_refused():
 @pytest.mark.parametrize(
     ("algorithm", "option", "end"),
     [
-        ("federated", "outer_rate=0.3", "rule.outer = 'none': rule.outer_rate"),
-        ("gasloc", "outer=adam", "rule.name = 'gasloc': rule.outer"),
-        ("noloco", "outer_momentum=0.1", "rule.name = 'noloco': rule.outer_momentum"),
-        ("diloco", "outer_tau=0.1", "rule.outer = 'nesterov': rule.outer_tau"),
+        ("federated", "outer_rate=0.3", "runs with rule.outer, and GASLoC"),
+        ("gasloc", "outer=adam", "runs with rule.name = 'allreduce', 'central' or 'heal-fast'"),
+        (
+            "noloco",
+            "outer_momentum=0.1",
+            "runs with rule.name = 'allreduce', 'central', 'gasloc' or 'heal-fast'",
+        ),
+        ("diloco", "outer_tau=0.1", "runs with rule.outer = 'adam' or 'yogi'"),
         ("diloco", "outer_rate=0.3", ""),
         ("heal-diloco", "outer=none", ""),
     ],
 )
 def test_options_without_an_effect_are_named(algorithm, option, end):
     config = Config.load(None, [f"run.algorithm={algorithm}", f"rule.{option}"]).resolve()
-    remark = unused_options(config.rule, config.chosen.rule_settings)
-    assert remark == (end and f"options that have no effect with {end}")
+    note = f"rule.{option.partition('=')[0]} has no effect: it applies only to {end}"
+    assert notes_on([config]) == ([note] if end else [])

@@ -156,13 +156,6 @@ class Centred(Robust):
         raise NotImplementedError
 
 
-def unused_step(average: Average) -> str:
-    """Return a remark if `rule.before` is set for a rule that has no such step; otherwise ''."""
-    if not isinstance(average, Centred) or getattr(average.settings, "before", NOTHING) == NOTHING:
-        return ""
-    return "rule.before has no effect, because rule.average starts from the node's own model"
-
-
 def ignores_sparse_changes(average: Average) -> bool:
     """Whether a rule discards a change to a weight if only a few of the models have it."""
     is_mixed = getattr(getattr(average, "settings", None), "before", NOTHING) == NNM

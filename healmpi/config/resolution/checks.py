@@ -10,11 +10,12 @@ from typing import Any
 from healmpi.algorithms.codecs.codec import NONE
 from healmpi.algorithms.heal.rule import Heal
 from healmpi.config.catalogue import ALGORITHMS, Choice, Chosen, NamedFile
+from healmpi.config.effects.conditions import Run
+from healmpi.config.effects.needs import required
 from healmpi.config.resolution import privacy
 from healmpi.config.resolution.averages import AVERAGED
 from healmpi.config.resolution.draft import Draft, refuse_changed
 from healmpi.config.sections import (
-    EFFECT,
     LOCKSTEP,
     MOST_CYCLES,
     NO_LEDGER,
@@ -23,11 +24,6 @@ from healmpi.config.sections import (
     TIMED,
 )
 from healmpi.faults import outages, plan, restarts
-from healmpi.learning.data import Data
-from healmpi.learning.datasets.arrow.custom import CustomTable
-from healmpi.learning.datasets.arrow.file import Tables
-from healmpi.learning.datasets.in_python import InPython
-from healmpi.learning.datasets.npz_file import Npz
 from healmpi.network import profiles
 from healmpi.network.machines import ABSENCES
 from healmpi.node import SLICES
@@ -41,7 +37,7 @@ def check_combination(draft: Draft, nodes: int, chosen: Chosen) -> None:
     The files of traces, network and machines are added to the choices.
     """
     run, evaluation = draft.sections["run"], draft.sections["evaluation"]
-    _check_clock(draft, chosen.data)
+    _check_clock(draft, chosen)
     privacy.check_options(draft, chosen)
     if draft.has_budget:
         _check_budget(draft)
@@ -80,7 +76,7 @@ def _in_effect(draft: Draft) -> dict[str, Any]:
     return found
 
 
-def _check_clock(draft: Draft, data: Data) -> None:
+def _check_clock(draft: Draft, chosen: Chosen) -> None:
     """Raise UsageError for options without effect, or classes that need another clock."""
     kind, timed = draft.sections["clock"].kind, f"clock.kind is {' or '.join(map(repr, TIMED))}"
     no_time = f" unless {timed}; lockstep does not simulate time"
@@ -89,16 +85,7 @@ def _check_clock(draft: Draft, data: Data) -> None:
             for name in field_names(SECTIONS[title]):
                 if name != "kind":
                     refuse_changed(draft.sections[title], name, no_time)
-    for (title, name), (by, values) in EFFECT.items():
-        section = draft.sections[title]
-        value = getattr(section, by)
-        if title == "data" and isinstance(data, InPython):
-            value = Npz.name
-        if title == "data" and isinstance(data, CustomTable):
-            value = Tables.name
-        if value not in values:
-            unless = f" unless {title}.{by} is {' or '.join(map(repr, values))}"
-            refuse_changed(section, name, unless)
+    _check_required(draft, chosen)
     faults = draft.sections["faults"]
     if faults.real and kind != REALTIME:
         why = "with other clocks all ranks wait for each other"
@@ -116,6 +103,16 @@ def _check_clock(draft: Draft, data: Data) -> None:
                 "expected a class with `asynchronous = True` (docs/extending.md) if clock.kind is"
             )
             raise draft.choices[title].refusal(f"{allowed} {kind!r}")
+
+
+def _check_required(draft: Draft, chosen: Chosen) -> None:
+    """Raise UsageError for those options without effect that get no mere note."""
+    run = Run(draft.sections, chosen)
+    for option, need in required():
+        if not need.holds(run):
+            title, name = option.split(".")
+            unless = f" unless {need.option} is {' or '.join(map(repr, need.values))}"
+            refuse_changed(draft.sections[title], name, unless)
 
 
 def _check_budget(draft: Draft) -> None:

@@ -65,7 +65,7 @@ def resolve(
     parts = topology, rule, rule_settings, average, data, partition, model, learner, task
     has_ledger = draft.sections["ledger"].kind != NO_LEDGER
     asks = bool(rule.kinds) and restarts.may_ask(plan.events_of(draft.sections["faults"]))
-    chosen = Chosen(*parts, draft.choices, has_ledger, spares_embeddings, asks, files)
+    chosen = Chosen(*parts, draft.choices, has_ledger, spares_embeddings, asks, files, sections)
     if files is not None:
         local.check(draft, chosen)
     check_combination(draft, nodes, chosen)

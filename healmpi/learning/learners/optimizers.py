@@ -11,7 +11,7 @@ from typing import Any
 import numpy as np
 import torch
 
-from healmpi.learning.learners.options import LearnerSettings
+from healmpi.learning.learners.options import REPLACED_BY_TASK, LearnerSettings
 from healmpi.learning.models.flat import FlatModel
 from healmpi.learning.task import Task
 from healmpi.plugins import global_generators
@@ -137,10 +137,6 @@ def _left(schedule: str, passed: float) -> float:
 # The optimizer of a custom task.
 
 
-REPLACED = ("optimizer", "learning_rate", "momentum", "weight_decay", "weight_decay_on")
-"""Options without effect if the task has an optimizer."""
-
-
 def of_task(task: Task, flat: FlatModel, settings: LearnerSettings) -> NodeOptimizer | None:
     """The optimizer of a custom task; None if it has none.
 
@@ -161,7 +157,7 @@ def of_task(task: Task, flat: FlatModel, settings: LearnerSettings) -> NodeOptim
         allowed = "its optimizer(parameters) must return a torch.optim.Optimizer"
         raise refusal(f"{allowed}, not {type(found).__name__}")
     usual = LearnerSettings().of_task(task)
-    for name in REPLACED:
+    for name in REPLACED_BY_TASK:
         if getattr(settings, name) != getattr(usual, name):
             allowed = f"the task has its own optimizer, so leave this option at its default, {getattr(usual, name)!r}"
             raise settings.refusal(name, allowed)

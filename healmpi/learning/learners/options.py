@@ -14,6 +14,9 @@ from healmpi.learning.tasks.classification import Classification
 from healmpi.machine import cores
 from healmpi.settings import NOTHING, Section, option
 
+REPLACED_BY_TASK = ("optimizer", "learning_rate", "momentum", "weight_decay", "weight_decay_on")
+"""Options without effect if the task has an optimizer."""
+
 
 @dataclass(frozen=True, slots=True)
 class LearnerSettings(Section):

@@ -12,6 +12,7 @@ import pytest
 import simulate
 
 from healmpi.config.configuration import Config
+from healmpi.config.effects.notes import notes_on
 from healmpi.learning.data import Dataset
 from healmpi.runs.preparation import data_summary, load
 from healmpi.settings import UsageError
@@ -173,7 +174,7 @@ def test_options_that_do_not_fit_are_refused(options, reason):
         read(*options)
 
 
-def test_a_pretrained_model_is_chosen_only_for_texts_and_a_note_says_if_it_is_not(capsys):
+def test_a_pretrained_model_is_chosen_only_for_texts_and_a_note_says_if_it_is_not():
     def resolved(*options: str) -> Config:
         return Config.load(None, ["data.file=set.csv", "model.pretrained=a/b", *options]).resolve()
 
@@ -182,4 +183,6 @@ def test_a_pretrained_model_is_chosen_only_for_texts_and_a_note_says_if_it_is_no
     assert resolved('data.drop=["length"]').model.name == "huggingface"
     numbers = resolved('data.drop=["text"]')
     assert "60 samples of 1 feature" in data_summary(numbers)
-    assert "model.pretrained is not used, since the model is 'mlp'" in capsys.readouterr().err
+    assert numbers.model.name == "mlp" and notes_on([numbers]) == [
+        "model.pretrained has no effect: it applies only to runs with model.name = 'huggingface'"
+    ]
