@@ -118,7 +118,7 @@ class Replay:
         elif code is Code.RETURNED:
             self.population.incarnation[node] = more[0]
         elif code is Code.PACED:
-            self.population.nodes[node].set_pace(Pace(*more))
+            self.population.nodes[node].set_pace(_pace_of(more))
         elif code is Code.EVALUATED:
             model = self.population.nodes[node].model
             assert model is not None and self._learner is not None
@@ -196,6 +196,13 @@ class Replay:
             self._config.chosen.average.among_hubs,
         )
         return GroupAveraged(tick, epoch, result, len(group.members), refused)
+
+
+def _pace_of(details: Sequence[int]) -> Pace:
+    """The pace in a PACED entry. Earlier versions wrote fewer fields; the others get defaults."""
+    fields: dict[str, Any] = dict(zip(Pace._fields, details, strict=False))
+    fields["asynchronous"] = bool(fields["asynchronous"])
+    return Pace(**fields)
 
 
 def differences(
