@@ -244,7 +244,10 @@ def test_a_large_tuned_contest_has_one_figure_and_names_stay_text(runs, tmp_path
     assert {path.stem for path in (tmp_path / "figures").iterdir()} == {"contest"}
     text = (tmp_path / "index.html").read_text()
     assert name not in text and "&lt;b&gt;$x_|" in text and "--question" in text
-    assert "$x_\\|" in (tmp_path / "tables" / "contest.md").read_text()
+    # Unescaped, <b> would be a tag, $ could begin a formula, _ emphasis, and | would end the cell.
+    table = (tmp_path / "tables" / "contest.md").read_text()
+    assert r"&#60;b>&#36;x\_\|" in table
+    assert "<b>" not in table and "$" not in table
 
 
 @pytest.mark.slow
