@@ -14,8 +14,10 @@ pytest.importorskip("matplotlib", reason="the extra `analysis` is not installed"
 
 import pandas as pd
 from analysis_sample import KINDS, config, write
-from healmpi_analysis import escaping
+from healmpi_analysis import escaping, notebook
 from healmpi_analysis.cli import main
+from healmpi_analysis.figures.picture import numbers_of
+from healmpi_analysis.figures.style import new_figure
 from healmpi_analysis.formatting import Column, Table
 from healmpi_analysis.published.runs import Run, from_csv, to_csv
 
@@ -28,6 +30,7 @@ MARKUP = [
     "[a](b) ![c](d) a--b !` ?`",
     "snake_case [0.1, 0.2] < 3",
     "ends in \\",
+    "<b>$x_|",
 ]
 
 
@@ -145,3 +148,22 @@ def test_no_file_of_a_report_or_an_export_has_a_formula_or_markup(tmp_path):
         "<i>" in text for ending in ("html", "md", "tex") for text in texts(f"*.{ending}")
     )
     assert any(html.escape(name) in text for text in texts("*.html"))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["_mine", r"$\frac{$ 50% #1"])
+def test_a_legend_shows_a_name_that_means_something_to_matplotlib(name, tmp_path):
+    for seed in (1, 2):
+        write(tmp_path / f"{seed}.h5", config(run__seed=seed), title=name, scenario="a fault")
+    picture = next(notebook.pictures([tmp_path], "survive"))
+    picture.figure.savefig(io.BytesIO())
+    (legend,) = picture.figure.legends
+    assert [text.get_text() for text in legend.get_texts()] == [name]
+
+
+def test_the_numbers_of_a_figure_name_only_the_series_that_have_a_name():
+    figure = new_figure(2.0)
+    axes = figure.subplots()
+    axes.plot([1], [2], label="_mine")
+    axes.plot([3], [4])
+    assert numbers_of(figure)["series"].tolist() == ["_mine", ""]

@@ -23,16 +23,21 @@ from matplotlib.figure import Figure
 from matplotlib.ticker import FixedLocator
 
 from healmpi_analysis import escaping
-from healmpi_analysis.figures.style import chunks, house_style, legend_below, new_figure, wrapped
+from healmpi_analysis.figures.style import (
+    BAND,
+    chunks,
+    house_style,
+    legend_below,
+    new_figure,
+    series_name,
+    wrapped,
+)
 from healmpi_analysis.groups import Group
 from healmpi_analysis.records import by
 
 DPI = 200
 
 COLUMNS = ["panel", "series", "row", "x", "y", "low", "high"]
-BAND = "_band of "
-"""The label of a band is this prefix plus the label of its line. The underscore keeps the band out
-of the legend."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -180,9 +185,7 @@ def _of_panel(axes: Axes, name: str) -> Iterator[pd.DataFrame]:
             frame = frame.where(np.broadcast_to(measured, frame.shape)).drop_duplicates()
         if band := bands.get(BAND + label):
             frame = _with_band(frame, band)
-        yield frame.assign(
-            panel=panel, series="" if label.startswith("_") else label, row=_named(frame["y"], rows)
-        )
+        yield frame.assign(panel=panel, series=series_name(line), row=_named(frame["y"], rows))
     for bars in axes.containers:
         found = [(bar.get_x(), bar.get_y() + bar.get_height() / 2, bar.get_width()) for bar in bars]
         frame = pd.DataFrame({"x": [width for _, _, width in found], "y": [y for _, y, _ in found]})

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import re
 import textwrap
 import warnings
 import zlib
@@ -27,7 +28,11 @@ from matplotlib.artist import Artist
 from matplotlib.axes import Axes
 from matplotlib.axis import Axis
 from matplotlib.backends.backend_agg import FigureCanvasAgg
+from matplotlib.collections import Collection
+from matplotlib.container import Container
 from matplotlib.figure import Figure
+from matplotlib.lines import Line2D
+from matplotlib.patches import Patch
 from matplotlib.ticker import LogFormatter, LogLocator, MaxNLocator, NullLocator
 
 from healmpi_analysis.figures.colours import farthest, first_visible, is_visible, mixed
@@ -274,16 +279,38 @@ def label_below(panels: Sequence[Axes], columns: int, label: str) -> None:
         axes.set_xlabel(wrapped(label, 34 if columns > 1 else 80))
 
 
+BAND = "_band of "
+"""The label of a band is this prefix plus the label of its line."""
+
+_NO_NAME = re.compile(rf"_(child|line|container)\d+|_nolegend_|{BAND}.*", re.DOTALL)
+_DRAWS_SERIES = Line2D, Patch, Collection
+
+
+def series_name(artist: Artist | Container) -> str:
+    """Return the name of the series that an artist draws; '' if it has none.
+
+    Unlike in matplotlib, a name may begin with an underscore.
+    """
+    label = str(artist.get_label() or "")
+    return "" if _NO_NAME.fullmatch(label) else label
+
+
 def legend_below(figure: Figure, panels: Sequence[Axes], *, columns: int = 1) -> None:
     """Add one legend below the panels, with each name once. With columns=0, use as many as fit."""
-    found: dict[str, Artist] = {}
+    handles: dict[str, Any] = {}
     for axes in panels:
-        for handle, label in zip(*axes.get_legend_handles_labels(), strict=True):
-            found.setdefault(wrapped(label, 66), handle)
-    if found:
+        drawn = [child for child in axes.get_children() if isinstance(child, _DRAWS_SERIES)]
+        for handle in (*drawn, *axes.containers):
+            if name := series_name(handle):
+                handles.setdefault(wrapped(name, 66), handle)
+    if handles:
         room: dict[str, Any] = {"borderaxespad": 0.2, "handlelength": 3.2}
-        room["ncols"] = columns or columns_of(found)
-        figure.legend(found.values(), found.keys(), loc="outside lower left", **room)
+        room["ncols"] = columns or columns_of(handles)
+        # Before version 3.10, matplotlib drops even given labels that begin with an underscore.
+        blanks = [""] * len(handles)
+        legend = figure.legend(handles.values(), blanks, loc="outside lower left", **room)
+        for text, name in zip(legend.get_texts(), handles, strict=True):
+            text.set_text(name)
 
 
 def columns_of(labels: Iterable[str]) -> int:
