@@ -28,6 +28,9 @@ from healmpi.settings import UsageError
 PROBLEMS = {"regression": "regression", "multi-label": "multi_label_classification"}
 """Tasks for which transformers needs a `problem_type` to choose its loss and activation."""
 
+CLASSES_ALIGNED_SINCE = 4
+"""The first version of the computation in which Datasets agree on the numbers of their classes."""
+
 
 def export(results: Path, out: Path, node: int | None, force: bool) -> str:
     """Write the network of a run. Returns a sentence about it.
@@ -138,7 +141,9 @@ def _filled(network: Any, trained: Any) -> Any:
 
 def _loaded(results: Path, model: final_models.FinalModel) -> tuple[Config, Any]:
     """The configuration of the run, and a serial learner whose network holds the model."""
-    with uncorrected_data.reading(model.computation is None) as doubts:
+    is_aligned = (model.computation or 0) >= CLASSES_ALIGNED_SINCE
+    faults = () if is_aligned else (uncorrected_data.CLASS_NUMBERS,)
+    with uncorrected_data.reading(model.computation is None, faults) as doubts:
         config = _config(results, model)
         if isinstance(config.chosen.model, HuggingFace):
             # Version 0.1 ran with folders that lack weights. The seed gives them the same values.
@@ -151,7 +156,7 @@ def _loaded(results: Path, model: final_models.FinalModel) -> tuple[Config, Any]
         else:
             learner = without_clock(config).learner
     for doubt in doubts:
-        note(f"the score can mislead, since the data are read as in version 0.1: {doubt}")
+        note(f"the score can mislead, since the data are read as the run read them: {doubt}")
     if len(model.vector) != learner.size:
         numbers = f"{len(model.vector)} values, but this version builds one with {learner.size}"
         allowed = f"expected results from this version of healmpi; the saved model has {numbers}"

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
+from healmpi.learning import uncorrected_data
 from healmpi.learning.datasets.python_items import reads_like, rows_of
 from healmpi.learning.datasets.python_shards import Shard, is_dataset
 from healmpi.learning.datasets.python_values import as_array
@@ -82,6 +83,8 @@ def aligned(train: Sequence[Shard], test: Sequence[Shard]) -> Aligned:
             "make sure that a number means one class everywhere"
         )
         return Aligned(train, test, {}, note if doubt else "")
+    if uncorrected_data.tolerates(uncorrected_data.CLASS_NUMBERS):
+        return Aligned(train, test, {}, "")
     for group in groups:
         if _has_columns(group.shard.y) or not group.is_certain:
             why = "has a column for each class" if group.is_certain else "may use either numbering"

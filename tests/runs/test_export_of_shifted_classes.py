@@ -1,0 +1,55 @@
+"""An exported network keeps the numbers of classes that it was trained with."""
+
+import h5py
+import pytest
+import torch
+from simulate import until
+
+from healmpi.learning import uncorrected_data
+from healmpi.results.integrity import seal
+from healmpi.runs.model_export import export
+
+pytestmark = pytest.mark.slow
+
+FACTORY = """
+import torch
+
+class Folder(torch.utils.data.Dataset):
+    def __init__(self, *classes):
+        self.class_to_idx = {name: number for number, name in enumerate(classes)}
+
+    def __len__(self):
+        return 20
+
+    def __getitem__(self, item):
+        return torch.eye(2)[item % 2], item % 2
+
+def data():
+    return Folder("cat", "dog") + Folder("dog", "fox"), Folder("cat", "dog")
+"""
+
+
+def run_in(folder):
+    (folder / "animals.py").write_text(FACTORY)
+    run = ["run.algorithm=federated", "run.nodes=4", "run.cycles=1", "results.save_models=true"]
+    return until([*run, f"data.factory={folder / 'animals.py'}:data"], folder / "x.h5", None)
+
+
+def classes_of_export(results):
+    export(results, results.with_suffix(".pt"), None, False)
+    return list(torch.load(results.with_suffix(".pt"))["metadata"]["classes"])
+
+
+def test_a_new_run_exports_the_names_of_the_aligned_classes(tmp_path):
+    assert classes_of_export(run_in(tmp_path)) == ["cat", "dog", "fox"]
+
+
+def test_a_run_of_version_0_2_exports_its_two_numbers_with_a_note(tmp_path, capfd):
+    with uncorrected_data.reading(False, [uncorrected_data.CLASS_NUMBERS]):
+        results = run_in(tmp_path)
+    with h5py.File(results, "r+") as file:
+        file["provenance"].attrs["computation"] = 3
+        seal(file)
+    capfd.readouterr()
+    assert classes_of_export(results) == ["0", "1"]
+    assert "number their classes differently" in " ".join(capfd.readouterr().err.split())
