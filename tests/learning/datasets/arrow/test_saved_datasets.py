@@ -46,6 +46,13 @@ def test_classes_keep_their_names_and_order():
     assert len(data.train_y) == 32 and "8 samples without a label" in data.source
 
 
+def test_splits_that_number_their_classes_differently_are_refused():
+    columns = {"topic": [0, 1, 2, 3], "x": [0.1, 0.2, 0.3, 0.4]}
+    test = rows(columns, topic=datasets.ClassLabel(names=NAMES[::-1]))
+    folder = save(train=topics([0, 1, 2, 3] * 8), test=test)
+    assert "the same classes in the same order in topic" in refusal(folder=folder)
+
+
 def test_other_class_columns_are_categories_and_must_not_be_taken_for_the_labels():
     table = topics([0, 1] * 20).add_column("size", [0, 0, 1, 1] * 10)
     save(train=table.cast_column("size", datasets.ClassLabel(names=["small", "big"])))
