@@ -15,6 +15,7 @@ from healmpi.learning.datasets.arrow.file import Tables
 from healmpi.learning.datasets.in_python import InPython
 from healmpi.learning.datasets.npz_file import Npz
 from healmpi.node import HUBS, SLICES
+from healmpi.overlay.static import Star
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +43,7 @@ class Run:
     @property
     def has_several_hubs(self) -> bool:
         """Whether there can be several at a time. A standby may take over from a live server."""
-        return self.has_hubs and self["topology.name"] != "star"
+        return self.has_hubs and self["topology.name"] != Star.name
 
 
 @dataclass(frozen=True, slots=True)

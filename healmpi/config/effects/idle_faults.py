@@ -5,8 +5,13 @@ from __future__ import annotations
 from typing import Any
 
 from healmpi.algorithms.allreduce.rule import AllReduce
+from healmpi.algorithms.asynchronous_server import FedAsync, FedBuff
 from healmpi.algorithms.gossip import AGE
+from healmpi.algorithms.heal.rule import Heal
 from healmpi.algorithms.outer_optimizers import NONE
+from healmpi.algorithms.push_sum import PushSum
+from healmpi.algorithms.relaysum import RelaySum
+from healmpi.config.catalogue import CUSTOM
 from healmpi.config.effects.conditions import Run
 from healmpi.config.sections import LOCKSTEP
 from healmpi.faults import plan
@@ -18,7 +23,7 @@ from healmpi.faults.kinds import ANY, FAULTS, Byzantine, Loss, Partition
 from healmpi.messages import CLIENTS, MODEL
 from healmpi.settings import plural
 
-WEIGHING_RULES = ("central", "fedasync", "fedbuff", "push-sum", "relaysum", "custom")
+WEIGHING_RULES = (Heal.name, FedAsync.name, FedBuff.name, PushSum.name, RelaySum.name, CUSTOM)
 """Rules that can read a weight or an age from a message with a model. So does gossip by age."""
 
 
@@ -60,7 +65,7 @@ def missing_target(behaviour: type[Behaviour], run: Run) -> str:
     return ""
 
 
-_AMONG_HUBS = ("central", "custom")
+_AMONG_HUBS = (Heal.name, CUSTOM)
 
 
 def _only_reduces(run: Run) -> bool:
