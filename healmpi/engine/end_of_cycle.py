@@ -48,13 +48,15 @@ LARGEST_COMPLAINT_COUNT = 20
 class Progress:
     """The state of the whole run after a cycle, for progress displays.
 
-    score: mean of the main score over the evaluated live nodes; NaN without evaluation
+    - score: mean of the main score over the evaluated live nodes; NaN without evaluation
+    - averaged_score: the same for their last averaged models
     """
 
     cycle: int
     live: int
     hubs: int
     score: float
+    averaged_score: float = float("nan")
 
 
 class RankResult(NamedTuple):

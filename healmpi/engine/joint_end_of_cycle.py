@@ -84,22 +84,30 @@ class JointEndOfCycle(EndOfCycle):
         """Report the cycle to rank 0, for the progress display and the audit."""
         standing = self._population.standing()
         hubs = self._guard.value(lambda: sum(node.is_hub for node in standing), 0)
-        scores = self._recorder.evaluations.main
-        scores = scores[~np.isnan(scores)]
+        evaluations = self._recorder.evaluations
+        is_scored = ~np.isnan(evaluations.main)
+        is_classification = not evaluations.scores.shape[1]
+        averaged = (
+            evaluations.averaged_accuracy
+            if is_classification
+            else evaluations.averaged_scores[:, 0]
+        )
+        sums = [evaluations.main[is_scored].sum(), averaged[is_scored].sum()]
         nothing: dict[int, Any] = {}
         records = self._guard.value(lambda: self._records(cycle), nothing)
         objections = self._objections(cycle)
-        mine = [len(standing), hubs, scores.sum(), len(scores), bool(records or objections)]
+        mine = [len(standing), hubs, *sums, is_scored.sum(), bool(records or objections)]
         if self._counts_common:
             views = self._guard.value(lambda: {node.id: node.view for node in standing}, nothing)
             mine += count_candidates(views, self._config.run.nodes, self._transport)
-        live, hubs, total, evaluated, reporting, *named = self._transport.totals(
+        live, hubs, total, averaged_total, evaluated, reporting, *named = self._transport.totals(
             np.array(mine, np.float64)
         ).tolist()
         self._common_hubs = named.count(live) if self._counts_common else -1
         if self._transport.rank == 0:
             score = total / evaluated if evaluated else float("nan")
-            self._watch(Progress(cycle, int(live), int(hubs), score))
+            averaged_score = averaged_total / evaluated if evaluated else float("nan")
+            self._watch(Progress(cycle, int(live), int(hubs), score, averaged_score))
         if reporting:
             self._gather(cycle, records, objections)
 

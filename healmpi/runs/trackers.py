@@ -95,6 +95,7 @@ def following(config: Config, parts: PartsFolder, run_id: str, watch: Watch) -> 
     def inform(state: Progress) -> None:
         watch(state)
         values = {"live": state.live, "hubs": state.hubs, score: state.score}
+        values[f"averaged_{score}"] = state.averaged_score
         if state.cycle >= 1:
             known = {name: value for name, value in values.items() if value == value}
             message = {"cycle": state.cycle, "values": known}
@@ -166,8 +167,8 @@ def _tensorboard(run: dict[str, Any]) -> Opened:
         summary = Summary()
         for name, value in values.items():
             # The tags are those of `healmpi-report export`.
-            tag = f"{'nodes' if name in ('live', 'hubs') else name}/{name}"
-            summary.value.add(tag=tag, simple_value=value)
+            section = "nodes" if name in ("live", "hubs") else name.removeprefix("averaged_")
+            summary.value.add(tag=f"{section}/{name}", simple_value=value)
         writer.add_event(Event(wall_time=time.time(), step=cycle, summary=summary))
         writer.flush()
 

@@ -111,6 +111,19 @@ def test_a_tracker_that_hangs_does_not_hold_up_the_run(tmp_path, wandb, capfd, m
     assert "the trackers were killed because they did not finish" in capfd.readouterr().err
 
 
+@pytest.mark.slow
+def test_a_tracker_gets_the_score_of_the_report_beside_that_of_the_held_models(tmp_path, wandb):
+    read = wandb()
+    job = sets("run.algorithm=federated", "data.partition=shards", "learner.local_steps=3")
+    job += sets("faults.crash_cycle=2", "faults.crash_nodes=[0]", "results.trackers=wandb")
+    assert healmpi("run", *RUN, *job, "-o", "a.h5", cwd=tmp_path).code == 0
+    _, last = read()[-1]
+    with h5py.File(tmp_path / "a.h5") as file:
+        for name in ("accuracy", "averaged_accuracy"):
+            assert last[name] == pytest.approx(np.nanmean(file[f"cycles/{name}"][-1]))
+    assert last["accuracy"] != last["averaged_accuracy"]
+
+
 def test_a_missing_package_is_reported_before_the_run(monkeypatch):
     monkeypatch.setattr(importlib.util, "find_spec", lambda name: None)
     config = Config.load(None, ["results.trackers=mlflow"]).resolve()
