@@ -11,10 +11,9 @@ from collections.abc import Sequence
 import numpy as np
 import pandas as pd
 
-from healmpi_analysis import statistics
+from healmpi_analysis import seeds, statistics
 from healmpi_analysis.records import Record
 from healmpi_analysis.results.integrity import damage_of
-from healmpi_analysis.results.scores import ACCURACY
 from healmpi_analysis.source import BLOCK_BYTES, Source
 
 
@@ -42,6 +41,18 @@ def scored_models(records: Sequence[Record]) -> str:
     )
 
 
+def of_held_models(records: Sequence[Record], separator: str = " ") -> str:
+    """Return the words that follow the name of a score in a picture, after the separator.
+
+    Empty if all these runs are scored on their averaged models, as is usual.
+    """
+    scored = [record for record in records if len(record.main)]
+    held = sum(not record.is_averaged for record in scored)
+    if not held:
+        return ""
+    return separator + ("of held models" if held == len(scored) else "partly of held models")
+
+
 def kept_share(record: Record) -> float:
     """Share of the training steps that have entered a common model, as in docs/results.md."""
     series = record.series
@@ -66,14 +77,7 @@ def mean_final_score(records: Sequence[Record]) -> tuple[float, statistics.Bound
     The mean is infinite and has no interval if a model diverged in one of the runs.
     """
     values = [final_score(record) for record in records if len(record.main)]
-    if infinite := [value for value in values if np.isinf(value)]:
-        return infinite[0], statistics.Bounds(np.nan, np.nan, "")
-    least, most = -np.inf, np.inf
-    if records and records[0].score == ACCURACY:
-        least, most = 0.0, 1.0
-    elif records and not records[0].score.higher_is_better and min(values, default=0.0) >= 0:
-        least = 0.0  # the score is an error, which cannot be negative
-    return statistics.mean(values), statistics.of_mean(values, least, most)
+    return seeds.mean_and_bounds(values, records[0].score if records else None)
 
 
 def own_score(record: Record) -> float:

@@ -251,6 +251,7 @@ def reduce_source(source: Source) -> Record:
     before_faults = set(faults["cycle"] - 1)
     hubs_before: dict[int, np.ndarray] = {}
     incarnation = np.zeros(facts.nodes, np.int64)
+    has_averaged_scores = False
     pieces: list[dict[str, np.ndarray]] = []
     # A run without cycles has one empty block.
     for start, stop in list(source.blocks(tables)) or [(0, 0)]:
@@ -277,6 +278,8 @@ def reduce_source(source: Source) -> Record:
             | clock.add(block["seconds"])
             | _simulated(block, alive, hub, duration)
         )
+        for name in block.keys() & {"averaged_accuracy", "averaged_scores"}:
+            has_averaged_scores |= not np.isnan(block[name]).all()
         if "incarnation" in block and stop > start:
             incarnation = block["incarnation"][-1]
     columns = {name: np.concatenate([piece[name] for piece in pieces]) for name in pieces[0]}
@@ -292,6 +295,8 @@ def reduce_source(source: Source) -> Record:
     classes = source.class_accuracy()
     if classes is None:
         classes = np.empty((len(series), 0))
+    # Parts from before schema 1.15 that were merged later have these tables, but empty.
+    has_only_held_scores = series["evaluated"].any() and not has_averaged_scores
     was_hub = [
         cycle - 1 in hubs_before and 0 <= node < facts.nodes and bool(hubs_before[cycle - 1][node])
         for cycle, node in zip(faults["cycle"], faults["node"], strict=True)
@@ -304,7 +309,7 @@ def reduce_source(source: Source) -> Record:
         class_accuracy=classes.astype(np.float64),
         faults=faults.assign(was_hub=np.array(was_hub, bool)),
         rank_table=ranks,
-        is_averaged="averaged_accuracy" in tables,
+        is_averaged="averaged_accuracy" in tables and not has_only_held_scores,
         **arrays,
     )
 

@@ -217,7 +217,7 @@ def score_table(groups: Sequence[Group]) -> Table:
         own_data = "own labels: the test set weighted by the labels of each node's training shard"
         if any(group.runs[0].has_owners for group in groups):
             own_data = "own samples: the test samples of each node's owners"
-        note += f" on {own_data}."
+        note += f" on {own_data}, for the models that nodes held."
         own = [_number(f"on {own_data.partition(':')[0]}", "own", digits)]
     columns = (
         _GROUP,

@@ -144,7 +144,7 @@ def test_figures_are_named_after_the_score_and_better_is_down(tmp_path):
     (axes,) = over_cycles.figure.axes
     assert (over_cycles.title, axes.get_ylabel()) == (
         "Mae over cycles by fault",
-        "mae (EUR), logarithmic",
+        "mae (EUR)\nof held models, logarithmic",
     )
     assert axes.get_ylim()[1] > 40
     assert "Better is down and to the left." in by_cost[0].caption

@@ -3,6 +3,7 @@
 import h5py
 import numpy as np
 import pytest
+import scipy.stats
 from healmpi_analysis import loading
 from healmpi_analysis.figures import catalogue
 from healmpi_analysis.groups import group_records
@@ -36,6 +37,9 @@ def test_a_line_goes_through_the_epsilons_and_scores_of_the_files(tmp_path):
         assert points["epsilon"].tolist() == [*expected, np.inf]
         assert points["mean"].tolist() == pytest.approx(np.mean(scores, axis=1))
         assert points["std"].tolist() == pytest.approx(np.std(scores, axis=1, ddof=1))
+        interval = scipy.stats.ttest_1samp(scores, 0, axis=1).confidence_interval(0.95)
+        assert points["low"].tolist() == pytest.approx(interval.low.clip(0, 1))
+        assert points["high"].tolist() == pytest.approx(interval.high.clip(0, 1))
         assert sorted(score_table(groups).frame[name].dropna()) == expected
         assert sorted(set(loading.runs(tmp_path)[name].dropna())) == expected
 

@@ -19,6 +19,7 @@ from healmpi_analysis.contest.results import LOSES, TIES, WINS, Contest, Entry, 
 from healmpi_analysis.figures.picture import COLUMNS, Picture, pictures
 from healmpi_analysis.figures.style import COLOURS, chunks, new_figure
 from healmpi_analysis.formatting import extent
+from healmpi_analysis.metrics import of_held_models
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -113,8 +114,10 @@ def _what_was_run(results: Sequence[Result]) -> str:
     nodes = extent([entry.group.runs[0].facts.nodes for entry in entries])
     seeds = extent([len(entry.finishes) for entry in entries])
     task = textwrap.shorten(min(tasks), 90) if len(tasks) == 1 else f"{len(tasks)} tasks"
+    held = of_held_models([run for entry in entries for run in entry.group.runs], "; scores ")
     return (
-        f"{task}; {nodes} nodes; {seeds} seed{'s' * (seeds != '1')}. Each panel has its own scale."
+        f"{task}; {nodes} nodes; {seeds} seed{'s' * (seeds != '1')}{held}. "
+        "Each panel has its own scale."
     )
 
 

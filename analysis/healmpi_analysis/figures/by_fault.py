@@ -134,7 +134,7 @@ def survival(groups: Sequence[Group], looks: style.Palette) -> Iterator[Picture]
     def draw(axes: Axes, mine: list[Group]) -> set[str]:
         for group in mine:
             look = looks[group.variant]
-            line(axes, *main_score(group), group.variant, look, band=_band(mine))
+            line(axes, main_score(group.one_of_each_seed), group.variant, look, band=_band(mine))
         baselines = baseline_lines(axes, mine, groups)
         mark_faults(axes, mine)
         axes.xaxis.set_major_locator(MaxNLocator(integer=True))
@@ -146,7 +146,7 @@ def survival(groups: Sequence[Group], looks: style.Palette) -> Iterator[Picture]
         groups,
         draw,
         ("cycle", "{}"),
-        "Mean over live nodes and seeds ({seeds}); bands: one standard deviation over seeds. Red: "
+        "Mean over live nodes and seeds ({seeds}); bands: 95 % intervals over seeds. Red: "
         "the fault.{notes} All panels have the same axes.",
     )
 
@@ -193,16 +193,14 @@ def _over(
     def draw(axes: Axes, mine: list[Group]) -> set[str]:
         silent = ""
         for group in mine:
-            look, (mean, spread) = looks[group.variant], main_score(group)
-            costs = [cost_of(run) for run in group.one_of_each_seed]
-            cost = pd.concat(costs, axis=1).mean(axis=1).reindex(mean.index)
-            some = cost > 0
-            if some.any():
-                band = _band(mine)
-                line(axes, mean[some], spread[some], group.variant, look, x=cost, band=band)
-            else:
+            curve = main_score(group.one_of_each_seed, cost_of)
+            has_cost = curve.x > 0
+            if has_cost.any():
+                look = looks[group.variant]
+                line(axes, curve.where(has_cost), group.variant, look, band=_band(mine))
+            elif len(curve.x):
                 silent = _SILENT.format(score_of(mine).name)
-                _mark(axes, (0.0, mean.iloc[-1]), group, looks)
+                _mark(axes, (0.0, curve.mean[-1]), group, looks)
         return {silent, baseline_lines(axes, mine, groups, level=True)}
 
     better = "up" if score_of(groups).higher_is_better else "down"
@@ -212,8 +210,8 @@ def _over(
         groups,
         draw,
         (f"{unit}, logarithmic", "{}"),
-        "Mean over seeds ({seeds}); one point per evaluated cycle; logarithmic horizontal axis."
-        f"{{notes}} Better is {better} and to the left.",
+        "Mean over seeds ({seeds}) with its 95 % interval; one point per evaluated cycle; "
+        f"logarithmic horizontal axis.{{notes}} Better is {better} and to the left.",
         cost=True,
     )
 
@@ -297,7 +295,7 @@ def around_the_fault(groups: Sequence[Group], looks: style.Palette) -> Iterator[
         hubs = "Hubs: live nodes that consider themselves hubs, and servers." if with_hubs else ""
         return Picture(
             figure,
-            f"{scenario}. Means over seeds (n={extent(seeds)}), bands: one standard deviation. Red "
+            f"{scenario}. Means over seeds (n={extent(seeds)}), bands: 95 % intervals. Red "
             f"line: the fault. {hubs}",
         )
 
@@ -313,4 +311,5 @@ def _around(axes: Axes, group: Group, name: str, looks: style.Palette, band: flo
             series.index = series.index - (faults[0].first - 1)
         found.append(series[(series.index >= _AROUND[0]) & (series.index <= _AROUND[1])])
     if name != "hubs" or any(series.any() for series in found):
-        line(axes, *over_seeds(found), group.variant, looks[group.variant], band=band)
+        curve = over_seeds(found, None if name == "hubs" else score_of([group]))
+        line(axes, curve, group.variant, looks[group.variant], band=band)

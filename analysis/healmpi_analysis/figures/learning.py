@@ -3,7 +3,7 @@
 The score (accuracy, for classification) is shown over cycles, seconds and bytes, on each node's own
 data, and by class.
 
-A line ends where the shortest of its runs ends, since a mean over fewer seeds is not comparable.
+A line is the mean over seeds, and its band the 95 % interval of that mean (seeds.py).
 The central baseline with the same data, model and seeds is a dashed line.
 """
 
@@ -23,8 +23,10 @@ from healmpi_analysis.formatting import file_name, heading, with_unit
 from healmpi_analysis.groups import Group, baselines_of, is_central, score_of
 from healmpi_analysis.records import Record, by
 from healmpi_analysis.recovery import episodes
+from healmpi_analysis.results.scores import StoredScore
+from healmpi_analysis.seeds import Curve, MeanCurve, mean_curve
 
-_MEANS = "Lines: mean over live nodes, then over seeds. Bands: one standard deviation over seeds."
+_MEANS = "Lines: mean over live nodes, then over seeds. Bands: 95 % intervals over seeds."
 _FAULTS = (
     "Dashed red line: crash. Red shading: churn or another lasting fault. Values are those at "
     "the end of a cycle."
@@ -51,39 +53,40 @@ def evaluated(groups: Sequence[Group]) -> list[Group]:
     return [group for group in found if not is_central(group)] or found
 
 
-def over_seeds(series: Sequence[pd.Series]) -> tuple[pd.Series, pd.Series]:
-    """Return mean and standard deviation in the cycles that all runs have.
+def over_seeds(series: Sequence[pd.Series], score: StoredScore | None) -> MeanCurve:
+    """Return the mean of a series for each seed, over their index. score: what they hold."""
+    curves = [Curve(values.index.to_numpy(), values.to_numpy()) for values in series]
+    return mean_curve(curves, score)
 
-    The standard deviation is nan for one run.
+
+def main_score(
+    runs: Sequence[Record], cost_of: Callable[[Record], pd.Series] | None = None
+) -> MeanCurve:
+    """Return the main score over cycles, or over a cumulative cost with the index `cycle`.
+
+    Runs with the same seed are no independent samples, so together they count as one.
     """
-    table = pd.concat([one for one in series if len(one)], axis=1).dropna()
-    return table.mean(axis=1), table.std(axis=1, ddof=1)
+
+    def curve_of(run: Record) -> Curve:
+        x = run.main.index if cost_of is None else cost_of(run)[run.main.index]
+        return Curve(x.to_numpy(), run.main.to_numpy())
+
+    score = runs[0].score
+    curves = []
+    for repeats in by(runs, lambda run: run.seed).values():
+        of_seed = mean_curve([curve_of(run) for run in repeats], score)
+        curves.append(Curve(of_seed.x, of_seed.mean))
+    return mean_curve(curves, score)
 
 
-def main_score(group: Group) -> tuple[pd.Series, pd.Series]:
-    """Return mean and standard deviation of the main score over seeds."""
-    return over_seeds([run.main for run in group.one_of_each_seed])
-
-
-def line(
-    axes: Axes,
-    mean: pd.Series,
-    spread: pd.Series,
-    label: str,
-    look: style.Look,
-    *,
-    x: pd.Series | None = None,
-    band: float = 0.15,
-) -> None:
-    """Draw a mean and its band. x: by default the index of `mean`. band: opacity of the band."""
-    places = (mean.index if x is None else x[mean.index]).to_numpy()
-    few: dict[str, Any] = {"marker": look.marker, "markersize": 3.5} if len(places) <= 15 else {}
-    axes.plot(places, mean.to_numpy(), label=label, **look.line, **few)
-    if spread.notna().any():
-        low, high = (mean - spread).to_numpy(), (mean + spread).to_numpy()
-        axes.fill_between(
-            places, low, high, color=look.colour, alpha=band, linewidth=0, label=f"{BAND}{label}"
-        )
+def line(axes: Axes, curve: MeanCurve, label: str, look: style.Look, *, band: float = 0.15) -> None:
+    """Draw a mean and its interval. band: opacity of the interval."""
+    few: dict[str, Any] = {"marker": look.marker, "markersize": 3.5} if len(curve.x) <= 15 else {}
+    axes.plot(curve.x, curve.mean, label=label, **look.line, **few)
+    if not np.isnan(curve.low).all():
+        edge = 8 if len(curve.x) == 1 else 0  # the band of a single point is only its edge
+        fill: dict[str, Any] = {"color": look.colour, "alpha": band, "linewidth": edge}
+        axes.fill_between(curve.x, curve.low, curve.high, label=f"{BAND}{label}", **fill)
 
 
 def seeds_of(name: str, group: Group) -> str:
@@ -112,27 +115,33 @@ def baseline_lines(
         return ""
     found = baselines_of(groups, everything)
     for index, one in enumerate(found):
-        mean, _ = over_seeds([run.main for run in one.runs])
         if level:
-            axes.axhline(float(mean.iloc[-1]), label=one.label, **_baseline_look(index))
+            final, _ = metrics.mean_final_score(one.one_of_each_seed)
+            axes.axhline(final, label=one.label, **_baseline_look(index))
         else:
             # Stop where the other runs end; a longer baseline would compress them.
             last = max(run.cycles[-1] for group in groups for run in group.runs if len(run.cycles))
-            mean = mean[mean.index <= last]
-            axes.plot(mean.index, mean, label=one.label, **_baseline_look(index))
+            curve = main_score(one.runs)
+            curve = curve.where(curve.x <= last)
+            axes.plot(curve.x, curve.mean, label=one.label, **_baseline_look(index))
     ending = f", final {score_of(groups).name}." if level else "."
     return f" Dashed black: one node with all data{ending}" if found else ""
 
 
-def label_score(panels: Sequence[Axes], groups: Sequence[Group], text: str = "{}") -> None:
+def label_score(
+    panels: Sequence[Axes], groups: Sequence[Group], text: str = "{}", *, held: bool = False
+) -> None:
     """Label the vertical axes with the score of these groups. The panels share that axis.
 
     An error or a perplexity often falls from a large value to a small one. Its axis is then
     logarithmic.
+
+    held: whether the figure shows held models even for runs that have scores of averaged ones.
     """
     score = score_of(groups)
+    runs = [run.held if held else run for group in groups for run in group.runs]
     for axes in panels:
-        axes.set_ylabel(text.format(with_unit(score)))
+        axes.set_ylabel(text.format(with_unit(score)) + metrics.of_held_models(runs, "\n"))
     low = float(np.min([axes.dataLim.ymin for axes in panels]))
     high = float(np.max([axes.dataLim.ymax for axes in panels]))
     if not score.higher_is_better and low > 0 and LOGARITHMIC_FROM * low < high < np.inf:
@@ -187,7 +196,7 @@ def _over_cycles(
     def draw(axes: Axes, mine: Sequence[Group]) -> str:
         for group in mine:
             label = getattr(group, what)
-            line(axes, *main_score(group), seeds_of(label, group), looks[label])
+            line(axes, main_score(group.one_of_each_seed), seeds_of(label, group), looks[label])
         baselines = baseline_lines(axes, mine, groups)
         mark_faults(axes, mine)
         style.label_cycles(axes)
@@ -266,11 +275,9 @@ def _over_cost(
     def draw(axes: Axes, mine: Sequence[Group]) -> str:
         for group in mine:
             runs = group.runs if all_runs else group.one_of_each_seed
-            mean, spread = over_seeds([run.main for run in runs])
-            cost = pd.concat([cost_of(run) for run in runs], axis=1).mean(axis=1)
-            text = f"{group.variant} (n={len(runs)})"
-            line(axes, mean, spread, text, looks[group.variant], x=cost)
-            _mark_faults_on_line(axes, runs[0], cost, mean)
+            curve = main_score(runs, cost_of)
+            line(axes, curve, seeds_of(group.variant, group), looks[group.variant])
+            _mark_faults_on_line(axes, runs, cost_of, curve)
         baselines = baseline_lines(axes, mine, groups, level=True)
         axes.set(xlabel=label)
         label_score([axes], mine)
@@ -280,18 +287,24 @@ def _over_cost(
     return one_panel_each(file_name(name, score), heading(title, score), pieces, draw)
 
 
-def _mark_faults_on_line(axes: Axes, run: Record, cost: pd.Series, mean: pd.Series) -> None:
-    """Mark the start of each fault on a line. cost: cumulative, at the end of each cycle."""
-    ends = np.concatenate([[cost.index[0] - 1.0], cost.index.to_numpy(np.float64)])
-    spent = np.concatenate([[0.0], cost.to_numpy()])
-    for one in episodes(run):
-        if one.begins <= mean.index[-1]:
-            x = np.interp(one.begins, ends, spent)
-            y = np.interp(one.begins, mean.index.to_numpy(np.float64), mean.to_numpy())
+def _mark_faults_on_line(
+    axes: Axes, runs: Sequence[Record], cost_of: Callable[[Record], pd.Series], curve: MeanCurve
+) -> None:
+    """Mark the start of each fault on a line, at the mean of what the runs had spent by then."""
+    starts = []
+    for run in runs:
+        cost = cost_of(run)
+        ends = np.concatenate([[cost.index[0] - 1.0], cost.index.to_numpy(np.float64)])
+        spent = np.concatenate([[0.0], cost.to_numpy()])
+        starts.append([np.interp(episode.begins, ends, spent) for episode in episodes(run)])
+    for x in pd.DataFrame(starts).mean():
+        if (curve.x >= x).any():
+            y = np.interp(x, curve.x, curve.mean)
             axes.plot(x, y, marker="v", markersize=6, color=style.FAULT, linestyle="none", zorder=4)
 
 
-# Non-IID data. These figures need the tables own_accuracy and class_accuracy of /cycles.
+# Non-IID data. These figures need the tables own_accuracy and class_accuracy of /cycles, which
+# exist only for the models that nodes held.
 
 
 def on_own_data(groups: Sequence[Group], looks: style.Palette) -> Iterator[Picture]:
@@ -305,14 +318,14 @@ def on_own_data(groups: Sequence[Group], looks: style.Palette) -> Iterator[Pictu
         for group in mine:
             look = looks[group.variant]
             own = [run.own for run in group.one_of_each_seed]
-            line(axes, *over_seeds(own), seeds_of(group.variant, group), look)
-            everywhere, _ = main_score(group)
-            axes.plot(everywhere.index, everywhere, color=look.colour, **_THIN)
+            line(axes, over_seeds(own, score), seeds_of(group.variant, group), look)
+            everywhere = main_score([run.held for run in group.one_of_each_seed])
+            axes.plot(everywhere.x, everywhere.mean, color=look.colour, **_THIN)
         label = f"thin dotted line: the same models on all {what}"
         axes.plot([], [], color=style.GREY, label=label, **_THIN)
         mark_faults(axes, mine)
         style.label_cycles(axes)
-        label_score([axes], mine, f"{{}} on own {what}")
+        label_score([axes], mine, f"{{}} on own {what}", held=True)
         return (
             f"{how}; mean over evaluated live nodes, then over seeds. A model that knows only its own "
             f"{what} is good here and bad on all {what}."
@@ -343,7 +356,7 @@ def by_class(groups: Sequence[Group], looks: style.Palette) -> Iterator[Picture]
         most = max(len(found[group.label]) for group in mine)
         if most <= MOST_TICKS:
             axes.set_xticks(range(most))
-        axes.set(xlabel="class", ylabel="accuracy", ylim=(-0.03, 1.03))
+        axes.set(xlabel="class", ylabel="accuracy of held models", ylim=(-0.03, 1.03))
         return (
             "On the test samples of each class, last evaluated cycle; mean over evaluated nodes, "
             "then over seeds."
@@ -370,9 +383,9 @@ def distinct_models(groups: Sequence[Group], looks: style.Palette) -> Iterator[P
                 run.series["distinct_models"] / run.series["models_seen"].replace(0, np.nan)
                 for run in group.one_of_each_seed
             ]
-            mean = 100 * pd.concat(shares, axis=1).dropna().mean(axis=1)
+            curve = over_seeds([100 * share.dropna() for share in shares], None)
             label = seeds_of(group.variant, group)
-            axes.plot(mean.index, mean, label=label, **looks[group.variant].line)
+            axes.plot(curve.x, curve.mean, label=label, **looks[group.variant].line)
         style.label_cycles(axes)
         axes.set(ylabel="different models,\n% of evaluated models", ylim=(0, 105))
         series = [run.series for group in mine for run in group.one_of_each_seed]

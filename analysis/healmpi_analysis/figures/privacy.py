@@ -29,7 +29,7 @@ ALONG_A_LINE = ("privacy.epsilon", "privacy.noise", "privacy.trainings")
 
 CAPTION = (
     "Final score over the largest epsilon that a node has spent in any seed. Mean over n={} seeds; "
-    "bars: standard deviation. Marks on the right: the same runs without noise."
+    "bars: 95 % intervals. Marks on the right: the same runs without noise."
 )
 
 
@@ -101,9 +101,15 @@ def _points(runs: Sequence[Record], plain: Sequence[Record], name: str) -> list[
     for seeds in (*by(runs, lambda run: options_of(run, SEED)).values(), plain):
         if scores := [metrics.final_score(run) for run in seeds]:
             spent = max(run.facts.epsilons.get(name, np.inf) for run in seeds)
-            mean, std = statistics.mean(scores), statistics.spread(scores)
-            found.append({"epsilon": spent, "mean": mean, "std": std, "n": len(scores)})
+            mean, bounds = metrics.mean_final_score(seeds)
+            point = {"epsilon": spent, "mean": mean, "std": statistics.spread(scores)}
+            found.append(point | {"n": len(scores), "low": bounds.low, "high": bounds.high})
     return sorted(found, key=lambda point: point["epsilon"])
+
+
+def _bars(points: pd.DataFrame) -> np.ndarray:
+    """Return how far the intervals reach below and above the means: float [2, points]."""
+    return np.abs([points["mean"] - points["low"], points["high"] - points["mean"]])
 
 
 def _draw(axes: Axes, points: pd.DataFrame, looks: dict[str, style.Look]) -> None:
@@ -116,10 +122,10 @@ def _draw(axes: Axes, points: pd.DataFrame, looks: dict[str, style.Look]) -> Non
         marks |= {} if look.dash == "-" else {"markerfacecolor": "white"}
         noisy, plain = mine[~is_plain], mine[is_plain]
         marks_and_line = {"marker": look.marker, **look.line, **marks}
-        axes.errorbar(noisy["epsilon"], noisy["mean"], noisy["std"], label=label, **marks_and_line)
+        axes.errorbar(noisy["epsilon"], noisy["mean"], _bars(noisy), label=label, **marks_and_line)
         if len(plain):  # side by side, since their scores are often the same
             axes.errorbar(
-                high * step ** (4 + place), plain["mean"], plain["std"], **look.mark, **marks
+                high * step ** (4 + place), plain["mean"], _bars(plain), **look.mark, **marks
             )
     axes.set(xscale="log", xlabel="epsilon, logarithmic")
     style.few_numbers(axes.xaxis, low / step**2, high * step**2)

@@ -90,8 +90,9 @@ def time_to_goals(timed: Sequence[Group]) -> Iterator[Picture]:
                         axes.plot(x, row, "x", color=COLOURS[place], markersize=5)
             name_rows(axes, [group.label for group in piece])
             axes.set_xlabel(f"{label} until the {score.name} is reached")
-        names = [f"{score.name} {goal}" for goal in goals]
-        _legend(figure, panels[0], names, looks, 3)
+        held = metrics.of_held_models([run for group in piece for run in group.runs])
+        names = [f"{score.name} {goal}{held}" for goal in goals]
+        _legend(figure, panels[0], names, looks, 2 if held else 3)
         counts = [len(statistics.finite(values)) for found in rows for values in found]
         return Picture(
             figure,
@@ -127,6 +128,7 @@ def recovery(timed: Sequence[Group]) -> Iterator[Picture]:
     """
 
     score = score_of(timed)
+    held = metrics.of_held_models([run for group in timed for run in group.runs], "\n")
 
     def drawn(rows: Sequence[Row]) -> Picture:
         figure, panels = stacked(2, 0.75 + 0.36 * len(rows), share=False, legend_rows=2)
@@ -139,7 +141,7 @@ def recovery(timed: Sequence[Group]) -> Iterator[Picture]:
             name_rows(axes, [label for label, _ in rows])
             axes.set_xlabel(f"{unit} until recovery")
         looks = dict.fromkeys([_HUBS, *(_look(found) for _, found in rows)])
-        names = [text.format(score.name) for text, _, _ in looks]
+        names = [text.format(score.name + held) for text, _, _ in looks]
         _legend(figure, panels[0], names, [(marker, colour) for _, marker, colour in looks], 2)
         counts = [len(statistics.finite(values)) for _, values, _ in _marks(rows, "cycles")]
         return Picture(

@@ -15,6 +15,7 @@ from healmpi_analysis.figures.style import evenly
 from healmpi_analysis.formatting import capitalized, score_number, with_unit
 from healmpi_analysis.hubs.story import Story, named
 from healmpi_analysis.hubs.timeline import Block, blocks, ids
+from healmpi_analysis.metrics import of_held_models
 from healmpi_analysis.records import Record, byzantine
 from healmpi_analysis.recovery import Episode, episodes
 from healmpi_analysis.source import Source, open_source
@@ -153,5 +154,6 @@ def _text(run: Record, now: Block, faults: list[Episode]) -> str:
     if liars := ids(byzantine(run.faults, np.array([cycle]), run.facts.nodes)[0] & now.alive):
         parts.append(f"Byzantine: {named(liars)}.")
     if not np.isnan(score := run.series[run.column()].iloc[now.start]):
-        parts.append(f"{capitalized(with_unit(run.score))}: {score_number(run.score, score, 3)}.")
+        name = capitalized(with_unit(run.score)) + of_held_models([run])
+        parts.append(f"{name}: {score_number(run.score, score, 3)}.")
     return " ".join(parts)

@@ -28,6 +28,7 @@ from healmpi_analysis.formatting import plural, score_number, with_unit
 from healmpi_analysis.groups import Group
 from healmpi_analysis.hubs.story import Story, story_of
 from healmpi_analysis.hubs.timeline import blocks, has_hubs
+from healmpi_analysis.metrics import of_held_models
 from healmpi_analysis.source import open_source
 
 TITLE = "Who is hub, cycle by cycle"
@@ -171,7 +172,7 @@ def _draw_score(axes: Axes, story: Story) -> None:
     name = with_unit(run.score) if len(run.main) else "number of hubs"
     dots: dict[str, Any] = {"marker": "o", "markersize": 2.5} if len(values) <= 60 else {}
     axes.plot(values.index, values, color="#222222", label=name, **dots)
-    axes.set_ylabel(wrapped(name, 16))
+    axes.set_ylabel(wrapped(name, 16) + of_held_models([run], "\n"))
     axes.margins(y=0.12)
     label_cycles(axes)
     if run.main.empty:

@@ -1,5 +1,6 @@
 """The main result in one figure: accuracy over cycles when all hubs and servers crash.
 
+It shows the models that nodes held, as the publications do.
 The name of each line is at its end. The background is white, so it is readable on dark pages.
 """
 
@@ -15,6 +16,7 @@ from healmpi_analysis.figures.picture import Picture
 from healmpi_analysis.figures.style import FAULT, house_style, label_cycles, look_of, new_figure
 from healmpi_analysis.formatting import extent
 from healmpi_analysis.published.runs import Library, Run, longest
+from healmpi_analysis.results.scores import ACCURACY
 
 WIDTH_IN, HEIGHT_IN, DPI = 7.2, 3.3, 115
 LETTERS = 10.5
@@ -42,25 +44,25 @@ def glance(library: Library) -> Picture | None:
         axes = figure.add_axes((0.075, 0.15, ROOM, 0.73))
         ends = [_draw(axes, runs, data["last_cycle"]) for runs in found]
         label_cycles(axes)
-        axes.set(ylabel="accuracy", xlim=(0, data["last_cycle"]), ylim=(LOWEST, 1))
+        axes.set(ylabel="accuracy of held models", xlim=(0, data["last_cycle"]), ylim=(LOWEST, 1))
         labels = [one["label"] for one in data["lines"]]
         _name_lines(axes, labels, [runs[0].algorithm for runs in found], ends)
         _mark_death(axes, data["death"])
         axes.set_title(data["title"], fontsize=LETTERS + 1, fontweight="bold")
     seeds = [len(runs) for runs in found]
-    many = f" and {extent(seeds)} seeds; bands: one standard deviation over seeds."
+    many = f" and {extent(seeds)} seeds; bands: 95 % intervals over seeds."
     caption = f"{data['caption']} Mean over live nodes{many if max(seeds) > 1 else ', one seed.'}"
     return Picture(figure, caption, "glance", data["title"], dpi=DPI)
 
 
 def _draw(axes: Axes, runs: list[Run], last_cycle: int) -> float:
     """Draw a line and return its last value."""
-    mean, spread = over_seeds([pd.Series(run.curve) for run in runs])
-    mean, spread = mean[mean.index <= last_cycle], spread[spread.index <= last_cycle]
+    curve = over_seeds([pd.Series(run.curve) for run in runs], ACCURACY)
+    curve = curve.where(curve.x <= last_cycle)
     name = runs[0].algorithm
-    line(axes, mean, spread, name, look_of(name), band=0.2)
+    line(axes, curve, name, look_of(name), band=0.2)
     axes.get_lines()[-1].set_linewidth(2.2)
-    return float(mean.iloc[-1])
+    return float(curve.mean[-1])
 
 
 def _name_lines(axes: Axes, labels: list[str], algorithms: list[str], ends: list[float]) -> None:

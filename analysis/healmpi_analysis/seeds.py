@@ -1,0 +1,85 @@
+"""The mean of several seeds with its 95 % interval, for a final value and along a curve.
+
+The report, `healmpi.plot` and `healmpi.intervals` all take their numbers from here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+import numpy as np
+
+from healmpi_analysis import statistics
+from healmpi_analysis.results.scores import ACCURACY, StoredScore
+
+
+class Curve(NamedTuple):
+    """The values y of one run at ascending places x, such as cycles or seconds: float [points]."""
+
+    x: np.ndarray
+    y: np.ndarray
+
+
+class MeanCurve(NamedTuple):
+    """The mean of curves, and the ends of its interval: float [points]; nan: there is none."""
+
+    x: np.ndarray
+    mean: np.ndarray
+    low: np.ndarray
+    high: np.ndarray
+
+    def where(self, is_kept: np.ndarray) -> MeanCurve:
+        """Return some of the points. is_kept: bool [points]."""
+        return MeanCurve(*(values[is_kept] for values in self))
+
+
+def mean_and_bounds(
+    values: Sequence[float], score: StoredScore | None
+) -> tuple[float, statistics.Bounds]:
+    """Return the mean of a value for each seed, and its interval within the possible values.
+
+    If a value is infinite, as after a model has diverged, or unknown, so is the mean.
+
+    score: what the values are; None for anything else, such as a loss or a number of hubs.
+    """
+    for value in values:
+        if not np.isfinite(value):
+            return float(value), statistics.Bounds(np.nan, np.nan, "")
+    is_error_or_count = score is None or not score.higher_is_better
+    cannot_be_negative = score == ACCURACY or (is_error_or_count and min(values, default=0) >= 0)
+    least = 0.0 if cannot_be_negative else -np.inf
+    most = 1.0 if score == ACCURACY else np.inf
+    return statistics.mean(values), statistics.of_mean(values, least, most)
+
+
+def mean_curve(curves: Sequence[Curve], score: StoredScore | None) -> MeanCurve:
+    """Return the mean of a curve for each seed. score: as in `mean_and_bounds`."""
+    curves = [curve for curve in curves if len(curve.x)]
+    if not curves:
+        return MeanCurve(*np.empty((4, 0)))
+    x, values_by_seed = _aligned(curves)
+    rows = []
+    for values in values_by_seed.T.tolist():
+        mean, bounds = mean_and_bounds(values, score)
+        rows.append((mean, bounds.low, bounds.high))
+    return MeanCurve(x, *np.reshape(rows, (-1, 3)).T)
+
+
+def _aligned(curves: Sequence[Curve]) -> tuple[np.ndarray, np.ndarray]:
+    """Return common places, float [points], and the values there, float [curves, points].
+
+    Seeds need not share a single evaluated cycle: each draws its own network, and with it the
+    length of a cycle. If they were evaluated equally often, their n-th points belong together.
+    Otherwise they are interpolated, in the range that all cover, since a mean over fewer seeds is
+    not comparable.
+    """
+    if len({len(curve.x) for curve in curves}) == 1:
+        places = np.array([curve.x for curve in curves], np.float64)
+        # Unlike a plain mean, this keeps equal places exactly.
+        x = places[0] + (places - places[0]).mean(axis=0)
+        return x, np.array([curve.y for curve in curves])
+    shortest = min(curves, key=lambda curve: curve.x[-1])
+    latest_start = max(curve.x[0] for curve in curves)
+    x = shortest.x[shortest.x >= latest_start]
+    return x, np.array([np.interp(x, curve.x, curve.y) for curve in curves])

@@ -1,0 +1,96 @@
+"""Figures show the mean of seeds with its interval, and say if they show held models."""
+
+from __future__ import annotations
+
+import numpy as np
+import pytest
+
+pytest.importorskip("matplotlib", reason="the extra `analysis` is not installed")
+
+import scipy.stats
+from healmpi_analysis.figures.catalogue import makers, styled
+from healmpi_analysis.figures.learning import main_score
+from healmpi_analysis.figures.picture import numbers_of
+from healmpi_analysis.groups import group_records
+from healmpi_analysis.metrics import final_score
+from healmpi_analysis.records import read_record
+from healmpi_analysis.results.scores import ACCURACY
+from healmpi_analysis.seeds import Curve, mean_curve
+from matplotlib.text import Text
+from simulate import execute
+
+JOB = [
+    *("data.dataset=synthetic", "data.noise=3", "data.partition=shards", "model.name=logistic"),
+    *("run.algorithm=federated", "run.nodes=6", "run.seconds=30", "evaluation.every_s=6"),
+    *("clock.kind=virtual", "network.profile=phones", "compute.profile=phones"),
+    *("learner.local_steps=3", "learner.learning_rate=0.05"),
+    *("network.model_mb=1", "faults.crash_cycle=3", "faults.crash_nodes=[0]", "task.goals=[0.1]"),
+]
+
+OF_SCORES = [
+    *("survive", "costs", "heal", "score_cycles", "score_seconds", "score_bytes"),
+    *("time_to_goals", "recovery", "hub_membership"),
+]
+
+
+@pytest.fixture(scope="module")
+def runs(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("seeds")
+    paths = [execute([*JOB, f"run.seed={seed}"], folder / f"{seed}.h5") for seed in (1, 2, 3, 4)]
+    return [read_record(path) for path in paths]
+
+
+def pictures(runs, name):
+    made = styled(makers(group_records(runs))[name])
+    assert made
+    return made
+
+
+def says_held(picture) -> bool:
+    return any("of held models" in text.get_text() for text in picture.figure.findobj(Text))
+
+
+def test_curves_with_other_places_are_interpolated_where_all_have_values():
+    steep = Curve(np.array([0.0, 10.0]), np.array([0.0, 1.0]))
+    flat = Curve(np.array([-2.0, 2.0, 4.0, 8.0]), np.full(4, 0.4))
+    curve = mean_curve([steep, flat], ACCURACY)
+    assert curve.x.tolist() == [2, 4, 8] and curve.mean == pytest.approx([0.3, 0.4, 0.6])
+    # For two values the interval reaches 12.7 standard errors, here beyond any accuracy.
+    assert curve.low == pytest.approx([0, 0.4, 0]) and curve.high == pytest.approx([1, 0.4, 1])
+
+
+@pytest.mark.slow
+def test_seeds_that_are_evaluated_in_other_cycles_end_in_their_mean_and_its_interval(runs):
+    assert len({run.main.index[-1] for run in runs}) > 2
+    finals = [final_score(run) for run in runs]
+    interval = np.clip(scipy.stats.ttest_1samp(finals, 0).confidence_interval(0.95), 0, 1)
+    (picture,) = pictures(runs, "score_seconds")
+    end = numbers_of(picture.figure).query("series == 'federated (n=4)'").iloc[-1]
+    assert end[["x", "y", "low", "high"]].tolist() == pytest.approx(
+        [30, np.mean(finals), *interval]
+    )
+
+
+@pytest.mark.slow
+def test_repeats_of_a_seed_do_not_narrow_the_interval(runs):
+    assert np.array_equal(main_score([*runs, *runs]), main_score(runs))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", OF_SCORES)
+def test_a_figure_says_if_runs_have_only_scores_of_held_models(runs, name):
+    assert not any(map(says_held, pictures(runs, name)))
+    assert all(map(says_held, pictures([run.held for run in runs], name)))
+
+
+@pytest.mark.slow
+def test_figures_by_class_and_on_own_labels_show_held_models_and_say_so(tmp_path):
+    job = [option for option in JOB if option.startswith(("data", "model", "learner", "faults"))]
+    job += ["run.algorithm=federated", "run.nodes=6", "run.cycles=5"]
+    runs = [read_record(execute(job, tmp_path / "a.h5"))]
+    (by_class,) = pictures(runs, "accuracy_classes")
+    (on_own_labels,) = pictures(runs, "score_own")
+    assert says_held(by_class) and says_held(on_own_labels)
+    on_all_labels = on_own_labels.figure.axes[0].lines[1].get_ydata()[-1]
+    assert on_all_labels == pytest.approx(final_score(runs[0].held))
+    assert on_all_labels != pytest.approx(final_score(runs[0]))
