@@ -12,7 +12,7 @@ TYPE_CHECKING = False  # as in `typing`
 if TYPE_CHECKING:
     from healmpi.api.experiment import Experiment
     from healmpi.api.peer import Peer
-    from healmpi.api.result import Result, plot
+    from healmpi.api.result import Result, intervals, plot
     from healmpi.api.suite import Suite
     from healmpi.api.world import rank
     from healmpi.engine.guard import RunFailed
@@ -29,6 +29,7 @@ __all__ = [
     "Stopped",
     "Suite",
     "UsageError",
+    "intervals",
     "plot",
     "rank",
 ]
@@ -42,6 +43,7 @@ _HOMES = {
     "Stopped": "engine.stop_conditions",
     "Suite": "api.suite",
     "UsageError": "settings",
+    "intervals": "api.result",
     "plot": "api.result",
     "rank": "api.world",
 }

@@ -54,6 +54,7 @@ ALLOWED_IMPORTERS = {
     "torch": ("learning/", "api/result.py", "api/peer.py", "bench/buffers.py"),
     **dict.fromkeys(("cryptography", "libipld", "web3"), ("ledger/",)),
     "h5py": ("results/", "learning/datasets/other_formats/advice.py"),
+    "healmpi_analysis": ("api/plotting.py", "api/interval_table.py"),
     "zmq": ("transport/tcp/",),
     "tqdm": ("runs/progress.py",),
 }  # fmt: skip

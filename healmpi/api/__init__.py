@@ -3,7 +3,8 @@
 experiment  Experiment
 suite       Suite
 result      Result: what a results file says
-plotting    draws results; `labels` names them
+groups      which runs are compared as one, and by which score; `labels` names them
+plotting    draws them; `interval_table` lists their final scores
 inputs      turns dictionaries and live objects into a configuration
 call        what surrounds each call: ranks, errors, a temporary folder
 world       the ranks of a script, over many calls

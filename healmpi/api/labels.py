@@ -12,14 +12,16 @@ from healmpi.config.identity import decides
 from healmpi.results.overview import Overview
 from healmpi.settings import NOTHING, RECORD, toml_value
 
+SEED = "run.seed"
+
 
 def title(run: Overview) -> str:
-    """The algorithm of a run."""
+    """The algorithm of a run, or its name in a suite."""
     return _short(run.title)
 
 
 def of(runs: Sequence[Overview]) -> list[str]:
-    """A label for each run: its algorithm, and as few options as make it unique."""
+    """A label for each run: its title, and as few options as make it unique, but never the seed."""
     labels = [title(one) for one in runs]
     options = [_options(one) for one in runs]
     names = dict.fromkeys(name for one in options for name in one)
@@ -46,7 +48,7 @@ def _options(run: Overview) -> dict[str, str]:
             found |= {f"{name}.{key}": one for key, one in value.items()}
         elif field in ("name", "dataset", "factory"):
             found[section] = run.config[section].get("factory") or found.get(section) or value
-        elif decides(section, field) not in (NOTHING, RECORD):
+        elif name != SEED and decides(section, field) not in (NOTHING, RECORD):
             found[name] = value
     return {
         name: _short(value) if isinstance(value, str) and value else toml_value(value)

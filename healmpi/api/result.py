@@ -1,4 +1,7 @@
-"""The result of a run: its verdict, figures of merit, learning curve and model."""
+"""The result of a run: its verdict, figures of merit, learning curve and model.
+
+`plot` and `intervals` compare several results.
+"""
 
 from __future__ import annotations
 
@@ -9,11 +12,11 @@ import tempfile
 import warnings
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 import numpy as np
 
-from healmpi.api import call, labels
+from healmpi.api import call, groups, labels
 from healmpi.api.call import File
 from healmpi.api.inputs import Objects, flat
 from healmpi.results import ResultsError, final_models, overview
@@ -26,6 +29,8 @@ if TYPE_CHECKING:
     from torch import nn
 
     from healmpi.runs.model_export import KeptNetwork
+
+Runs: TypeAlias = "Result | Iterable[Result] | pandas.DataFrame"
 
 
 def require(package: str, what: str) -> None:
@@ -66,8 +71,11 @@ class Result:
     options: dict[str, Any]
     path: Path | None
 
-    def __init__(self, path: Path, objects: Objects, is_temporary: bool, is_new: bool):
-        self._overview = found = overview.read(path, is_new)
+    def __init__(
+        self, path: Path, objects: Objects, is_temporary: bool, is_new: bool, name: str = ""
+    ):
+        found = overview.read(path, is_new)
+        self._overview = found._replace(title=name or found.title)
         self._objects, self._image = objects, path.read_bytes() if is_temporary else b""
         self._network: KeptNetwork | None = None
         self.valid, self.reasons, self.figures = not found.reasons, found.reasons, found.figures
@@ -98,6 +106,11 @@ class Result:
         The index is `cycle`. The columns are named like the figures of merit: `accuracy_mean`,
         `accuracy_min` and `accuracy_max` (or the scores of another task), `loss_mean`, `live` and
         `hubs`. Simulated and real time add `seconds`.
+
+        These score the models that nodes held. Compare algorithms by `averaged_accuracy_mean`
+        and the other columns with that prefix, which score the last averaged models; files
+        before format 1.15 lack them. If a run has Byzantine nodes, each score has a further
+        column without them, such as `honest_averaged_accuracy_mean`.
         """
         require("pandas", "Result.curve")
         import pandas
@@ -172,14 +185,14 @@ class Result:
     def __repr__(self) -> str:
         found = self._overview
         facts = [plural(self.options["run.nodes"], "node"), plural(found.last_cycle, "cycle")]
-        if (name := f"{found.score}_mean") in self.figures:
+        if (name := f"{found.score.name}_mean") in self.figures:
             facts.append(f"{name} {self.figures[name]:.4g}")
         verdict = "VALID" if self.valid else f"INVALID: {'; '.join(self.reasons)}"
         return f"<Result of {labels.title(found)}: {', '.join(facts)}, {verdict}>"
 
 
 def plot(
-    results: Result | Iterable[Result] | Mapping[Any, Result],
+    results: Runs | Mapping[Any, Runs],
     *,
     x: str = "cycle",
     y: str | None = None,
@@ -187,28 +200,74 @@ def plot(
 ) -> Figure:
     """Draw the learning curves of runs in one matplotlib figure, and mark their crashes.
 
-    A line is the mean over the live nodes, and its band reaches from the worst node to the best.
+    Runs that differ only in their seed make one line: their mean, with its 95 % interval as a band.
+    Runs that are not valid are left out of it, unless there are no others. If no line has several
+    seeds, a band reaches from the worst node to the best.
+
     A notebook shows the figure. In a script, call its `savefig`, or `plt.show()`.
 
     Args:
-        results: The runs. Each is labelled with its algorithm and the options that tell it from
-            the others. The keys of a dictionary replace these labels.
+        results: The runs, or what `Suite.run` returns. A line is labelled with its names in the
+            suite, or else its algorithm, and with the options that tell it from the others. In a
+            dictionary, each key labels a run, or a list of runs with different seeds.
         x: The column of `Result.curve` to draw against: "cycle" or "seconds".
-        y: The column to draw. By default it is the main score, such as "accuracy_mean".
+        y: The column to draw. By default it is the score of the report: the main score of the
+            averaged models, such as "averaged_accuracy_mean", without Byzantine nodes. If a file
+            is too old to have it, all lines show held models. The axis says which they are.
         ax: Axes to draw into, instead of a new figure.
     """
     require("matplotlib", "plot")
     from healmpi.api import plotting
 
-    runs = results.values() if isinstance(results, Mapping) else results
-    found = []
-    for one in [runs] if isinstance(runs, Result) else runs:
-        if not isinstance(one, Result):
-            raise UsageError(
-                "results", type(one).__name__, "expected what `Experiment.run` returns"
-            )
-        found.append(one._overview)
-    if not found:
+    lines = _groups(results)
+    if any(len(line.runs) > 1 for line in lines):
+        require("scipy", "a plot of several seeds")
+    return plotting.draw(lines, x, y, ax)
+
+
+def intervals(
+    results: Runs | Mapping[Any, Runs], *figures: str, out: File | None = None
+) -> pandas.DataFrame:
+    """Return the final score of each line of `plot`: the mean over seeds, and its 95 % interval.
+
+    Args:
+        results: As for `plot`.
+        *figures: Further figures of merit, such as "seconds_to_0.85". If a seed lacks one, because
+            it has missed the goal, the mean is NaN.
+        out: A file that gets the table as well, and is replaced if it exists. Its ending selects
+            LaTeX (".tex", for `booktabs`), Markdown (".md") or ".csv".
+
+    Returns:
+        A row for each line, indexed by its label. `seeds` counts its valid runs, and `invalid` the
+        others, which are left out. The score and each figure have three columns, such as
+        `averaged_accuracy_mean`, `averaged_accuracy_mean_low` and `averaged_accuracy_mean_high`.
+        The interval is Student's t, and NaN for one seed.
+    """
+    require("pandas", "intervals")
+    require("scipy", "intervals")
+    from healmpi.api import interval_table
+
+    return interval_table.make(_groups(results), figures, call.path_or_none("out", out))
+
+
+def _groups(results: Runs | Mapping[Any, Runs]) -> list[groups.Group]:
+    """Raises UsageError."""
+    if isinstance(results, Mapping) and results:
+        return [groups.named(str(key), _overviews(runs)) for key, runs in results.items()]
+    return groups.by_seeds(_overviews(results))
+
+
+def _overviews(runs: Any) -> list[overview.Overview]:
+    """Raises UsageError."""
+    if "result" in getattr(runs, "columns", ()):
+        runs = runs["result"]
+    results = list(runs) if isinstance(runs, Iterable) else [runs]
+    if not results:
         raise UsageError("results", [], "expected at least one Result")
-    names = [str(key) for key in results] if isinstance(results, Mapping) else labels.of(found)
-    return plotting.draw(found, names, x, y, ax)
+    for result in results:
+        if not isinstance(result, Result):
+            allowed = "expected what `Experiment.run` or `Suite.run` returns"
+            if result is None:
+                allowed += '; leave out failed experiments with `table.dropna(subset="result")`'
+            raise UsageError("results", type(result).__name__, allowed)
+    return [result._overview for result in results]

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import contextlib
+import re
+import zlib
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
@@ -22,6 +24,9 @@ from healmpi.settings import UsageError
 if TYPE_CHECKING:
     import pandas
 
+MOST_LETTERS = 40
+"""How much of a free name of a value goes into the names of files."""
+
 
 class Suite:
     """A set of experiments: one for each combination of the values of some options.
@@ -29,12 +34,13 @@ class Suite:
     ```python
     axes = {"algorithm": ["heal", "gossip"], "seed": [1, 2, 3]}
     suite = healmpi.Suite({"base": {"run.nodes": 20}, "axes": axes}, model=Net, train=train)
-    suite.run().groupby("algorithm")["accuracy_mean"].mean()
+    healmpi.intervals(suite.run())
     ```
 
     Args:
         suite: The name of an included suite such as "S", the path of a suite file, or a
-            dictionary with the tables of such a file: `base`, `axes` and `exclude`.
+            dictionary with the tables of such a file: `base`, `axes` and `exclude`. In a
+            dictionary, the name of a value of an axis can be any text.
         overrides: A dictionary of options that are set in all experiments, like `--set`.
 
     The other arguments are those of `Experiment`, and apply to all experiments.
@@ -140,19 +146,20 @@ class Suite:
     def _row(self, outcome: run_suite.Outcome, folder: Path, is_temporary: bool) -> dict[str, Any]:
         experiment, result, reasons = outcome.experiment, None, outcome.failure
         path = run_suite.result_path(experiment, folder)
+        axes, name = _axes(experiment, _given_names(self._suite))
         if outcome.elsewhere and not path.exists():
             reasons = "another process is running it"
         elif reasons is None:
             try:
-                result = Result(path, self._objects, is_temporary, is_new=not outcome.elsewhere)
+                is_new = not outcome.elsewhere
+                result = Result(path, self._objects, is_temporary, is_new, name)
                 reasons = "; ".join(result.reasons)
             except ResultsError as error:
                 reasons = outcome.failure = str(error)
-        axes = _axes(experiment)
         # An axis keeps its column if a figure has the same name, such as `hubs`.
         figures = {
-            f"{name}_figure" if name in axes else name: value
-            for name, value in (result.figures if result else {}).items()
+            f"{figure}_figure" if figure in axes else figure: value
+            for figure, value in (result.figures if result else {}).items()
         }
         return axes | {"valid": not reasons, "reasons": reasons} | figures | {"result": result}
 
@@ -169,7 +176,7 @@ def _tables(suite: Mapping[str, Any], offering: Offering) -> Table:
 
     def axis(name: str, values: Any) -> Any:
         if isinstance(values, Mapping):
-            return {label: options(one) for label, one in values.items()}
+            return {_file_label(label): options(one) for label, one in values.items()}
         if isinstance(values, list) and values and all(map(callable, values)):
             labels = [getattr(one, "__name__", "").strip("<>") for one in values]
             if "" in labels or len(set(labels)) < len(labels):
@@ -185,20 +192,60 @@ def _tables(suite: Mapping[str, Any], offering: Offering) -> Table:
         table["base"] = options(table["base"])
     if isinstance(table.get("axes"), Mapping):
         table["axes"] = {name: axis(name, values) for name, values in table["axes"].items()}
+    if isinstance(table.get("exclude"), list):
+        table["exclude"] = [_with_file_labels(rule) for rule in table["exclude"]]
     return table
 
 
-def _axes(experiment: suite_file.Experiment) -> dict[str, Any]:
-    """The value on each axis: that of its option if it is a list, else the name of the value."""
-    found: dict[str, Any] = {}
+def _file_label(name: str) -> str:
+    """What stands for the name of a value in the names of experiments and their files."""
+    if suite_file.LABEL.fullmatch(name):
+        return name
+    words = re.findall(r"[A-Za-z0-9]+", name[:MOST_LETTERS])
+    # The checksum tells names apart that differ only in other characters.
+    return "_".join([*words, f"{zlib.crc32(ascii(name).encode()):08x}"])
+
+
+def _with_file_labels(exclusion: Any) -> Any:
+    """A table of `exclude` in which names are replaced like those of the axes."""
+    if isinstance(exclusion, Mapping):
+        return {axis: _with_file_labels(names) for axis, names in exclusion.items()}
+    if isinstance(exclusion, list):
+        return [_with_file_labels(name) for name in exclusion]
+    return _file_label(exclusion) if isinstance(exclusion, str) else exclusion
+
+
+def _given_names(suite: Any) -> dict[str, str]:
+    """The names that the user has given to values of axes, by their `_file_label`."""
+    axes = suite["axes"].values() if isinstance(suite, Mapping) else ()
+    tables = [values for values in axes if isinstance(values, Mapping)]
+    return {_file_label(name): name for values in tables for name in values}
+
+
+def _axes(
+    experiment: suite_file.Experiment, given_names: Mapping[str, str]
+) -> tuple[dict[str, Any], str]:
+    """The value on each axis, and the name of the experiment in pictures and tables.
+
+    A value is that of its option if the axis is a list, else its name. These names and the
+    algorithm make up the name of the experiment.
+    """
+    values: dict[str, Any] = {}
+    names = []
     for axis, label in experiment.labels.items():
         option, before = suite_file.SHORT.get(axis, (axis, axis.rpartition(".")[2]))
         value = inputs.flat(experiment.config.to_table()).get(option)
         given = label.removeprefix(before)
         is_value = given == str(value) or (isinstance(value, float) and given == f"{value:g}")
-        is_count = axis in ("nodes", "seed") and given.isdecimal()
-        found[axis] = int(given) if is_count else value if is_value else label
-    return found
+        if axis in ("nodes", "seed") and given.isdecimal():
+            values[axis] = int(given)
+        elif is_value and axis != "algorithm":
+            values[axis] = value
+        else:
+            values[axis] = given_names.get(label, label)
+            if axis != "seed":
+                names.append(values[axis])
+    return values, ", ".join(names)
 
 
 def _frame(rows: Sequence[Mapping[str, Any]], names: Sequence[str]) -> pandas.DataFrame:

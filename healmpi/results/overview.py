@@ -9,12 +9,17 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
+from healmpi.faults.kinds import Byzantine
 from healmpi.results import info
 from healmpi.results.integrity import printable
-from healmpi.results.scores import main_values, scores_of
+from healmpi.results.scores import StoredScore, scores_of
+from healmpi.results.verdict import byzantine_nodes
 
 BLOCK_VALUES = 2**20
 """Values of a table that are read at once."""
+
+AVERAGED, HONEST = "averaged_", "honest_"
+"""Prefixes of columns: about the last averaged models; about nodes that are not Byzantine."""
 
 
 class Overview(NamedTuple):
@@ -22,7 +27,7 @@ class Overview(NamedTuple):
 
     - config: section -> field -> value
     - reasons: why the run is INVALID
-    - score: name of the main score
+    - score: the main score
     - curve: columns by name, with a row for each evaluated cycle, or for each cycle if none is
     - crashes: cycle -> number of nodes that crashed in it
     """
@@ -32,10 +37,14 @@ class Overview(NamedTuple):
     config: dict[str, Any]
     reasons: list[str]
     figures: dict[str, float]
-    score: str
+    score: StoredScore
     curve: dict[str, np.ndarray]
     last_cycle: int
     crashes: dict[int, int]
+
+    @property
+    def seed(self) -> int:
+        return int(self.config["run"]["seed"])
 
 
 def read(path: Path, new: bool = False) -> Overview:
@@ -63,17 +72,20 @@ def _course(file: Any) -> Overview:
         config,
         [],
         {},
-        scores_of(cycles)[0].name,
-        _curve(cycles),
+        scores_of(cycles)[0],
+        _curve(file),
         int(cycles["cycle"][:].max(initial=0)),
         Counter(int(cycle) for cycle, node, kind in faults if kind == b"crash" and node >= 0),
     )
 
 
-def _curve(cycles: Any) -> dict[str, np.ndarray]:
+def _curve(file: Any) -> dict[str, np.ndarray]:
+    cycles = file["cycles"]
     count, nodes = cycles["alive"].shape
     step = max(1, BLOCK_VALUES // nodes)
-    blocks = [_rows(cycles, slice(start, start + step)) for start in range(0, count or 1, step)]
+    attackers = _attackers(file)
+    starts = range(0, count or 1, step)
+    blocks = [_rows(cycles, slice(start, start + step), attackers) for start in starts]
     curve = {name: np.concatenate([block[name] for block in blocks]) for name in blocks[0]}
     rows = ~np.isnan(curve[f"{scores_of(cycles)[0].name}_mean"])
     rows = rows | (curve["live"] == 0) if rows.any() else ~rows
@@ -84,24 +96,62 @@ def _curve(cycles: Any) -> dict[str, np.ndarray]:
     }
 
 
-def _rows(cycles: Any, rows: slice) -> dict[str, np.ndarray]:
+def _attackers(file: Any) -> dict[int, np.ndarray]:
+    """Ascending cycles -> the nodes that are Byzantine from then on. Empty if none ever is."""
+    faults = file["faults"]
+    nodes = faults["node"][:]
+    ever = nodes[(faults["kind"][:] == Byzantine.name.encode()) & (nodes >= 0)]
+    changes = np.unique(faults["cycle"][:][np.isin(nodes, ever)])
+    return {cycle: byzantine_nodes(file, cycle) for cycle in changes.tolist()}
+
+
+def _rows(cycles: Any, rows: slice, attackers: dict[int, np.ndarray]) -> dict[str, np.ndarray]:
     """All columns of the curve for a block of cycles."""
-    main, *others = (score.name for score in scores_of(cycles))
-    alive, values = cycles["alive"][rows] != 0, main_values(cycles, rows)
-    scored = alive & ~np.isnan(values)
-    found = {"cycle": cycles["cycle"][rows].astype(np.int64), f"{main}_mean": _mean(values, scored)}
-    of_live = np.where(scored, values.astype(np.float64), np.nan)
-    found[f"{main}_min"] = np.fmin.reduce(of_live, axis=1)
-    found[f"{main}_max"] = np.fmax.reduce(of_live, axis=1)
-    for place, name in enumerate(others, 1):
-        values = cycles["scores"][rows][..., place]
-        found[f"{name}_mean"] = _mean(values, scored & ~np.isnan(values))
-    found["loss_mean"] = _mean(cycles["loss"][rows], scored)
-    found["live"] = alive.sum(axis=1)
-    found["hubs"] = (alive & (cycles["is_hub"][rows] != 0)).sum(axis=1)
+    numbers = cycles["cycle"][rows].astype(np.int64)
+    alive = cycles["alive"][rows] != 0
+    columns = {"cycle": numbers} | _scores(cycles, rows, alive)
+    columns["live"] = alive.sum(axis=1)
+    columns["hubs"] = (alive & (cycles["is_hub"][rows] != 0)).sum(axis=1)
     if "time_s" in cycles:
-        found["seconds"] = cycles["time_s"][rows]
-    return found
+        columns["seconds"] = cycles["time_s"][rows]
+    columns |= _scores(cycles, rows, alive, AVERAGED)
+    if attackers:
+        honest = alive.copy()
+        for first_cycle, nodes in attackers.items():
+            later = numbers >= first_cycle
+            honest[later] = alive[later] & ~np.isin(np.arange(alive.shape[1]), nodes)
+        of_honest = _scores(cycles, rows, honest) | _scores(cycles, rows, honest, AVERAGED)
+        columns |= {HONEST + name: values for name, values in of_honest.items()}
+    return columns
+
+
+def _scores(
+    cycles: Any, rows: slice, counted: np.ndarray, models: str = ""
+) -> dict[str, np.ndarray]:
+    """The columns of the scores and the loss.
+
+    - counted: the nodes that they are about, bool [cycles, nodes]
+    - models: AVERAGED, or '' for the models that nodes held
+    """
+    if f"{models}loss" not in cycles:  # before version 1.15
+        return {}
+    main, *others = (models + score.name for score in scores_of(cycles))
+    if "score" in cycles and len(cycles["score"]):
+        of_main, *of_others = np.moveaxis(cycles[f"{models}scores"][rows], -1, 0)
+    else:
+        of_main = cycles[f"{models}accuracy"][rows]
+        of_others = []
+    scored = counted & ~np.isnan(of_main)
+    of_scored = np.where(scored, of_main.astype(np.float64), np.nan)
+    columns = {
+        f"{main}_mean": _mean(of_main, scored),
+        f"{main}_min": np.fmin.reduce(of_scored, axis=1),
+        f"{main}_max": np.fmax.reduce(of_scored, axis=1),
+    }
+    for name, values in zip(others, of_others, strict=True):
+        columns[f"{name}_mean"] = _mean(values, scored & ~np.isnan(values))
+    columns[f"{models}loss_mean"] = _mean(cycles[f"{models}loss"][rows], scored)
+    return columns
 
 
 def _mean(values: np.ndarray, chosen: np.ndarray) -> np.ndarray:

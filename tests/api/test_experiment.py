@@ -229,8 +229,9 @@ def test_a_plot_tells_runs_apart_and_marks_crashes():
     (axes,) = results[0].plot(*results[1:]).axes
     labels = ["heal, learning_rate = 0.1", "heal, learning_rate = 0.01", "gossip", "crash"]
     assert [one.get_text() for one in axes.get_legend().get_texts()] == labels
-    assert list(axes.lines[2].get_ydata()) == list(results[2].curve["accuracy_mean"])
-    assert axes.collections[1].get_offsets().tolist() == [[2, results[0].curve["accuracy_mean"][2]]]
+    score = "averaged_accuracy_mean"
+    assert list(axes.lines[2].get_ydata()) == list(results[2].curve[score])
+    assert axes.collections[1].get_offsets().tolist() == [[2, results[0].curve[score][2]]]
     assert healmpi.plot({"mine": results[2]}, y="live").axes[0].lines[0].get_label() == "mine"
     with pytest.raises(healmpi.UsageError, match="expected a column that gossip has"):
         results[2].plot(x="seconds")

@@ -4,25 +4,30 @@ from __future__ import annotations
 
 import re
 import runpy
+import shutil
 import sys
 import tempfile
 from pathlib import Path
 
 import nbformat
 import pytest
+import scipy.stats
 from documents import ROOT, blocks
 from nbclient import NotebookClient
 from traitlets.config import Config
 
 pytestmark = pytest.mark.slow
 
+BLOCKS = list(blocks((ROOT / "docs/python.md").read_text(encoding="utf-8")))
+(RECIPE,) = (block for block in BLOCKS if "`race.py`" in block.before and block.language)
+
 
 def test_the_code_of_the_page_runs(here, capsys):
     import matplotlib.pyplot as plt
 
     sys.path.insert(0, str(here))
-    for block in blocks((ROOT / "docs/python.md").read_text(encoding="utf-8")):
-        if block.language == "python":
+    for block in BLOCKS:
+        if block.language == "python" and block is not RECIPE:
             name = [*re.findall(r"`(\w+\.py)`", block.before), "block.py"][0]
             Path(name).write_text(block.text)
             runpy.run_path(name, run_name="__main__")
@@ -30,6 +35,35 @@ def test_the_code_of_the_page_runs(here, capsys):
     plt.close("all")
     assert capsys.readouterr().out.startswith("True 0.")
     assert {one.name for one in here.glob("*.png")} == {"curve.png", "compare.png"}
+
+
+def test_the_recipe_races_a_rule_under_its_name_in_20_lines(here, monkeypatch):
+    import matplotlib.pyplot as plt
+
+    assert len(RECIPE.text.splitlines()) <= 20
+    shutil.copy(ROOT / "docs/examples/pull.py", here)
+    Path("race.py").write_text(RECIPE.text)
+    monkeypatch.syspath_prepend(here)
+    monkeypatch.delitem(sys.modules, "pull", raising=False)
+    with plt.rc_context():
+        runs = runpy.run_path("race.py", run_name="__main__")["runs"]
+    del sys.modules["pull"]
+    (axes,) = plt.gcf().axes
+    plt.close("all")
+
+    names = ["Pull (ours)", "HEAL+", "FedAvg", "Gossip"]
+    assert len(runs) == 20 and runs["valid"].all()
+    assert "Pull" in runs["result"].iloc[0].options["rule.factory"]
+    assert [text.get_text() for text in axes.get_legend().get_texts()] == names
+    for name, line in zip(names, axes.lines, strict=True):
+        scores = runs["averaged_accuracy_mean"][runs["algorithm"] == name]
+        low, high = scipy.stats.ttest_1samp(scores, 0).confidence_interval(0.95)
+        row = f"{name} & 5 & {scores.mean():.3f} [{low:.3f}, {high:.3f}]"
+        assert row in Path("race.tex").read_text()
+        assert line.get_xydata()[-1] == pytest.approx([120, scores.mean()])
+    pdf = Path("race.pdf").read_bytes()
+    assert pdf.startswith(b"%PDF") and b"/FontFile2" in pdf
+    assert b"/Subtype /Image" not in pdf and b"/Type3" not in pdf
 
 
 FURTHER = {

@@ -75,6 +75,8 @@ def server(listener: int) -> None:
     for module in pkgutil.walk_packages(healmpi.__path__, "healmpi."):
         if module.name == "healmpi.ledger.anchor":
             continue  # its packages change the recursion limit
+        if module.name == "healmpi.api.interval_table":
+            continue  # pandas imports pyarrow, which starts a thread
         if not module.name.startswith(("healmpi.__main__", "healmpi.bench")):
             with contextlib.suppress(ImportError):
                 importlib.import_module(module.name)
