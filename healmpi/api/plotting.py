@@ -9,6 +9,7 @@ import matplotlib.pyplot as plt
 import numpy as np
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
+from matplotlib.font_manager import FontProperties
 from matplotlib.lines import Line2D
 from matplotlib.ticker import MaxNLocator
 
@@ -155,7 +156,7 @@ def _legend(ax: Axes, lines: Sequence[Line2D], names: Sequence[str], title: str 
     """
     legend = ax.legend(lines, [""] * len(lines), fontsize="small")
     if title:
-        legend.set_title(title, prop={"size": "small"})
+        legend.set_title(title, prop=FontProperties(size="small"))
         legend.get_title().set_usetex(False)
     for line, text, name in zip(lines, legend.get_texts(), names, strict=True):
         text.set(text=name, parse_math=False, usetex=False)

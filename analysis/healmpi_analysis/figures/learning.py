@@ -116,7 +116,7 @@ def baseline_lines(
     found = baselines_of(groups, everything)
     for index, one in enumerate(found):
         if level:
-            final, _ = metrics.mean_final_score(one.one_of_each_seed)
+            final, _ = metrics.mean_final_score(one.runs)
             axes.axhline(final, label=one.label, **_baseline_look(index))
         else:
             # Stop where the other runs end; a longer baseline would compress them.

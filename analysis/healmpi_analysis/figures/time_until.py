@@ -128,7 +128,7 @@ def recovery(timed: Sequence[Group]) -> Iterator[Picture]:
     """
 
     score = score_of(timed)
-    held = metrics.of_held_models([run for group in timed for run in group.runs], "\n")
+    held = metrics.of_held_models([run for group in timed for run in group.runs], ",\n")
 
     def drawn(rows: Sequence[Row]) -> Picture:
         figure, panels = stacked(2, 0.75 + 0.36 * len(rows), share=False, legend_rows=2)
@@ -140,8 +140,9 @@ def recovery(timed: Sequence[Group]) -> Iterator[Picture]:
                 _draw_never(axes, never, y, values, look)
             name_rows(axes, [label for label, _ in rows])
             axes.set_xlabel(f"{unit} until recovery")
-        looks = dict.fromkeys([_HUBS, *(_look(found) for _, found in rows)])
-        names = [text.format(score.name + held) for text, _, _ in looks]
+        of_scores = dict.fromkeys(_look(found) for _, found in rows)
+        looks = [_HUBS, *of_scores]
+        names = [_HUBS[0], *(text.format(score.name) + held for text, _, _ in of_scores)]
         _legend(figure, panels[0], names, [(marker, colour) for _, marker, colour in looks], 2)
         counts = [len(statistics.finite(values)) for _, values, _ in _marks(rows, "cycles")]
         return Picture(
