@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -21,7 +21,8 @@ from healmpi.peer.budget import Budget
 from healmpi.settings import UsageError
 
 if TYPE_CHECKING:
-    from healmpi.learning.privacy.own_loop import PrivateOptimizer
+    from healmpi.learning.privacy.own_loop.batches import PoissonBatches
+    from healmpi.learning.privacy.own_loop.optimizer import PrivateOptimizer
 
 LOG = logging.getLogger("healmpi.peer")
 
@@ -41,6 +42,7 @@ class Guard:
         self._noise = self.budget.plan(1.0) if self._is_node else 0.0
         self._random = np.random.default_rng()  # 128 bits from the operating system
         self._optimizer: PrivateOptimizer | None = None
+        self._batches: PoissonBatches | None = None
         self._steps = 0  # of the optimizer, at the last call of `step`
         self._has_warned = False
         if spent is None:
@@ -48,19 +50,21 @@ class Guard:
 
     def make_private(self, optimizer: Any, loader: Any, loss_reduction: Any) -> tuple[Any, Any]:
         """See Peer.make_private."""
-        from healmpi.learning.privacy import own_loop
+        from healmpi.learning.privacy.own_loop.batches import poisson_loader
+        from healmpi.learning.privacy.own_loop.optimizer import Mechanism, PrivateOptimizer
 
         if self._optimizer is not None:
             raise UsageError("make_private has been called already; use what it has returned")
         self._watch.check()
-        batches, loader = own_loop.poisson_loader(loader)
+        loader = poisson_loader(loader)
+        batches = loader.batch_sampler
         if self._settings.delta * batches.samples >= 1:
             why = f"expected less than 1 / {batches.samples} with so many samples"
             raise self._settings.refusal("delta", f"{why}; it would allow to give one away whole")
-        noise, clip_norm = self.budget.plan(batches.rate), self._settings.clip_norm
-        self._optimizer = own_loop.PrivateOptimizer(
-            self._model.module, optimizer, batches, noise, clip_norm, loss_reduction, self._spending
-        )
+        noise = self.budget.plan(batches.rate)
+        mechanism = Mechanism(noise, self._settings.clip_norm, loss_reduction)
+        self._optimizer = PrivateOptimizer(self._model.module, optimizer, batches, mechanism, self)
+        self._batches = batches
         return self._optimizer, loader
 
     @contextlib.contextmanager
@@ -70,11 +74,21 @@ class Guard:
         yield
         self._watch.note()
 
-    @contextlib.contextmanager
-    def _spending(self) -> Iterator[None]:
+    def pay_for_step(self, skipped: int, step: Callable[[], None]) -> None:
+        """Pay for the skipped batches and for the step, and make it if the budget allows that.
+
+        It is no error if the skipped ones use up the budget, since `has_budget` was true.
+        """
         with self.changing():
+            self.budget.require()
+            self._pay_for_skipped(skipped)
+            if self.budget.left:
+                self.budget.spend()
+                step()
+
+    def _pay_for_skipped(self, batches: int) -> None:
+        for _ in range(int(min(batches, self.budget.left))):
             self.budget.spend()
-            yield
 
     def step(self, base: np.ndarray) -> None:
         """Raise if the loop's last step is not allowed. base: its model without its own progress."""
@@ -125,6 +139,9 @@ class Guard:
         if self._optimizer is not None:
             self._optimizer.close()
         try:
+            if self._batches is not None:  # a loop that ends with `break` has one batch left
+                self._pay_for_skipped(len(self._batches.unused) - 1)
+                self._batches = None
             self.budget.close()
         except UsageError as error:  # it must not hide the exception that has ended the loop
             LOG.warning("%s", error)

@@ -18,7 +18,7 @@ from healmpi.config.catalogue import TOPOLOGIES
 from healmpi.config.configuration import Config
 from healmpi.config.effects.notes import notes_on_options, unmet_conditions
 from healmpi.learning.privacy.accounting import require_opacus
-from healmpi.learning.privacy.options import NONE
+from healmpi.learning.privacy.options import NONE, SEED
 from healmpi.messages import Kind, kind
 from healmpi.overlay.roster.topology import Rosters, RosterSettings
 from healmpi.overlay.topology import Topology
@@ -159,6 +159,9 @@ def _config_of(table: Mapping[str, Any], folder: Path | None) -> Config:
     if config.privacy.epsilon and not table["privacy"].get("trainings"):
         why = "it needs privacy.trainings in a Peer, which does not know how long your loop is"
         raise config.privacy.refusal("epsilon", why)
+    if config.privacy.randomness == SEED:
+        why = "expected 'auto' or 'system', since a Peer always draws its noise from the system"
+        raise config.privacy.refusal("randomness", why)
     if config.privacy.unit != NONE:
         require_opacus(config.privacy)
     return config

@@ -79,7 +79,7 @@ PRIVACY_PLAN = "privacy_plan"
 """Attribute of `provenance` in a private run, a JSON object.
 
 It has the run's `noise`, and bounds for nodes without rows: the highest `rate`, and the most
-`steps` of a training.
+`steps` of a training. `randomness` is 'seed' or 'system'; a file without it had seeded noise.
 """
 
 REASON_CHARACTERS, MOST_REASONS = 500, 100

@@ -10,6 +10,7 @@ tests/engine/checkpoints/test_stored_checkpoints.py notice such a change.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from typing import NamedTuple
 
@@ -21,6 +22,7 @@ from healmpi.learning.learners.learner import Learner
 from healmpi.learning.models import modes
 from healmpi.learning.models.flat import FlatModel
 from healmpi.learning.models.huggingface.model import HuggingFace
+from healmpi.learning.privacy.options import NODE, SAMPLE
 from healmpi.learning.tasks.regression import Regression
 from healmpi.runs.preparation import Prepared
 
@@ -97,6 +99,15 @@ def _is_heal_fast(run: Prepared, learner: Learner) -> bool:
     return issubclass(run.config.chosen.rule, HealFast)
 
 
+def _is_private(run: Prepared, learner: Learner) -> bool:
+    """Whether it has other noise: for each step, from the system, or less for a small epsilon."""
+    privacy = run.config.privacy
+    if privacy.unit != NODE:
+        return privacy.unit == SAMPLE
+    has_high_order = 0 < privacy.epsilon < 2 * math.log(1 / privacy.delta) / 63
+    return has_high_order or learner.noise_seed is None
+
+
 CORRECTIONS = (
     Correction(2, "control variates add to network.model_mb", _doubles_vectors),
     Correction(3, "buffers are averaged instead of extrapolated", _adds_to_buffers),
@@ -108,6 +119,7 @@ CORRECTIONS = (
     Correction(3, "own scores use only a node's own test samples", _has_own_scores),
     Correction(3, "attention on a GPU is not fused", _attends_on_gpu),
     Correction(4, "heal-fast counts each change once, with its node's share", _is_heal_fast),
+    Correction(4, "the noise of privacy is drawn anew", _is_private),
 )
 """A change of how data are read needs no entry: conversion.py compares the samples."""
 

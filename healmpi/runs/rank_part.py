@@ -18,6 +18,7 @@ from healmpi.engine import provenance, spending
 from healmpi.engine.end_of_cycle import RankResult
 from healmpi.faults import plan
 from healmpi.learning.learners.learner import Learner
+from healmpi.learning.privacy.options import SEED, SYSTEM
 from healmpi.results.custom_rule import RULE_MESSAGES
 from healmpi.results.folder import PartsFolder
 from healmpi.results.hosting import as_index
@@ -162,6 +163,7 @@ def _privacy_plan(prepared: Prepared, learner: Learner) -> str:
     each = [spending.of_training(config, learner, node, size) for node, size in sizes]
     plan = {
         "noise": learner.noise,
+        "randomness": SYSTEM if learner.noise_seed is None else SEED,
         "rate": max(one.rate for one in each),
         "steps": max(one.steps for one in each),
     }

@@ -15,6 +15,7 @@ from healmpi.nesting import parse_json
 from healmpi.pace import Pace
 from healmpi.results.folder import PartsFolder
 from healmpi.results.info import open_run
+from healmpi.results.privacy import has_secret_noise
 from healmpi.results.schema import COMPUTED_DIFFERENTLY
 from healmpi.runs import computation
 from healmpi.runs.preparation import Prepared, without_clock
@@ -45,6 +46,9 @@ def replay(out: Path) -> Report:
             raise UsageError("OUT.h5", str(out), allowed)
         crc, cycles = file["cycles/model_crc32"][:], file["cycles/cycle"][:].tolist()
         facts = dict(file["provenance"].attrs)
+    if has_secret_noise(facts):
+        allowed = "a run whose noise came from the operating system cannot be replayed"
+        raise UsageError("OUT.h5", str(out), f"{allowed}; see privacy.randomness")
     with uncorrected_data.reading("computation" not in facts):
         prepared = _prepared(out, head)
     config = prepared.config

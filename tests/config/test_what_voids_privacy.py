@@ -159,7 +159,7 @@ def test_a_run_prints_its_remarks_and_stores_them(capsys, tmp_path):
     printed = capsys.readouterr().err
     with h5py.File(path) as file:
         stored = file["provenance"].attrs["privacy_remarks"]
-    assert "protects nobody who publishes the seed" in stored and "are not private" in stored
+    assert "is a simulation of privacy" in stored and "are not private" in stored
     assert all(f"note: {line}" in printed for line in stored.splitlines())
     assert main(["info", str(path)]) == 0
     assert "run.seed" in capsys.readouterr().out

@@ -251,9 +251,11 @@ def test_steps_that_void_the_guarantee_are_refused(tmp_path):
         learner = Learner(team)
         with pytest.raises(UsageError, match="one new batch of the loader"):
             learner.steps(1, loader=learner.old_loader)
-        learner.model(torch.ones(3, SIZE)).mean().backward()
+        for _ in range(2):
+            (x,) = next(iter(learner.loader))
+            learner.model(x).mean().backward()
         with pytest.raises(UsageError, match="cannot be accumulated"):
-            learner.steps(1)
+            learner.optimizer.step()
         with pytest.raises(UsageError, match="weight has changed without noise"):
             learner.steps(1, learner.plain, learner.old_loader)
         with pytest.raises(UsageError, match="weight has changed without noise"):
@@ -332,6 +334,7 @@ def test_bad_budgets_are_refused_and_a_missing_file_is_named(tmp_path, caplog):
         assert not team.peers[1].global_model().counts.any()
         for text, arguments in {
             "needs privacy.trainings": {"options": planned("node", 0)},
+            "always draws its noise": {"options": NODE | {"privacy.randomness": "seed"}},
             "needs privacy.unit": {"options": TIMES, "spent": tmp_path / "b"},
             "expected the same unit": {"options": SAMPLE, "spent": tmp_path / "a"},
             "no Peer has written it": {"spent": team.key},

@@ -26,11 +26,18 @@ from healmpi.settings import UsageError
 PUBLIC = ("cifar", "fashion-mnist", "mnist", "mnist10k", "shakespeare", "spambase", "synthetic")
 """Data sets that everybody has, so that their statistics tell nothing."""
 
-ALWAYS = (
-    "the noise is drawn from run.seed, so it protects nobody who publishes the seed; the results "
-    "file has the seed",
+SEEDED = (
+    "this run is a simulation of privacy: its noise follows from run.seed, which every rank knows "
+    "and the results contain; privacy.randomness = 'system' keeps the noise secret"
+)
+SECRET = (
+    "noise and batches come from the operating system, so the same seed gives other results each "
+    "time; if this run is killed and then resumed, epsilon does not cover the first attempt at the "
+    "cycles that it repeats"
+)
+NOT_PRIVATE = (
     "losses, scores and label counts in the results have no noise and are not private, nor are "
-    "checkpoints",
+    "checkpoints"
 )
 
 
@@ -100,8 +107,13 @@ def check_data(
                 "the private samples would enter every model without noise. Scale the features "
                 "beforehand with constants, such as their known ranges",
             )
-    found = *ALWAYS, *_on_data(chosen, data, privacy.unit), *_on_rules(sections, chosen)
-    return [f"privacy: {one}" for one in found]
+    remarks = (
+        SEEDED if privacy.is_seeded(chosen.local is not None) else SECRET,
+        NOT_PRIVATE,
+        *_on_data(chosen, data, privacy.unit),
+        *_on_rules(sections, chosen),
+    )
+    return [f"privacy: {remark}" for remark in remarks]
 
 
 def _check_delta(privacy: Any, units: int, name: str) -> None:

@@ -156,7 +156,7 @@ class Learner:
     - privacy: the section `privacy`
 
     The bits of a result may depend on the node, its incarnation and the cycle, but never on the
-    rank.
+    rank. Only noise from the operating system is different each time.
     """
 
     kind: ClassVar[str]
@@ -307,6 +307,12 @@ class Learner:
         plans = {self._uses(size, steps_of(size)) for size in self._sizes.values() if size}
         return noise_for_all(self.privacy, [(rate, uses * trainings) for rate, uses in plans])
 
+    @property
+    def noise_seed(self) -> int | None:
+        """The seed of the noise and of private batches; None: they come from the system."""
+        has_local_data = self.dataset.census is not None
+        return self._seed if self.privacy.is_seeded(has_local_data) else None
+
     def spending(self, node: int, steps: int) -> Spending:
         """What one training with this many steps costs. The node may be on any rank."""
         return Spending(self.noise, *self._uses(self._sizes[node], steps))
@@ -324,7 +330,7 @@ class Learner:
         """
         if self.noise and self.privacy.unit == NODE:
             layout = self.places, self.size - self.buffers, local_names(local, self.places)
-            self._updates = PrivateUpdates(self.privacy, self.noise, self._seed, *layout)
+            self._updates = PrivateUpdates(self.privacy, self.noise, self.noise_seed, *layout)
             self._updates.refuse_shared(self._statistics())
 
     def _statistics(self) -> list[str]:

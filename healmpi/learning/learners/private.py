@@ -6,7 +6,6 @@ the optimizer, reads no samples and so keeps the guarantee.
 
 from __future__ import annotations
 
-import zlib
 from collections.abc import Generator, Iterator
 from operator import itemgetter
 from typing import Any
@@ -16,14 +15,15 @@ import torch
 from torch.nn.modules.batchnorm import _BatchNorm
 from torch.utils._pytree import tree_leaves, tree_map_only
 
-from healmpi import streams
 from healmpi.learning import augmentation
 from healmpi.learning.learners import device, ignored_targets, optimizers
 from healmpi.learning.learners.learner import Assignment, TrainJob, TrainResult
 from healmpi.learning.learners.serial import SerialLearner
 from healmpi.learning.models.gpt import Gpt
+from healmpi.learning.privacy import randomness
 from healmpi.learning.privacy.accounting import require_opacus, sampling_rate
-from healmpi.learning.privacy.sample_gradients import NORMS, TOLERANCE, SampleGradients
+from healmpi.learning.privacy.sample_gradients import NORMS, SampleGradients
+from healmpi.learning.privacy.trial import TOLERANCE, Batch, Trial
 from healmpi.learning.trial_samples import trial_samples
 from healmpi.plugins import global_generators
 from healmpi.settings import UsageError, error_text
@@ -57,7 +57,7 @@ class PrivateLearner(SerialLearner):
             module, trained, self.privacy.clip_norm, self._refusal, singly
         )
         for name in self.flat.statistics():
-            raise self._gradients.keeps_statistics(name)
+            raise self._gradients.refusals.keeps_statistics(name)
         self._try()
         self._gradient_of = self._noisy_gradient
 
@@ -76,16 +76,21 @@ class PrivateLearner(SerialLearner):
 
     def _try(self) -> None:
         """Try the task and the network on a few samples. Raises UsageError."""
-        stored, targets = trial_samples(self.dataset, 2 * TRIED)
-        rows = np.arange(2 * TRIED) % len(targets)
-        both, y = self._tensors(stored[rows], targets[rows])
-        x, others, y = both[:TRIED], both[TRIED:], y[:TRIED]
+        stored, targets = trial_samples(self.dataset, TRIED)
+        rows = np.arange(TRIED) % len(targets)
+        x, y = self._tensors(stored[rows], targets[rows])
         if x.is_floating_point():  # they must differ even if the first samples are equal
-            others = 2 * others + torch.rand(x.shape, generator=torch.Generator()).to(x.device)
+            x = x.clone()
+            x[1] = 2 * x[1] + torch.rand(x[1].shape, generator=torch.Generator()).to(x.device)
+
+        def loss(outputs: Any, places: torch.Tensor, counted: slice) -> torch.Tensor:
+            return self._sum_of_losses(outputs, y[places], counted)
+
+        batch = Batch(TRIED, lambda places: self.flat.module(x[places]), loss)
         with device.repeatable(self._device):
             if self.task.factory:
                 self._check_mean(x, y)
-            self._gradients.check(self._sum_of_losses, x, y, others)
+            Trial(self._gradients, batch).check()
         self.flat.check_training(0)
 
     def _check_mean(self, x: torch.Tensor, y: torch.Tensor) -> None:
@@ -117,13 +122,12 @@ class PrivateLearner(SerialLearner):
         count = self.samples_of(job.node)
         rate = sampling_rate(count, self._settings.batch_size)
         place = job.node, job.incarnation, job.cycle, *self._checksums(job)
-        rng = streams.generator(self._seed, "private batches", *place)
-        # Torch's generator uses 32 bits of its seed, so two of many trainings would get one noise.
-        self._noise_rng = streams.generator(self._seed, "noise of steps", *place)
+        rng = randomness.generator(self.noise_seed, "private batches", *place)
         self._expected = rate * count
         shard = self._shard_of(job) if job.node in self._samples else None
         for step in range(self._settings.steps_of_job(count)):
             places = np.sort(rng.choice(count, rng.binomial(count, rate), replace=False))
+            self._place_of_step = *place, step
             if not len(places):
                 yield torch.empty(0, device=self._device), torch.empty(0, device=self._device)
             elif shard is None:
@@ -139,28 +143,31 @@ class PrivateLearner(SerialLearner):
         """
         state = tree_leaves(optimizers.as_arrays(self._state_of(job)))
         groups = [job.model], [job.correction], state
-        sums = [
-            sum(
-                zlib.crc32(np.ascontiguousarray(one).data)
-                for one in some
-                if isinstance(one, np.ndarray)
-            )
-            for some in groups
+        return [
+            sum(randomness.checksum(leaf) for leaf in group if isinstance(leaf, np.ndarray))
+            for group in groups
         ]
-        return sums
 
     def _noisy_gradient(self, x: torch.Tensor, y: torch.Tensor) -> torch.Tensor:
         """Compute the gradient of a step. Returns the sum of the losses."""
-        noise = self._noise_rng.standard_normal(len(self.flat.gradient), np.float32)
-        total = torch.from_numpy(noise).to(self._device).mul_(self.noise * self.privacy.clip_norm)
+        total = torch.zeros_like(self.flat.gradient)
         with device.repeatable(self._device):
             losses = self._gradients.clipped_sum(
                 lambda x, y: self._sum_of_losses(self._outputs_to_train(x), y), x, y, total
             )
+        total += self._noise_for(total)
         # The size of this batch is private, so the expected one takes its place.
         torch.div(total, self._expected, out=self.flat.gradient)
         self._losses += losses
         return losses
+
+    def _noise_for(self, total: torch.Tensor) -> torch.Tensor:
+        """Torch's generator uses 32 bits of its seed, so two of many steps would get one noise."""
+        seed = self.noise_seed
+        checksum = 0 if seed is None else randomness.checksum(total.cpu().numpy())
+        generator = randomness.generator(seed, "noise of steps", *self._place_of_step, checksum)
+        noise = torch.from_numpy(generator.standard_normal(len(total), np.float32))
+        return noise.to(self._device).mul_(self.noise * self.privacy.clip_norm)
 
     def _sum_of_losses(self, outputs: Any, y: torch.Tensor, which: slice = slice(None)) -> Any:
         """The sum of the losses that these samples of a batch would have alone.

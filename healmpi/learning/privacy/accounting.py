@@ -8,11 +8,24 @@ import warnings
 from collections.abc import Iterable
 from typing import NamedTuple
 
+import numpy as np
+
 from healmpi.learning.privacy.options import PrivacySettings
 from healmpi.settings import installing
 
 TOLERANCE = 1e-3
 """The planned epsilon is below the wanted one by at most this share."""
+
+ORDERS = (
+    *(1 + tenths / 10 for tenths in range(1, 100)),
+    *range(12, 64),
+    *(64, 72, 80, 96, 112, 128, 160, 192, 256, 320, 384, 512, 768, 1024),
+)
+"""The orders of the Rényi divergence, of which the best gives epsilon.
+
+Those of Opacus end at 63, which allows no epsilon below 0.103 with the default delta. Beyond 1029,
+its binomial coefficients overflow.
+"""
 
 
 class Spending(NamedTuple):
@@ -41,18 +54,23 @@ def sampling_rate(samples: int, batch_size: int) -> float:
 
 def epsilon_of(history: Iterable[Spending], delta: float) -> float:
     """The epsilon of all these uses together."""
-    return _epsilon(tuple(one for one in history if one.steps), delta)
+    from opacus.accountants.analysis.rdp import get_privacy_spent
+
+    divergences = [_divergences(noise, rate) * steps for noise, rate, steps in history if steps]
+    if not divergences:
+        return 0.0
+    with warnings.catch_warnings():
+        warnings.filterwarnings("ignore", "Optimal order is the")  # the bound holds all the same
+        epsilon, _ = get_privacy_spent(orders=ORDERS, rdp=sum(divergences), delta=delta)
+    return float(epsilon)
 
 
 @functools.lru_cache(maxsize=1024)
-def _epsilon(history: tuple[Spending, ...], delta: float) -> float:
-    from opacus.accountants import RDPAccountant
+def _divergences(noise: float, rate: float) -> np.ndarray:
+    """The Rényi divergences of one use: float64 [ORDERS]. Those of several uses add up."""
+    from opacus.accountants.analysis.rdp import compute_rdp
 
-    accountant = RDPAccountant()
-    accountant.history = [*history]
-    with warnings.catch_warnings():
-        warnings.filterwarnings("ignore", "Optimal order is the")  # the bound holds all the same
-        return float(accountant.get_epsilon(delta))
+    return compute_rdp(q=rate, noise_multiplier=noise, steps=1, orders=ORDERS)
 
 
 def noise_for(settings: PrivacySettings, rate: float, steps: int) -> float:
@@ -75,6 +93,7 @@ def noise_for(settings: PrivacySettings, rate: float, steps: int) -> float:
                     sample_rate=rate,
                     steps=steps,
                     accountant="rdp",
+                    alphas=ORDERS,
                     epsilon_tolerance=TOLERANCE * settings.epsilon,
                 )
             )

@@ -8,6 +8,7 @@ from typing import ClassVar
 from healmpi.settings import Section, option
 
 NONE, SAMPLE, NODE = "none", "sample", "node"
+AUTO, SEED, SYSTEM = "auto", "seed", "system"
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +55,20 @@ class PrivacySettings(Section):
         low=0,
         high=10_000_000,
     )
+    randomness: str = option(
+        AUTO,
+        "Where the noise and the choice of batches come from.",
+        choices=(AUTO, SEED, SYSTEM),
+        meanings={
+            AUTO: "the system with data.local and in a Peer, and otherwise the seed",
+            SEED: "run.seed, which every rank knows: a simulation of privacy that can be repeated",
+            SYSTEM: "the operating system: nobody else can compute them, and no run is like another",
+        },
+    )
+
+    def is_seeded(self, has_local_data: bool) -> bool:
+        """Whether the noise of a run follows from its seed."""
+        return not has_local_data if self.randomness == AUTO else self.randomness == SEED
 
     def check(self) -> None:
         """Raise UsageError if options contradict each other."""

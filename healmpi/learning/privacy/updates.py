@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import zlib
 from collections.abc import Collection, Mapping, Sequence
 
 import numpy as np
 import numpy.typing as npt
 
-from healmpi import streams
+from healmpi.learning.privacy import randomness
 from healmpi.learning.privacy.options import PrivacySettings
 
 Vector = npt.NDArray[np.float32]
@@ -48,12 +47,13 @@ def private_update(
 
 
 class PrivateUpdates:
-    """Applies `private_update` to the trainings of a run, with noise from its seed.
+    """Applies `private_update` to the trainings of a run.
 
     Only trained values that are sent get noise. Constant buffers and unused parameters keep the
     values of the start, and local ones stay as they were trained.
 
     - noise: as for `private_update`
+    - seed: that of the run; None: the noise comes from the operating system
     - places: as in Learner
     - trained: number of values at the start of a vector that the optimizer changes
     - local: the names in `places` that are never sent
@@ -63,7 +63,7 @@ class PrivateUpdates:
         self,
         settings: PrivacySettings,
         noise: float,
-        seed: int,
+        seed: int | None,
         places: Mapping[str, tuple[int, int, tuple[int, ...]]],
         trained: int,
         local: Collection[str],
@@ -92,9 +92,8 @@ class PrivateUpdates:
     def of(self, start: Vector, trained: Vector, node: int, incarnation: int, cycle: int) -> Vector:
         """The result of a training, float32 [size], read-only."""
         # A node can train twice in a cycle, even from the same start with another optimizer state.
-        # The same noise on two different updates would cancel in their difference.
-        marks = (zlib.crc32(np.ascontiguousarray(one).data) for one in (start, trained))
-        generator = streams.generator(self._seed, "update noise", node, incarnation, cycle, *marks)
+        place = node, incarnation, cycle, randomness.checksum(start), randomness.checksum(trained)
+        generator = randomness.generator(self._seed, "update noise", *place)
         clip_norm = self._settings.clip_norm
         result = private_update(start, trained, clip_norm, self._noise, generator, self._trains)
         if self._local:
