@@ -10,6 +10,7 @@ from pathlib import Path
 
 from healmpi.learning.privacy.accounting import Spending, epsilon_of, noise_for
 from healmpi.learning.privacy.options import PrivacySettings
+from healmpi.nesting import parse_json
 from healmpi.results.folder import write_whole
 from healmpi.settings import UsageError
 
@@ -92,7 +93,7 @@ class Budget:
 
     def _parse(self, data: bytes) -> dict[tuple[float, float], int]:
         try:
-            found = json.loads(data)
+            found = parse_json(data)
             unit, uses = found["unit"], [Spending(**one) for one in found["uses"]]
             counts = {(one.noise, one.rate): one.steps for one in uses}
             is_sound = (found["format"], len(counts)) == (FORMAT, len(uses)) and all(

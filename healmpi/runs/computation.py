@@ -18,6 +18,8 @@ from healmpi.algorithms.adpsgd import AdPsgd
 from healmpi.algorithms.asynchronous_server import FedBuff
 from healmpi.algorithms.gasloc import GASLoC
 from healmpi.algorithms.heal_fast.rule import HealFast
+from healmpi.faults import restarts
+from healmpi.learning.datasets import class_numbers
 from healmpi.learning.learners.learner import Learner
 from healmpi.learning.models import modes
 from healmpi.learning.models.flat import FlatModel
@@ -108,6 +110,26 @@ def _is_private(run: Prepared, learner: Learner) -> bool:
     return has_high_order or learner.noise_seed is None
 
 
+def _has_matched_classes(run: Prepared, learner: Learner) -> bool:
+    return any(note.endswith(class_numbers.MATCHED) for note in learner.dataset.notes)
+
+
+def _returns_probabilities(run: Prepared, learner: Learner) -> bool:
+    logits = getattr(learner, "logits", None)
+    return logits is not None and logits.are_converted
+
+
+def _waits_longer_after_restarts(run: Prepared, learner: Learner) -> bool:
+    pace = run.clock.pace
+    is_longer = pace.handover > 2 * max(pace.model_hop, pace.scatter)
+    return is_longer and restarts.may_ask(run.config.fault_events())
+
+
+def _has_own_rule_on_links(run: Prepared, learner: Learner) -> bool:
+    has_costs = run.clock.links is not None or run.config.network.model_mb > 0
+    return has_costs and bool(run.config.chosen.choices["rule"].own)
+
+
 CORRECTIONS = (
     Correction(2, "control variates add to network.model_mb", _doubles_vectors),
     Correction(3, "buffers are averaged instead of extrapolated", _adds_to_buffers),
@@ -120,6 +142,10 @@ CORRECTIONS = (
     Correction(3, "attention on a GPU is not fused", _attends_on_gpu),
     Correction(4, "heal-fast counts each change once, with its node's share", _is_heal_fast),
     Correction(4, "the noise of privacy is drawn anew", _is_private),
+    Correction(4, "classes are matched by their names", _has_matched_classes),
+    Correction(4, "the loss takes the model's outputs as probabilities", _returns_probabilities),
+    Correction(4, "a restarted node waits for a whole model", _waits_longer_after_restarts),
+    Correction(4, "a custom rule pays for what it sends", _has_own_rule_on_links),
 )
 """A change of how data are read needs no entry: conversion.py compares the samples."""
 

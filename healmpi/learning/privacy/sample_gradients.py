@@ -145,7 +145,7 @@ class SampleGradients:
                 raise self.refusals.unsupported(name)
         for part in self.module.modules():
             if getattr(part, "inplace", None) is True:
-                part.inplace = False  # the hooks need the input intact
+                vars(part)["inplace"] = False  # the hooks need the input intact
                 self._were_in_place.append(part)
         with self.refusals.instead_of_errors():
             self._hooks = GradSampleModule(self.module, loss_reduction="sum", strict=False)

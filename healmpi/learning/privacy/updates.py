@@ -92,8 +92,8 @@ class PrivateUpdates:
     def of(self, start: Vector, trained: Vector, node: int, incarnation: int, cycle: int) -> Vector:
         """The result of a training, float32 [size], read-only."""
         # A node can train twice in a cycle, even from the same start with another optimizer state.
-        place = node, incarnation, cycle, randomness.checksum(start), randomness.checksum(trained)
-        generator = randomness.generator(self._seed, "update noise", *place)
+        key = node, incarnation, cycle, randomness.checksum(start), randomness.checksum(trained)
+        generator = randomness.generator(self._seed, "update noise", *key)
         clip_norm = self._settings.clip_norm
         result = private_update(start, trained, clip_norm, self._noise, generator, self._trains)
         if self._local:

@@ -72,12 +72,12 @@ class Samples(torch.Tensor):
             if not (reports and _keeps_penalty_apart(name, operands, reports)):
                 _close(results, reports.values())
             elif results and results[0].grad_fn is not None:
-                results[0].grad_fn.metadata[PENALIZED] = True
+                _marks(results[0].grad_fn)[PENALIZED] = True
         return result
 
     # Printed, copied or stored, it is a plain tensor.
 
-    def __repr__(self, **options: Any) -> str:
+    def __repr__(self) -> str:  # type: ignore[override]
         return repr(_plain(self))
 
     def __format__(self, form: str) -> str:
@@ -113,6 +113,11 @@ def _tensors(tree: Any) -> list[torch.Tensor]:
     return [leaf for leaf in tree_leaves(tree) if isinstance(leaf, torch.Tensor)]
 
 
+def _marks(node: Any) -> dict[str, bool]:
+    """The metadata of a node of autograd, which torch's annotations take for a method."""
+    return node.metadata
+
+
 def _nodes_behind(starts: Iterable[Node | None], is_end: Callable[[Node], bool]) -> Iterator[Node]:
     """These nodes of autograd and those from which they were computed, without the ends."""
     waiting = [*starts]
@@ -134,7 +139,7 @@ def _weight_behind(tensor: torch.Tensor) -> Report | None:
     """The report of a parameter that has entered the tensor outside its layer, if there is one."""
     if tensor.grad_fn is None:
         return _REPORTS.get(id(tensor))
-    nodes = _nodes_behind([tensor.grad_fn], lambda node: CHECKED in node.metadata)
+    nodes = _nodes_behind([tensor.grad_fn], lambda node: CHECKED in _marks(node))
     return next(filter(None, map(_report_of, nodes)), None)
 
 
@@ -145,7 +150,7 @@ def _weights_among(operands: Sequence[torch.Tensor]) -> dict[int, Report]:
         if report := _weight_behind(operand):
             reports[place] = report
             node = operand.grad_fn
-            if isinstance(operand, Samples) and node and PENALIZED not in node.metadata:
+            if isinstance(operand, Samples) and node and PENALIZED not in _marks(node):
                 operand.register_hook(report)  # they have met unseen, as in an autograd.Function
     return reports
 
@@ -168,7 +173,7 @@ def _close(results: Iterable[torch.Tensor], reports: Iterable[Report]) -> None:
     """Make the reports if a gradient ever reaches the results. One that is only logged is fine."""
     for result in results:
         if result.grad_fn is not None:
-            result.grad_fn.metadata[CHECKED] = True
+            _marks(result.grad_fn)[CHECKED] = True
             for report in reports:
                 result.register_hook(report)
 
