@@ -13,6 +13,7 @@ import pytest
 import realtime_runs
 from launch import ROOT, finish, healmpi, healmpi_mpi, sets
 
+from healmpi.clocks.lockstep.hub_groups import LockstepGroups
 from healmpi.config.configuration import Config
 from healmpi.engine.stop_conditions import Limits, Stopped
 from healmpi.results.schema import GROUP_OUTCOMES, PHASES
@@ -197,6 +198,24 @@ def test_each_clock_is_traced_in_one_process(tmp_path, clock, time_name):
         assert traced["config"].attrs["hash"] == plain["config"].attrs["hash"]
         for name in ("model_crc32", "accuracy", "bytes_out", "messages_in", "ticks"):
             np.testing.assert_array_equal(traced["cycles"][name], plain["cycles"][name])
+
+
+def test_a_rank_that_is_preempted_in_a_group_has_that_time_in_trace_and_results(
+    tmp_path, monkeypatch
+):
+    advance = LockstepGroups._advance
+
+    def preempted(groups, reduction):
+        time.sleep(0.005)
+        advance(groups, reduction)
+
+    monkeypatch.setattr(LockstepGroups, "_advance", preempted)
+    trace = run(tmp_path, SMALL)
+    with h5py.File(tmp_path / "x.h5") as file:
+        stored = file["cycles/seconds"][:, :, PHASES.index("group")].sum(axis=1)
+        drawn = [trace.seconds[0, f"cycle {cycle}"]["group"] for cycle in file["cycles/cycle"]]
+    assert stored.max() > 0.005
+    assert drawn == pytest.approx(stored, abs=1e-6)
 
 
 @pytest.mark.mpi

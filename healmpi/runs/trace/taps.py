@@ -174,6 +174,20 @@ class Taps(contextlib.ExitStack):
         for name in ("scatter", "gather", "result"):
             self._during(backend, name, does.AVERAGE)
         self._during(backend, "abandon", does.ABANDON, _members)
+        if hasattr(groups, "_charge"):
+            self._stopwatch_of(groups)
+
+    def _stopwatch_of(self, groups: Any) -> None:
+        """Draw what the results count as group time, also before and between the backend's calls."""
+        charge = groups._charge
+
+        def charges(reduction: Reduction, started_s: float) -> None:
+            before_s = sum(groups.seconds_of.values())
+            charge(reduction, started_s)
+            ended_s = started_s + sum(groups.seconds_of.values()) - before_s
+            self._timeline.fill_with_group_work(round(1e9 * started_s), round(1e9 * ended_s))
+
+        self._replace(groups, "_charge", charges)
 
     def _training(self, learner: Learner, is_real: bool) -> None:
         if not is_real:

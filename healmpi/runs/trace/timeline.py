@@ -7,6 +7,7 @@ of records. Times are nanoseconds of the rank's `perf_counter`.
 
 from __future__ import annotations
 
+import bisect
 import json
 from collections.abc import Iterable, Sequence
 from pathlib import Path
@@ -132,6 +133,15 @@ class Timeline:
             if isinstance(event, GroupAveraged):
                 outcome = "empty" if event.vector is None else "averaged"
             self._end_group(event.epoch, now, outcome)
+
+    def fill_with_group_work(self, begun: int, ended: int) -> None:
+        """Stretch the latest work for a group over all of this time, which has just ended."""
+        marks = self.marks
+        afterwards = marks[-1][1:]
+        first = bisect.bisect_left(marks, begun, key=lambda mark: mark[0])
+        work = [mark for mark in marks[first:] if mark[1] in (CREATE, AVERAGE, ABANDON)]
+        work = work or [(begun, AVERAGE, self.tick, None)]
+        marks[first:] = [(begun, *work[0][1:]), *work[1:], (ended, *afterwards)]
 
     def _end_group(self, epoch: int, now: int, outcome: str) -> None:
         if epoch in self._open:
