@@ -14,9 +14,10 @@ import numpy as np
 
 from healmpi.api import labels
 from healmpi.api.inputs import flat
-from healmpi.config.identity import changed, decides
-from healmpi.results.overview import AVERAGED, HONEST, Overview
-from healmpi.settings import NOTHING, RECORD, UsageError
+from healmpi.config.identity import changed
+from healmpi.results.overview import HONEST, Overview
+from healmpi.results.scores import AVERAGED
+from healmpi.settings import UsageError
 
 
 class Group(NamedTuple):
@@ -55,11 +56,8 @@ def named(label: str, runs: Sequence[Overview]) -> Group:
 
 def _setting(run: Overview) -> str:
     """The name of a run, and all options but the seed that affect its results."""
-    options = {
-        name: value
-        for name, value in flat(changed(run.config)).items()
-        if name != labels.SEED and decides(*name.split(".", 1)) not in (NOTHING, RECORD)
-    }
+    given = flat(changed(run.config))
+    options = {name: value for name, value in given.items() if labels.is_setting(name)}
     return json.dumps([run.title, options], sort_keys=True)
 
 

@@ -39,6 +39,12 @@ def of(runs: Sequence[Overview]) -> list[str]:
     return labels
 
 
+def is_setting(option: str) -> bool:
+    """Whether an option affects the results, and is not the seed."""
+    section, _, field = option.partition(".")
+    return option != SEED and decides(section, field) not in (NOTHING, RECORD)
+
+
 def _options(run: Overview) -> dict[str, str]:
     """The options that affect the results, as texts. What a section selects is one option."""
     found: dict[str, Any] = {}
@@ -48,7 +54,7 @@ def _options(run: Overview) -> dict[str, str]:
             found |= {f"{name}.{key}": one for key, one in value.items()}
         elif field in ("name", "dataset", "factory"):
             found[section] = run.config[section].get("factory") or found.get(section) or value
-        elif name != SEED and decides(section, field) not in (NOTHING, RECORD):
+        elif is_setting(name):
             found[name] = value
     return {
         name: _short(value) if isinstance(value, str) and value else toml_value(value)

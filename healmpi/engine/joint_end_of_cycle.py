@@ -86,13 +86,7 @@ class JointEndOfCycle(EndOfCycle):
         hubs = self._guard.value(lambda: sum(node.is_hub for node in standing), 0)
         evaluations = self._recorder.evaluations
         is_scored = ~np.isnan(evaluations.main)
-        is_classification = not evaluations.scores.shape[1]
-        averaged = (
-            evaluations.averaged_accuracy
-            if is_classification
-            else evaluations.averaged_scores[:, 0]
-        )
-        sums = [evaluations.main[is_scored].sum(), averaged[is_scored].sum()]
+        sums = [evaluations.main[is_scored].sum(), evaluations.averaged_main[is_scored].sum()]
         nothing: dict[int, Any] = {}
         records = self._guard.value(lambda: self._records(cycle), nothing)
         objections = self._objections(cycle)

@@ -143,6 +143,11 @@ class Evaluations:
         """The main score of each node: float32 [nodes]; NaN: not evaluated."""
         return self.scores[:, 0] if self.scores.shape[1] else self.accuracy
 
+    @property
+    def averaged_main(self) -> np.ndarray:
+        """Like `main`, for the last averaged model of each node."""
+        return self.averaged_scores[:, 0] if self.scores.shape[1] else self.averaged_accuracy
+
 
 class Recorder:
     """What happens on one rank in the current cycle.

@@ -12,14 +12,14 @@ import numpy as np
 from healmpi.faults.kinds import Byzantine
 from healmpi.results import info
 from healmpi.results.integrity import printable
-from healmpi.results.scores import StoredScore, scores_of
+from healmpi.results.scores import AVERAGED, StoredScore, all_values, scores_of
 from healmpi.results.verdict import byzantine_nodes
 
 BLOCK_VALUES = 2**20
 """Values of a table that are read at once."""
 
-AVERAGED, HONEST = "averaged_", "honest_"
-"""Prefixes of columns: about the last averaged models; about nodes that are not Byzantine."""
+HONEST = "honest_"
+"""Name prefix of the columns about nodes that are not Byzantine."""
 
 
 class Overview(NamedTuple):
@@ -136,11 +136,7 @@ def _scores(
     if f"{models}loss" not in cycles:  # before version 1.15
         return {}
     main, *others = (models + score.name for score in scores_of(cycles))
-    if "score" in cycles and len(cycles["score"]):
-        of_main, *of_others = np.moveaxis(cycles[f"{models}scores"][rows], -1, 0)
-    else:
-        of_main = cycles[f"{models}accuracy"][rows]
-        of_others = []
+    of_main, *of_others = all_values(cycles, rows, models)
     scored = counted & ~np.isnan(of_main)
     of_scored = np.where(scored, of_main.astype(np.float64), np.nan)
     columns = {

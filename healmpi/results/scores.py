@@ -56,6 +56,9 @@ class StoredScore(NamedTuple):
 
 ACCURACY = StoredScore("accuracy", "1", True)
 
+AVERAGED = "averaged_"
+"""Name prefix of the scores of the last averaged models."""
+
 OWN = "own_"
 """Name prefix of the main score measured on the test samples of the owners that a node holds."""
 
@@ -84,19 +87,25 @@ def _text(value: Any) -> str:
     return value.decode("utf-8", "replace") if isinstance(value, bytes) else str(value)
 
 
-def main_values(cycles: Mapping[str, Any], rows: Any) -> np.ndarray:
-    """The main score of all nodes: float32 [cycles, nodes], or [nodes] if `rows` is a number.
+def all_values(cycles: Mapping[str, Any], rows: Any, models: str = "") -> np.ndarray:
+    """All scores of all nodes, as in `scores_of`: float32 [scores, cycles, nodes].
 
-    NaN: not evaluated.
+    NaN: not evaluated. There is no axis of cycles if `rows` is a number.
 
     - cycles: as in `scores_of`
     - rows: index or slice of the cycles
+    - models: AVERAGED, or '' for the models that nodes held
     """
     if "score" in cycles and len(cycles["score"]):
-        found: np.ndarray = cycles["scores"][rows][..., 0]
-        return found
-    accuracy: np.ndarray = cycles["accuracy"][rows]
-    return accuracy
+        return np.moveaxis(cycles[f"{models}scores"][rows], -1, 0)
+    accuracy: np.ndarray = cycles[f"{models}accuracy"][rows]
+    return accuracy[np.newaxis]
+
+
+def main_values(cycles: Mapping[str, Any], rows: Any) -> np.ndarray:
+    """The first of `all_values`, for the models that nodes held."""
+    held: np.ndarray = all_values(cycles, rows)[0]
+    return held
 
 
 def averaged_values(cycles: Mapping[str, Any], rows: Any) -> np.ndarray:
@@ -107,10 +116,8 @@ def averaged_values(cycles: Mapping[str, Any], rows: Any) -> np.ndarray:
     held = main_values(cycles, rows)
     if "averaged_accuracy" not in cycles:
         return held
-    has_scores = len(cycles["score"]) > 0
-    found = cycles["averaged_scores" if has_scores else "averaged_accuracy"][rows]
-    found = found[..., 0] if has_scores else found
-    return np.where(np.isnan(found), held, found)
+    averaged = all_values(cycles, rows, AVERAGED)[0]
+    return np.where(np.isnan(averaged), held, averaged)
 
 
 def sent_bytes(cycles: Mapping[str, Any], rows: Any, config: Mapping[str, Any]) -> np.ndarray:
