@@ -33,6 +33,9 @@ VERSION = 4
 UNRECORDED = 2
 """The version to assume for results that record none: those of healmpi 0.1."""
 
+HIGHEST_ORDER_BEFORE = 63
+"""The highest order of the Rényi divergence with which version 3 planned noise."""
+
 
 class Correction(NamedTuple):
     """A change of what runs compute.
@@ -101,13 +104,14 @@ def _is_heal_fast(run: Prepared, learner: Learner) -> bool:
     return issubclass(run.config.chosen.rule, HealFast)
 
 
-def _is_private(run: Prepared, learner: Learner) -> bool:
-    """Whether it has other noise: for each step, from the system, or less for a small epsilon."""
+def _has_other_noise(run: Prepared, learner: Learner) -> bool:
+    """DP-SGD has, and so have runs with the system's noise or an epsilon that needs high orders."""
     privacy = run.config.privacy
     if privacy.unit != NODE:
         return privacy.unit == SAMPLE
-    has_high_order = 0 < privacy.epsilon < 2 * math.log(1 / privacy.delta) / 63
-    return has_high_order or learner.noise_seed is None
+    # For one Gaussian mechanism, the best order is about 2 log(1 / delta) / epsilon.
+    needs_high_order = 0 < privacy.epsilon < 2 * math.log(1 / privacy.delta) / HIGHEST_ORDER_BEFORE
+    return needs_high_order or learner.noise_seed is None
 
 
 def _has_matched_classes(run: Prepared, learner: Learner) -> bool:
@@ -141,7 +145,7 @@ CORRECTIONS = (
     Correction(3, "own scores use only a node's own test samples", _has_own_scores),
     Correction(3, "attention on a GPU is not fused", _attends_on_gpu),
     Correction(4, "heal-fast counts each change once, with its node's share", _is_heal_fast),
-    Correction(4, "the noise of privacy is drawn anew", _is_private),
+    Correction(4, "the noise of privacy is drawn anew", _has_other_noise),
     Correction(4, "classes are matched by their names", _has_matched_classes),
     Correction(4, "the loss takes the model's outputs as probabilities", _returns_probabilities),
     Correction(4, "a restarted node waits for a whole model", _waits_longer_after_restarts),

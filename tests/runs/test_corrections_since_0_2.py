@@ -1,0 +1,85 @@
+"""A run that resumes from version 0.2 is told of the corrections that concern it, and no others."""
+
+import pytest
+from launch import ROOT
+
+from healmpi.config.configuration import Config
+from healmpi.runs import computation
+from healmpi.runs.preparation import prepare
+from healmpi.runs.ranks import Ranks
+
+pytestmark = pytest.mark.slow
+
+OF_0_2 = 3
+
+FACTORIES = """
+import torch
+
+class Folder(torch.utils.data.Dataset):
+    def __init__(self, *classes):
+        self.class_to_idx = {name: number for number, name in enumerate(classes)}
+
+    def __len__(self):
+        return 20
+
+    def __getitem__(self, item):
+        return torch.eye(2)[item % 2], item % 2
+
+def shifted():
+    return Folder("cat", "dog") + Folder("dog", "fox"), Folder("cat", "dog")
+
+def aligned():
+    return Folder("cat", "dog") + Folder("cat", "dog"), Folder("cat", "dog")
+
+def logits():
+    return torch.nn.Sequential(torch.nn.Linear(2, 2))
+
+def probabilities():
+    return logits().append(torch.nn.Softmax(1))
+"""
+
+DATA = "data.factory={}:aligned"
+SYNTHETIC = ["data.dataset=synthetic", "data.features=1999", "data.samples=80"]
+LINKS = ["clock.kind=virtual", "network.profile=uniform", "network.rate_mbit=8"]
+OWN_RULE = ["run.algorithm=ring", f"rule.factory={ROOT}/tests/support/extensions/partial.py:Part"]
+SPARSE = [*SYNTHETIC, *LINKS, "run.algorithm=sparta", "network.model_mb=1"]
+RESTART = "faults.plan=[{{{{cycle=2, nodes=[3], restart_after=1, restart_from='{}'}}}}]"
+OF_NODES = [*SYNTHETIC, "data.scaling=none", "privacy.unit=node"]
+
+PAIRS = {
+    "classes are matched by their names": (["data.factory={}:shifted"], [DATA]),
+    "the loss takes the model's outputs as probabilities": (
+        [DATA, "model.factory={}:probabilities"],
+        [DATA, "model.factory={}:logits"],
+    ),
+    "a restarted node waits for a whole model": (
+        [*SPARSE, RESTART.format("ask")],
+        [*SPARSE, RESTART.format("state")],
+    ),
+    "a custom rule pays for what it sends": (
+        [*SYNTHETIC, *OWN_RULE, *LINKS],
+        [*SYNTHETIC, *OWN_RULE],
+    ),
+    "the noise of privacy is drawn anew": (
+        [*OF_NODES, "privacy.epsilon=0.2"],
+        [*OF_NODES, "privacy.epsilon=4"],
+    ),
+}
+"""Correction -> the options of a run that it concerns, and of a like one that it does not."""
+
+
+@pytest.mark.parametrize("correction", PAIRS)
+def test_a_correction_is_named_only_where_it_matters(correction, tmp_path):
+    factories = tmp_path / "factories.py"
+    factories.write_text(FACTORIES)
+
+    def differences(options, version=OF_0_2):
+        given = [option.format(factories) for option in options]
+        overrides = ["run.algorithm=federated", "run.nodes=4", "run.cycles=4", *given]
+        prepared = prepare(Config.load(None, overrides).resolve(), Ranks())
+        return computation.differences(prepared, version)
+
+    concerned, spared = PAIRS[correction]
+    assert differences(concerned) == [correction]
+    assert differences(concerned, computation.VERSION) == []
+    assert differences(spared) == []
