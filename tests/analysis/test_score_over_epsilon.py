@@ -46,3 +46,18 @@ def test_a_line_goes_through_the_epsilons_and_scores_of_the_files(tmp_path):
     plain = [group for group in groups if not group.runs[0].facts.epsilons]
     assert catalogue.styled(catalogue.makers(plain)["score_epsilon"]) == []
     assert "epsilon" not in score_table(plain).frame
+
+
+@pytest.mark.slow
+def test_the_caption_says_whether_privacy_is_only_simulated(tmp_path):
+    def caption_with(randomness):
+        private = ["privacy.unit=node", "privacy.noise=2", f"privacy.randomness={randomness}"]
+        execute([*JOB, *private], tmp_path / f"{randomness}.h5")
+        groups = group_records(loading.records_of(tmp_path))
+        (picture,) = catalogue.styled(catalogue.makers(groups)["score_epsilon"])
+        return picture.caption
+
+    assert "simulation" not in caption_with("system")
+    assert "Some of these runs are a simulation of privacy" in caption_with("auto")
+    (tmp_path / "system.h5").unlink()
+    assert "These runs are a simulation of privacy" in caption_with("seed")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -31,6 +31,8 @@ CAPTION = (
     "Final score over the largest epsilon that a node has spent in any seed. Mean over n={} seeds; "
     "bars: 95 % intervals. Marks on the right: the same runs without noise."
 )
+
+SIMULATED = "{} a simulation of privacy, since the noise follows from a seed that all ranks know."
 
 
 def over_epsilon(groups: Sequence[Group], algorithms: Collection[str] = ()) -> Iterator[Picture]:
@@ -73,7 +75,9 @@ def over_epsilon(groups: Sequence[Group], algorithms: Collection[str] = ()) -> I
             axes.set_title(f"hidden: {title}")
         label_score(panels, groups)
         style.legend_below(figure, panels, columns=0)
-        return Picture(figure, CAPTION.format(extent(frame["n"].tolist())), frame=frame)
+        shown = [run for line in every if line.label in labels for run in line.runs]
+        caption = CAPTION.format(extent(frame["n"].tolist()))
+        return Picture(figure, " ".join([caption, *_on_simulation(shown)]), frame=frame)
 
     pieces = style.chunks(list(dict.fromkeys(line.label for line in every)))
     name = file_name("{}_epsilon", score_of(groups))
@@ -82,6 +86,21 @@ def over_epsilon(groups: Sequence[Group], algorithms: Collection[str] = ()) -> I
 
 def _unit(run: Record) -> str:
     return str(run.config.get("privacy.unit", "none"))
+
+
+def _on_simulation(runs: Sequence[Record]) -> list[str]:
+    """A sentence if any of these private runs has seeded noise."""
+    are_seeded = [_is_seeded(run.facts.config) for run in runs]
+    if not any(are_seeded):
+        return []
+    return [SIMULATED.format("These runs are" if all(are_seeded) else "Some of these runs are")]
+
+
+def _is_seeded(config: Mapping[str, Any]) -> bool:
+    """Before `privacy.randomness` existed, all noise was."""
+    randomness = config["privacy"].get("randomness", "seed")
+    has_local_data = config["data"].get("local", False)
+    return not has_local_data if randomness == "auto" else randomness == "seed"
 
 
 def _setting(run: Record) -> tuple:
