@@ -17,14 +17,9 @@ import numpy as np
 
 from healmpi.algorithms.ask_for_model import HANDOVER
 from healmpi.learning.privacy.accounting import Spending, epsilon_of
-from healmpi.learning.privacy.options import NODE, SYSTEM
+from healmpi.learning.privacy.options import NODE
 from healmpi.results.schema import COMPUTED_DIFFERENTLY, PRIVACY_PLAN
 from healmpi.results.writer import row_ranges
-
-
-def has_secret_noise(provenance: Mapping[str, Any]) -> bool:
-    """Whether the run with these attributes has drawn noise from the operating system."""
-    return json.loads(provenance.get(PRIVACY_PLAN, "{}")).get("randomness") == SYSTEM
 
 
 def conclude(file: h5py.File) -> tuple[dict[str, float], list[str]]:

@@ -8,8 +8,10 @@ this form back to booleans.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import json
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
+from typing import Any
 
 import numpy as np
 
@@ -81,6 +83,12 @@ PRIVACY_PLAN = "privacy_plan"
 It has the run's `noise`, and bounds for nodes without rows: the highest `rate`, and the most
 `steps` of a training. `randomness` is 'seed' or 'system'; a file without it had seeded noise.
 """
+
+
+def has_secret_noise(provenance: Mapping[str, Any]) -> bool:
+    """Whether the run with these attributes has drawn noise from the operating system."""
+    return json.loads(provenance.get(PRIVACY_PLAN, "{}")).get("randomness") == "system"
+
 
 REASON_CHARACTERS, MOST_REASONS = 500, 100
 

@@ -15,8 +15,7 @@ from healmpi.nesting import parse_json
 from healmpi.pace import Pace
 from healmpi.results.folder import PartsFolder
 from healmpi.results.info import open_run
-from healmpi.results.privacy import has_secret_noise
-from healmpi.results.schema import COMPUTED_DIFFERENTLY
+from healmpi.results.schema import COMPUTED_DIFFERENTLY, has_secret_noise
 from healmpi.runs import computation
 from healmpi.runs.preparation import Prepared, without_clock
 from healmpi.settings import UsageError

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -17,6 +17,7 @@ from healmpi_analysis.figures.picture import Picture, pictures
 from healmpi_analysis.formatting import extent, file_name, heading
 from healmpi_analysis.groups import SEED, Group, group_records, score_of
 from healmpi_analysis.records import Record, by, options_of
+from healmpi_analysis.results.schema import has_secret_noise
 
 PANELS = {
     ("sample", "epsilon"): "one sample",
@@ -90,17 +91,10 @@ def _unit(run: Record) -> str:
 
 def _on_simulation(runs: Sequence[Record]) -> list[str]:
     """A sentence if any of these private runs has seeded noise."""
-    are_seeded = [_is_seeded(run.facts.config) for run in runs]
+    are_seeded = [not has_secret_noise(run.facts.provenance) for run in runs]
     if not any(are_seeded):
         return []
     return [SIMULATED.format("These runs are" if all(are_seeded) else "Some of these runs are")]
-
-
-def _is_seeded(config: Mapping[str, Any]) -> bool:
-    """Before `privacy.randomness` existed, all noise was."""
-    randomness = config["privacy"].get("randomness", "seed")
-    has_local_data = config["data"].get("local", False)
-    return not has_local_data if randomness == "auto" else randomness == "seed"
 
 
 def _setting(run: Record) -> tuple:
