@@ -12,45 +12,20 @@ pytestmark = pytest.mark.slow
 
 OF_0_2 = 3
 
-FACTORIES = """
-import torch
-
-class Folder(torch.utils.data.Dataset):
-    def __init__(self, *classes):
-        self.class_to_idx = {name: number for number, name in enumerate(classes)}
-
-    def __len__(self):
-        return 20
-
-    def __getitem__(self, item):
-        return torch.eye(2)[item % 2], item % 2
-
-def shifted():
-    return Folder("cat", "dog") + Folder("dog", "fox"), Folder("cat", "dog")
-
-def aligned():
-    return Folder("cat", "dog") + Folder("cat", "dog"), Folder("cat", "dog")
-
-def logits():
-    return torch.nn.Sequential(torch.nn.Linear(2, 2))
-
-def probabilities():
-    return logits().append(torch.nn.Softmax(1))
-"""
-
-DATA = "data.factory={}:aligned"
+ANIMALS = ROOT / "tests/support/extensions/animals.py"
+DATA = f"data.factory={ANIMALS}:aligned"
 SYNTHETIC = ["data.dataset=synthetic", "data.features=1999", "data.samples=80"]
 LINKS = ["clock.kind=virtual", "network.profile=uniform", "network.rate_mbit=8"]
 OWN_RULE = ["run.algorithm=ring", f"rule.factory={ROOT}/tests/support/extensions/partial.py:Part"]
 SPARSE = [*SYNTHETIC, *LINKS, "run.algorithm=sparta", "network.model_mb=1"]
-RESTART = "faults.plan=[{{{{cycle=2, nodes=[3], restart_after=1, restart_from='{}'}}}}]"
+RESTART = "faults.plan=[{{cycle=2, nodes=[3], restart_after=1, restart_from='{}'}}]"
 OF_NODES = [*SYNTHETIC, "data.scaling=none", "privacy.unit=node"]
 
 PAIRS = {
-    "classes are matched by their names": (["data.factory={}:shifted"], [DATA]),
+    "classes are matched by their names": ([f"data.factory={ANIMALS}:shifted"], [DATA]),
     "the loss takes the model's outputs as probabilities": (
-        [DATA, "model.factory={}:probabilities"],
-        [DATA, "model.factory={}:logits"],
+        [DATA, f"model.factory={ANIMALS}:probabilities"],
+        [DATA, f"model.factory={ANIMALS}:logits"],
     ),
     "a restarted node waits for a whole model": (
         [*SPARSE, RESTART.format("ask")],
@@ -69,13 +44,9 @@ PAIRS = {
 
 
 @pytest.mark.parametrize("correction", PAIRS)
-def test_a_correction_is_named_only_where_it_matters(correction, tmp_path):
-    factories = tmp_path / "factories.py"
-    factories.write_text(FACTORIES)
-
+def test_a_correction_is_named_only_where_it_matters(correction):
     def differences(options, version=OF_0_2):
-        given = [option.format(factories) for option in options]
-        overrides = ["run.algorithm=federated", "run.nodes=4", "run.cycles=4", *given]
+        overrides = ["run.algorithm=federated", "run.nodes=4", "run.cycles=4", *options]
         prepared = prepare(Config.load(None, overrides).resolve(), Ranks())
         return computation.differences(prepared, version)
 

@@ -3,6 +3,7 @@
 import h5py
 import pytest
 import torch
+from launch import ROOT
 from simulate import until
 
 from healmpi.learning import uncorrected_data
@@ -11,28 +12,12 @@ from healmpi.runs.model_export import export
 
 pytestmark = pytest.mark.slow
 
-FACTORY = """
-import torch
-
-class Folder(torch.utils.data.Dataset):
-    def __init__(self, *classes):
-        self.class_to_idx = {name: number for number, name in enumerate(classes)}
-
-    def __len__(self):
-        return 20
-
-    def __getitem__(self, item):
-        return torch.eye(2)[item % 2], item % 2
-
-def data():
-    return Folder("cat", "dog") + Folder("dog", "fox"), Folder("cat", "dog")
-"""
+ANIMALS = ROOT / "tests/support/extensions/animals.py"
 
 
 def run_in(folder):
-    (folder / "animals.py").write_text(FACTORY)
     run = ["run.algorithm=federated", "run.nodes=4", "run.cycles=1", "results.save_models=true"]
-    return until([*run, f"data.factory={folder / 'animals.py'}:data"], folder / "x.h5", None)
+    return until([*run, f"data.factory={ANIMALS}:shifted"], folder / "x.h5", None)
 
 
 def classes_of_export(results):
