@@ -2,26 +2,30 @@
 
 The vector has the trainable parameters, then the floating-point buffers of `state_dict`, as float32.
 Unlike models/flat.py, this leaves the tensors where they are, on any device and with any precision.
+A span of it is read or loaded block by block, at a cost that follows the span and not the model.
 All names are plain ones (plain_names.py).
 """
 
 from __future__ import annotations
 
+import bisect
 import copy
 import logging
 import time
-from collections.abc import Sequence
-from typing import Any
+from collections.abc import Iterator, Sequence
+from typing import Any, NamedTuple
 
 import numpy as np
 import torch
 from torch import distributed, nn
 from torch.overrides import TorchFunctionMode
 
+from healmpi.learning.blocks import Block, blocks
 from healmpi.learning.carried import Carried, can_be_carried
 from healmpi.learning.models.constants import LARGEST
 from healmpi.learning.own_weights import OwnWeights
 from healmpi.learning.plain_names import PlainNames, distinct
+from healmpi.learning.staging import Staging
 from healmpi.settings import UsageError
 
 LOG = logging.getLogger("healmpi.peer")
@@ -37,6 +41,21 @@ LOOK_PERIOD_S = 0.5
 
 MOST_NAMED = 8
 """Largest number of names in a warning."""
+
+
+class _Part(NamedTuple):
+    """The values from `start` to `stop` of a tensor. Its value 0 would be at `offset` in the span."""
+
+    name: str
+    tensor: torch.Tensor
+    start: int
+    stop: int
+    offset: int
+
+    def blocks_in(self, span: np.ndarray) -> Iterator[tuple[Block, np.ndarray]]:
+        """Each block with its values in the span."""
+        for block in blocks(self.tensor.shape, self.start, self.stop):
+            yield block, span[self.offset + block.start : self.offset + block.stop]
 
 
 class BorrowedModel:
@@ -76,7 +95,10 @@ class BorrowedModel:
             self.places[name] = self.size, self.size + tensor.numel(), tuple(tensor.shape)
             self.size += tensor.numel()
         self.buffers = sum(buffer.numel() for buffer in averaged.values())
-        self._averaged_buffers = [*averaged]
+        self._order = [*self.places]
+        self._stops = [stop for _, stop, _ in self.places.values()]
+        self._averaged_buffers = {*averaged}
+        self._staging = Staging()
         self._own_weights = OwnWeights(trained)
         self._frozen = [*frozen]
         self._carried = Carried(counters, frozen)
@@ -106,15 +128,26 @@ class BorrowedModel:
             self._names = PlainNames(self.module)
         return self._names
 
-    def _placed(self, names: PlainNames) -> dict[str, torch.Tensor]:
-        """The tensors of the vector."""
-        placed = {}
-        for name, (_, _, shape) in self.places.items():
-            tensor = names.tensors.get(name)
-            if tensor is None or tensor.shape != shape:
-                raise self._refusal(f"{name} has been removed or resized since the Peer was made")
-            placed[name] = tensor
-        return placed
+    def _placed(self, names: PlainNames, name: str) -> torch.Tensor:
+        """A tensor of the vector."""
+        tensor = names.tensors.get(name)
+        if tensor is None or tensor.shape != self.places[name][2]:
+            raise self._refusal(f"{name} has been removed or resized since the Peer was made")
+        return tensor
+
+    def _parts(self, names: PlainNames, start: int, stop: int) -> list[_Part]:
+        """What the tensors have of this span."""
+        assert 0 <= start <= stop <= self.size, (start, stop, self.size)
+        first = bisect.bisect_right(self._stops, start)
+        last = bisect.bisect_left(self._stops, stop)
+        parts = []
+        for name in self._order[first : last + 1]:
+            begin, end, _ = self.places[name]
+            own_start = max(start, begin) - begin
+            own_stop = min(stop, end) - begin
+            tensor = self._placed(names, name)
+            parts.append(_Part(name, tensor, own_start, own_stop, offset=begin - start))
+        return parts
 
     def description(self) -> dict[str, str]:
         """What must be the same in all models that are averaged, as texts by name."""
@@ -139,54 +172,55 @@ class BorrowedModel:
         """Digests by name of what may be carried, except for BatchNorm's counters."""
         return self._carried.digests(PlainNames(self.module).tensors)
 
-    def read(self) -> np.ndarray:
-        """A read-only copy of the values."""
+    def read(self, span: tuple[int, int] | None = None) -> np.ndarray:
+        """A read-only float32 copy of the values, or of those from span's start to its stop."""
+        start, stop = span or (0, self.size)
         names = self.names()
         for name in self._frozen:
             if name in names.parameters and names.parameters[name].requires_grad:
                 why = "was frozen when the Peer was made, so it is not averaged; make a new Peer"
                 raise self._refusal(f"{name} {why}")
-        return self._values(self._placed(names))
+        return self._values(self._parts(names, start, stop), stop - start)
 
-    def _values(self, placed: dict[str, torch.Tensor]) -> np.ndarray:
-        vector = np.empty(self.size, np.float32)
-        with torch.no_grad():
-            for name, (start, stop, shape) in self.places.items():
-                torch.from_numpy(vector[start:stop].reshape(shape)).copy_(placed[name])
-        vector.flags.writeable = False
-        return vector
+    def _values(self, parts: list[_Part], size: int) -> np.ndarray:
+        span = np.empty(size, np.float32)
+        for part in parts:
+            for block, values in part.blocks_in(span):
+                self._staging.fetch(block.of(part.tensor), values)
+        span.flags.writeable = False
+        return span
 
-    def load(self, vector: np.ndarray, exactly: bool = False) -> np.ndarray:
-        """Set the values. Returns what `read` would give now: `vector` itself if that is the same.
+    def load(self, vector: np.ndarray, exactly: bool = False, start: int = 0) -> np.ndarray:
+        """Set the values from `start` on, as many as `vector` has.
 
-        - exactly: buffers take changes within ROUNDING too, as they do in the first load
+        Returns what `read` of that span would give now: `vector` itself if that is the same.
+
+        - exactly: buffers take changes within ROUNDING too, as they do in the first call
         """
-        placed = self._placed(self.names())
-        is_as_given = all(tensor.dtype == torch.float32 for tensor in placed.values())
-        changing = dict(placed)
-        if self._has_loaded and not exactly:
-            for name in self._averaged_buffers:
-                start, stop, _ = self.places[name]
-                present = placed[name].detach().to("cpu", torch.float32).numpy().reshape(-1)
-                if _is_rounding(present, vector[start:stop]):
-                    del changing[name]
-                    is_as_given = is_as_given and np.array_equal(present, vector[start:stop])
+        parts = self._parts(self.names(), start, start + len(vector))
+        is_as_given = all(part.tensor.dtype == torch.float32 for part in parts)
+        ignores_rounding = self._has_loaded and not exactly
         self._has_loaded = True
-        with self._own_weights.loading(placed):
-            self._write(vector, changing)
-        return vector if is_as_given else self._values(placed)
+        self._own_weights.before_load(exactly)
+        for part in parts:
+            if ignores_rounding and part.name in self._averaged_buffers:
+                present = self._values([part._replace(offset=-part.start)], part.stop - part.start)
+                given = vector[part.offset + part.start : part.offset + part.stop]
+                if _is_rounding(present, given):
+                    is_as_given = is_as_given and np.array_equal(present, given)
+                    continue
+            for block, values in part.blocks_in(vector):
+                with self._own_weights.loading(part.name, part.tensor, block):
+                    self._staging.store(values, block.of(part.tensor))
+        return vector if is_as_given else self._values(parts, len(vector))
 
-    def _write(self, vector: np.ndarray, tensors: dict[str, torch.Tensor]) -> None:
-        with torch.no_grad():
-            for name, tensor in tensors.items():
-                start, stop, shape = self.places[name]
-                values = vector[start:stop].reshape(shape)
-                # torch warns of an array that is read-only.
-                tensor.copy_(torch.from_numpy(values if values.flags.writeable else values.copy()))
+    def _all_placed(self) -> dict[str, torch.Tensor]:
+        names = self.names()
+        return {name: self._placed(names, name) for name in self.places}
 
     def after_step(self) -> None:
         """Call this after each step of the loop, before `read` and `load`."""
-        self._own_weights.after_step(lambda: self._placed(self.names()))
+        self._own_weights.after_step(self._all_placed)
         if time.monotonic() >= self._next_look:
             self._next_look = time.monotonic() + LOOK_PERIOD_S
             self._warn_of_additions()
@@ -235,7 +269,9 @@ class BorrowedModel:
             handle.remove()
         for layer in made.modules():
             vars(layer).pop("ft_compute_sample_grad", None)
-        self._write(vector, self._placed(PlainNames(made)))
+        for part in self._parts(PlainNames(made), 0, self.size):
+            for block, values in part.blocks_in(vector):
+                self._staging.store(values, block.of(part.tensor))
         return made
 
 

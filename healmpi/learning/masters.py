@@ -49,6 +49,14 @@ class Search:
         self._claimed = {(id(place.owner), place.start) for place in claimed}
         self._last_places: dict[int, Place] = {}  # by the id of a flat buffer
 
+    def has_room_for(self, parameter: torch.Tensor) -> bool:
+        """Whether any candidate could hold a copy of the parameter, whatever its values are."""
+        return any(
+            candidate.shape == parameter.shape
+            or (candidate.dim() == 1 and candidate.numel() >= parameter.numel())
+            for candidate in self._candidates
+        )
+
     def places_of(self, parameter: torch.Tensor) -> list[Place]:
         """The places whose values round to exactly those of the parameter. Views count once."""
         wanted = parameter.detach()
@@ -112,9 +120,9 @@ def memory_of(tensor: torch.Tensor) -> int:
 
 
 def living_tensors(most_values: int) -> Iterator[torch.Tensor]:
-    """The float32 and float64 tensors of this process. It takes some hundredths of a second."""
+    """The ordinary tensors of this process. It takes some hundredths of a second."""
     # An object refers to its class. A list of all objects, from gc.get_objects, would hold tuples
     # that other threads are still filling, and make these threads raise.
     for value in gc.get_referrers(torch.Tensor, nn.Parameter):
-        if is_ordinary(value) and value.itemsize >= 4 and value.numel() <= most_values:
+        if is_ordinary(value) and value.numel() <= most_values:
             yield value

@@ -8,6 +8,7 @@
 
 That a step goes back to the values before a load proves nothing by itself: when two peers pull in
 opposite directions, each plain step does so. A parameter that an optimizer trains is never suspected.
+Until a step has shown which case holds, the change by loads is kept (missed.py): at most one model.
 """
 
 from __future__ import annotations
@@ -23,7 +24,9 @@ from dataclasses import dataclass, field
 import torch
 from torch.optim import Optimizer
 
+from healmpi.learning.blocks import Block
 from healmpi.learning.masters import Place, Search, is_ordinary, living_tensors, memory_of
+from healmpi.learning.missed import Missed
 from healmpi.learning.state_weights import StateWeights, distance
 from healmpi.learning.step_hook import STEP_HOOK, stepping_optimizers
 
@@ -34,6 +37,13 @@ TRIALS = 4
 
 TRIALS_IF_OVERWRITTEN = 16
 """The search for the master of an overwritten parameter ends after so many steps."""
+
+IDLE_STEPS = 16
+"""Loads that so many steps have left alone are kept only if the process may have a copy of the
+parameter. That is looked at once in so many steps."""
+
+IDLE_LOOKS = 3
+"""They stay if so many looks have seen what may be a copy."""
 
 MOST_SCANS = 8
 """Largest number of searches among all tensors of the process."""
@@ -56,6 +66,12 @@ OVERWRITTEN = (
 MAY_BE_OVERWRITTEN = (
     "your loop seems to overwrite %s from a float32 copy that it makes anew in each step. If that "
     "copy does not begin with the model's values, it undoes the team's averages: change it in place"
+)
+
+OVERWRITTEN_LATE = (
+    "your loop has overwritten %s from a copy that the Peer cannot find, after many steps that left "
+    "it alone. That has undone the team's model. Call peer.step() only after steps that train, or "
+    "train the copy with a torch optimizer"
 )
 
 Tensors = Mapping[str, torch.Tensor]
@@ -82,28 +98,37 @@ class _Sighting:
 class _Weight:
     """What is known about one trained parameter.
 
-    - missed: the change by loads that a master, if there is one, has not had
-    - written: the parameter's values after the last of these loads
+    - missed: the loads that a master, if there is one, has not had
+    - idle_steps: steps in a row that have left it alone since then
     - trials: steps so far that have changed it after a load
     - is_plain: it has no master
     - is_overwritten: it has a master, but that has not been found
-    - doubts: steps that went back to a new tensor, which is a master or only an interim result
     """
 
     name: str
     tensor: torch.Tensor
     master: Place | None = None
-    missed: torch.Tensor | None = None
-    written: torch.Tensor | None = None
+    missed: Missed | None = None
+    idle_steps: int = 0
     trials: int = 0
     is_plain: bool = False
     is_overwritten: bool = False
     sightings: list[_Sighting] = field(default_factory=list)
-    doubts: int = 0
+
+    @property
+    def missed_change(self) -> torch.Tensor | None:
+        missed = self.missed  # `before_step` asks from any thread
+        return None if missed is None else missed.change
+
+    def follow(self, tensor: torch.Tensor) -> None:
+        """The loop may have replaced the parameter, or moved it to another device."""
+        self.tensor = tensor
+        if self.missed is not None:
+            self.missed.follow(tensor)
 
     def forget_loads(self) -> None:
         self.missed = None
-        self.written = None
+        self.idle_steps = 0
 
     def take_as_master(self, places: list[Place]) -> None:
         """Among equal places none is chosen yet. Equal layers differ after a few steps."""
@@ -112,11 +137,12 @@ class _Weight:
         else:
             self.is_overwritten = True
 
+    def awaits_load(self) -> bool:
+        """Whether it is still open what a step does to its loads, and it has none now."""
+        return self.missed is None and self.master is None and not self.is_plain
+
     def has_gone_back(self) -> bool:
-        """Whether it is nearer to its values without the missed change than to those with it."""
-        assert self.written is not None and self.missed is not None
-        without = self.written - self.missed
-        return distance(self.tensor, without) < distance(self.tensor, self.written)
+        return self.missed is not None and self.missed.has_gone_back(self.tensor)
 
 
 class OwnWeights:
@@ -126,14 +152,18 @@ class OwnWeights:
         self._weights = [
             _Weight(name, tensor) for name, tensor in trained.items() if tensor.numel()
         ]
+        self._by_name = {weight.name: weight for weight in self._weights}
         self._seen = weakref.WeakSet[Optimizer]()
         # The optimizers that have made their first step, in any thread, with the thread's id.
         self._arrivals = deque[tuple[weakref.ref[Optimizer], StateWeights, int]]()
         self._optimizers = weakref.WeakKeyDictionary[Optimizer, StateWeights]()
         self._has_started = False
+        self._steps = 0
+        self._is_in_first_load = False  # it may have many spans, and ends with the next step
         self._has_jumped = False  # the first load has changed the model, and no step has since
         self._has_warned = False
         self._scans = 0
+        self._doubts = 0  # steps that went back to a new tensor: a master, or an interim result
 
     def close(self) -> None:
         STEP_HOOK.remove(self)
@@ -144,48 +174,51 @@ class OwnWeights:
 
     # Loads
 
-    @contextlib.contextmanager
-    def loading(self, tensors: Tensors) -> Iterator[None]:
-        """Surrounds a load of these tensors, and gives the loop's own weights the same change."""
-        is_first = not self._has_started
-        if is_first:
+    def before_load(self, is_exact: bool) -> None:
+        """is_exact: the values are those of a team, and not this model's average with others."""
+        if not self._has_started:
             self._has_started = True
+            self._is_in_first_load = is_exact or self._steps == 0
             STEP_HOOK.add(self)
-        self._follow(tensors)
         self._judge_states()
-        has_state = any(state.keys for state in self._optimizers.values())
-        followed = [weight for weight in self._weights if has_state or not weight.is_plain]
-        earlier = [weight.tensor.detach().clone() for weight in followed]
-        yield
-        for weight, values in zip(followed, earlier, strict=True):
-            if not torch.equal(weight.tensor, values):
-                self._pass_on(weight, weight.tensor.detach().float() - values.float())
-        if is_first:
-            self._has_jumped = any(weight.missed is not None for weight in self._weights)
 
-    def _follow(self, tensors: Tensors) -> None:
-        """The loop may have replaced a parameter, or moved it to another device."""
-        for weight in self._weights:
-            weight.tensor = tensors[weight.name]
-            if weight.missed is not None and weight.written is not None:
-                weight.missed = weight.missed.to(weight.tensor.device)
-                weight.written = weight.written.to(weight.tensor)
-
-    def _pass_on(self, weight: _Weight, change: torch.Tensor) -> None:
-        if weight.is_plain or weight.master is not None:
-            self._move_copies(weight, change)
+    @contextlib.contextmanager
+    def loading(self, name: str, tensor: torch.Tensor, block: Block) -> Iterator[None]:
+        """Surrounds the load of a block, and gives the loop's own weights the same change."""
+        weight = self._by_name.get(name)
+        if weight is not None:
+            weight.follow(tensor)
+        if weight is None or (weight.is_plain and not self._has_state_weights()):
+            yield
             return
-        change = change.nan_to_num(0.0, 0.0, 0.0)
-        weight.missed = change if weight.missed is None else weight.missed + change
-        weight.written = weight.tensor.detach().clone()
+        loaded = block.of(tensor)
+        earlier = loaded.to(torch.float32, copy=True)
+        yield
+        change = earlier.neg_().add_(loaded)
+        if change.any():
+            self._pass_on(weight, block, change)
 
-    def _move_copies(self, weight: _Weight, change: torch.Tensor) -> None:
+    def _has_state_weights(self) -> bool:
+        return any(state.keys for state in self._optimizers.values())
+
+    def _pass_on(self, weight: _Weight, block: Block, change: torch.Tensor) -> None:
+        if weight.is_plain or weight.master is not None:
+            for kept in self._copies_of(weight):
+                _move(block.of(kept), change, instead=block.of(weight.tensor))
+            return
+        if weight.missed is None:
+            weight.missed = Missed(weight.tensor)
+        weight.missed.add(weight.tensor, block, change.nan_to_num_(0.0, 0.0, 0.0))
+        if self._is_in_first_load:
+            self._has_jumped = True
+
+    def _copies_of(self, weight: _Weight) -> list[torch.Tensor]:
+        """Views of the parameter's shape."""
         place = weight.master or Place(weight.tensor, 0, weight.tensor.shape)
         copies = {} if weight.master is None else {id(place.owner): place.owner}
         for optimizer, state in self._optimizers.items():  # a wrapper may share its state
             copies.update((id(kept), kept) for kept in state.of(optimizer, place.owner))
-        for kept in copies.values():
-            _move(place.within(kept), change, instead=weight.tensor)
+        return [place.within(kept) for kept in copies.values()]
 
     # Optimizers
 
@@ -204,9 +237,9 @@ class OwnWeights:
         """Weights that were put into the state before a load get its change now."""
         own_ids = {id(parameter) for parameter in _parameters_of(optimizer)}
         behind = [
-            (weight.tensor, weight.missed)
+            (weight.tensor, change)
             for weight in self._weights
-            if id(weight.tensor) in own_ids and weight.missed is not None
+            if id(weight.tensor) in own_ids and (change := weight.missed_change) is not None
         ]
         if not behind:
             return
@@ -242,27 +275,59 @@ class OwnWeights:
 
     def after_step(self, tensors: Callable[[], Tensors]) -> None:
         """Repair what the step has undone. tensors: returns the model's present ones."""
+        self._steps += 1
+        self._is_in_first_load = False
         is_new = bool(self._arrivals)
         if is_new:
             self._admit_optimizers()
             self._judge_states()
         if not is_new and all(weight.missed is None for weight in self._weights):
             return
-        self._follow(tensors())
+        present = tensors()
         optimized = {memory_of(tensor) for tensor in self._optimized()}
         changed = []
+        idle = []
         for weight in self._weights:
+            weight.follow(present[weight.name])
             if memory_of(weight.tensor) in optimized:
                 _acquit(weight)
-            elif weight.written is not None and not torch.equal(weight.tensor, weight.written):
+            elif weight.missed is None:
+                continue
+            elif weight.missed.is_as_written(weight.tensor):
+                weight.idle_steps += 1
+                idle.append(weight)
+            else:
+                weight.idle_steps = 0
                 weight.trials += 1
                 changed.append(weight)
+        if self._steps % IDLE_STEPS == 0:
+            self._free_memory(idle)
         if changed:
             self._examine(changed)
             for weight in changed:
                 self._repair(weight)
         if changed or all(weight.missed is None for weight in self._weights):
             self._has_jumped = False
+
+    def _free_memory(self, idle: list[_Weight]) -> None:
+        """A loop may never train a parameter, and then no step acquits it."""
+        due = [
+            weight
+            for weight in idle
+            if 1 <= weight.idle_steps // IDLE_STEPS <= IDLE_LOOKS
+            and weight.missed_change is not None
+            and not weight.is_overwritten
+        ]
+        if not due:
+            return
+        search = _search_among(self._living_tensors())
+        for weight in due:
+            if weight.missed is not None and not search.has_room_for(weight.tensor):
+                weight.missed.keep_sample_only()
+
+    def _living_tensors(self) -> list[torch.Tensor]:
+        padded_size = 2 * sum(weight.tensor.numel() for weight in self._weights)
+        return [*living_tensors(padded_size)]
 
     def _examine(self, changed: list[_Weight]) -> None:
         """Look for masters. The parameters have the values that the loop has given them."""
@@ -293,15 +358,29 @@ class OwnWeights:
         if not weights or self._scans >= MOST_SCANS:
             return
         self._scans += 1
-        padded_size = 2 * sum(weight.tensor.numel() for weight in self._weights)
-        search = _search_among([*living_tensors(padded_size)])
-        for weight in weights:
+        search = _search_among(
+            [tensor for tensor in self._living_tensors() if tensor.itemsize >= 4]
+        )
+        # Scans are few, so each serves the parameters too whose spans have not been loaded now.
+        waiting = [
+            weight
+            for weight in self._weights
+            if weight in weights or (weight.tensor.itemsize < 4 and weight.awaits_load())
+        ]
+        doubted = []
+        for weight in waiting:
             places = search.places_of(weight.tensor)
             # A copy that was taken from the model has no more digits than the model.
             places = [place for place in places if distance(place.values, weight.tensor) > 0]
-            self._compare_sightings(weight, places)
+            if self._compare_sightings(weight, places):
+                doubted.append(weight)
+        if doubted:
+            self._doubts += 1
+            if self._doubts == DOUBTS:
+                self._warn(MAY_BE_OVERWRITTEN, doubted[0])
 
-    def _compare_sightings(self, weight: _Weight, places: list[Place]) -> None:
+    def _compare_sightings(self, weight: _Weight, places: list[Place]) -> bool:
+        """Returns whether the step raises a doubt."""
         earlier = weight.sightings
         weight.sightings = [_Sighting.of(place) for place in places]
         totals = {sighting.total for sighting in earlier}
@@ -310,23 +389,27 @@ class OwnWeights:
         is_telling = bool(earlier and changed) and weight.tensor.numel() >= TELLING_VALUES
         if lasting:
             weight.take_as_master(lasting)
-        elif is_telling and not weight.is_overwritten and weight.has_gone_back():
-            weight.doubts += 1
-            if weight.doubts == DOUBTS:
-                self._warn(MAY_BE_OVERWRITTEN, weight)
+            return False
+        return is_telling and not weight.is_overwritten and weight.has_gone_back()
 
     def _repair(self, weight: _Weight) -> None:
-        assert weight.missed is not None
+        missed = weight.missed
+        assert missed is not None
         parameter = weight.tensor.detach()
-        if weight.master is not None:
+        if missed.change is None:
+            if weight.is_overwritten and weight.has_gone_back():
+                self._warn(OVERWRITTEN_LATE, weight)
+            weight.forget_loads()
+        elif weight.master is not None:
             if weight.has_gone_back():
-                self._move_copies(weight, weight.missed)
+                for kept in self._copies_of(weight):
+                    _move(kept, missed.change, instead=parameter)
                 parameter.copy_(weight.master.values)
             weight.is_overwritten = False
             weight.forget_loads()
         elif weight.is_overwritten and weight.has_gone_back():
-            parameter.copy_(parameter + weight.missed)
-            weight.written = parameter.clone()
+            parameter.copy_(parameter + missed.change)
+            missed.written = missed.sample_of(parameter)
         elif weight.is_overwritten or weight.trials < TRIALS:
             weight.forget_loads()
         else:
@@ -341,11 +424,13 @@ class OwnWeights:
 
 
 def _search_among(tensors: list[torch.Tensor]) -> Search:
-    """It leaves out the models of this process, and the masters of other parameters."""
+    """It leaves out the models of this process, their loads, and the masters of other parameters."""
     weights = [weight for listener in STEP_HOOK.listeners() for weight in listener._weights]
-    in_models = {memory_of(weight.tensor) for weight in weights}
+    known = {memory_of(weight.tensor) for weight in weights}
+    for missed in filter(None, [weight.missed for weight in weights]):
+        known.update(map(memory_of, missed.tensors()))
     candidates = [
-        tensor for tensor in tensors if is_ordinary(tensor) and memory_of(tensor) not in in_models
+        tensor for tensor in tensors if is_ordinary(tensor) and memory_of(tensor) not in known
     ]
     masters = [weight.master for weight in weights]
     return Search(candidates, claimed=filter(None, masters))
@@ -383,11 +468,12 @@ def _have_undone(weights: list[_Weight]) -> bool:
     squared_step = 0.0
     squared_spread = 0.0
     for weight in weights:
-        assert weight.written is not None and weight.missed is not None
-        start = weight.written - weight.missed
-        step = weight.tensor.detach() - start
-        along += float((step * weight.missed).sum())
-        squared_load += float(weight.missed.square().sum())
+        missed = weight.missed
+        assert missed is not None
+        start = missed.written - missed.sampled
+        step = missed.sample_of(weight.tensor) - start
+        along += float((step * missed.sampled).sum())
+        squared_load += float(missed.sampled.square().sum())
         squared_step += float(step.square().sum())
         squared_spread += float((start - start.mean()).square().sum())
     is_back = abs(along) < UNDONE * squared_load and 4 * squared_step < squared_load
