@@ -5,7 +5,8 @@ What a step does to the parameter is judged by a sample of its values, so no cop
 
 from __future__ import annotations
 
-import numpy as np
+import mmap
+
 import torch
 
 from healmpi.learning.blocks import Block
@@ -73,6 +74,8 @@ class Missed:
 
 
 def _zeros(parameter: torch.Tensor) -> torch.Tensor:
-    if parameter.is_cpu:  # numpy's zeros cost neither time nor memory until they are written
-        return torch.from_numpy(np.zeros(parameter.shape, np.float32))
+    if parameter.is_cpu and parameter.numel() > SAMPLE:
+        # Such pages cost nothing until they are written, and go back to the system. malloc kept 70 %.
+        pages = mmap.mmap(-1, 4 * parameter.numel(), flags=mmap.MAP_PRIVATE)
+        return torch.frombuffer(pages, dtype=torch.float32).view(parameter.shape)
     return torch.zeros(parameter.shape, dtype=torch.float32, device=parameter.device)

@@ -14,9 +14,26 @@ from torch import nn
 from torch.nn.utils import parameters_to_vector
 from torch.optim import optimizer as optimizers
 
+from healmpi.learning import blocks, missed
 from healmpi.learning.borrowed import BorrowedModel
 
 BFLOAT16, FLOAT16, FLOAT32 = torch.bfloat16, torch.float16, torch.float32
+
+
+@pytest.fixture(autouse=True, params=["whole", "spans"])
+def _loads(request, monkeypatch):
+    """Each test also runs with each load in spans, on parameters that count as large."""
+    if request.param == "whole":
+        return
+    load = BorrowedModel.load
+
+    def load_in_spans(model, vector, exactly=False, start=0):
+        for first in range(0, len(vector), 11):
+            load(model, vector[first : first + 11], exactly, start + first)
+
+    monkeypatch.setattr(BorrowedModel, "load", load_in_spans)
+    monkeypatch.setattr(blocks, "MOST_VALUES", 7)
+    monkeypatch.setattr(missed, "SAMPLE", 16)
 
 
 def network(dtype, seed=0):
@@ -137,6 +154,34 @@ def test_a_newcomer_whose_masters_are_not_found_gets_each_load_again_and_is_told
     assert distance_from_expected(kind, dtype, is_newcomer=True) < tolerance
     (record,) = caplog.records
     assert "overwrites 0.weight" in record.message and "weight decay" in record.message
+
+
+@pytest.mark.parametrize(
+    ("kind", "dtype"),
+    [
+        (own_loops.Masters, BFLOAT16),
+        (own_loops.FlatMasters, FLOAT32),
+        (own_loops.MastersByHand, BFLOAT16),
+        (own_loops.StateMasters, BFLOAT16),
+        (own_loops.Lookahead, FLOAT32),
+    ],
+)
+def test_a_founder_that_loads_one_span_after_each_step_keeps_all_of_them(kind, dtype, caplog):
+    """The last layer's turn comes when all searches among the tensors of the process are over."""
+    loop = kind(network(dtype)[::2], lambda net: parameters_to_vector(net.parameters()).sum() / 10)
+    twin = kind(network(dtype)[::2], loop.loss)
+    with borrowed(loop.net) as model:
+        for start in range(0, model.size, 4):
+            stop = min(start + 4, model.size)
+            model.load(model.read((start, stop)) + 1, start=start)
+            loop.step()
+            model.after_step()
+    for _ in range(0, model.size, 4):
+        twin.step()
+    ahead = values_of(loop.net) - values_of(twin.net)
+    # The first span waits for the second sighting of its master, and weight decay takes its part.
+    assert ahead[4:].tolist() == pytest.approx([0.95] * (model.size - 4), abs=0.1)
+    assert not caplog.records
 
 
 def test_a_founder_whose_masters_are_new_tensors_in_each_step_is_told_the_cure(caplog):
