@@ -304,6 +304,7 @@ class Rule(Stateful):
     - common_model: its nodes continue from a common global model, so `rule.codec` can be 'topk'.
       Hubs send that model in a kind with `serves=CLIENTS`, after they have returned a
       `GroupReport`, and all vectors that nodes send have the size of the model
+    - packs_itself: it applies `rule.codec` to what it sends, so its messages are not packed again
     - keeps_record: it has a `record`; otherwise each average is audited when it is computed
     - all_reduces: all nodes average in one hub group. It implies `follows_rounds`
     - follows_rounds: its rounds are not bound to cycles. `begin_cycle` is called, and so is `begin`
@@ -334,6 +335,7 @@ class Rule(Stateful):
     sends_entries: ClassVar[bool] = False
     centres: ClassVar[bool] = False
     common_model: ClassVar[bool] = False
+    packs_itself: ClassVar[bool] = False
     keeps_record: ClassVar[bool] = True
     all_reduces: ClassVar[bool] = False
     follows_rounds: ClassVar[bool] = False

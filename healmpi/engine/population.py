@@ -61,7 +61,7 @@ class Population:
 
     def _codec(self) -> Codec | None:
         settings = self._config.rule
-        if self._learner is None or settings.codec == NONE:
+        if self._learner is None or settings.codec == NONE or self._config.chosen.rule.packs_itself:
             return None
         size, buffers = self._learner.size, self._learner.buffers
         if settings.codec != TOPK:

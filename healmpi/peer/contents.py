@@ -34,7 +34,7 @@ def _is_note(payload: Any, number: int) -> bool:
         return False
     if not notes.LACKING <= payload[2] <= notes.LAST_VERSION:
         return False
-    if number in (notes.REQUEST, notes.FETCH):
+    if number in (notes.REQUEST, notes.FETCH, notes.UNPACK):
         return len(payload) == 4 and payload[3] >= 0
     is_whole = len(payload) >= notes.HEAD and (len(payload) - notes.HEAD) % notes.ROW == 0
     return number in COUNTS and is_whole and min(payload) >= 0 and _is_receipt(Receipt.of(payload))

@@ -16,7 +16,6 @@ from healmpi.config.catalogue import ALGORITHMS, AVERAGES, RULES
 from healmpi.config.configuration import Config
 from healmpi.engine.guard import RunFailed
 from healmpi.learning.model import CustomModel
-from healmpi.node import SLICES
 from healmpi.runs.model_export import export
 
 pytestmark = pytest.mark.filterwarnings("error::RuntimeWarning")
@@ -63,7 +62,7 @@ def assert_sound(models: np.ndarray) -> None:
 
 def codecs_of(algorithm: str) -> tuple[str, ...]:
     rule = RULES[ALGORITHMS[algorithm].rule]
-    packs = rule.kinds and not rule.all_reduces and rule.needs != SLICES
+    packs = rule.kinds and not rule.all_reduces
     packed = ("bf16", "int8") if packs else ()
     return ("none", *packed, *(("topk",) if rule.common_model else ()))
 

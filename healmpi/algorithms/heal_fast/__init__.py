@@ -9,6 +9,8 @@ client      a node's copy of the global model
 outbox      the changes that the global model does not contain yet
 hub         the next version of a slice
 momentum    the outer step, spread over the parts of a pass
+slice_codec how differences are rounded and packed
+moves       with a codec, how clients follow a hub's slice
 notes       the messages
 piecewise   what is known about each stretch of a model
 probes      how a node measures its link

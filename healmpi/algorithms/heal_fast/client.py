@@ -43,17 +43,18 @@ SETTLING = 3
 class GlobalCopy(Stateful):
     """Collects the slices of the global model. Its attributes are dealt; models of the node are not.
 
+    - deals: if false, values keep their order, and read-only vectors are not copied
     - dealt: the last global model; where no slice has come yet, the node's first model
     - coast: see momentum.py; None without an outer optimizer
     - trained: number of values before the buffers
     - is_outdated: whether it lacks a slice
     """
 
-    def __init__(self, setup: Setup):
+    def __init__(self, setup: Setup, deals: bool = True):
         self._settings: Any = setup.settings
         size = len(setup.model)
         self.trained = size - setup.buffers
-        self._height = self.trained // PILES  # the rest keeps its place at the end
+        self._height = self.trained // PILES if deals else 0  # the rest keeps its place at the end
         self.dealt = self.deal(setup.model)
         self.coast = None if setup.settings.outer == NONE else np.zeros(size, np.float32)
         self._unsettled = 0  # global models that it still needs for the momentum
@@ -117,13 +118,16 @@ class GlobalCopy(Stateful):
 
     def take(self, slices: list[tuple[tuple[int, ...], np.ndarray]]) -> None:
         """Continue with these slices, each with the ids of its receipt. Some must be given."""
-        dealt = self.dealt.copy()
+        # If each value is replaced once, the old ones need not be copied first.
+        is_replaced = _cover_once([(ids[0], ids[1]) for ids, _ in slices], len(self.dealt))
+        dealt = np.empty_like(self.dealt) if is_replaced else self.dealt.copy()
+        old = self.dealt if is_replaced else dealt
         for ids, vector in slices:
             receipt = Receipt.of(ids)
             start, stop = span = ids[0], ids[1]
             if not is_finite(vector):
-                vector = np.where(np.isfinite(vector), vector, dealt[start:stop])
-            self._follow_momentum(receipt, vector, dealt[start:stop])
+                vector = np.where(np.isfinite(vector), vector, old[start:stop])
+            self._follow_momentum(receipt, vector, old[start:stop])
             dealt[start:stop] = vector
             self._versions.put(*span, receipt.version)
             self._receipts.put(*span, ids)
@@ -165,8 +169,15 @@ class GlobalCopy(Stateful):
             self._unsettled = SETTLING
 
 
+def _cover_once(spans: list[Span], size: int) -> bool:
+    starts, stops = zip(*sorted(spans), strict=True)
+    return (0, *stops) == (*starts, size)
+
+
 def _transposed(vector: np.ndarray, rows: int, columns: int) -> np.ndarray:
-    """A read-only copy in which the first values, taken as a matrix, are transposed."""
+    """A read-only vector in which the first values, taken as a matrix, are transposed."""
+    if not (rows * columns or vector.flags.writeable):
+        return vector
     result = np.empty_like(vector)
     count = rows * columns
     result[count:] = vector[count:]

@@ -19,6 +19,7 @@ from healmpi.algorithms.heal.settings import BY_SAMPLES
 from healmpi.algorithms.heal_fast import notes, probes
 from healmpi.algorithms.heal_fast.client import GlobalCopy
 from healmpi.algorithms.heal_fast.hub import Answer, Hub, Waits
+from healmpi.algorithms.heal_fast.moves import moved
 from healmpi.algorithms.heal_fast.notes import (
     FETCH,
     GLOBAL_SLICE,
@@ -26,15 +27,17 @@ from healmpi.algorithms.heal_fast.notes import (
     NOTE,
     REQUEST,
     SLICE,
+    UNPACK,
     Receipt,
     State,
 )
 from healmpi.algorithms.heal_fast.outbox import ORIGINS, Outbox
 from healmpi.algorithms.heal_fast.piecewise import Span
 from healmpi.algorithms.heal_fast.probes import Probes
+from healmpi.algorithms.heal_fast.slice_codec import SliceCodec, slice_codec
 from healmpi.messages import Message, message_of
 from healmpi.node import NEVER, Setup
-from healmpi.overlay.roster.leader import ELECTED, UNKNOWN, Roster
+from healmpi.overlay.roster.leader import UNKNOWN, Roster
 from healmpi.overlay.roster.node import RosterNode
 from healmpi.state import Stateful
 
@@ -57,10 +60,9 @@ class Exchange(Stateful):
     """Methods that take a tick put what is to be sent into `outgoing`.
 
     - is_strict: the owner looks after lost messages, and only an answer that contains the node's
-      last change ends its wait for a hub
+      last change ends its wait for a hub. Such an owner cuts large models itself, so nothing is dealt
     - lag: by how much slices have lately arrived after their receipts
     - keeps_own: whether a first model that is the node's own must enter the global one
-    - is_elected: whether Elevator has made the node a hub; only in a Peer
     - roster: the one that it follows, as ids
     - spans: hub -> its slice
     - awaited: the hubs that have not answered in the open round
@@ -71,6 +73,7 @@ class Exchange(Stateful):
 
     unsaved: ClassVar[frozenset[str]] = frozenset(("_overlay", "_by_samples"))
     not_owned: ClassVar[frozenset[str]] = unsaved
+    _codec: SliceCodec | None = None  # without one, a checkpoint has nothing about codecs
 
     def __init__(self, setup: Setup, is_strict: bool = False):
         self._node = setup.node
@@ -79,11 +82,12 @@ class Exchange(Stateful):
         self._is_strict = is_strict
         self._by_samples = setup.settings.weighting == BY_SAMPLES
         self.keeps_own = True
-        self.is_elected = False
-        self.copy = GlobalCopy(setup)
+        self.copy = GlobalCopy(setup, deals=not is_strict)
+        if codec := slice_codec(setup.settings.codec, self.copy.trained):
+            self._codec = codec
         self.outbox = self._new_outbox()
         self.probes = Probes(setup.node, len(setup.model), setup.settings.probe_share)
-        self._hub = Hub(setup.node, setup.settings, setup.average)
+        self._hub = Hub(setup.node, setup.settings, setup.average, self._codec)
         self._waits = tuple(Waits(1, 1, 1))
         self._cycle = 0
         self.lag = 0
@@ -96,7 +100,8 @@ class Exchange(Stateful):
         self.restart()
 
     def _new_outbox(self) -> Outbox:
-        return Outbox(len(self.copy.dealt), self.copy.trained, self._rng.randrange(1, ORIGINS))
+        origin = self._rng.randrange(1, ORIGINS)
+        return Outbox(len(self.copy.dealt), self.copy.trained, origin, self._codec)
 
     def restart(self) -> None:
         """Forget the roster and the round."""
@@ -175,7 +180,7 @@ class Exchange(Stateful):
         first = self._rng.randrange(len(hubs))
         asked = set()
         for hub in hubs[first:] + hubs[:first]:
-            if part := self.outbox.part_for(hub, self.spans[hub], self.copy):
+            if part := self.outbox.part_for(hub, self.spans[hub], self.copy, hub != self._node):
                 asked.add(hub)
                 self._post(tick, SLICE, hub, *part)
         if asked:
@@ -216,12 +221,18 @@ class Exchange(Stateful):
     # Events.
 
     def begin_cycle(self, tick: int, cycle: int) -> None:
-        self._cycle = cycle
-        self.outgoing += self.probes.begin_cycle(tick, cycle, self._overlay.view)
+        self.note_cycle(tick, cycle)
+        self.report(tick, self.copy.standing)
+
+    def report(self, tick: int, standing: int) -> None:
+        """Begin the overlay's cycle. If several exchanges share the overlay, one does that."""
+        self.outgoing += self.probes.begin_cycle(tick, self._cycle, self._overlay.view)
         self._overlay.cost = self.probes.cost
-        is_elected = self.is_elected and not self.copy.is_outdated
-        self._overlay.standing = ELECTED if is_elected else self.copy.standing
-        self.outgoing += self._overlay.begin_cycle(tick, cycle)
+        self._overlay.standing = standing
+        self.outgoing += self._overlay.begin_cycle(tick, self._cycle)
+
+    def note_cycle(self, tick: int, cycle: int) -> None:
+        self._cycle = cycle
         oldest = tick - self.waits.patience
         self._early = {key: early for key, early in self._early.items() if early.tick >= oldest}
 
@@ -235,6 +246,10 @@ class Exchange(Stateful):
                 self._early[message.source, int(kind == SLICE)] = message
         elif kind == NOTE and message.number == FETCH:
             self._hand_over(tick, message)
+        elif kind == NOTE and message.number == UNPACK:
+            if message.payload[:2] == self._hub.span:
+                version = message.payload[2]
+                self._answer_with(tick, self._hub.unpack_for(tick, message.source, version))
         elif kind in (NOTE, GLOBAL_SLICE):
             self._pair(tick, message)
         elif kind in probes.KINDS:
@@ -331,28 +346,33 @@ class Exchange(Stateful):
 
     # As a hub.
 
+    @property
+    def _answers(self) -> int:
+        """See ANSWERS. A client that misses a move needs float32, which costs as much as several."""
+        return ANSWERS[self._is_strict] if self._codec is None else 1 + self._codec.shrinkage
+
     def _serve(self, tick: int, message: Message) -> bool:
         """Handle a SLICE or a REQUEST. Returns false if it is not meant for this node's slice."""
         hub, client, waits = self._hub, message.source, self.waits
         if message.kind == SLICE:
             is_mine = hub.collect(client, message.number, message.payload)
             if is_mine:
-                hub.owe(client, ANSWERS[self._is_strict])
+                hub.owe(client, self._answers)
             hub.expect(tick, self.roster[0], waits)
             return is_mine
         if message.payload[:2] != hub.span:
             return False
         state = State(*message.payload[2:])
-        hub.owe(client, ANSWERS[self._is_strict])
+        hub.owe(client, self._answers)
         if ids := hub.fetches(tick, client, state, waits):
             self._post(tick, NOTE, client, ids, FETCH)
         self._answer_with(tick, hub.requested(tick, client, state, waits))
         return True
 
     def _answer_with(self, tick: int, answers: Iterable[Answer]) -> None:
-        for client, receipt, vector, refused, is_average in answers:
+        for client, receipt, vector, refused, is_average, is_move in answers:
             self._post(tick, NOTE, client, receipt, refused)
-            number = notes.numbered(receipt[0], receipt[2], is_average)
+            number = notes.numbered(receipt[0], receipt[2], is_average, is_move)
             self._post(tick, GLOBAL_SLICE, client, vector, number)
 
     # As a client.
@@ -381,16 +401,33 @@ class Exchange(Stateful):
         if answer is None or (note := receipts.get(notes.version_of(answer.number))) is None:
             return
         start, stop, version = note.payload[:3]
-        if (notes.start_of(answer.number), len(answer.payload)) != (start, stop - start):
+        is_move = notes.is_move(answer.number)
+        fits = is_move or len(answer.payload) == stop - start
+        if notes.start_of(answer.number) != start or not fits:
             return
         del self._slices[source]
+        is_from_hub = self.spans.get(source) == (start, stop)
+        if is_move and is_from_hub:
+            values = self._after_move((start, stop), answer.payload)
+            if values is None:  # the receipt waits on, as if the slice were lost
+                self._post(tick, NOTE, source, (start, stop, *State(version)), UNPACK)
+                return
+            answer = answer._replace(payload=values)
         if self._is_strict and source != self._node:  # a peer stamps messages when they arrive
             self.lag += (max(0, answer.tick - note.tick) - self.lag) // 2
         self._receipts[source] = {later: receipts[later] for later in receipts if later > version}
-        if self.spans.get(source) == (start, stop):
+        if is_from_hub:
             self._take(tick, note, answer)
-        elif self._hub.span == (start, stop):
+        elif self._hub.span == (start, stop) and not is_move:
             self._hub.fetched(tick, source, Receipt.of(note.payload), answer.payload, self.waits)
+
+    def _after_move(self, span: Span, move: np.ndarray) -> np.ndarray | None:
+        """The latest values of a span after a hub's move; None if they are not the hub's."""
+        if self._codec is None:
+            return None
+        arrived = [values for ids, values in self._arrived if ids[:2] == span]
+        latest = arrived[-1] if arrived else self.copy.dealt[slice(*span)]
+        return moved(self._codec, span, latest, move)
 
     def _take(self, tick: int, note: Message, answer: Message) -> None:
         hub, receipt = answer.source, Receipt.of(note.payload)

@@ -18,8 +18,10 @@ from healmpi.algorithms.averaging import Average, is_finite
 from healmpi.algorithms.heal_fast import notes
 from healmpi.algorithms.heal_fast.client import GlobalCopy
 from healmpi.algorithms.heal_fast.momentum import coast_after, move_of
+from healmpi.algorithms.heal_fast.moves import Moves
 from healmpi.algorithms.heal_fast.notes import Label, Marks, Receipt, State
 from healmpi.algorithms.heal_fast.piecewise import Span
+from healmpi.algorithms.heal_fast.slice_codec import SliceCodec
 from healmpi.node import NEVER
 from healmpi.state import Stateful
 
@@ -46,13 +48,14 @@ class Waits(NamedTuple):
 
 
 class Answer(NamedTuple):
-    """A version for a client. refused, is_average: see notes.py."""
+    """A version for a client. refused, is_average, is_move: see notes.py."""
 
     client: int
     receipt: tuple[int, ...]
     vector: np.ndarray
     refused: int
     is_average: bool
+    is_move: bool = False
 
 
 class Hub(Stateful):
@@ -61,10 +64,17 @@ class Hub(Stateful):
     - span: None if the node is no hub
     """
 
-    def __init__(self, node: int, settings: Any, average: Average):
+    # Without a codec, a checkpoint has nothing about codecs.
+    _codec: SliceCodec | None = None
+    _moves: Moves | None = None
+
+    def __init__(self, node: int, settings: Any, average: Average, codec: SliceCodec | None = None):
         self._node = node
         self._settings = settings
         self._average = average
+        if codec is not None:
+            self._codec = codec
+            self._moves = Moves(codec)
         self.resign()
 
     def resign(self) -> None:
@@ -86,6 +96,8 @@ class Hub(Stateful):
         self._supplied: dict[int, int] = {}  # client -> when it was sent this version
         self._requests: dict[int, int] = {}  # while it settles: client -> the rank of its copy
         self._answers_at = self._settles_at = NEVER
+        if self._moves is not None:
+            self._moves.begin((0, 0))
 
     @property
     def wake(self) -> int:
@@ -99,6 +111,8 @@ class Hub(Stateful):
         self.resign()
         self.span = span
         self._trained = max(0, min(span[1], known.trained) - span[0])
+        if self._moves is not None:
+            self._moves.begin(span)
         if known.coast is not None:
             self._coast = known.coast[span[0] : span[0] + self._trained].copy()
         self._begin_with(
@@ -152,6 +166,10 @@ class Hub(Stateful):
 
     def requested(self, tick: int, client: int, state: State, waits: Waits) -> list[Answer]:
         """Send a client this version unless it has it."""
+        if self._moves is not None:
+            self._moves.told(
+                client, notes.LACKING if state.behind else state.version, self._version
+            )
         if self._settles_at != NEVER:
             self._requests.setdefault(client, state.rank)
             return []
@@ -160,13 +178,27 @@ class Hub(Stateful):
             return []
         return self._supply(tick, [client], is_average=False)
 
+    def unpack_for(self, tick: int, client: int, version: int) -> list[Answer]:
+        """Send float32 to a client that cannot follow the move to a version. It awaits them."""
+        if self._moves is None or self._moves.is_mended(client, version):
+            return []
+        self._moves.told(client, notes.LACKING, self._version)
+        if self._settles_at != NEVER:
+            self._requests[client] = State(notes.LACKING).rank
+            return []
+        return self._supply(tick, [client], is_average=True)
+
     def collect(self, client: int, number: int, vector: np.ndarray) -> bool:
         """Keep a SLICE. Returns false if it is meant for another roster."""
-        if self.span is None or len(vector) != len(self._values):
+        label = Label.of(number)
+        if self.span is None or label.place != notes.place_of(self.span):
             return False
-        if Label.of(number).place != notes.place_of(self.span):
+        part: np.ndarray | None = vector
+        if self._codec is not None and client != self._node and not label.is_whole:
+            part = self._codec.unpacked(vector, self.span)
+        if part is None or len(part) != len(self._values):
             return False
-        self._parts.setdefault(client, []).append((number, vector))
+        self._parts.setdefault(client, []).append((number, part))
         return True
 
     def expect(self, tick: int, clients: int, waits: Waits) -> None:
@@ -212,7 +244,11 @@ class Hub(Stateful):
                 own = {client: self._marks[client]} if client in self._marks else {}
                 receipt = *head, 0, *notes.rows_of(own)
             refused = self._refused.get(client, 0)
-            answers.append(Answer(client, receipt, self._values, refused, is_average))
+            move = None
+            if self._moves is not None and client != self._node:
+                move = self._moves.payload_for(client, self._version)
+            vector = self._values if move is None else move
+            answers.append(Answer(client, receipt, vector, refused, is_average, move is not None))
             self._supplied[client] = tick
         return answers
 
@@ -233,15 +269,16 @@ class Hub(Stateful):
         if not changes and not models:
             return False
         clients = max(clients, len(changes) + len(models))
-        values = self._values.copy()
-        self._add_models(values, models, len((represented or {self._node}) - merging))
+        merged = self._with_models(models, len((represented or {self._node}) - merging))
         self._represented = min(clients, len(represented | merging))
-        counted = self._add_changes(values, changes, clients)
+        values, counted = self._with_changes(merged, changes, clients)
         if is_finite(values):
             values.flags.writeable = False
             self._values = values
         self._pass = 0 if models else counted, clients
         self._count_version()
+        if self._moves is not None:
+            self._moves.conclude(self._version, values, values is self._values and not models)
         self._forget_former_clients(clients)
         return True
 
@@ -273,33 +310,43 @@ class Hub(Stateful):
             total = vector
         return is_whole, total
 
-    def _add_models(self, values: np.ndarray, models: list[np.ndarray], others: int) -> None:
-        """Take the mean with the models of clients. others: for how many the values stand."""
+    def _with_models(self, models: list[np.ndarray], others: int) -> np.ndarray:
+        """The mean of the values and the models of clients. others: for how many the values stand."""
         mean, places = self._average.sift(models)
-        if mean is not None:
-            _move_towards(values, mean, len(places) / (others + len(places)))
+        if mean is None:
+            return self._values
+        return _towards(self._values, mean, len(places) / (others + len(places)))
 
-    def _add_changes(self, values: np.ndarray, changes: list[np.ndarray], clients: int) -> int:
-        """Returns how many of them the average has accepted."""
+    def _with_changes(
+        self, old: np.ndarray, changes: list[np.ndarray], clients: int
+    ) -> tuple[np.ndarray, int]:
+        """The values after these changes, and how many of them the average has accepted."""
         mean, places = self._average.sift(changes)
         if mean is None:
-            return 0
+            return old, 0
+        trained = self._trained
         passes = len(places) / clients
-        move = mean[: self._trained] * np.float32(len(places))
+        values = np.empty_like(old)
+        move = np.multiply(mean[:trained], np.float32(len(places)), out=values[:trained])
         if self._coast is not None:
             move = move_of(self._settings, move, self._coast, passes)
+        if self._moves is not None:
+            move = self._moves.rounded(move)
+        if self._coast is not None:  # from the rounded move, as in all other nodes
             self._coast = coast_after(self._settings, move, self._coast, passes)
-        values[: self._trained] += move
+        np.add(old[:trained], move, out=values[:trained])
         # A sum of differences could make a variance negative.
-        _move_towards(values[self._trained :], mean[self._trained :], passes)
-        return len(places)
+        values[trained:] = _towards(old[trained:], mean[trained:], passes)
+        return values, len(places)
 
     def _forget_former_clients(self, clients: int) -> None:
         for client in [*self._marks][: -max(MOST_NAMED, 2 * clients)]:
             del self._marks[client]
             self._refused.pop(client, None)
             self._is_complete = False
+            if self._moves is not None:
+                self._moves.forget(client)
 
 
-def _move_towards(values: np.ndarray, target: np.ndarray, fraction: float) -> None:
-    values[:] = target if fraction == 1 else values + np.float32(fraction) * (target - values)
+def _towards(values: np.ndarray, target: np.ndarray, fraction: float) -> np.ndarray:
+    return target if fraction == 1 else values + np.float32(fraction) * (target - values)

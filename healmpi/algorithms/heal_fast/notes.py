@@ -16,23 +16,31 @@ from healmpi.algorithms.heal_fast.piecewise import Piece, Span
 from healmpi.messages import CLIENTS, kind
 
 SLICE = kind("slice", carries_model=True)
-"""A slice of a client's changes, times its share; buffers are values. number: see `Label`."""
+"""A slice of a client's changes, times its share; buffers are values. number: see `Label`.
+
+With a codec it is packed, unless it is a whole model or the client is the hub itself.
+"""
 
 GLOBAL_SLICE = kind("global_slice", carries_model=True, serves=CLIENTS)
-"""A version of a slice of the global model. It counts only with its receipt. number: `numbered`."""
+"""A version of a slice of the global model. It counts only with its receipt. number: `numbered`.
+
+With a codec it can be the move from the version before: see moves.py.
+"""
 
 NOTE = kind("slice_request")
 """What the sender has of a slice. Stored runs list the kind under this name.
 
 - number REQUEST, to a hub, or FETCH, from one: it asks for a GLOBAL_SLICE. payload: start, stop and
   the sender's `State`
+- number UNPACK, to a hub: the sender cannot follow a move, and asks for float32. payload: start,
+  stop and the `State` to which the move leads
 - any other number: the receipt of a GLOBAL_SLICE. payload: `Receipt.as_ids`. number: that of the
   receiver's last SLICE that the hub has refused, or 0
 """
 
 KINDS = (SLICE, GLOBAL_SLICE, NOTE)
 
-REQUEST, FETCH = -1, -2
+REQUEST, FETCH, UNPACK = -1, -2, -3
 
 LACKING, PRIVATE, FIRST_VERSION = -1, 0, 1
 """Versions: the node has no such values; they are its own; those with which the nodes begin."""
@@ -90,13 +98,17 @@ def checksum(marks: Marks) -> int:
     return zlib.crc32(struct.pack(f"<{3 * len(marks)}i", *itertools.chain(*marks))) & 0xFFFFF
 
 
-def numbered(start: int, version: int, is_average: bool) -> int:
+def numbered(start: int, version: int, is_average: bool, is_move: bool = False) -> int:
     """The `number` of a GLOBAL_SLICE. is_average: it ends a round, and was not just asked for."""
-    return (2 * version + is_average) << 32 | start
+    return (2 * version + is_average) << 32 | is_move << 31 | start
 
 
 def start_of(number: int) -> int:
-    return number & 0xFFFFFFFF
+    return number & 0x7FFFFFFF
+
+
+def is_move(number: int) -> bool:
+    return bool(number >> 31 & 1)
 
 
 def version_of(number: int) -> int:

@@ -9,19 +9,28 @@ own, or the hub continues the other side of a partition. It then sends its whole
 takes the mean of all such models and its own, weighted by the nodes for which each stands.
 
 All vectors are dealt. In a change, the buffers are values and not differences.
+
+With a codec, the error of rounding a slice is added to the next one. A slice that must be sent again
+is rounded again, so each loss adds the noise of one rounding, which has no bias.
 """
 
 from __future__ import annotations
+
+from collections.abc import Iterator
 
 import numpy as np
 
 from healmpi.algorithms.heal_fast.client import GlobalCopy
 from healmpi.algorithms.heal_fast.notes import PRIVATE, Label, Marks, checksum, place_of
 from healmpi.algorithms.heal_fast.piecewise import Piecewise, Span
+from healmpi.algorithms.heal_fast.slice_codec import SliceCodec, joined, no_error
 from healmpi.state import Stateful
 
 ORIGINS = 2**30
 """A node counts from a random number below this, so that it mistakes no former life for its own."""
+
+PACKED = np.uint32
+"""The type by which a kept change that is packed differs from the others."""
 
 
 class Outbox(Stateful):
@@ -31,7 +40,9 @@ class Outbox(Stateful):
     - unsent: the changes since then; None: there are none
     """
 
-    def __init__(self, size: int, trained: int, origin: int):
+    _codec: SliceCodec | None = None  # without one, a checkpoint has nothing about codecs
+
+    def __init__(self, size: int, trained: int, origin: int, codec: SliceCodec | None = None):
         self._size = size
         self._trained = trained
         self._origin = self.last = origin
@@ -42,6 +53,9 @@ class Outbox(Stateful):
         self._counted = Piecewise(size, origin)  # its marks in its copy of the global model
         self._sent: dict[int, int] = {}  # hub -> the last change that it should have by now
         self._repeated: dict[int, int] = {}  # hub -> the change with which the node went back
+        if codec is not None:
+            self._codec = codec
+            self._error = no_error(trained)
 
     # Changes.
 
@@ -82,10 +96,20 @@ class Outbox(Stateful):
     def _with_uncounted(self, copy: GlobalCopy, span: Span) -> np.ndarray:
         model = copy.dealt[slice(*span)].copy()
         for start, stop, mark in self._counted.pieces(span):
-            for number, (change, _, _) in self._kept.items():
-                if number > mark:
-                    self._add_into(model, span[0], (start, stop), change)
+            for change, _ in self._kept_after(mark):
+                self._add_into(model, span[0], (start, stop), change)
         return model
+
+    def _kept_after(self, mark: int) -> Iterator[tuple[np.ndarray, float]]:
+        """The later changes, each with its share."""
+        for number, (kept, share, _) in self._kept.items():
+            if number <= mark:
+                continue
+            change: np.ndarray | None = kept
+            if self._codec is not None and kept.dtype == PACKED:
+                change = self._codec.unpacked(kept.view(np.float32), (0, self._size))
+            assert change is not None
+            yield change, share
 
     def _add_into(
         self, target: np.ndarray, offset: int, span: Span, change: np.ndarray, share: float = 1.0
@@ -99,8 +123,13 @@ class Outbox(Stateful):
 
     # Sending.
 
-    def part_for(self, hub: int, span: Span, copy: GlobalCopy) -> tuple[np.ndarray, int] | None:
-        """The vector and the number of a SLICE with what a hub lacks; None if it lacks nothing."""
+    def part_for(
+        self, hub: int, span: Span, copy: GlobalCopy, travels: bool = True
+    ) -> tuple[np.ndarray, int] | None:
+        """The vector and the number of a SLICE with what a hub lacks; None if it lacks nothing.
+
+        travels: the hub is another node
+        """
         marks = ((*span, self._sent[hub]),) if hub in self._sent else self._told.pieces(span)
         if self._least(marks) == self.last:
             return None
@@ -109,19 +138,30 @@ class Outbox(Stateful):
         self._sent[hub] = self.last
         is_whole = self._is_apart(marks, copy)
         vector = self._with_uncounted(copy, span) if is_whole else self._after(marks, copy)
+        if self._codec is not None and travels and not is_whole:
+            count = self._codec.differences_in(span)
+            packed, _ = self._codec.rounded(vector[:count], self._error[slice(*span)])
+            vector = joined(packed, vector[count:])
         vector.flags.writeable = False
         return vector, Label(self.last, is_whole, place_of(span), checksum(marks)).as_number()
 
     def _after(self, marks: Marks, copy: GlobalCopy) -> np.ndarray:
         """The weighted sum of the changes after these marks."""
-        offset, end = marks[0][0], marks[-1][1]
-        total = np.zeros(end - offset, np.float32)
-        buffers = max(offset, self._trained)
-        total[buffers - offset :] = copy.dealt[buffers:end]
+        offset = marks[0][0]
+        total = np.empty(marks[-1][1] - offset, np.float32)
         for start, stop, mark in marks:
-            for number, (change, share, _) in self._kept.items():
-                if number > self._own(mark):
-                    self._add_into(total, offset, (start, stop), change, share)
+            piece = total[start - offset : stop - offset]
+            count = max(0, min(stop, self._trained) - start)
+            changes = self._kept_after(self._own(mark))
+            if first := next(changes, None):
+                change, share = first
+                np.multiply(change[start : start + count], share, out=piece[:count])
+                piece[count:] = change[start + count : stop]
+            else:
+                piece[:count] = 0
+                piece[count:] = copy.dealt[start + count : stop]
+            for change, share in changes:
+                self._add_into(total, offset, (start, stop), change, share)
         return total
 
     def go_back(self, hub: int) -> None:
@@ -169,7 +209,18 @@ class Outbox(Stateful):
         self._kept = {
             number: kept for number, kept in self._kept.items() if number > self._forgotten
         }
+        if self._codec is not None:
+            self._pack_kept(self._codec, self.last - self.uncounted)
         return sealed_at
+
+    def _pack_kept(self, codec: SliceCodec, number: int) -> None:
+        """A counted change is rarely needed again, so it need not take the memory of a model."""
+        if number not in self._kept:
+            return
+        change, share, sealed_at = self._kept[number]
+        if change.dtype != PACKED:
+            packed = joined(codec.pack(change[: self._trained]), change[self._trained :])
+            self._kept[number] = packed.view(PACKED), share, sealed_at
 
     def _own(self, mark: int) -> int:
         return mark if self._origin <= mark <= self.last else self._origin

@@ -18,11 +18,12 @@ from typing import Any, ClassVar
 import numpy as np
 
 from healmpi.algorithms.averaging import is_finite
-from healmpi.algorithms.codecs.codec import NONE, codec_option
+from healmpi.algorithms.codecs.codec import codec_option
 from healmpi.algorithms.heal.settings import BY_SAMPLES, check_samples, weighting_option
 from healmpi.algorithms.heal_fast import exchange, notes, probes
 from healmpi.algorithms.heal_fast.exchange import Exchange
 from healmpi.algorithms.heal_fast.hub import Waits
+from healmpi.algorithms.heal_fast.slice_codec import SHRINKAGE
 from healmpi.algorithms.outer_optimizers import (
     ADAM,
     RATES,
@@ -85,6 +86,7 @@ class HealFast(Rule):
     asynchronous: ClassVar[bool] = True
     open_membership: ClassVar[bool] = True
     sends_entries: ClassVar[bool] = True
+    packs_itself: ClassVar[bool] = True
     keeps_record: ClassVar[bool] = False
     follows_rounds: ClassVar[bool] = True
     unsaved: ClassVar[frozenset[str]] = frozenset(("_nodes",))
@@ -96,8 +98,8 @@ class HealFast(Rule):
         if settings.outer in (ADAM, YOGI):
             allowed = f"expected 'none', 'momentum' or 'nesterov' with rule.name = {cls.name!r}"
             raise settings.refusal("outer", f"{allowed}, in which any node can take over a slice")
-        if settings.codec != NONE:
-            allowed = f"expected {NONE!r} with rule.name = {cls.name!r}"
+        if settings.codec not in SHRINKAGE:
+            allowed = f"expected 'none', 'bf16' or 'int8' with rule.name = {cls.name!r}"
             raise settings.refusal("codec", f"{allowed}, which sends slices of models")
         return replace(settings, outer_rate=settings.outer_rate or RATES[settings.outer])
 
@@ -136,8 +138,12 @@ class HealFast(Rule):
         hop = self.pace.hop
         transfer = Roster.of(roster).transfer
         patience = 2 * self.pace.lag + 4 * (transfer + hop)
-        self._exchange.waits = Waits(hop, int(GRACE * transfer) + hop, patience)
-        self._round_time = self.pace.work + 2 * (transfer + hop)
+        self._exchange.waits = Waits(hop, int(GRACE * self._packed(transfer)) + hop, patience)
+        self._round_time = self.pace.work + 2 * (self._packed(transfer) + hop)
+
+    def _packed(self, ticks: int) -> int:
+        """The time for packed values. Links are measured with float32, which newcomers fetch."""
+        return ticks // SHRINKAGE[self.settings.codec]
 
     def restart(self) -> None:
         self._is_training = False
@@ -236,7 +242,7 @@ class HealFast(Rule):
         deadline = tick + 2 * exchange.waits.patience
         if exchange.send(tick, self._share() if has_progress else 0.0, deadline):
             uplink = exchange.probes.up
-            self._free_at = tick + (0 if uplink == UNKNOWN else uplink)
+            self._free_at = tick + (0 if uplink == UNKNOWN else self._packed(uplink))
             self._waits_until = min(deadline, tick + self._waiting_time())
             self._is_behind |= exchange.copy.coast is not None
 
@@ -251,7 +257,7 @@ class HealFast(Rule):
 
     def _waiting_time(self) -> int:
         """How long the node waits for answers before it trains on; 0: not at all."""
-        takes = 2 * (Roster.of(self._exchange.roster).transfer + self.pace.hop)
+        takes = 2 * (self._packed(Roster.of(self._exchange.roster).transfer) + self.pace.hop)
         work = self.pace.work
         waits = not work or takes <= self.settings.longest_wait * work
         return 3 * takes + self.pace.lag - work if waits else 0

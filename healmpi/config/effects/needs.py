@@ -15,7 +15,6 @@ from healmpi.algorithms.allreduce.rule import AllReduce
 from healmpi.algorithms.averages.robust_base import Centred
 from healmpi.algorithms.codecs.codec import TOPK
 from healmpi.algorithms.heal.settings import P2P
-from healmpi.algorithms.heal_fast.rule import HealFast
 from healmpi.algorithms.outer_optimizers import ADAM, MOMENTUM, NESTEROV, NONE, YOGI
 from healmpi.config.catalogue import (
     AVERAGES,
@@ -135,7 +134,7 @@ def _rules(takes: Callable[[Any], bool]) -> OneOf:
 
 def _packs_models(rule: Any) -> bool:
     sends_models = any(kind.carries_model and kind != GROUP_REDUCTION for kind in rule.kinds)
-    return sends_models and rule not in (AllReduce, HealFast)
+    return sends_models and rule is not AllReduce
 
 
 def _takes_outer_steps(run: Run) -> bool:

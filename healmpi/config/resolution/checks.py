@@ -24,6 +24,10 @@ from healmpi.config.sections import (
     TIMED,
 )
 from healmpi.faults import outages, plan, restarts
+from healmpi.faults.behaviours import kinds_of
+from healmpi.faults.behaviours.hubs import Withhold
+from healmpi.faults.behaviours.models import LabelFlip
+from healmpi.faults.kinds import Byzantine
 from healmpi.network import profiles
 from healmpi.network.machines import ABSENCES
 from healmpi.node import SLICES
@@ -51,6 +55,8 @@ def check_combination(draft: Draft, nodes: int, chosen: Chosen) -> None:
     cycles = MOST_CYCLES if draft.has_budget else run.cycles
     plan.check(draft.sections["faults"], most, rule, cycles, regions)
     plan.check_needs(draft.sections["faults"], _in_effect(draft))
+    if chosen.rule.packs_itself:
+        _check_attacks_on_packed(draft)
     if traces := outages.checked_traces(draft.sections["faults"].plan, path_of):
         draft.choices["trace"] = Choice("faults.plan", "file", None, NoSettings(), True, traces)
     ticks = chosen.overlay_ticks + 1 + chosen.round_ticks
@@ -157,6 +163,20 @@ def _check_ledger(draft: Draft, chosen: Chosen) -> None:
         if place in draft.choices and draft.choices[place].own:
             why = "proofs are verified without custom code"
             refuse_changed(ledger, "check_rate", f" with a custom rule.{place}; {why}")
+
+
+def _check_attacks_on_packed(draft: Draft) -> None:
+    """Raise UsageError if an attack would take the bits of a rule's packed vectors for values."""
+    rule = draft.sections["rule"]
+    if rule.codec == NONE:
+        return
+    for event in plan.events_of(draft.sections["faults"]):
+        if event.kind == Byzantine.name and {*kinds_of(event.behaviour)} - {LabelFlip, Withhold}:
+            label = draft.choices["rule"].label
+            allowed = f"expected {NONE!r} with the behaviour {event.behaviour!r}"
+            why = f"rule.name = {label!r} packs its changes before an attack can alter them"
+            others = f"{LabelFlip.name!r} and {Withhold.name!r} work with a codec"
+            raise rule.refusal("codec", f"{allowed}, because {why}; only {others}")
 
 
 def _check_network(draft: Draft) -> Sequence[str]:

@@ -89,7 +89,7 @@ def attack(behaviour: str) -> str:
     ("option", "named"),
     [
         ("ledger.kind=log", "ledger.kind"),
-        ("rule.codec=int8", "rule.codec"),
+        ("rule.codec=topk", "rule.codec"),
         ("rule.outer=adam", "rule.outer"),
         ("rule.participation=0.5", "rule.participation"),
         ("rule.hub_average=median", "rule.hub_average"),

@@ -1,0 +1,97 @@
+"""`rule.codec` for slices: differences are rounded, and the error is added to the next ones.
+
+This is error feedback (Seide et al. 2014, 1-bit SGD), in both directions (Tang et al. 2019,
+DoubleSqueeze). So a sum of many differences is off by one rounding, and not by one for each.
+
+A packed slice has the differences in a format of codecs/packing.py, then the buffers as float32.
+"""
+
+from __future__ import annotations
+
+import numpy as np
+
+from healmpi.algorithms.averaging import is_finite
+from healmpi.algorithms.codecs import packing
+from healmpi.algorithms.codecs.codec import BF16, INT8, NONE
+from healmpi.algorithms.heal_fast.piecewise import Span
+from healmpi.state import Configured
+
+SHRINKAGE = {NONE: 1, BF16: 2, INT8: 4}
+"""The codecs for slices, and how many values each puts into the bytes of a float32."""
+
+
+class SliceCodec(Configured):
+    """name: BF16 or INT8. trained: the number of values in the model before its buffers."""
+
+    def __init__(self, name: str, trained: int):
+        self._name = name
+        self._trained = trained
+        self.shrinkage = SHRINKAGE[name]
+
+    def differences_in(self, span: Span) -> int:
+        """How many values of a span are no buffers."""
+        return max(0, min(span[1], self._trained) - span[0])
+
+    def words(self, span: Span) -> int:
+        """The length of a packed slice."""
+        count = self.differences_in(span)
+        return self._words_of(count) + span[1] - span[0] - count
+
+    def _words_of(self, differences: int) -> int:
+        if not differences:
+            return 0
+        return packing.words_of_int8(differences) if self._name == INT8 else (differences + 3) // 2
+
+    def pack(self, differences: np.ndarray) -> np.ndarray:
+        """Pack float32 [size], without buffers."""
+        if not len(differences):
+            return differences
+        pack = packing.pack_int8 if self._name == INT8 else packing.pack_bfloat16
+        return pack(differences)
+
+    def _unpack(self, packed: np.ndarray) -> np.ndarray:
+        if not len(packed):
+            return packed.copy()
+        unpack = packing.unpack_int8 if self._name == INT8 else packing.unpack_bfloat16
+        with np.errstate(over="ignore", invalid="ignore"):  # receivers look for infinity and NaN
+            return unpack(packed)
+
+    def rounded(self, differences: np.ndarray, error: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+        """The differences plus the error so far: packed, and as they will be unpacked.
+
+        - differences: float32 [size]; they are overwritten
+        - error: see `no_error`; it becomes the error of this rounding
+        """
+        differences += np.left_shift(error, 16, dtype=np.uint32).view(np.float32)
+        packed = self.pack(differences)
+        rounded = self._unpack(packed)
+        with np.errstate(invalid="ignore"):
+            differences -= rounded
+        if is_finite(differences):
+            np.right_shift(differences.view(np.uint32), 16, out=error, casting="unsafe")
+        else:  # it would spoil all later differences
+            error[:] = 0
+        return packed, rounded
+
+    def unpacked(self, payload: np.ndarray, span: Span) -> np.ndarray | None:
+        """A new float32 vector with the differences and buffers; None if it does not fit the span."""
+        count = self.differences_in(span)
+        if len(payload) != self.words(span) or (count and payload.view(np.uint32)[0] != count):
+            return None
+        words = self._words_of(count)
+        return joined(self._unpack(payload[:words]), payload[words:])
+
+
+def slice_codec(name: str, trained: int) -> SliceCodec | None:
+    """The codec for a value of `rule.codec`; None if slices travel as float32."""
+    return None if name == NONE else SliceCodec(name, trained)
+
+
+def no_error(size: int) -> np.ndarray:
+    """The rounding error before the first difference: bfloat16 as uint16 [size], to save memory."""
+    return np.zeros(size, np.uint16)
+
+
+def joined(differences: np.ndarray, buffers: np.ndarray) -> np.ndarray:
+    """One after the other. Without buffers nothing is copied."""
+    return np.concatenate([differences, buffers]) if len(buffers) else differences
