@@ -17,6 +17,10 @@ PR_SET_PDEATHSIG = 1
 FIRST_PORT = 7460
 COMMAND_S = 30
 
+LEAST_BURST_BYTES = 4096
+BURST_S = 0.005
+"""A link may send ahead for this long. With less, the timers of a fast link cannot keep its rate."""
+
 
 def _system_call(name: str, *arguments: int) -> None:
     """Python has `os.unshare` and `os.setns` only from 3.12 on."""
@@ -60,24 +64,35 @@ class Network:
         hosts = ["127.0.0.1"] * processes
         if link_mbit:
             _execute("ip link add name switch up type bridge")
-            hosts = [self._add_host(index, link_mbit) for index in range(processes)]
+            hosts = [self._add_host(index) for index in range(processes)]
+            self.limit(link_mbit)
         self.addresses = [f"{host}:{FIRST_PORT + index}" for index, host in enumerate(hosts)]
 
-    def _add_host(self, index: int, link_mbit: float) -> str:
+    def _add_host(self, index: int) -> str:
         host = f"10.0.0.{index + 1}"
-        limit = f"root tbf rate {link_mbit}mbit burst 4kb latency 100ms"
         switch = f"/proc/{os.getpid()}/fd/{self._switch}"
 
         self._namespaces.append(_new_namespace())
         _execute(f"ip link add name uplink type veth peer name port{index} netns {switch}")
         _execute(f"ip address add {host}/24 dev uplink")
         _execute("ip link set uplink up")
-        _execute(f"tc qdisc add dev uplink {limit}")
 
         _system_call("setns", self._switch, CLONE_NEWNET)
         _execute(f"ip link set port{index} master switch up")
-        _execute(f"tc qdisc add dev port{index} {limit}")
         return host
+
+    def limit(self, link_mbit: float) -> None:
+        """Set the rate of all links, in both directions. Any of the processes may call this."""
+        burst_bytes = max(LEAST_BURST_BYTES, round(link_mbit * 1e6 / 8 * BURST_S))
+        limit = f"root tbf rate {link_mbit}mbit burst {burst_bytes} latency 100ms"
+        home = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
+        for index, namespace in enumerate(self._namespaces):
+            _system_call("setns", namespace, CLONE_NEWNET)
+            _execute(f"tc qdisc replace dev uplink {limit}")
+            _system_call("setns", self._switch, CLONE_NEWNET)
+            _execute(f"tc qdisc replace dev port{index} {limit}")
+        _system_call("setns", home, CLONE_NEWNET)
+        os.close(home)
 
     def enter(self, index: int) -> None:
         """Move this process to its host."""

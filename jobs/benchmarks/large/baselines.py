@@ -1,0 +1,124 @@
+"""What a Peer is compared with: gloo, torchft, a copy of the model, and the encryption alone."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Callable
+from datetime import timedelta
+
+import torch
+import zmq
+from large.model import Transformer
+from large.trial import Figures, Place, Trial
+from teams.programs import HOST, LIGHTHOUSE_PORT
+
+COPIES = 3
+MESSAGE_BYTES = 2**18
+
+
+def _mean_s(action: Callable[[], object], repeats: int) -> float:
+    action()  # connects, and touches the memory
+    began_at = time.monotonic()
+    for _ in range(repeats):
+        action()
+    return (time.monotonic() - began_at) / repeats
+
+
+def gloo(trial: Trial, place: Place) -> Figures:
+    """Sum one vector in place."""
+    vector = torch.zeros(trial.parameters)
+    torch.distributed.init_process_group(
+        "gloo", f"file://{place.folder}/store", world_size=trial.processes, rank=place.index
+    )
+    round_s = _mean_s(lambda: torch.distributed.all_reduce(vector), trial.rounds)
+    place.meet("measured")
+    torch.distributed.destroy_process_group()
+    return {"round_s": round_s}
+
+
+def torchft(trial: Trial, place: Place) -> Figures:
+    """Average the model with LocalSGD, which sends each tensor through gloo.
+
+    The options are the defaults, but the team waits for all, and starts from equal models.
+    """
+    os.environ.update(TORCHFT_USE_OTEL="false", RUST_LOG="ERROR", no_proxy="*")
+    from torchft import Manager, ProcessGroupGloo
+    from torchft.coordination import LighthouseServer
+    from torchft.local_sgd import LocalSGD
+
+    torch.manual_seed(0)
+    model = Transformer(trial.parameters)
+    if place.index == 0:
+        lighthouse = LighthouseServer(f"{HOST}:{LIGHTHOUSE_PORT}", min_replicas=trial.processes)
+    place.meet("built")
+    store = torch.distributed.TCPStore(HOST, 0, is_master=True, wait_for_workers=False)
+    manager = Manager(
+        pg=ProcessGroupGloo(timeout=timedelta(seconds=trial.deadline_s)),
+        load_state_dict=model.load_state_dict,
+        state_dict=model.state_dict,
+        min_replica_size=trial.processes,
+        rank=0,
+        world_size=1,
+        store_addr=HOST,
+        store_port=store.port,
+        lighthouse_addr=f"http://{HOST}:{LIGHTHOUSE_PORT}",
+        replica_id=str(place.index),
+        hostname=HOST,
+        init_sync=False,
+    )
+    model.shift(place.index)
+    local = LocalSGD(manager, model, torch.optim.SGD(model.parameters()), sync_every=1)
+    round_s = _mean_s(local.sync, trial.rounds)
+    assert manager.current_step() == trial.rounds + 1, "torchft has discarded an average"
+
+    place.meet("measured")
+    manager.shutdown()
+    place.meet("ended")
+    if place.index == 0:
+        lighthouse.shutdown()
+    return {"round_s": round_s, "checksum": model.checksum()}
+
+
+def copy(trial: Trial, place: Place) -> Figures:
+    """Clone one vector into new memory. The fastest clone counts."""
+    vector = torch.ones(trial.parameters)
+    clones = []  # kept, or the next one could get pages that are already mapped
+    times_s = []
+    for _ in range(COPIES):
+        began_at = time.monotonic()
+        clones.append(vector.clone())
+        times_s.append(time.monotonic() - began_at)
+    return {"copy_s": min(times_s)}
+
+
+def _processor_s_for_a_byte(is_encrypted: bool, messages: int) -> float:
+    """Send messages to this process through ZeroMQ and TCP."""
+    with zmq.Context() as context, context.socket(zmq.PULL) as inbox:
+        outbox = context.socket(zmq.PUSH)
+        if is_encrypted:
+            public, secret = zmq.curve_keypair()
+            inbox.curve_server = True
+            inbox.curve_secretkey = secret
+            outbox.curve_serverkey = public
+            outbox.curve_publickey = public
+            outbox.curve_secretkey = secret
+        port = inbox.bind_to_random_port(f"tcp://{HOST}")
+        outbox.connect(f"tcp://{HOST}:{port}")
+        message = os.urandom(MESSAGE_BYTES)
+
+        used_s = time.process_time()
+        for _ in range(messages):
+            outbox.send(message, copy=False)
+            inbox.recv(copy=False)
+        processor_s = time.process_time() - used_s
+        outbox.close()
+    return processor_s / (messages * MESSAGE_BYTES)
+
+
+def curve(trial: Trial, place: Place) -> Figures:
+    """Measure the processor time that CURVE adds to sending and receiving the bytes of a round."""
+    messages = 1 + round(trial.rounds * trial.least_bytes / MESSAGE_BYTES)
+    plain_s = _processor_s_for_a_byte(is_encrypted=False, messages=messages)
+    encrypted_s = _processor_s_for_a_byte(is_encrypted=True, messages=messages)
+    return {"added_s": (encrypted_s - plain_s) * trial.least_bytes}

@@ -1,0 +1,231 @@
+"""The two loops around a Peer: one whose steps sleep, and one whose steps compute."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import h5py
+import numpy as np
+import torch
+from large.model import Transformer
+from large.trial import FAST_MBIT, Figures, Place, Trial
+
+import healmpi
+
+SHIFT = 1e-4
+SHIFT_EVERY_S = 3.0
+"""Also within a long round, since a peer whose model rests for 10 s loses its share."""
+
+WARM_UP_ROUNDS = 2
+"""Peers measure their links and their costs in these. A slow link gets only one."""
+
+
+def _join(
+    model: Transformer, trial: Trial, place: Place, options: dict[str, Any], log: Path | None = None
+) -> healmpi.Peer:
+    arguments: dict[str, Any] = {"timeout": trial.deadline_s, "linger": trial.deadline_s}
+    if trial.codec != "none":
+        options = options | {"rule.codec": trial.codec}
+    if place.network:
+        addresses = place.network.addresses
+        arguments["listen"] = addresses[place.index]
+        arguments["join"] = addresses[:1] if place.index else None
+        arguments["key"] = place.key
+    return healmpi.Peer(model, options=options, log=log, **arguments)
+
+
+def _step_until_all_reach(point: str, place: Place, step: Callable[[], None]) -> None:
+    """Go on, so that the others measure a whole team to the end."""
+    place.reach(point)
+    while not place.have_all_reached(point):
+        step()
+
+
+def _memory_bytes(name: str) -> int:
+    lines = Path("/proc/self/status").read_text().splitlines()
+    return next(1024 * int(line.split()[1]) for line in lines if line.startswith(name))
+
+
+def _peak_bytes() -> int:
+    """Leave out the code of libraries, which a forked process maps anew when it first runs it."""
+    return _memory_bytes("VmHWM") - _memory_bytes("RssFile")
+
+
+def mean_round(rows: np.ndarray, first_round: int, last_round: int) -> Figures:
+    """Return the figures of a peer's rounds after the first and up to the last, from its log.
+
+    The team's count would flatter, since it includes averages to which this peer gave nothing.
+    """
+    rows = rows[(rows["round"] >= first_round) & (rows["round"] <= last_round)]
+    rounds = int(np.count_nonzero(rows["averaged"][1:]))
+    if not rounds:
+        raise ValueError("a peer has taken part in too few rounds; raise --rounds or --least-s")
+    return {
+        "rounds": rounds,
+        "rounds_of_team": int(rows["round"][-1] - rows["round"][0]),
+        "round_s": float(rows["time_s"][-1] - rows["time_s"][0]) / rounds,
+        "bytes_sent": float(rows["bytes_sent"][1:].sum()) / rounds,
+        "steps_in_round": float(rows["steps"][1:].sum()) / rounds,
+    }
+
+
+def _logged_rounds(place: Place) -> np.ndarray:
+    (log,) = place.folder.glob(f"{place.index}-*.h5")
+    with h5py.File(log) as file:
+        return file["rounds"][: file["committed"][0, 0]]
+
+
+class SleepingLoop:
+    """Changes all values once in each round, and times the calls of `peer.step`."""
+
+    def __init__(self, model: Transformer, peer: healmpi.Peer, shift: float, step_s: float) -> None:
+        self._model = model
+        self._peer = peer
+        self._shift = shift
+        self._step_s = step_s
+        self._shifted_round = -1
+        self._shifted_at = -math.inf
+        self.longest_step_s = 0.0
+        self.longest_step_processor_s = 0.0
+
+    def step(self) -> None:
+        is_due = time.monotonic() > self._shifted_at + SHIFT_EVERY_S
+        if is_due or self._peer.round > self._shifted_round:
+            self._shifted_round = self._peer.round
+            self._shifted_at = time.monotonic()
+            self._model.shift(self._shift)
+
+        began_at = time.monotonic()
+        used_s = time.thread_time()
+        self._peer.step()
+        processor_s = time.thread_time() - used_s
+        self.longest_step_s = max(self.longest_step_s, time.monotonic() - began_at)
+        self.longest_step_processor_s = max(self.longest_step_processor_s, processor_s)
+        time.sleep(self._step_s)
+
+    def run(self, rounds: int, least_s: float) -> int:
+        """Step for at least so many rounds and seconds, and return the round that has ended."""
+        last_round = self._peer.round + rounds
+        until = time.monotonic() + least_s
+        while self._peer.round < last_round or time.monotonic() < until:
+            self.step()
+        return self._peer.round
+
+
+def sleeping(trial: Trial, place: Place) -> Figures:
+    """Average without pauses, and measure memory, bytes, rounds and steps."""
+    model = Transformer(trial.parameters)
+    model.shift(SHIFT)  # so that all its pages are in memory
+    log = place.folder / f"{place.index}-{{peer}}.h5"
+    place.meet("built")
+    Path("/proc/self/clear_refs").write_text("5")  # forgets the peak so far
+    bare_bytes = _peak_bytes()
+
+    def limit(link_mbit: float) -> None:
+        if place.network and trial.link_mbit and place.index == 0:
+            place.network.limit(link_mbit)
+
+    with _join(model, trial, place, {"learner.local_steps": 1}, log) as peer:
+        place.meet("joined")
+        joining_bytes = _peak_bytes() - bare_bytes
+        limit(trial.link_mbit)
+        place.meet("limited")
+        loop = SleepingLoop(model, peer, SHIFT * (place.index + 1), trial.step_s)
+        first_round = loop.run(1 if trial.link_mbit else WARM_UP_ROUNDS, trial.least_s / 2)
+        used_s = time.process_time()
+        last_round = loop.run(trial.rounds, trial.least_s)
+        processor_s = time.process_time() - used_s
+
+        _step_until_all_reach("measured", place, loop.step)
+        training_bytes = _peak_bytes() - bare_bytes
+        limit(FAST_MBIT)
+    peak_bytes = _peak_bytes() - bare_bytes
+    figures = mean_round(_logged_rounds(place), first_round, last_round)
+    return figures | {
+        "round_processor_s": processor_s / figures["rounds"],
+        "peak_bytes_after_joining": joining_bytes,
+        "peak_bytes_before_closing": training_bytes,
+        "peak_bytes": peak_bytes,
+        "longest_step_s": loop.longest_step_s,
+        "longest_step_processor_s": loop.longest_step_processor_s,
+        "checksum": model.checksum(),
+    }
+
+
+def _bare_block(trial: Trial, place: Place, name: str, train: Callable[[], None]) -> float:
+    """Return the time of a step."""
+    place.meet(f"{name}-ready")
+    train()
+    steps = 0
+    began_at = time.monotonic()
+    while not steps or time.monotonic() < began_at + trial.least_s:
+        train()
+        steps += 1
+    step_s = (time.monotonic() - began_at) / steps
+    _step_until_all_reach(f"{name}-measured", place, train)
+    return step_s
+
+
+def _peer_block(
+    trial: Trial, place: Place, name: str, train: Callable[[], None], peer: healmpi.Peer
+) -> tuple[float, float]:
+    """Return the time of a step, and the steps in a round. Only whole rounds count."""
+
+    def step() -> None:
+        train()
+        peer.step()
+
+    place.meet(f"{name}-ready")
+    warm_round = peer.round + WARM_UP_ROUNDS
+    while peer.round < warm_round:
+        step()
+
+    steps = 0
+    first_round = peer.round
+    began_at = time.monotonic()
+    while not steps or time.monotonic() < began_at + trial.least_s:
+        next_round = peer.round + 1
+        while peer.round < next_round:
+            step()
+            steps += 1
+    step_s = (time.monotonic() - began_at) / steps
+    steps_in_round = steps / (peer.round - first_round)
+    _step_until_all_reach(f"{name}-measured", place, step)
+    return step_s, steps_in_round
+
+
+def computing(trial: Trial, place: Place) -> Figures:
+    """Train in blocks with and without a Peer. The first and the last block are bare.
+
+    Each block has a new Peer: one that stayed would work and pause during the bare blocks.
+    """
+    torch.manual_seed(place.index)
+    model = Transformer(trial.parameters)
+    optimizer = torch.optim.SGD(model.parameters(), lr=1e-3)
+
+    def train() -> None:
+        optimizer.zero_grad(set_to_none=False)
+        model.loss().backward()
+        optimizer.step()
+
+    train()
+    bare_step_s = [_bare_block(trial, place, "bare", train)]
+    peer_step_s = []
+    steps_in_round = []
+    for turn in range(trial.rounds):
+        with _join(model, trial, place, options={}) as peer:
+            step_s, steps = _peer_block(trial, place, f"peer-{turn}", train, peer)
+        peer_step_s.append(step_s)
+        steps_in_round.append(steps)
+        checksum = model.checksum()
+        bare_step_s.append(_bare_block(trial, place, f"bare-{turn}", train))
+    return {
+        "bare_step_s": bare_step_s,
+        "peer_step_s": peer_step_s,
+        "steps_in_round": steps_in_round,
+        "checksum": checksum,
+    }

@@ -1,0 +1,149 @@
+"""Measures what healmpi.Peer costs with models of up to GPT-2's size, as ratios to baselines.
+
+    python jobs/benchmarks/sizes.py    # about 15 minutes
+    python jobs/benchmarks/sizes.py --millions 30 --measures loopback step --json out/sizes.json
+
+memory      The peak of a process above its bare model, from joining to closing.
+bytes       What a peer sends in a round, against the least that an average in float32 needs.
+loopback    A round without pauses, against gloo's all-reduce, and torchft 0.2.0 if it is installed.
+encryption  The same round among ranks of mpirun, and the processor time of CURVE for its bytes.
+link        A round on slow links, against its bytes divided by their rate.
+step        The longest call of `peer.step()`, against a clone of the model into new memory.
+loop        A loop that computes, with the default options, against the same loop without a Peer.
+
+docs/performance.md explains the figures. Each team has a network namespace of its own. This needs
+Linux with user namespaces, `ip` and `tc`. Leave the cores idle.
+"""
+
+from __future__ import annotations
+
+import argparse
+import gc
+import importlib
+import json
+import math
+import os
+import shutil
+import signal
+import sys
+from pathlib import Path
+
+import torch
+from costs.common import machine
+from large import loops
+from large.study import MEASURES, Study, TrialFailed
+from large.trial import Trial
+
+CODECS = ["none", "bf16", "int8"]
+
+MEASURED_MILLIONS = 600
+"""By default, the rounds on loopback average about so many values, but they are 5 to 40."""
+
+LIMITS = {
+    "millions": (0.05, 2000),
+    "peers": (2, 64),
+    "rounds": (1, 10_000),
+    "step-ms": (0, 10_000),
+    "link-mbit": (0.1, 10_000),
+    "blocks": (1, 1000),
+    "least-s": (0, 1000),
+}
+
+
+def main() -> None:
+    options = arguments()
+    prepare()
+    columns: dict[str, dict[str, str]] = {}
+    trials = {}
+    failures = []
+    for millions in options.millions:
+        size = f"{millions:g} million"
+        study = study_of(millions, options)
+        columns[size] = {}
+        trials[size] = study.figures
+        for measure in options.measures:
+            try:
+                columns[size].update(MEASURES[measure](study))
+            except TrialFailed as failure:
+                failures.append(f"{measure} at {size} ({failure})")
+            if options.json:
+                results = {"machine": machine(), "table": columns, "trials": trials}
+                options.json.write_text(json.dumps(results, indent=1))
+    print(f"Machine: {machine()}. {options.peers} peers.\n\n{markdown(columns)}")
+    if failures:
+        sys.exit(f"Failed: {'; '.join(failures)}.")
+
+
+def prepare() -> None:
+    """Import here what would otherwise count as the memory of a peer."""
+    os.environ["OMP_NUM_THREADS"] = "1"  # for the ranks of mpirun
+    torch.set_num_threads(1)
+    importlib.import_module("healmpi.api.peer")
+    torch.optim.SGD([torch.zeros(1)])
+    gc.freeze()  # or the first collection in each process would copy most of the memory
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that temporary files go too
+
+
+def study_of(millions: float, options: argparse.Namespace) -> Study:
+    base = Trial(
+        work=loops.sleeping,
+        parameters=round(millions * 1e6),
+        processes=options.peers,
+        rounds=options.rounds or min(40, max(5, math.ceil(MEASURED_MILLIONS / millions))),
+        codec=options.codecs[0],
+        step_s=options.step_ms / 1000,
+        least_s=options.least_s,
+    )
+    return Study(base, options.codecs, options.link_mbit, options.blocks)
+
+
+def markdown(columns: dict[str, dict[str, str]]) -> str:
+    labels = dict.fromkeys(label for column in columns.values() for label in column)
+    lines = [f"| parameters | {' | '.join(columns)} |", "|---|" + "---:|" * len(columns)]
+    for label in labels:
+        cells = [column.get(label, "failed") for column in columns.values()]
+        lines.append(f"| {label} | {' | '.join(cells)} |")
+    return "\n".join(lines)
+
+
+def arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    add = parser.add_argument
+    add("--millions", nargs="+", type=float, default=[3.7, 30, 124], help="of parameters")
+    add("--peers", type=int, default=2)
+    add("--measures", nargs="+", choices=MEASURES, default=[*MEASURES])
+    codecs_help = "for memory and bytes; the other measures use the first"
+    add("--codecs", nargs="+", choices=CODECS, default=CODECS, help=codecs_help)
+    add(
+        "--rounds",
+        type=int,
+        help="least number that is measured; by default 5 to 40, fewer on slow links",
+    )
+    add("--step-ms", type=float, default=1.0, help="sleep of a step that does not compute")
+    add("--link-mbit", type=float, default=100.0, help="for each peer and direction")
+    add("--blocks", type=int, default=3, help="for loop: number of blocks with a Peer")
+    add("--least-s", type=float, default=5.0, help="least time of a measurement of peers")
+    add("--json", type=Path, help="a file for the table and the figures of each process")
+    options = parser.parse_args()
+
+    for name, (least, most) in LIMITS.items():
+        given = getattr(options, name.replace("-", "_"))
+        for value in given if isinstance(given, list) else [given]:
+            if value is not None and not least <= value <= most:
+                parser.error(f"--{name} = {value} is not allowed: expected {least} to {most}")
+    for program in ("ip", "tc"):
+        if not shutil.which(program):
+            parser.error(f"this script needs the program {program}")
+    if options.json:
+        try:
+            options.json.parent.mkdir(parents=True, exist_ok=True)
+            options.json.touch()
+        except OSError as error:
+            parser.error(f"--json = {options.json} cannot be written: {error.strerror}")
+    return options
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,94 @@
+"""jobs/benchmarks/sizes.py measures what a large model costs a Peer."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import subprocess
+from pathlib import Path
+
+import numpy as np
+import pytest
+import torch
+from large.loops import mean_round
+from large.model import Transformer
+from launch import ROOT, Done, finish, python, start
+
+TINY = "--millions 0.1 --rounds 20 --least-s 1 --blocks 1"
+
+
+def sizes(folder: Path, arguments: str) -> Done:
+    if not all(map(shutil.which, ("unshare", "ip", "tc"))):
+        pytest.skip("sizes.py needs ip and tc")
+    link = (
+        "ip link add name switch type bridge && ip link add name port type veth"
+        " && tc qdisc add dev port root tbf rate 1mbit burst 4kb latency 100ms"
+    )
+    if subprocess.call(["unshare", "-rn", "sh", "-c", link], timeout=60):
+        pytest.skip("sizes.py needs the permission to create namespaces and slow links")
+    command = [python(), ROOT / "jobs/benchmarks/sizes.py", *arguments.split()]
+    return finish(start(command, folder, PYTHONPATH=str(ROOT)), 280)
+
+
+def cells(done: Done) -> dict[str, float]:
+    """Return the first number of each row of the table."""
+    assert done.code == 0, done.err
+    rows = [line.strip("| ").split(" | ") for line in done.out.splitlines() if line[:2] == "| "]
+    return {label: float(cell.split()[0]) for label, cell in rows[1:]}
+
+
+@pytest.mark.parametrize("parameters", [50_000, 3_700_000, 30_000_000, 124_000_000])
+def test_a_model_has_the_wanted_size_and_its_embedding_is_its_largest_tensor(parameters):
+    with torch.device("meta"):
+        model = Transformer(parameters)
+    counts = [parameter.numel() for parameter in model.parameters()]
+    assert sum(counts) == pytest.approx(parameters, rel=0.001)
+    assert max(counts) == model.embedding.numel()
+    assert len(counts) == 148  # as in GPT-2
+
+
+def test_a_round_counts_only_if_the_peer_has_taken_part_in_it():
+    columns = "round time_s averaged steps bytes_sent"
+    rows = [
+        (1, 0.0, True, 1, 9000),  # before the measurement
+        (2, 10.0, True, 1, 9000),
+        (4, 13.0, True, 5, 100),
+        (4, 14.0, False, 1, 20),
+        (6, 18.0, True, 4, 180),
+        (7, 99.0, True, 1, 9000),  # after it
+    ]
+    figures = mean_round(np.rec.fromrecords(rows, names=columns.split()), 2, 6)
+    assert figures == {
+        "rounds": 2,
+        "rounds_of_team": 4,
+        "round_s": 4.0,
+        "bytes_sent": 150.0,
+        "steps_in_round": 5.0,
+    }
+
+
+@pytest.mark.slow
+@pytest.mark.mpi
+def test_all_measures_give_their_rows_and_the_figures_of_each_process(tmp_path):
+    table = cells(sizes(tmp_path, f"{TINY} --codecs none --json out/sizes.json"))
+    results = json.loads((tmp_path / "out/sizes.json").read_text())
+    assert list(results["table"]["0.1 million"]) == list(table)
+    assert len(results["trials"]["0.1 million"]["peers, none"]) == 2
+    assert table.keys() >= {
+        "round on loopback / gloo",
+        "round under mpirun, not encrypted / gloo",
+        "processor time of CURVE for a round / gloo",
+        "round at 100 Mbit/s / (bytes sent / rate)",
+        "longest `step()` / copy, processor time",
+        "loop with a Peer / bare loop",
+    }
+    # A peer keeps at least the team's model, and sends about a whole one for an average of two.
+    assert table["further memory / model, codec none"] >= 1
+    assert table["bytes sent in a round / 2(n-1)/n models, codec none"] > 0.8
+
+
+@pytest.mark.slow
+def test_a_size_that_is_not_a_number_is_refused(tmp_path):
+    done = sizes(tmp_path, "--millions 3.7 nan")
+    assert done.code == 2
+    assert "--millions = nan is not allowed: expected 0.05 to 2000" in done.err
