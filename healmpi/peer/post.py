@@ -47,7 +47,9 @@ class Post(Protocol):
     def id_of(self, address: str) -> int | None:
         """The id of the node at an address; None if the text is no address."""
 
-    def send(self, address: str, data: bytes, lane: int) -> None: ...
+    def send(self, address: str, data: Any, lane: int) -> None:
+        """Queue bytes, or a tuple of bytes-like parts that arrive joined. They must not change."""
+
     def receive(self) -> Any | None: ...
     def changes(self) -> Iterable[tuple[str, State]]: ...
     def forget(self, address: str) -> None: ...
@@ -97,7 +99,7 @@ class TcpPost:
             return None
         return zlib.crc32(address.encode()) >> 1 if str(found) == address else None
 
-    def send(self, address: str, data: bytes, lane: int) -> None:
+    def send(self, address: str, data: Any, lane: int) -> None:
         self._links.send(_written("address", address), data, lane)
 
     def receive(self) -> Any | None:

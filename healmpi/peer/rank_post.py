@@ -60,7 +60,7 @@ class RankPost:
     def id_of(self, address: str) -> int | None:
         return int(address) if address.isdecimal() and int(address) < self._box.size else None
 
-    def send(self, address: str, data: bytes, lane: int) -> None:
+    def send(self, address: str, data: Any, lane: int) -> None:
         self._states.setdefault(int(address), None)
         self._box.send(int(address), data, lane)
 

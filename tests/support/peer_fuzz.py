@@ -8,16 +8,17 @@ from __future__ import annotations
 import contextlib
 import json
 import random
+import time
 
 import numpy as np
 from peer_network import SIZE, Network
-from peers import free_address
+from peers import DEADLINE_S, free_address
 
 from healmpi.messages import LOST, Message
 from healmpi.peer import envelope
 from healmpi.peer.envelope import NODE, SAYINGS, WELCOME, Envelope
 from healmpi.transport.tcp.address import Address
-from healmpi.transport.tcp.links import PIECE, Links
+from healmpi.transport.tcp.links import HEADER, Links
 from healmpi.transport.wire import WireError
 
 IDS = (0, 1, 2, 3, -1, 1000, 2**30, 2**31 - 1, -(2**31))
@@ -71,26 +72,30 @@ def _damaged(data: bytes, rng: random.Random) -> bytes:
 
 
 def pieces(rng: random.Random, count: int = 1000) -> None:
-    """Among odd pieces a whole message still arrives, and none is too large or has a gap."""
-    links = Links(Address.parse(free_address()), b"secret", 3.0, largest=SIZE)
+    """Among odd frames a whole message still arrives, and none is too large or has a gap."""
+    address = Address.parse(free_address())
+    links = Links(address, b"secret", DEADLINE_S, largest=SIZE)
+    lengths = (0, 0, 1, 2, 3, SIZE, SIZE + 1)
 
-    def add(connection: bytes, length: int, start: int, piece: bytes) -> memoryview | None:
-        return links._add(connection, memoryview(PIECE.pack(length, start) + piece))
+    def receive() -> memoryview:
+        deadline = time.monotonic() + DEADLINE_S
+        while (message := links.receive()) is None:
+            assert time.monotonic() < deadline
+            links.wait(0.1)
+        return message
 
-    def add_odd(connection: bytes) -> None:
-        length, start = rng.choices((0, 0, 1, 2, 3, 4, SIZE, SIZE + 1, 2**40, 2**64 - 1), k=2)
-        found = add(connection, length, start, b"x" * rng.choice((0, 1, 2, SIZE, SIZE + 1)))
-        assert found is None or (length <= SIZE and found == b"x" * length)
-
-    with contextlib.closing(links):
+    with contextlib.closing(links), links._connect(address) as caller:
+        expected = []
         for _ in range(count):
-            whole, step = rng.randbytes(rng.randint(1, SIZE)), rng.randint(30, SIZE)
-            for _ in range(4):
-                add_odd(b"first")
-            for start in range(0, len(whole), step):
-                add_odd(b"second")
-                found = add(b"first", len(whole), start, whole[start : start + step])
-                assert found == (whole if start + step >= len(whole) else None)
+            length = rng.choice((*lengths, 2**40, 2**64 - 1))
+            frames = [rng.randbytes(rng.choice(lengths)) for _ in range(rng.randint(1, 3))]
+            caller.send_multipart([HEADER.pack(length) + frames[0], *frames[1:]])
+            if sum(map(len, frames)) == length <= SIZE:
+                expected.append(b"".join(frames))
+            caller.send_multipart([rng.randbytes(rng.randrange(HEADER.size)), *frames[1:]])
+        caller.send(HEADER.pack(4) + b"last")
+        for message in (*expected, b"last"):
+            assert receive() == message
 
 
 def contents(rng: random.Random) -> None:

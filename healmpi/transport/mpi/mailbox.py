@@ -18,6 +18,7 @@ import numpy as np
 from mpi4py import MPI
 
 from healmpi.settings import UsageError
+from healmpi.transport.parts import cut, parts_of
 
 PIECE_BYTES = 2**30
 """Longer messages are split, since MPI before version 4 counts in 31 bits."""
@@ -76,12 +77,17 @@ class Mailbox:
         MPI.COMM_SELF.Set_attr(MPI.Comm.Create_keyval(delete_fn=call), None)
 
     def send(self, target: int, data: Any, lane: int) -> None:
-        """Begin to send bytes, which must not change. They keep their order within a lane."""
-        whole = memoryview(data).cast("B")
-        for start in () if target in self._told else range(0, len(whole), PIECE_BYTES):
-            tag = 1 + 2 * lane + (start + PIECE_BYTES < len(whole))
-            piece = [whole[start : start + PIECE_BYTES], MPI.BYTE]
-            self._sends.append(self._comm.Isend(piece, target, tag))
+        """Begin to send a message. Messages keep their order within a lane.
+
+        data: bytes-like, or a tuple of such parts, which arrive joined. They must not change
+        """
+        if target in self._told:
+            return
+        pieces = cut(parts_of(data), PIECE_BYTES)
+        for number, piece in enumerate(pieces, 1):
+            has_more = number < len(pieces)
+            tag = 1 + 2 * lane + has_more
+            self._sends.append(self._comm.Isend([piece, MPI.BYTE], target, tag))
 
     def end(self, target: int) -> None:
         """Send nothing more to a rank, and let it do the same."""

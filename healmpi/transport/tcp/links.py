@@ -5,7 +5,8 @@ ZeroMQ's own thread writes, reads, reconnects and answers heartbeats, so a proce
 its connections, and one that is frozen loses them. What was under way is then lost.
 
 All connections are encrypted with CURVE. Both ends use the pair of keys that follows from the shared
-secret, and accept no other. A message travels in pieces, since a heartbeat cannot pass a piece.
+secret, and accept no other. A large message travels in pieces, which are the frames of one message of
+ZeroMQ. So it arrives whole or not at all, and only one piece at a time is copied to be encrypted.
 """
 
 from __future__ import annotations
@@ -20,25 +21,28 @@ import os
 import socket
 import struct
 import threading
-import time
 from collections.abc import Iterator
-from dataclasses import dataclass
 from typing import Any
 
+import numpy as np
 import zmq
 from zmq.utils import z85
 from zmq.utils.monitor import recv_monitor_message
 
+from healmpi.transport.parts import cut, parts_of
 from healmpi.transport.tcp.address import Address
 from healmpi.transport.tcp.forks import NOT_INHERITED
 
 PIECE_BYTES = 2**18
 
-PIECE = struct.Struct("<QQ")
-"""Precedes a piece: the length of its message, and its own place in it."""
+HEADER = struct.Struct("<Q8x")
+"""Begins the first frame of a message: its length.
+
+With the padding, versions that cut large messages differently still read each other's small ones.
+"""
 
 FRAMING_BYTES = 1024
-"""More than CURVE and PIECE add to a piece."""
+"""More than CURVE and HEADER add to a piece."""
 
 HANDSHAKE_S = 10.0
 """A connection that has not proved the key within this time is closed."""
@@ -68,15 +72,6 @@ EVENTS: dict[int, State] = {
     zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL: State.REFUSED,
     zmq.EVENT_HANDSHAKE_FAILED_AUTH: State.REFUSED,
 }
-
-
-@dataclass(slots=True)
-class _Coming:
-    """A message of which some pieces have arrived."""
-
-    buffer: bytearray
-    filled: int = 0
-    heard: float = 0.0
 
 
 def _resend_soon(file: int) -> None:
@@ -116,7 +111,6 @@ class Links:
         self._context.set(zmq.MAX_SOCKETS, self._context.get(zmq.SOCKET_LIMIT))
         self._outgoing: dict[Address, dict[int, zmq.Socket]] = {}  # by lane
         self._monitors: dict[Address, zmq.Socket] = {}
-        self._coming: dict[bytes, _Coming] = {}  # by connection
         self._numbers = itertools.count()
         self._woken = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         requests = self._context.socket(zmq.REP)
@@ -166,18 +160,22 @@ class Links:
     # Sending.
 
     def send(self, target: Address, data: Any, lane: int = 0) -> None:
-        """Queue a message, which is bytes-like. It waits until it can be sent, or until `forget`.
+        """Queue a message. It waits until it can be sent, or until `forget`.
 
-        lane: each has a connection of its own, so messages keep their order only within it
+        - data: bytes-like, or a tuple of such parts, which arrive joined. They must not change,
+          since the queue refers to them. Only a small first part and pieces below 64 kB are copied
+        - lane: each has a connection of its own, so messages keep their order only within it
         """
-        lanes, whole = self._outgoing.setdefault(target, {}), memoryview(data).cast("B")
+        lanes = self._outgoing.setdefault(target, {})
         if lane not in lanes:
             lanes[lane] = self._connect(target)
-        for start in range(0, len(whole) or 1, PIECE_BYTES):
-            piece = PIECE.pack(len(whole), start) + whole[start : start + PIECE_BYTES]
-            # There is no queue after the other end has refused this one for good.
-            with contextlib.suppress(zmq.Again):
-                lanes[lane].send(piece, zmq.NOBLOCK, copy=False)
+        parts = parts_of(data)
+        first = HEADER.pack(sum(map(len, parts)))
+        if len(parts[0]) <= PIECE_BYTES:
+            first += parts.pop(0)
+        # There is no queue after the other end has refused this one for good.
+        with contextlib.suppress(zmq.Again):
+            lanes[lane].send_multipart([first, *cut(parts, PIECE_BYTES)], zmq.NOBLOCK, copy=False)
 
     def _connect(self, target: Address) -> zmq.Socket:
         made = self._socket(zmq.DEALER, target)
@@ -212,39 +210,33 @@ class Links:
     # Receiving.
 
     def receive(self) -> memoryview | None:
-        """Return the next complete message; None if there is none."""
+        """Return the next message, aligned for any number; None if there is none."""
         while True:
             try:
-                connection, *frames = self._inbox.recv_multipart(zmq.NOBLOCK)
+                self._inbox.recv(zmq.NOBLOCK)  # names the connection
             except zmq.Again:
-                oldest = time.monotonic() - 2 * self._silent_s
-                self._coming = {
-                    name: one for name, one in self._coming.items() if one.heard >= oldest
-                }
                 return None
-            if len(frames[0]) >= PIECE.size:
-                found = self._add(connection, memoryview(frames[0]))
-                if found is not None:
-                    return found
+            message = self._read()
+            if message is not None:
+                return message
 
-    def _add(self, connection: bytes, frame: memoryview) -> memoryview | None:
-        """Add a piece to its message, and return that if it is complete."""
-        (length, start), piece = PIECE.unpack_from(frame), frame[PIECE.size :]
-        coming = self._coming.pop(connection, None)
-        if length > self._largest or start + len(piece) > length:
+    def _read(self) -> memoryview | None:
+        """Join the frames of a message, which have all arrived. None: it is too large or malformed."""
+        first = memoryview(self._inbox.recv())
+        length = HEADER.unpack_from(first)[0] if len(first) >= HEADER.size else math.inf
+        head = first[HEADER.size :]
+        if not len(head) <= length <= self._largest:
+            while self._inbox.get(zmq.RCVMORE):
+                self._inbox.recv(copy=False)
             return None
-        if len(piece) == length:
-            return piece
-        if not start:
-            coming = _Coming(bytearray(length))
-        if coming is None or (coming.filled, len(coming.buffer)) != (start, length):
-            return None  # earlier pieces were lost with another connection
-        coming.filled, coming.heard = start + len(piece), time.monotonic()
-        coming.buffer[start : coming.filled] = piece
-        if coming.filled == length:
-            return memoryview(coming.buffer)
-        self._coming[connection] = coming
-        return None
+        if not self._inbox.get(zmq.RCVMORE):
+            return head if len(head) == length else None
+        message = np.empty(int(length), np.uint8).data
+        filled = len(head)
+        message[:filled] = head
+        while self._inbox.get(zmq.RCVMORE):
+            filled += self._inbox.recv_into(message[filled:])  # counts what does not fit, too
+        return message if filled == length else None
 
     def wait(self, seconds: float) -> None:
         """Sleep for at most this time, until something arrives or `wake` is called."""
@@ -257,7 +249,7 @@ class Links:
 
     def close(self, linger_s: float = 0.0) -> None:
         """Close everything. It waits at most `linger_s` for messages that are not sent yet."""
-        for target in [*self._outgoing]:
+        for target in {*self._outgoing, *self._monitors}:
             self.forget(target, linger_s)
         self._inbox.close()
         self._context.term()

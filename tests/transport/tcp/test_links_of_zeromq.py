@@ -3,14 +3,17 @@
 import contextlib
 import random
 import socket
+import struct
 import time
+import weakref
 
+import numpy as np
 import pytest
 import zmq
 from peers import DEADLINE_S, free_address
 
 from healmpi.transport.tcp.address import Address
-from healmpi.transport.tcp.links import PIECE, PIECE_BYTES, Links, State
+from healmpi.transport.tcp.links import HEADER, PIECE_BYTES, Links, State
 
 LARGEST = 3 * PIECE_BYTES + 5
 
@@ -47,6 +50,43 @@ def test_messages_arrive_whole_and_in_order_unless_they_are_too_large(opened):
     assert next_of(sender, lambda: next(sender.changes(), None)) == (address, State.UP)
 
 
+@pytest.mark.parametrize("values", [0, 1, PIECE_BYTES // 4, PIECE_BYTES // 2 + 3])
+def test_parts_arrive_as_one_aligned_message(opened, values):
+    (sender, _), (receiver, address) = opened(), opened()
+    vector = np.arange(values, dtype=np.float32)
+    vector.flags.writeable = False
+    sender.send(address, (b"head", b"", b"more", vector))
+    message = next_of(receiver, receiver.receive)
+    assert message == b"headmore" + vector.tobytes()
+    assert np.frombuffer(message, np.uint8).ctypes.data % 4 == 0
+
+
+def test_a_queue_refers_to_a_vector_and_lets_it_go_when_it_is_sent(opened):
+    sender, _ = opened()
+    address = Address.parse(free_address())
+    vector = np.zeros(PIECE_BYTES // 2, np.float32)
+    sender.send(address, (b"head", vector))
+    vector += 1  # a copy would not show this
+    is_held = weakref.finalize(vector, lambda: None)
+    del vector
+    with contextlib.closing(Links(address, b"secret", 30.0, LARGEST)) as receiver:
+        assert (np.frombuffer(next_of(receiver, receiver.receive)[4:], np.float32) == 1).all()
+    next_of(sender, lambda: None if is_held.alive else True)
+
+
+def test_a_small_message_is_framed_as_in_earlier_versions(opened):
+    """They can then tell each other that their protocols differ."""
+    links, address = opened()
+    frame = struct.pack("<QQ", 5, 0) + b"hello"
+    with links._connect(address) as earlier:
+        earlier.send(frame)
+        assert next_of(links, links.receive) == b"hello"
+    for message in (b"hello", (b"hello",)):
+        links.send(address, message)
+        assert links._inbox.poll(1000 * DEADLINE_S)
+        assert links._inbox.recv_multipart()[1:] == [frame]
+
+
 def test_another_secret_is_refused(opened):
     (stranger, _), (member, _), (receiver, address) = opened(b"other"), opened(), opened()
     stranger.send(address, b"from a stranger")
@@ -63,7 +103,7 @@ def test_the_public_key_alone_admits_nobody(opened):
         with caller.get_monitor_socket(zmq.EVENT_HANDSHAKE_FAILED_AUTH) as monitor:
             caller.connect(f"tcp://{address}")
             with contextlib.suppress(zmq.Again):
-                caller.send(PIECE.pack(1, 0) + b"x", zmq.NOBLOCK)
+                caller.send(HEADER.pack(1) + b"x", zmq.NOBLOCK)
             assert monitor.poll(1000 * DEADLINE_S)
             caller.disable_monitor()
     assert receiver.receive() is None
