@@ -351,6 +351,11 @@ class Exchange(Stateful):
         """See ANSWERS. A client that misses a move needs float32, which costs as much as several."""
         return ANSWERS[self._is_strict] if self._codec is None else 1 + self._codec.shrinkage
 
+    def hurry(self, tick: int) -> bool:
+        """Wait for no further slices. Returns whether `settle` must be called now."""
+        self._hub.expect(tick, 0, self.waits)
+        return self._hub.wake <= tick
+
     def _serve(self, tick: int, message: Message) -> bool:
         """Handle a SLICE or a REQUEST. Returns false if it is not meant for this node's slice."""
         hub, client, waits = self._hub, message.source, self.waits
