@@ -18,14 +18,16 @@ from healmpi.api.call import File
 from healmpi.learning.borrowed import BorrowedModel
 from healmpi.learning.privacy.options import NONE, SAMPLE
 from healmpi.peer.diary import Diary, figures_of, path_for
+from healmpi.peer.download import PIECE
 from healmpi.peer.envelope import LONGEST_HEAD
 from healmpi.peer.guard import Guard
+from healmpi.peer.layout import Layout
 from healmpi.peer.loop import Loop
 from healmpi.peer.member import Belongings, Member
 from healmpi.peer.options import described, plan_of
 from healmpi.peer.post import Post, TcpPost
 from healmpi.peer.rank_post import RankPost
-from healmpi.peer.runner import Layout, Runner
+from healmpi.peer.runner import Runner
 from healmpi.plugins.finding import path_of
 from healmpi.runs import launchers
 from healmpi.settings import UsageError
@@ -38,7 +40,7 @@ if TYPE_CHECKING:
 
 LOG = logging.getLogger("healmpi.peer")
 
-LARGEST_MODEL = 2**31 - 1
+LARGEST_FRAGMENT = 2**31 - 1
 
 MOST_SAMPLES = 2**22
 """In a step. The sum over the peers is sent as a number of 31 bits."""
@@ -64,7 +66,7 @@ class Peer:
     - join: addresses of peers, of which one must be running. The first peer has none
     - key: the file that `healmpi key` has written; all peers have the same
     - options: healmpi's options, or a TOML file with them; all peers have the same
-    - timeout: longest wait for the team's model, in seconds: 60, or 600 among ranks
+    - timeout: longest wait for the next piece of the team's model, in seconds: 60, or 600 among ranks
     - linger: longest wait in `close` for the other peers to finish, in seconds: 10. Ranks wait
       until all have finished. Unless it is 0, steps that are under way get further time
     - log: an HDF5 file to write or continue. `{peer}` in its name stands for this peer's address
@@ -100,13 +102,13 @@ class Peer:
         self._unit = config.privacy.unit
         if spent is not None and self._unit == NONE:
             raise UsageError("spent", spent, "it needs privacy.unit = 'sample' or 'node'")
-        layout = Layout(self._model.size, self._model.buffers, self._model.places)
-        if layout.size > LARGEST_MODEL:
-            why = f"it has {layout.size} trained values, and the limit is {LARGEST_MODEL}"
-            raise UsageError("model", type(model).__name__, why)
+        count = None if plan.has_fragments else 1
+        layout = Layout.of(self._model.size, self._model.buffers, self._model.places, count)
+        if layout.longest > LARGEST_FRAGMENT:
+            why = f"it has {layout.size} trained values, and the limit is {LARGEST_FRAGMENT}"
+            raise UsageError("model", type(model).__name__, f"{why} with these options")
         own = self._belongings(layout, described(plan))
-        vectors = 4 * config.chosen.vector_size(layout.size)
-        largest = vectors + self._model.most_carried + LONGEST_HEAD
+        largest = 4 * max(config.chosen.vector_size(layout.longest), PIECE) + LONGEST_HEAD
         self._ranks = _ranks(join, timeout) if listen is None else None
         post = self._ranks or _post(listen, join, key, largest)
         try:
@@ -121,7 +123,7 @@ class Peer:
             post.close()
             raise
         self._member = Member(plan, own, post, self._diary)
-        self._loop = Loop(self._model, self._member.desk, self._member.wake, self._guard)
+        self._loop = Loop(self._model, layout, self._member.desk, self._member.wake, self._guard)
         self._process = os.getpid()
         self._is_open = True
         self._last_model: np.ndarray | None = None  # the mean of all ranks
@@ -138,7 +140,8 @@ class Peer:
 
     def _belongings(self, layout: Layout, options: dict[str, str]) -> Belongings:
         model = self._model
-        own = Belongings(layout, options | model.description(), model.read())
+        values = [model.read(span) for span in layout.fragments]
+        own = Belongings(layout, options | model.description(), values, model.most_carried)
         if self._unit == NONE:
             return own._replace(
                 frozen_digests=model.frozen_digests,
@@ -251,7 +254,7 @@ class Peer:
         The tensors of `model.local` have this peer's own values.
         """
         last = self._last_model
-        return self._model.copy_with(self._runner.common if last is None else last)
+        return self._model.copy_with(np.concatenate(self._runner.common) if last is None else last)
 
     def close(self) -> None:
         """Leave the team. `with` does this at its end, and leaves at once after an exception.

@@ -7,8 +7,10 @@ between the two      desk.py         what they leave for each other
 a second thread      member.py       joins a team, and passes messages on
                      runner.py       averages by the wall clock, in one of two ways:
                      exact.py          with hubs, so that each step counts once; it uses
-                                       share.py, turns.py, durations.py, repair.py and election.py
+                                       share.py, turns.py, durations.py and election.py
+                     fragment.py         the round of one fragment (layout.py), with repair.py
                      by_rule.py        as any other rule says; groups.py has its hub groups
+                     download.py     how a newcomer gets the model
                      ending.py       when a peer that has finished may leave
                      directory.py    the other peers: addresses, connections, who lives
                      attendance.py   logs who comes and goes

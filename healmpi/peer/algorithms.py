@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import fields
 from typing import Any
 
+from healmpi.algorithms.codecs.codec import BF16, INT8, TOPK
 from healmpi.algorithms.heal.rule import Heal
 from healmpi.algorithms.heal.settings import BY_SAMPLES
 from healmpi.algorithms.heal_fast.rule import HealFast
@@ -14,6 +15,9 @@ from healmpi.config.catalogue import ALGORITHMS, RULES, TOPOLOGIES
 from healmpi.config.configuration import Config
 from healmpi.overlay.elevator.topology import Elevator
 from healmpi.settings import UsageError
+
+ALL_REDUCE = "allreduce"
+"""In a Peer it is the exact round with all peers as equal hubs, which needs no coordinator."""
 
 CHOOSING = "name", "factory", "options"
 AVERAGES = "average", "hub_average", "client_average"
@@ -62,12 +66,17 @@ def check(config: Config, table: Mapping[str, Any]) -> None:
         names = [
             name
             for name, one in ALGORITHMS.items()
-            if TOPOLOGIES[one.topology].open_membership and RULES[one.rule].open_membership
+            if name == ALL_REDUCE
+            or (TOPOLOGIES[one.topology].open_membership and RULES[one.rule].open_membership)
         ]
         why = f"expected in a Peer one whose nodes can come and go: {', '.join(names)}"
         raise config.run.refusal("algorithm", why)
     known = {f"{title}.{name}" for title, names in COMMON.items() for name in names}
     own = _names("rule", chosen.rule_settings) | _names("topology", chosen.topology.settings)
+    if is_exact(config, table):
+        own.add("rule.codec")
+        if config.rule.codec == TOPK:
+            raise config.rule.refusal("codec", f"expected {BF16!r} or {INT8!r} in a Peer")
     for title in table.keys() & {*COMMON, *TOPOLOGIES}:
         for name, value in table[title].items():
             option = f"{title}.{name}"

@@ -1,7 +1,8 @@
 """Runs the node of any rule with open membership. Its trainings are done by the user's loop.
 
 A training lasts `learner.local_steps` steps and `clock.period_s` from the moment in which the node
-asks for it. After the loop has ended, trainings change nothing.
+asks for it. After the loop has ended, trainings change nothing. Such rules need the whole model, so it
+is one fragment.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from healmpi.pace import Pace
 from healmpi.peer.desk import Handover
 from healmpi.peer.directory import Contact
 from healmpi.peer.groups import Groups
-from healmpi.peer.runner import Runner, Standing, Surroundings
+from healmpi.peer.runner import Arrival, Runner, Standing, Surroundings
 
 LAST_ROUNDS, LAST_ROUNDS_WITHOUT_HUBS = 2, 12
 """Rounds after all known peers have finished. They bring all to the same model, or near it."""
@@ -42,7 +43,7 @@ class RuleRunner(Runner):
         super().__init__(around, standing, around.plan.cadence.period, now)
         self._chosen = around.plan.config.chosen
         self.node: Node | None = None
-        self._held = standing.model  # the model from which the loop continues
+        self._held = self.common[0]  # the model from which the loop continues
         self._unsent: np.ndarray | None = None  # progress for which the node has not asked yet
         self._last_work = self._period
         self._begun: int | None = None  # when the training began; None: there is none
@@ -53,7 +54,7 @@ class RuleRunner(Runner):
         self._concluded_at: int | None = None  # their count when all had finished
         self._own: list[Message] = []  # messages of the node to itself
         average = self._chosen.average.at(around.node, Counts()).among_hubs
-        self._groups = Groups(around.node, around.layout.size, average, around.send)
+        self._groups = Groups(around.node, around.layout.size, average, self._send)
         self._pace = self._pace_of((), ())
         self._begin_training(now)
 
@@ -123,7 +124,7 @@ class RuleRunner(Runner):
 
     # Events.
 
-    def run(self, now: int, messages: Sequence[Message]) -> None:
+    def run(self, now: int, arrivals: Sequence[Arrival]) -> None:
         node = self.node
         # An overlay that waits for a silent peer can need longer than a period.
         if not (node and node.is_stepping) and self._begins_cycle(now):
@@ -137,7 +138,7 @@ class RuleRunner(Runner):
                 self._give_turn(self._last_step)
             elif node is not None and node.training:
                 self._end_training(self._held, 0, now)
-        messages = self._groups.take(messages)
+        messages: Sequence[Message] = self._groups.take([message for _, message in arrivals])
         for event in self._groups.outcomes(now):
             if node is not None:
                 self._carry_out(node.handle(event), now)
@@ -155,13 +156,15 @@ class RuleRunner(Runner):
         if self.node is None:
             self._held = handover.values
             self._begin_training(now)
-        elif self.node.training:
-            self._end_training(self._moved(self._held, handover.change), handover.steps, now)
+            return
+        change = handover.change(self._around.layout.trained_in(0))
+        if self.node.training:
+            self._end_training(self._moved(self._held, change), handover.steps, now)
         else:  # the node of a newcomer waits for the global model, or the loop has ended early
             earlier = self._unsent
-            self._unsent = handover.change
+            self._unsent = change
             if earlier is not None:
-                self._unsent = self._moved(earlier, handover.change)
+                self._unsent = self._moved(earlier, change)
             self._begun = None
 
     def _moved(self, vector: np.ndarray, change: np.ndarray) -> np.ndarray:
@@ -176,7 +179,7 @@ class RuleRunner(Runner):
         for action in actions:
             if type(action) is Message:
                 is_own = action.target == self._around.node
-                (self._own.append if is_own else self._around.send)(action)
+                (self._own.append if is_own else self._send)(action)
             elif type(action) is EnterGroup:
                 self._groups.enter(action, now)
             elif type(action) is Train:
@@ -189,7 +192,7 @@ class RuleRunner(Runner):
         if self._begun is not None and model is self._held and not self.has_finished:
             return  # the loop is at it already
         rule = self.node and self.node.rule
-        self._common = rule.hand_over()[0] if rule else model
+        self.common[0] = rule.hand_over()[0] if rule else model
         updated_in = rule.updated_in if rule else None
         is_average = updated_in not in (None, self._updated_in)
         self._updated_in = updated_in
@@ -200,7 +203,8 @@ class RuleRunner(Runner):
             self._unsent = None
         self._held = model
         self._offer(model)
-        self._record(model, is_average)
+        self._compare(model)
+        self._record(is_average)
         self._begin_training(now)
 
     def _begin_training(self, now: int) -> None:

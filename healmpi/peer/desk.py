@@ -1,7 +1,8 @@
 """What the user's loop and the second thread of a peer leave for each other.
 
-Each attribute is written by one of them only, and replaced as a whole, so neither needs a lock. The
-loop numbers its hand-overs in a team from 1. A `serial` names the last one that the thread has seen.
+Each attribute is written by one of them only, and replaced as a whole or entry by entry, so neither
+needs a lock. The loop numbers its hand-overs in a team from 1. A `serial` names the last one that the
+thread has seen.
 """
 
 from __future__ import annotations
@@ -14,28 +15,36 @@ import numpy as np
 
 
 class Handover(NamedTuple):
-    """What the loop has learnt. Vectors are float32 [size].
+    """What the loop has learnt in one fragment. Vectors are float32.
 
-    - values: its model
-    - change: what its own steps have changed since the last hand-over; buffers are values
-    - step, steps: the count of its steps, and how many of them are in the change
-    - cost, work: the ticks of processor time that it has spent since then on the peer, and in all
+    - values, base: with and without its own steps since the fragment's last hand-over
+    - step, steps: the count of its steps, and how many of them that are
+    - cost, work: the ticks of processor time that it has spent on the peer, and in all, since it
+      last handed over the first fragment
     - linger: None unless the loop has ended; then the ticks that it waits for others
     """
 
     team: int
     serial: int
     values: np.ndarray
-    change: np.ndarray
+    base: np.ndarray
     step: int
     steps: int
     cost: int = 0
     work: int = 0
     linger: int | None = None
+    fragment: int = 0
+
+    def change(self, trained: int) -> np.ndarray:
+        """What the steps have changed. After so many values come buffers, which stay values."""
+        change = self.values - self.base
+        change[trained:] = self.values[trained:]
+        change.flags.writeable = False
+        return change
 
 
 class Offer(NamedTuple):
-    """The team's model, plus what it lacks of the hand-overs up to `serial`."""
+    """A fragment of the team's model, plus what it lacks of its hand-overs up to `serial`."""
 
     team: int
     serial: int
@@ -43,7 +52,7 @@ class Offer(NamedTuple):
 
 
 class Turn(NamedTuple):
-    """The loop shall make its next hand-over when its count of steps has reached `step`.
+    """The loop shall hand over these fragments when its count of steps has reached `step`.
 
     - kept: how much of that change its model keeps until the answer comes; see turns.py
     """
@@ -52,6 +61,7 @@ class Turn(NamedTuple):
     serial: int
     step: int
     kept: float = 1.0
+    fragments: tuple[int, ...] = (0,)
 
 
 class Desk:
@@ -59,11 +69,13 @@ class Desk:
 
     - steps, samples: how many it has made and seen
     - handovers: in their order
-    - taken: the last offer that it has continued from
+    - taken: by fragment, the last offer that it has continued from
 
     From the thread:
 
-    - offer, turn: the latest ones
+    - offers, turn: the latest ones; an offer for each fragment
+    - portion: how many offers a step may take
+    - pieces: how many of a team's model have arrived
     - awaits_step: whether each step must wake it, because the peer's share depends on that
     - carried: what came with the team's model, see BorrowedModel.carried
     - failure: why the thread has ended
@@ -75,8 +87,10 @@ class Desk:
         self.steps = 0
         self.samples = 0
         self.handovers = queue.SimpleQueue[Handover]()
-        self.taken: Offer | None = None
-        self.offer: Offer | None = None
+        self.taken: list[Offer] = []
+        self.offers: list[Offer] = []
+        self.portion = 1
+        self.pieces = 0
         self.turn: Turn | None = None
         self.awaits_step = False
         self.carried = b""

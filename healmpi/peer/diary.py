@@ -96,7 +96,8 @@ class Diary:
         self._clock = time.time() - time.monotonic()  # setting the clock later has no effect
         self._team, self._founded, self._round = 0, math.nan, 0
         self._members = {address}
-        self._sent: np.ndarray | None = None
+        self._sent: dict[int, np.ndarray] = {}  # by fragment, until it is answered
+        self._squares: list[float] = []  # of the distances by which answers have moved them
         self.bytes_sent = self.bytes_received = self._steps = self._dropped = 0
         self._waiting: dict[str, list[tuple]] = {}
         self._lock, self._closing = threading.RLock(), threading.Event()
@@ -108,7 +109,8 @@ class Diary:
         """The peer has founded a team, or has joined one through an address."""
         with self._lock:
             self._team, self._founded, self._round = team, time.monotonic() - age_s, round
-            self._sent = None
+            self._sent = {}
+            self._squares = []
             self._steps = 0
             self._event(FOUNDED if through is None else JOINED, through or "")
 
@@ -118,19 +120,25 @@ class Diary:
         for address in sorted(before ^ self._members):
             self._event(WENT if address in before else CAME, address)
 
-    def trained(self, model: np.ndarray, steps: int) -> None:
-        """The loop has handed over its values."""
-        self._sent, self._steps = model, self._steps + steps
+    def trained(self, values: np.ndarray, steps: int, fragment: int = 0) -> None:
+        """The loop has handed over a fragment."""
+        self._sent[fragment] = values
+        self._steps += steps
 
-    def offered(self, model: np.ndarray, round: int, is_average: bool, is_hub: bool) -> None:
-        """The loop is offered a model, which ends a round."""
+    def offered(self, values: np.ndarray, fragment: int = 0) -> None:
+        """The loop is offered the answer."""
+        if (sent := self._sent.pop(fragment, None)) is not None:
+            self._squares.append(_squared_distance(values, sent))
+
+    def ended(self, round: int, is_average: bool, is_hub: bool) -> None:
+        """A round has ended. It gets a row if it had an answer."""
         self._round = round
-        if (sent := self._sent) is None:
+        if not self._squares:
             return
-        moved = _distance(model, sent)
+        moved = math.sqrt(sum(self._squares))
         traffic = self.bytes_sent, self.bytes_received
         self._add("rounds", self._steps, is_average, is_hub, len(self._members), *traffic, moved)
-        self._sent = None
+        self._squares = []
         self.bytes_sent = self.bytes_received = self._steps = 0
 
     def record(self, figures: Mapping[bytes, float], step: int) -> None:
@@ -197,8 +205,8 @@ class Diary:
         return ""
 
 
-def _distance(one: np.ndarray, other: np.ndarray) -> float:
-    """The Euclidean distance, without a further copy of a model."""
+def _squared_distance(one: np.ndarray, other: np.ndarray) -> float:
+    """It makes no further copy of a fragment."""
     starts = () if one is other else range(0, len(one), _BLOCK)
     parts = (one[at : at + _BLOCK] - other[at : at + _BLOCK] for at in starts)
-    return math.sqrt(sum(np.square(part, dtype=np.float64).sum() for part in parts))
+    return sum(np.einsum("i,i", part, part, dtype=np.float64) for part in parts)

@@ -11,6 +11,7 @@ from __future__ import annotations
 import random
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import Any
 
 from healmpi.peer.envelope import MOST_ADDRESSES
 from healmpi.peer.post import LARGE, SMALL, Post
@@ -39,6 +40,7 @@ class Contact:
     - state: of the last connection; None: it has not come up
     - is_sought: it was lost or called, and has not entered the view since
     - is_welcomed: it was sent the model over this connection, and so takes this peer for live
+    - carried: while it fetches the model, what it gets beside that; see BorrowedModel.carried
     - round_trip, work, lag, has_finished: see Envelope
     - shown: see ending.py
     """
@@ -52,6 +54,7 @@ class Contact:
     state: State | None = None
     is_sought: bool = False
     is_welcomed: bool = False
+    carried: bytes | None = None
     round_trip: int = 0
     work: int = 0
     lag: int = 0
@@ -101,8 +104,10 @@ class Directory:
 
     # Connections.
 
-    def send(self, to: Contact, data: bytes, lane: int, now: int, needed_for: int) -> None:
-        """Send bytes, and keep the connection for at least this many ticks."""
+    def send(
+        self, to: Contact, data: tuple[Any, ...], lane: int, now: int, needed_for: int
+    ) -> None:
+        """Send a row of buffers, and keep the connection for at least this many ticks."""
         if to.opened is None:
             to.opened = now
             # Both lanes connect now. Nodes measure their links by the delay between the two.
@@ -115,6 +120,7 @@ class Directory:
         self._post.forget(contact.address)
         contact.is_live = False
         contact.is_welcomed = False
+        contact.carried = None
         contact.opened = None
         if contact.state is State.UP:
             contact.state = State.LOST

@@ -18,6 +18,12 @@ LONGEST_ROUND = 600 * TICKS_IN_S
 LEEWAY = TICKS_IN_S // 500
 """For threads to wake up."""
 
+STREAMED = 3
+"""A fragment is waited for so many times longer than a whole model with the same lag.
+
+Its sender first needs the answer to an earlier one, and further fragments are in the queues.
+"""
+
 
 class Durations(NamedTuple):
     """In ticks, and for a typical peer, so that a slow one holds up nobody.
@@ -50,7 +56,11 @@ class Durations(NamedTuple):
         hop = self.hop
         return Pace(hop, hop, hop, hop, self.work, 2 * self.work + 2 * hop, asynchronous=True)
 
-    def waits(self, roster: tuple[int, ...]) -> Waits:
-        transfer = max(Roster.of(roster).transfer, self.lag)
+    def waits(self, roster: tuple[int, ...], is_streamed: bool) -> Waits:
+        """is_streamed: the model has several fragments, whose lags soon say more than a probe."""
+        probed = Roster.of(roster).transfer
+        transfer = (self.lag or probed) if is_streamed else max(probed, self.lag)
         grace = transfer + 3 * self.work // 2 + 2 * self.latency
+        if is_streamed:
+            grace *= STREAMED
         return Waits(self.hop, grace, patience=2 * (grace + transfer + self.hop))

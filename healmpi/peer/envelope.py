@@ -21,8 +21,8 @@ HELLO, ANSWER, JOIN, WELCOME, REFUSAL, BYE, NODE = SAYINGS = range(7)
 """What an envelope says.
 
 - HELLO: asks for an ANSWER, which repeats its stamp
-- JOIN: asks for a WELCOME, whose message has the model. Its `number` of bytes for
-  BorrowedModel.load_carried follow in the same vector
+- JOIN: asks for a WELCOME, whose message has one piece of the model (download.py). Its `number`
+  counts the bytes for BorrowedModel.load_carried
 - REFUSAL: the answer to a peer with another model or other options
 - BYE: the sender leaves
 - NODE: it has a message from node to node
@@ -49,6 +49,7 @@ class Envelope(NamedTuple):
     - addresses: of other peers, such as those whose ids are in the message
     - description: that of the sender, in a REFUSAL; its frozen digests, in a WELCOME; what a peer
       shows at its end (ending.py), in a HELLO or BYE
+    - part: the position of a NODE, which tells its fragment (fragment.py); the piece in a JOIN or WELCOME
     """
 
     says: int
@@ -63,6 +64,7 @@ class Envelope(NamedTuple):
     stamp: int = 0
     addresses: Sequence[str] = ()
     description: Mapping[str, str] = {}
+    part: int = 0
     message: Message | None = None
 
     def within_limits(self) -> Envelope:
@@ -71,16 +73,25 @@ class Envelope(NamedTuple):
         return self._replace(age=age, round=min(self.round, LARGEST), cycle=cycle)
 
 
-TYPES = [int, int, str, str, int, int, int, int, int, bool, int, list, dict]
-"""The types in a head: VERSION, then the fields of an envelope without the message."""
+TYPES = [int, int, str, str, int, int, int, int, int, bool, int, list, dict, int]
+"""The types in a head: VERSION, then the fields of an envelope without the message.
+
+A last 0 is left out, so that peers of all releases can tell each other why they differ.
+"""
+
+
+def buffers_of(envelope: Envelope) -> tuple[Any, ...]:
+    """The bytes of an envelope in a row of buffers. A vector is one of them, and is not copied."""
+    fields = envelope[:-1] if envelope.part else envelope[:-2]
+    head = json.dumps([VERSION, *fields], separators=(",", ":")).encode()
+    head += b" " * (-len(head) % 4)
+    message = envelope.message
+    header, *payload = (b"",) if message is None else wire.pieces(message, message.tick)
+    return len(head).to_bytes(4, "little") + head + header, *payload
 
 
 def encode(envelope: Envelope) -> bytes:
-    head = json.dumps([VERSION, *envelope[:-1]], separators=(",", ":")).encode()
-    head += b" " * (-len(head) % 4)
-    message = envelope.message
-    body = () if message is None else wire.pieces(message, message.tick)
-    return b"".join((len(head).to_bytes(4, "little"), head, *body))
+    return b"".join(buffers_of(envelope))
 
 
 def decode(buffer: Any) -> Envelope:
@@ -93,7 +104,11 @@ def decode(buffer: Any) -> Envelope:
         head = parse_json(str(whole[4:end], "ascii"))
     except ValueError:
         raise WireError("the head of an envelope is not JSON") from None
-    if type(head) is not list or [*map(type, head)] != TYPES or head[0] != VERSION:
+    if (
+        type(head) is not list
+        or [*map(type, head)] not in (TYPES, TYPES[:-1])
+        or head[0] != VERSION
+    ):
         raise WireError(f"the head of an envelope is not one of version {VERSION}")
     found = Envelope(*head[1:])
     texts = *found.addresses, *found.description.values()

@@ -1,7 +1,7 @@
-"""The part of a peer that runs in the user's training loop. Only `join` and `finish` wait.
+"""The part of a peer that runs in the user's training loop. Only `join` and `take_last` wait.
 
-The loop never stops for its team. When it is its turn, it hands over what its steps have changed, and
-trains on. When a model is offered, it continues from that, plus the steps that it has not handed over.
+The loop never stops for its team. When it is a fragment's turn, the loop hands over its values, and
+trains on. When values are offered, it continues from them, plus the steps that it has not handed over.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from healmpi.algorithms.averaging import is_finite
 from healmpi.learning.borrowed import BorrowedModel
 from healmpi.peer.desk import Desk, Handover, Offer
 from healmpi.peer.guard import Guard
+from healmpi.peer.layout import Layout
 from healmpi.transport.clock import TICKS_IN_S
 
 LOG = logging.getLogger("healmpi.peer")
@@ -26,31 +27,43 @@ class Loop:
     """Keeps the user's model and the team in touch. Its methods raise the failure of the thread.
 
     - wake: makes the thread look at the desk
-    - guard: of a private peer
+    - guard: of a private peer, which has only one fragment
     """
 
     def __init__(
-        self, model: BorrowedModel, desk: Desk, wake: Callable[[], None], guard: Guard | None
+        self,
+        model: BorrowedModel,
+        layout: Layout,
+        desk: Desk,
+        wake: Callable[[], None],
+        guard: Guard | None,
     ):
         self._model = model
+        self._layout = layout
         self._desk = desk
         self._wake = wake
         self._guard = guard
-        self._trained = model.size - model.buffers
         self._team = 0
         self._serial = 0
-        self._offer: Offer | None = None  # the last one that it has looked at
-        self._base = np.zeros(0, np.float32)  # the model without the steps that are not handed over
-        self._handed_step = 0
         self._cost_ns = 0
         self._handed_ns = time.thread_time_ns()
         self._has_diverged = False
+        self._last_taken = 0
+        # By fragment:
+        self._bases: dict[int, np.ndarray] = {}  # without the steps that are not handed over
+        self._seen: list[Offer] = []  # the last offers that it has looked at
+        self._serials: list[int] = []  # of the last hand-overs
+        self._handed_steps: list[int] = []
 
     def join(self, timeout_s: float) -> bool:
-        """Wait for the model of a team. Returns whether it has come."""
-        self._desk.has_joined.wait(timeout_s)
+        """Wait for the model of a team, as long as pieces of it arrive. Returns whether it has come."""
+        desk = self._desk
+        pieces = -1
+        while pieces < desk.pieces and not desk.has_joined.is_set():
+            pieces = desk.pieces
+            desk.has_joined.wait(timeout_s)
         self._raise_failure()
-        self._take()
+        self._offers()
         return bool(self._team)
 
     def step(self, samples: int) -> None:
@@ -58,45 +71,53 @@ class Loop:
         self._raise_failure()
         self._model.after_step()
         if self._guard:
-            self._guard.step(self._base)
+            self._guard.step(self._bases[0])
         desk.samples += samples
         desk.steps += 1
         if desk.awaits_step:
             self._wake()
+        offers = self._offers()
         turn = desk.turn
-        if desk.offer is self._offer and (turn is None or desk.steps < turn.step):
+        if turn and (turn[:2] != (self._team, self._serial) or desk.steps < turn.step):
+            turn = None
+        if not (offers or turn):
             return
         begun_ns = time.thread_time_ns()
-        values = self._take()
-        if turn and turn[:2] == (self._team, self._serial) and desk.steps >= turn.step:
-            self._hand_over(values, turn.kept)
+        due = turn.fragments if turn else ()
+        for index in [index for index in offers if index not in due][: desk.portion]:
+            self._take(index, offers[index])
+            self._last_taken = index
+        for index in due:
+            self._hand_over(index, offers.get(index), turn.kept if turn else 1.0)
         self._cost_ns += time.thread_time_ns() - begun_ns
 
     def hand_over_last(self, linger_s: float) -> None:
         """End the loop. linger_s: how long the thread shall wait for other loops."""
         self._raise_failure()
         self._model.after_step()
-        self._hand_over(self._take(), linger=round(linger_s * TICKS_IN_S))
+        offers = self._offers()
+        last = len(self._layout.fragments) - 1
+        for index in range(last + 1):
+            linger = round(linger_s * TICKS_IN_S) if index == last else None
+            self._hand_over(index, offers.pop(index, None), linger=linger)
+            if not self._guard:
+                del self._bases[index]  # or the last round would need a further model
 
     def take_last(self) -> str:
         """Wait for the end, and load the last model. Returns what it lacks, or ''."""
         self._desk.has_ended.wait()  # the thread has a deadline for that, and sets it if it fails
         self._raise_failure()
-        offer = self._desk.offer
-        if offer is not None and offer is not self._offer:
-            self._offer = offer
-            if offer.team != self._team:
-                self._enter(offer)
-            elif offer.serial == self._serial:
-                self._base = offer.model
-                with self._changing():
-                    self._model.load(offer.model, exactly=True)
+        for index, offer in self._offers().items():
+            self._seen[index] = offer
+            if offer.serial == self._serials[index]:
+                self._bases[index] = offer.model
+                self._load(index, offer.model, exactly=True)
         return self._desk.missing or ""
 
     def release(self) -> np.ndarray:
         """The model's values as others may see them. No other ones leave the loop."""
         if self._guard:
-            return self._guard.release(self._base, self._desk.steps - self._handed_step)
+            return self._guard.release(self._bases[0], self._desk.steps - self._handed_steps[0])
         return self._model.read()
 
     def _raise_failure(self) -> None:
@@ -106,51 +127,64 @@ class Loop:
     def _changing(self) -> contextlib.AbstractContextManager[None]:
         return self._guard.changing() if self._guard else contextlib.nullcontext()
 
-    def _take(self) -> np.ndarray | None:
-        """Continue from a new offer. Returns the model then, but with the buffers that it had."""
-        offer = self._desk.offer
-        if offer is None or offer is self._offer:
-            return None
-        self._offer = offer
-        if offer.team != self._team:
-            self._enter(offer)
-            return None
-        if offer.serial != self._serial:  # it has crossed a hand-over, and another one follows
-            return None
-        self._desk.taken = offer
-        trained = self._trained
+    def _load(self, index: int, values: np.ndarray, exactly: bool = False) -> np.ndarray:
         with self._changing():
-            own = self._model.read()
-            steps = own[:trained] - self._base[:trained]
-            wanted = offer.model.copy()
-            wanted[:trained] += steps
-            stored = self._model.load(wanted)
-        self._base = offer.model
+            return self._model.load(values, exactly, self._layout.fragments[index][0])
+
+    # From the team.
+
+    def _offers(self) -> dict[int, Offer]:
+        """The new offers by fragment, from the one after the last taken. It enters a new team."""
+        offers = [*self._desk.offers]
+        if offers and offers[0].team != self._team:
+            self._enter(offers)
+        first = self._last_taken + 1
+        order = *range(first, len(offers)), *range(min(first, len(offers)))
+        return {index: offers[index] for index in order if offers[index] is not self._seen[index]}
+
+    def _enter(self, offers: list[Offer]) -> None:
+        self._seen = [*offers]
+        self._desk.taken = [*offers]
+        self._team = offers[0].team
+        self._serial = 0
+        self._serials = [0] * len(offers)
+        self._handed_steps = [self._desk.steps] * len(offers)
+        for index, offer in enumerate(offers):
+            self._bases[index] = self._load(index, offer.model, exactly=True)
+        with self._changing(), contextlib.suppress(ValueError):  # the sender is faulty
+            self._model.load_carried(self._desk.carried)
+
+    def _take(self, index: int, offer: Offer) -> np.ndarray | None:
+        """Continue from an offer. Returns the fragment then, but with the buffers that it had."""
+        self._seen[index] = offer
+        if offer.serial != self._serials[index]:  # it has crossed a hand-over; another one follows
+            return None
+        self._desk.taken[index] = offer
+        trained = self._layout.trained_in(index)
+        own = self._model.read(self._layout.fragments[index])
+        wanted = own - self._bases[index]
+        wanted[:trained] += offer.model[:trained]
+        wanted[trained:] = offer.model[trained:]
+        stored = self._load(index, wanted)
+        self._bases[index] = offer.model
         if stored is not wanted and not self._guard:  # rounding is no progress
-            self._base = offer.model + (stored - wanted)
+            self._bases[index] = offer.model + (stored - wanted)
         return stored if trained == len(own) else np.concatenate((stored[:trained], own[trained:]))
 
-    def _enter(self, offer: Offer) -> None:
-        self._desk.taken = offer
-        self._team = offer.team
-        self._serial = 0
-        self._handed_step = self._desk.steps
-        with self._changing():
-            self._base = self._model.load(offer.model, exactly=True)
-            with contextlib.suppress(ValueError):  # the sender is faulty
-                self._model.load_carried(self._desk.carried)
+    # To the team.
 
     def _hand_over(
-        self, values: np.ndarray | None, kept: float = 1.0, linger: int | None = None
+        self, index: int, offer: Offer | None, kept: float = 1.0, linger: int | None = None
     ) -> None:
-        """values: of the model, if they have just been read."""
-        if values is None or self._guard:
+        """offer: one to continue from before that."""
+        values = None if offer is None else self._take(index, offer)
+        if self._guard:
             values = self.release()
-        if self._diverges(values):
-            with self._changing():
-                values = self._model.load(self._base, exactly=True)
-        change = values.copy()
-        change[: self._trained] -= self._base[: self._trained]
+        elif values is None:
+            values = self._model.read(self._layout.fragments[index])
+        base = self._bases[index]
+        if self._diverges(values, base):
+            values = self._reset(index)
         step = self._desk.steps
         now_ns = time.thread_time_ns()
         self._serial += 1
@@ -158,28 +192,32 @@ class Loop:
             team=self._team,
             serial=self._serial,
             values=values,
-            change=change,
+            base=base,
             step=step,
-            steps=step - self._handed_step,
+            steps=step - self._handed_steps[index],
             cost=self._cost_ns // 1000,
             work=(now_ns - self._handed_ns) // 1000,
             linger=linger,
+            fragment=index,
         )
-        before, self._base = self._base, values
-        self._handed_step = step
-        self._handed_ns = now_ns
-        self._cost_ns = 0
+        self._bases[index] = values
+        self._serials[index] = self._serial
+        self._handed_steps[index] = step
+        if index == 0:
+            self._handed_ns = now_ns
+            self._cost_ns = 0
         self._desk.handovers.put(handover)
         self._wake()
         if kept < 1:
-            damped = before.copy()  # with the team's buffers
-            damped[: self._trained] += np.float32(kept) * change[: self._trained]
-            with self._changing():
-                self._base = self._model.load(damped)
+            damped = values - base
+            damped *= np.float32(kept)
+            damped[self._layout.trained_in(index) :] = 0  # so it has the team's buffers
+            damped += base
+            self._bases[index] = self._load(index, damped)
 
-    def _diverges(self, values: np.ndarray) -> bool:
+    def _diverges(self, values: np.ndarray, base: np.ndarray) -> bool:
         with np.errstate(over="ignore", invalid="ignore"):
-            has_diverged = not is_finite(values) and is_finite(self._base)
+            has_diverged = not is_finite(values) and is_finite(base)
         if has_diverged and not self._has_diverged:
             LOG.warning(
                 "this peer's model is not finite, so it is reset to the last average; "
@@ -187,3 +225,10 @@ class Loop:
             )
         self._has_diverged = has_diverged
         return has_diverged
+
+    def _reset(self, index: int) -> np.ndarray:
+        """Undo the steps in all fragments, since any would spoil the others. Returns one of them."""
+        for other, base in self._bases.items():
+            if other != index:
+                self._load(other, base, exactly=True)
+        return self._load(index, self._bases[index], exactly=True)

@@ -17,18 +17,20 @@ import numpy as np
 
 from healmpi.algorithms.heal_fast.notes import NOTE
 from healmpi.messages import Message
-from healmpi.peer import envelope, options
+from healmpi.peer import download, envelope, options
 from healmpi.peer.attendance import Attendance
 from healmpi.peer.by_rule import RuleRunner
 from healmpi.peer.contents import is_sound
 from healmpi.peer.desk import Desk
 from healmpi.peer.diary import Diary
 from healmpi.peer.directory import CONNECTING, Contact, Directory
+from healmpi.peer.download import Download
 from healmpi.peer.ending import Ending
 from healmpi.peer.envelope import ANSWER, BYE, HELLO, JOIN, NODE, REFUSAL, WELCOME, Envelope
 from healmpi.peer.exact import ExactRunner
+from healmpi.peer.layout import Layout
 from healmpi.peer.post import LARGE, SMALL, Post
-from healmpi.peer.runner import Layout, Runner, Standing, Surroundings
+from healmpi.peer.runner import Arrival, Runner, Standing, Surroundings
 from healmpi.settings import UsageError
 from healmpi.transport.clock import TICKS_IN_S
 from healmpi.transport.wire import WireError
@@ -48,13 +50,16 @@ LONELY_REVIEWS = 10
 """After this many reviews without a live peer, a peer is alone."""
 
 ASKING = 2 * TICKS_IN_S
-"""After this time without the model, and a tick for each value, a peer asks again. The time doubles.
+"""After this time without a piece of the model, a peer asks again. The time then doubles.
 
 The first answer is lost if it takes the connection to a process that had this address before.
 """
 
 HANDING_OVER = 600 * TICKS_IN_S
-"""The longest time that a model may take to a newcomer."""
+"""The longest that it waits."""
+
+TICKS_FOR_VALUE = 100
+"""A connection is kept until the pieces under way would have arrived at 0.3 Mbit/s."""
 
 READYING = 5 * TICKS_IN_S
 """The longest that a newcomer with the model waits for its hubs, before its loop begins.
@@ -69,15 +74,16 @@ AT_A_TIME = 256
 
 
 class Belongings(NamedTuple):
-    """What the thread may ask of the user's model. See BorrowedModel for the three functions.
+    """What the thread may ask of the user's model. See BorrowedModel for the last four.
 
     - description: what all peers of a team must have in common, the options included
-    - values: those with which the peer would found a team
+    - values: the fragments with which the peer would found a team. The member empties the list
     """
 
     layout: Layout
     description: options.Description
-    values: np.ndarray
+    values: list[np.ndarray]
+    most_carried: int = 0
     frozen_digests: Callable[[], Mapping[str, str]] = dict
     carried: Callable[[], bytes] = bytes
     carried_digests: Callable[[], Mapping[str, str]] = dict
@@ -109,7 +115,8 @@ class Member:
         self._now = self._team = self._founded = self._entered = self._next_review = 0
         self._reviews = self._lonely = self._bytes = 0
         self._asked: tuple[Contact, int] | None = None  # who was asked for the model; a deadline
-        self._asking = ASKING + own.layout.size
+        self._asking = ASKING
+        self._download: Download | None = None
         self._warned: set[int] = set()
         self._lock = threading.Lock()  # nobody wakes a post that is closed
         self._thread = threading.Thread(target=self._run, name="healmpi.Peer", daemon=True)
@@ -160,7 +167,7 @@ class Member:
             while self._post.receive() is not None:
                 pass
             return now + REVIEW
-        messages = [*self._arrived()]
+        arrivals = [*self._arrived()]
         if self.runner is None and self._should_found():
             self._enter(Standing(time.time_ns() // 1000, self._own.values, 0, 0), age=0)
         if (runner := self.runner) is not None:
@@ -168,7 +175,7 @@ class Member:
             if not runner.has_company and (live := self.directory.live()):
                 self._lonely = 0
                 runner.meet([contact.id for contact in live], now)
-            runner.run(now, messages)
+            runner.run(now, arrivals)
             if runner.is_ready or now >= self._entered + READYING:
                 self.desk.has_joined.set()
             if self._ending is not None:
@@ -263,7 +270,7 @@ class Member:
             self._diary.entered(standing.team, age / TICKS_IN_S, standing.round, through)
         self._team = standing.team
         self._founded = self._now - age
-        self._asked = None
+        self._asked = self._download = None
         for contact in self.directory.live():
             contact.is_live = False
         around = Surroundings(
@@ -278,6 +285,7 @@ class Member:
         runner = (ExactRunner if self._plan.exact else RuleRunner)(around, standing, self._now)
         runner.has_finished = self._ending is not None
         self.runner = runner
+        self._own.values.clear()
         self._entered = self._now
 
     def _announce(self, standing: Standing, through: str | None) -> None:
@@ -305,7 +313,7 @@ class Member:
 
     # Receiving.
 
-    def _arrived(self) -> Iterator[Message]:
+    def _arrived(self) -> Iterator[Arrival]:
         """Handle the envelopes that have arrived, and yield their messages for the node."""
         for _ in range(AT_A_TIME):
             if (data := self._post.receive()) is None:
@@ -319,7 +327,7 @@ class Member:
                 continue
             sender = self.directory.add(letter.sender, self._now)
             if sender is not None and (message := self._open(letter, sender)) is not None:
-                yield message
+                yield letter.part, message
 
     def _open(self, letter: Envelope, sender: Contact) -> Message | None:
         if letter.mark != self._mark:
@@ -332,7 +340,7 @@ class Member:
         if letter.says == HELLO:
             self._say(sender, ANSWER, stamp=letter.stamp)
         elif letter.says == JOIN:
-            self._welcome(sender, runner)
+            self._welcome(sender, runner, letter.part)
         if letter.team != self._team:
             sender.is_live = False
             return None
@@ -345,6 +353,7 @@ class Member:
         """Note what a peer of the team tells of itself and of others."""
         was_live, now = sender.is_live, self._now
         sender.is_live = True
+        sender.carried = None
         sender.seen = now
         sender.work = letter.work
         if letter.says in (HELLO, ANSWER, BYE):  # models can be overtaken by these
@@ -365,36 +374,53 @@ class Member:
         if sender.is_live != was_live:
             self._count_members()
 
-    def _welcome(self, newcomer: Contact, runner: Runner) -> None:
+    def _welcome(self, newcomer: Contact, runner: Runner, number: int) -> None:
         newcomer.is_welcomed = True
-        vector = runner.common
-        carried = self._own.carried()
-        if carried:
-            padded = carried + bytes(-len(carried) % 4)
-            vector = np.concatenate((vector, np.frombuffer(padded, np.float32)))
-        self._say(
-            newcomer,
-            WELCOME,
-            addresses=self.directory.addresses(runner.view),
-            description=dict(self._own.frozen_digests()),
-            message=Message(0, 0, 0, 0, 0, vector, len(carried)),
-        )
+        if newcomer.carried is None:
+            newcomer.carried = self._own.carried()
+        piece = download.piece_of(runner.common, newcomer.carried, number)
+        if piece is not None:
+            self._say(
+                newcomer,
+                WELCOME,
+                addresses=self.directory.addresses(runner.view),
+                description={} if number else dict(self._own.frozen_digests()),
+                part=number,
+                message=Message(0, 0, 0, 0, 0, piece, len(newcomer.carried)),
+            )
 
     def _join(self, letter: Envelope, sender: Contact) -> None:
-        message = letter.message if letter.says == WELCOME else None
-        size = self._own.layout.size
-        if message and type(message.payload) is np.ndarray and len(message.payload) >= size:
-            if self._has_other_base(letter, sender):
-                return
-            self.desk.carried = message.payload[size:].tobytes()[: message.number]
-            standing = Standing(letter.team, message.payload[:size], letter.cycle, letter.round)
+        begun = self._download
+        if (
+            begun
+            and letter.says == WELCOME
+            and (begun.team, begun.sender) == (letter.team, sender.id)
+        ):
+            self._take_piece(begun, letter, sender)
+        elif self._asked is None and letter.says != BYE:
+            if begun is None or begun.team != letter.team:
+                begun = Download(letter.team, self._own.layout, self._own.most_carried)
+                self._download = begun
+            self._asking = (
+                min(2 * self._asking, HANDING_OVER) if begun.sender is not None else ASKING
+            )
+            self._asked = sender, self._now + self._asking
+            self._say(sender, JOIN, part=begun.ask(sender.id))
+
+    def _take_piece(self, begun: Download, letter: Envelope, sender: Contact) -> None:
+        assert letter.message is not None
+        if not letter.part and self._has_other_base(letter, sender):
+            return
+        self._asked = sender, self._now + self._asking
+        for number in begun.take(letter.part, letter.message):
+            self._say(sender, JOIN, part=number)
+        self.desk.pieces = max(self.desk.pieces, begun.arrived)
+        if begun.is_complete:
+            fragments, self.desk.carried = begun.result()
+            standing = Standing(letter.team, fragments, letter.cycle, letter.round)
             self._enter(standing, letter.age, letter.sender)
             named = (self.directory.add(address, self._now) for address in letter.addresses)
             self._greet([sender, *filter(None, named)])
-        elif self._asked is None and letter.says != BYE:
-            self._asked = sender, self._now + self._asking
-            self._asking = min(2 * self._asking, HANDING_OVER)
-            self._say(sender, JOIN)
 
     def _has_other_base(self, welcome: Envelope, sender: Contact) -> bool:
         """Whether frozen values differ. Those that a loop changes are not compared."""
@@ -436,7 +462,7 @@ class Member:
 
     # Sending.
 
-    def _send(self, message: Message) -> None:
+    def _send(self, message: Message, part: int) -> None:
         """Send a message of the node, with the addresses of the ids in it."""
         if (contact := self.directory.get(message.target)) is not None:
             names_peers = type(message.payload) is tuple and message.kind != NOTE
@@ -444,7 +470,7 @@ class Member:
             message = message._replace(kind=self._plan.kinds.index(message.kind))
             lag = self.runner.lag if self.runner else 0
             addresses = self.directory.addresses(ids)
-            self._say(contact, NODE, stamp=lag, addresses=addresses, message=message)
+            self._say(contact, NODE, stamp=lag, addresses=addresses, part=part, message=message)
 
     def _say(self, to: Contact, says: int, **fields: object) -> None:
         now, runner = self._now, self.runner
@@ -452,13 +478,14 @@ class Member:
         letter = letter._replace(has_finished=self._ending is not None, **fields)  # type: ignore[arg-type]
         needed_for = CONNECTING
         if says in (JOIN, WELCOME):
-            needed_for += min(HANDING_OVER, 30 * self._own.layout.size)
+            needed_for += TICKS_FOR_VALUE * min(self._own.layout.size, download.UNDER_WAY)
         if runner is not None:
             letter = letter._replace(round=runner.round, cycle=runner.cycle, work=runner.work(now))
             needed_for += runner.patience if says == NODE else 0
         is_large = letter.message is not None and type(letter.message.payload) is np.ndarray
-        data = envelope.encode(letter.within_limits())
-        self._bytes += len(data)
+        data = envelope.buffers_of(letter.within_limits())
+        length = sum(memoryview(buffer).nbytes for buffer in data)
+        self._bytes += length
         if self._diary:
-            self._diary.bytes_sent += len(data)
+            self._diary.bytes_sent += length
         self.directory.send(to, data, LARGE if is_large else SMALL, now, needed_for)

@@ -29,7 +29,7 @@ from healmpi.transport.clock import TICKS_IN_S
 LOG = logging.getLogger("healmpi.peer")
 
 PROTOCOL_NAME = "the version of the protocol"
-PROTOCOL = "2"
+PROTOCOL = "3"
 """The version of what peers say to each other. Those that differ in it refuse each other."""
 
 CALL = kind("call")
@@ -76,6 +76,7 @@ class Exact(NamedTuple):
     settings: FastSettings
     rosters: Topology
     elevator: Topology | None
+    all_are_hubs: bool = False
 
 
 class Plan(NamedTuple):
@@ -86,9 +87,18 @@ class Plan(NamedTuple):
     exact: Exact | None
     kinds: tuple[Kind, ...]
 
+    @property
+    def has_fragments(self) -> bool:
+        """Other rules need the whole model at once, and so does the noise of a private peer."""
+        return self.exact is not None and self.config.privacy.unit == NONE
+
 
 def plan_of(table: Mapping[str, Any], folder: Path | None) -> Plan:
     """The plan for the user's options. Raises UsageError."""
+    run = table.get("run")
+    is_all_reduce = isinstance(run, Mapping) and run.get("algorithm") == algorithms.ALL_REDUCE
+    if is_all_reduce:
+        table = {**table, "run": {**table["run"], "algorithm": HealFast.name}}
     config = _config_of(table, folder)
     _warn_of_unused(config, table)
     period = max(1, round(TICKS_IN_S * config.clock.period_s))
@@ -102,7 +112,7 @@ def plan_of(table: Mapping[str, Any], folder: Path | None) -> Plan:
             )
         return Plan(config, fixed, None, config.chosen.kinds)
     is_private = config.privacy.unit != NONE
-    exact = _exact_of(config)
+    exact = _exact_of(config)._replace(all_are_hubs=is_all_reduce)
     electing = exact.elevator.kinds if exact.elevator else ()
     kinds = (*electing, *exact.rosters.kinds, *HealFast.kinds, CALL, PING, PONG)
     cadence = fixed if is_private else _free(fixed, config, table)
@@ -128,6 +138,7 @@ def _exact_of(config: Config) -> Exact:
     if chosen.rule is HealFast:
         return Exact(chosen.rule_settings, chosen.topology, None)
     settings = FastSettings(
+        codec=config.rule.codec,
         weighting=config.rule.weighting,
         outer=config.rule.outer,
         outer_rate=config.rule.outer_rate,
@@ -188,6 +199,8 @@ def described(plan: Plan) -> Description:
         for name, value in section.items():
             if _has_effect(title, name):
                 description[f"{title}.{name}"] = json.dumps(value, sort_keys=True)
+    if plan.exact and plan.exact.all_are_hubs:
+        description["run.algorithm"] = json.dumps(algorithms.ALL_REDUCE)
     description["learner.local_steps"] = str(plan.cadence.steps)
     description["clock.period_s"] = f"{plan.cadence.period / TICKS_IN_S:g}"
     description["the kinds of messages"] = " ".join(map(repr, plan.kinds))

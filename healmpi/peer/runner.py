@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 import secrets
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -24,6 +24,7 @@ from healmpi.pace import Pace
 from healmpi.peer.desk import Desk, Handover, Offer, Turn
 from healmpi.peer.diary import Diary
 from healmpi.peer.directory import Contact
+from healmpi.peer.layout import Layout
 from healmpi.peer.options import Plan
 from healmpi.transport.clock import TICKS_IN_S
 
@@ -36,19 +37,11 @@ LONG = 60 * TICKS_IN_S
 """After this time without an average, a peer that trains warns. The time then doubles."""
 
 
-class Layout(NamedTuple):
-    """How a model is laid out in a vector. See node.py:Setup."""
-
-    size: int
-    buffers: int
-    parameters: Mapping[str, tuple[int, int, tuple[int, ...]]]
-
-
 class Surroundings(NamedTuple):
     """What a runner needs of its peer.
 
     - node: its id
-    - send: takes a message for another peer
+    - send: takes a message for another peer, and the `part` of its envelope
     - effort: returns the ticks of processor time that the thread and the post have used so far
     """
 
@@ -56,7 +49,7 @@ class Surroundings(NamedTuple):
     layout: Layout
     node: int
     desk: Desk
-    send: Callable[[Message], None]
+    send: Callable[[Message, int], None]
     effort: Callable[[], int]
     diary: Diary | None
 
@@ -65,14 +58,19 @@ class Standing(NamedTuple):
     """Where a team stands when a peer enters it. A founder begins in cycle 0."""
 
     team: int
-    model: np.ndarray
+    fragments: Sequence[np.ndarray]
     cycle: int
     round: int
+
+
+Arrival = tuple[int, Message]
+"""A message, after the `part` of its envelope."""
 
 
 class Runner:
     """One peer's averaging in one team. Times are ticks.
 
+    - common: the fragments of the last common model
     - round: the number of averages that the team has made
     - heard_round, heard_cycle: the largest ones of other peers
     - has_finished: whether the loop has made its last hand-over
@@ -81,7 +79,7 @@ class Runner:
     def __init__(self, around: Surroundings, standing: Standing, period: int, now: int):
         self._around = around
         self._team = standing.team
-        self._common = standing.model
+        self.common = [*standing.fragments]
         self.cycle = standing.cycle
         self.round = standing.round
         self.heard_round = 0
@@ -91,16 +89,12 @@ class Runner:
         self._period = period
         self._next_cycle = now
         self._serial = 0
+        self._serials = [0] * len(self.common)  # by fragment
         self._waiting_since: int | None = None  # of the first hand-over after the last average
         self._long = LONG
-        self._offer(standing.model)
+        around.desk.offers = [Offer(self._team, 0, values) for values in self.common]
 
     # For the member. The user's thread may read `common`, `is_hub` and `round`.
-
-    @property
-    def common(self) -> np.ndarray:
-        """The last common model."""
-        return self._common
 
     @property
     def has_company(self) -> bool:
@@ -155,21 +149,24 @@ class Runner:
         """Drop the node, since no other peer is left."""
         raise NotImplementedError
 
-    def run(self, now: int, messages: Sequence[Message]) -> None:
+    def run(self, now: int, arrivals: Sequence[Arrival]) -> None:
         """Begin a cycle if it is time, and handle messages and deadlines."""
         raise NotImplementedError
 
     def trained(self, handover: Handover, now: int) -> None:
         """Take the loop's steps. Subclasses call this first."""
-        self._serial = handover.serial
+        index = handover.fragment
+        self._serial = self._serials[index] = handover.serial
         self.has_finished = handover.linger is not None
         if self._waiting_since is None:
             self._waiting_since = now
         if diary := self._around.diary:
-            diary.trained(handover.values, handover.steps)
+            diary.trained(handover.values, 0 if index else handover.steps, index)
         if not self.has_company:
-            self._common = handover.values
-            self._record(handover.values, is_average=False)
+            self.common[index] = handover.values
+            self._compare(handover.values, index)
+            if index == len(self.common) - 1:
+                self._record(is_average=False)
 
     def warn_of_silence(self, now: int, others: int) -> None:
         """Warn if the loop's steps have not been averaged for long. others: the live ones."""
@@ -233,7 +230,10 @@ class Runner:
         rng = streams.picker(secrets.randbits(31), "overlay")
         return topology.open_overlay(Start(self._around.node, sorted(known), self.cycle + 1, rng))
 
-    def _setup(self, settings: Any, overlay: Overlay, model: np.ndarray, pace: Pace) -> Setup:
+    def _setup(
+        self, settings: Any, overlay: Overlay, model: np.ndarray, pace: Pace, index: int = 0
+    ) -> Setup:
+        """model: the values of the fragment with this index."""
         plan, layout, node = self._around[:3]
         return Setup(
             node,
@@ -245,23 +245,32 @@ class Runner:
             plan.config.chosen.average.at(node, Counts()),
             pace=pace,
             joins=self._joins,
-            buffers=layout.buffers,
-            parameters=layout.parameters,
+            buffers=len(model) - layout.trained_in(index),
+            parameters=layout.parameters if len(model) == layout.size else {},
             lineage=Lineage(counts_steps=False),
         )
 
-    def _offer(self, model: np.ndarray) -> None:
-        self._around.desk.offer = Offer(self._team, self._serial, model)
+    def _send(self, message: Message) -> None:
+        """Send a message that is about the whole model, or about none."""
+        self._around.send(message, 0)
 
-    def _give_turn(self, step: int, kept: float = 1.0) -> None:
-        self._around.desk.turn = Turn(self._team, self._serial, step, kept)
+    def _offer(self, values: np.ndarray, index: int = 0) -> None:
+        self._around.desk.offers[index] = Offer(self._team, self._serials[index], values)
+
+    def _give_turn(self, step: int, kept: float = 1.0, fragments: tuple[int, ...] = (0,)) -> None:
+        self._around.desk.turn = Turn(self._team, self._serial, step, kept, fragments)
 
     def _count_average(self) -> None:
         self.round = max(self.round + 1, self.heard_round)
         self._waiting_since = None
         self._long = LONG
 
-    def _record(self, model: np.ndarray, is_average: bool) -> None:
+    def _compare(self, values: np.ndarray, index: int = 0) -> None:
+        """Note for the log with which values a fragment goes on after its round."""
+        if diary := self._around.diary:
+            diary.offered(values, index)
+
+    def _record(self, is_average: bool) -> None:
         """End a round in the log."""
         if diary := self._around.diary:
-            diary.offered(model, self.round, is_average, self.is_hub)
+            diary.ended(self.round, is_average, self.is_hub)

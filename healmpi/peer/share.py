@@ -41,10 +41,11 @@ class Unconfirmed(NamedTuple):
 class Share:
     """Times are ticks. by_samples: the weight is the mean number of samples in a step, and not 1.
 
+    - fragments: their number. Each is sealed at its own time
     - weight: what the peer reports; 0: it does not train
     """
 
-    def __init__(self, desk: Desk, by_samples: bool, now: int):
+    def __init__(self, desk: Desk, by_samples: bool, fragments: int, now: int):
         self._desk = desk
         self._by_samples = by_samples
         self.weight = 0
@@ -54,33 +55,36 @@ class Share:
         self._durations = collections.deque[int](maxlen=MEASURED_STEPS)
         self._active_at: int | None = None  # when the loop last seemed to learn
         self._has_changed = False  # whether any hand-over has changed the model
-        self._is_empty = False  # whether the last one has not
+        self._changing = {*range(fragments)}  # all but those whose last hand-over has not
         self._has_finished = False
         self._reviewed_at = now
         self._total = 0
         self._electing_until = now
         self._current = 0.0
-        self._time = 0  # since the last change was sealed, while the share was known
+        self._time = 0  # in which the share was known
         self._sum = 0.0  # of the share over this time
+        self._sealed = [(0, 0.0)] * fragments  # these two, when its last change was sealed
 
     @property
     def step_time(self) -> int:
         """How long a step takes; 0: unknown."""
         return statistics.median_low(self._durations) if self._durations else 0
 
-    def handed_over(self, now: int, is_empty: bool) -> None:
+    def handed_over(self, now: int, fragment: int, is_empty: bool) -> None:
         self._count_steps(now)
-        self._is_empty = is_empty
-        self._has_changed |= not is_empty
-        if not is_empty:
+        if is_empty:
+            self._changing.discard(fragment)
+        else:
+            self._changing.add(fragment)
+            self._has_changed = True
             self._active_at = now
-        elif not self._has_changed:
+        if not (self._changing or self._has_changed):
             self._active_at = None
 
     def finish(self) -> None:
         self._has_finished = True
         self._active_at = None
-        self._is_empty = True
+        self._changing = set()
 
     def _count_steps(self, now: int) -> None:
         steps = self._desk.steps
@@ -90,7 +94,7 @@ class Share:
             self._durations.append((now - self._stepped_at) // (steps - self._steps))
         self._steps = steps
         self._stepped_at = now
-        if not self._is_empty:
+        if self._changing:
             self._active_at = now
 
     def leader_changed(self, now: int, hop: int) -> None:
@@ -104,7 +108,7 @@ class Share:
         - total: the sum of the weights in the roster; 0 if there is none
         """
         self._count_steps(now)
-        if self._current and not (self._has_finished and self._time):
+        if self._current and not self._has_finished:
             self._time += now - self._reviewed_at
             self._sum += self._current * (now - self._reviewed_at)
         self._reviewed_at = now
@@ -122,7 +126,7 @@ class Share:
         is_confirmed = self.weight and self._unconfirmed is None
         is_known = is_confirmed and self._total >= self.weight * (1 - 2 * TOLERANCE)
         self._current = self.weight / max(self.weight, self._total) if is_known else 0.0
-        self._desk.awaits_step = not (is_confirmed or self._is_empty)
+        self._desk.awaits_step = bool(self._changing) and not is_confirmed
 
     def _weight_in_training(self) -> int:
         if not self._by_samples:
@@ -131,15 +135,14 @@ class Share:
         is_near = self.weight and abs(mean - self.weight) <= TOLERANCE * self.weight
         return self.weight if is_near else max(1, round(mean))
 
-    @property
-    def of_unsealed(self) -> float:
+    def of_unsealed(self, fragment: int) -> float:
         """The mean share since `sealed`; 0: it is not known yet.
 
         It is at most the present one, so that the shares of one round add up to at most 1.
         """
-        mean = self._sum / self._time if self._time else self._current
+        time, total = self._sealed[fragment]
+        mean = (self._sum - total) / (self._time - time) if self._time > time else self._current
         return min(mean, self._current or mean)
 
-    def sealed(self) -> None:
-        self._time = 0
-        self._sum = 0.0
+    def sealed(self, fragment: int) -> None:
+        self._sealed[fragment] = self._time, self._sum

@@ -4,6 +4,9 @@ The next round begins when the last one has ended, so a slow link lengthens it. 
 also pauses, so that averaging takes a small share of its time. The first peer whose steps and pause
 are over *calls* the others, which then hand over at their next step. That keeps a team in step.
 
+A round begins with the first fragment, and the others follow in the next steps, a portion in each.
+Peers number these rounds alike, as *laps*, so that a hub can tell who lags behind (fragment.py).
+
 While an answer is under way, the loop trains on from its own change. If that takes many steps, it
 undoes the noise in that change, which the answer then takes away a second time. So a loop whose
 answers are late keeps only a part of the change until they come. The team gets all of it.
@@ -11,7 +14,10 @@ answers are late keeps only a part of the change until they come. The team gets 
 
 from __future__ import annotations
 
+import math
+
 from healmpi.peer.desk import Handover
+from healmpi.peer.layout import Layout
 from healmpi.peer.options import Cadence
 from healmpi.transport.clock import TICKS_IN_S
 
@@ -37,12 +43,25 @@ IDLE = TICKS_IN_S // 4
 UNCALLED_STEPS = 2
 """Peers with at most so many steps in a round stay in step without calls."""
 
+LAST_POSITION = 2**50
+
+LEAST_PORTION, UNNOTICED = 1 / 8, 0.02
+"""A step handles this share of the fragments, and more if that takes only this share of its time."""
+
 
 class Turns:
-    """Times are ticks. step: the count of the loop's steps."""
+    """Times are ticks. step: the count of the loop's steps.
 
-    def __init__(self, cadence: Cadence, now: int, step: int):
+    - position: that of the last fragment handed over. It stays 0 if the model is one fragment
+    - front: the latest position of any peer
+    """
+
+    def __init__(self, cadence: Cadence, layout: Layout, now: int, step: int):
         self._cadence = cadence
+        self._count = len(layout.fragments)
+        self._window = layout.window
+        self.position = self.front = 0
+        self._next = 0  # the fragment that follows
         self._since = now
         self._step = step
         self._pause = 0.0
@@ -53,6 +72,14 @@ class Turns:
 
     def handed_over(self, now: int, handover: Handover) -> bool:
         """Returns whether the peer should call the others."""
+        self._next = (handover.fragment + 1) % self._count
+        lap = self.position // self._count
+        if self._count > 1 and not handover.fragment:
+            lap = max(lap + 1, self.front // self._count)
+        self.position = lap * self._count + handover.fragment
+        self.hear(self.position)
+        if handover.fragment:
+            return False
         calls = not self._is_called and handover.steps > UNCALLED_STEPS
         self._loop_cost = handover.cost
         self._load = min(1.0, 2 * max(0, handover.work) / max(1, now - self._since))
@@ -66,17 +93,41 @@ class Turns:
         if self._cadence.pauses:
             pause = max((self._loop_cost + self._load * cost) / AFFORDABLE, cost / BESIDE)
             self._pause += SMOOTHING * (pause - self._pause) if self._pause else pause
-        self._late_steps = step - self._step
         if self._cadence.is_fixed:
             self._since = now
             self._step = step
+
+    def note_lateness(self, steps: int) -> None:
+        """The loop has made so many steps until a fragment was answered."""
+        self._late_steps = steps
+
+    def hear(self, position: int) -> None:
+        self.front = max(self.front, min(position, LAST_POSITION))
+
+    def is_new(self, position: int, is_open: bool) -> bool:
+        """Whether a call is for a round in which this peer is not yet. is_open: it is in one."""
+        return position > self.position if self._count > 1 else not is_open
 
     def call(self) -> None:
         self._is_called = not self._cadence.is_fixed
 
     @property
+    def is_under_way(self) -> bool:
+        """Whether the loop is still to hand over fragments of a round that has begun."""
+        return self._next > 0
+
+    def upcoming(self, step_time: int) -> range:
+        """The fragments that the next step may hand over."""
+        return range(self._next, min(self._count, self._next + self.portion(step_time)))
+
+    def portion(self, step_time: int) -> int:
+        unnoticed = int(UNNOTICED * step_time * self._count / max(1, self._loop_cost))
+        least = math.ceil(LEAST_PORTION * self._count)
+        return min(self._window, max(least, unnoticed if self._loop_cost else 0))
+
+    @property
     def opens_at(self) -> int:
-        """The earliest time for the next hand-over."""
+        """The earliest time for the next round."""
         if self._cadence.is_fixed:
             return self._since + self._cadence.period
         pause = round(self._pause)

@@ -55,7 +55,7 @@ def test_peers_that_have_finished_or_only_watch_dilute_nobody():
     team.step_s[5] = None  # it has trained, and now does nothing
     team.close(2, linger_s=100)
     team.run(20)
-    watched = [team.members[number].runner.common.sum() for number in (0, 3, 4, 5)]
+    watched = [team.members[number].runner.common[0].sum() for number in (0, 3, 4, 5)]
     team.close_all()
     team.assert_same_models()
     assert team.weights(17) == pytest.approx(1 / 2, **EXACTLY)
@@ -153,6 +153,6 @@ def test_on_a_parabola_a_team_swings_no_more_than_synchronous_diloco(algorithm, 
         if moment < 4:
             team.step_s[moment] = 0.05 * (1 + 0.1 * moment)
         team.run(0.1)
-        seen.append(team.members[0].runner.common[0])
+        seen.append(team.members[0].runner.common[0][0])
     assert min(seen) > min(synchronous) - 0.15
     assert np.abs(seen[-50:]).max() < max(1e-3, 3 * np.abs(synchronous[-10:]).max())

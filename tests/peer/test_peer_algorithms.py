@@ -20,6 +20,8 @@ BRISK = QUICK | {"clock.period_s": 0.04, "clock.slack_ms": 40}
         ("heal", {}),
         ("heal+", {"elevator.hub_count": 2}),
         ("heal", {"rule.hub_exchange": "group"}),
+        ("heal", {"rule.codec": "int8"}),
+        ("allreduce", {"rule.codec": "bf16"}),
         ("gossip", {}),
         ("epidemic", {"topology.view_size": 2}),
     ],
@@ -39,7 +41,7 @@ def test_peers_mix_their_steps_outlive_a_hub_and_end_together(algorithm, options
     assert (counts - counts[0]).abs().max() < 0.05 * counts.max()
 
 
-@pytest.mark.parametrize("algorithm", ["fedavg", "ring", "adpsgd", "allreduce", "elevator"])
+@pytest.mark.parametrize("algorithm", ["fedavg", "ring", "adpsgd", "elevator"])
 def test_an_algorithm_for_fixed_nodes_is_refused_with_those_that_work(algorithm):
     with pytest.raises(healmpi.UsageError, match=r"come and go: .*heal\+, gossip, epidemic"):
         healmpi.Peer(Tally(), options={"run.algorithm": algorithm})
@@ -48,7 +50,7 @@ def test_an_algorithm_for_fixed_nodes_is_refused_with_those_that_work(algorithm)
 @pytest.mark.parametrize(
     ("name", "value"),
     [
-        ("rule.codec", "int8"),
+        ("rule.codec", "topk"),
         ("rule.participation", 0.5),
         ("rule.hubs_train", False),
         ("rule.merge", "age"),

@@ -4,10 +4,13 @@ import pytest
 from peer_network import Network, ticks
 
 from healmpi.peer.desk import Handover
+from healmpi.peer.layout import Layout
 from healmpi.peer.options import described, plan_of
 from healmpi.peer.turns import Turns
 
 pytestmark = pytest.mark.slow
+
+WHOLE = Layout.of(300, 0, {})
 
 
 def settled(options=None, count=3):
@@ -53,7 +56,7 @@ def test_a_slow_link_lengthens_the_rounds_and_no_queue_grows():
 
 @pytest.mark.parametrize(("work_s", "pause_s"), [(1.0, 0.5), (0.01, 0.125)])
 def test_averaging_takes_a_tenth_of_a_busy_loop_and_more_beside_one_that_waits(work_s, pause_s):
-    turns = Turns(plan_of({}, None).cadence, now=0, step=0)
+    turns = Turns(plan_of({}, None).cadence, WHOLE, now=0, step=0)
     turns.handed_over(ticks(1), Handover(1, 1, None, None, step=1, steps=1, work=ticks(work_s)))
     turns.answered(ticks(1.06), step=1, cost=ticks(0.05))
     assert turns.opens_at == ticks(1 + pause_s)
@@ -64,7 +67,7 @@ def test_averaging_takes_a_tenth_of_a_busy_loop_and_more_beside_one_that_waits(w
     [({"learner": {"local_steps": 5}}, 0), ({"clock": {"period_s": 0.1}}, 0.1)],
 )
 def test_rounds_that_the_user_has_set_are_kept_whatever_they_cost(options, pause_s):
-    turns = Turns(plan_of(options, None).cadence, now=0, step=0)
+    turns = Turns(plan_of(options, None).cadence, WHOLE, now=0, step=0)
     turns.handed_over(ticks(1), Handover(1, 1, None, None, step=5, steps=5, work=ticks(1)))
     turns.answered(ticks(1.06), step=5, cost=ticks(0.05))
     assert turns.opens_at == ticks(1 + pause_s)

@@ -9,7 +9,7 @@ from typing import NamedTuple
 import numpy as np
 from peer_network import Network, ticks
 
-PLACES, SIZE = 8, 4000
+PLACES, SIZE, STRIDE = 8, 4000, 611
 
 NEAR_S = 8.0
 """A step may have the share of a moment so much earlier or later: a team needs time to notice."""
@@ -26,8 +26,10 @@ class Step(NamedTuple):
 class MarkedTeam(Network):
     """steps: all that were made, in the order of their values. samples: of a step, by peer."""
 
-    def __init__(self, options: dict | None = None, seed: int = 0):
-        super().__init__(options, seed, SIZE)
+    def __init__(self, options: dict | None = None, seed: int = 0, fragments: int = 1):
+        super().__init__(options, seed, SIZE, fragments)
+        # Steps that follow each other lie in different fragments.
+        self._places = np.arange(SIZE) * STRIDE % SIZE
         self.steps: list[Step] = []
         self.lives: dict[int, int] = {}
         self.samples: dict[int, int] = {}
@@ -38,7 +40,7 @@ class MarkedTeam(Network):
         self.add(number, [other for other in self.members if other != number], step_s)
 
     def _mark(self, number: int) -> int | None:
-        self.models[number][len(self.steps)] += 1
+        self.models[number][self._places[len(self.steps)]] += 1
         self.steps.append(Step(number, self.lives[number], self.now))
         return self.samples.get(number)
 
@@ -50,21 +52,21 @@ class MarkedTeam(Network):
             if ticks(after_s) <= step.tick < ticks(before_s) and peer in (None, step.peer)
         ]
         assert chosen
-        return self.models[min(self.ended)][chosen]
+        return self.models[min(self.ended)][self._places[chosen]]
 
     def assert_same_models(self) -> None:
         first, *others = (self.models[number] for number in self.ended)
         assert all(np.array_equal(first, other) for other in others)
 
 
-def random_life(seed: int, options: dict | None = None) -> None:
+def random_life(seed: int, options: dict | None = None, fragments: int = 1) -> None:
     """Random speeds, delays, losses, pauses, joins and deaths. Fails unless each step counts once.
 
     Its weight must be 1 / k, where k peers were training about the time at which it was made. Only
     the last steps of a killed peer may be missing.
     """
     rng = random.Random(seed)
-    team = MarkedTeam(options, seed)
+    team = MarkedTeam(options, seed, fragments)
     sizes: list[tuple[int, int]] = []  # tick, and the number of peers from then on
     deaths: dict[tuple[int, int], int] = {}  # peer and life -> tick
 
@@ -106,13 +108,14 @@ def random_life(seed: int, options: dict | None = None) -> None:
 
     team.assert_same_models()
     weights = team.weights()
+    near_ticks = ticks(NEAR_S + 2 * (fragments - 1))  # the slowest peer needs 1 s for a fragment
     for step, weight in zip(team.steps, weights, strict=True):
         if not settled <= step.tick < ending:
             continue
-        first, last = step.tick - ticks(NEAR_S), step.tick + ticks(NEAR_S)
+        first, last = step.tick - near_ticks, step.tick + near_ticks
         before = [size for tick, size in sizes if tick <= first][-1:]
         near = [*before, *(size for tick, size in sizes if first < tick <= last)]
-        may_be_lost = deaths.get(step[:2], np.inf) < step.tick + ticks(NEAR_S)
+        may_be_lost = deaths.get(step[:2], np.inf) < step.tick + near_ticks
         joins = sum(later > earlier for earlier, later in itertools.pairwise(near))
         is_right = 1 / (near[0] + joins) - 1e-4 <= weight <= 1 / min(near) + 1e-4
         assert is_right or (may_be_lost and abs(weight) < 1e-4), (seed, step, weight, near)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import collections
 import heapq
 import itertools
+import math
 import random
 from collections.abc import Callable, Iterator, Sequence
 from unittest import mock
@@ -17,11 +18,11 @@ import numpy as np
 from peers import Tally
 
 from healmpi.learning.borrowed import BorrowedModel
+from healmpi.peer.layout import Layout
 from healmpi.peer.loop import Loop
 from healmpi.peer.member import Belongings, Member
 from healmpi.peer.options import described, plan_of
 from healmpi.peer.post import SILENT_S
-from healmpi.peer.runner import Layout
 from healmpi.transport.clock import TICKS_IN_S
 from healmpi.transport.tcp.links import State
 
@@ -37,6 +38,7 @@ class Post:
 
     - delay_s: of all that it sends or receives
     - bytes_in_s: the rate of its uplink for large messages
+    - bytes_sent: in such messages
     """
 
     def __init__(self, network: Network, number: int, seeds: Sequence[int]):
@@ -46,6 +48,7 @@ class Post:
         self.is_killed = False
         self.delay_s = 0.001
         self.bytes_in_s = 1e9
+        self.bytes_sent = 0
         self.box: collections.deque[bytes] = collections.deque()
         self.connections: dict[int, list[tuple[bytes, int]]] = {}
         self._network = network
@@ -60,7 +63,9 @@ class Post:
     def finish(self) -> bool:
         return True
 
-    def send(self, address: str, data: bytes, lane: int) -> None:
+    def send(self, address: str, buffers: bytes | tuple, lane: int) -> None:
+        data = buffers if type(buffers) is bytes else b"".join(buffers)
+        self.bytes_sent += len(data) if lane else 0
         waiting = self.connections.setdefault(int(address), [])
         if data:
             waiting.append((self._network.alter(data), lane))
@@ -120,6 +125,7 @@ class Post:
 class Network:
     """By default each peer trains by pulling its own value of the model towards `target`.
 
+    - fragments: their number; a quarter of them may be under way
     - members, posts, loops, models: by number; a model is the array that the loop trains
     - step_s: by number, the mean time of a step; None: the loop pauses
     - learn: makes a step of a peer, and may return its number of samples
@@ -130,8 +136,11 @@ class Network:
     - ended: for each peer that has closed, what its model lacks
     """
 
-    def __init__(self, options: dict | None = None, seed: int = 0, size: int = SIZE):
+    def __init__(
+        self, options: dict | None = None, seed: int = 0, size: int = SIZE, fragments: int = 1
+    ):
         self._plan = plan_of(options or {}, None)
+        self._layout = Layout.of(size, 0, {}, fragments)._replace(window=math.ceil(fragments / 4))
         self._size = size
         self.rng = random.Random(seed)
         self.now = 0
@@ -164,13 +173,14 @@ class Network:
         module = Tally(self._size, float(start))
         model = BorrowedModel(module)
         model.close()  # there is no optimizer to watch
-        own = Belongings(Layout(self._size, 0, {}), described(self._plan), model.read())
+        values = [model.read(span) for span in self._layout.fragments]
+        own = Belongings(self._layout, described(self._plan), values)
         member = self.members[number] = Member(self._plan, own, post)
         origin = self._origins[number] = self.now
         member._tick = lambda: self.now - origin
         member._effort = lambda: 0
         member.directory._rng = self.rng
-        self.loops[number] = Loop(model, member.desk, member.wake, None)
+        self.loops[number] = Loop(model, self._layout, member.desk, member.wake, None)
         self.models[number] = module.counts.detach().numpy()
         self.step_s[number] = step_s
         self._wakes.pop(number, None)

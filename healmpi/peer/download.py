@@ -1,0 +1,113 @@
+"""How a newcomer gets the model: it asks for one small piece after another, and a few ahead.
+
+So the sender copies nothing, its queue stays short, and its rounds go on between the pieces. Each
+piece has the values of the moment in which it is asked for. The state that is carried beside the
+vector (learning/carried.py) follows in further pieces, all of one moment.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+
+import numpy as np
+
+from healmpi.messages import Message
+from healmpi.peer.layout import Layout
+
+PIECE, AHEAD = 2**16, 16
+"""Values in a piece, and pieces that may be under way."""
+
+UNDER_WAY = PIECE * AHEAD
+
+WORD_BYTES = 4
+
+
+def piece_of(fragments: Sequence[np.ndarray], carried: bytes, number: int) -> np.ndarray | None:
+    """The values of a piece; None if there are fewer pieces."""
+    counted = _count(fragments)
+    if number < counted:
+        return _view(fragments, number)
+    start = (number - counted) * PIECE * WORD_BYTES
+    data = carried[start : start + PIECE * WORD_BYTES]
+    return np.frombuffer(data + bytes(-len(data) % WORD_BYTES), np.float32) if data else None
+
+
+def _count(vectors: Sequence[np.ndarray]) -> int:
+    """No piece reaches into the next vector."""
+    return sum(math.ceil(len(vector) / PIECE) for vector in vectors)
+
+
+def _view(vectors: Sequence[np.ndarray], number: int) -> np.ndarray:
+    for vector in vectors:
+        if number * PIECE < len(vector):
+            break
+        number -= _count([vector])
+    return vector[number * PIECE : (number + 1) * PIECE]
+
+
+class Download:
+    """The model of one team, while it arrives. most_carried: see BorrowedModel.
+
+    - arrived: the number of pieces that it has kept
+    - sender: the id of the peer that is asked
+    """
+
+    def __init__(self, team: int, layout: Layout, most_carried: int):
+        self.team = team
+        self._fragments = [np.empty(stop - start, np.float32) for start, stop in layout.fragments]
+        self.sender: int | None = None
+        self.arrived = 0
+        self._most_carried = most_carried
+        self._count = _count(self._fragments)
+        self._unasked = [*range(self._count)]
+        self._asked: list[int] = []  # in the order in which they must arrive
+        self._carried = np.empty(0, np.float32)
+        self._carried_bytes: int | None = None  # None: the sender's first piece has not come
+
+    def ask(self, sender: int) -> int:
+        """Begin, or go on after a silence. Returns the piece to ask this peer for."""
+        if sender != self.sender or self._carried_bytes is None:
+            self.sender = sender
+            self._carried_bytes = None
+            lacking = sorted({*self._asked, *self._unasked})
+            self._unasked = [number for number in lacking if 0 < number < self._count]
+            self._asked = [0]
+        return self._asked[-1]  # its arrival shows whether earlier ones are lost
+
+    def take(self, number: int, message: Message) -> list[int]:
+        """Keep the piece of a WELCOME. Returns those to ask for now."""
+        if number not in self._asked or type(message.payload) is not np.ndarray:
+            return []
+        if self._carried_bytes is None and 0 <= message.number <= self._most_carried:
+            self._expect_carried(message.number)
+        if message.number != self._carried_bytes:  # the sender has lost what it had begun to send
+            self.sender = None
+            return []
+        target = _view([*self._fragments, self._carried], number)
+        if len(target) != len(message.payload):
+            return []
+        target[:] = message.payload
+        self.arrived += 1
+        place = self._asked.index(number)
+        self._unasked[:0] = self._asked[:place]
+        del self._asked[: place + 1]
+        wanted = self._unasked[: AHEAD - len(self._asked)]
+        del self._unasked[: len(wanted)]
+        self._asked += wanted
+        return wanted
+
+    def _expect_carried(self, length: int) -> None:
+        self._carried_bytes = length
+        self._carried = np.empty(math.ceil(length / WORD_BYTES), np.float32)
+        self._unasked += range(self._count, self._count + _count([self._carried]))
+
+    @property
+    def is_complete(self) -> bool:
+        return not (self._asked or self._unasked)
+
+    def result(self) -> tuple[list[np.ndarray], bytes]:
+        """The fragments, and what is carried beside them."""
+        for fragment in self._fragments:
+            fragment.flags.writeable = False
+        return self._fragments, self._carried.tobytes()[: self._carried_bytes]

@@ -1,0 +1,57 @@
+"""How a model lies in a vector, and how that is cut into fragments that take turns.
+
+Only a few fragments are under way at a time, so no round copies the whole model at once (Streaming
+DiLoCo: Douillard et al. 2025, arXiv 2501.18512).
+"""
+
+from __future__ import annotations
+
+import itertools
+import math
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from healmpi.algorithms.heal_fast.piecewise import Span
+
+Places = Mapping[str, tuple[int, int, tuple[int, ...]]]
+
+SMALLEST, LARGEST = 2**19, 2**22
+"""Values in a fragment, unless the whole model has fewer."""
+
+USUAL_COUNT = 32
+
+UNDER_WAY, FEW_VALUES = 1 / 4, 2**22
+"""The share of the fragments that may be under way, and the number of values that always may."""
+
+
+class Layout(NamedTuple):
+    """size, buffers, parameters: see node.py:Setup.
+
+    - fragments: their places in the vector, in order
+    - window: how many of them may be under way
+    """
+
+    size: int
+    buffers: int
+    parameters: Places
+    fragments: tuple[Span, ...]
+    window: int
+
+    @staticmethod
+    def of(size: int, buffers: int, parameters: Places, count: int | None = None) -> Layout:
+        """count: of the fragments; by default it follows from the size."""
+        if count is None:
+            count = max(min(USUAL_COUNT, size // SMALLEST), math.ceil(size / LARGEST))
+        ends = (size * index // count for index in range(count + 1))
+        window = max(math.ceil(UNDER_WAY * count), min(count, FEW_VALUES * count // size))
+        return Layout(size, buffers, parameters, tuple(itertools.pairwise(ends)), window)
+
+    @property
+    def longest(self) -> int:
+        """The number of values in the longest fragment."""
+        return max(stop - start for start, stop in self.fragments)
+
+    def trained_in(self, index: int) -> int:
+        """The number of values of a fragment before the buffers."""
+        start, stop = self.fragments[index]
+        return max(0, min(stop, self.size - self.buffers) - start)
