@@ -10,7 +10,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 import torch
-from large.loops import mean_round
+from large.loops import bytes_in_round
 from large.model import Transformer
 from launch import ROOT, Done, finish, python, start
 
@@ -47,24 +47,12 @@ def test_a_model_has_the_wanted_size_and_its_embedding_is_its_largest_tensor(par
     assert len(counts) == 148  # as in GPT-2
 
 
-def test_a_round_counts_only_if_the_peer_has_taken_part_in_it():
-    columns = "round time_s averaged steps bytes_sent"
-    rows = [
-        (1, 0.0, True, 1, 9000),  # before the measurement
-        (2, 10.0, True, 1, 9000),
-        (4, 13.0, True, 5, 100),
-        (4, 14.0, False, 1, 20),
-        (6, 18.0, True, 4, 180),
-        (7, 99.0, True, 1, 9000),  # after it
-    ]
-    figures = mean_round(np.rec.fromrecords(rows, names=columns.split()), 2, 6)
-    assert figures == {
-        "rounds": 2,
-        "rounds_of_team": 4,
-        "round_s": 4.0,
-        "bytes_sent": 150.0,
-        "steps_in_round": 5.0,
-    }
+def test_the_bytes_of_a_row_are_shared_among_the_rounds_that_it_covers():
+    logged = [(1, 9000), (2, 7000), (4, 200), (5, 100), (7, 500), (8, 9000)]
+    rows = np.rec.fromrecords(logged, names=["round", "bytes_sent"])
+    assert bytes_in_round(rows, first_round=2, last_round=5) == 300 / 3
+    assert bytes_in_round(rows, first_round=3, last_round=6) == 800 / 5
+    assert bytes_in_round(rows[1:], first_round=1, last_round=4) == 200 / 2
 
 
 @pytest.mark.slow

@@ -6,7 +6,7 @@ import math
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import h5py
 import numpy as np
@@ -45,6 +45,35 @@ def _step_until_all_reach(point: str, place: Place, step: Callable[[], None]) ->
         step()
 
 
+class Stretch(NamedTuple):
+    """Whole rounds of a loop. The first one has ended when the stretch begins."""
+
+    first_round: int
+    last_round: int
+    steps: int
+    wall_s: float
+    processor_s: float
+
+    @property
+    def rounds(self) -> int:
+        return self.last_round - self.first_round
+
+
+def _run(step: Callable[[], None], peer: healmpi.Peer, rounds: int, least_s: float) -> Stretch:
+    """Step for at least so many rounds and seconds, and until a round ends."""
+    first_round = peer.round
+    steps = 0
+    began_at = time.monotonic()
+    used_s = time.process_time()
+    while peer.round < first_round + rounds or time.monotonic() < began_at + least_s:
+        next_round = peer.round + 1
+        while peer.round < next_round:
+            step()
+            steps += 1
+    wall_s = time.monotonic() - began_at
+    return Stretch(first_round, peer.round, steps, wall_s, time.process_time() - used_s)
+
+
 def _memory_bytes(name: str) -> int:
     lines = Path("/proc/self/status").read_text().splitlines()
     return next(1024 * int(line.split()[1]) for line in lines if line.startswith(name))
@@ -55,22 +84,15 @@ def _peak_bytes() -> int:
     return _memory_bytes("VmHWM") - _memory_bytes("RssFile")
 
 
-def mean_round(rows: np.ndarray, first_round: int, last_round: int) -> Figures:
-    """Return the figures of a peer's rounds after the first and up to the last, from its log.
+def bytes_in_round(rows: np.ndarray, first_round: int, last_round: int) -> float:
+    """Return what a peer has sent in a round after the first and up to the last, from its log.
 
-    The team's count would flatter, since it includes averages to which this peer gave nothing.
+    A row may cover several rounds, so the nearest rows around these are taken.
     """
-    rows = rows[(rows["round"] >= first_round) & (rows["round"] <= last_round)]
-    rounds = int(np.count_nonzero(rows["averaged"][1:]))
-    if not rounds:
-        raise ValueError("a peer has taken part in too few rounds; raise --rounds or --least-s")
-    return {
-        "rounds": rounds,
-        "rounds_of_team": int(rows["round"][-1] - rows["round"][0]),
-        "round_s": float(rows["time_s"][-1] - rows["time_s"][0]) / rounds,
-        "bytes_sent": float(rows["bytes_sent"][1:].sum()) / rounds,
-        "steps_in_round": float(rows["steps"][1:].sum()) / rounds,
-    }
+    start = max(0, np.searchsorted(rows["round"], first_round, side="right") - 1)
+    end = np.searchsorted(rows["round"], last_round)
+    rows = rows[start : end + 1]
+    return int(rows["bytes_sent"][1:].sum()) / int(rows["round"][-1] - rows["round"][0])
 
 
 def _logged_rounds(place: Place) -> np.ndarray:
@@ -107,14 +129,6 @@ class SleepingLoop:
         self.longest_step_processor_s = max(self.longest_step_processor_s, processor_s)
         time.sleep(self._step_s)
 
-    def run(self, rounds: int, least_s: float) -> int:
-        """Step for at least so many rounds and seconds, and return the round that has ended."""
-        last_round = self._peer.round + rounds
-        until = time.monotonic() + least_s
-        while self._peer.round < last_round or time.monotonic() < until:
-            self.step()
-        return self._peer.round
-
 
 def sleeping(trial: Trial, place: Place) -> Figures:
     """Average without pauses, and measure memory, bytes, rounds and steps."""
@@ -135,18 +149,19 @@ def sleeping(trial: Trial, place: Place) -> Figures:
         limit(trial.link_mbit)
         place.meet("limited")
         loop = SleepingLoop(model, peer, SHIFT * (place.index + 1), trial.step_s)
-        first_round = loop.run(1 if trial.link_mbit else WARM_UP_ROUNDS, trial.least_s / 2)
-        used_s = time.process_time()
-        last_round = loop.run(trial.rounds, trial.least_s)
-        processor_s = time.process_time() - used_s
-
+        _run(loop.step, peer, 1 if trial.link_mbit else WARM_UP_ROUNDS, trial.least_s / 2)
+        stretch = _run(loop.step, peer, trial.rounds, trial.least_s)
         _step_until_all_reach("measured", place, loop.step)
         training_bytes = _peak_bytes() - bare_bytes
         limit(FAST_MBIT)
     peak_bytes = _peak_bytes() - bare_bytes
-    figures = mean_round(_logged_rounds(place), first_round, last_round)
-    return figures | {
-        "round_processor_s": processor_s / figures["rounds"],
+    rows = _logged_rounds(place)
+    return {
+        "rounds": stretch.rounds,
+        "round_s": stretch.wall_s / stretch.rounds,
+        "round_processor_s": stretch.processor_s / stretch.rounds,
+        "steps_in_round": stretch.steps / stretch.rounds,
+        "bytes_sent": bytes_in_round(rows, stretch.first_round, stretch.last_round),
         "peak_bytes_after_joining": joining_bytes,
         "peak_bytes_before_closing": training_bytes,
         "peak_bytes": peak_bytes,
@@ -172,30 +187,16 @@ def _bare_block(trial: Trial, place: Place, name: str, train: Callable[[], None]
 
 def _peer_block(
     trial: Trial, place: Place, name: str, train: Callable[[], None], peer: healmpi.Peer
-) -> tuple[float, float]:
-    """Return the time of a step, and the steps in a round. Only whole rounds count."""
-
+) -> Stretch:
     def step() -> None:
         train()
         peer.step()
 
     place.meet(f"{name}-ready")
-    warm_round = peer.round + WARM_UP_ROUNDS
-    while peer.round < warm_round:
-        step()
-
-    steps = 0
-    first_round = peer.round
-    began_at = time.monotonic()
-    while not steps or time.monotonic() < began_at + trial.least_s:
-        next_round = peer.round + 1
-        while peer.round < next_round:
-            step()
-            steps += 1
-    step_s = (time.monotonic() - began_at) / steps
-    steps_in_round = steps / (peer.round - first_round)
+    _run(step, peer, WARM_UP_ROUNDS, least_s=0)
+    stretch = _run(step, peer, rounds=1, least_s=trial.least_s)
     _step_until_all_reach(f"{name}-measured", place, step)
-    return step_s, steps_in_round
+    return stretch
 
 
 def computing(trial: Trial, place: Place) -> Figures:
@@ -218,9 +219,9 @@ def computing(trial: Trial, place: Place) -> Figures:
     steps_in_round = []
     for turn in range(trial.rounds):
         with _join(model, trial, place, options={}) as peer:
-            step_s, steps = _peer_block(trial, place, f"peer-{turn}", train, peer)
-        peer_step_s.append(step_s)
-        steps_in_round.append(steps)
+            stretch = _peer_block(trial, place, f"peer-{turn}", train, peer)
+        peer_step_s.append(stretch.wall_s / stretch.steps)
+        steps_in_round.append(stretch.steps / stretch.rounds)
         checksum = model.checksum()
         bare_step_s.append(_bare_block(trial, place, f"bare-{turn}", train))
     return {

@@ -74,6 +74,9 @@ class Study:
         for codec in self.codecs:
             ratio = self._of_peers("bytes_sent", codec) / self.base.least_bytes
             yield f"bytes sent in a round / 2(n-1)/n models, codec {codec}", f"{ratio:.3f}"
+        team = self._run(f"peers, {self.base.codec}", self.base)
+        mean = statistics.fmean(process["bytes_sent"] for process in team) / self.base.least_bytes
+        yield f"the same for the mean of the peers, codec {self.base.codec}", f"{mean:.3f}"
 
     def loopback(self) -> Cells:
         gloo_s = self._gloo_s()
