@@ -70,6 +70,7 @@ class GroupAveraged(NamedTuple):
     - vector: the average, float32 [size]; None: no member had a model
     - members: number of members
     - refused: number of members whose models were rejected
+    - packed: that of the members' `EnterGroup`
     """
 
     tick: int
@@ -77,6 +78,7 @@ class GroupAveraged(NamedTuple):
     vector: np.ndarray | None
     members: int = 0
     refused: int = 0
+    packed: int = 0
 
 
 class GroupAbandoned(NamedTuple):
@@ -117,6 +119,8 @@ class EnterGroup(NamedTuple):
     - vector: float32 [size]
     - reused: the same members averaged successfully in the previous cycle
     - checked: begin only when all members have entered
+    - packed: floats that a vector takes on links and in counters, if the rule has rounded it and
+      will round the average; otherwise 0. The same for all members
     """
 
     epoch: int
@@ -125,6 +129,7 @@ class EnterGroup(NamedTuple):
     vector: np.ndarray
     reused: bool
     checked: bool = False
+    packed: int = 0
 
 
 class GroupReport(NamedTuple):

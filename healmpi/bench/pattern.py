@@ -90,7 +90,7 @@ class Tap:
                 kind = numbered(one.kind).name
                 self._messages.append(Row(self._cycle, tick, kind, node, one.target, size))
             elif type(one) is EnterGroup:
-                group = self._vector_bytes, one.epoch, one.members
+                group = 4 * one.packed or self._vector_bytes, one.epoch, one.members
                 self._open[node] = len(self._groups)
                 self._groups.append(Row(self._cycle, tick, ABANDONED, -1, -1, *group))
         return self._transport.act(node, tick, actions)

@@ -184,14 +184,16 @@ class Traffic:
         """Count a message that did not reach its target."""
         self._lost[self._row[message.target] + message.kind] += 1
 
-    def reduction(self, node: int, members: int) -> None:
+    def reduction(self, node: int, members: int, packed: int) -> None:
         """Count a completed reduction as its point-to-point equivalent.
 
         That is a model to and from each other member. The bytes are those that the reduction moves:
         2 (m - 1) / m of a model for m members, both sent and received.
+
+        packed: see EnterGroup
         """
         place = self._row[node] + GROUP_REDUCTION
-        moved = 8 * self._model_size * (members - 1) // members
+        moved = 8 * (packed or self._model_size) * (members - 1) // members
         self._out[place] += members - 1
         self._into[place] += members - 1
         self._bytes_out[place] += moved
@@ -524,7 +526,7 @@ class FaultBoundary:
         outcomes = [(node, event) for node, event in outcomes if node not in self._isolated]
         for node, event in outcomes:
             if isinstance(event, GroupAveraged):
-                self._traffic.reduction(node, event.members)
+                self._traffic.reduction(node, event.members, event.packed)
         return TickEnd(following, outcomes, inbox)
 
     def drain(self) -> dict[int, list[Message]]:

@@ -24,7 +24,7 @@ from healmpi.results.folder import write_whole
 from healmpi.results.schema import ResultsError
 from healmpi.runs import process
 from healmpi.runs.preparation import prepare
-from healmpi.runs.process import FAULT, INVALID, VALID
+from healmpi.runs.process import FAULT, INVALID, USAGE, VALID
 from healmpi.runs.ranks import Ranks
 from healmpi.runs.stored_config import rebuilt
 from healmpi.settings import UsageError, plural
@@ -57,6 +57,10 @@ def record(ranks: Ranks, results: Path, out: Path, force: bool) -> int:
         why = "its version of healmpi or its platform may differ. Run it again here"
         process.say(f"the repeated run has sent other messages than {results} counts; {why}")
         return process.exit_code_of(ranks, INVALID)
+    if len({row.bytes for row in rows if row.members}) > 1:
+        why = "a pattern has one size for all groups. Record a run whose nodes keep a common model"
+        process.say(f"with rule.codec, some groups of {results} were packed and some not; {why}")
+        return process.exit_code_of(ranks, USAGE)
     write_whole(out, pattern.lines(config.run.nodes, rows))
     groups = sum(bool(row.members) for row in rows)
     print(f"wrote {out}: {plural(len(rows) - groups, 'message')}, {plural(groups, 'reduction')}")

@@ -38,6 +38,7 @@ class Reduction:
     - refused: members whose vectors contain NaN or infinity. Other ranks see only slices, so the
       rank with the whole vector checks it and reports the result.
     - complete: whether all members on this rank take part
+    - packed: see EnterGroup
     - handle: whatever the backend stores for this reduction
     """
 
@@ -54,6 +55,7 @@ class Reduction:
     missing: set[int] = field(default_factory=set)
     refused: set[int] = field(default_factory=set)
     complete: bool = False
+    packed: int = 0
     handle: Any = None
 
     @classmethod

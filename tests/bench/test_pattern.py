@@ -151,3 +151,19 @@ def test_only_a_run_in_lockstep_is_recorded(tmp_path):
     assert healmpi("run", *job, "-o", "a.h5", cwd=tmp_path).code == 0
     done = healmpi("pattern", "record", "a.h5", "-o", "a.csv", cwd=tmp_path)
     assert done.code == 2 and "clock.kind = 'virtual'" in done.err, done
+
+
+@pytest.mark.slow
+def test_packed_groups_have_their_packed_size_and_a_mix_of_sizes_is_refused(tmp_path):
+    packed = *SMALL, *sets("run.algorithm=allreduce", "run.nodes=4", "rule.codec=bf16")
+    for name, initial in (("a", "common"), ("b", "independent")):
+        words = "run", *packed, *sets(f"model.initial={initial}"), "-o", f"{name}.h5"
+        assert healmpi(*words, cwd=tmp_path).code == 0
+    assert healmpi("pattern", "record", "a.h5", "-o", "a.csv", cwd=tmp_path).code == 0
+    with h5py.File(tmp_path / "a.h5") as file:
+        kind = file["cycles/kind"].asstr()[:].tolist().index(pattern.AVERAGED)
+        counted = file["cycles/bytes_out"][-1, 0, kind]
+    sizes = {int(row["bytes"]) for row in table(tmp_path / "a.csv") if row["members"]}
+    assert sizes == {counted / (2 * 3 / 4)}
+    done = healmpi("pattern", "record", "b.h5", "-o", "b.csv", cwd=tmp_path)
+    assert done.code == 2 and "some groups of b.h5 were packed and some not" in done.err, done

@@ -24,7 +24,8 @@ READY = kind("ready", promises=True)
 """The sender waits for a group.
 
 payload: its attempt in this round; CURRENT, or the last cycle in which its outdated model was
-averaged; and the cycle in which its round began. number: the tick in which that was.
+averaged; the cycle in which its round began; and with a codec, the mark of its common model
+(rounding.py). number: the tick in which its round began.
 """
 
 ROLL_CALL = kind("roll_call")
@@ -32,6 +33,7 @@ ROLL_CALL = kind("roll_call")
 
 JOIN = kind("join")
 """The group is agreed on. payload: its members; bitwise inverted if their models do not count.
+With a codec, the mark that all have reported follows, or UNPACKED.
 
 number: 2 * epoch, plus 1 if the group is reused. cycle: the last one in which a member that counts
 began its round.
@@ -40,6 +42,9 @@ began its round.
 KINDS = (READY, ROLL_CALL, JOIN)
 
 CURRENT = 2**31 - 1
+
+UNPACKED = -1
+"""The members have no common model that changes could refer to, so they average in float32."""
 
 COPIES = 3
 """Copies of each message in the first attempt of a round. Each further attempt adds as many.
@@ -139,6 +144,8 @@ class Quorum(Stateful):
         members = tuple(sorted(ready))
         newest = max(one.payload[1] for one in ready.values())
         listed = tuple(node if ready[node].payload[1] == newest else ~node for node in members)
+        if marks := {mark for report in ready.values() for mark in report.payload[3:]}:
+            listed += (marks.pop() if len(marks) == 1 else UNPACKED,)
         self.note_group(tick, members)
         number = self._number(cycle, members, pace)
         begun = max(one.payload[2] for one in ready.values() if one.payload[1] == newest)

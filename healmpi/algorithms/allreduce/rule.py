@@ -20,6 +20,8 @@ gets the momentum from another member.
 With `trains_on` a node trains whenever it may, which is once in a cycle, and rounds run beside the
 trainings (algorithms/eager.py). It reports as soon as its last round has ended, it has new progress
 and it is between two trainings. It enters the group with the newest model that it has by then.
+
+With `codec` a group is packed (rounding.py) if all its members have the same common model.
 """
 
 from __future__ import annotations
@@ -32,9 +34,18 @@ from typing import Any, ClassVar
 import numpy as np
 
 from healmpi.algorithms.allreduce import quorum
-from healmpi.algorithms.allreduce.quorum import CURRENT, JOIN, READY, ROLL_CALL, Quorum, repeated
+from healmpi.algorithms.allreduce.quorum import (
+    CURRENT,
+    JOIN,
+    READY,
+    ROLL_CALL,
+    UNPACKED,
+    Quorum,
+    repeated,
+)
+from healmpi.algorithms.allreduce.rounding import RoundedRecord, Rounding
 from healmpi.algorithms.averaging import is_finite
-from healmpi.algorithms.codecs.codec import NONE, codec_option
+from healmpi.algorithms.codecs.codec import BF16, INT8, NONE, TOPK, codec_option
 from healmpi.algorithms.eager import Eager, trains_on_option
 from healmpi.algorithms.outer_optimizers import (
     ADAM,
@@ -109,11 +120,13 @@ class AllReduce(Rule):
     kinds: ClassVar[tuple[Kind, ...]] = (*quorum.KINDS, GROUP_REDUCTION, OUTER_MOMENTUM)
     asynchronous: ClassVar[bool] = True
     all_reduces: ClassVar[bool] = True
+    packs_itself: ClassVar[bool] = True
     follows_rounds: ClassVar[bool] = True
     unsaved: ClassVar[frozenset[str]] = frozenset(
         ("phase", "_deadline", "_group", "_lacks", "_momentum")
     )
     _eager: Eager | None = None
+    _rounding: Rounding | None = None
 
     @classmethod
     def resolve(cls, settings: AllReduceSettings, topology: Any) -> AllReduceSettings:
@@ -123,9 +136,12 @@ class AllReduce(Rule):
         if settings.outer in (ADAM, YOGI):
             allowed = f"expected 'none', 'momentum' or 'nesterov' with rule.name = {cls.name!r}"
             raise settings.refusal("outer", f"{allowed}, whose members need a linear outer step")
-        if settings.codec != NONE:
-            allowed = f"expected {NONE!r} with rule.name = {cls.name!r}"
-            raise settings.refusal("codec", f"{allowed}: a group averages unpacked models")
+        if settings.codec == TOPK:
+            allowed = f"expected {NONE!r}, {BF16!r} or {INT8!r} with rule.name = {cls.name!r}"
+            why = (
+                "the largest changes of its members are in different places, so their mean is dense"
+            )
+            raise settings.refusal("codec", f"{allowed}: {why}")
         return replace(settings, outer_rate=settings.outer_rate or RATES[settings.outer])
 
     @classmethod
@@ -142,7 +158,7 @@ class AllReduce(Rule):
         if self.outer and setup.shared:
             self.outer.take(setup.model)
         self.quorum = Quorum(setup.node, setup.nodes)
-        self.record = GroupRecord()
+        self.record: GroupRecord | RoundedRecord = GroupRecord()
         self.phase = Phase.IDLE
         self._outdated = setup.joins
         self._cycle = self._round = 0  # `_round`: the cycle in which the last round began
@@ -158,6 +174,8 @@ class AllReduce(Rule):
         self._momentum: Message | None = None
         if setup.settings.trains_on and not setup.pace.in_step:
             self._eager = Eager(setup.buffers)
+        if setup.settings.codec != NONE:
+            self._rounding = Rounding(setup.settings.codec, setup.model, setup.buffers)
 
     # Start of a round.
 
@@ -256,7 +274,8 @@ class AllReduce(Rule):
         hubs = self.overlay.hubs()[:1]
         self._coordinator = hubs[0] if hubs else -1
         told = self._attempt, (self.updated_in or 0) if self._outdated else CURRENT, self._round
-        fields = READY, self.node, self._cycle, tick, told, self._begun
+        mark = (self._rounding.mark,) if self._rounding else ()
+        fields = READY, self.node, self._cycle, tick, told + mark, self._begun
         return self._sent(tick, repeated(hubs, self._attempt, *fields))
 
     def _sent(self, tick: int, messages: Sequence[Message]) -> list[Action]:
@@ -292,8 +311,16 @@ class AllReduce(Rule):
 
     def _join(self, tick: int, message: Message) -> list[Action]:
         """Follow a JOIN. All members enter one hop after it was sent."""
-        members = tuple(one if one >= 0 else ~one for one in message.payload)
-        weights = tuple(int(one >= 0) for one in message.payload)
+        listed = message.payload
+        packed = 0
+        if self._rounding:
+            *listed, mark = listed
+            if mark == self._rounding.mark:
+                packed = self._rounding.packed
+            elif mark != UNPACKED:
+                return []  # it answers a report that the node has made before a restart
+        members = tuple(one if one >= 0 else ~one for one in listed)
+        weights = tuple(int(one >= 0) for one in listed)
         epoch, reused = divmod(message.number, 2)
         self.quorum.note_group(message.tick, members)
         # A node that was late or did not train begins its next round together with the others.
@@ -303,8 +330,10 @@ class AllReduce(Rule):
         if self._eager:
             model, self._eager.sent_at = self._eager.to_send(model), tick
         vector = self.outer.step(model) if self.outer and not self._outdated else model
+        if self._rounding:
+            vector = self._rounding.to_send(vector, is_packed=packed > 0)
         # The group is checked, since a member that has lost all copies does not enter.
-        self._group = epoch, members, weights, vector, bool(reused), True
+        self._group = epoch, members, weights, vector, bool(reused), True, packed
         if len(members) == 1:
             # An outer step on the node's own model alone does not make a global model.
             self._outdated = False
@@ -371,9 +400,16 @@ class AllReduce(Rule):
         if event.vector is None:
             return self._settled(tick, self._conclude("empty"))
         counted = group.weights[group.members.index(self.node)] > 0
-        self._take(tick, event.vector, counted and is_finite(group.vector))
+        has_own = counted and is_finite(group.vector)
+        model = event.vector
+        if self._rounding:
+            model = self._rounding.arrived(group, event.vector, has_own)
+            self.record = RoundedRecord(
+                group.vector, group.members, group.weights, event.vector, model
+            )
+        self._take(tick, model, has_own)
         actions = self._conclude("averaged")
-        actions += self._pass_momentum(tick, group, event.vector, counted)
+        actions += self._pass_momentum(tick, group, model, counted)
         # If the round has outlasted its cycle, the next one is overdue.
         return self._settled(tick, actions + ([] if self.busy else self._next_round(tick)))
 
@@ -404,7 +440,7 @@ class AllReduce(Rule):
 
     def _conclude(self, outcome: str) -> list[Action]:
         """End an attempt in which the node had a group. Returns the report for the results."""
-        epoch, members, weights, _, reused, _ = self._group
+        epoch, members, weights, _, reused, *_ = self._group
         weight = weights[members.index(self.node)]
         self._end()
         return [

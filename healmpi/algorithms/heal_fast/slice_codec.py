@@ -62,7 +62,7 @@ class SliceCodec(Configured):
         - differences: float32 [size]; they are overwritten
         - error: see `no_error`; it becomes the error of this rounding
         """
-        differences += np.left_shift(error, 16, dtype=np.uint32).view(np.float32)
+        differences += widened(error)
         packed = self.pack(differences)
         rounded = self._unpack(packed)
         with np.errstate(invalid="ignore"):
@@ -90,6 +90,11 @@ def slice_codec(name: str, trained: int) -> SliceCodec | None:
 def no_error(size: int) -> np.ndarray:
     """The rounding error before the first difference: bfloat16 as uint16 [size], to save memory."""
     return np.zeros(size, np.uint16)
+
+
+def widened(error: np.ndarray) -> np.ndarray:
+    """The values of a rounding error, float32 [size]."""
+    return np.left_shift(error, 16, dtype=np.uint32).view(np.float32)
 
 
 def joined(differences: np.ndarray, buffers: np.ndarray) -> np.ndarray:

@@ -74,6 +74,7 @@ class LockstepGroups:
         )
         reduction = self._reduction(group)
         reduction.vectors[node] = action.vector
+        reduction.packed = action.packed
         if not is_finite(action.vector):
             reduction.refused.add(node)
 
@@ -182,6 +183,7 @@ class LockstepGroups:
                     self._backend.result(reduction),
                     len(reduction.members),
                     len(reduction.refused),
+                    reduction.packed,
                 )
             self._charge(reduction, started)
             del self._open[epoch]

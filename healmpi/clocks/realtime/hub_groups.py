@@ -74,7 +74,7 @@ class RealTimeGroups:
     """The open groups of one rank.
 
     - rank_of: node -> rank
-    - cost: ticks that the network takes for an exchange among these members
+    - cost: ticks that the network takes for an exchange in this group
     - patience: ticks that a member waits for the others
     """
 
@@ -83,7 +83,7 @@ class RealTimeGroups:
         rank: int,
         rank_of: Callable[[int], int],
         average: GuardedAverage,
-        cost: Callable[[Sequence[int]], int],
+        cost: Callable[[EnterGroup], int],
         patience: int,
         send: Send,
     ):
@@ -124,7 +124,7 @@ class RealTimeGroups:
         one.result, one.refused = averaged(
             group, [one.entered[member][1] for member in group.members], self._average
         )
-        one.ready = max(tick for tick, _ in one.entered.values()) + self._cost(group.members)
+        one.ready = max(tick for tick, _ in one.entered.values()) + self._cost(group)
         for member in one.waiting:
             self.seconds_of[member] = self.seconds_of.get(member, 0.0) + (
                 time.perf_counter() - started
@@ -169,7 +169,7 @@ class RealTimeGroups:
                 averaged = one.ready is not None and one.ready <= now
                 members = len(one.group.members)
                 event = (
-                    GroupAveraged(now, epoch, one.result, members, one.refused)
+                    GroupAveraged(now, epoch, one.result, members, one.refused, one.group.packed)
                     if averaged
                     else GroupAbandoned(now, epoch)
                 )

@@ -69,7 +69,9 @@ class RealTimeTransport(TransportBase):
             self.rank,
             rank_of,
             self._average,
-            cost=lambda members: 0 if links is None else links.exchange(members, model_size),
+            cost=lambda group: (
+                0 if links is None else links.exchange(group.members, group.packed or model_size)
+            ),
             patience=timeouts.group_patience(clock.pace),
             send=carrier.send,
         )

@@ -53,6 +53,7 @@ class _OpenGroup:
     - waiting: member on this rank that waits for the outcome -> tick in which it entered
     - settled: whether all ranks of the group know that it is complete in time
     - result: the average, float32 [size], or None
+    - packed: see EnterGroup
     """
 
     group: tuple[int, tuple[int, ...], tuple[int, ...], bool]
@@ -62,6 +63,7 @@ class _OpenGroup:
     waiting: dict[int, int] = field(default_factory=dict)
     settled: bool = False
     result: np.ndarray | None = None
+    packed: int = 0
 
 
 class SimulatedGroups:
@@ -69,7 +71,7 @@ class SimulatedGroups:
 
     - size: number of floats in a vector
     - rank_of: node -> rank
-    - cost: ticks that the exchange among these members takes
+    - cost: ticks that the exchange among these members takes, for vectors of so many floats
     - patience: ticks that a member waits for the others
     """
 
@@ -79,7 +81,7 @@ class SimulatedGroups:
         size: int,
         rank_of: Callable[[int], int],
         backend: Backend,
-        cost: Callable[[Sequence[int]], int],
+        cost: Callable[[Sequence[int], int], int],
         patience: int,
     ):
         self._rank, self._size, self._rank_of = rank, size, rank_of
@@ -105,9 +107,9 @@ class SimulatedGroups:
         entered = self._entered.setdefault(action.epoch, {})
         open_group = self._open.get(action.epoch)
         if open_group is None:
-            open_group = self._open[action.epoch] = _OpenGroup(
-                group, entered, self._cost(action.members)
-            )
+            cost = self._cost(action.members, action.packed or self._size)
+            open_group = _OpenGroup(group, entered, cost, packed=action.packed)
+            self._open[action.epoch] = open_group
         # All ranks must have the same members for an epoch.
         assert open_group.group[1] == action.members, (
             f"group {action.epoch} has two member lists: {open_group.group[1]} and {action.members}"
@@ -256,7 +258,7 @@ class SimulatedGroups:
                 continue
             counts = len(open_group.group[1]), len(self._rejected.get(epoch, ()))
             event = (
-                GroupAveraged(now, epoch, open_group.result, *counts)
+                GroupAveraged(now, epoch, open_group.result, *counts, open_group.packed)
                 if open_group.settled
                 else GroupAbandoned(now, epoch)
             )
@@ -282,7 +284,7 @@ class SimulatedGroups:
     def state(self) -> Any:
         """The open groups, for a checkpoint."""
         groups = [
-            (one.group, one.cost, one.vectors, one.waiting, one.settled, one.result)
+            (one.group, one.cost, one.vectors, one.waiting, one.settled, one.result, one.packed)
             for one in self._open.values()
         ]
         return self._entered, groups, self._rejected

@@ -37,7 +37,7 @@ class InTime(TransportBase):
             size,
             rank_of,
             backend,
-            cost=lambda members: 2 if links is None else links.exchange(members, size),
+            cost=lambda members, floats: 2 if links is None else links.exchange(members, floats),
             patience=timeouts.group_patience(self.clock.pace),
         )
 

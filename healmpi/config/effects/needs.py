@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import fields
 from typing import Any
 
-from healmpi.algorithms.allreduce.rule import AllReduce
 from healmpi.algorithms.averages.robust_base import Centred
 from healmpi.algorithms.codecs.codec import TOPK
 from healmpi.algorithms.heal.settings import P2P
@@ -133,8 +132,7 @@ def _rules(takes: Callable[[Any], bool]) -> OneOf:
 
 
 def _packs_models(rule: Any) -> bool:
-    sends_models = any(kind.carries_model and kind != GROUP_REDUCTION for kind in rule.kinds)
-    return sends_models and rule is not AllReduce
+    return any(kind.carries_model and kind != GROUP_REDUCTION for kind in rule.kinds)
 
 
 def _takes_outer_steps(run: Run) -> bool:

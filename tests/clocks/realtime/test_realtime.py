@@ -242,7 +242,7 @@ def gathering(rank: int, sent: list) -> RealTimeGroups:
         rank,
         lambda node: node % 2,
         GuardedAverage(Mean()),
-        lambda members: 5,
+        lambda group: 5,
         100,
         lambda *message: sent.append(message),
     )
