@@ -101,13 +101,14 @@ class Carried:
 
     def unpack(self, data: bytes, tensors: Tensors) -> None:
         """Set the tensors that have a record. Raises ValueError, and has changed nothing then."""
-        records = self._records(data)
+        records = self.records(data)
         for name, tensor in self._usable(tensors).items():
             if name in records:
                 self._changed.add(name)
                 tensor.copy_(records[name])
 
-    def _records(self, data: bytes) -> dict[str, torch.Tensor]:
+    def records(self, data: bytes) -> dict[str, torch.Tensor]:
+        """The tensors in a result of `pack`, by name. Raises ValueError."""
         records: dict[str, torch.Tensor] = {}
         rest = memoryview(data)
         last_number = -1

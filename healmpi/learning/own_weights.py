@@ -27,6 +27,7 @@ from torch.optim import Optimizer
 from healmpi.learning.blocks import Block
 from healmpi.learning.masters import Place, Search, is_ordinary, living_tensors, memory_of
 from healmpi.learning.missed import Missed
+from healmpi.learning.shard_parts import part_of
 from healmpi.learning.state_weights import StateWeights, distance
 from healmpi.learning.step_hook import STEP_HOOK, stepping_optimizers
 
@@ -438,7 +439,7 @@ def _search_among(tensors: list[torch.Tensor]) -> Search:
 
 def _parameters_of(optimizer: Optimizer) -> list[torch.Tensor]:
     groups = getattr(optimizer, "param_groups", ())
-    return [parameter for group in groups for parameter in group["params"]]
+    return [part_of(parameter) for group in groups for parameter in group["params"]]
 
 
 def _acquit(weight: _Weight) -> None:

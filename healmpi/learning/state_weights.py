@@ -13,6 +13,7 @@ import torch
 from torch.optim import Optimizer
 
 from healmpi.learning.masters import is_ordinary
+from healmpi.learning.shard_parts import part_of, whole_of
 
 WEIGHT_KEYS = frozenset(
     (
@@ -62,8 +63,9 @@ class StateWeights:
 
     def of(self, optimizer: Optimizer, parameter: torch.Tensor) -> Iterator[torch.Tensor]:
         """The weights that the optimizer keeps for this one of its parameters."""
-        state = optimizer.state.get(parameter, {}) if self.keys else {}
-        return (state[key] for key in self.keys if _is_like(state.get(key), parameter))
+        state = optimizer.state.get(whole_of(parameter), {}) if self.keys else {}  # type: ignore[arg-type]
+        values = (part_of(state.get(key)) for key in self.keys)
+        return (value for value in values if _is_like(value, parameter))
 
 
 def states_of(optimizer: Optimizer) -> dict[torch.Tensor, dict[Any, Any]]:
@@ -72,7 +74,7 @@ def states_of(optimizer: Optimizer) -> dict[torch.Tensor, dict[Any, Any]]:
     if not isinstance(states, dict):
         return {}
     return {
-        parameter: state
+        part_of(parameter): state
         for parameter, state in [*states.items()]
         if isinstance(parameter, torch.Tensor) and isinstance(state, dict)
     }
@@ -98,13 +100,12 @@ def _is_near(
     squared_distance = 0.0
     squared_norm = 0.0
     for parameter, state in states.items():
-        if _is_like(state.get(key), parameter):
+        kept = part_of(state.get(key))
+        if _is_like(kept, parameter):
             present = parameter.detach().float()
             earlier = present - missed.get(id(parameter), 0.0)
             count += parameter.numel()
-            squared_distance += (
-                min(distance(state[key], present), distance(state[key], earlier)) ** 2
-            )
-            squared_norm += float(state[key].float().norm()) ** 2
+            squared_distance += min(distance(kept, present), distance(kept, earlier)) ** 2
+            squared_norm += float(kept.float().norm()) ** 2
     near = NEAR if count >= FEW_VALUES else NEAR_IF_FEW
     return squared_distance < near**2 * squared_norm
