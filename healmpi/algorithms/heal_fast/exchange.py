@@ -346,11 +346,6 @@ class Exchange(Stateful):
 
     # As a hub.
 
-    @property
-    def _answers(self) -> int:
-        """See ANSWERS. A client that misses a move needs float32, which costs as much as several."""
-        return ANSWERS[self._is_strict] if self._codec is None else 1 + self._codec.shrinkage
-
     def hurry(self, tick: int) -> bool:
         """Wait for no further slices. Returns whether `settle` must be called now."""
         self._hub.expect(tick, 0, self.waits)
@@ -362,13 +357,13 @@ class Exchange(Stateful):
         if message.kind == SLICE:
             is_mine = hub.collect(client, message.number, message.payload)
             if is_mine:
-                hub.owe(client, self._answers)
+                hub.owe(client, ANSWERS[self._is_strict])
             hub.expect(tick, self.roster[0], waits)
             return is_mine
         if message.payload[:2] != hub.span:
             return False
         state = State(*message.payload[2:])
-        hub.owe(client, self._answers)
+        hub.owe(client, ANSWERS[self._is_strict])
         if ids := hub.fetches(tick, client, state, waits):
             self._post(tick, NOTE, client, ids, FETCH)
         self._answer_with(tick, hub.requested(tick, client, state, waits))

@@ -161,7 +161,9 @@ class Hub(Stateful):
     # Clients.
 
     def owe(self, client: int, answers: int) -> None:
-        """Send a client so many of the next versions."""
+        """Send a client so many of the next versions; more, if it can follow their moves."""
+        if self._moves is not None:
+            answers = max(answers, self._moves.owed_to(client, self._version))
         self._owed[client] = answers
 
     def requested(self, tick: int, client: int, state: State, waits: Waits) -> list[Answer]:

@@ -36,6 +36,7 @@ class Moves(Stateful):
         self._leads_to = LACKING  # its version
         self._held: dict[int, int] = {}  # client -> the version that it has, unless one was lost
         self._unpacked: dict[int, int] = {}  # client -> the last version that it got as float32
+        self._heard: dict[int, int] = {}  # client -> the hub's version at its last message
 
     def rounded(self, move: np.ndarray) -> np.ndarray:
         """The move that the hub makes instead of this one, which is overwritten."""
@@ -58,6 +59,15 @@ class Moves(Stateful):
         if self._held.get(client) != version:
             self._held[client] = held
 
+    def owed_to(self, client: int, version: int) -> int:
+        """How many of the next moves a client gets for a message, so that it misses none.
+
+        0: so many versions lie between its messages that float32 takes fewer bytes.
+        """
+        gap = version - self._heard.get(client, version)
+        self._heard[client] = version
+        return self._codec.shrinkage + 1 if gap <= self._codec.shrinkage else 0
+
     def is_mended(self, client: int, version: int) -> bool:
         """Whether float32 was sent after the move to a version, which the client cannot follow."""
         return self._unpacked.get(client, LACKING) >= version
@@ -75,6 +85,7 @@ class Moves(Stateful):
     def forget(self, client: int) -> None:
         self._held.pop(client, None)
         self._unpacked.pop(client, None)
+        self._heard.pop(client, None)
 
 
 def moved(codec: SliceCodec, span: Span, old: np.ndarray, payload: np.ndarray) -> np.ndarray | None:

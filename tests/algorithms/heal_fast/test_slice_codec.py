@@ -78,6 +78,24 @@ def test_values_that_have_changed_places_have_another_checksum(name):
     assert moved(codec, (0, TRAINED), np.roll(values, 1), payload) is None
 
 
+def test_a_client_gets_all_moves_only_while_they_take_fewer_bytes_than_float32(name):
+    in_float32 = {"bf16": 2, "int8": 4}[name]
+    moves = Moves(SliceCodec(name, TRAINED))
+    moves.owed_to(client=1, version=10)
+    assert moves.owed_to(client=1, version=10 + in_float32) >= in_float32
+    assert moves.owed_to(client=1, version=11 + 2 * in_float32) == 0
+
+
+def test_the_error_is_carried_in_all_parts_of_a_long_vector(name):
+    size = 150_001
+    codec = SliceCodec(name, size)
+    difference = np.random.default_rng(1).uniform(-1.9, 1.9, size).astype(np.float32)
+    error = no_error(size)
+    _, first = codec.rounded(difference.copy(), error)
+    _, second = codec.rounded(np.zeros(size, np.float32), error)
+    np.testing.assert_allclose(first + second, difference, atol=STEPS[name] / 50)
+
+
 def test_a_faulty_move_is_refused_without_an_error(name):
     codec = SliceCodec(name, TRAINED)
     old, _, payload = made_move(codec, SPAN)
