@@ -2,12 +2,14 @@
 
 Ranks know how many they are. So each goes on averaging until all have finished or left, and then
 the first rank that has finished sends the mean of their last models, so that all have the same bits.
+That goes piece by piece and in place, so it needs no memory for a further model.
 """
 
 from __future__ import annotations
 
 import logging
 import time
+from collections import defaultdict, deque
 from collections.abc import Iterator
 from typing import Any
 
@@ -20,7 +22,12 @@ from healmpi.transport.tcp.links import State
 LOG = logging.getLogger("healmpi.peer")
 
 FINISHED, REQUEST, RESULT = range(LARGE + 1, LARGE + 4)
-"""The lanes for the notice that a loop has ended, the request for a last model, and that model."""
+"""The lanes for the notice that a loop has ended, the request for a piece, and that piece."""
+
+PIECE_VALUES = 2**20
+
+NOT_FINITE = b"-"
+"""Stands for each piece of a model that has diverged."""
 
 CLOSING_S = 120.0
 """Longest wait for the threads of the other ranks when this one leaves."""
@@ -31,7 +38,8 @@ LOOK_S = 0.05
 class RankPost:
     """The post over MPI; see post.py:Post. The arguments are those of Mailbox. Raises UsageError.
 
-    result: set it to this rank's last model before `close`, which puts the common one in its place
+    result: set it to this rank's last model before `close`, which overwrites it with the common
+    one. A read-only array is replaced by a copy
     """
 
     def __init__(self, launched: int, timeout_s: float):
@@ -51,7 +59,8 @@ class RankPost:
         self._states: dict[int, State | None] = {}  # of the ranks in use, as last reported
         self._finished: set[int] = set()
         self.result: np.ndarray | None = None
-        self._kept: dict[tuple[int, int], memoryview] = {}  # for `close`, by source and lane
+        # For `close`, by source and lane.
+        self._kept: defaultdict[tuple[int, int], deque[memoryview]] = defaultdict(deque)
 
     @property
     def may_found(self) -> bool:
@@ -70,7 +79,7 @@ class RankPost:
             if lane == FINISHED:
                 self._finished.add(source)
             elif lane > FINISHED:
-                self._kept[source, lane] = data
+                self._kept[source, lane].append(data)
             else:
                 return data
         return None
@@ -99,39 +108,52 @@ class RankPost:
 
     def close(self) -> None:
         if self.result is not None and self.finish():
+            self.result = np.require(self.result, np.float32, ["C_CONTIGUOUS", "WRITEABLE"])
             first = min(self._finished)
-            self.result = (
+            if first == self._box.rank:
                 self._lead(self.result)
-                if first == self._box.rank
-                else self._follow(first, self.result)
-            )
+            else:
+                self._follow(first, self.result)
         if not self._box.close(CLOSING_S):
             LOG.warning("rank %s leaves, but not all others have answered", self.address)
 
-    def _lead(self, own: np.ndarray) -> np.ndarray:
-        """Fetch the last models, one at a time to save memory, and send their mean to all."""
-        total, count = np.zeros(len(own)), 0
-        for rank in sorted(self._finished):
-            model = own if rank == self._box.rank else self._fetch(rank)
-            if model is not None and len(model) == len(own) and np.isfinite(model).all():
-                total += model
+    def _lead(self, own: np.ndarray) -> None:
+        """Replace each piece by the mean of the finite models, and send it to all."""
+        followers = sorted(self._finished - {self._box.rank})
+        absent: set[int] = set()  # they are still asked, so that a late one gets the mean too
+        is_finite = _is_finite(own)
+        for piece in _pieces(own):
+            total = np.zeros(len(piece))
+            count = 0
+            if is_finite:
+                total += piece
                 count += 1
-        mean = (total / count).astype(np.float32) if count else own
-        for rank in self._others:
-            self._box.send(rank, mean, RESULT)
-        return mean
+            for rank in followers:
+                self._box.send(rank, _request_for(own), REQUEST)
+                answer = None if rank in absent else self._await(rank, RESULT, CLOSING_S)
+                if answer is None:
+                    absent.add(rank)
+                    self._kept[rank, RESULT].clear()
+                elif len(answer) == piece.nbytes:
+                    total += np.frombuffer(answer, np.float32)
+                    count += 1
+            if count:
+                np.divide(total, count, out=piece)
+            for rank in followers:
+                self._box.send(rank, piece, RESULT)
 
-    def _fetch(self, rank: int) -> np.ndarray | None:
-        self._box.send(rank, b"?", REQUEST)
-        data = self._await(rank, RESULT, CLOSING_S)
-        return None if data is None else np.frombuffer(data, np.float32)
-
-    def _follow(self, first: int, own: np.ndarray) -> np.ndarray:
+    def _follow(self, first: int, own: np.ndarray) -> None:
+        """Hand over each piece when it is asked for, and replace it by the mean."""
         patience_s = CLOSING_S * self._box.size  # the first rank may wait for each other one
-        if self._await(first, REQUEST, patience_s) is not None:
-            self._box.send(first, own, RESULT)
-        data = self._await(first, RESULT, patience_s)
-        return own if data is None else np.frombuffer(data, np.float32)
+        is_finite = _is_finite(own)
+        for piece in _pieces(own):
+            if self._await(first, REQUEST, patience_s) != _request_for(own):
+                return  # the first rank is gone, or its model has another size
+            self._box.send(first, piece if is_finite else NOT_FINITE, RESULT)
+            mean = self._await(first, RESULT, patience_s)
+            if mean is None:
+                return
+            piece[:] = np.frombuffer(mean, np.float32)
 
     def _await(self, rank: int, lane: int, timeout_s: float) -> memoryview | None:
         """A message of the last average; None if the rank has left without it, or is late."""
@@ -139,9 +161,23 @@ class RankPost:
         while True:
             while self.receive() is not None:  # the node has stopped
                 pass
-            if (rank, lane) in self._kept or self._box.has_left(rank):
-                return self._kept.pop((rank, lane), None)
+            if self._kept[rank, lane]:
+                return self._kept[rank, lane].popleft()
+            if self._box.has_left(rank):
+                return None
             if time.monotonic() > deadline:
                 LOG.warning("rank %d does not answer, so the ranks' last models may differ", rank)
                 return None
             self._box.wait(LOOK_S)
+
+
+def _pieces(model: np.ndarray) -> list[np.ndarray]:
+    return [model[start : start + PIECE_VALUES] for start in range(0, len(model), PIECE_VALUES)]
+
+
+def _is_finite(model: np.ndarray) -> bool:
+    return all(np.isfinite(piece).all() for piece in _pieces(model))
+
+
+def _request_for(model: np.ndarray) -> bytes:
+    return len(model).to_bytes(8, "little")

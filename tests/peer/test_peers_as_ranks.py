@@ -42,7 +42,22 @@ def test_the_others_go_on_if_one_rank_raises_and_one_is_refused(flavour, tmp_pat
 @pytest.mark.slow
 @pytest.mark.mpi
 def test_ranks_end_with_the_mean_of_their_finite_models(tmp_path):
-    assert found_by_ranks("mpich", 3, "unequal", tmp_path) == [[2, 5]] * 3
+    assert found_by_ranks("mpich", 4, "unequal", tmp_path) == [[2, 5]] * 3 + [[7, 7, 7]]
+
+
+@pytest.mark.slow
+@pytest.mark.mpi
+@on_each_mpi
+def test_the_last_mean_is_made_in_place_in_little_memory(flavour, tmp_path):
+    for outcome in found_by_ranks(flavour, 3, "large", tmp_path):
+        assert outcome["is_mean"]
+        assert outcome["further_models"] < 0.2
+
+
+@pytest.mark.slow
+@pytest.mark.mpi
+def test_parts_arrive_as_one_message(tmp_path):
+    assert found_by_ranks("openmpi", 2, "parts", tmp_path) == [True, True]
 
 
 @pytest.mark.slow

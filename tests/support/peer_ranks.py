@@ -4,13 +4,17 @@ import json
 import sys
 import threading
 import time
+import tracemalloc
 import zlib
 
 import mpi4py
+import numpy as np
 import torch
 from peers import DEADLINE_S, QUICK, Tally
 
 import healmpi
+from healmpi.peer import rank_post
+from healmpi.peer.post import LARGE
 from healmpi.peer.rank_post import RankPost
 
 scene = sys.argv[1]
@@ -71,15 +75,45 @@ def mishaps():
     return summary(model)
 
 
-def unequal():
-    """The last models differ, and one has diverged."""
+def last_mean(model):
     post = RankPost(world.size, DEADLINE_S)
-    post.result = torch.tensor([[1.0, 2.0], [3.0, 8.0], [0.0, torch.nan]])[rank].numpy()
+    post.result = model
     while not post.finish():
         post.wait(0.01)
         post.receive()
     post.close()
-    return post.result.tolist()
+    return post.result
+
+
+def unequal():
+    """The last models differ. One has diverged in its second piece, and one has another size."""
+    rank_post.PIECE_VALUES = 1
+    model = np.array([[1, 2], [3, 8], [0, np.nan], [7, 7, 7]][rank], np.float32)
+    model.flags.writeable = False
+    return last_mean(model).tolist()
+
+
+def large():
+    """Models of a hundred pieces and a bit."""
+    rank_post.PIECE_VALUES = 20_000
+    models = torch.randn(world.size, 2_000_003, generator=torch.Generator().manual_seed(0))
+    expected = (sum(models.double()) / world.size).float()
+    tracemalloc.start()
+    last_mean(models[rank].numpy())
+    further_models = tracemalloc.get_traced_memory()[1] / expected.nbytes
+    return {"is_mean": torch.equal(models[rank], expected), "further_models": further_models}
+
+
+def parts():
+    """Each rank sends the other a head and a vector of several pieces."""
+    post = RankPost(world.size, DEADLINE_S)
+    vector = np.arange(30_000, dtype=np.float32)
+    vector.flags.writeable = False
+    post.send(str(last - rank), (b"head", vector, b""), LARGE)
+    while (message := post.receive()) is None:  # the test has a deadline
+        post.wait(0.01)
+    post.close()
+    return message == b"head" + vector.tobytes()
 
 
 def absent():
