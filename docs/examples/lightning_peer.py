@@ -1,25 +1,56 @@
-"""A callback that makes a Lightning trainer a peer. It takes the arguments of healmpi.Peer."""
+"""Trains a classifier with Lightning, as one peer, on an npz file with the arrays x and y.
+
+A row of x has the features of a sample, and y has its class, from 0.
+"""
+
+import argparse
 
 import lightning
+import numpy as np
+import torch
+from torch import nn
+from torch.utils.data import DataLoader, TensorDataset
 
-import healmpi
+from healmpi.peer.lightning import PeerCallback
 
 
-class PeerCallback(lightning.Callback):
-    def __init__(self, **arguments):
-        self.arguments, self.peer = arguments, None
+class Classifier(lightning.LightningModule):
+    def __init__(self, features, classes):
+        super().__init__()
+        self.layers = nn.Sequential(nn.Linear(features, 64), nn.ReLU(), nn.Linear(64, classes))
 
-    def on_train_start(self, trainer, module):  # after a checkpoint has been loaded
-        self.peer, self.steps = healmpi.Peer(module, **self.arguments), trainer.global_step
+    def training_step(self, batch):
+        x, y = batch
+        return nn.functional.cross_entropy(self.layers(x), y)
 
-    def on_train_batch_end(self, trainer, *_):
-        if trainer.global_step > self.steps:  # not while gradients accumulate
-            self.steps = trainer.global_step
-            self.peer.step()
+    def configure_optimizers(self):
+        return torch.optim.SGD(self.parameters(), lr=0.05, momentum=0.9)
 
-    def on_train_end(self, *_):
-        self.peer.close()
 
-    def on_exception(self, trainer, module, error):
-        if self.peer is not None:
-            self.peer.__exit__(type(error))
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("data", help="the npz file")
+    parser.add_argument("output", help="the file for the checkpoint")
+    parser.add_argument("--classes", type=int, default=10)
+    parser.add_argument("--epochs", type=int, default=100)
+    parser.add_argument("--devices", type=int, default=1, help="processes at this site")
+    parser.add_argument("--listen", help="HOST:PORT of this peer")
+    parser.add_argument("--join", nargs="+", help="HOST:PORT of running peers")
+    args = parser.parse_args()
+
+    with np.load(args.data) as file:
+        x = torch.tensor(file["x"]).float().flatten(1)
+        y = torch.tensor(file["y"]).long()
+    trainer = lightning.Trainer(
+        devices=args.devices,
+        max_epochs=args.epochs,
+        enable_checkpointing=False,
+        callbacks=[PeerCallback(listen=args.listen, join=args.join, key="team.key")],
+    )
+    loader = DataLoader(TensorDataset(x, y), batch_size=32, shuffle=True)
+    trainer.fit(Classifier(x.shape[1], args.classes), loader)
+    trainer.save_checkpoint(args.output)
+
+
+if __name__ == "__main__":
+    main()

@@ -17,6 +17,9 @@ import networkx
 ROOT = Path(__file__).resolve().parents[2]
 PICTURE = ROOT / "docs" / "packages.svg"
 
+CALLBACKS = ("healmpi.peer.lightning", "healmpi.peer.transformers")
+"""They lie in peer/ for the sake of their public names, but call Peer, so they count as api/."""
+
 LAYERS = {
     "What users call": [
         ("", "__main__: python -m healmpi", "__init__: import healmpi"),
@@ -108,6 +111,8 @@ def module_graph() -> networkx.DiGraph:
 
 def package_of(module: str) -> str:
     """The folder or file directly in healmpi/ that a module belongs to."""
+    if module in CALLBACKS:
+        return "api"
     return [*module.split("."), "__init__"][1]
 
 

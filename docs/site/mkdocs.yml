@@ -22,6 +22,7 @@ nav:
       - A first experiment: docs/guide.md
       - From Python: docs/python.md
       - Your own training loop: docs/peer.md
+      - Sites, Lightning and the Trainer: docs/sites.md
       - Tutorial notebook: docs/tutorial.ipynb
   - Concepts:
       - Nodes, cycles and hubs: docs/concepts.md

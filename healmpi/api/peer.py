@@ -2,56 +2,25 @@
 
 from __future__ import annotations
 
-import atexit
-import logging
-import math
-import numbers
-import os
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-import numpy as np
-
-from healmpi.algorithms.heal.settings import BY_SAMPLES
 from healmpi.api import inputs
 from healmpi.api.call import File
 from healmpi.learning.borrowed import BorrowedModel
-from healmpi.learning.privacy.options import NONE, SAMPLE
-from healmpi.peer.diary import Diary, figures_of, path_for
-from healmpi.peer.download import PIECE
-from healmpi.peer.envelope import LONGEST_HEAD
-from healmpi.peer.guard import Guard
-from healmpi.peer.layout import Layout
-from healmpi.peer.loop import Loop
-from healmpi.peer.member import Belongings, Member
-from healmpi.peer.options import described, plan_of
-from healmpi.peer.post import Post, TcpPost
-from healmpi.peer.rank_post import RankPost
-from healmpi.peer.runner import Runner
-from healmpi.plugins.finding import path_of
-from healmpi.runs import launchers
+from healmpi.learning.privacy.options import SAMPLE
+from healmpi.learning.sites.ranks import check_alone
+from healmpi.peer.diary import figures_of
+from healmpi.peer.membership import Arguments, Membership
+from healmpi.peer.options import Plan, plan_of
+from healmpi.peer.site import Site
 from healmpi.settings import UsageError
-from healmpi.transport.tcp.links import State
 
 if TYPE_CHECKING:
     from torch import nn
+    from torch.distributed import ProcessGroup
     from torch.optim import Optimizer
     from torch.utils.data import DataLoader
-
-LOG = logging.getLogger("healmpi.peer")
-
-LARGEST_FRAGMENT = 2**31 - 1
-
-MOST_SAMPLES = 2**22
-"""In a step. The sum over the peers is sent as a number of 31 bits."""
-
-LONGEST_WAIT_S = 10**6
-
-WAITS_S, WAITS_OF_RANKS_S = (60, 10), (600, LONGEST_WAIT_S)
-"""The defaults of `timeout` and `linger`. A launcher ends all ranks if one dies, so they can wait."""
-
-FOUNDER_S = 60.0
-"""Longest wait of a peer that founds a team unless another one answers."""
 
 
 class Peer:
@@ -71,6 +40,8 @@ class Peer:
       until all have finished. Unless it is 0, steps that are under way get further time
     - log: an HDF5 file to write or continue. `{peer}` in its name stands for this peer's address
     - spent: with `privacy`, a small file that keeps `epsilon` over restarts; also with `{peer}`
+    - process_group: the torch ranks that train `model` together, with DDP or `fully_shard`. They are
+      one peer. All make the same calls, and only the first one's other arguments count
 
     Raises UsageError, also if the team has another model or other options.
     """
@@ -87,85 +58,17 @@ class Peer:
         linger: float | None = None,
         log: File | None = None,
         spent: File | None = None,
+        process_group: ProcessGroup | None = None,
     ):
-        usual = WAITS_OF_RANKS_S if listen is None else WAITS_S
-        timeout = usual[0] if timeout is None else timeout
-        linger = usual[1] if linger is None else linger
-        for name, value in (("timeout", timeout), ("linger", linger)):
-            if type(value) not in (int, float) or not 0 <= value <= LONGEST_WAIT_S:
-                raise UsageError(name, value, f"expected seconds, from 0 to {LONGEST_WAIT_S}")
-        with inputs.Objects({}).offering() as offering:
-            plan = plan_of(*inputs.read(options, offering))
-        config = plan.config
-        self._needs_samples = config.rule.weighting == BY_SAMPLES
-        self._model, self._linger = BorrowedModel(model, config.model.local), linger
-        self._unit = config.privacy.unit
-        if spent is not None and self._unit == NONE:
-            raise UsageError("spent", spent, "it needs privacy.unit = 'sample' or 'node'")
-        count = None if plan.has_fragments else 1
-        layout = Layout.of(self._model.size, self._model.buffers, self._model.places, count)
-        if layout.longest > LARGEST_FRAGMENT:
-            why = f"it has {layout.size} trained values, and the limit is {LARGEST_FRAGMENT}"
-            raise UsageError("model", type(model).__name__, f"{why} with these options")
-        own = self._belongings(layout, described(plan))
-        largest = 4 * max(config.chosen.vector_size(layout.longest), PIECE) + LONGEST_HEAD
-        self._ranks = _ranks(join, timeout) if listen is None else None
-        post = self._ranks or _post(listen, join, key, largest)
-        try:
-            path = None if log is None else path_for(log, post.address, is_shared=listen is None)
-            kept = None if spent is None else path_for(spent, post.address, listen is None, "spent")
-            if kept is not None and kept == path:
-                raise UsageError("spent", spent, "expected another file than `log`")
-            private = config.privacy, self._model, config.learner.local_steps, kept
-            self._guard = None if self._unit == NONE else Guard(*private)
-            self._diary = None if path is None else Diary(path, post.address)
-        except BaseException:
-            post.close()
-            raise
-        self._member = Member(plan, own, post, self._diary)
-        self._loop = Loop(self._model, layout, self._member.desk, self._member.wake, self._guard)
-        self._process = os.getpid()
-        self._is_open = True
-        self._last_model: np.ndarray | None = None  # the mean of all ranks
-        self._member.start()
-        atexit.register(self._leave)
-        if self._ranks is not None:
-            self._ranks.before_finalize(self._leave)
-        try:
-            if not self._loop.join(max(timeout, FOUNDER_S) if post.may_found else timeout):
-                raise UsageError("join", join, self._why_alone(timeout))
-        except BaseException:
-            self._leave()
-            raise
-
-    def _belongings(self, layout: Layout, options: dict[str, str]) -> Belongings:
-        model = self._model
-        values = [model.read(span) for span in layout.fragments]
-        own = Belongings(layout, options | model.description(), values, model.most_carried)
-        if self._unit == NONE:
-            return own._replace(
-                frozen_digests=model.frozen_digests,
-                carried=model.carried,
-                carried_digests=model.carried_digests,
-            )
-        # What the loop changes later has no noise.
-        digests, carried = model.frozen_digests(), model.carried()
-        return own._replace(frozen_digests=lambda: digests, carried=lambda: carried)
-
-    def _why_alone(self, timeout: float) -> str:
-        reasons = {
-            None: "no answer",
-            State.LOST: "the connection has ended",
-            State.UP: "it has not sent the model, or cannot reach the address in `listen`",
-            State.REFUSED: State.REFUSED.value,
-        }
-        seeds = "; ".join(
-            f"{one.address}: {reasons[one.state]}" for one in self._member.directory.seeds
-        )
-        return (
-            f"expected a running peer, but none has sent its model within {timeout:g} s ({seeds}). "
-            "Check addresses, key and firewalls, or raise `timeout`. The first peer has no `join`"
-        )
+        given = Arguments(listen, join, key, timeout, linger, log, spent)
+        self._part: Membership | Site
+        if process_group is None:
+            plan = _plan_of(options)
+            check_alone(model)
+            borrowed = BorrowedModel(model, plan.config.model.local)
+            self._part = Membership(borrowed, plan, given)
+        else:
+            self._part = Site(model, process_group, lambda: _plan_of(options), given)
 
     def make_private(
         self, optimizer: Optimizer, loader: DataLoader[Any], *, loss_reduction: str = "mean"
@@ -175,11 +78,11 @@ class Peer:
         Batches then have random sizes, and each step clips the gradient of each sample and adds
         noise. loss_reduction: "mean" or "sum", as your loss treats a batch. Raises UsageError.
         """
-        if not self._is_open:
+        if not self._part.is_open:
             raise UsageError("this Peer is closed; make a new one to join again")
-        if self._guard is None or self._unit != SAMPLE:
-            raise UsageError("privacy.unit", self._unit, "expected 'sample' for make_private")
-        return self._guard.make_private(optimizer, loader, loss_reduction)
+        if not isinstance(self._part, Membership) or self._part.unit != SAMPLE:
+            raise UsageError("privacy.unit", self._part.unit, "expected 'sample' for make_private")
+        return self._part.make_private(optimizer, loader, loss_reduction)
 
     @property
     def epsilon(self) -> float:
@@ -187,12 +90,17 @@ class Peer:
 
         It is infinite without `privacy`.
         """
-        return self._guard.budget.epsilon if self._guard else math.inf
+        return self._part.status.epsilon
 
     @property
     def has_budget(self) -> bool:
         """Whether `privacy.epsilon` allows another step. Without that option it is always true."""
-        return self._guard is None or self._guard.budget.left > 0
+        return self._part.status.has_budget
+
+    @property
+    def needs_samples(self) -> bool:
+        """Whether `step` must be told the number of samples."""
+        return self._part.needs_samples
 
     def step(self, samples: int | None = None) -> None:
         """Call this after each step of your optimizer. It does not wait for the network.
@@ -203,58 +111,41 @@ class Peer:
 
         - samples: how many the step has used; needed with `rule.weighting = "samples"`
         """
-        if not self._is_open:
+        if not self._part.is_open:
             raise UsageError("this Peer is closed; make a new one to join again")
-        self._loop.step(self._count_of(samples))
-
-    def _count_of(self, samples: Any) -> int:
-        if samples is None and not self._needs_samples:
-            return 0
-        count = samples.item() if getattr(samples, "shape", None) == () else samples
-        is_whole = isinstance(count, numbers.Integral) and not isinstance(count, bool)
-        if not (is_whole and 0 <= count <= MOST_SAMPLES):
-            allowed = f"expected the number of samples in this step, from 0 to {MOST_SAMPLES}"
-            raise UsageError("samples", samples, f"{allowed}, as in `peer.step(samples=len(x))`")
-        return int(count)
+        self._part.step(samples)
 
     def record(self, /, **figures: Any) -> None:
         """Add numbers, or tensors without dimensions, to the log: `peer.record(loss=loss)`.
 
         It does not wait for the disk. Without a log, it only checks them. Raises UsageError.
         """
-        if not self._is_open:
+        if not self._part.is_open:
             raise UsageError("this Peer is closed, and so is its log; call `record` before that")
-        found = figures_of(figures)
-        if self._diary:
-            self._diary.record(found, self._member.desk.steps)
-
-    @property
-    def _runner(self) -> Runner:
-        assert self._member.runner is not None
-        return self._member.runner
+        self._part.record(figures_of(figures))
 
     @property
     def round(self) -> int:
         """The number of rounds in which the team has averaged. A peer that is alone adds none."""
-        return self._runner.round
+        return self._part.status.round
 
     @property
     def is_hub(self) -> bool:
         """Whether this peer is a hub at present."""
-        return self._is_open and self._runner.is_hub
+        return self._part.is_open and self._part.status.is_hub
 
     @property
     def members(self) -> tuple[str, ...]:
         """The addresses of this peer and of the live ones to which it is connected."""
-        return self._member.members
+        return self._part.status.members
 
     def global_model(self) -> nn.Module:
         """A copy of the model with the values of the last average. It shares frozen parameters.
 
-        The tensors of `model.local` have this peer's own values.
+        The tensors of `model.local` have this peer's own values. With `process_group`, all ranks
+        call it, unless the peer is closed; a sharded model cannot be copied.
         """
-        last = self._last_model
-        return self._model.copy_with(np.concatenate(self._runner.common) if last is None else last)
+        return self._part.global_model()
 
     def close(self) -> None:
         """Leave the team. `with` does this at its end, and leaves at once after an exception.
@@ -263,30 +154,7 @@ class Peer:
         for the last average. So they end with the same model. Otherwise it logs a warning that says
         what is missing.
         """
-        ranks = self._ranks if self._is_open else None
-        try:
-            if self._is_open:
-                self._loop.hand_over_last(self._linger)
-                if missing := self._loop.take_last():
-                    LOG.warning("this peer's model may not be the team's last one: %s", missing)
-            if ranks is not None:
-                ranks.result = self._loop.release()
-        finally:
-            self._leave()
-        if ranks is not None and ranks.result is not None:
-            self._last_model = ranks.result
-            self._model.load(ranks.result, exactly=True)
-
-    def _leave(self) -> None:
-        atexit.unregister(self._leave)
-        if self._is_open and os.getpid() == self._process:
-            self._is_open = False
-            self._member.stop()
-            self._model.close()
-            if self._diary:
-                self._diary.close()
-            if self._guard:
-                self._guard.close()
+        self._part.close()
 
     def __deepcopy__(self, _: object) -> Peer:
         return self  # the module that `global_model` copies may refer to its peer
@@ -295,27 +163,9 @@ class Peer:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        self.close() if kind is None else self._leave()
+        self.close() if kind is None else self._part.leave()
 
 
-def _ranks(join: Any, timeout_s: float) -> RankPost:
-    if launchers.given_rank() is None or launchers.is_started_by_hand():
-        why = "expected HOST:PORT at which other peers reach this one"
-        raise UsageError(
-            "listen", None, f"{why}, unless mpirun or srun --mpi=... starts the script"
-        )
-    if join:
-        raise UsageError(
-            "join", join, "expected it only together with `listen`; ranks need neither"
-        )
-    _, launched = launchers.launched_size() or ("", 1)
-    return RankPost(launched, timeout_s)
-
-
-def _post(listen: Any, join: Any, key: Any, largest: int) -> Post:
-    if not isinstance(key, str | os.PathLike):
-        raise UsageError("key", key, "expected the file that `healmpi key team.key` has written")
-    seeds = [*filter(None, join.split(","))] if isinstance(join, str) else join or ()
-    if not isinstance(seeds, list | tuple):
-        raise UsageError("join", join, "expected a list of addresses")
-    return TcpPost(listen, seeds, path_of(os.fspath(key)), largest)
+def _plan_of(options: Mapping[str, Any] | File | None) -> Plan:
+    with inputs.Objects({}).offering() as offering:
+        return plan_of(*inputs.read(options, offering))

@@ -1,6 +1,9 @@
 """A node of the benchmark around the user's own training loop (api/peer.py). Any peer may die.
 
-the user's thread    loop.py         hands over the model's changes, and puts averages into it
+the user's thread    membership.py   joins and leaves; samples.py checks what a step reports
+                     site.py         makes the ranks of a process group one member
+                     lightning.py    the callback for Lightning; transformers.py has the Trainer's
+                     loop.py         hands over the model's changes, and puts averages into it
                      guard.py        with privacy: lets out only values that have their noise
                      budget.py       counts what that costs
 between the two      desk.py         what they leave for each other

@@ -1,15 +1,18 @@
-"""The callbacks for Lightning and the Hugging Face Trainer, each with a second peer."""
+"""The callbacks for Lightning and the Hugging Face Trainer, with one process and with several."""
 
-import runpy
+import json
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+import launch
+import numpy as np
 import pytest
 import torch
 from launch import ROOT
 from peers import DEADLINE_S, QUICK, Tally, Team, free_address
 
 import healmpi
+from healmpi.transport.tcp.key import write_key
 
 EXAMPLES = ROOT / "docs/examples"
 
@@ -17,10 +20,55 @@ EXAMPLES = ROOT / "docs/examples"
 foreign_warnings = pytest.mark.filterwarnings("ignore:::lightning", "ignore:::torch")
 
 
-@pytest.mark.parametrize("name", ["lightning_peer.py", "trainer_peer.py"])
-def test_the_manual_shows_the_callback_unchanged(name):
-    text = (EXAMPLES / name).read_text()
-    assert f"```python\n{text[text.index('class ') :]}```" in (ROOT / "docs/peer.md").read_text()
+def lightning_callback(recipe):
+    """The class of the package, or the one that the manual of 0.2 told users to copy."""
+    lightning = pytest.importorskip("lightning")
+    from healmpi.peer.lightning import PeerCallback
+
+    class Copied(lightning.Callback):
+        def __init__(self, **arguments):
+            self.arguments, self.peer = arguments, None
+
+        def on_train_start(self, trainer, module):
+            self.peer, self.steps = healmpi.Peer(module, **self.arguments), trainer.global_step
+
+        def on_train_batch_end(self, trainer, *_):
+            if trainer.global_step > self.steps:
+                self.steps = trainer.global_step
+                self.peer.step()
+
+        def on_train_end(self, *_):
+            self.peer.close()
+
+        def on_exception(self, trainer, module, error):
+            if self.peer is not None:
+                self.peer.__exit__(type(error))
+
+    return Copied if recipe == "copied" else PeerCallback
+
+
+def trainer_callback(recipe):
+    """As `lightning_callback`."""
+    transformers = pytest.importorskip("transformers")
+    from healmpi.peer.transformers import PeerCallback
+
+    class Copied(transformers.TrainerCallback):
+        def __init__(self, **arguments):
+            self.arguments, self.peer = arguments, None
+
+        def on_train_begin(self, *_, model, **__):
+            self.peer = healmpi.Peer(model, **self.arguments)
+
+        def on_step_end(self, *_, **__):
+            self.peer.step()
+
+        def on_train_end(self, *_, **__):
+            self.peer.close()
+
+    return Copied if recipe == "copied" else PeerCallback
+
+
+both_recipes = pytest.mark.parametrize("recipe", ["imported", "copied"])
 
 
 class Partner:
@@ -34,14 +82,13 @@ class Partner:
         self.peer, self._closing = team.add(0, model=model, linger=DEADLINE_S), None
         self._deadline, step = time.monotonic() + DEADLINE_S, healmpi.Peer.step
 
-        def counting(peer):
+        def counting(peer, *samples):
             self.counted += peer is not self.peer
-            step(peer)
+            step(peer, *samples)
 
         monkeypatch.setattr(healmpi.Peer, "step", counting)
 
-    def callback(self, name):
-        made = runpy.run_path(str(EXAMPLES / name))["PeerCallback"]
+    def callback(self, made):
         addresses = {"listen": free_address(), "join": [self._team.addresses[0]]}
         return made(**addresses, key=self._team.key, options=QUICK, linger=DEADLINE_S)
 
@@ -91,7 +138,8 @@ def fit(callback, after_step, folder):
 
 @pytest.mark.slow
 @foreign_warnings
-def test_a_lightning_trainer_mixes_with_another_peer(tmp_path, monkeypatch):
+@both_recipes
+def test_a_lightning_trainer_mixes_with_another_peer(tmp_path, monkeypatch, recipe):
     with Team(tmp_path) as team:
         partner = Partner(team, Tally(), monkeypatch)
 
@@ -99,7 +147,7 @@ def test_a_lightning_trainer_mixes_with_another_peer(tmp_path, monkeypatch):
             partner.model.counts.data[0] += 1
             return partner.step_or_close(bool(module.counts[0] > 0 and partner.model.counts[1] > 0))
 
-        callback = partner.callback("lightning_peer.py")
+        callback = partner.callback(lightning_callback(recipe))
         trainer = fit(callback, after_step, tmp_path)
         partner.assert_same_model(trainer.lightning_module)
         partner.assert_same_model(callback.peer.global_model())
@@ -108,9 +156,10 @@ def test_a_lightning_trainer_mixes_with_another_peer(tmp_path, monkeypatch):
 
 @pytest.mark.slow
 @foreign_warnings
-def test_the_peer_of_a_lightning_trainer_leaves_after_an_exception(tmp_path, monkeypatch):
+@both_recipes
+def test_the_peer_of_a_lightning_trainer_leaves_after_an_exception(tmp_path, monkeypatch, recipe):
     with Team(tmp_path) as team:
-        callback = Partner(team, Tally(), monkeypatch).callback("lightning_peer.py")
+        callback = Partner(team, Tally(), monkeypatch).callback(lightning_callback(recipe))
         with pytest.raises(ZeroDivisionError):
             fit(callback, lambda _: 1 / 0, tmp_path)
         with pytest.raises(healmpi.UsageError, match="closed"):
@@ -119,7 +168,8 @@ def test_the_peer_of_a_lightning_trainer_leaves_after_an_exception(tmp_path, mon
 
 @pytest.mark.slow
 @foreign_warnings
-def test_a_hugging_face_trainer_mixes_with_another_peer(tmp_path, monkeypatch):
+@both_recipes
+def test_a_hugging_face_trainer_mixes_with_another_peer(tmp_path, monkeypatch, recipe):
     from tiny_models import CAUSAL, make, packages
 
     transformers, _ = packages()
@@ -147,7 +197,7 @@ def test_a_hugging_face_trainer_mixes_with_another_peer(tmp_path, monkeypatch):
     )
     with Team(tmp_path) as team:
         partner = Partner(team, other, monkeypatch)
-        callback, texts = partner.callback("trainer_peer.py"), [tokens] * 8
+        callback, texts = partner.callback(trainer_callback(recipe)), [tokens] * 8
         data = [{"input_ids": one, "labels": one} for one in texts]
         trainer = transformers.Trainer(
             model, arguments, train_dataset=data, callbacks=[callback, Stop()]
@@ -156,3 +206,151 @@ def test_a_hugging_face_trainer_mixes_with_another_peer(tmp_path, monkeypatch):
         partner.assert_same_model(model)
         partner.assert_same_model(callback.peer.global_model())
         assert partner.counted == trainer.state.global_step
+
+
+def alone(folder, **options):
+    """The arguments of a peer that founds a team."""
+    write_key(folder / "team.key")
+    return {"listen": free_address(), "key": folder / "team.key", "options": options}
+
+
+@pytest.fixture
+def reported(monkeypatch):
+    """The samples of each call of `Peer.step`."""
+    samples = []
+    step = healmpi.Peer.step
+    monkeypatch.setattr(
+        healmpi.Peer, "step", lambda peer, count: (samples.append(count), step(peer, count))
+    )
+    return samples
+
+
+def small_trainer(folder, callbacks, **arguments):
+    from tiny_models import CAUSAL, make, packages
+
+    transformers, _ = packages()
+    data = [{"input_ids": torch.arange(5, 10), "labels": torch.arange(5, 10)}] * 12
+    quiet = {"use_cpu": True, "report_to": "none", "disable_tqdm": True}
+    return transformers.Trainer(
+        make("llama", CAUSAL),
+        transformers.TrainingArguments(str(folder), **quiet | arguments),
+        train_dataset=data,
+        eval_dataset=data,
+        callbacks=callbacks,
+    )
+
+
+@pytest.mark.slow
+@foreign_warnings
+def test_lightning_reports_the_samples_of_accumulated_batches(tmp_path, reported):
+    callback = lightning_callback("imported")(**alone(tmp_path, **{"rule.weighting": "samples"}))
+    fit(callback, lambda module: bool(module.counts[1] >= 3), tmp_path)
+    assert reported == [2, 2, 2]
+
+
+@pytest.mark.slow
+@foreign_warnings
+def test_the_trainer_reports_the_samples_of_accumulated_batches(tmp_path, reported):
+    callback = trainer_callback("imported")(**alone(tmp_path, **{"rule.weighting": "samples"}))
+    sizes = {"per_device_train_batch_size": 3, "gradient_accumulation_steps": 2}
+    small_trainer(tmp_path, [callback], max_steps=2, **sizes).train()
+    assert reported == [6, 6]
+
+
+@pytest.mark.slow
+@foreign_warnings
+def test_an_earlier_best_model_of_the_trainer_does_not_reach_the_team(tmp_path):
+    callback = trainer_callback("imported")(**alone(tmp_path))
+    trainer = small_trainer(
+        tmp_path,
+        [callback],
+        max_steps=3,
+        eval_strategy="steps",
+        eval_steps=1,
+        save_steps=1,
+        load_best_model_at_end=True,
+        greater_is_better=True,  # so the first model is the best one
+    )
+    trainer.train()
+    assert trainer.state.best_global_step == 1
+    last = type(trainer.model).from_pretrained(tmp_path / "checkpoint-3")
+    teams = callback.peer.global_model()
+    torch.testing.assert_close(teams.state_dict(), last.state_dict(), rtol=0, atol=0)
+
+
+@pytest.mark.slow
+@foreign_warnings
+def test_a_trainer_can_train_again_at_the_same_address_after_an_exception(tmp_path):
+    class Failing(pytest.importorskip("transformers").TrainerCallback):
+        def on_step_end(self, *_, **__):
+            raise ZeroDivisionError
+
+    callback = trainer_callback("imported")(**alone(tmp_path))
+    trainer = small_trainer(tmp_path, [callback, Failing()], max_steps=2)
+    with pytest.raises(ZeroDivisionError):
+        trainer.train()
+    trainer.remove_callback(Failing)
+    assert trainer.train().global_step == 2
+
+
+def run_two_sites(folder, example, arguments_of):
+    """Run an example under torchrun with two ranks, and beside it with one process.
+
+    Asserts that the ranks agree after each step, and that all end with the same new model.
+    """
+    write_key(folder / "team.key")
+    addresses = [free_address(), free_address()]
+    host, port = free_address().split(":")
+    torchrun = ["-m", "torch.distributed.run", "--nproc-per-node", 2]
+    torchrun += ["--master-addr", host, "--master-port", port]
+    places = {"pair": ["--listen", addresses[0]]}
+    places["single"] = ["--listen", addresses[1], "--join", addresses[0]]
+    processes = []
+    for name, launcher in ("pair", torchrun), ("single", []):
+        traced = [launch.SUPPORT / "traced_example.py", name, EXAMPLES / example]
+        command = [launch.python(), *launcher, *traced, *arguments_of(name), *places[name]]
+        processes.append(launch.start(command, folder, GLOO_SOCKET_IFNAME="lo"))
+    ends = [launch.finish(process, 280) for process in processes]
+    assert [done.code for done in ends] == [0, 0], "\n".join(done.err for done in ends)
+    first, second, single = (
+        json.loads((folder / f"{name}.json").read_text())
+        for name in ("pair-0", "pair-1", "single-0")
+    )
+    assert first == second
+    assert first[0][0] == single[0][0]
+    assert first[-1][0] == single[-1][0] != first[0][0]
+    assert first[-1][1] > 0
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+def test_the_example_for_lightning_runs_under_torchrun(tmp_path):
+    pytest.importorskip("lightning")
+    x = np.random.default_rng(0).normal(size=(256, 4))
+    np.savez(tmp_path / "data.npz", x=x, y=x.argmax(1))
+    devices = {"pair": 2, "single": 1}
+
+    def arguments_of(name):
+        return ["data.npz", f"{name}.ckpt", "--epochs", 20, "--devices", devices[name]]
+
+    run_two_sites(tmp_path, "lightning_peer.py", arguments_of)
+    pair, single = (torch.load(tmp_path / f"{name}.ckpt")["state_dict"] for name in devices)
+    torch.testing.assert_close(pair, single, rtol=0, atol=0)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+def test_the_example_for_the_trainer_runs_under_torchrun(tmp_path):
+    from tiny_models import CAUSAL, load, make, packages
+
+    make("gpt2", CAUSAL, tmp_path / "tiny", vocab_size=384)
+    packages()[0].ByT5Tokenizer().save_pretrained(tmp_path / "tiny")
+    (tmp_path / "text.txt").write_text("A site is one peer. " * 100)
+
+    def arguments_of(name):
+        return ["tiny", "text.txt", name, "--tokens", 8, "--steps", 40]
+
+    run_two_sites(tmp_path, "trainer_peer.py", arguments_of)
+    # The Trainer has written these checkpoints before the end of the training.
+    pair, single = (load(CAUSAL, tmp_path / name / "checkpoint-40") for name in ("pair", "single"))
+    torch.testing.assert_close(pair.state_dict(), single.state_dict(), rtol=0, atol=0)

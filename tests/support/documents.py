@@ -41,7 +41,7 @@ WIDTH = 80
 
 FIRST_WORDS = (
     *("healmpi", "healmpi-report", "mpirun", "python", "python3", "pip"),
-    *("bash", ".", "cp", "git", "touch", "srun", "sbatch", "tar", "$EDITOR"),
+    *("bash", ".", "cp", "git", "touch", "srun", "sbatch", "tar", "torchrun", "$EDITOR"),
 )
 
 ELSEWHERE = {
@@ -52,7 +52,7 @@ ELSEWHERE = {
     r"bash jobs/pitch\.sh|healmpi suite (cost|heal-options)": "takes minutes; checked by test_suite.py",
     r"sbatch|srun|sbcast|venv\.tar": "tested by test_slurm.py on a local Slurm",
     r"--hosts? alpha": "needs several machines; tested by test_hosts.py",
-    r"--listen (alpha|beta)": "needs several machines; tested by test_own_loop.py",
+    r"--listen (alpha|beta)": "needs several machines; tested by test_own_loop.py and test_trainer_callbacks.py",
     r"jobs/benchmarks/on_hosts\.py": "takes minutes and needs root",
     r"python jobs/benchmarks/differences\.py": "by test_jobs.py",
     r"python jobs/benchmark(s/\w+)?\.py": "takes minutes and needs idle cores",

@@ -1,0 +1,153 @@
+"""A peer that consists of the ranks of a torch process group (docs/sites.md).
+
+Only the first rank has a Membership. It gives the others orders (learning/sites/orders.py), so all
+change their model in the same call. Each call ends with its Status, which all ranks then show.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, cast
+
+import numpy as np
+
+from healmpi.learning.borrowed import BorrowedModel
+from healmpi.learning.privacy.options import SAMPLE
+from healmpi.learning.sites.orders import Orders, SiteModel
+from healmpi.learning.sites.ranks import Ranks
+from healmpi.learning.sites.replicas import Replicas
+from healmpi.learning.sites.spread import spread_of
+from healmpi.peer.membership import Arguments, Membership, Status
+from healmpi.peer.options import Plan
+from healmpi.peer.samples import count_of, needs_samples
+from healmpi.settings import UsageError
+
+
+class Site:
+    """Has the methods of a Membership. Only the first rank's plan and arguments count.
+
+    All ranks call `step`, `close`, and `global_model` before that, together. Raises UsageError.
+    """
+
+    def __init__(self, module: Any, group: Any, read_plan: Callable[[], Plan], given: Arguments):
+        self._ranks = Ranks(group)
+        self._orders = Orders(self._ranks)
+        self._membership: Membership | None = None
+        self._last_model: np.ndarray | None = None
+        self.is_open = True
+        terms = self._orders.together("Peer(...)", lambda: self._terms(read_plan, given))
+        self.unit: str = terms["unit"]
+        self.needs_samples: bool = terms["needs_samples"]
+        self._spread = self._orders.spread = spread_of(module, terms["local"], self._ranks)
+        self._model = SiteModel(self._spread, self._orders)
+        try:
+            self._together("Peer(...)", lambda: self._join(given), may_wait=True)
+        except BaseException:
+            self.leave()
+            raise
+
+    def _terms(self, read_plan: Callable[[], Plan], given: Arguments) -> dict[str, Any]:
+        """What the other ranks must know of the options."""
+        if given.listen is None:
+            why = "expected HOST:PORT at which other peers reach the first rank of process_group"
+            raise UsageError("listen", None, why)
+        self._plan = read_plan()
+        config = self._plan.config
+        if config.privacy.unit == SAMPLE:
+            why = "the ranks of a process_group add up gradients that are not clipped"
+            raise UsageError("privacy.unit", SAMPLE, f"{why}; expected 'node', or a Peer for each")
+        return {
+            "local": config.model.local,
+            "unit": config.privacy.unit,
+            "needs_samples": needs_samples(config),
+        }
+
+    def _join(self, given: Arguments) -> None:
+        self._membership = Membership(cast(BorrowedModel, self._model), self._plan, given)
+
+    @property
+    def _first(self) -> Membership:
+        assert self._membership is not None
+        return self._membership
+
+    def _together(self, call: str, work: Callable[[], None], may_wait: bool = False) -> None:
+        def with_status() -> Status:
+            work()
+            return self._first.status
+
+        status = Status(*self._orders.together(call, with_status, may_wait))
+        self.status = status._replace(members=tuple(status.members))
+
+    def step(self, samples: Any) -> None:
+        total = self._sum_of(samples) if self.needs_samples else count_of(samples, is_needed=False)
+        self._together("step()", lambda: self._first.step(total))
+
+    def _sum_of(self, samples: Any) -> int:
+        """If one rank has no proper number, all raise."""
+        try:
+            count = count_of(samples, is_needed=True)
+        except UsageError:
+            self._ranks.sum(np.array([0, 1]))
+            raise
+        total, refusals = self._ranks.sum(np.array([count, 0]))
+        if refusals:
+            raise UsageError(
+                "another rank of process_group has given peer.step no proper `samples`"
+            )
+        return int(total)
+
+    def record(self, figures: Mapping[bytes, float]) -> None:
+        if self._membership is not None:
+            self._membership.record(figures)
+
+    def global_model(self) -> Any:
+        if not isinstance(self._spread, Replicas):
+            raise UsageError(
+                "global_model() cannot copy a sharded model. After close(), the model itself has "
+                "the last average"
+            )
+        own = self._spread.own
+        if self.is_open:
+            self._together("global_model()", lambda: None)
+            return own.copy_with(self._common())
+        if self._membership is not None:
+            return own.copy_with(self._membership.common)
+        if self._last_model is None:
+            raise UsageError("this Peer has left after an error; only rank 0 has the last average")
+        return own.copy_with(self._last_model)
+
+    def _common(self) -> np.ndarray:
+        is_first = self._ranks.is_first
+        vector = self._first.common if is_first else np.empty(self._spread.size, np.float32)
+        self._ranks.broadcast(vector)
+        return vector
+
+    def close(self) -> None:
+        if not self.is_open:
+            return
+        try:
+            self._together("close()", lambda: None)  # a rank with more steps is told so here
+            if not isinstance(self._spread, Replicas):
+                self._spread.renew_digests()
+            self._together("close()", self._finish, may_wait=True)
+            if isinstance(self._spread, Replicas):
+                common = self._common()  # so that each rank can save it without the others
+                self._last_model = None if self._ranks.is_first else common
+        finally:
+            self.leave()
+
+    def _finish(self) -> None:
+        self._first.close()
+        # Each rank's last forward pass has changed its buffers in another way.
+        model = self._model
+        start = model.size - model.buffers
+        model.load(model.read((start, model.size)), exactly=True, start=start)
+        model.load_carried(model.carried())
+
+    def leave(self) -> None:
+        """It sends nothing to the other ranks, which may be anywhere after an exception."""
+        self.is_open = False
+        if self._membership is None:
+            self._spread.close()
+        else:
+            self._membership.leave()

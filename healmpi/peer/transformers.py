@@ -1,0 +1,51 @@
+"""Makes a Hugging Face Trainer a peer, with one process or with several (docs/sites.md)."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from transformers import TrainerCallback, TrainerControl, TrainerState, TrainingArguments
+
+from healmpi.api.peer import Peer
+from healmpi.learning.sites.ranks import default_group
+
+
+class PeerCallback(TrainerCallback):
+    """It takes the arguments of `healmpi.Peer` except the model. All processes are one peer.
+
+    The peer closes as soon as the Trainer has decided to stop. So the evaluation and the checkpoint
+    of the last step have the last average, and `load_best_model_at_end` does not reach the team.
+
+    - peer: None until the training begins
+    """
+
+    def __init__(self, **arguments: Any):
+        self.arguments = arguments
+        self.peer: Peer | None = None
+
+    def on_train_begin(self, *_: Any, **objects: Any) -> None:
+        """The Trainer has loaded its checkpoint by now."""
+        if self.peer is not None:  # the Trainer tells no callback of an exception
+            self.peer.__exit__(Exception)
+        model = objects["model"]
+        self.peer = Peer(model, **{"process_group": default_group(model)} | self.arguments)
+
+    def on_step_end(
+        self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any
+    ) -> None:
+        assert self.peer is not None
+        samples = args.train_batch_size * args.gradient_accumulation_steps
+        self.peer.step(samples if self.peer.needs_samples else None)
+        if control.should_training_stop:
+            self.peer.close()
+
+    def on_epoch_end(
+        self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any
+    ) -> None:
+        """Another callback may have stopped the training."""
+        if control.should_training_stop:
+            self.on_train_end()
+
+    def on_train_end(self, *_: Any, **__: Any) -> None:
+        if self.peer is not None:
+            self.peer.close()

@@ -1,0 +1,206 @@
+"""The ranks of a torch process group as one peer: real processes, with gloo on loopback."""
+
+import time
+
+import launch
+import pytest
+import sites as programs
+import torch
+from peers import DEADLINE_S, Tally, free_address
+from sites import RATE, Network, Sites, digests_of
+
+import healmpi
+from healmpi.results import peer_log
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def sites(tmp_path):
+    with Sites(tmp_path) as started:
+        yield started
+
+
+def shared(digests, but=("home.",)):
+    return {name: digest for name, digest in digests.items() if not name.startswith(but)}
+
+
+@pytest.mark.parametrize(
+    ("kinds", "dtype"),
+    [
+        ([("ddp", 2), ("ddp", 2)], "float32"),
+        ([("fsdp", 3), ("alone", 1)], "float32"),
+        ([("ddp", 2), ("columns", 2)], "float32"),
+        ([("columns", 2), ("hybrid", 4)], "float32"),
+        ([("fsdp", 2), ("ddp", 2)], "bfloat16"),
+    ],
+    ids=str,
+)
+def test_two_sites_learn_from_each_other_and_their_ranks_stay_equal(sites, kinds, dtype):
+    processes = sum(count for _, count in kinds)
+    for kind, count in kinds:
+        sites.start(programs.train, count, kind=kind, processes=processes, dtype=dtype)
+    results = [sites.results(0), sites.results(1)]
+    models = [Network(seed).to(getattr(torch, dtype)) for seed in (0, 1)]
+    models[0].norm.num_batches_tracked += 100
+    for site, ranks in enumerate(results):
+        for rank in ranks:
+            assert shared(rank["first"]) == shared(digests_of(models[0]))
+            assert rank["first"]["home.weight"] == digests_of(models[site])["home.weight"]
+            assert rank["trace"] == ranks[0]["trace"]
+            assert rank["last"] == ranks[0]["last"]
+            assert rank["losses"][0] == rank["losses"][1]
+            assert rank["warnings"] == []
+        # The site's share is a half, and more after the other one has finished.
+        learnt = ranks[0]["counts"][site] / RATE
+        assert 0.45 <= learnt / len(ranks[0]["trace"]) <= 1.01
+        assert ranks[0]["trace"][-1][3] == sorted(sites.addresses)
+    own = ("home.", "norm.num_batches_tracked")
+    assert shared(results[0][0]["last"], own) == shared(results[1][0]["last"], own)
+
+
+def test_weights_in_the_state_of_a_sharded_optimizer_move_with_the_model(sites):
+    for _ in range(2):
+        sites.start(programs.count, 2, kind="fsdp", processes=4, has_slow_weights=True)
+    first = sites.results(0)[0]
+    second = sites.results(1)[0]
+    assert first["last"] == second["last"]
+    # Each step of the optimizer would otherwise set the other site's entry to 0 again.
+    assert first["seen"][-1][1] > 0
+    assert second["seen"][-1][0] > 0
+
+
+def test_only_the_first_rank_writes_the_log(sites, tmp_path):
+    sites.start(programs.count, 2, kind="ddp", processes=3, log="site.h5")
+    sites.start(programs.count, 1, kind="alone", processes=3)
+    steps = len(sites.results(0)[1]["seen"])
+    assert [path.name for path in tmp_path.glob("*.h5")] == ["site.h5"]
+    assert peer_log.read(tmp_path / "site.h5").figures["value"].tolist() == [0] * steps
+
+
+def test_the_samples_of_all_ranks_are_added_and_a_bad_number_stops_all(sites):
+    sites.start(programs.report_samples, 3)
+    ranks = sites.results(0)
+    assert ranks[0]["reported"] == [111, 6]
+    assert "samples = -1 is not allowed" in ranks[1]["errors"][0]
+    assert all("another rank" in ranks[rank]["errors"][0] for rank in (0, 2))
+    assert all(f"samples = {3 * 2**21} is not allowed" in rank["errors"][1] for rank in ranks)
+
+
+def test_a_private_site_gives_all_ranks_the_same_noise_and_budget(sites):
+    sites.start(programs.use_up_budget, 2)
+    first, second = sites.results(0)
+    assert first == second
+    assert 2.9 < first["trace"][-1][1] <= 3
+    assert all(first["last"])  # no step has touched 49 of these values
+    assert first["error"].startswith("UsageError: the privacy budget is used up")
+
+
+def test_each_replica_gets_the_global_model_and_after_closing_needs_no_other_rank(sites):
+    sites.start(programs.copy_global_model, 2, kind="ddp")
+    assert sites.results(0) == [[[3, 3]], [[3, 3], [4, 3]]]
+
+
+def test_a_sharded_model_is_not_copied(sites):
+    sites.start(programs.copy_global_model, 2, kind="fsdp")
+    assert all("cannot copy a sharded model" in error for error in sites.results(0))
+
+
+def test_bad_arguments_are_refused_on_all_ranks(sites):
+    sites.start(programs.be_refused, 2)
+    expected = {
+        "no listen": "expected HOST:PORT at which other peers reach the first rank",
+        "no key": "missing.key",
+        "bad option": "rule.weighting",
+        "bad pattern": "model.local",
+        "sample": "add up gradients that are not clipped",
+        "no group": "expected a torch process group",
+        "destroyed": "process_group has been destroyed",
+        "other shapes": "the shape of counts is [3] on rank 0 and [4] on rank 1",
+        "one has no module": "expected a torch.nn.Module",
+        "not DDP's": "expected the ranks of the model's DistributedDataParallel, [0, 1]",
+        "not FSDP's": "counts lies on the ranks [0, 1]",
+        "FSDP alone": "process_group",
+    }
+    for errors in sites.results(0):
+        assert errors.keys() == expected.keys()
+        for name, words in expected.items():
+            assert errors[name].startswith("UsageError"), errors[name]
+            assert words in errors[name], name
+
+
+GROUP_TIMEOUT_S = 5
+
+
+def test_joining_may_take_longer_than_the_timeout_of_the_group(sites):
+    sites.start(programs.wait_for_nobody, 2, GROUP_TIMEOUT_S, address=free_address())
+    first, second = sites.results(0)
+    assert first == second
+    assert "expected a running peer" in first
+
+
+def test_closing_may_take_longer_than_the_timeout_of_the_group(sites, tmp_path):
+    model = Tally(size=2)
+    with healmpi.Peer(model, listen=sites.reserve(), key=tmp_path / "team.key") as peer:
+        sites.start(programs.close_at_once, 2, GROUP_TIMEOUT_S)
+        launch.wait_until((tmp_path / "closing").exists, DEADLINE_S, "the site closes")
+        time.sleep(1.5 * GROUP_TIMEOUT_S)
+        model.counts.data[0] += 1
+        peer.step()
+    assert model.counts[0] > 0
+    assert sites.results(1) == [model.counts.tolist()] * 2
+
+
+@pytest.mark.parametrize(
+    ("how", "errors"),
+    [
+        (
+            "thread",
+            ["OSError: no buffers", "rank 0 of process_group has failed: OSError: no buffers"],
+        ),
+        ("all", ["ZeroDivisionError", "ZeroDivisionError"]),
+        ("rank 0", ["ZeroDivisionError", "RuntimeError"]),
+        ("rank 1", ["RuntimeError", "ZeroDivisionError"]),
+        ("one step more", ["RuntimeError", "has called step(), and rank 0 close()"]),
+    ],
+)
+def test_a_failure_on_one_rank_ends_all_without_waiting_for_a_timeout(sites, how, errors):
+    sites.start(programs.fail, 2, group_timeout_s=10**4, how=how)
+    for end, error in zip(sites.ends(0), errors, strict=True):
+        assert end.code not in (0, None)
+        assert error in end.err
+
+
+def test_replicas_without_a_process_group_get_a_warning_that_names_the_cure(sites):
+    sites.start(programs.warn, 2, has_own_group=False)
+    (warning,) = sites.results(0)[0]
+    assert "one of 2 replicas" in warning
+    assert "process_group=torch.distributed.group.WORLD" in warning
+
+
+def test_ddp_with_a_single_rank_gets_no_warning(sites):
+    sites.start(programs.warn, 2, has_own_group=True)
+    assert sites.results(0) == [[], []]
+
+
+def test_a_sharded_newcomer_gets_a_frozen_parameter_that_has_changed(sites, tmp_path):
+    model = programs.with_teacher()
+    teacher = torch.arange(15.0).view(5, 3)
+    with healmpi.Peer(model, listen=sites.reserve(), key=tmp_path / "team.key", linger=0):
+        model.teacher.copy_(teacher)
+        sites.start(programs.take_teacher, 3)
+        assert sites.results(1) == [teacher.tolist()] * 3
+
+
+def test_a_sharded_newcomer_with_other_frozen_values_is_refused(sites, tmp_path):
+    model = programs.with_teacher(start=1.0)
+    with healmpi.Peer(model, listen=sites.reserve(), key=tmp_path / "team.key", linger=0):
+        sites.start(programs.take_teacher, 2)
+        assert all("the digest of the frozen teacher" in done.err for done in sites.ends(1))
+
+
+def test_closing_names_a_sharded_frozen_parameter_that_differs(sites):
+    for _ in range(2):
+        sites.start(programs.change_teacher, 2)
+    (warning,) = sites.results(0)[0]
+    assert "the peers differ in teacher" in warning
