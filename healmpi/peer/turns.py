@@ -147,7 +147,7 @@ class Turns:
 
     def takes_each_step(self, step_time: int) -> bool:
         """Whether the peer may hand over at each step, and can afford it."""
-        is_free = self._cadence.steps == 1 and not self._cadence.is_fixed
+        is_free = self._count == self._cadence.steps == 1 and not self._cadence.is_fixed
         return is_free and max(self._pause, self._cadence.period) < step_time
 
     @property
