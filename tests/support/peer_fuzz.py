@@ -84,8 +84,10 @@ def pieces(rng: random.Random, count: int = 1000) -> None:
             links.wait(0.1)
         return message
 
-    with contextlib.closing(links), links._connect(address) as caller:
-        expected = []
+    with contextlib.closing(links):
+        links.send(address, b"first")
+        caller = links._outgoing[address][0].sender
+        expected = [b"first"]
         for _ in range(count):
             length = rng.choice((*lengths, 2**40, 2**64 - 1))
             frames = [rng.randbytes(rng.choice(lengths)) for _ in range(rng.randint(1, 3))]

@@ -1,8 +1,12 @@
 """Carries messages between processes that share a key, with ZeroMQ.
 
 A process listens on one address, and connects to another process when it first sends to it.
-ZeroMQ's own thread writes, reads, reconnects and answers heartbeats, so a process that is busy keeps
+ZeroMQ's own thread writes, reads, reconnects and sends heartbeats, so a process that is busy keeps
 its connections, and one that is frozen loses them. What was under way is then lost.
+
+Messages flow one way on a connection, and the heartbeats that count flow the other way: from the
+receiver to the sender. So they never wait behind a piece or in a full buffer, however slow the link.
+They do wait in the queues of routers, so the sender's patience grows with the round trip.
 
 All connections are encrypted with CURVE. Both ends use the pair of keys that follows from the shared
 secret, and accept no other. A large message travels in pieces, which are the frames of one message of
@@ -13,6 +17,7 @@ from __future__ import annotations
 
 import contextlib
 import enum
+import errno
 import hashlib
 import hmac
 import itertools
@@ -21,7 +26,9 @@ import os
 import socket
 import struct
 import threading
+import time
 from collections.abc import Iterator
+from dataclasses import dataclass
 from typing import Any
 
 import numpy as np
@@ -29,8 +36,11 @@ import zmq
 from zmq.utils import z85
 from zmq.utils.monitor import recv_monitor_message
 
+from healmpi.machine.open_files import allow_open_files
+from healmpi.settings import UsageError
 from healmpi.transport.parts import cut, parts_of
 from healmpi.transport.tcp.address import Address
+from healmpi.transport.tcp.borrowed import hearing, resend_within
 from healmpi.transport.tcp.forks import NOT_INHERITED
 
 PIECE_BYTES = 2**18
@@ -44,17 +54,31 @@ With the padding, versions that cut large messages differently still read each o
 FRAMING_BYTES = 1024
 """More than CURVE and HEADER add to a piece."""
 
-HANDSHAKE_S = 10.0
-"""A connection that has not proved the key within this time is closed."""
+STALLED_S = 600.0
+"""ZeroMQ's own timeout, which only whole pieces and heartbeats put off.
+
+It clears up after a sender that has vanished. A piece fits in even if a hundred connections share
+0.5 Mbit/s.
+"""
+
+ROUND_TRIPS = 3
+"""A sender waits this many beyond its timeout, since a queue grows before TCP can measure it."""
+
+FILES_OF_CONNECTION = 5
+"""Descriptors: the TCP socket, that of the way back, ZeroMQ's socket and both ends of its monitor."""
+
+SPARE_FILES = 64
+WANTED_FILES = 2**16
+"""The soft limit of open files is raised to this at once, since callers come unasked."""
+
+HANDSHAKE_S = 60.0
+"""A connection that has not proved the key within this time is closed. It takes five round trips."""
 
 RESEND_S = 1.0
-"""TCP's longest wait before it sends a packet again.
+"""TCP's longest wait before it sends a packet again, unless the round trip is longer.
 
 Otherwise a connection can stay silent after an outage for as long as the outage lasted.
 """
-
-TCP_RTO_MAX_MS = 44
-"""Linux's option for that wait. It exists since Linux 6.15."""
 
 
 class State(enum.Enum):
@@ -74,25 +98,56 @@ EVENTS: dict[int, State] = {
 }
 
 
-def _resend_soon(file: int) -> None:
-    """Apply RESEND_S to the socket with this descriptor, if it is still open."""
-    with contextlib.suppress(OSError):
-        borrowed = socket.socket(fileno=file)
-        try:
-            borrowed.setsockopt(socket.IPPROTO_TCP, TCP_RTO_MAX_MS, round(1000 * RESEND_S))
-        finally:
-            borrowed.detach()
+@dataclass(slots=True)
+class _Lane:
+    """A connection to another process.
+
+    - monitor: reports the events of `sender`
+    - file: the descriptor of its latest TCP socket
+    """
+
+    sender: zmq.Socket
+    monitor: zmq.Socket
+    file: int = -1
+    is_up: bool = False
+
+    def changes(self) -> Iterator[State]:
+        while not self.monitor.closed and self.monitor.get(zmq.EVENTS) == zmq.POLLIN | zmq.POLLOUT:
+            report = recv_monitor_message(self.monitor)
+            if report["event"] == zmq.EVENT_CONNECTED:
+                self.file = int(report["value"])
+                resend_within(self.file, RESEND_S)
+            else:
+                state = EVENTS[report["event"]]
+                self.is_up = state is State.UP
+                yield state
+
+    def has_fallen_silent(self, patience_s: float) -> bool:
+        heard = hearing(self.file) if self.is_up else None
+        if heard is None:
+            return False
+        allowance_s = ROUND_TRIPS * heard.round_trip_s
+        # Packets that are sent again too early would lengthen the queue in which they wait.
+        resend_within(self.file, max(RESEND_S, allowance_s))
+        return heard.silence_s > patience_s + allowance_s
+
+    def close(self, linger_s: float) -> None:
+        self.is_up = False
+        self.sender.monitor(None, 0)
+        self.sender.close(round(1000 * linger_s))
+        self.monitor.close(0)
 
 
 class Links:
     """The connections of one process. Only `wake` may be called by a second thread.
 
     - listen: in numbers, as all addresses here
-    - silent_s: a connection without heartbeats ends after this time
+    - silent_s: a connection to a process that sends no heartbeats ends after this time, and a few
+      round trips. `changes` sees to that
     - largest: messages with more bytes are dropped when they arrive
     - listener: a socket that listens on that address already, and stays open after `close`
 
-    Raises OSError if it cannot listen.
+    Raises OSError if it cannot listen. It raises the process's soft limit of open files.
     """
 
     def __init__(
@@ -103,14 +158,17 @@ class Links:
         largest: int,
         listener: socket.socket | None = None,
     ):
-        self._silent_s, self._largest = silent_s, largest
+        self._silent_s = silent_s
+        self._heartbeat_s = min(1.0, silent_s / 4)
+        self._next_hearing = 0.0
+        self._largest = largest
+        self._most_files = allow_open_files(WANTED_FILES)
         self._bound: set[Address] = set()
         self._secret = z85.encode(hashlib.sha256(b"healmpi curve" + secret).digest())
         self._public = zmq.curve_public(self._secret)
         self._context = zmq.Context()
         self._context.set(zmq.MAX_SOCKETS, self._context.get(zmq.SOCKET_LIMIT))
-        self._outgoing: dict[Address, dict[int, zmq.Socket]] = {}  # by lane
-        self._monitors: dict[Address, zmq.Socket] = {}
+        self._outgoing: dict[Address, dict[int, _Lane]] = {}
         self._numbers = itertools.count()
         self._woken = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         requests = self._context.socket(zmq.REP)
@@ -123,7 +181,9 @@ class Links:
         self._poller.register(self._woken, zmq.POLLIN)
         if listener is not None:
             listener.setblocking(False)
-            _resend_soon(listener.fileno())  # the connections that it accepts inherit this
+            resend_within(
+                listener.fileno(), RESEND_S
+            )  # the connections that it accepts inherit this
             self._inbox.set(zmq.USE_FD, os.dup(listener.fileno()))
         try:
             self._inbox.bind(f"tcp://{listen}")
@@ -142,8 +202,10 @@ class Links:
         made.sndhwm = made.rcvhwm = 0
         made.maxmsgsize = PIECE_BYTES + FRAMING_BYTES
         made.handshake_ivl = round(1000 * HANDSHAKE_S)
-        made.heartbeat_timeout = made.connect_timeout = round(1000 * self._silent_s)
-        made.heartbeat_ivl = min(1000, round(250 * self._silent_s))
+        made.connect_timeout = round(1000 * self._silent_s)
+        made.heartbeat_ivl = round(1000 * self._heartbeat_s)
+        made.heartbeat_timeout = round(1000 * max(STALLED_S, self._silent_s))
+        made.tcp_maxrt = made.heartbeat_timeout  # with RESEND_S, TCP would give up after 15 s
         return made
 
     def _admit(self, requests: zmq.Socket) -> None:
@@ -165,6 +227,8 @@ class Links:
         - data: bytes-like, or a tuple of such parts, which arrive joined. They must not change,
           since the queue refers to them. Only a small first part and pieces below 64 kB are copied
         - lane: each has a connection of its own, so messages keep their order only within it
+
+        Raises UsageError if the hard limit of open files allows no further connection.
         """
         lanes = self._outgoing.setdefault(target, {})
         if lane not in lanes:
@@ -175,37 +239,56 @@ class Links:
             first += parts.pop(0)
         # There is no queue after the other end has refused this one for good.
         with contextlib.suppress(zmq.Again):
-            lanes[lane].send_multipart([first, *cut(parts, PIECE_BYTES)], zmq.NOBLOCK, copy=False)
+            frames = [first, *cut(parts, PIECE_BYTES)]
+            lanes[lane].sender.send_multipart(frames, zmq.NOBLOCK, copy=False)
 
-    def _connect(self, target: Address) -> zmq.Socket:
-        made = self._socket(zmq.DEALER, target)
-        made.curve_serverkey = self._public
-        if target not in self._monitors:
-            name = f"inproc://monitor-{next(self._numbers)}"
-            made.monitor(name, sum(EVENTS) | zmq.EVENT_CONNECTED)
-            monitor = self._monitors[target] = self._context.socket(zmq.PAIR)
-            monitor.rcvhwm = 0
-            monitor.connect(name)
-        made.connect(f"tcp://{target}")
-        return made
+    def _connect(self, target: Address) -> _Lane:
+        connections = 1 + sum(map(len, self._outgoing.values()))
+        if FILES_OF_CONNECTION * connections + SPARE_FILES > self._most_files:
+            raise self._lack_of_files()
+        name = f"inproc://monitor-{next(self._numbers)}"
+        try:
+            with contextlib.ExitStack() as undo:
+                monitor = undo.enter_context(self._context.socket(zmq.PAIR))
+                sender = undo.enter_context(self._socket(zmq.DEALER, target))
+                sender.monitor(name, sum(EVENTS) | zmq.EVENT_CONNECTED)
+                undo.pop_all()
+        except zmq.ZMQError as error:
+            if error.errno == errno.EMFILE:  # callers or the user's own files have taken the rest
+                raise self._lack_of_files() from None
+            raise
+        monitor.rcvhwm = 0
+        monitor.connect(name)
+        sender.curve_serverkey = self._public
+        sender.connect(f"tcp://{target}")
+        return _Lane(sender, monitor)
+
+    def _lack_of_files(self) -> UsageError:
+        return UsageError(
+            f"this process may open only {self._most_files} files, too few for its connections to "
+            f"{len(self._outgoing)} others. Raise the hard limit (`ulimit -Hn`): it needs up to "
+            f"{2 * FILES_OF_CONNECTION} files for each other process, beside its own"
+        )
 
     def forget(self, target: Address, linger_s: float = 0.0) -> None:
         """Close the connections to a process. What is not sent within `linger_s` is dropped."""
-        for one in self._outgoing.pop(target, {}).values():
-            one.monitor(None, 0)
-            one.close(round(1000 * linger_s))
-        if target in self._monitors:
-            self._monitors.pop(target).close(0)
+        for lane in self._outgoing.pop(target, {}).values():
+            lane.close(linger_s)
 
     def changes(self) -> Iterator[tuple[Address, State]]:
-        """What has happened to the first lane of each target since the last call."""
-        for target, monitor in [*self._monitors.items()]:
-            while not monitor.closed and monitor.get(zmq.EVENTS) == zmq.POLLIN | zmq.POLLOUT:
-                found = recv_monitor_message(monitor)
-                if found["event"] == zmq.EVENT_CONNECTED:
-                    _resend_soon(found["value"])
-                else:
-                    yield target, EVENTS[found["event"]]
+        """What has happened to each lane since the last call. A silent process is forgotten."""
+        now = time.monotonic()
+        is_due = now >= self._next_hearing
+        if is_due:
+            self._next_hearing = now + self._heartbeat_s / 8
+        patience_s = self._silent_s + self._heartbeat_s
+        for target, lanes in [*self._outgoing.items()]:
+            for lane in [*lanes.values()]:
+                for state in lane.changes():
+                    yield target, state
+                if is_due and lane.has_fallen_silent(patience_s):
+                    self.forget(target)
+                    yield target, State.LOST
 
     # Receiving.
 
@@ -249,7 +332,7 @@ class Links:
 
     def close(self, linger_s: float = 0.0) -> None:
         """Close everything. It waits at most `linger_s` for messages that are not sent yet."""
-        for target in {*self._outgoing, *self._monitors}:
+        for target in [*self._outgoing]:
             self.forget(target, linger_s)
         self._inbox.close()
         self._context.term()

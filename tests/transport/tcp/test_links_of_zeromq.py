@@ -78,13 +78,12 @@ def test_a_small_message_is_framed_as_in_earlier_versions(opened):
     """They can then tell each other that their protocols differ."""
     links, address = opened()
     frame = struct.pack("<QQ", 5, 0) + b"hello"
-    with links._connect(address) as earlier:
-        earlier.send(frame)
-        assert next_of(links, links.receive) == b"hello"
     for message in (b"hello", (b"hello",)):
         links.send(address, message)
         assert links._inbox.poll(1000 * DEADLINE_S)
         assert links._inbox.recv_multipart()[1:] == [frame]
+    links._outgoing[address][0].sender.send(frame)
+    assert next_of(links, links.receive) == b"hello"
 
 
 def test_another_secret_is_refused(opened):

@@ -1,0 +1,16 @@
+"""The limit of a process's open files, which counts its sockets too."""
+
+from __future__ import annotations
+
+import contextlib
+import resource
+
+
+def allow_open_files(wanted: int) -> int:
+    """Raise the limit to `wanted`, or as far as the hard limit allows. Returns the new limit."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if soft != resource.RLIM_INFINITY and soft < wanted:
+        most = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
+        with contextlib.suppress(OSError, ValueError):
+            resource.setrlimit(resource.RLIMIT_NOFILE, (most, hard))
+    return resource.getrlimit(resource.RLIMIT_NOFILE)[0]

@@ -1,0 +1,51 @@
+"""Reads and tunes a TCP socket that belongs to ZeroMQ, which may close it at any time."""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+import struct
+from collections.abc import Iterator
+from typing import NamedTuple
+
+TCP_RTO_MAX_MS = 44
+"""Linux's option for the longest wait before a packet is sent again. It exists since Linux 6.15."""
+
+TCP_INFO = struct.Struct("=52xI12xII")
+"""Of Linux's tcp_info: last_data_recv in ms, then rtt and rttvar in microseconds."""
+
+
+class Hearing(NamedTuple):
+    """What the kernel knows of the other end, however busy this process has been.
+
+    - silence_s: since its program last sent a byte. A frozen one's kernel still acknowledges
+    - round_trip_s: a generous estimate, with the queues on the way (RFC 6298)
+    """
+
+    silence_s: float
+    round_trip_s: float
+
+
+@contextlib.contextmanager
+def _borrowed(file: int) -> Iterator[socket.socket]:
+    # With SOCK_NONBLOCK, Python leaves the flags alone.
+    borrowed = socket.socket(type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK, fileno=file)
+    try:
+        yield borrowed
+    finally:
+        borrowed.detach()
+
+
+def hearing(file: int) -> Hearing | None:
+    """None if the socket with this descriptor is closed."""
+    with contextlib.suppress(OSError), _borrowed(file) as connection:
+        facts = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, TCP_INFO.size)
+        silence_ms, mean_us, deviation_us = TCP_INFO.unpack(facts)
+        return Hearing(silence_ms / 1e3, (mean_us + 4 * deviation_us) / 1e6)
+    return None
+
+
+def resend_within(file: int, seconds: float) -> None:
+    """Limit TCP's wait before it sends a packet again, if the socket is open and Linux can."""
+    with contextlib.suppress(OSError), _borrowed(file) as connection:
+        connection.setsockopt(socket.IPPROTO_TCP, TCP_RTO_MAX_MS, round(1000 * seconds))
