@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import fields
 from typing import Any
 
+from healmpi.algorithms.allreduce.rule import AllReduce
 from healmpi.algorithms.codecs.codec import BF16, INT8, TOPK
 from healmpi.algorithms.heal.rule import Heal
 from healmpi.algorithms.heal.settings import BY_SAMPLES
@@ -16,7 +17,7 @@ from healmpi.config.configuration import Config
 from healmpi.overlay.elevator.topology import Elevator
 from healmpi.settings import UsageError
 
-ALL_REDUCE = "allreduce"
+ALL_REDUCE = AllReduce.name
 """In a Peer it is the exact round with all peers as equal hubs, which needs no coordinator."""
 
 CHOOSING = "name", "factory", "options"

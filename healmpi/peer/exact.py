@@ -257,7 +257,7 @@ class ExactRunner(Runner):
             if begins_cycle:
                 self._follow_team(now)
             self._post()
-        self._around.desk.portion = self._turns.portion(self._share.step_time)
+        self._around.desk.portion = self._portion
         if now >= self._opens_at() and (upcoming := self._upcoming()):
             kept = self._turns.kept if self._fragments else 1.0
             self._give_turn(self._next_step, kept, upcoming)
@@ -350,11 +350,15 @@ class ExactRunner(Runner):
 
     # The loop's turns.
 
+    @property
+    def _portion(self) -> int:
+        return self._turns.portion(self._share.step_time, self._answer_time)
+
     def _upcoming(self) -> tuple[int, ...]:
         """The fragments that the loop may hand over next."""
         if self.has_finished:
             return ()
-        wanted = self._turns.upcoming(self._share.step_time)
+        wanted = self._turns.upcoming(self._portion)
         if not self._fragments:
             return tuple(wanted)
         if not (self._turns.is_under_way or all(map(self._may_send, self._open))):
@@ -429,6 +433,8 @@ class ExactRunner(Runner):
             self._turns.note_lateness(self._around.desk.steps - fragment.handed_step)
             self._open.remove(fragment)
             fragment.opened_at = None
+            if self._window < len(self._fragments):
+                fragment.exchange.outbox.pack_counted()
             if not self.has_finished:
                 self._compare(self._around.desk.offers[index].model, index)
 

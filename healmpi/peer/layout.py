@@ -20,7 +20,7 @@ SMALLEST, LARGEST = 2**19, 2**22
 
 USUAL_COUNT = 32
 
-UNDER_WAY, FEW_VALUES = 1 / 4, 2**22
+UNDER_WAY, FEW_VALUES = 3 / 16, 2**22
 """The share of the fragments that may be under way, and the number of values that always may."""
 
 

@@ -45,8 +45,8 @@ UNCALLED_STEPS = 2
 
 LAST_POSITION = 2**50
 
-LEAST_PORTION, UNNOTICED = 1 / 8, 0.02
-"""A step handles this share of the fragments, and more if that takes only this share of its time."""
+USUAL_PORTION, UNNOTICED = 1 / 8, 0.02
+"""A step handles at most this share of the fragments, or what takes only this share of its time."""
 
 
 class Turns:
@@ -116,14 +116,16 @@ class Turns:
         """Whether the loop is still to hand over fragments of a round that has begun."""
         return self._next > 0
 
-    def upcoming(self, step_time: int) -> range:
+    def upcoming(self, portion: int) -> range:
         """The fragments that the next step may hand over."""
-        return range(self._next, min(self._count, self._next + self.portion(step_time)))
+        return range(self._next, min(self._count, self._next + portion))
 
-    def portion(self, step_time: int) -> int:
-        unnoticed = int(UNNOTICED * step_time * self._count / max(1, self._loop_cost))
-        least = math.ceil(LEAST_PORTION * self._count)
-        return min(self._window, max(least, unnoticed if self._loop_cost else 0))
+    def portion(self, step_time: int, answer_time: int) -> int:
+        """How many fragments a step handles: as many as are answered in its time, up to a limit."""
+        answered = math.ceil(self._window * step_time / max(1, answer_time))
+        unnoticed = UNNOTICED * step_time * self._count / (self._loop_cost or math.inf)
+        most = max(USUAL_PORTION * self._count, unnoticed)
+        return max(1, min(self._window, answered, int(most)))
 
     @property
     def opens_at(self) -> int:

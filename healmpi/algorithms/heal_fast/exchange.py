@@ -284,6 +284,8 @@ class Exchange(Stateful):
         if not arrived:
             return
         self.copy.take(arrived)
+        if self._is_strict:
+            self._hub.share_memory(self.copy)
         marks = [Receipt.of(ids).marks_of(self._node) or () for ids, _ in arrived]
         if (sealed_at := self.outbox.count(marks)) is not None:
             self.shared_at = sealed_at

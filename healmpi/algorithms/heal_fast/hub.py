@@ -158,6 +158,14 @@ class Hub(Stateful):
         if not self._wanted:
             self._settles_at = tick + waits.hop
 
+    def share_memory(self, known: GlobalCopy) -> None:
+        """If the node's copy has these very values, keep no second one of them."""
+        if self.span is None or known.version(self.span) != self._version:
+            return
+        values = known.dealt[slice(*self.span)]
+        if np.array_equal(values.view(np.uint32), self._values.view(np.uint32)):
+            self._values = values
+
     # Clients.
 
     def owe(self, client: int, answers: int) -> None:

@@ -20,6 +20,7 @@ from collections.abc import Iterator
 
 import numpy as np
 
+from healmpi.algorithms.codecs.codec import INT8
 from healmpi.algorithms.heal_fast.client import GlobalCopy
 from healmpi.algorithms.heal_fast.notes import PRIVATE, Label, Marks, checksum, place_of
 from healmpi.algorithms.heal_fast.piecewise import Piecewise, Span
@@ -106,8 +107,8 @@ class Outbox(Stateful):
             if number <= mark:
                 continue
             change: np.ndarray | None = kept
-            if self._codec is not None and kept.dtype == PACKED:
-                change = self._codec.unpacked(kept.view(np.float32), (0, self._size))
+            if kept.dtype == PACKED:
+                change = self._storage.unpacked(kept.view(np.float32), (0, self._size))
             assert change is not None
             yield change, share
 
@@ -210,16 +211,21 @@ class Outbox(Stateful):
             number: kept for number, kept in self._kept.items() if number > self._forgotten
         }
         if self._codec is not None:
-            self._pack_kept(self._codec, self.last - self.uncounted)
+            self.pack_counted()
         return sealed_at
 
-    def _pack_kept(self, codec: SliceCodec, number: int) -> None:
+    @property
+    def _storage(self) -> SliceCodec:
+        return self._codec or SliceCodec(INT8, self._trained)
+
+    def pack_counted(self) -> None:
         """A counted change is rarely needed again, so it need not take the memory of a model."""
+        number = self.last - self.uncounted
         if number not in self._kept:
             return
         change, share, sealed_at = self._kept[number]
         if change.dtype != PACKED:
-            packed = joined(codec.pack(change[: self._trained]), change[self._trained :])
+            packed = joined(self._storage.pack(change[: self._trained]), change[self._trained :])
             self._kept[number] = packed.view(PACKED), share, sealed_at
 
     def _own(self, mark: int) -> int:
