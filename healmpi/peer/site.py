@@ -133,6 +133,7 @@ class Site:
             if isinstance(self._spread, Replicas):
                 common = self._common()  # so that each rank can save it without the others
                 self._last_model = None if self._ranks.is_first else common
+            self._ranks.conclude()
         finally:
             self.leave()
 

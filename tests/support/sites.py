@@ -10,7 +10,6 @@ import datetime
 import hashlib
 import json
 import logging
-import os
 import sys
 import time
 from pathlib import Path
@@ -407,7 +406,6 @@ def main():
     result = globals()[sys.argv[1]](place, **json.loads(sys.argv[3]))
     print(json.dumps(result), flush=True)
     place.meet(f"ended{place.site}", place.count)
-    os._exit(0)  # gloo's threads may abort a process that ends in the usual way
 
 
 if __name__ == "__main__":

@@ -47,6 +47,7 @@ class Ranks:
         self._group = group
         self.rank = group.rank()
         self.count = group.size()
+        self._last_work: Any = None
         self._device = device_for(distributed.get_backend_config(group))
 
     @property
@@ -81,6 +82,16 @@ class Ranks:
         tensor = torch.tensor(array, device=self._device)
         distributed.all_reduce(tensor, group=self._group)
         return tensor.cpu().numpy()
+
+    def conclude(self) -> None:
+        """Wait for all ranks. The process may end right after this.
+
+        gloo's threads need the interpreter to free the tensors of a collective, and abort the
+        process if it is ending. They free the earlier ones during this wait, and never this one.
+        """
+        tensor = torch.zeros(1, device=self._device)
+        self._last_work = distributed.all_reduce(tensor, group=self._group, async_op=True)
+        self._last_work.wait()
 
     def send(self, array: np.ndarray, receiver: int) -> None:
         for piece in _pieces(array):
