@@ -147,7 +147,8 @@ class RankPost:
         patience_s = CLOSING_S * self._box.size  # the first rank may wait for each other one
         is_finite = _is_finite(own)
         for piece in _pieces(own):
-            if self._await(first, REQUEST, patience_s) != _request_for(own):
+            request = self._await(first, REQUEST, patience_s)
+            if request is None or bytes(request) != _request_for(own):
                 return  # the first rank is gone, or its model has another size
             self._box.send(first, piece if is_finite else NOT_FINITE, RESULT)
             mean = self._await(first, RESULT, patience_s)

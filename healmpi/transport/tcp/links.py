@@ -239,7 +239,7 @@ class Links:
             first += parts.pop(0)
         # There is no queue after the other end has refused this one for good.
         with contextlib.suppress(zmq.Again):
-            frames = [first, *cut(parts, PIECE_BYTES)]
+            frames: list[Any] = [first, *cut(parts, PIECE_BYTES)]
             lanes[lane].sender.send_multipart(frames, zmq.NOBLOCK, copy=False)
 
     def _connect(self, target: Address) -> _Lane:
