@@ -1,11 +1,12 @@
 """Compares what healmpi.Peer learns with one process, torch's DDP and synchronous local SGD.
 
-    python jobs/benchmarks/learning.py loopback link kills
+    python jobs/benchmarks/learning.py loopback link kills codec
     python jobs/benchmarks/learning.py outer --models transformer
 
 loopback  Equal steps in each process. The gain over one process is divided by that of DDP.
 link      Equal time, with a slow link for each of four processes.
 kills     Each of four peers is killed once and restarted: every 100 of the 400 steps.
+codec     Four peers on loopback, with float32 and with rule.codec = 'int8'.
 outer     Averages every 20 steps, with and without the outer optimizer of DiLoCo.
 
 Finished runs are kept in the file of --results and are not repeated, so delete it when the code has
@@ -32,7 +33,13 @@ from learners.tables import Row, Study, markdown
 from learners.team import carry_out
 from learners.workloads import WORKLOADS
 
-PARTS = {"loopback": Study.loopback, "link": Study.link, "kills": Study.kills, "outer": Study.outer}
+PARTS = {
+    "loopback": Study.loopback,
+    "link": Study.link,
+    "kills": Study.kills,
+    "codec": Study.codec,
+    "outer": Study.outer,
+}
 MOST_PROCESSES = 64
 
 

@@ -102,6 +102,15 @@ def test_all_methods_train_on_loopback_on_a_slow_link_and_through_kills(tmp_path
     assert [row["restarts"] for row in kills] == ["0", "4"]
 
 
+def test_peers_with_8_bits_are_compared_with_float32(tmp_path):
+    if not can_shape_links():
+        pytest.skip("learning.py needs ip, tc and the permission to create namespaces")
+    ((plain, packed),) = tables(learning(tmp_path, f"codec {SMALL}"))
+    assert (plain["codec"], packed["codec"]) == ("none", "int8")
+    difference = float(packed["loss"]) - float(plain["loss"])
+    assert float(packed["above float32"]) == pytest.approx(difference, abs=0.002)
+
+
 def test_a_bad_argument_is_refused_with_a_sentence(monkeypatch, capsys):
     monkeypatch.setattr("sys.argv", ["learning.py", "loopback", "--processes", "1"])
     with pytest.raises(SystemExit, match="2"):

@@ -195,6 +195,8 @@ def train_as_peer(learner: Learner) -> None:
     if run.outer_momentum:
         options["rule.outer"] = "nesterov"
         options["rule.outer_momentum"] = run.outer_momentum
+    if run.codec != "none":
+        options["rule.codec"] = run.codec
     others = list(board.network.addresses)
     listen = others.pop(learner.index)
     founds = learner.index == 0 and not learner.is_restart

@@ -23,6 +23,7 @@ class Run:
     - period: steps between averages. With 0, peers choose
     - outer_momentum: that of Nesterov's outer optimizer, or 0 for a plain average
     - kills: whether each process is killed once, and restarted
+    - codec: the peers' `rule.codec`
     """
 
     model: str
@@ -37,6 +38,7 @@ class Run:
     period: int = 0
     outer_momentum: float = 0.0
     kills: bool = False
+    codec: str = "none"
 
     @property
     def sleeps(self) -> bool:

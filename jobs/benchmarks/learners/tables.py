@@ -1,4 +1,4 @@
-"""The four comparisons. Each asks the results for its runs, and has the rows whose runs are there.
+"""The comparisons. Each asks the results for its runs, and has the rows whose runs are there.
 
 So the same code says which runs are missing, and prints the tables.
 """
@@ -175,6 +175,22 @@ class Study:
                 "restarts": f"{series.mean('restarts'):.0f}",
                 "above no faults": _excess(series, calm),
             }
+
+    def codec(self) -> Iterator[Row]:
+        """8 bits get the rate that is best for float32."""
+        first_seed = replace(self, seeds=1).tuned(replace(self.base, method=PEER, processes=TEAM))
+        if first_seed is None:
+            return
+        runs = [first_seed.run, replace(first_seed.run, codec="int8")]
+        # In this order the two runs of a seed follow each other, and meet about the same load.
+        if self.results.of([replace(run, seed=seed) for seed in range(self.seeds) for run in runs]):
+            plain, packed = map(self.series, runs)
+            for series in filter(None, (plain, packed)):
+                yield _row(series) | {
+                    "codec": series.run.codec,
+                    "MB sent": f"{series.mean('bytes_sent') / 1e6:.1f}",
+                    "above float32": _excess(series, plain),
+                }
 
     def outer(self) -> Iterator[Row]:
         """Peers get the rate of their synchronous counterpart, so that only the timing differs."""
