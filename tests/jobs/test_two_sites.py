@@ -1,0 +1,29 @@
+"""jobs/benchmarks/two_sites.py fine-tunes a model at two sites, of which one is killed."""
+
+import re
+
+import pytest
+from hosts import Hosts
+from launch import ROOT, finish, python, start
+from tiny_models import CAUSAL, make, packages
+
+SCRIPT = ROOT / "jobs/benchmarks/two_sites.py"
+
+
+@pytest.mark.slow
+@pytest.mark.hosts
+@pytest.mark.timeout(900)
+def test_a_tiny_model_learns_and_all_three_ranks_end_with_it(tmp_path):
+    with Hosts(1):
+        pass  # it skips the test where there can be none
+    make("gpt2", CAUSAL, tmp_path / "tiny", vocab_size=384)
+    packages()[0].ByT5Tokenizer().save_pretrained(tmp_path / "tiny")
+    (tmp_path / "text.txt").write_text("A site is one peer. " * 100)
+    command = [python(), SCRIPT, "tiny", "text.txt", "out", "--tokens", 8, "--rounds", 2]
+    done = finish(start(command, tmp_path), 800)
+    assert done.code == 0, done.out + done.err
+    assert "pair is killed" in done.out
+    first_loss = float(re.findall(r"([\d.]+) at the start", done.out)[0])
+    ends = re.findall(r"rank \d: ([\d.]+), \d+ steps, model (\w+)", done.out)
+    assert ends == [ends[0]] * 3
+    assert float(ends[0][0]) < first_loss
