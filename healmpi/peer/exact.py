@@ -327,8 +327,7 @@ class ExactRunner(Runner):
         for fragment in behind:
             if fragment not in waiting:
                 fragment.exchange.waits = waits
-                fragment.exchange.take_roster(now)
-                fragment.wake = now
+                fragment.take_roster(now)
 
     def _review_share(self, now: int) -> None:
         overlay = self._overlay
@@ -471,7 +470,6 @@ class ExactRunner(Runner):
             if fragment.is_busy or room > 0:
                 room -= not fragment.is_busy
                 fragment.follow(now)
-                fragment.wake = now
 
     # The end.
 

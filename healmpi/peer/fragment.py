@@ -8,6 +8,7 @@ at once, and catch up with those that are waited for.
 from __future__ import annotations
 
 import zlib
+from typing import NamedTuple
 
 import numpy as np
 
@@ -16,7 +17,19 @@ from healmpi.algorithms.heal_fast.notes import FIRST_VERSION, SLICE
 from healmpi.messages import Message
 from healmpi.node import NEVER
 from healmpi.peer.options import PING, PONG
-from healmpi.peer.repair import Repair
+from healmpi.peer.repair import EMPTY, Repair
+from healmpi.transport.clock import TICKS_IN_S
+
+FIRST_PAUSE, LONGEST_PAUSE = 2 * TICKS_IN_S, 8 * TICKS_IN_S
+"""After this time a request counts as lost, unless its PONG has come."""
+
+AFTER_REQUEST = -1
+"""The number of the PING that follows a request."""
+
+
+class Request(NamedTuple):
+    lost_at: int
+    pause: int
 
 
 class Fragment:
@@ -33,6 +46,7 @@ class Fragment:
 
     def __init__(self, index: int, node: int, exchange: Exchange, joins: bool, now: int):
         self.index = index
+        self._node = node
         self.exchange = exchange
         self._repair = Repair(node, exchange)
         self._joins = joins
@@ -46,6 +60,7 @@ class Fragment:
         self.insists = False
         self.wake = now
         self.owes = self.is_busy = False
+        self._requests: dict[int, Request] = {}  # by hub, until the PONG
         self._assemble_at = NEVER
         self._version = 0  # of its oldest slice
         self._digest: int | None = None
@@ -80,6 +95,8 @@ class Fragment:
 
     def receive(self, now: int, message: Message, position: int) -> None:
         self.wake = now
+        if message.kind == PONG and message.number == AFTER_REQUEST:
+            self._requests.pop(message.source, None)
         if message.kind in (PING, PONG):
             self._repair.receive(now, message)
             return
@@ -129,10 +146,31 @@ class Fragment:
         self.owes = self.has_unsent or (not exchange.awaited and exchange.is_apart)
         self.is_busy = self._repair.wake != NEVER
 
+    def take_roster(self, now: int) -> None:
+        """An outdated fragment then asks its new hubs for their versions."""
+        before = self.exchange.spans
+        self.exchange.take_roster(now)
+        self.wake = now
+        if self.exchange.spans != before:
+            self._requests = {}
+            self._note_requests([*self.exchange.spans] if self.is_outdated else [], now)
+
     def follow(self, now: int) -> None:
         """Ask for new versions, unless they come anyway."""
         exchange = self.exchange
-        hubs = [hub for hub in exchange.spans if not exchange.awaited_of(hub)]
+        under_way = [hub for hub, last in self._requests.items() if now < last.lost_at]
+        hubs = [hub for hub in exchange.spans if not (exchange.awaited_of(hub) or hub in under_way)]
         exchange.request(now, hubs, self.insists)
+        self._note_requests(hubs, now)
         self.insists = False
-        self.asked_at = now
+        self.asked_at = self.wake = now
+
+    def _note_requests(self, hubs: list[int], now: int) -> None:
+        """Each request may bring a slice. So the next waits for a PONG, which follows that slice."""
+        for hub in hubs:
+            if hub != self._node:
+                last = self._requests.get(hub)
+                pause = min(2 * last.pause, LONGEST_PAUSE) if last else FIRST_PAUSE
+                self._requests[hub] = Request(now + pause, pause)
+                ping = Message(PING, self._node, hub, 0, now, EMPTY, AFTER_REQUEST)
+                self.exchange.outgoing.append(ping)

@@ -92,6 +92,21 @@ def test_no_queue_grows_before_a_slow_link_whether_its_peer_trains_or_watches(st
     assert 0.1 < max(waiting) < 0.75  # in models
 
 
+def test_requests_that_wait_in_a_router_do_not_each_bring_a_model():
+    team = Network(size=10_000)
+    team.add(0)
+    team.run(1)
+    team.add(1, [0], step_s=None)
+    team.run(4)
+    team.posts[0].bytes_in_s = 40_000 / 16
+    team.posts[1].delay_s = 1.5
+    waiting = []
+    for _ in range(60):
+        team.run(1)
+        waiting.append((team.posts[0]._free_at - team.now) / ticks(16))
+    assert 0.5 < max(waiting) < 7  # in models; a request in each cycle would make it 17
+
+
 def test_no_message_and_no_step_has_more_than_a_part_of_the_model():
     team = Drifting()
     lengths = []
@@ -101,7 +116,7 @@ def test_no_message_and_no_step_has_more_than_a_part_of_the_model():
     for _ in range(200):
         team.run(0.05)  # at most one step
         handed.append(team.loops[1]._serial)
-    assert max(later - earlier for earlier, later in itertools.pairwise(handed)) == FRAGMENTS // 8
+    assert max(later - earlier for earlier, later in itertools.pairwise(handed)) <= FRAGMENTS // 8
     assert team.members[2].desk.steps > 50
     assert max(lengths) < 1.05 * MODEL_BYTES / FRAGMENTS
 
