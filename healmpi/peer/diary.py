@@ -209,4 +209,9 @@ def _squared_distance(one: np.ndarray, other: np.ndarray) -> float:
     """It makes no further copy of a fragment."""
     starts = () if one is other else range(0, len(one), _BLOCK)
     parts = (one[at : at + _BLOCK] - other[at : at + _BLOCK] for at in starts)
-    return sum(np.einsum("i,i", part, part, dtype=np.float64) for part in parts)
+    return sum(map(_squared_length, parts))
+
+
+def _squared_length(vector: np.ndarray) -> float:
+    quick = float(vector.dot(vector))
+    return quick if math.isfinite(quick) else float(np.square(vector, dtype=np.float64).sum())

@@ -1,4 +1,4 @@
-"""The part of a peer that runs in the user's training loop. Only `join` and `take_last` wait.
+"""The part of a peer that runs in the user's training loop. It waits only to join and to end.
 
 The loop never stops for its team. When it is a fragment's turn, the loop hands over its values, and
 trains on. When values are offered, it continues from them, plus the steps that it has not handed over.
@@ -21,6 +21,8 @@ from healmpi.peer.layout import Layout
 from healmpi.transport.clock import TICKS_IN_S
 
 LOG = logging.getLogger("healmpi.peer")
+
+NAP_S = 0.001
 
 
 class Loop:
@@ -91,17 +93,32 @@ class Loop:
             self._hand_over(index, offers.get(index), turn.kept if turn else 1.0)
         self._cost_ns += time.thread_time_ns() - begun_ns
 
-    def hand_over_last(self, linger_s: float) -> None:
-        """End the loop. linger_s: how long the thread shall wait for other loops."""
+    def hand_over_last(self, linger_s: float, patience_s: float = 0) -> None:
+        """End the loop.
+
+        - linger_s: how long the thread shall wait for other loops
+        - patience_s: how long a fragment waits for its turn. After that all others follow at once
+        """
         self._raise_failure()
         self._model.after_step()
-        offers = self._offers()
         last = len(self._layout.fragments) - 1
         for index in range(last + 1):
+            if index and not self._await_turn(patience_s):
+                patience_s = 0
             linger = round(linger_s * TICKS_IN_S) if index == last else None
-            self._hand_over(index, offers.pop(index, None), linger=linger)
+            # Only the first may enter another team, since the earlier fragments would lack a base.
+            offers = self._new_offers() if index else self._offers()
+            self._hand_over(index, offers.get(index), linger=linger)
             if not self._guard:
                 del self._bases[index]  # or the last round would need a further model
+
+    def _await_turn(self, patience_s: float) -> bool:
+        deadline = time.monotonic() + patience_s
+        while (self._desk.turn or ())[:2] != (self._team, self._serial):
+            if time.monotonic() >= deadline or self._desk.failure is not None:
+                return False
+            time.sleep(NAP_S)
+        return True
 
     def take_last(self) -> str:
         """Wait for the end, and load the last model. Returns what it lacks, or ''."""
@@ -134,10 +151,17 @@ class Loop:
     # From the team.
 
     def _offers(self) -> dict[int, Offer]:
-        """The new offers by fragment, from the one after the last taken. It enters a new team."""
+        """Enter a new team if there is one, and return `_new_offers`."""
         offers = [*self._desk.offers]
         if offers and offers[0].team != self._team:
             self._enter(offers)
+        return self._new_offers()
+
+    def _new_offers(self) -> dict[int, Offer]:
+        """Those of its team by fragment, from the one after the last taken."""
+        offers = self._desk.offers
+        if not offers or offers[0].team != self._team:
+            return {}
         first = self._last_taken + 1
         order = *range(first, len(offers)), *range(min(first, len(offers)))
         return {index: offers[index] for index in order if offers[index] is not self._seen[index]}

@@ -42,6 +42,9 @@ WAITS_S, WAITS_OF_RANKS_S = (60, 10), (600, LONGEST_WAIT_S)
 FOUNDER_S = 60.0
 """Longest wait of a peer that founds a team unless another one answers."""
 
+TURN_S = 30.0
+"""Longest wait of a last fragment for its turn, unless `linger` is shorter. It saves memory."""
+
 
 class Arguments(NamedTuple):
     """Those of `Peer`, as the user has given them."""
@@ -190,7 +193,7 @@ class Membership:
         ranks = self._ranks if self.is_open else None
         try:
             if self.is_open:
-                self._loop.hand_over_last(self._linger)
+                self._loop.hand_over_last(self._linger, min(self._linger, TURN_S))
                 if missing := self._loop.take_last():
                     LOG.warning("this peer's model may not be the team's last one: %s", missing)
             if ranks is not None:

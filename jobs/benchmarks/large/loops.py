@@ -102,12 +102,13 @@ def _logged_rounds(place: Place) -> np.ndarray:
 
 
 class SleepingLoop:
-    """Changes all values once in each round, and times the calls of `peer.step`."""
+    """Changes all values once in each round with SGD, and times the calls of `peer.step`."""
 
     def __init__(self, model: Transformer, peer: healmpi.Peer, shift: float, step_s: float) -> None:
-        self._model = model
+        self._optimizer = torch.optim.SGD(model.parameters(), lr=shift)
+        for parameter in model.parameters():  # gradients that take no memory
+            parameter.grad = torch.ones(()).expand_as(parameter)
         self._peer = peer
-        self._shift = shift
         self._step_s = step_s
         self._shifted_round = -1
         self._shifted_at = -math.inf
@@ -119,7 +120,7 @@ class SleepingLoop:
         if is_due or self._peer.round > self._shifted_round:
             self._shifted_round = self._peer.round
             self._shifted_at = time.monotonic()
-            self._model.shift(self._shift)
+            self._optimizer.step()
 
         began_at = time.monotonic()
         used_s = time.thread_time()
