@@ -303,7 +303,7 @@ class ExactRunner(Runner):
         self._review_share(now)
         for fragment in self._fragments:
             has_sent = self._send_fragment(fragment, now)
-            fragment.hurry(now, self._turns.front - self._window)
+            fragment.hurry(now, self._turns.passed)
             if has_sent or fragment.wake <= now or fragment.is_answered:
                 self._settle(fragment, now)
                 fragment.review(now)  # sets deadlines for what has just been sent

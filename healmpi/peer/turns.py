@@ -21,7 +21,7 @@ from healmpi.peer.layout import Layout
 from healmpi.peer.options import Cadence
 from healmpi.transport.clock import TICKS_IN_S
 
-AFFORDABLE = 0.1
+AFFORDABLE = 0.08
 """The share of the loop's time that averaging may take from it."""
 
 BESIDE = 0.4
@@ -53,14 +53,14 @@ class Turns:
     """Times are ticks. step: the count of the loop's steps.
 
     - position: that of the last fragment handed over. It stays 0 if the model is one fragment
-    - front: the latest position of any peer
     """
 
     def __init__(self, cadence: Cadence, layout: Layout, now: int, step: int):
         self._cadence = cadence
         self._count = len(layout.fragments)
         self._window = layout.window
-        self.position = self.front = 0
+        self.position = 0
+        self._front = 0  # the latest position of any peer
         self._next = 0  # the fragment that follows
         self._since = now
         self._step = step
@@ -75,7 +75,7 @@ class Turns:
         self._next = (handover.fragment + 1) % self._count
         lap = self.position // self._count
         if self._count > 1 and not handover.fragment:
-            lap = max(lap + 1, self.front // self._count)
+            lap = max(lap + 1, self._front // self._count)
         self.position = lap * self._count + handover.fragment
         self.hear(self.position)
         if handover.fragment:
@@ -102,7 +102,12 @@ class Turns:
         self._late_steps = steps
 
     def hear(self, position: int) -> None:
-        self.front = max(self.front, min(position, LAST_POSITION))
+        self._front = max(self._front, min(position, LAST_POSITION))
+
+    @property
+    def passed(self) -> int:
+        """The last position at which some peer must have had its answer."""
+        return self._front - min(self._window, 1 + self._front % self._count)
 
     def is_new(self, position: int, is_open: bool) -> bool:
         """Whether a call is for a round in which this peer is not yet. is_open: it is in one."""

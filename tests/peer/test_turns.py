@@ -54,8 +54,8 @@ def test_a_slow_link_lengthens_the_rounds_and_no_queue_grows():
     assert all(post._free_at < team.now + ticks(3) for post in team.posts.values())
 
 
-@pytest.mark.parametrize(("work_s", "pause_s"), [(1.0, 0.5), (0.01, 0.125)])
-def test_averaging_takes_a_tenth_of_a_busy_loop_and_more_beside_one_that_waits(work_s, pause_s):
+@pytest.mark.parametrize(("work_s", "pause_s"), [(1.0, 0.625), (0.01, 0.125)])
+def test_averaging_takes_8_percent_of_a_busy_loop_and_more_beside_one_that_waits(work_s, pause_s):
     turns = Turns(plan_of({}, None).cadence, WHOLE, now=0, step=0)
     turns.handed_over(ticks(1), Handover(1, 1, None, None, step=1, steps=1, work=ticks(work_s)))
     turns.answered(ticks(1.06), step=1, cost=ticks(0.05))

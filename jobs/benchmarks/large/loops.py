@@ -150,7 +150,10 @@ def sleeping(trial: Trial, place: Place) -> Figures:
         limit(trial.link_mbit)
         place.meet("limited")
         loop = SleepingLoop(model, peer, SHIFT * (place.index + 1), trial.step_s)
-        _run(loop.step, peer, 1 if trial.link_mbit else WARM_UP_ROUNDS, trial.least_s / 2)
+        if trial.link_mbit:  # the peers must notice that their links have become slow
+            _run(loop.step, peer, 1, 2 * trial.least_s)
+        else:
+            _run(loop.step, peer, WARM_UP_ROUNDS, trial.least_s / 2)
         stretch = _run(loop.step, peer, trial.rounds, trial.least_s)
         _step_until_all_reach("measured", place, loop.step)
         training_bytes = _peak_bytes() - bare_bytes
