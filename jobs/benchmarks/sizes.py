@@ -1,6 +1,6 @@
 """Measures what healmpi.Peer costs with models of up to GPT-2's size, as ratios to baselines.
 
-    python jobs/benchmarks/sizes.py    # about 15 minutes
+    python jobs/benchmarks/sizes.py    # about 20 minutes
     python jobs/benchmarks/sizes.py --millions 30 --measures loopback step --json out/sizes.json
 
 memory      The peak of a process above its bare model, from joining to closing.

@@ -1,6 +1,7 @@
 """A model that travels in fragments. The network is simulated, and a step takes 0.1 s."""
 
 import itertools
+import tracemalloc
 
 import numpy as np
 import pytest
@@ -90,6 +91,21 @@ def test_no_queue_grows_before_a_slow_link_whether_its_peer_trains_or_watches(st
         team.run(0.3)
         waiting += [(post._free_at - team.now) / ticks(20) for post in team.posts.values()]
     assert 0.1 < max(waiting) < 0.75  # in models
+
+
+@pytest.mark.parametrize("codec", ["none", "int8"])
+def test_a_peer_on_a_slow_link_needs_less_than_four_models(codec):
+    size = 1_000_000
+    tracemalloc.start()  # it counts the arrays of numpy, and not the loops' own tensors
+    try:
+        team = Drifting({"run": {"algorithm": "allreduce"}, "rule": {"codec": codec}}, size=size)
+        team.limit(size / 2)
+        team.run(20)
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    of_steps = 2  # the noise, and its copy in a step
+    assert 1 < (peak / (4 * size) - of_steps) / 2 < 4
 
 
 def test_requests_that_wait_in_a_router_do_not_each_bring_a_model():

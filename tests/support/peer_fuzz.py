@@ -102,7 +102,8 @@ def pieces(rng: random.Random, count: int = 1000) -> None:
 
 def contents(rng: random.Random) -> None:
     """Members go on, with models of the right size, if well-formed envelopes have odd contents."""
-    network, share = Network(), rng.choice((0.03, 0.1, 0.3))
+    network = Network(fragments=rng.choice((1, 4)))
+    share = rng.choice((0.03, 0.1, 0.3))
 
     def alter(data: bytes) -> bytes:
         return envelope.encode(_odd(envelope.decode(data), rng)) if rng.random() < share else data
@@ -119,7 +120,7 @@ def _odd(letter: Envelope, rng: random.Random) -> Envelope:
     message = letter.message
     if message is None or rng.random() < 0.1:
         field = rng.choice(
-            ("team", "age", "round", "cycle", "work", "stamp", "sender", "addresses")
+            ("team", "age", "round", "cycle", "work", "stamp", "part", "sender", "addresses")
         )
         texts = rng.choices(("", "x", "0", "1", "99"), k=2)
         value = {"sender": texts[0], "addresses": texts}.get(field, rng.choice(NUMBERS))
