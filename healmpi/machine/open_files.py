@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import contextlib
+import errno
+import os
 import resource
 
 
@@ -14,3 +16,11 @@ def allow_open_files(wanted: int) -> int:
         with contextlib.suppress(OSError, ValueError):
             resource.setrlimit(resource.RLIMIT_NOFILE, (most, hard))
     return resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+
+
+def count_open_files() -> int | None:
+    """Those of this process; None if no descriptor is left to count them with."""
+    try:
+        return len(os.listdir("/proc/self/fd"))
+    except OSError as error:
+        return None if error.errno == errno.EMFILE else 0

@@ -33,6 +33,7 @@ from healmpi.peer.post import LARGE, SMALL, Post
 from healmpi.peer.runner import Arrival, Runner, Standing, Surroundings
 from healmpi.settings import UsageError
 from healmpi.transport.clock import TICKS_IN_S
+from healmpi.transport.tcp.links import State
 from healmpi.transport.wire import WireError
 
 LOG = logging.getLogger("healmpi.peer")
@@ -262,7 +263,14 @@ class Member:
 
     def _should_found(self) -> bool:
         has_waited = self._now >= FOUNDING or not self.directory.seeds
-        return self._post.may_found and has_waited and self._asked is None
+        return self._post.may_found and has_waited and not self._is_fetching()
+
+    def _is_fetching(self) -> bool:
+        """On a slow link, pieces come after their deadlines."""
+        begun = self._download
+        has_begun = begun is not None and begun.arrived > 0
+        is_connected = any(seed.state is State.UP for seed in self.directory.seeds)
+        return self._asked is not None or (has_begun and is_connected)
 
     def _enter(self, standing: Standing, age: int, through: str | None = None) -> None:
         self._announce(standing, through)

@@ -189,6 +189,22 @@ def test_the_team_averages_while_a_newcomer_fetches_the_model(monkeypatch):
     assert np.isfinite(team.models[2]).all()
 
 
+def test_a_peer_that_may_found_a_team_does_not_when_its_download_stalls(monkeypatch):
+    monkeypatch.setattr(download, "PIECE", 500)
+    team = Network(size=20_000)
+    team.add(0, start=7, step_s=None)
+    team.run(1)
+    team.add(1, [0], step_s=None)
+    team.posts[1].may_found = True
+    team.posts[0].bytes_in_s = 20_000
+    team.until(lambda: team.members[1].desk.pieces, "a piece has come")
+    team.loss = 1  # but the connection lasts
+    team.run(8)
+    team.loss = 0
+    team.until(lambda: team.loops[1]._team, "it is in a team", 600)
+    assert (team.models[1] == 7).all()
+
+
 def test_a_download_goes_on_after_losses_and_with_another_peer_if_its_sender_dies(monkeypatch):
     monkeypatch.setattr(download, "PIECE", 500)
     team = Drifting(count=3)

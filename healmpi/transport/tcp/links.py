@@ -36,7 +36,7 @@ import zmq
 from zmq.utils import z85
 from zmq.utils.monitor import recv_monitor_message
 
-from healmpi.machine.open_files import allow_open_files
+from healmpi.machine.open_files import allow_open_files, count_open_files
 from healmpi.settings import UsageError
 from healmpi.transport.parts import cut, parts_of
 from healmpi.transport.tcp.address import Address
@@ -244,7 +244,10 @@ class Links:
 
     def _connect(self, target: Address) -> _Lane:
         connections = 1 + sum(map(len, self._outgoing.values()))
-        if FILES_OF_CONNECTION * connections + SPARE_FILES > self._most_files:
+        # ZeroMQ's thread says nothing if it cannot connect or accept, so it must find files left.
+        taken = count_open_files()
+        needed = max(FILES_OF_CONNECTION * connections, taken or 0) + SPARE_FILES
+        if taken is None or needed > self._most_files:
             raise self._lack_of_files()
         name = f"inproc://monitor-{next(self._numbers)}"
         try:
