@@ -139,7 +139,17 @@ def load_in_spans(model, values, count=32):
 
 
 @pytest.mark.parametrize("has_optimizer", [True, False])
-def test_a_newcomer_keeps_one_model_until_its_steps_and_next_to_nothing_later(has_optimizer):
+def test_a_newcomer_keeps_one_model_until_its_steps_and_next_to_nothing_later(
+    has_optimizer, monkeypatch
+):
+    # A long tensor that another test has left could be a master, and the load would be kept for it.
+    living = own_weights.living_tensors
+    earlier = {id(tensor): tensor for tensor in living(10**9)}
+    monkeypatch.setattr(
+        own_weights,
+        "living_tensors",
+        lambda size: [tensor for tensor in living(size) if id(tensor) not in earlier],
+    )
     net = nn.Sequential(nn.Embedding(3001, 301), nn.Linear(301, 1001))
     optimizer = torch.optim.AdamW(net.parameters())
     with borrowed(net) as model:

@@ -181,7 +181,9 @@ def test_the_page_quotes_its_example_of_a_rule_unchanged():
 
 
 def test_the_pages_link_to_each_example():
-    pages = DOCS + "".join((ROOT / "docs" / one).read_text() for one in ("results.md", "peer.md"))
+    pages = DOCS + "".join(
+        (ROOT / "docs" / one).read_text() for one in ("results.md", "peer.md", "sites.md")
+    )
     linked = set(re.findall(r"\]\(examples/([^)]+)\)", pages))
     assert linked == {path.name for path in EXAMPLES.iterdir() if path.suffix == ".py"} | {
         "suite.toml"

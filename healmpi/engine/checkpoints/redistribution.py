@@ -165,9 +165,10 @@ def _groups(nodes: Sequence[int], states: Sequence[Any]) -> Any:
             views.setdefault(one[0][0], []).append(one)
     found = []
     for same in views.values():
-        group, cost, vectors, waiting, settled, result = zip(*same, strict=True)
-        if mine := _tables(nodes, vectors):
-            found.append((group[0], cost[0], mine, _tables(nodes, waiting), settled[0], result[0]))
+        group, cost, _, _, *outcome = same[0]
+        waiting = _tables(nodes, [view[3] for view in same])
+        if mine := _tables(nodes, [view[2] for view in same]):
+            found.append((group, cost, mine, waiting, *outcome))
     return entered, found, rejected
 
 
