@@ -11,7 +11,7 @@ import torch
 import zmq
 from large.model import Transformer
 from large.trial import Figures, Place, Trial
-from teams.programs import HOST, LIGHTHOUSE_PORT
+from teams.programs import HOST, LIGHTHOUSE_PORT, torchft_manager
 
 COPIES = 3
 MESSAGE_BYTES = 2**18
@@ -43,7 +43,7 @@ def torchft(trial: Trial, place: Place) -> Figures:
     The options are the defaults, but the team waits for all, and starts from equal models.
     """
     os.environ.update(TORCHFT_USE_OTEL="false", RUST_LOG="ERROR", no_proxy="*")
-    from torchft import Manager, ProcessGroupGloo
+    from torchft import ProcessGroupGloo
     from torchft.coordination import LighthouseServer
     from torchft.local_sgd import LocalSGD
 
@@ -52,28 +52,15 @@ def torchft(trial: Trial, place: Place) -> Figures:
     if place.index == 0:
         lighthouse = LighthouseServer(f"{HOST}:{LIGHTHOUSE_PORT}", min_replicas=trial.processes)
     place.meet("built")
-    store = torch.distributed.TCPStore(HOST, 0, is_master=True, wait_for_workers=False)
-    manager = Manager(
-        pg=ProcessGroupGloo(timeout=timedelta(seconds=trial.deadline_s)),
-        load_state_dict=model.load_state_dict,
-        state_dict=model.state_dict,
-        min_replica_size=trial.processes,
-        rank=0,
-        world_size=1,
-        store_addr=HOST,
-        store_port=store.port,
-        lighthouse_addr=f"http://{HOST}:{LIGHTHOUSE_PORT}",
-        replica_id=str(place.index),
-        hostname=HOST,
-        init_sync=False,
-    )
-    model.shift(place.index)
-    local = LocalSGD(manager, model, torch.optim.SGD(model.parameters()), sync_every=1)
-    round_s = _mean_s(local.sync, trial.rounds)
-    assert manager.current_step() == trial.rounds + 1, "torchft has discarded an average"
+    group = ProcessGroupGloo(timeout=timedelta(seconds=trial.deadline_s))
+    with torchft_manager(model, place.index, pg=group, min_replica_size=trial.processes) as manager:
+        model.shift(place.index)
+        local = LocalSGD(manager, model, torch.optim.SGD(model.parameters()), sync_every=1)
+        round_s = _mean_s(local.sync, trial.rounds)
+        assert manager.current_step() == trial.rounds + 1, "torchft has discarded an average"
 
-    place.meet("measured")
-    manager.shutdown()
+        place.meet("measured")
+        manager.shutdown()
     place.meet("ended")
     if place.index == 0:
         lighthouse.shutdown()

@@ -12,7 +12,7 @@ import signal
 from collections.abc import Callable, Iterator
 from datetime import timedelta
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import torch
 
@@ -73,29 +73,42 @@ def lighthouse() -> None:
 
 
 @contextlib.contextmanager
-def _manager(model: torch.nn.Module, place: Place, in_background: bool) -> Iterator:
+def torchft_manager(model: torch.nn.Module, index: int, **options: Any) -> Iterator:
+    """The manager of a replica with one rank, on loopback. Its store lasts as long as the block."""
     import torchft
 
     store = torch.distributed.TCPStore(HOST, 0, is_master=True, wait_for_workers=False)
-    short = timedelta(seconds=1)
     yield torchft.Manager(
-        pg=torchft.ProcessGroupGloo(timeout=short),
         load_state_dict=model.load_state_dict,
         state_dict=model.state_dict,
-        min_replica_size=1,
-        use_async_quorum=in_background,
-        timeout=2 * short,
-        connect_timeout=short,
-        quorum_retries=1000,  # so that it outlasts a restart of the lighthouse
         rank=0,
         world_size=1,
         store_addr=HOST,
         store_port=store.port,
         lighthouse_addr=f"http://{HOST}:{LIGHTHOUSE_PORT}",
-        replica_id=str(place.index),
+        replica_id=str(index),
         hostname=HOST,
         init_sync=False,
+        **options,
     )
+
+
+@contextlib.contextmanager
+def _manager(model: torch.nn.Module, place: Place, in_background: bool) -> Iterator:
+    import torchft
+
+    short = timedelta(seconds=1)
+    with torchft_manager(
+        model,
+        place.index,
+        pg=torchft.ProcessGroupGloo(timeout=short),
+        min_replica_size=1,
+        use_async_quorum=in_background,
+        timeout=2 * short,
+        connect_timeout=short,
+        quorum_retries=1000,  # so that it outlasts a restart of the lighthouse
+    ) as manager:
+        yield manager
 
 
 @contextlib.contextmanager
