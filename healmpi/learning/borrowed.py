@@ -25,6 +25,7 @@ from healmpi.learning.carried import Carried, can_be_carried
 from healmpi.learning.models.constants import LARGEST
 from healmpi.learning.own_weights import OwnWeights
 from healmpi.learning.plain_names import PlainNames, distinct
+from healmpi.learning.ramp import Ramp
 from healmpi.learning.staging import Staging
 from healmpi.settings import UsageError
 
@@ -100,6 +101,7 @@ class BorrowedModel:
         self._averaged_buffers = {*averaged}
         self._staging = Staging()
         self._own_weights = OwnWeights(trained)
+        self._ramp: Ramp | None = None
         self._frozen = [*frozen]
         self._carried = Carried(counters, frozen)
         self.most_carried = self._carried.most_bytes
@@ -218,9 +220,16 @@ class BorrowedModel:
         names = self.names()
         return {name: self._placed(names, name) for name in self.places}
 
+    def ease_in(self) -> None:
+        """The model is already trained: let a fresh Adam begin with smaller steps (ramp.py)."""
+        if self._ramp is None:
+            self._ramp = Ramp(self._all_placed().values())
+
     def after_step(self) -> None:
         """Call this after each step of the loop, before `read` and `load`."""
         self._own_weights.after_step(self._all_placed)
+        if self._ramp is not None:
+            self._ramp.after_step()
         if time.monotonic() >= self._next_look:
             self._next_look = time.monotonic() + LOOK_PERIOD_S
             self._warn_of_additions()
@@ -228,6 +237,8 @@ class BorrowedModel:
     def close(self) -> None:
         """Leave the loop as it was. `read`, `load` and `copy_with` still work."""
         self._own_weights.close()
+        if self._ramp is not None:
+            self._ramp.close()
         self._warn_of_additions()
 
     def _warn_of_additions(self) -> None:

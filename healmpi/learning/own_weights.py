@@ -426,7 +426,8 @@ class OwnWeights:
 
 def _search_among(tensors: list[torch.Tensor]) -> Search:
     """It leaves out the models of this process, their loads, and the masters of other parameters."""
-    weights = [weight for listener in STEP_HOOK.listeners() for weight in listener._weights]
+    models = [listener for listener in STEP_HOOK.listeners() if isinstance(listener, OwnWeights)]
+    weights = [weight for model in models for weight in model._weights]
     known = {memory_of(weight.tensor) for weight in weights}
     for missed in filter(None, [weight.missed for weight in weights]):
         known.update(map(memory_of, missed.tensors()))

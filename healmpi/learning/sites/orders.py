@@ -40,6 +40,7 @@ class Kind(enum.IntEnum):
     READ = 4
     LOAD = 5
     LOAD_CARRIED = 6
+    EASE_IN = 7
 
 
 class Order(NamedTuple):
@@ -170,6 +171,8 @@ class Orders:
             spread.read(span)
         elif order.kind == Kind.LOAD:
             spread.load(None, span, bool(order.exactly))
+        elif order.kind == Kind.EASE_IN:
+            spread.ease_in()
         else:
             _load_carried(spread, self.ranks.broadcast_bytes(b""))
 
@@ -217,6 +220,10 @@ class SiteModel:
     def load_carried(self, data: bytes) -> None:
         with self._orders.order(Order(Kind.LOAD_CARRIED)):
             _load_carried(self._spread, self._orders.ranks.broadcast_bytes(data))
+
+    def ease_in(self) -> None:
+        with self._orders.order(Order(Kind.EASE_IN)):
+            self._spread.ease_in()
 
 
 def _load_carried(spread: Replicas | Shards, data: bytes) -> None:

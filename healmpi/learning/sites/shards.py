@@ -157,6 +157,10 @@ class Shards:
 
     # These send nothing.
 
+    def ease_in(self) -> None:
+        self._mirror.refresh()
+        self._own.ease_in()
+
     def after_step(self) -> None:
         self._mirror.refresh()
         self._own.after_step()

@@ -1,7 +1,8 @@
 """Finds out how a model is spread over the ranks of a process group, and whether they agree.
 
 Replicas and Shards both have the attributes of a BorrowedModel of the whole model, and those of its
-methods that send nothing: `after_step`, `close`, `load_carried`, and the four for another thread.
+methods that send nothing: `after_step`, `close`, `ease_in`, `load_carried`, and the four for
+another thread.
 """
 
 from __future__ import annotations
