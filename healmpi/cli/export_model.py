@@ -1,24 +1,34 @@
-"""The command `healmpi export-model`: write the network of a run for use with torch."""
+"""The command `healmpi export-model`: write the network of a run or team for use with torch."""
 
 from __future__ import annotations
 
 import argparse
+from collections.abc import Sequence
+from pathlib import Path
 
 from healmpi.cli.first_rank import by_first_rank
 from healmpi.plugins.finding import path_of
 from healmpi.runs.process import VALID
+from healmpi.settings import UsageError
+
+MOST_NAMED = 8
+"""Largest number of absent tensors that are printed. The file's metadata has them all."""
 
 
 def add_parser(commands: argparse._SubParsersAction) -> None:
     text = (
         "Writes the trained network as named tensors, with its input scaling and class names. "
         "The run must have used results.save_models = true, and its data and custom files must "
-        "still be available."
+        "still be available. From the checkpoint folder of a peer or hub, it writes the tensors of "
+        "the team's newest model, also while the team trains."
     )
     export = commands.add_parser(
-        "export-model", help="write the network of a run for use with torch", description=text
+        "export-model",
+        help="write the network of a run or team for use with torch",
+        description=text,
     )
-    export.add_argument("file", type=path_of, metavar="OUT.h5")
+    text = "the results of a run, or the checkpoint folder of a peer or hub"
+    export.add_argument("file", type=path_of, metavar="OUT.h5|FOLDER", help=text)
     text = (
         "output file: .safetensors, or .pt for torch.load; for a Hugging Face model, this can "
         "also be a folder for from_pretrained"
@@ -26,7 +36,7 @@ def add_parser(commands: argparse._SubParsersAction) -> None:
     export.add_argument("-o", "--out", type=path_of, required=True, metavar="FILE", help=text)
     text = (
         "export the model of this node (default: the average over the nodes that are alive and not "
-        "Byzantine)"
+        "Byzantine); not for a folder"
     )
     export.add_argument("--node", type=int, metavar="N", help=text)
     export.add_argument("--force", action="store_true", help="replace an existing file")
@@ -36,5 +46,49 @@ def add_parser(commands: argparse._SubParsersAction) -> None:
 def execute(options: argparse.Namespace) -> int:
     from healmpi.runs.model_export import export
 
-    print(export(options.file, options.out, options.node, options.force))
+    write = _export_team if options.file.is_dir() else export
+    print(write(options.file, options.out, options.node, options.force))
     return VALID
+
+
+def _export_team(folder: Path, out: Path, node: int | None, force: bool) -> str:
+    """Write the model in a team's checkpoint, and say what it is. Raises UsageError and OSError."""
+    from healmpi.learning.models import files
+    from healmpi.learning.saved_tensors import SavedTensors
+    from healmpi.peer.checkpoints import read_latest
+
+    if node is not None:
+        raise UsageError("--node", node, "the checkpoint of a team has only one model")
+    files.check_format("-o", out)
+    if out.exists() and not force:
+        raise UsageError("-o", str(out), "the file exists already; --force replaces it")
+
+    snapshot = read_latest(folder, "FOLDER")
+    terms = snapshot.terms
+    progress = snapshot.progress
+    try:
+        model = SavedTensors(
+            fragments=snapshot.fragments,
+            places=terms.layout().parameters,
+            description=terms.description,
+            carried=snapshot.carried,
+            tied=terms.tied,
+        )
+    except ValueError as error:
+        raise UsageError("FOLDER", str(folder), str(error)) from None
+    del snapshot  # its vectors take twice the model's memory, and the writer makes copies
+    files.write(out, model, {"progress": progress, "absent": model.absent})
+
+    lines = [f"wrote {out}: the team's model after {progress} steps"]
+    if model.absent:
+        lines.append(f"absent, since they are frozen: {_listed(model.absent)}")
+    if local := terms.options.get("model", {}).get("local"):
+        lines.append(f"absent, since each peer has its own: model.local = {local}")
+    if model.absent or local:
+        lines.append("load the file with strict=False into a model that has these tensors")
+    return "\n".join(lines)
+
+
+def _listed(names: Sequence[str]) -> str:
+    more = f" and {len(names) - MOST_NAMED} more" if len(names) > MOST_NAMED else ""
+    return ", ".join(names[:MOST_NAMED]) + more
