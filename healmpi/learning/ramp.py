@@ -91,7 +91,7 @@ class Ramp:
             self._lowered.append(_Lowered(group, users_rate, lower_rate=group["lr"]))
         self._hook = optimizer.register_step_post_hook(self._restore_rates)
         # It comes first, since a hook of the user may step a scheduler.
-        optimizer._optimizer_step_post_hooks.move_to_end(self._hook.id, last=False)
+        optimizer._optimizer_step_post_hooks.move_to_end(self._hook.id, last=False)  # type: ignore[attr-defined]
 
     def _restore_rates(self, *_: object) -> None:
         while self._lowered:
