@@ -11,9 +11,11 @@ from healmpi.learning.borrowed import BorrowedModel
 from healmpi.learning.privacy.options import SAMPLE
 from healmpi.learning.sites.ranks import check_alone
 from healmpi.peer.diary import figures_of
+from healmpi.peer.farewell import FAREWELL
 from healmpi.peer.membership import Arguments, Membership
 from healmpi.peer.options import Plan, plan_of
 from healmpi.peer.site import Site
+from healmpi.peer.status import TeamStatus
 from healmpi.settings import UsageError
 
 if TYPE_CHECKING:
@@ -30,9 +32,10 @@ class Peer:
 
     - model: its trainable parameters and floating-point buffers are averaged, except those that
       the option `model.local` names
-    - listen: "HOST:PORT" at which other peers reach this one. Without it the peers are the ranks
-      of mpirun or srun, which need neither `join` nor `key`
-    - join: addresses of peers, of which one must be running. The first peer has none
+    - listen: "HOST:PORT" at which other peers reach this one. With `join` alone, it only dials
+      out. With neither, the peers are the ranks of mpirun or srun, which need no `key`
+    - advertise: the address under which others reach it, if that is not `listen`
+    - join: addresses of peers or hubs, of which one must be running. The first peer has none
     - key: the file that `healmpi key` has written; all peers have the same
     - options: healmpi's options, or a TOML file with them; all peers have the same
     - timeout: longest wait for the next piece of the team's model, in seconds: 60, or 600 among ranks
@@ -40,9 +43,15 @@ class Peer:
       until all have finished. Unless it is 0, steps that are under way get further time
     - log: an HDF5 file to write or continue. `{peer}` in its name stands for this peer's address
     - spent: with `privacy`, a small file that keeps `epsilon` over restarts; also with `{peer}`
+    - checkpoint: a folder in which it keeps the team's state, and from which it continues; also
+      with `{peer}`
+    - checkpoint_every: the seconds between two checkpoints: 60
+    - progress: the steps that `model` has had, if you have loaded a checkpoint of your own. The
+      furthest model of all peers wins
     - process_group: the torch ranks that train `model` together, with DDP or `fully_shard`. They are
       one peer. All make the same calls, and only the first one's other arguments count
 
+    On SIGTERM it hands over its last steps and saves, before your own handler runs.
     Raises UsageError, also if the team has another model or other options.
     """
 
@@ -59,8 +68,24 @@ class Peer:
         log: File | None = None,
         spent: File | None = None,
         process_group: ProcessGroup | None = None,
+        advertise: str | None = None,
+        checkpoint: File | None = None,
+        checkpoint_every: float | None = None,
+        progress: int | None = None,
     ):
-        given = Arguments(listen, join, key, timeout, linger, log, spent)
+        given = Arguments(
+            listen=listen,
+            join=join,
+            key=key,
+            timeout=timeout,
+            linger=linger,
+            log=log,
+            spent=spent,
+            advertise=advertise,
+            checkpoint=checkpoint,
+            checkpoint_every=checkpoint_every,
+            progress=progress,
+        )
         self._part: Membership | Site
         if process_group is None:
             plan = _plan_of(options)
@@ -113,7 +138,11 @@ class Peer:
         """
         if not self._part.is_open:
             raise UsageError("this Peer is closed; make a new one to join again")
+        FAREWELL.stay_first()
+        farewells = self._part.farewells
         self._part.step(samples)
+        if self._part.farewells > farewells:
+            FAREWELL.hold()
 
     def record(self, /, **figures: Any) -> None:
         """Add numbers, or tensors without dimensions, to the log: `peer.record(loss=loss)`.
@@ -123,6 +152,22 @@ class Peer:
         if not self._part.is_open:
             raise UsageError("this Peer is closed, and so is its log; call `record` before that")
         self._part.record(figures_of(figures))
+
+    @property
+    def progress(self) -> int:
+        """The steps of all peers together, with those before any restart.
+
+        Use it for your scheduler, and to end the loop. Steps of others count about a second after
+        they are handed over.
+        """
+        return self._part.status.progress
+
+    def status(self) -> TeamStatus:
+        """The team's members and figures, as a dictionary. `print` shows it as a table.
+
+        It sends nothing. With `process_group`, only the first rank has it.
+        """
+        return self._part.team_status()
 
     @property
     def round(self) -> int:

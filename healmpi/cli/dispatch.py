@@ -45,6 +45,8 @@ COMMANDS = (
     "check-reference",
     "jobs",
     "key",
+    "hub",
+    "status",
 )
 """The commands, in the order of `--help`. Each has a file of its name in this folder."""
 

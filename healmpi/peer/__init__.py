@@ -1,13 +1,17 @@
 """A node of the benchmark around the user's own training loop (api/peer.py). Any peer may die.
 
 the user's thread    membership.py   joins and leaves; samples.py checks what a step reports
+                     start.py        the state with which it begins; origin.py guesses if it is trained
+                     farewell.py     SIGTERM
                      site.py         makes the ranks of a process group one member
                      lightning.py    the callback for Lightning; transformers.py has the Trainer's
                      loop.py         hands over the model's changes, and puts averages into it
                      guard.py        with privacy: lets out only values that have their noise
                      budget.py       counts what that costs
 between the two      desk.py         what they leave for each other
-a second thread      member.py       joins a team, and passes messages on
+a second thread      member.py       stays in touch with a team, and passes messages on
+                     admission.py    which team that is: the furthest
+                     progress.py     counts its steps into the roll of all members (roll.py)
                      runner.py       averages by the wall clock, in one of two ways:
                      exact.py          with hubs, so that each step counts once; it uses
                                        share.py, turns.py, durations.py and election.py
@@ -21,4 +25,7 @@ a second thread      member.py       joins a team, and passes messages on
                      contents.py     which messages a node can handle
                      post.py         carries the bytes; rank_post.py does so with MPI
 a third, for a log   diary.py        writes what has happened
+one for checkpoints  keeper.py       saves in the format of checkpoints.py and terms.py
+`healmpi hub`        serving.py      first lobby.py, then hub.py: a member without a loop
+`healmpi status`     status.py       asks for the roll, and shows it
 """

@@ -110,7 +110,7 @@ class RuleRunner(Runner):
 
     def meet(self, known: Sequence[int], now: int) -> None:
         chosen = self._chosen
-        overlay = self._overlay_of(chosen.topology, known)
+        overlay = chosen.topology.open_overlay(self._start(known))
         rule = chosen.rule(self._setup(chosen.rule_settings, overlay, self._held, self._pace))
         self.node = Node(self._around.node, overlay, rule, self._pace)
         self._updated_in = None
@@ -197,7 +197,7 @@ class RuleRunner(Runner):
         is_average = updated_in not in (None, self._updated_in)
         self._updated_in = updated_in
         if is_average:
-            self._count_average()
+            self._count_average(now)
         if self._unsent is not None:
             model = self._moved(model, self._unsent)
             self._unsent = None

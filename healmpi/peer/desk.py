@@ -2,7 +2,7 @@
 
 Each attribute is written by one of them only, and replaced as a whole or entry by entry, so neither
 needs a lock. The loop numbers its hand-overs in a team from 1. A `serial` names the last one that the
-thread has seen.
+thread has seen. `team` counts the teams that the peer has entered, so it is new if one is entered again.
 """
 
 from __future__ import annotations
@@ -69,6 +69,7 @@ class Desk:
 
     - steps, samples: how many it has made and seen
     - handovers: in their order
+    - flushed: an event for the thread to set once the hand-overs so far are delivered and saved
     - taken: by fragment, the last offer that it has continued from
 
     From the thread:
@@ -78,6 +79,7 @@ class Desk:
     - pieces: how many of a team's model have arrived
     - awaits_step: whether each step must wake it, because the peer's share depends on that
     - carried: what came with the team's model, see BorrowedModel.carried
+    - progress: the team's steps, without those that the loop has counted in `steps`
     - failure: why the thread has ended
     - missing: None until a peer that has finished may leave; then what its model lacks, or ''
     - has_joined, has_ended: set when the loop may begin, and after `missing`; both after a failure
@@ -87,6 +89,7 @@ class Desk:
         self.steps = 0
         self.samples = 0
         self.handovers = queue.SimpleQueue[Handover]()
+        self.flushed: threading.Event | None = None
         self.taken: list[Offer] = []
         self.offers: list[Offer] = []
         self.portion = 1
@@ -94,6 +97,7 @@ class Desk:
         self.turn: Turn | None = None
         self.awaits_step = False
         self.carried = b""
+        self.progress = 0
         self.failure: Exception | None = None
         self.missing: str | None = None
         self.has_joined = threading.Event()

@@ -43,18 +43,25 @@ MOST_WAITING = 100_000
 
 MOST_NAMES = 1000
 
+EXAMPLES = {
+    "log": 'file, such as "logs/{peer}.h5"',
+    "spent": 'file, such as "{peer}.spent"',
+    "checkpoint": 'folder, such as "state/{peer}"',
+}
+
 _BLOCK = 2**16
 
 
 def path_for(log: Any, address: str, is_shared: bool, argument: str = "log") -> Path:
     """The file of a peer. is_shared: whether all peers have the same `log`. Raises UsageError."""
     text = os.fspath(log) if isinstance(log, str | os.PathLike) else None
-    if not isinstance(text, str) or not os.path.basename(text) or "\0" in text:
-        example = "logs/{peer}.h5" if argument == "log" else f"{{peer}}.{argument}"
-        raise UsageError(argument, log, f'expected the name of a file, such as "{example}"')
+    is_folder = argument == "checkpoint"
+    is_path = isinstance(text, str) and "\0" not in text
+    if not (text and is_path and (is_folder or os.path.basename(text))):
+        raise UsageError(argument, log, f"expected the name of a {EXAMPLES[argument]}")
     if is_shared and "{peer}" not in text:
-        text = "-{peer}".join(os.path.splitext(text))
-    name = re.sub(r"[^\w.]+", "-", address).strip("-")
+        text = os.path.join(text, "{peer}") if is_folder else "-{peer}".join(os.path.splitext(text))
+    name = re.sub(r"[^\w.]+", "-", address.partition("~")[0]).strip("-")
     return Path(os.path.realpath(path_of(text.replace("{peer}", name))))
 
 

@@ -3,7 +3,7 @@
 A peer is live from its first envelope until it leaves or the connection to it ends. Connections
 that are not used are closed, so a peer keeps those to its view, its hubs and its clients. Addresses
 are kept much longer. A peer calls them now and then, and takes those that answer into its view. This
-is what ends a partition.
+is what ends a partition. A peer that only dials out is a contact only while it is connected.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from healmpi.peer.envelope import MOST_ADDRESSES
-from healmpi.peer.post import LARGE, SMALL, Post
+from healmpi.peer.post import LARGE, SMALL, Post, is_reachable
 from healmpi.transport.clock import TICKS_IN_S
 from healmpi.transport.tcp.links import State
 
@@ -61,6 +61,10 @@ class Contact:
     has_finished: bool = False
     shown: Mapping[str, str] = field(default_factory=dict)
 
+    @property
+    def is_reachable(self) -> bool:
+        return is_reachable(self.address)
+
 
 class Directory:
     """The contacts of one peer.
@@ -74,9 +78,27 @@ class Directory:
         assert own is not None
         self._post, self.id, self._rng = post, own, random.Random()
         self._contacts: dict[int, Contact] = {}
-        self.seeds = [*filter(None, (self.add(one, 0) for one in post.seeds))]
+        self.seeds: list[Contact] = []
+        self._renew_seeds(0)
+
+    def _renew_seeds(self, now: int) -> None:
+        before = {seed.id for seed in self.seeds}
+        self.seeds = [*filter(None, (self.add(address, now) for address in self._post.seeds))]
         for seed in self.seeds:
-            seed.is_sought = True
+            seed.is_sought |= seed.id not in before
+
+    def rename(self, called: str, answering: Contact, now: int) -> bool:
+        """Note who has answered a call of a seed. Returns whether it has another address."""
+        seed = next((seed for seed in self.seeds if seed.address == called), None)
+        if seed is None or seed is answering or not answering.is_reachable:
+            return False
+        self.drop(seed)
+        del self._contacts[seed.id]
+        if not answering.is_live:
+            self.drop(answering)
+        self._post.rename(called, answering.address)
+        self._renew_seeds(now)
+        return True
 
     def get(self, node: int) -> Contact | None:
         return self._contacts.get(node)
@@ -90,9 +112,9 @@ class Directory:
         return found if found.address == address else None
 
     def addresses(self, ids: Iterable[int]) -> list[str]:
-        """The addresses of those numbers that are ids of contacts."""
-        known = self._contacts
-        return [known[one].address for one in dict.fromkeys(ids) if one in known][:MOST_ADDRESSES]
+        """The addresses of those numbers that are ids of contacts that can be called."""
+        contacts = filter(None, map(self.get, dict.fromkeys(ids)))
+        return [contact.address for contact in contacts if contact.is_reachable][:MOST_ADDRESSES]
 
     def live(self) -> list[Contact]:
         return [one for one in self._contacts.values() if one.is_live]
@@ -127,6 +149,10 @@ class Directory:
         else:
             contact.is_sought = True
 
+    def drop_all(self) -> None:
+        for contact in self._contacts.values():
+            self.drop(contact)
+
     def review(self, now: int) -> list[Contact]:
         """Close the connections that have ended, have not come up, or are not needed.
 
@@ -140,9 +166,12 @@ class Directory:
                 if state is not State.UP:
                     lost += [contact] if contact.is_live else []
                     self.drop(contact)
-        for one in self._contacts.values():
+        self._renew_seeds(now)
+        for one in [*self._contacts.values()]:
             if one.opened is None:
                 one.is_live &= now < one.seen + CONNECTING
+                if not (one.is_live or one.is_reachable):
+                    del self._contacts[one.id]
             elif now > one.needed or (one.state is not State.UP and now > one.opened + CONNECTING):
                 lost += [one] if one.is_live and one.state is not State.UP else []
                 self.drop(one)
@@ -152,8 +181,8 @@ class Directory:
         return lost
 
     def _absent(self) -> list[Contact]:
-        """The contacts that are not live, the most recent first."""
-        found = [one for one in self._contacts.values() if not one.is_live]
+        """The contacts that can be called and are not live, the most recent first."""
+        found = [one for one in self._contacts.values() if one.is_reachable and not one.is_live]
         return sorted(found, key=lambda one: -one.seen)
 
     # Whom to call.
@@ -161,21 +190,30 @@ class Directory:
     def renewed(self, view: Sequence[int], size: int, now: int) -> list[int]:
         """The view with live peers in place of those that have failed to answer, and in free places.
 
-        Sought peers that have answered enter even a full view. A view is never emptied.
+        Sought peers that have answered enter even a full view. A view is never emptied. It has
+        peers that only dial out only if no others live.
         """
+        live = self.live()
+        reachable = [contact for contact in live if contact.is_reachable]
+        candidates = reachable or live
         kept = [
             one.id
             for one in filter(None, map(self.get, view))
             if one.is_live or (one.state is None and now < one.seen + CONNECTING)
+            if one.is_reachable or not reachable
         ]
-        for one in self.live():
+        for one in candidates:
             if one.is_sought and one.id not in kept:
                 if len(kept) >= size:
                     del kept[self._rng.randrange(len(kept))]
                 kept.append(one.id)
             one.is_sought = False
-        spare = [one.id for one in self.live() if one.id not in kept]
+        spare = [one.id for one in candidates if one.id not in kept]
         return kept + self._rng.sample(spare, max(0, min(len(spare), size - len(kept)))) or [*view]
+
+    def some_live(self, count: int) -> list[Contact]:
+        live = self.live()
+        return self._rng.sample(live, min(count, len(live)))
 
     def to_call(self, has_room: bool) -> list[Contact]:
         """Some peers that are not known to live. has_room: whether the view has."""

@@ -1,7 +1,8 @@
 """How a newcomer gets the model: it asks for one small piece after another, and a few ahead.
 
 So the sender copies nothing, its queue stays short, and its rounds go on between the pieces. Each
-piece has the values of the moment in which it is asked for. The state that is carried beside the
+piece has the values of the moment in which it is asked for. The outer momentum, if there is one, comes
+like a second model. The state that is carried beside the
 vector (learning/carried.py) follows in further pieces, all of one moment.
 """
 
@@ -13,7 +14,7 @@ from collections.abc import Sequence
 import numpy as np
 
 from healmpi.messages import Message
-from healmpi.peer.layout import Layout
+from healmpi.peer.envelope import LONGEST_HEAD
 
 PIECE, AHEAD = 2**16, 16
 """Values in a piece, and pieces that may be under way."""
@@ -23,14 +24,24 @@ UNDER_WAY = PIECE * AHEAD
 WORD_BYTES = 4
 
 
+def largest_envelope(values: int) -> int:
+    """The bytes of one with a piece, or with so many values."""
+    return WORD_BYTES * max(values, PIECE) + LONGEST_HEAD
+
+
 def piece_of(fragments: Sequence[np.ndarray], carried: bytes, number: int) -> np.ndarray | None:
     """The values of a piece; None if there are fewer pieces."""
     counted = _count(fragments)
     if number < counted:
-        return _view(fragments, number)
+        piece = _view(fragments, number)
+        return piece.copy() if piece.flags.writeable else piece
     start = (number - counted) * PIECE * WORD_BYTES
     data = carried[start : start + PIECE * WORD_BYTES]
     return np.frombuffer(data + bytes(-len(data) % WORD_BYTES), np.float32) if data else None
+
+
+def is_last(fragments: Sequence[np.ndarray], carried: bytes, number: int) -> bool:
+    return number + 1 == _count(fragments) + math.ceil(len(carried) / (PIECE * WORD_BYTES))
 
 
 def _count(vectors: Sequence[np.ndarray]) -> int:
@@ -49,18 +60,22 @@ def _view(vectors: Sequence[np.ndarray], number: int) -> np.ndarray:
 class Download:
     """The model of one team, while it arrives. most_carried: see BorrowedModel.
 
-    - arrived: the number of pieces that it has kept
+    - lengths: of the fragments of the model, and then of the momentum
+    - wants_values: if false, only what is carried arrives
+    - arrived, arrived_bytes: the number of pieces that it has kept, and their size
     - sender: the id of the peer that is asked
     """
 
-    def __init__(self, team: int, layout: Layout, most_carried: int):
+    def __init__(
+        self, team: int, lengths: Sequence[int], most_carried: int, wants_values: bool = True
+    ):
         self.team = team
-        self._fragments = [np.empty(stop - start, np.float32) for start, stop in layout.fragments]
+        self._fragments = [np.empty(length, np.float32) for length in lengths]
         self.sender: int | None = None
-        self.arrived = 0
+        self.arrived = self.arrived_bytes = 0
         self._most_carried = most_carried
         self._count = _count(self._fragments)
-        self._unasked = [*range(self._count)]
+        self._unasked = [*range(self._count if wants_values else 1)]
         self._asked: list[int] = []  # in the order in which they must arrive
         self._carried = np.empty(0, np.float32)
         self._carried_bytes: int | None = None  # None: the sender's first piece has not come
@@ -89,6 +104,7 @@ class Download:
             return []
         target[:] = message.payload
         self.arrived += 1
+        self.arrived_bytes += target.nbytes
         place = self._asked.index(number)
         self._unasked[:0] = self._asked[:place]
         del self._asked[: place + 1]

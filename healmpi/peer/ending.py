@@ -3,6 +3,9 @@
 Once the peers that it knows have finished and the common model has its own steps, a peer shows them
 a digest of that model. If all show the same one, each has a model with the steps of all. Hubs know
 all peers, so this covers the team. A peer that leaves then shows the digest a last time, as proof.
+
+Peers that only dial out do not see each other. So a member shows them a digest only once all of them
+show it, and vouches for them that way.
 """
 
 from __future__ import annotations
@@ -50,15 +53,18 @@ class Ending:
         live: Sequence[Contact],
         lost: Mapping[str, int],
         may_be_all: bool,
+        unseen: Sequence[str],
     ) -> str | None:
         """None: the peer must stay. Otherwise what its model lacks, or ''.
 
         - lost: address -> when a peer was lost that had not finished
         - may_be_all: false if the post knows of further peers that have not finished
+        - unseen: such peers that this one cannot connect to
         """
         training = [contact.address for contact in live if not contact.has_finished]
+        training += unseen if live else ()
         have_finished = may_be_all and not training
-        digest = runner.conclude(now) if have_finished and live else ""
+        digest = vouched(runner.conclude(now), live) if have_finished and live else ""
         self.shown = {**self._carried, MODEL: digest} if digest else {}
         self.is_agreed = bool(digest) and self._all_show(digest, runner, live)
         if self.proof and not self.is_agreed:
@@ -107,6 +113,12 @@ class Ending:
                 "floating-point buffers are averaged; if that is meant, use model.local"
             )
         return remarks
+
+
+def vouched(digest: str, live: Sequence[Contact]) -> str:
+    """The digest if all live peers that only dial out show it, and otherwise ''."""
+    callers = (contact for contact in live if not contact.is_reachable)
+    return digest if all(caller.shown.get(MODEL) == digest for caller in callers) else ""
 
 
 def _listed(names: list[str]) -> str:

@@ -17,7 +17,8 @@ from healmpi.transport.wire import WireError
 
 VERSION = 1
 
-HELLO, ANSWER, JOIN, WELCOME, REFUSAL, BYE, NODE = SAYINGS = range(7)
+SAYINGS = range(13)
+HELLO, ANSWER, JOIN, WELCOME, REFUSAL, BYE, NODE, WHO, HERE, ROLL, ASK, TERMS, INVITATION = SAYINGS
 """What an envelope says.
 
 - HELLO: asks for an ANSWER, which repeats its stamp
@@ -26,7 +27,17 @@ HELLO, ANSWER, JOIN, WELCOME, REFUSAL, BYE, NODE = SAYINGS = range(7)
 - REFUSAL: the answer to a peer with another model or other options
 - BYE: the sender leaves
 - NODE: it has a message from node to node
+- WHO: has the address that was called, and asks for a HERE, which repeats it
+- ROLL: what the sender knows of all members (roll.py). With the `part` 1 it asks for the same
+- ASK: asks for a ROLL, and is no sign of life (status.py)
+- TERMS: tells a hub whose mark is BLANK what the team trains (lobby.py)
+- INVITATION: from a hub that has no model. The receiver may found a team
 """
+
+BLANK = ""
+
+TEXT, ORIGIN = "text", "origin"
+"""Keys of a description: the JSON of a roll or of terms, or why a hub refuses; see origin.py."""
 
 LONGEST_HEAD = 2**22
 MOST_ADDRESSES = 1024
@@ -50,6 +61,7 @@ class Envelope(NamedTuple):
     - description: that of the sender, in a REFUSAL; its frozen digests, in a WELCOME; what a peer
       shows at its end (ending.py), in a HELLO or BYE
     - part: the position of a NODE, which tells its fragment (fragment.py); the piece in a JOIN or WELCOME
+    - progress, speed: the steps of the sender's team, so far and in a second
     """
 
     says: int
@@ -65,25 +77,33 @@ class Envelope(NamedTuple):
     addresses: Sequence[str] = ()
     description: Mapping[str, str] = {}
     part: int = 0
+    progress: int = 0
+    speed: int = 0
     message: Message | None = None
 
     def within_limits(self) -> Envelope:
         """A peer counts on from the numbers of others. A huge one must not silence it for good."""
-        age, cycle = min(self.age, LARGEST), min(self.cycle, LAST_CYCLE)
-        return self._replace(age=age, round=min(self.round, LARGEST), cycle=cycle)
+        return self._replace(
+            age=min(self.age, LARGEST),
+            round=min(self.round, LARGEST),
+            cycle=min(self.cycle, LAST_CYCLE),
+            speed=min(self.speed, LARGEST),
+        )
 
 
-TYPES = [int, int, str, str, int, int, int, int, int, bool, int, list, dict, int]
-"""The types in a head: VERSION, then the fields of an envelope without the message.
+TYPES = [int, int, str, str, int, int, int, int, int, bool, int, list, dict, int, int, int]
+"""The types in a head: VERSION, then the fields of an envelope without the message."""
 
-A last 0 is left out, so that peers of all releases can tell each other why they differ.
-"""
+ALWAYS = 13
+"""Zeros after so many are left out, so that peers of all releases can tell each other why they differ."""
 
 
 def buffers_of(envelope: Envelope) -> tuple[Any, ...]:
     """The bytes of an envelope in a row of buffers. A vector is one of them, and is not copied."""
-    fields = envelope[:-1] if envelope.part else envelope[:-2]
-    head = json.dumps([VERSION, *fields], separators=(",", ":")).encode()
+    fields = [VERSION, *envelope[:-1]]
+    while len(fields) > ALWAYS and not fields[-1]:
+        fields.pop()
+    head = json.dumps(fields, separators=(",", ":")).encode()
     head += b" " * (-len(head) % 4)
     message = envelope.message
     header, *payload = (b"",) if message is None else wire.pieces(message, message.tick)
@@ -106,7 +126,7 @@ def decode(buffer: Any) -> Envelope:
         raise WireError("the head of an envelope is not JSON") from None
     if (
         type(head) is not list
-        or [*map(type, head)] not in (TYPES, TYPES[:-1])
+        or [*map(type, head)] != TYPES[: max(ALWAYS, len(head))]
         or head[0] != VERSION
     ):
         raise WireError(f"the head of an envelope is not one of version {VERSION}")

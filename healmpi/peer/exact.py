@@ -11,8 +11,7 @@ only while few others are under way (`Layout.window`), so a slow link fills no q
 from __future__ import annotations
 
 import zlib
-from collections.abc import Sequence
-from typing import cast
+from collections.abc import Iterable, Sequence
 
 import numpy as np
 
@@ -22,7 +21,8 @@ from healmpi.algorithms.heal_fast.hub import Waits
 from healmpi.algorithms.heal_fast.probes import Probes
 from healmpi.messages import to_each
 from healmpi.node import NEVER
-from healmpi.overlay.roster.leader import ELECTED, OUTDATED, Roster
+from healmpi.overlay.roster.follower import Follower
+from healmpi.overlay.roster.leader import DEDICATED, ELECTED, OUTDATED, UNREACHABLE, Roster
 from healmpi.overlay.roster.node import Claim, RosterNode
 from healmpi.peer.desk import Handover
 from healmpi.peer.directory import Contact
@@ -101,6 +101,10 @@ class ExactRunner(Runner):
         return overlay is not None and overlay.is_hub()
 
     @property
+    def leads(self) -> bool:
+        return self.has_company and self._claim is not None and self._claim[1] == self._around.node
+
+    @property
     def view(self) -> Sequence[int]:
         if self._election is not None:
             return self._election.node.view
@@ -165,13 +169,16 @@ class ExactRunner(Runner):
     def meet(self, known: Sequence[int], now: int) -> None:
         exact = self._exact
         pace = self._durations.pace
-        overlay = self._overlay = cast(RosterNode, self._overlay_of(exact.rosters, known))
+        duty = self._around.duty
+        kind = Follower if duty == UNREACHABLE else RosterNode
+        overlay = self._overlay = kind(self._start(known), exact.rosters.settings)
+        overlay.duty = duty
         overlay.pace = pace
         overlay.weight = 0
         self._fragments = [self._fragment(index, overlay, now) for index in range(len(self.common))]
         self._fragments[0].exchange.probes = self._probes()
-        if exact.elevator is not None:
-            electing = self._overlay_of(exact.elevator, known)
+        if exact.elevator is not None and duty != UNREACHABLE:
+            electing = exact.elevator.open_overlay(self._start(known))
             self._election = Election(self._around.node, electing, pace, self._send)
         self._share = self._new_share(now)
         self._next_cycle = now
@@ -182,6 +189,9 @@ class ExactRunner(Runner):
         setup = self._setup(self._exact.settings, overlay, values, overlay.pace, index)
         exchange = Exchange(setup, is_strict=True)
         exchange.waits = self._waits(exchange.roster)
+        if exchange.copy.coast is not None:
+            exchange.copy.inherit(self.momentum[index])
+            self.momentum[index] = exchange.copy.coast
         exchange.keeps_own = self._has_trained_alone
         if self._has_trained_alone:  # its model goes to the hubs with its next change
             trained = self._around.layout.trained_in(index)
@@ -234,17 +244,23 @@ class ExactRunner(Runner):
             fragment.exchange.add(change)
             fragment.owes = True
             if calls and not self.has_finished:
-                self._call(now)
+                self._call(now, {*self.view, *self.hubs, *self._relayed}, fragment.position)
         else:
             self._waiting_since = None
         # An offer may have crossed this hand-over.
         desk = self._around.desk
         fragment.is_offered &= desk.offers[index] is desk.taken[index]
 
-    def _call(self, now: int) -> None:
+    def _call(self, now: int, peers: Iterable[int], position: int) -> None:
         node = self._around.node
-        for message in to_each({*self.view, *self.hubs} - {node}, CALL, node, self.cycle, now):
-            self._around.send(message, self._fragments[0].position)
+        for message in to_each({*peers} - {node}, CALL, node, self.cycle, now):
+            self._around.send(message, position)
+
+    @property
+    def _relayed(self) -> set[int]:
+        """Peers that only dial out get their calls through the first hub."""
+        first = next(iter(self._fragments[0].exchange.spans), None)
+        return {*self.callers} if first == self._around.node else set()
 
     def run(self, now: int, arrivals: Sequence[Arrival]) -> None:
         begins_cycle = self._begins_cycle(now)
@@ -266,13 +282,14 @@ class ExactRunner(Runner):
         self, now: int, begins_cycle: bool, arrivals: Sequence[Arrival]
     ) -> Sequence[Arrival]:
         """Run Elevator, if it elects the hubs. Returns the messages that are not for it."""
-        if self._election is None:
+        if self._exact.elevator is None:
             return arrivals
-        kinds = self._election.node.overlay.kinds
+        kinds = self._exact.elevator.kinds
         if begins_cycle:
             self.cycle = max(self.cycle, self.heard_cycle)
-        own = [message for _, message in arrivals if message.kind in kinds]
-        self._election.run(now, self.cycle if begins_cycle else None, own)
+        if self._election is not None:
+            own = [message for _, message in arrivals if message.kind in kinds]
+            self._election.run(now, self.cycle if begins_cycle else None, own)
         return [(position, message) for position, message in arrivals if message.kind not in kinds]
 
     def _begin_cycle(self, now: int) -> None:
@@ -280,6 +297,7 @@ class ExactRunner(Runner):
             fragment.exchange.note_cycle(now, self.cycle)
         standing = min(fragment.exchange.copy.standing for fragment in self._fragments)
         is_elected = self._election.is_elected if self._election else self._exact.all_are_hubs
+        is_elected |= self._election is not None and self._around.duty == DEDICATED
         first = self._fragments[0]
         first.exchange.report(now, ELECTED if is_elected and standing != OUTDATED else standing)
         first.wake = now
@@ -290,7 +308,9 @@ class ExactRunner(Runner):
             self._turns.hear(position)
             if message.kind != CALL:
                 self._fragments[position % count].receive(now, message, position)
-            elif self._turns.is_new(position, is_open=bool(self._open)):
+                continue
+            self._call(now, self._relayed - {message.source}, position)
+            if self._turns.is_new(position, is_open=bool(self._open)):
                 self._turns.call()
 
     def _exchange(self, now: int) -> None:
@@ -439,7 +459,7 @@ class ExactRunner(Runner):
 
     def _end_round(self, now: int) -> None:
         if all(fragment.has_average for fragment in self._fragments):
-            self._count_average()
+            self._count_average(now)
             self._has_average = True
             for fragment in self._fragments:
                 fragment.has_average = False
@@ -498,6 +518,9 @@ class ExactRunner(Runner):
             self._insists_at = now + INSISTING + passing
         self._digest = digest
         return digest
+
+    def last_values(self) -> list[np.ndarray]:
+        return [fragment.exchange.expected() for fragment in self._fragments] or [*self.common]
 
     def offer_last(self) -> None:
         current = [fragment for fragment in self._fragments if not fragment.is_outdated]

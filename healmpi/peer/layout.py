@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import itertools
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
+
+import numpy as np
 
 from healmpi.algorithms.heal_fast.piecewise import Span
 
@@ -17,6 +19,9 @@ Places = Mapping[str, tuple[int, int, tuple[int, ...]]]
 
 SMALLEST, LARGEST = 2**19, 2**22
 """Values in a fragment, unless the whole model has fewer."""
+
+LARGEST_FRAGMENT = 2**31 - 1
+"""The limit for a model that must be one fragment."""
 
 USUAL_COUNT = 32
 
@@ -50,6 +55,14 @@ class Layout(NamedTuple):
     def longest(self) -> int:
         """The number of values in the longest fragment."""
         return max(stop - start for start, stop in self.fragments)
+
+    def cut_anew(self, parts: Sequence[np.ndarray]) -> list[np.ndarray]:
+        """The fragments of a vector that may have been cut into another number of them."""
+        if len(parts) == len(self.fragments):
+            return [*parts]
+        vector = np.concatenate(parts)
+        vector.flags.writeable = False
+        return [vector[start:stop] for start, stop in self.fragments]
 
     def trained_in(self, index: int) -> int:
         """The number of values of a fragment before the buffers."""

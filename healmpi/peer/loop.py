@@ -24,6 +24,9 @@ LOG = logging.getLogger("healmpi.peer")
 
 NAP_S = 0.001
 
+LATE_STEPS = 100
+"""A loop that begins after so many steps of its team is eased in."""
+
 
 class Loop:
     """Keeps the user's model and the team in touch. Its methods raise the failure of the thread.
@@ -92,6 +95,11 @@ class Loop:
         for index in due:
             self._hand_over(index, offers.get(index), turn.kept if turn else 1.0)
         self._cost_ns += time.thread_time_ns() - begun_ns
+
+    def flush(self) -> None:
+        """Hand over all fragments out of turn. Unless the peer is private, this only reads."""
+        for index in range(len(self._layout.fragments)):
+            self._hand_over(index, None)
 
     def hand_over_last(self, linger_s: float, patience_s: float = 0) -> None:
         """End the loop.
@@ -177,6 +185,8 @@ class Loop:
             self._bases[index] = self._load(index, offer.model, exactly=True)
         with self._changing(), contextlib.suppress(ValueError):  # the sender is faulty
             self._model.load_carried(self._desk.carried)
+        if not self._desk.steps and self._desk.progress >= LATE_STEPS:
+            self._model.ease_in()
 
     def _take(self, index: int, offer: Offer) -> np.ndarray | None:
         """Continue from an offer. Returns the fragment then, but with the buffers that it had."""

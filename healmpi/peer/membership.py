@@ -3,36 +3,42 @@
 from __future__ import annotations
 
 import atexit
+import contextlib
 import logging
 import math
 import os
+import threading
+import time
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Any, NamedTuple
 
 import numpy as np
 
 from healmpi.learning.borrowed import BorrowedModel
 from healmpi.learning.privacy.options import NONE
+from healmpi.peer.checkpoints import Folder
 from healmpi.peer.diary import Diary, path_for
-from healmpi.peer.download import PIECE
-from healmpi.peer.envelope import LONGEST_HEAD
+from healmpi.peer.download import largest_envelope
+from healmpi.peer.farewell import FAREWELL, NEXT_STEP_S, SAVING_S
 from healmpi.peer.guard import Guard
-from healmpi.peer.layout import Layout
+from healmpi.peer.keeper import Keeper, interval_of
 from healmpi.peer.loop import Loop
-from healmpi.peer.member import Belongings, Member
-from healmpi.peer.options import Plan, described
-from healmpi.peer.post import Post, TcpPost
+from healmpi.peer.member import Member
+from healmpi.peer.options import Plan, require_exact
+from healmpi.peer.post import Post, TcpPost, is_reachable
 from healmpi.peer.rank_post import RankPost
 from healmpi.peer.runner import Runner
 from healmpi.peer.samples import count_of, needs_samples
-from healmpi.plugins.finding import path_of
+from healmpi.peer.start import belongings_of, start_of, steps_in
+from healmpi.peer.status import TeamStatus, status_of
 from healmpi.runs import launchers
 from healmpi.settings import UsageError
 from healmpi.transport.tcp.links import State
 
 LOG = logging.getLogger("healmpi.peer")
 
-LARGEST_FRAGMENT = 2**31 - 1
+LOOK_S = 0.05
 
 LONGEST_WAIT_S = 10**6
 
@@ -56,99 +62,107 @@ class Arguments(NamedTuple):
     linger: Any
     log: Any
     spent: Any
+    advertise: Any
+    checkpoint: Any
+    checkpoint_every: Any
+    progress: Any
+
+    @property
+    def are_ranks(self) -> bool:
+        return self.listen is None and not self.join
 
 
 class Status(NamedTuple):
-    """See the properties of `Peer`."""
+    """See the properties of `Peer`. farewells: how many it has made in its steps."""
 
     round: int
     is_hub: bool
     members: tuple[str, ...]
     epsilon: float
     has_budget: bool
+    progress: int
+    farewells: int
 
 
 class Membership:
     """Making it joins or founds a team. Its methods do what those of `Peer` say.
 
+    - is_sharded: the model can be read only in a step, together with other ranks
     - unit: of its privacy
     """
 
-    def __init__(self, model: BorrowedModel, plan: Plan, given: Arguments):
-        listen, join, key, timeout, linger, log, spent = given
-        usual = WAITS_OF_RANKS_S if listen is None else WAITS_S
-        timeout = usual[0] if timeout is None else timeout
-        linger = usual[1] if linger is None else linger
-        for name, value in (("timeout", timeout), ("linger", linger)):
-            if type(value) not in (int, float) or not 0 <= value <= LONGEST_WAIT_S:
-                raise UsageError(name, value, f"expected seconds, from 0 to {LONGEST_WAIT_S}")
-        config = plan.config
-        self.needs_samples = needs_samples(config)
+    def __init__(
+        self, model: BorrowedModel, plan: Plan, given: Arguments, is_sharded: bool = False
+    ):
+        usual = WAITS_OF_RANKS_S if given.are_ranks else WAITS_S
+        timeout = _seconds("timeout", given.timeout, usual[0])
+        self._linger = _seconds("linger", given.linger, usual[1])
+        self.needs_samples = needs_samples(plan.config)
         self._model = model
-        self._linger = linger
-        self.unit = config.privacy.unit
-        if spent is not None and self.unit == NONE:
-            raise UsageError("spent", spent, "it needs privacy.unit = 'sample' or 'node'")
-        count = None if plan.has_fragments else 1
-        layout = Layout.of(self._model.size, self._model.buffers, self._model.places, count)
-        if layout.longest > LARGEST_FRAGMENT:
-            why = f"it has {layout.size} trained values, and the limit is {LARGEST_FRAGMENT}"
-            raise UsageError("model", type(model.module).__name__, f"{why} with these options")
-        own = self._belongings(layout, described(plan))
-        largest = 4 * max(config.chosen.vector_size(layout.longest), PIECE) + LONGEST_HEAD
-        self._ranks = _ranks(join, timeout) if listen is None else None
-        post = self._ranks or _post(listen, join, key, largest)
-        try:
-            path = None if log is None else path_for(log, post.address, is_shared=listen is None)
-            kept = None if spent is None else path_for(spent, post.address, listen is None, "spent")
-            if kept is not None and kept == path:
-                raise UsageError("spent", spent, "expected another file than `log`")
-            private = config.privacy, self._model, config.learner.local_steps, kept
-            self._guard = None if self.unit == NONE else Guard(*private)
-            self._diary = None if path is None else Diary(path, post.address)
-        except BaseException:
-            post.close()
-            raise
-        self._member = Member(plan, own, post, self._diary)
-        self._loop = Loop(self._model, layout, self._member.desk, self._member.wake, self._guard)
-        self._process = os.getpid()
-        self.is_open = True
+        self.unit = plan.config.privacy.unit
+        if given.spent is not None and self.unit == NONE:
+            raise UsageError("spent", given.spent, "it needs privacy.unit = 'sample' or 'node'")
+        self._needs_step = is_sharded or self.unit != NONE
+        self._in_loop = threading.RLock()  # held by the thread that uses the Loop
+        self._has_loop_ended = False
+        self._farewell: threading.Event | None = None  # is set once it is done
+        self.farewells = 0
         self._last_model: np.ndarray | None = None  # the mean of all ranks
+        self._process = os.getpid()
+        with contextlib.ExitStack() as undo:
+            self._set_up(plan, given, timeout, undo)
+            undo.pop_all()
+        self.is_open = True
         self._member.start()
         atexit.register(self.leave)
         if self._ranks is not None:
             self._ranks.before_finalize(self.leave)
         try:
-            if not self._loop.join(max(timeout, FOUNDER_S) if post.may_found else timeout):
-                raise UsageError("join", join, self._why_alone(timeout))
+            if not self._loop.join(max(timeout, FOUNDER_S) if self._post.may_found else timeout):
+                raise UsageError("join", given.join, self._why_alone(timeout))
         except BaseException:
             self.leave()
             raise
+        FAREWELL.add(self)
 
-    def _belongings(self, layout: Layout, options: dict[str, str]) -> Belongings:
-        model = self._model
-        values = [model.read(span) for span in layout.fragments]
-        own = Belongings(layout, options | model.description(), values, model.most_carried)
-        if self.unit == NONE:
-            return own._replace(
-                frozen_digests=model.frozen_digests,
-                carried=model.carried,
-                carried_digests=model.carried_digests,
-            )
-        # What the loop changes later has no noise.
-        digests, carried = model.frozen_digests(), model.carried()
-        return own._replace(frozen_digests=lambda: digests, carried=lambda: carried)
+    def _set_up(
+        self, plan: Plan, given: Arguments, timeout: float, undo: contextlib.ExitStack
+    ) -> None:
+        config = plan.config
+        steps = steps_in(given.progress)
+        interval = interval_of("checkpoint_every", given.checkpoint_every, given.checkpoint)
+        own = belongings_of(self._model, plan)
+        largest = largest_envelope(config.chosen.vector_size(own.layout.longest))
+        self._ranks = _ranks(given, timeout) if given.are_ranks else None
+        post = self._post = self._ranks or _post(given, plan, largest)
+        undo.callback(post.close)
+        log, spent, checkpoint = _paths(given, post.address)
+        self._folder = None if checkpoint is None else Folder(checkpoint)
+        if self._folder is not None:
+            undo.callback(self._folder.close)
+        start = start_of(self._model, own, steps or 0, self._folder)
+        own = own._replace(is_counted=steps is not None or start.progress > 0)
+        keeper = None if self._folder is None else Keeper(self._folder, interval)
+        self._guard = None
+        if self.unit != NONE:
+            self._guard = Guard(config.privacy, self._model, config.learner.local_steps, spent)
+        self._diary = None if log is None else Diary(log, post.address)
+        member = self._member = Member(plan, own, start, post, self._diary, keeper)
+        self._loop = Loop(self._model, own.layout, member.desk, member.wake, self._guard)
 
     def _why_alone(self, timeout: float) -> str:
         reasons = {
             None: "no answer",
             State.LOST: "the connection has ended",
-            State.UP: "it has not sent the model, or cannot reach the address in `listen`",
+            State.UP: "it has not sent the model, or cannot reach the address in `listen`"
+            if is_reachable(self._post.address)
+            else "it has not sent the model, or has an older healmpi; install the same version",
             State.REFUSED: State.REFUSED.value,
         }
-        seeds = "; ".join(
-            f"{one.address}: {reasons[one.state]}" for one in self._member.directory.seeds
-        )
+        causes = [f"{seed.address}: {reasons[seed.state]}" for seed in self._member.directory.seeds]
+        if isinstance(self._post, TcpPost):
+            causes += [f"{name}: this host is not known" for name in self._post.unknown]
+        seeds = "; ".join(causes)
         return (
             f"expected a running peer, but none has sent its model within {timeout:g} s ({seeds}). "
             "Check addresses, key and firewalls, or raise `timeout`. The first peer has no `join`"
@@ -159,7 +173,43 @@ class Membership:
         return self._guard.make_private(optimizer, loader, loss_reduction)
 
     def step(self, samples: Any) -> None:
-        self._loop.step(count_of(samples, self.needs_samples))
+        with self._in_loop:
+            self._loop.step(count_of(samples, self.needs_samples))
+            if (farewell := self._farewell) is not None:
+                self.farewells += 1
+                self._flush(farewell, hands_over=True)
+
+    # The farewell.
+
+    def see_off(self, ends: bool) -> None:
+        """See farewell.py. The loop's next step does the work, if it comes soon."""
+        farewell = self._farewell = threading.Event()
+        farewell.wait(0 if self._has_loop_ended else NEXT_STEP_S)
+        if self._in_loop.acquire(timeout=NEXT_STEP_S):
+            try:
+                self._flush(farewell, hands_over=not (self._needs_step or self._has_loop_ended))
+            finally:
+                self._in_loop.release()
+        else:  # a step is at it, or waits for other ranks
+            self._flush(farewell, hands_over=False)
+        if ends:
+            self._stop()
+
+    def _flush(self, farewell: threading.Event, hands_over: bool) -> None:
+        desk = self._member.desk
+        if self._farewell is farewell:
+            self._farewell = None
+            if hands_over:
+                self._loop.flush()
+            desk.flushed = farewell
+            self._member.wake()
+        deadline = time.monotonic() + SAVING_S
+        while time.monotonic() < deadline and not farewell.wait(LOOK_S):
+            if desk.has_ended.is_set():  # it saves when it stops
+                break
+        farewell.set()
+
+    # What the user asks for.
 
     def record(self, figures: Mapping[bytes, float]) -> None:
         if self._diary:
@@ -178,7 +228,13 @@ class Membership:
             members=self._member.members,
             epsilon=self._guard.budget.epsilon if self._guard else math.inf,
             has_budget=self._guard is None or self._guard.budget.left > 0,
+            progress=self._member.desk.progress + self._member.desk.steps,
+            farewells=self.farewells,
         )
+
+    def team_status(self) -> TeamStatus:
+        present = self._member.progress.present
+        return status_of(self._post.address, self.status.progress, self._runner.round, present)
 
     @property
     def common(self) -> np.ndarray:
@@ -193,7 +249,9 @@ class Membership:
         ranks = self._ranks if self.is_open else None
         try:
             if self.is_open:
-                self._loop.hand_over_last(self._linger, min(self._linger, TURN_S))
+                with self._in_loop:
+                    self._has_loop_ended = True
+                    self._loop.hand_over_last(self._linger, min(self._linger, TURN_S))
                 if missing := self._loop.take_last():
                     LOG.warning("this peer's model may not be the team's last one: %s", missing)
             if ranks is not None:
@@ -208,32 +266,56 @@ class Membership:
         atexit.unregister(self.leave)
         if self.is_open and os.getpid() == self._process:
             self.is_open = False
-            self._member.stop()
+            self._has_loop_ended = True
+            self._stop()
+            FAREWELL.remove(self)
             self._model.close()
-            if self._diary:
-                self._diary.close()
+            if self._folder:
+                self._folder.close()
             if self._guard:
                 self._guard.close()
 
+    def _stop(self) -> None:
+        """Say goodbye, and finish the files. Any thread may call this, also again."""
+        self._member.stop()
+        if self._diary:
+            self._diary.close()
 
-def _ranks(join: Any, timeout_s: float) -> RankPost:
+
+def _seconds(name: str, value: Any, usual: float) -> float:
+    if value is None:
+        return usual
+    if type(value) not in (int, float) or not 0 <= value <= LONGEST_WAIT_S:
+        raise UsageError(name, value, f"expected seconds, from 0 to {LONGEST_WAIT_S}")
+    return value
+
+
+def _paths(given: Arguments, address: str) -> list[Path | None]:
+    """Those of `log`, `spent` and `checkpoint`."""
+    paths: dict[str, Path | None] = {}
+    for argument in ("log", "spent", "checkpoint"):
+        value = getattr(given, argument)
+        path = None if value is None else path_for(value, address, given.are_ranks, argument)
+        for other, taken in paths.items():
+            if path is not None and path == taken:
+                raise UsageError(argument, value, f"expected another file than `{other}`")
+        paths[argument] = path
+    return [*paths.values()]
+
+
+def _ranks(given: Arguments, timeout_s: float) -> RankPost:
     if launchers.given_rank() is None or launchers.is_started_by_hand():
-        why = "expected HOST:PORT at which other peers reach this one"
+        why = "expected HOST:PORT at which other peers reach this one, or else `join`"
         raise UsageError(
             "listen", None, f"{why}, unless mpirun or srun --mpi=... starts the script"
         )
-    if join:
-        raise UsageError(
-            "join", join, "expected it only together with `listen`; ranks need neither"
-        )
+    if given.advertise is not None:
+        raise UsageError("advertise", given.advertise, "expected it only together with `listen`")
     _, launched = launchers.launched_size() or ("", 1)
     return RankPost(launched, timeout_s)
 
 
-def _post(listen: Any, join: Any, key: Any, largest: int) -> Post:
-    if not isinstance(key, str | os.PathLike):
-        raise UsageError("key", key, "expected the file that `healmpi key team.key` has written")
-    seeds = [*filter(None, join.split(","))] if isinstance(join, str) else join or ()
-    if not isinstance(seeds, list | tuple):
-        raise UsageError("join", join, "expected a list of addresses")
-    return TcpPost(listen, seeds, path_of(os.fspath(key)), largest)
+def _post(given: Arguments, plan: Plan, largest: int) -> Post:
+    if given.listen is None:
+        require_exact(plan, "in a Peer without `listen`")
+    return TcpPost(given.listen, given.join, given.key, largest, given.advertise)

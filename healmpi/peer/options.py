@@ -29,8 +29,10 @@ from healmpi.transport.clock import TICKS_IN_S
 LOG = logging.getLogger("healmpi.peer")
 
 PROTOCOL_NAME = "the version of the protocol"
-PROTOCOL = "3"
+PROTOCOL = "4"
 """The version of what peers say to each other. Those that differ in it refuse each other."""
+
+OTHER_PROTOCOL = "its healmpi speaks another protocol; install the same version for all peers"
 
 CALL = kind("call")
 """The sender has begun a round, see turns.py."""
@@ -80,21 +82,28 @@ class Exact(NamedTuple):
 
 
 class Plan(NamedTuple):
-    """What a peer does. exact: None if it follows the round of its rule."""
+    """What a peer does. exact: None if it follows the round of its rule. table: the user's options."""
 
     config: Config
     cadence: Cadence
     exact: Exact | None
     kinds: tuple[Kind, ...]
+    table: Mapping[str, Any]
 
     @property
     def has_fragments(self) -> bool:
         """Other rules need the whole model at once, and so does the noise of a private peer."""
         return self.exact is not None and self.config.privacy.unit == NONE
 
+    @property
+    def has_momentum(self) -> bool:
+        """Whether all members keep an outer momentum."""
+        return self.exact is not None and self.exact.settings.outer != outer_optimizers.NONE
+
 
 def plan_of(table: Mapping[str, Any], folder: Path | None) -> Plan:
     """The plan for the user's options. Raises UsageError."""
+    given = table
     run = table.get("run")
     is_all_reduce = isinstance(run, Mapping) and run.get("algorithm") == algorithms.ALL_REDUCE
     if is_all_reduce:
@@ -110,13 +119,20 @@ def plan_of(table: Mapping[str, Any], folder: Path | None) -> Plan:
                 "depends on the timing",
                 ", ".join(inexact),
             )
-        return Plan(config, fixed, None, config.chosen.kinds)
+        return Plan(config, fixed, None, config.chosen.kinds, given)
     is_private = config.privacy.unit != NONE
     exact = _exact_of(config)._replace(all_are_hubs=is_all_reduce)
     electing = exact.elevator.kinds if exact.elevator else ()
     kinds = (*electing, *exact.rosters.kinds, *HealFast.kinds, CALL, PING, PONG)
     cadence = fixed if is_private else _free(fixed, config, table)
-    return Plan(config, cadence, exact, kinds)
+    return Plan(config, cadence, exact, kinds, given)
+
+
+def require_exact(plan: Plan, when: str) -> None:
+    """Raise UsageError unless a leader names the hubs. In other rounds any two peers may talk."""
+    if plan.exact is None:
+        why = "one with an exact round, such as the default, and no option of the published round"
+        raise plan.config.run.refusal("algorithm", f"expected {when} {why}")
 
 
 def _free(usual: Cadence, config: Config, table: Mapping[str, Any]) -> Cadence:
@@ -155,7 +171,7 @@ def _config_of(table: Mapping[str, Any], folder: Path | None) -> Config:
     found = tomllib.loads((resources.files(__package__) / "defaults.toml").read_text("utf-8"))
     for title, section in table.items():
         for name, value in section.items():
-            if not _has_effect(title, name):
+            if not has_effect(title, name):
                 known = ", ".join((*SINGLE, *(f"{one}.*" for one in SECTIONS)))
                 why = f"your own loop has the data and the optimizer, so a Peer takes only {known}"
                 raise UsageError(f"{title}.{name}", value, why)
@@ -187,17 +203,17 @@ def _warn_of_unused(config: Config, table: Mapping[str, Any]) -> None:
         LOG.warning("%s", text)
 
 
-def _has_effect(title: str, name: str) -> bool:
+def has_effect(title: str, name: str) -> bool:
     return title in SECTIONS or f"{title}.{name}" in SINGLE
 
 
 def described(plan: Plan) -> Description:
     """The options that have an effect, and the messages that they imply."""
     config = plan.config
-    description = {PROTOCOL_NAME: PROTOCOL}
+    description = protocol()
     for title, section in config.to_table().items():
         for name, value in section.items():
-            if _has_effect(title, name):
+            if has_effect(title, name):
                 description[f"{title}.{name}"] = json.dumps(value, sort_keys=True)
     if plan.exact and plan.exact.all_are_hubs:
         description["run.algorithm"] = json.dumps(algorithms.ALL_REDUCE)
@@ -205,6 +221,10 @@ def described(plan: Plan) -> Description:
     description["clock.period_s"] = f"{plan.cadence.period / TICKS_IN_S:g}"
     description["the kinds of messages"] = " ".join(map(repr, plan.kinds))
     return description
+
+
+def protocol() -> Description:
+    return {PROTOCOL_NAME: PROTOCOL}
 
 
 def mark_of(description: Description) -> str:
@@ -215,7 +235,7 @@ def mark_of(description: Description) -> str:
 def differences(here: Description, there: Description) -> str:
     """What differs, as part of a sentence."""
     if here.get(PROTOCOL_NAME) != there.get(PROTOCOL_NAME):
-        return "its healmpi speaks another protocol; install the same version for all peers"
+        return OTHER_PROTOCOL
     found = [
         f"{name} is {here.get(name, 'missing')} here and {there.get(name, 'missing')} there"
         for name in here | there
@@ -223,4 +243,9 @@ def differences(here: Description, there: Description) -> str:
     ]
     more = [f"and {len(found) - MOST_NAMED} more"] * (len(found) > MOST_NAMED)
     text = "; ".join(found[:MOST_NAMED] + more) or "the order of the parameters differs"
-    return "".join(one if one.isprintable() else "?" for one in text[:2000])
+    return printable(text)
+
+
+def printable(text: str) -> str:
+    """Another peer's text, fit for a terminal."""
+    return "".join(letter if letter.isprintable() else "?" for letter in text[:2000])

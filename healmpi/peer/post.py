@@ -1,19 +1,26 @@
-"""Carries the bytes of peers. Addresses are texts here, whatever carries them."""
+"""Carries the bytes of peers. Addresses are texts here, whatever carries them.
+
+A peer that only dials out has a name in place of an address: that of its host, "~", and random digits.
+"""
 
 from __future__ import annotations
 
 import errno
+import os
+import re
+import secrets
 import socket
 import time
 import zlib
-from collections.abc import Iterable, Iterator, Sequence
-from pathlib import Path
+from collections.abc import Iterable, Iterator
 from typing import Any, Protocol
 
+from healmpi.plugins.finding import path_of
 from healmpi.settings import UsageError
-from healmpi.transport.tcp.address import PORTS, Address
+from healmpi.transport.tcp.address import PORT, PORTS, Address
 from healmpi.transport.tcp.key import read_key
-from healmpi.transport.tcp.links import Links, State
+from healmpi.transport.tcp.links import Links, State, Target
+from healmpi.transport.tcp.names import Names
 
 SMALL, LARGE = 0, 1
 """The lanes of the post. Small messages must not wait behind models."""
@@ -26,17 +33,26 @@ PORT_S = 8.0
 
 FAREWELL_S = 1.0
 
+NAME = re.compile(r"[\w.-]{1,64}~[0-9a-f]{8}", re.ASCII)
+
+
+def is_reachable(address: str) -> bool:
+    """Whether the peer with this address accepts connections."""
+    return "~" not in address
+
 
 class Post(Protocol):
     """See transport/tcp/links.py:Links for most methods.
 
     - address: that of this peer
-    - seeds: the peers to ask first, without this one
+    - seeds: the peers to ask first, without this one. `changes` and `rename` may change them
+    - has_join: whether there are any, or may be once their names are known
     - may_found: whether this peer founds a team if none of them answers
     """
 
     address: str
     seeds: list[str]
+    has_join: bool
 
     @property
     def may_found(self) -> bool: ...
@@ -49,6 +65,9 @@ class Post(Protocol):
 
     def send(self, address: str, data: Any, lane: int) -> None:
         """Queue bytes, or a tuple of bytes-like parts that arrive joined. They must not change."""
+
+    def rename(self, seed: str, address: str) -> None:
+        """Note that the peer that was called as a seed has another address."""
 
     def receive(self) -> Any | None: ...
     def changes(self) -> Iterable[tuple[str, State]]: ...
@@ -64,52 +83,101 @@ class TcpPost:
     largest: the bytes of the largest envelope
     """
 
-    def __init__(self, listen: str, join: Sequence[str], key: Path, largest: int):
-        own, written = _resolved("listen", listen), [_written("join", one) for one in join]
-        # The name of a host that is down may be unknown.
-        seeds = [*dict.fromkeys(filter(None, (one.resolved() for one in written)))]
-        if join and not seeds:
-            _resolved("join", join[0])
-        if own.ip.is_unspecified:
-            why = "expected the name or address under which the other peers reach this host"
-            raise UsageError("listen", listen, why)
-        if own.ip.is_loopback and not all(one.ip.is_loopback for one in seeds):
-            why = f"it means {own.name} here, which other hosts cannot reach"
-            raise UsageError("listen", listen, f"{why}; use this host's network address")
-        self.address, self.may_found = str(own), not seeds or own in seeds
-        self.seeds = [str(one) for one in seeds if one != own]
-        secret, deadline = read_key(key), time.monotonic() + PORT_S
-        while True:
-            try:
-                self._links = Links(own, secret, SILENT_S, largest)
-                return
-            except OSError as error:
-                if error.errno != errno.EADDRINUSE or time.monotonic() > deadline:
-                    why = f"expected a free port at an address of {socket.gethostname()}"
-                    raise UsageError("listen", listen, f"{why} ({error.strerror})") from None
-            time.sleep(0.2)
+    def __init__(self, listen: Any, join: Any, key: Any, largest: int, advertise: Any = None):
+        if not isinstance(key, str | os.PathLike):
+            why = "expected the file that `healmpi key team.key` has written"
+            raise UsageError("key", key, why)
+        self._joined = _joined(join)
+        bound = None if listen is None else _resolved("listen", listen)
+        shown = bound if advertise is None else _advertised(advertise, bound)
+        self._names = Names(filter(None, (*self._joined, shown)))
+        self._own = [*filter(None, (bound, shown))]
+        if bound is not None and advertise is None:
+            _check_reach(listen, bound, self._seed_places())
+        self.address = _new_name() if shown is None else str(shown)
+        self._answering: dict[Address, str] = {}  # place of a seed -> the peer there
+        self._targets: dict[str, Target] = {}  # of the peers that are being sent to
+        self._addresses: dict[Target, str] = {}  # the reverse
+        self._up: set[Target] = set()
+        self._renew_seeds()
+        self.has_join = not all(map(self._is_own, self._joined))
+        secret = read_key(path_of(os.fspath(key)))
+        self._links = _links(listen, bound or self.address, secret, largest)
+
+    # Seeds.
+
+    def _is_own(self, written: Address) -> bool:
+        places = [*filter(None, map(self._names.place_of, self._own))]
+        return written in self._own or self._names.place_of(written) in places
+
+    @property
+    def may_found(self) -> bool:
+        return not self._joined or any(map(self._is_own, self._joined))
+
+    @property
+    def unknown(self) -> list[str]:
+        """The entries of `join` whose hosts have not been found so far."""
+        return [str(written) for written in self._joined if not self._names.place_of(written)]
+
+    def _seed_places(self) -> list[Address]:
+        others = (written for written in self._joined if not self._is_own(written))
+        return [*filter(None, map(self._names.place_of, others))]
+
+    def _renew_seeds(self) -> None:
+        places = self._seed_places()
+        self._routes = {self._answering.get(place, str(place)): place for place in places}
+        self.seeds = [*self._routes]
+
+    def rename(self, seed: str, address: str) -> None:
+        """It is still called where the user has said, which may be one end of a tunnel."""
+        if seed in self._routes:
+            self._answering[self._routes[seed]] = address
+            self._renew_seeds()
+
+    # Connections.
 
     def id_of(self, address: str) -> int | None:
         """A peer that restarts at its address has its id again, like a node of a run."""
-        found = Address.parse(address)
-        try:
-            if found is None or found.port not in PORTS or found.ip.is_unspecified:
-                return None
-        except ValueError:
-            return None
-        return zlib.crc32(address.encode()) >> 1 if str(found) == address else None
+        is_proper = NAME.fullmatch(address) or _is_address(address)
+        return zlib.crc32(address.encode()) >> 1 if is_proper else None
 
     def send(self, address: str, data: Any, lane: int) -> None:
-        self._links.send(_written("address", address), data, lane)
+        if address not in self._targets:
+            target = self._target_of(address)
+            if target is None or target in self._addresses:
+                return
+            self._targets[address] = target
+            self._addresses[target] = address
+        self._links.send(self._targets[address], data, lane)
+
+    def _target_of(self, address: str) -> Target | None:
+        if not is_reachable(address):
+            return address
+        if address in self._routes:
+            return self._routes[address]
+        written = address_in("address", address)
+        self._names.doubt(written)
+        place = self._names.place_of(written)
+        return None if place in self._routes.values() else place
 
     def receive(self) -> Any | None:
         return self._links.receive()
 
     def changes(self) -> Iterator[tuple[str, State]]:
-        return ((str(target), state) for target, state in self._links.changes())
+        for target, state in self._links.changes():
+            (self._up.add if state is State.UP else self._up.discard)(target)
+            yield self._addresses[target], state
+        for written in self._joined:
+            if not (self._is_own(written) or self._names.place_of(written) in self._up):
+                self._names.doubt(written)
+        self._names.renew()
+        self._renew_seeds()
 
     def forget(self, address: str) -> None:
-        self._links.forget(_written("address", address))
+        if (target := self._targets.pop(address, None)) is not None:
+            del self._addresses[target]
+            self._up.discard(target)
+            self._links.forget(target)
 
     def wait(self, seconds: float) -> None:
         self._links.wait(seconds)
@@ -124,15 +192,66 @@ class TcpPost:
         self._links.close(FAREWELL_S)
 
 
-def _written(name: str, text: Any) -> Address:
-    found = Address.parse(text) if isinstance(text, str) else None
+def _links(listen: Any, own: Target, secret: bytes, largest: int) -> Links:
+    deadline = time.monotonic() + PORT_S
+    while True:
+        try:
+            return Links(own, secret, SILENT_S, largest)
+        except OSError as error:
+            if error.errno != errno.EADDRINUSE or time.monotonic() > deadline:
+                why = f"expected a free port at an address of {socket.gethostname()}"
+                raise UsageError("listen", listen, f"{why} ({error.strerror})") from None
+        time.sleep(0.2)
+
+
+def _new_name() -> str:
+    host = re.sub(r"[^A-Za-z0-9.]+", "-", socket.gethostname())[:64] or "-"
+    return f"{host}~{secrets.token_hex(4)}"
+
+
+def _is_address(text: str) -> bool:
+    address = Address.parse(text)
+    if address is None or address.port not in PORTS or str(address) != text:
+        return False
+    return not (address.is_in_numbers and address.ip.is_unspecified)
+
+
+def _joined(join: Any) -> list[Address]:
+    texts = [*filter(None, join.split(","))] if isinstance(join, str) else join or ()
+    if not isinstance(texts, list | tuple):
+        raise UsageError("join", join, "expected a list of addresses")
+    return [address_in("join", text) for text in texts]
+
+
+def _advertised(advertise: Any, bound: Address | None) -> Address:
+    """A name stays one, since it may mean another address to those who call."""
+    if bound is None:
+        raise UsageError("advertise", advertise, "expected it only together with `listen`")
+    shown = address_in("advertise", advertise, bound.port)
+    if not _is_address(str(shown)):
+        why = "expected the name or address under which the other peers reach this one"
+        raise UsageError("advertise", advertise, why)
+    return shown
+
+
+def _check_reach(listen: str, bound: Address, seeds: list[Address]) -> None:
+    if bound.ip.is_unspecified:
+        why = "expected the name or address under which the other peers reach this host"
+        raise UsageError("listen", listen, f"{why}, unless `advertise` gives that")
+    if bound.ip.is_loopback and not all(seed.ip.is_loopback for seed in seeds):
+        why = f"it means {bound.name} here, which other hosts cannot reach"
+        raise UsageError("listen", listen, f"{why}; use this host's network address")
+
+
+def address_in(name: str, text: Any, port: int = PORT) -> Address:
+    found = Address.parse(text, port) if isinstance(text, str) else None
     if found is None or found.port not in PORTS:
         raise UsageError(name, text, "expected HOST or HOST:PORT, with a port from 1024 to 65535")
     return found
 
 
 def _resolved(name: str, text: str) -> Address:
-    found = _written(name, text).resolved()
+    found = address_in(name, text).resolved()
     if found is None:
         raise UsageError(name, text, f"this host is not known on {socket.gethostname()}")
     return found

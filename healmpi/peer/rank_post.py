@@ -56,6 +56,7 @@ class RankPost:
         # The second one stands in if rank 0 leaves at once.
         self._seeds = sorted({0, box.rank - 1} if box.rank else ())
         self.seeds = [*map(str, self._seeds)]
+        self.has_join = bool(self.seeds)
         self._states: dict[int, State | None] = {}  # of the ranks in use, as last reported
         self._finished: set[int] = set()
         self.result: np.ndarray | None = None
@@ -72,6 +73,9 @@ class RankPost:
     def send(self, address: str, data: Any, lane: int) -> None:
         self._states.setdefault(int(address), None)
         self._box.send(int(address), data, lane)
+
+    def rename(self, seed: str, address: str) -> None:
+        """A rank has only one number."""
 
     def receive(self) -> Any | None:
         while self._box.arrived:

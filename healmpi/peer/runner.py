@@ -19,7 +19,7 @@ from healmpi.clocks import timeouts
 from healmpi.lineage import Lineage
 from healmpi.messages import Message
 from healmpi.node import Overlay, Setup
-from healmpi.overlay.topology import Start, Topology
+from healmpi.overlay.topology import Start
 from healmpi.pace import Pace
 from healmpi.peer.desk import Desk, Handover, Offer, Turn
 from healmpi.peer.diary import Diary
@@ -43,6 +43,7 @@ class Surroundings(NamedTuple):
     - node: its id
     - send: takes a message for another peer, and the `part` of its envelope
     - effort: returns the ticks of processor time that the thread and the post have used so far
+    - duty: see overlay/roster/leader.py
     """
 
     plan: Plan
@@ -52,13 +53,15 @@ class Surroundings(NamedTuple):
     send: Callable[[Message, int], None]
     effort: Callable[[], int]
     diary: Diary | None
+    duty: int
 
 
 class Standing(NamedTuple):
-    """Where a team stands when a peer enters it. A founder begins in cycle 0."""
+    """Where a team stands when a peer enters it. A founder begins in cycle 0. team: see desk.py."""
 
     team: int
     fragments: Sequence[np.ndarray]
+    momentum: Sequence[np.ndarray]
     cycle: int
     round: int
 
@@ -71,7 +74,10 @@ class Runner:
     """One peer's averaging in one team. Times are ticks.
 
     - common: the fragments of the last common model
+    - momentum: those of the outer momentum of an exact round, if any. They change in place
     - round: the number of averages that the team has made
+    - averaged_at: when it has last had one
+    - callers: the ids of the live peers that only dial out. The member sets them
     - heard_round, heard_cycle: the largest ones of other peers
     - has_finished: whether the loop has made its last hand-over
     """
@@ -80,6 +86,9 @@ class Runner:
         self._around = around
         self._team = standing.team
         self.common = [*standing.fragments]
+        self.momentum = [*standing.momentum]
+        self.averaged_at: int | None = None
+        self.callers: Sequence[int] = ()
         self.cycle = standing.cycle
         self.round = standing.round
         self.heard_round = 0
@@ -109,6 +118,10 @@ class Runner:
     @property
     def is_hub(self) -> bool:
         raise NotImplementedError
+
+    @property
+    def leads(self) -> bool:
+        return False
 
     @property
     def view(self) -> Sequence[int]:
@@ -204,6 +217,10 @@ class Runner:
         """
         raise NotImplementedError
 
+    def last_values(self) -> list[np.ndarray]:
+        """The common model, with the hand-overs that it is known to lack."""
+        return [*self.common]
+
     def offer_last(self) -> None:
         """Leave the model with which the loop ends on the desk."""
 
@@ -226,9 +243,9 @@ class Runner:
         self._next_cycle = now + self._period - (late if late < self._period / 2 else 0)
         return True
 
-    def _overlay_of(self, topology: Topology, known: Sequence[int]) -> Overlay:
+    def _start(self, known: Sequence[int]) -> Start:
         rng = streams.picker(secrets.randbits(31), "overlay")
-        return topology.open_overlay(Start(self._around.node, sorted(known), self.cycle + 1, rng))
+        return Start(self._around.node, sorted(known), self.cycle + 1, rng)
 
     def _setup(
         self, settings: Any, overlay: Overlay, model: np.ndarray, pace: Pace, index: int = 0
@@ -260,7 +277,8 @@ class Runner:
     def _give_turn(self, step: int, kept: float = 1.0, fragments: tuple[int, ...] = (0,)) -> None:
         self._around.desk.turn = Turn(self._team, self._serial, step, kept, fragments)
 
-    def _count_average(self) -> None:
+    def _count_average(self, now: int) -> None:
+        self.averaged_at = now
         self.round = max(self.round + 1, self.heard_round)
         self._waiting_since = None
         self._long = LONG

@@ -6,6 +6,7 @@ change their model in the same call. Each call ends with its Status, which all r
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable, Mapping
 from typing import Any, cast
 
@@ -17,10 +18,15 @@ from healmpi.learning.sites.orders import Orders, SiteModel
 from healmpi.learning.sites.ranks import Ranks
 from healmpi.learning.sites.replicas import Replicas
 from healmpi.learning.sites.spread import spread_of
+from healmpi.peer.farewell import FAREWELL
 from healmpi.peer.membership import Arguments, Membership, Status
 from healmpi.peer.options import Plan
 from healmpi.peer.samples import count_of, needs_samples
+from healmpi.peer.status import TeamStatus
 from healmpi.settings import UsageError
+
+FOLLOWING_S = 6.0
+"""After SIGTERM, the other ranks wait this long for a step in which the first one says farewell."""
 
 
 class Site:
@@ -35,6 +41,8 @@ class Site:
         self._membership: Membership | None = None
         self._last_model: np.ndarray | None = None
         self.is_open = True
+        self.farewells = 0
+        self._is_seen_off = threading.Event()
         terms = self._orders.together("Peer(...)", lambda: self._terms(read_plan, given))
         self.unit: str = terms["unit"]
         self.needs_samples: bool = terms["needs_samples"]
@@ -45,12 +53,14 @@ class Site:
         except BaseException:
             self.leave()
             raise
+        if self._membership is None:
+            FAREWELL.add(self)
 
     def _terms(self, read_plan: Callable[[], Plan], given: Arguments) -> dict[str, Any]:
         """What the other ranks must know of the options."""
-        if given.listen is None:
+        if given.are_ranks:
             why = "expected HOST:PORT at which other peers reach the first rank of process_group"
-            raise UsageError("listen", None, why)
+            raise UsageError("listen", None, f"{why}, or else `join`")
         self._plan = read_plan()
         config = self._plan.config
         if config.privacy.unit == SAMPLE:
@@ -63,7 +73,9 @@ class Site:
         }
 
     def _join(self, given: Arguments) -> None:
-        self._membership = Membership(cast(BorrowedModel, self._model), self._plan, given)
+        model = cast(BorrowedModel, self._model)
+        is_sharded = not isinstance(self._spread, Replicas)
+        self._membership = Membership(model, self._plan, given, is_sharded)
 
     @property
     def _first(self) -> Membership:
@@ -77,6 +89,18 @@ class Site:
 
         status = Status(*self._orders.together(call, with_status, may_wait))
         self.status = status._replace(members=tuple(status.members))
+        if status.farewells != self.farewells:
+            self.farewells = status.farewells
+            self._is_seen_off.set()
+
+    def see_off(self, ends: bool) -> None:
+        self._is_seen_off.wait(FOLLOWING_S)
+        self._is_seen_off.clear()
+
+    def team_status(self) -> TeamStatus:
+        if self._membership is None:
+            raise UsageError("only the first rank of process_group knows the status of the team")
+        return self._membership.team_status()
 
     def step(self, samples: Any) -> None:
         total = self._sum_of(samples) if self.needs_samples else count_of(samples, is_needed=False)
@@ -149,6 +173,8 @@ class Site:
         """It sends nothing to the other ranks, which may be anywhere after an exception."""
         self.is_open = False
         if self._membership is None:
+            self._is_seen_off.set()
+            FAREWELL.remove(self)
             self._spread.close()
         else:
             self._membership.leave()

@@ -1,7 +1,7 @@
 """The peers of a team in one thread, with a clock and a network that the test controls.
 
 Minutes pass in seconds. Each peer has its real loop and member, but no thread. Addresses are numbers,
-so nothing reaches a real network. The same seed gives the same events.
+so nothing reaches a real network. "~" follows those of peers that only dial out. The same seed gives the same events.
 """
 
 from __future__ import annotations
@@ -18,11 +18,15 @@ import numpy as np
 from peers import Tally
 
 from healmpi.learning.borrowed import BorrowedModel
+from healmpi.peer.checkpoints import Snapshot
+from healmpi.peer.hub import HubMember
 from healmpi.peer.layout import Layout
+from healmpi.peer.lobby import Lobby
 from healmpi.peer.loop import Loop
-from healmpi.peer.member import Belongings, Member
-from healmpi.peer.options import described, plan_of
+from healmpi.peer.member import Member
+from healmpi.peer.options import plan_of
 from healmpi.peer.post import SILENT_S
+from healmpi.peer.start import belongings_of, start_of
 from healmpi.transport.clock import TICKS_IN_S
 from healmpi.transport.tcp.links import State
 
@@ -41,8 +45,11 @@ class Post:
     - bytes_sent: in such messages
     """
 
-    def __init__(self, network: Network, number: int, seeds: Sequence[int]):
-        self.address = str(number)
+    def __init__(self, network: Network, number: int, seeds: Sequence[int], listens: bool = True):
+        self.listens = listens
+        self.address = str(number) if listens else f"{number}~"
+        self.has_join = bool(seeds)
+        self._addresses: dict[int, str] = {}
         self.seeds = [*map(str, seeds)]
         self.may_found = not seeds
         self.is_killed = False
@@ -58,7 +65,11 @@ class Post:
         self._free_at = 0
 
     def id_of(self, address: str) -> int | None:
-        return int(address) if address.isdecimal() else None
+        digits = address.removesuffix("~")
+        return int(digits) if digits.isdecimal() else None
+
+    def rename(self, seed: str, address: str) -> None:
+        pass
 
     def finish(self) -> bool:
         return True
@@ -66,15 +77,20 @@ class Post:
     def send(self, address: str, buffers: bytes | tuple, lane: int) -> None:
         data = buffers if type(buffers) is bytes else b"".join(buffers)
         self.bytes_sent += len(data) if lane else 0
-        waiting = self.connections.setdefault(int(address), [])
+        target = self.id_of(address)
+        self._addresses[target] = address
+        waiting = self.connections.setdefault(target, [])
         if data:
             waiting.append((self._network.alter(data), lane))
-            self._flush(int(address))
+            self._flush(target)
 
     def _reaches(self, target: int) -> bool:
         network = self._network
         is_on_this_side = (target in network.apart) == (self._number in network.apart)
-        return target in network.posts and target not in network.frozen and is_on_this_side
+        if target not in network.posts or target in network.frozen or not is_on_this_side:
+            return False
+        other = network.posts[target]
+        return other.listens or (self.listens and self._number in other.connections)
 
     def _flush(self, target: int) -> None:
         if not self._reaches(target):
@@ -112,14 +128,14 @@ class Post:
                 self._heard[target] = now
                 self._flush(target)
                 if is_new:
-                    yield str(target), State.UP
+                    yield self._addresses[target], State.UP
             elif now > self._heard.get(target, now) + ticks(SILENT_S):
                 del self._heard[target]
-                yield str(target), State.LOST
+                yield self._addresses[target], State.LOST
 
     def forget(self, address: str) -> None:
-        self.connections.pop(int(address), None)
-        self._heard.pop(int(address), None)
+        self.connections.pop(self.id_of(address), None)
+        self._heard.pop(self.id_of(address), None)
 
 
 class Network:
@@ -167,25 +183,59 @@ class Network:
         model[number] += 0.2 * (self.target - model[number])
 
     def add(
-        self, number: int, through: Sequence[int] = (), step_s: float | None = 0.1, start: float = 0
+        self,
+        number: int,
+        through: Sequence[int] = (),
+        step_s: float | None = 0.1,
+        start: float = 0,
+        listens: bool = True,
+        progress: int = 0,
+        saved: Snapshot | None = None,
     ) -> None:
-        post = self.posts[number] = Post(self, number, through)
+        """saved: the checkpoint from which it continues."""
+        post = self.posts[number] = Post(self, number, through, listens)
         module = Tally(self._size, float(start))
         model = BorrowedModel(module)
         model.close()  # there is no optimizer to watch
-        values = [model.read(span) for span in self._layout.fragments]
-        own = Belongings(self._layout, described(self._plan), values)
-        member = self.members[number] = Member(self._plan, own, post)
+        own = belongings_of(model, self._plan)._replace(layout=self._layout)
+        member = Member(self._plan, own, saved or start_of(model, own, progress, None), post)
+        self.loops[number] = Loop(model, self._layout, member.desk, member.wake, None)
+        self.models[number] = module.counts.detach().numpy()
+        self.step_s[number] = step_s
+        self._start(number, member)
+        self.at(self.now + ticks(0.01), self._step, number, member)
+
+    def _start(self, number: int, member: Member) -> None:
+        self.members[number] = member
         origin = self._origins[number] = self.now
         member._tick = lambda: self.now - origin
         member._effort = lambda: 0
         member.directory._rng = self.rng
-        self.loops[number] = Loop(model, self._layout, member.desk, member.wake, None)
-        self.models[number] = module.counts.detach().numpy()
-        self.step_s[number] = step_s
         self._wakes.pop(number, None)
         self.wake(number, self.now)
-        self.at(self.now + ticks(0.01), self._step, number, member)
+
+    def add_hub(
+        self, number: int, through: Sequence[int] = (), saved: Snapshot | None = None
+    ) -> None:
+        """Without a checkpoint, it is in `members` only once it has learnt the terms."""
+        post = self.posts[number] = Post(self, number, through)
+        if saved is None:
+            self.at(self.now, self._wait_for_terms, number, post, Lobby(post, self._size))
+        else:
+            self._start(number, HubMember(self._plan, saved.terms, self._layout, saved, post, None))
+
+    def _wait_for_terms(self, number: int, post: Post, lobby: Lobby) -> None:
+        if post.is_killed:
+            return
+        if accepted := lobby.turn(self.now):
+            terms, plan = accepted
+            self._start(number, HubMember(plan, terms, self._layout, None, post, None))
+        else:
+            self.at(self.now + ticks(0.05), self._wait_for_terms, number, post, lobby)
+
+    def saved(self, number: int) -> Snapshot:
+        """What a checkpoint of a member would have now."""
+        return self.members[number]._state()
 
     def kill(self, number: int) -> None:
         """What it has sent and has not arrived is lost."""
@@ -193,7 +243,9 @@ class Network:
         self._remove(number)
 
     def _remove(self, number: int) -> None:
-        del self.members[number], self.posts[number], self.loops[number]
+        del self.posts[number]
+        self.members.pop(number, None)
+        self.loops.pop(number, None)
         self._closing.discard(number)
         self.frozen.discard(number)
 
@@ -217,6 +269,7 @@ class Network:
         with (
             np.errstate(over="ignore", invalid="ignore"),
             mock.patch("secrets.randbits", self.rng.getrandbits),
+            mock.patch("time.time_ns", lambda: 1000 * (self.now + next(self._order))),
             mock.patch("time.thread_time_ns", lambda: 0),
         ):
             while self._events and self._events[0][0] <= end:
@@ -258,9 +311,9 @@ class Network:
             self.run(0.2)
 
     def close_all(self, linger_s: float = 60) -> None:
-        for number in self.members.keys() - self._closing:
+        for number in self.loops.keys() - self._closing:
             self.close(number, linger_s)
-        self.until(lambda: not self.members, "all have left", linger_s + 600)
+        self.until(lambda: not self.loops, "all have left", linger_s + 600)
 
     def until_mixed(self, *groups: Sequence[int], seconds: int = 120) -> None:
         """Run until all in each group have taken in new steps of each other. Default: all."""
@@ -268,7 +321,7 @@ class Network:
         def have_mixed() -> bool:
             return all(
                 (self.target * self.models[number][[*group]] > 0.1).all()
-                for group in groups or [self.members]
+                for group in groups or [self.loops]
                 for number in group
             )
 

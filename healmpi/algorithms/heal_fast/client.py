@@ -50,6 +50,8 @@ class GlobalCopy(Stateful):
     - is_outdated: whether it lacks a slice
     """
 
+    _has_inherited = False  # a checkpoint of a run has nothing about that
+
     def __init__(self, setup: Setup, deals: bool = True):
         self._settings: Any = setup.settings
         size = len(setup.model)
@@ -63,6 +65,12 @@ class GlobalCopy(Stateful):
         self.is_outdated = False
         if setup.joins:
             self.lose()
+
+    def inherit(self, coast: np.ndarray) -> None:
+        """Continue with the momentum of another node, or of an earlier life."""
+        if self.coast is not None:
+            self.coast[:] = coast
+            self._has_inherited = True
 
     def deal(self, model: np.ndarray) -> np.ndarray:
         return _transposed(model, self._height, PILES)
@@ -164,7 +172,7 @@ class GlobalCopy(Stateful):
 
     def _become_current(self) -> None:
         self.is_outdated = False
-        if self.coast is not None:
+        if self.coast is not None and not self._has_inherited:
             self.coast[:] = 0
             self._unsettled = SETTLING
 

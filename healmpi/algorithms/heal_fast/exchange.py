@@ -37,7 +37,7 @@ from healmpi.algorithms.heal_fast.probes import Probes
 from healmpi.algorithms.heal_fast.slice_codec import SliceCodec, slice_codec
 from healmpi.messages import Message, message_of
 from healmpi.node import NEVER, Setup
-from healmpi.overlay.roster.leader import UNKNOWN, Roster
+from healmpi.overlay.roster.leader import DEDICATED, UNKNOWN, Roster
 from healmpi.overlay.roster.node import RosterNode
 from healmpi.state import Stateful
 
@@ -88,6 +88,8 @@ class Exchange(Stateful):
         self.outbox = self._new_outbox()
         self.probes = Probes(setup.node, len(setup.model), setup.settings.probe_share)
         self._hub = Hub(setup.node, setup.settings, setup.average, self._codec)
+        if self._overlay.duty == DEDICATED:
+            self._hub.trains = False
         self._waits = tuple(Waits(1, 1, 1))
         self._cycle = 0
         self.lag = 0

@@ -62,7 +62,10 @@ class Hub(Stateful):
     """The slice that a node serves, if any.
 
     - span: None if the node is no hub
+    - trains: if not, its first values count for nobody when they are merged with models
     """
+
+    trains = True
 
     # Without a codec, a checkpoint has nothing about codecs.
     _codec: SliceCodec | None = None
@@ -279,7 +282,8 @@ class Hub(Stateful):
         if not changes and not models:
             return False
         clients = max(clients, len(changes) + len(models))
-        merged = self._with_models(models, len((represented or {self._node}) - merging))
+        itself = {self._node} if self.trains else set()
+        merged = self._with_models(models, len((represented or itself) - merging))
         self._represented = min(clients, len(represented | merging))
         values, counted = self._with_changes(merged, changes, clients)
         if is_finite(values):

@@ -50,8 +50,30 @@ def chosen(
     if not before or len(spare) < len(before.keys() - costs.keys()):
         return best
     kept = {hub if hub in costs else spare.pop(): share for hub, share in before.items()}
-    is_good = WORTH_A_CHANGE * load(kept, costs) <= max(enough, load(best, costs))
-    return kept if is_good and 2 * len(kept) > len(best) else best
+    return kept if _is_good(kept, best, costs, enough) and 2 * len(kept) > len(best) else best
+
+
+def shared(
+    costs: Mapping[int, int], dedicated: set[int], before: Shares, enough: float, most: int
+) -> Shares:
+    """The same where the user has said who shall average for whom, so no node is kept in reserve.
+
+    All dedicated nodes are hubs, and the fastest ones beside them.
+    """
+    fastest = sorted(costs, key=lambda node: (costs[node], node))
+    wanted = *sorted(dedicated), *fastest[:FEWEST_HUBS], *_best(fastest, costs, enough, math.inf)
+    hubs = [*dict.fromkeys(wanted)][:most]
+    capacities = {hub: 1 / max(costs[hub], enough) for hub in sorted(hubs)}
+    total = sum(capacities.values())
+    best = {hub: math.ceil(WHOLE * capacity / total) for hub, capacity in capacities.items()}
+    is_complete = len(before) >= min(FEWEST_HUBS, len(best)) and dedicated & {*best} <= {*before}
+    if not (is_complete and before.keys() <= costs.keys()):
+        return best
+    return before if _is_good(before, best, costs, enough) else best
+
+
+def _is_good(shares: Shares, best: Shares, costs: Mapping[int, int], enough: float) -> bool:
+    return WORTH_A_CHANGE * load(shares, costs) <= max(enough, load(best, costs))
 
 
 def _best(fastest: list[int], costs: Mapping[int, int], enough: float, cliff: float) -> Shares:

@@ -28,11 +28,33 @@ SHARE_OF_TRAINING, SHARE_OF_HOP = 0.015, 0.25
 Nor are they once that is faster than a typical node can send its model.
 """
 
-OUTDATED, CURRENT, SETTLED, ELECTED = range(4)
+STANDINGS = 4
+
+OUTDATED, CURRENT, SETTLED, ELECTED = range(STANDINGS)
 """Whether a node lacks the global model, has it, or also has its outer momentum.
 
 ELECTED: it has the model, and Elevator has made it a hub. Only peers say that.
 """
+
+ORDINARY, UNREACHABLE, DEDICATED = range(3)
+"""The duty of a node: it may be a hub; it accepts no connections; it is only there to be a hub."""
+
+
+class Report(NamedTuple):
+    """What a node tells its leader. Duty and standing travel as one number.
+
+    - cost: of its link
+    - weight: 0 unless it trains
+    """
+
+    cost: int
+    duty: int
+    standing: int
+    weight: int
+
+    @staticmethod
+    def of(cost: int, both: int, weight: int) -> Report:
+        return Report(cost, *divmod(both, STANDINGS), weight)
 
 
 class Roster(NamedTuple):
@@ -64,8 +86,7 @@ class Roster(NamedTuple):
 class Leader(Stateful):
     """What a node knows while it leads.
 
-    - followers: node -> when it was last heard, and its report: the cost of its link, OUTDATED or
-      the like, and its weight, which is 0 unless it trains
+    - followers: node -> when it was last heard, and the arguments of `Report.of`
     - roster: the last one, as ids; it has no hubs at first
     - wake: when `review` must be called
     """
@@ -122,17 +143,21 @@ class Leader(Stateful):
         self.wake = min(self._check_at, self._publish_at)
         if len(self.followers) < 2:
             return False  # it is more likely that this node is cut off than that it is the last
+        reports = {node: Report.of(*heard[1:]) for node, heard in self.followers.items()}
+        if all(report.duty == UNREACHABLE for report in reports.values()):
+            return False  # this node was frozen, and has dropped itself until its next cycle
         old = Roster.of(self.roster)
-        new = self._roster(old if old.hubs else Roster.of(self._before), pace)
+        new = self._roster(reports, old if old.hubs else Roster.of(self._before), pace)
         self.roster = new.as_ids()
         return new._replace(transfer=0) != old._replace(transfer=0)
 
-    def _roster(self, old: Roster, pace: Pace) -> Roster:
+    def _roster(self, reports: dict[int, Report], old: Roster, pace: Pace) -> Roster:
         # If no node has the global model, the models of the hubs take its place.
-        reports = {node: heard[1:] for node, heard in self.followers.items()}
-        best = max(standing for _, standing, _ in reports.values())
-        current = [weight for _, has, weight in reports.values() if has != OUTDATED or has == best]
-        costs = {node: cost for node, (cost, standing, _) in reports.items() if standing == best}
+        reachable = {node: report for node, report in reports.items() if report.duty != UNREACHABLE}
+        best = max(report.standing for report in reachable.values())
+        least = min(best, CURRENT)
+        current = [report.weight for report in reports.values() if report.standing >= least]
+        costs = {node: report.cost for node, report in reachable.items() if report.standing == best}
         are_measured = UNKNOWN not in costs.values()
         slowest = max({*costs.values()} - {UNKNOWN}, default=0)
         costs = {node: max(1, min(cost, slowest)) for node, cost in costs.items()}
@@ -144,6 +169,9 @@ class Leader(Stateful):
         most = self._settings.most_hubs
         if best == ELECTED:
             shares = dict.fromkeys(sorted(costs)[:most], 1)
+        elif any(report.duty != ORDINARY for report in reports.values()):
+            dedicated = {node for node in costs if reports[node].duty == DEDICATED}
+            shares = choice.shared(costs, dedicated, before, max(1, enough), most)
         else:
             shares = choice.chosen(costs, before, enough if slowest else 1, most, are_measured)
         weight = sum(weight for *_, weight in reports.values())

@@ -17,7 +17,7 @@ from typing import Any, ClassVar
 
 from healmpi.messages import Message, kind, to_each
 from healmpi.node import NEVER, Overlay
-from healmpi.overlay.roster.leader import SETTLED, UNKNOWN, Leader, Roster
+from healmpi.overlay.roster.leader import ORDINARY, SETTLED, STANDINGS, UNKNOWN, Leader, Roster
 from healmpi.overlay.topology import Start, first_view
 from healmpi.pace import LOCKSTEP
 
@@ -54,11 +54,13 @@ class RosterNode(Overlay):
     - claim: that of its leader; None before its first cycle and after a restart
     - roster: the last one with hubs, as ids
     - cost, standing, weight: what it tells the leader; the rule sets them
+    - duty: it tells that too. Only peers have another than ORDINARY
     - wake: when `alarm` must be called
     """
 
     unsaved: ClassVar[frozenset[str]] = frozenset(("pace",))
     not_owned: ClassVar[frozenset[str]] = unsaved
+    duty = ORDINARY
 
     def __init__(self, start: Start, settings: Any):
         self.node, self._rng, self.pace = start.node, start.rng, LOCKSTEP
@@ -96,7 +98,7 @@ class RosterNode(Overlay):
 
     @property
     def _report(self) -> tuple[int, int, int]:
-        return self.cost, self.standing, self.weight
+        return self.cost, self.standing + STANDINGS * self.duty, self.weight
 
     # Events.
 

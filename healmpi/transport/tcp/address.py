@@ -41,6 +41,14 @@ class Address(NamedTuple):
         return Address(str(place[0]), self.port)
 
     @property
+    def is_in_numbers(self) -> bool:
+        try:
+            ipaddress.ip_address(self.name)
+        except ValueError:
+            return False
+        return True
+
+    @property
     def ip(self) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
         """Raises ValueError unless the address is in numbers."""
         return ipaddress.ip_address(self.name)

@@ -14,6 +14,15 @@ TCP_RTO_MAX_MS = 44
 TCP_INFO = struct.Struct("=52xI12xII")
 """Of Linux's tcp_info: last_data_recv in ms, then rtt and rttvar in microseconds."""
 
+ROUND_TRIPS = 3
+"""A sender waits this many beyond its timeout, since a queue grows before TCP can measure it."""
+
+RESEND_S = 1.0
+"""TCP's longest wait before it sends a packet again, unless the round trip is longer.
+
+Otherwise a connection can stay silent after an outage for as long as the outage lasted.
+"""
+
 
 class Hearing(NamedTuple):
     """What the kernel knows of the other end, however busy this process has been.
@@ -43,6 +52,17 @@ def hearing(file: int) -> Hearing | None:
         silence_ms, mean_us, deviation_us = TCP_INFO.unpack(facts)
         return Hearing(silence_ms / 1e3, (mean_us + 4 * deviation_us) / 1e6)
     return None
+
+
+def has_fallen_silent(file: int, patience_s: float) -> bool:
+    """Whether an open socket has had no byte for this time, and a few round trips."""
+    heard = hearing(file)
+    if heard is None:
+        return False
+    allowance_s = ROUND_TRIPS * heard.round_trip_s
+    # Packets that are sent again too early would lengthen the queue in which they wait.
+    resend_within(file, max(RESEND_S, allowance_s))
+    return heard.silence_s > patience_s + allowance_s
 
 
 def resend_within(file: int, seconds: float) -> None:

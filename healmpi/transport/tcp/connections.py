@@ -201,6 +201,7 @@ class Connections:
             return
         self._watched_at = now
         for place, state in self._links.changes():
+            assert not isinstance(place, str), "all ranks listen"
             rank = self._places.index(place)
             if state is State.UP:
                 self._up.add(rank)

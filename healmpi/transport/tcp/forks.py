@@ -15,13 +15,18 @@ from healmpi.transport.tcp.address import Address
 NOT_INHERITED: set[Address] = set()
 """A forked process gives up the sockets that listen at these addresses, or were accepted there."""
 
+EVERYWHERE = {socket.AF_INET: "0.0.0.0", socket.AF_INET6: "::"}
+
 
 def _is_not_inherited(file: int) -> bool:
     # With SOCK_NONBLOCK, Python leaves the flags alone, which the parent shares.
     borrowed = socket.socket(type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK, fileno=file)
     try:
-        is_ip = borrowed.family in (socket.AF_INET, socket.AF_INET6)
-        return is_ip and Address(*borrowed.getsockname()[:2]) in NOT_INHERITED
+        if borrowed.family not in EVERYWHERE:
+            return False
+        host, port = borrowed.getsockname()[:2]
+        names = host, EVERYWHERE[borrowed.family]
+        return any(Address(name, port) in NOT_INHERITED for name in names)
     finally:
         borrowed.detach()
 

@@ -7,6 +7,8 @@ its connections, and one that is frozen loses them. What was under way is then l
 Messages flow one way on a connection, and the heartbeats that count flow the other way: from the
 receiver to the sender. So they never wait behind a piece or in a full buffer, however slow the link.
 They do wait in the queues of routers, so the sender's patience grows with the round trip.
+Only a process that does not listen is answered on its own connections (callers.py). Any byte counts
+as a heartbeat there.
 
 All connections are encrypted with CURVE. Both ends use the pair of keys that follows from the shared
 secret, and accept no other. A large message travels in pieces, which are the frames of one message of
@@ -40,7 +42,8 @@ from healmpi.machine.open_files import allow_open_files, count_open_files
 from healmpi.settings import UsageError
 from healmpi.transport.parts import cut, parts_of
 from healmpi.transport.tcp.address import Address
-from healmpi.transport.tcp.borrowed import hearing, resend_within
+from healmpi.transport.tcp.borrowed import RESEND_S, has_fallen_silent, resend_within
+from healmpi.transport.tcp.callers import Callers, route_of
 from healmpi.transport.tcp.forks import NOT_INHERITED
 
 PIECE_BYTES = 2**18
@@ -61,9 +64,6 @@ It clears up after a sender that has vanished. A piece fits in even if a hundred
 0.5 Mbit/s.
 """
 
-ROUND_TRIPS = 3
-"""A sender waits this many beyond its timeout, since a queue grows before TCP can measure it."""
-
 FILES_OF_CONNECTION = 5
 """Descriptors: the TCP socket, that of the way back, ZeroMQ's socket and both ends of its monitor."""
 
@@ -74,11 +74,8 @@ WANTED_FILES = 2**16
 HANDSHAKE_S = 60.0
 """A connection that has not proved the key within this time is closed. It takes five round trips."""
 
-RESEND_S = 1.0
-"""TCP's longest wait before it sends a packet again, unless the round trip is longer.
-
-Otherwise a connection can stay silent after an outage for as long as the outage lasted.
-"""
+Target = Address | str
+"""Where a process listens, or the name of one that does not."""
 
 
 class State(enum.Enum):
@@ -122,15 +119,6 @@ class _Lane:
                 self.is_up = state is State.UP
                 yield state
 
-    def has_fallen_silent(self, patience_s: float) -> bool:
-        heard = hearing(self.file) if self.is_up else None
-        if heard is None:
-            return False
-        allowance_s = ROUND_TRIPS * heard.round_trip_s
-        # Packets that are sent again too early would lengthen the queue in which they wait.
-        resend_within(self.file, max(RESEND_S, allowance_s))
-        return heard.silence_s > patience_s + allowance_s
-
     def close(self, linger_s: float) -> None:
         self.is_up = False
         self.sender.monitor(None, 0)
@@ -141,7 +129,7 @@ class _Lane:
 class Links:
     """The connections of one process. Only `wake` may be called by a second thread.
 
-    - listen: in numbers, as all addresses here
+    - listen: in numbers, as all addresses here. With a name in its place, the process does not listen
     - silent_s: a connection to a process that sends no heartbeats ends after this time, and a few
       round trips. `changes` sees to that
     - largest: messages with more bytes are dropped when they arrive
@@ -152,7 +140,7 @@ class Links:
 
     def __init__(
         self,
-        listen: Address,
+        listen: Target,
         secret: bytes,
         silent_s: float,
         largest: int,
@@ -174,11 +162,19 @@ class Links:
         requests = self._context.socket(zmq.REP)
         requests.bind("inproc://zeromq.zap.01")
         threading.Thread(target=self._admit, args=(requests,), name="keys", daemon=True).start()
-        self._inbox = self._socket(zmq.ROUTER, listen)
-        self._inbox.curve_server, self._inbox.zap_domain = True, b"healmpi"
+        self._inbox = self._socket(zmq.ROUTER)
+        self._callers = Callers(self._inbox)
         self._poller = zmq.Poller()
-        self._poller.register(self._inbox, zmq.POLLIN)
         self._poller.register(self._woken, zmq.POLLIN)
+        self._name = listen if isinstance(listen, str) else None
+        if isinstance(listen, Address):
+            self._listen(listen, listener)
+
+    def _listen(self, listen: Address, listener: socket.socket | None) -> None:
+        self._inbox.ipv6 = listen.ip.version == 6
+        self._inbox.curve_server = True
+        self._inbox.zap_domain = b"healmpi"
+        self._poller.register(self._inbox, zmq.POLLIN)
         if listener is not None:
             listener.setblocking(False)
             resend_within(
@@ -194,10 +190,10 @@ class Links:
             self._bound.add(listen)
             NOT_INHERITED.add(listen)
 
-    def _socket(self, kind: int, address: Address) -> zmq.Socket:
+    def _socket(self, kind: int) -> zmq.Socket:
         made = self._context.socket(kind)
         made.curve_secretkey, made.curve_publickey = self._secret, self._public
-        made.ipv6, made.linger = address.ip.version == 6, 0
+        made.linger = 0
         # A full queue would hold up the heartbeats of a process that is only busy.
         made.sndhwm = made.rcvhwm = 0
         made.maxmsgsize = PIECE_BYTES + FRAMING_BYTES
@@ -221,7 +217,7 @@ class Links:
 
     # Sending.
 
-    def send(self, target: Address, data: Any, lane: int = 0) -> None:
+    def send(self, target: Target, data: Any, lane: int = 0) -> None:
         """Queue a message. It waits until it can be sent, or until `forget`.
 
         - data: bytes-like, or a tuple of such parts, which arrive joined. They must not change,
@@ -230,19 +226,22 @@ class Links:
 
         Raises UsageError if the hard limit of open files allows no further connection.
         """
-        lanes = self._outgoing.setdefault(target, {})
-        if lane not in lanes:
-            lanes[lane] = self._connect(target)
         parts = parts_of(data)
         first = HEADER.pack(sum(map(len, parts)))
         if len(parts[0]) <= PIECE_BYTES:
             first += parts.pop(0)
+        frames: list[Any] = [first, *cut(parts, PIECE_BYTES)]
+        if isinstance(target, str):
+            self._callers.send(target, frames, lane)
+            return
+        lanes = self._outgoing.setdefault(target, {})
+        if lane not in lanes:
+            lanes[lane] = self._connect(target, lane)
         # There is no queue after the other end has refused this one for good.
         with contextlib.suppress(zmq.Again):
-            frames: list[Any] = [first, *cut(parts, PIECE_BYTES)]
             lanes[lane].sender.send_multipart(frames, zmq.NOBLOCK, copy=False)
 
-    def _connect(self, target: Address) -> _Lane:
+    def _connect(self, target: Address, lane: int) -> _Lane:
         connections = 1 + sum(map(len, self._outgoing.values()))
         # ZeroMQ's thread says nothing if it cannot connect or accept, so it must find files left.
         taken = count_open_files()
@@ -253,7 +252,7 @@ class Links:
         try:
             with contextlib.ExitStack() as undo:
                 monitor = undo.enter_context(self._context.socket(zmq.PAIR))
-                sender = undo.enter_context(self._socket(zmq.DEALER, target))
+                sender = undo.enter_context(self._socket(zmq.DEALER))
                 sender.monitor(name, sum(EVENTS) | zmq.EVENT_CONNECTED)
                 undo.pop_all()
         except zmq.ZMQError as error:
@@ -263,6 +262,10 @@ class Links:
         monitor.rcvhwm = 0
         monitor.connect(name)
         sender.curve_serverkey = self._public
+        sender.ipv6 = target.ip.version == 6
+        if self._name is not None:
+            sender.routing_id = route_of(self._name, lane)
+            self._poller.register(sender, zmq.POLLIN)
         sender.connect(f"tcp://{target}")
         return _Lane(sender, monitor)
 
@@ -273,23 +276,31 @@ class Links:
             f"{2 * FILES_OF_CONNECTION} files for each other process, beside its own"
         )
 
-    def forget(self, target: Address, linger_s: float = 0.0) -> None:
+    def forget(self, target: Target, linger_s: float = 0.0) -> None:
         """Close the connections to a process. What is not sent within `linger_s` is dropped."""
+        if isinstance(target, str):
+            self._callers.forget(target)
+            return
         for lane in self._outgoing.pop(target, {}).values():
+            if self._name is not None:
+                self._poller.unregister(lane.sender)
             lane.close(linger_s)
 
-    def changes(self) -> Iterator[tuple[Address, State]]:
+    def changes(self) -> Iterator[tuple[Target, State]]:
         """What has happened to each lane since the last call. A silent process is forgotten."""
         now = time.monotonic()
         is_due = now >= self._next_hearing
+        patience_s = self._silent_s + self._heartbeat_s
         if is_due:
             self._next_hearing = now + self._heartbeat_s / 8
-        patience_s = self._silent_s + self._heartbeat_s
+            self._callers.drop_silent(patience_s)
+        for name, is_up in self._callers.changes():
+            yield name, State.UP if is_up else State.LOST
         for target, lanes in [*self._outgoing.items()]:
             for lane in [*lanes.values()]:
                 for state in lane.changes():
                     yield target, state
-                if is_due and lane.has_fallen_silent(patience_s):
+                if is_due and lane.is_up and has_fallen_silent(lane.file, patience_s):
                     self.forget(target)
                     yield target, State.LOST
 
@@ -297,31 +308,42 @@ class Links:
 
     def receive(self) -> memoryview | None:
         """Return the next message, aligned for any number; None if there is none."""
-        while True:
-            try:
-                self._inbox.recv(zmq.NOBLOCK)  # names the connection
-            except zmq.Again:
-                return None
-            message = self._read()
+        while (begun := self._first_frame()) is not None:
+            message = self._read(*begun)
             if message is not None:
                 return message
+        return None
 
-    def _read(self) -> memoryview | None:
-        """Join the frames of a message, which have all arrived. None: it is too large or malformed."""
-        first = memoryview(self._inbox.recv())
-        length = HEADER.unpack_from(first)[0] if len(first) >= HEADER.size else math.inf
-        head = first[HEADER.size :]
-        if not len(head) <= length <= self._largest:
-            while self._inbox.get(zmq.RCVMORE):
-                self._inbox.recv(copy=False)
+    def _first_frame(self) -> tuple[zmq.Socket, bytes] | None:
+        """That of the next message, after the socket that has the others."""
+        if self._name is not None:
+            for source, _ in self._poller.poll(0):
+                if isinstance(source, zmq.Socket):
+                    return source, source.recv()
             return None
-        if not self._inbox.get(zmq.RCVMORE):
+        try:
+            route = self._inbox.recv(zmq.NOBLOCK)
+        except zmq.Again:
+            return None
+        frame = self._inbox.recv(copy=False)
+        self._callers.hear(route, frame)
+        return self._inbox, frame.bytes
+
+    def _read(self, source: zmq.Socket, first: bytes) -> memoryview | None:
+        """Join the frames of a message, which have all arrived. None: it is too large or malformed."""
+        length = HEADER.unpack_from(first)[0] if len(first) >= HEADER.size else math.inf
+        head = memoryview(first)[HEADER.size :]
+        if not len(head) <= length <= self._largest:
+            while source.get(zmq.RCVMORE):
+                source.recv(copy=False)
+            return None
+        if not source.get(zmq.RCVMORE):
             return head if len(head) == length else None
         message = np.empty(int(length), np.uint8).data
         filled = len(head)
         message[:filled] = head
-        while self._inbox.get(zmq.RCVMORE):
-            filled += self._inbox.recv_into(message[filled:])  # counts what does not fit, too
+        while source.get(zmq.RCVMORE):
+            filled += source.recv_into(message[filled:])  # counts what does not fit, too
         return message if filled == length else None
 
     def wait(self, seconds: float) -> None:
@@ -337,7 +359,7 @@ class Links:
         """Close everything. It waits at most `linger_s` for messages that are not sent yet."""
         for target in [*self._outgoing]:
             self.forget(target, linger_s)
-        self._inbox.close()
+        self._inbox.close(round(1000 * linger_s))
         self._context.term()
         NOT_INHERITED.difference_update(self._bound)
         os.close(self._woken)

@@ -1,0 +1,83 @@
+"""The command `healmpi hub`: average for a team of peers, and remember its model."""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import logging
+import signal
+from collections.abc import Iterator
+
+from healmpi.cli.first_rank import by_first_rank
+from healmpi.plugins.finding import path_of
+from healmpi.runs.process import VALID
+from healmpi.settings import UsageError
+
+MOST_VALUES = 10**9
+
+
+def add_parser(commands: argparse._SubParsersAction) -> None:
+    text = (
+        "Is a member of a team of healmpi.Peer that averages and remembers, without data, torch or "
+        "the code of the model. It learns the model and the options from the first peer, and runs "
+        "until Ctrl-C or SIGTERM."
+    )
+    hub = commands.add_parser("hub", help="average for a team of peers", description=text)
+    text = "HOST:PORT at which it accepts connections"
+    hub.add_argument("--listen", required=True, metavar="ADDRESS", help=text)
+    text = "the file that `healmpi key` has written"
+    hub.add_argument("--key", required=True, metavar="FILE", help=text)
+    text = "other hubs or reachable peers; the list may have this one too"
+    hub.add_argument("--join", nargs="+", action="extend", metavar="ADDRESS", help=text)
+    text = "HOST:PORT under which others reach it (default: that of --listen)"
+    hub.add_argument("--advertise", metavar="ADDRESS", help=text)
+    text = "keep the team's state there, and continue from it"
+    hub.add_argument("--checkpoint", type=path_of, metavar="FOLDER", help=text)
+    text = "time between two checkpoints (default: 60)"
+    hub.add_argument("--checkpoint-every", type=float, metavar="SECONDS", help=text)
+    text = f"refuse a model with more values (default: {MOST_VALUES})"
+    hub.add_argument("--max-values", type=int, default=MOST_VALUES, metavar="N", help=text)
+
+
+@by_first_rank
+def execute(options: argparse.Namespace) -> int:
+    from healmpi.peer.checkpoints import Folder
+    from healmpi.peer.download import largest_envelope
+    from healmpi.peer.keeper import interval_of
+    from healmpi.peer.post import TcpPost
+    from healmpi.peer.serving import serve
+
+    if options.max_values < 1:
+        raise UsageError("--max-values", options.max_values, "expected at least 1")
+    interval = interval_of("--checkpoint-every", options.checkpoint_every, options.checkpoint)
+
+    def open_post() -> TcpPost:
+        join = ",".join(options.join or ())
+        largest = largest_envelope(options.max_values)
+        return TcpPost(options.listen, join, options.key, largest, options.advertise)
+
+    signals: list[int] = []
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, lambda number, _: signals.append(number))
+    with _logging(), contextlib.ExitStack() as undo:
+        folder = None
+        if options.checkpoint is not None:
+            folder = Folder(options.checkpoint, "--checkpoint")
+            undo.callback(folder.close)
+        serve(open_post, folder, interval, options.max_values, must_stop=lambda: bool(signals))
+    return VALID
+
+
+@contextlib.contextmanager
+def _logging() -> Iterator[None]:
+    logger = logging.getLogger("healmpi.peer")
+    level = logger.level
+    handler = logging.StreamHandler()
+    handler.setFormatter(logging.Formatter("%(asctime)s %(message)s", "%Y-%m-%d %H:%M:%S"))
+    logger.addHandler(handler)
+    logger.setLevel(logging.INFO)
+    try:
+        yield
+    finally:
+        logger.removeHandler(handler)
+        logger.setLevel(level)

@@ -1,0 +1,328 @@
+"""Which team a member is in: it founds one, or fetches the model of one that outranks its own.
+
+A member calls the addresses that it was given. If it may, and nobody answers, it founds a team. One
+that returns with a saved state does so too, and also if the team that answers is less far. When two
+teams meet, the members of the one with fewer steps join the other. If they are about level, the
+older one wins. The sides of a partition remain one team, and their nodes find each other again.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable, Mapping
+from typing import NamedTuple
+
+from healmpi.messages import Message
+from healmpi.peer import download, options, roll
+from healmpi.peer.checkpoints import Snapshot
+from healmpi.peer.desk import Desk
+from healmpi.peer.directory import Contact, Directory
+from healmpi.peer.download import Download
+from healmpi.peer.envelope import (
+    BLANK,
+    BYE,
+    HELLO,
+    JOIN,
+    ORIGIN,
+    REFUSAL,
+    TERMS,
+    TEXT,
+    WELCOME,
+    Envelope,
+)
+from healmpi.peer.layout import Layout
+from healmpi.peer.origin import are_alike
+from healmpi.peer.runner import Runner
+from healmpi.peer.terms import Terms
+from healmpi.settings import UsageError
+from healmpi.transport.clock import TICKS_IN_S
+from healmpi.transport.tcp.links import State
+
+LOG = logging.getLogger("healmpi.peer")
+
+FOUNDING = 2 * TICKS_IN_S
+"""How long a member that may found a team waits for an answer."""
+
+CLEARLY_OLDER = 5 * TICKS_IN_S
+"""Between teams whose ages differ by less, the clocks of the founders decide."""
+
+LEVEL_S, LEVEL_SHARE, LEVEL_STEPS = 3, 0.1, 100
+"""Teams are level if they differ by the steps of so many seconds, which a member may not know of yet.
+
+That is at most this share of their steps, or else so many.
+"""
+
+ASKING, LONGEST_ASKING = 2 * TICKS_IN_S, 600 * TICKS_IN_S
+"""After this time without a piece of the model, a member asks again. The time then doubles.
+
+The first answer is lost if it takes the connection to a process that had this address before.
+"""
+
+
+class Belongings(NamedTuple):
+    """What the thread may ask of the user's model. See BorrowedModel for the functions.
+
+    - has_momentum: whether an outer momentum goes with the model
+    - is_counted: whether the user or a checkpoint has said how many steps the model has
+    """
+
+    layout: Layout
+    terms: Terms
+    has_momentum: bool
+    is_counted: bool = True
+    frozen_digests: Callable[[], Mapping[str, str]] = dict
+    carried: Callable[[], bytes] = bytes
+    carried_digests: Callable[[], Mapping[str, str]] = dict
+
+    def download(self, team: int, wants_values: bool = True) -> Download:
+        lengths = [stop - start for start, stop in self.layout.fragments]
+        lengths *= 2 if self.has_momentum else 1
+        return Download(team, lengths, self.terms.most_carried, wants_values)
+
+
+class Entry(NamedTuple):
+    """A team that a member enters. See Envelope.
+
+    - welcome: the last one; None: the member founds the team
+    - rows: of the roll whose total is the progress of `state`
+    """
+
+    team: int
+    state: Snapshot
+    rows: list[roll.Heard]
+    welcome: Envelope | None = None
+
+
+def new_team(state: Snapshot) -> Entry:
+    return Entry(time.time_ns() // 1000, state, [])
+
+
+def outranks(theirs: Envelope, ours: Envelope) -> bool:
+    """Whether the sender of `ours` should join the team of the other one."""
+    if theirs.team in (0, ours.team):
+        return False
+    most = max(LEVEL_STEPS, LEVEL_SHARE * max(theirs.progress, ours.progress))
+    lead = theirs.progress - ours.progress
+    if abs(lead) > min(most, LEVEL_S * (theirs.speed + ours.speed)):
+        return lead > 0
+    return _is_older(theirs, ours)
+
+
+def _is_older(theirs: Envelope, ours: Envelope) -> bool:
+    if not (theirs.team and ours.team):
+        return bool(theirs.team)
+    older_by = theirs.age - ours.age
+    return older_by > 0 if abs(older_by) > CLEARLY_OLDER else theirs.team < ours.team
+
+
+def digests_in(welcome: Envelope) -> dict[str, str]:
+    return {name: text for name, text in welcome.description.items() if name not in (TEXT, ORIGIN)}
+
+
+def frozen_differences(own: Mapping[str, str], other: Mapping[str, str]) -> str:
+    """What differs between frozen values, or ''. Those that a loop changes have no digest."""
+    names = [name for name in own if name in other]
+    here = {name: own[name] for name in names}
+    there = {name: other[name] for name in names}
+    cure = "frozen values that are meant to differ belong in model.local"
+    return "" if here == there else f"{options.differences(here, there)}; {cure}"
+
+
+class Admission:
+    """Times are ticks. say: see Member. `ours` is what the member says of itself.
+
+    - start: the state with which it would found a team; None once it is in one
+    - origin: that of its team, see origin.py
+    - is_awaited: another member wants this one's model
+    - served_at: when it has last sent a piece of that
+    """
+
+    def __init__(
+        self,
+        own: Belongings,
+        start: Snapshot | None,
+        directory: Directory,
+        desk: Desk,
+        say: Callable[..., None],
+    ):
+        self._own = own
+        self._directory = directory
+        self._desk = desk
+        self._say = say
+        self.start = start
+        self.origin = start.origin if start else ""
+        self.is_awaited = False
+        self.served_at = 0
+        self._asked: tuple[Contact, int] | None = None  # who was asked for the model; a deadline
+        self._asking = ASKING
+        self._download: Download | None = None
+        self._digests: dict[str, str] = {}  # those of the sender
+        self._warned: set[int] = set()
+
+    def review(self, now: int) -> None:
+        if self._asked and (self._asked[0].opened is None or now > self._asked[1]):
+            self._asked = None
+
+    @property
+    def is_fetching(self) -> bool:
+        """On a slow link, pieces come after their deadlines."""
+        begun = self._download
+        has_begun = begun is not None and begun.arrived > 0
+        is_connected = any(seed.state is State.UP for seed in self._directory.seeds)
+        return self._asked is not None or (has_begun and is_connected)
+
+    def founding(self, now: int, may_found: bool, has_join: bool) -> Entry | None:
+        """The member's own team, if it is time to found it."""
+        if self.start is None or self.is_fetching:
+            return None
+        has_waited = now >= FOUNDING or not has_join
+        if self.is_awaited or (may_found and has_waited):
+            return new_team(self.start)
+        is_refused = any(seed.state is State.REFUSED for seed in self._directory.seeds)
+        if not (has_waited and self.start.progress) or is_refused:
+            return None
+        LOG.warning(
+            "no team has answered at `join` so far; this one goes on from its %d steps, "
+            "and keeps calling",
+            self.start.progress,
+        )
+        return new_team(self.start)
+
+    def entered(self, entry: Entry, progress: int, has_learnt: bool) -> None:
+        """Warn if training is lost. The arguments describe the state that is replaced."""
+        if entry.welcome is not None:
+            self._warn_of_loss(entry.welcome.sender, entry.state, progress, has_learnt)
+            self.is_awaited = False
+        self.origin = entry.state.origin
+        self.start = self._asked = self._download = None
+
+    def _warn_of_loss(self, sender: str, new: Snapshot, progress: int, has_learnt: bool) -> None:
+        if has_learnt or progress > new.progress:
+            LOG.warning(
+                "your trained model was replaced, after %d steps, by that of the team of %s, which "
+                "has %d: of two teams the further one goes on, or the older if they are about level",
+                *(progress, sender, new.progress),
+            )
+        elif not (self._own.is_counted or are_alike(self.origin, new.origin)):
+            LOG.warning(
+                "your model was replaced by that of the team of %s, which has %d steps. Yours may "
+                "have had more, since it is unlike the team's first one. If it is from your own "
+                "checkpoint, pass progress=STEPS, so that the furthest wins; if not, progress=0",
+                *(sender, new.progress),
+            )
+
+    # As a newcomer.
+
+    def consider(self, letter: Envelope, sender: Contact, ours: Envelope, now: int) -> Entry | None:
+        """Handle an envelope from another team. Returns that team once its model has arrived."""
+        if self.start is not None:
+            ours = ours._replace(progress=self.start.progress)
+        if not outranks(letter, ours):
+            self.is_awaited |= self.start is not None
+            if self._download and self._download.team == letter.team and letter.says == WELCOME:
+                self._asked = self._download = None
+            return None
+        begun = self._download
+        is_piece = letter.says == WELCOME and begun is not None and begun.team == letter.team
+        if begun and is_piece and begun.sender == sender.id:
+            return self._take_piece(begun, letter, sender, now)
+        if self._asked is None and letter.says != BYE:
+            if begun is None or begun.team != letter.team:
+                begun = self._download = self._own.download(letter.team)
+            is_first = begun.sender is None
+            self._asking = ASKING if is_first else min(2 * self._asking, LONGEST_ASKING)
+            self._asked = sender, now + self._asking
+            self._say(sender, JOIN, part=begun.ask(sender.id))
+        return None
+
+    def _take_piece(
+        self, begun: Download, letter: Envelope, sender: Contact, now: int
+    ) -> Entry | None:
+        assert letter.message is not None
+        if not letter.part:
+            self._digests = digests_in(letter)
+            if differences := frozen_differences(self._own.frozen_digests(), self._digests):
+                self._give_way(sender, _other_terms(differences), is_newcomer=True)
+                return None
+        self._asked = sender, now + self._asking
+        for number in begun.take(letter.part, letter.message):
+            self._say(sender, JOIN, part=number)
+        self._desk.pieces = max(self._desk.pieces, begun.arrived)
+        return self._entry(begun, letter) if begun.is_complete else None
+
+    def _entry(self, complete: Download, welcome: Envelope) -> Entry:
+        try:
+            progress, rows = roll.parse(welcome.description.get(TEXT, ""))
+        except ValueError:  # the sender is faulty
+            progress = welcome.progress
+            rows = []
+        vectors, carried = complete.result()
+        count = len(self._own.layout.fragments)
+        state = Snapshot(
+            terms=self._own.terms,
+            progress=progress,
+            round=welcome.round,
+            fragments=vectors[:count],
+            momentum=vectors[count:],
+            carried=carried,
+            digests=self._digests,
+            origin=welcome.description.get(ORIGIN, ""),
+        )
+        return Entry(welcome.team, state, rows, welcome)
+
+    # As a member.
+
+    def welcome(self, newcomer: Contact, number: int, runner: Runner, rows: str, now: int) -> None:
+        """Send a piece of the model. rows: the roll."""
+        newcomer.is_welcomed = True
+        self.served_at = now
+        if newcomer.carried is None:
+            newcomer.carried = self._own.carried()
+        carried = newcomer.carried
+        vectors = [*runner.common, *runner.momentum]
+        piece = download.piece_of(vectors, carried, number)
+        if piece is None:
+            return
+        if download.is_last(vectors, carried, number) or not carried:
+            newcomer.carried = None
+        digests = {} if number else self._own.frozen_digests()
+        self._say(
+            newcomer,
+            WELCOME,
+            addresses=self._directory.addresses(runner.view),
+            description={**digests, TEXT: rows, ORIGIN: self.origin},
+            part=number,
+            message=Message(0, 0, 0, 0, 0, piece, len(carried)),
+        )
+
+    # Strangers.
+
+    def meet_stranger(self, letter: Envelope, sender: Contact, ours: Envelope) -> None:
+        """Handle a member with another model or other options, or a hub that has none yet."""
+        sender.is_live = False
+        terms = self._own.terms
+        if letter.mark == BLANK and letter.description == options.protocol():
+            self._say(sender, TERMS, description={TEXT: terms.as_json()})
+        elif letter.says == HELLO and ours.team:
+            # Earlier releases cannot read a head with the progress.
+            self._say(sender, REFUSAL, description=terms.description, progress=0, speed=0)
+        elif letter.says == REFUSAL and letter.mark == BLANK and TEXT in letter.description:
+            why = options.printable(letter.description[TEXT])
+            self._give_way(sender, f"is a hub that refuses: {why}", is_newcomer=not ours.team)
+        elif letter.says == REFUSAL:
+            differences = options.differences(terms.description, dict(letter.description))
+            self._give_way(sender, _other_terms(differences), _is_older(letter, ours))
+
+    def _give_way(self, sender: Contact, why: str, is_newcomer: bool) -> None:
+        """Of two members that differ, the newcomer gives way."""
+        text = f"the peer at {sender.address} {why}"
+        if is_newcomer and not self._directory.live():
+            raise UsageError(text)
+        if sender.id not in self._warned:
+            self._warned.add(sender.id)
+            LOG.warning("%s; it is left out", text)
+
+
+def _other_terms(differences: str) -> str:
+    return f"has another model or options: {differences}"

@@ -1,0 +1,119 @@
+"""SIGTERM waits until the peers of this process have handed over their last steps, and have saved.
+
+A handler can interrupt anything, also a peer's own locks. So it only starts a thread, which sees the
+peers off and then sends the signal again. That one goes to the user's handler, or ends the process.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import threading
+import time
+from types import FrameType
+from typing import Any, Protocol
+
+NEXT_STEP_S = 1.0
+"""How long a farewell waits for the loop's next step, in which the model is known to be at rest."""
+
+SAVING_S = 20.0
+"""Longest wait for the team and the disk."""
+
+NAP_S = 0.005
+
+
+class Leaver(Protocol):
+    def see_off(self, ends: bool) -> None:
+        """Called by a thread of its own. ends: the process ends afterwards."""
+
+
+class _Handler:
+    """Stands before another handler. A later one of the user may keep it, and call it."""
+
+    def __init__(self, farewell: Farewell, following: Any):
+        self._farewell = farewell
+        self.following = following
+
+    def __call__(self, number: int, frame: FrameType | None) -> None:
+        is_installed = signal.getsignal(number) is self
+        if not is_installed:
+            if callable(self.following):
+                self.following(number, frame)
+        elif self._farewell.lets_pass(ends=self.following == signal.SIG_DFL):
+            self._pass_on(number, frame)
+
+    def _pass_on(self, number: int, frame: FrameType | None) -> None:
+        if callable(self.following):
+            self.following(number, frame)
+        elif self.following == signal.SIG_DFL:
+            signal.signal(number, signal.SIG_DFL)
+            signal.raise_signal(number)
+            raise SystemExit(128 + number)  # the first process of a container ignores the signal
+
+
+class Farewell:
+    """That of this process. Only its main thread can set a handler."""
+
+    def __init__(self) -> None:
+        self._leavers: list[Leaver] = []
+        self._thread: threading.Thread | None = None
+        self._is_done = False
+
+    def add(self, leaver: Leaver) -> None:
+        self._leavers.append(leaver)
+        self.stay_first()
+
+    def remove(self, leaver: Leaver) -> None:
+        if leaver in self._leavers:
+            self._leavers.remove(leaver)
+        if not self._leavers and self._thread is None:
+            self._step_aside()
+
+    def stay_first(self) -> None:
+        """The user may have set a handler since. One that Python has not set cannot be called."""
+        present = signal.getsignal(signal.SIGTERM)
+        if not isinstance(present, _Handler) and present is not None and _is_main_thread():
+            signal.signal(signal.SIGTERM, _Handler(self, present))
+
+    def _step_aside(self) -> None:
+        present = signal.getsignal(signal.SIGTERM)
+        if isinstance(present, _Handler) and _is_main_thread():
+            signal.signal(signal.SIGTERM, present.following)
+
+    def lets_pass(self, ends: bool) -> bool:
+        """Whether this signal shall take its course. Otherwise it comes again after the farewell."""
+        if self._thread is None and self._leavers:
+            self._is_done = False
+            self._thread = threading.Thread(target=self._run, args=(ends,), name="healmpi farewell")
+            self._thread.start()
+            return False
+        if self._is_done:
+            self._thread = None
+        return self._thread is None
+
+    def _run(self, ends: bool) -> None:
+        try:
+            for leaver in [*self._leavers]:
+                leaver.see_off(ends)
+        finally:
+            self._is_done = True
+            signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGTERM)
+
+    def hold(self) -> None:
+        """Keep a loop from making steps that would be lost. Each wait of a farewell has a deadline."""
+        while (thread := self._thread) is not None and thread.is_alive():
+            time.sleep(NAP_S)
+
+    def forget(self) -> None:
+        """A forked process, such as a worker of a DataLoader, has no peers."""
+        self._leavers = []
+        self._thread = None
+        self._step_aside()
+
+
+def _is_main_thread() -> bool:
+    return threading.current_thread() is threading.main_thread()
+
+
+FAREWELL = Farewell()
+os.register_at_fork(after_in_child=FAREWELL.forget)

@@ -1,0 +1,169 @@
+"""A member without a loop, for `healmpi hub`: it averages for others, and remembers their model.
+
+It cannot found a team with a model of its own, so it invites one peer to do that. Once its peers are
+gone, it takes its state for a team of its own. So it is never merged with those who return: the
+further state wins, as after a restart.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import ClassVar
+
+from healmpi.messages import Message
+from healmpi.overlay.roster.leader import DEDICATED
+from healmpi.peer.admission import FOUNDING, Belongings, Entry, digests_in, new_team
+from healmpi.peer.checkpoints import Snapshot
+from healmpi.peer.directory import Contact
+from healmpi.peer.download import Download
+from healmpi.peer.ending import MODEL, vouched
+from healmpi.peer.envelope import HELLO, INVITATION, JOIN, WELCOME, Envelope
+from healmpi.peer.keeper import Keeper
+from healmpi.peer.layout import Layout
+from healmpi.peer.member import REVIEW, Member
+from healmpi.peer.options import Plan
+from healmpi.peer.post import Post
+from healmpi.peer.runner import Runner
+from healmpi.peer.terms import Terms
+from healmpi.transport.clock import TICKS_IN_S
+
+INVITING = 3 * TICKS_IN_S
+"""Time between two invitations."""
+
+DESERTED = 5 * TICKS_IN_S
+"""After this time without a peer, the team is over."""
+
+GIVING_UP = 10 * TICKS_IN_S
+"""A hub that has terms but no model forgets them after this time without a peer."""
+
+RENEWING, TICKS_FOR_BYTE = 2 * TICKS_IN_S, 10
+"""How often it fetches what is carried beside the model: at most with 100 kB/s."""
+
+STALLED = 60 * TICKS_IN_S
+
+
+class HubMember(Member):
+    """See Member. start: its checkpoint, if it has one."""
+
+    _duty: ClassVar[int] = DEDICATED
+
+    def __init__(
+        self,
+        plan: Plan,
+        terms: Terms,
+        layout: Layout,
+        start: Snapshot | None,
+        post: Post,
+        keeper: Keeper | None,
+    ):
+        own = Belongings(
+            layout,
+            terms,
+            plan.has_momentum,
+            frozen_digests=lambda: self._digests,
+            carried=lambda: self.desk.carried,
+        )
+        super().__init__(plan, own, start, post, keeper=keeper)
+        self._digests: Mapping[str, str] = start.digests if start else {}
+        self._last_digest = ""
+        self._peers: set[int] = set()  # the contacts that have had a loop in this team
+        self._attended_at: int | None = None  # when one of them has last been live
+        self._applicants: dict[int, Contact] = {}  # peers without a team, since the last review
+        self._applied_at = 0
+        self._next_invitation = FOUNDING if post.has_join else REVIEW
+        self._renewal: Download | None = None
+        self._next_renewal = 0
+
+    @property
+    def is_in_vain(self) -> bool:
+        """Whether the peer that has told the terms is gone before it has sent a model."""
+        is_empty = self.runner is None and self._admission.start is None
+        return is_empty and self._now > self._applied_at + GIVING_UP
+
+    @property
+    def _has_finished(self) -> bool:
+        return True
+
+    @property
+    def _shown(self) -> Mapping[str, str]:
+        return {MODEL: self._last_digest} if self._last_digest else {}
+
+    def _turn(self) -> int:
+        self._now = self._tick()
+        # It comes first, since a hub that was frozen must not answer with its old model.
+        if self.runner and self._attended_at and self._now > self._attended_at + DESERTED:
+            self.runner.part(self._now)
+            self._enter(new_team(self._state()))
+        return super()._turn()
+
+    def _enter(self, entry: Entry) -> None:
+        self._digests = entry.state.digests
+        self._peers = set()
+        self._attended_at = self._renewal = None
+        super()._enter(entry)
+
+    def _open(self, letter: Envelope, sender: Contact) -> Message | None:
+        message = super()._open(letter, sender)
+        if letter.mark != self._mark:
+            return message
+        if letter.team or not letter.has_finished:
+            self._applied_at = self._now
+        if letter.says == HELLO and not (letter.team or letter.has_finished):
+            self._applicants[sender.id] = sender
+        if sender.is_live and not letter.has_finished:
+            self._peers.add(sender.id)
+            self._attended_at = self._now
+        if sender.is_live and letter.says == WELCOME:
+            self._take_carried(letter, sender)
+        return message
+
+    def _review(self) -> None:
+        super()._review()
+        if self.runner is None:
+            self._invite()
+        self._applicants = {}
+        peers = [contact for contact in self.directory.live() if contact.id in self._peers]
+        self._peers = {contact.id for contact in peers}
+        if peers:
+            self._attended_at = self._now
+            self._renew_carried(peers)
+
+    def _invite(self) -> None:
+        """Several hubs mostly choose the same peer."""
+        is_empty = self._admission.start is None and not self._admission.is_fetching
+        if is_empty and self._applicants and self._now >= self._next_invitation:
+            self._next_invitation = self._now + INVITING
+            self._say(self._applicants[min(self._applicants)], INVITATION)
+
+    def _review_end(self, runner: Runner) -> None:
+        """Help peers to end with the same model (ending.py), and stay."""
+        live = self.directory.live()
+        have_finished = all(contact.has_finished for contact in live)
+        is_wanted = any(contact.id in self._peers or not contact.is_reachable for contact in live)
+        digest = vouched(runner.conclude(self._now), live) if have_finished and is_wanted else ""
+        if digest != self._last_digest:
+            self._last_digest = digest
+            self._greet(live)
+
+    # Counters and moving averages are not in the rounds, but newcomers and checkpoints need them.
+
+    def _renew_carried(self, peers: list[Contact]) -> None:
+        is_orphan = self._renewal is not None and self._renewal.sender not in self._peers
+        if self._own.terms.most_carried and (is_orphan or self._now >= self._next_renewal):
+            self._next_renewal = self._now + STALLED
+            self._renewal = self._own.download(self._team, wants_values=False)
+            self._say(peers[0], JOIN, part=self._renewal.ask(peers[0].id))
+
+    def _take_carried(self, letter: Envelope, sender: Contact) -> None:
+        renewal = self._renewal
+        if renewal is None or renewal.sender != sender.id or letter.message is None:
+            return
+        if not letter.part:
+            self._digests = digests_in(letter)
+        self._next_renewal = self._now + STALLED
+        for number in renewal.take(letter.part, letter.message):
+            self._say(sender, JOIN, part=number)
+        if renewal.is_complete:
+            _, self.desk.carried = renewal.result()
+            self._renewal = None
+            self._next_renewal = self._now + RENEWING + TICKS_FOR_BYTE * renewal.arrived_bytes

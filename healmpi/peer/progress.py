@@ -1,0 +1,97 @@
+"""Keeps a member's own row of the roll, and tells its loop how far the team is.
+
+Steps count when they are handed over. Those of a loop that has never changed its model do not, or
+a peer that only watches could seem to have the furthest state.
+"""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import secrets
+
+import numpy as np
+
+from healmpi.peer import roll
+from healmpi.peer.desk import Desk, Handover
+from healmpi.peer.post import is_reachable
+from healmpi.peer.roll import HAS_FINISHED, Heard, Roll
+
+TICKS_IN_MS = 1000
+
+MEASURED = 10
+"""A member's speed is taken over so many reviews in which it has made steps."""
+
+
+class Progress:
+    """One member in one team. Times are ticks. total, rows: the roll when it enters.
+
+    - present: the members at the last review. The user's thread may read it
+    - speed: their steps in a second
+    - has_learnt: whether the loop has changed the model in this team
+    """
+
+    def __init__(self, name: str, desk: Desk, total: int, rows: list[Heard], now: int):
+        self._name = name
+        self._desk = desk
+        self._roll = Roll(name, secrets.randbits(40), total, now // TICKS_IN_MS)
+        self._roll.adopt(rows, now // TICKS_IN_MS)
+        self._counted_step = desk.steps
+        self._samples = collections.deque([(now, desk.steps)], maxlen=MEASURED)
+        self._told_at = 0
+        self.present: list[Heard] = []
+        self.speed = 0
+        self.has_learnt = False
+        self._publish()
+
+    @property
+    def total(self) -> int:
+        return self._roll.total
+
+    def _publish(self) -> None:
+        self._desk.progress = self._roll.total - self._counted_step
+
+    def handed_over(self, handover: Handover) -> None:
+        self.has_learnt = self.has_learnt or not np.array_equal(handover.values, handover.base)
+        if self.has_learnt and handover.step > self._counted_step:
+            self._roll.count(handover.step - self._counted_step)
+            self._counted_step = handover.step
+            self._publish()
+
+    def hear(self, text: str, now: int) -> None:
+        with contextlib.suppress(ValueError):  # the sender is faulty
+            self._roll.merge(*roll.parse(text), now // TICKS_IN_MS)
+            self._publish()
+
+    def write(self, now: int, averaged_at: int | None, **figures: int) -> None:
+        """Renew the member's row. figures: further fields of Row."""
+        averaged_ms = None if averaged_at is None else averaged_at // TICKS_IN_MS
+        self._roll.write(now // TICKS_IN_MS, averaged_ms, speed=self._own_speed(now), **figures)
+
+    def _own_speed(self, now: int) -> int:
+        begun, first_step = self._samples[0]
+        latest, _ = self._samples[-1]
+        has_paused = len(self._samples) > 1 and now - latest > 2 * (latest - begun)
+        return 0 if has_paused else 10**9 * (self._desk.steps - first_step) // max(1, now - begun)
+
+    def as_json(self, now: int) -> str:
+        return self._roll.as_json(now // TICKS_IN_MS)
+
+    def review(self, now: int) -> bool:
+        """Returns whether it is time to gossip."""
+        if self._desk.steps != self._samples[-1][1]:
+            self._samples.append((now, self._desk.steps))
+        fresh = self._roll.fresh(now // TICKS_IN_MS)
+        self.present = roll.present(fresh)
+        self.speed = sum(heard.row.speed for heard in self.present) // 1000
+        is_due = now >= self._told_at + TICKS_IN_MS * roll.pause_ms(fresh)
+        if is_due:
+            self._told_at = now
+        return is_due
+
+    def unseen(self) -> list[str]:
+        """The members that have not finished, and with which this one can have no connection."""
+        if is_reachable(self._name):
+            return []
+        names = (heard.row.name for heard in self.present if not heard.row.flags & HAS_FINISHED)
+        return [name for name in names if name != self._name and not is_reachable(name)]

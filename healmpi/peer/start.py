@@ -1,0 +1,119 @@
+"""The state with which a peer begins: that of its checkpoint, or its model if that is further."""
+
+from __future__ import annotations
+
+import logging
+import operator
+from typing import Any
+
+import numpy as np
+
+from healmpi.learning.borrowed import BorrowedModel
+from healmpi.learning.privacy.options import NONE
+from healmpi.peer.admission import Belongings, frozen_differences
+from healmpi.peer.checkpoints import Folder, Snapshot
+from healmpi.peer.layout import LARGEST_FRAGMENT, Layout
+from healmpi.peer.options import Plan, described, differences
+from healmpi.peer.origin import origin_of
+from healmpi.peer.terms import LARGEST, Terms
+from healmpi.settings import UsageError
+
+LOG = logging.getLogger("healmpi.peer")
+
+SHAPE = "the shape of "
+"""Begins the names in a description that are about the model."""
+
+
+def steps_in(progress: Any) -> int | None:
+    """The argument `progress` as a plain number. Raises UsageError."""
+    if progress is None:
+        return None
+    try:
+        steps = -1 if isinstance(progress, bool) else operator.index(progress)
+    except TypeError:
+        steps = -1
+    if not 0 <= steps <= LARGEST:
+        why = f"expected the whole number of steps that the model has had, from 0 to {LARGEST}"
+        raise UsageError("progress", progress, why)
+    return steps
+
+
+def belongings_of(model: BorrowedModel, plan: Plan) -> Belongings:
+    """Raises UsageError."""
+    count = None if plan.has_fragments else 1
+    layout = Layout.of(model.size, model.buffers, model.places, count)
+    if layout.longest > LARGEST_FRAGMENT:
+        why = f"it has {layout.size} trained values, and the limit is {LARGEST_FRAGMENT}"
+        raise UsageError("model", type(model.module).__name__, f"{why} with these options")
+    terms = Terms(
+        description=described(plan) | model.description(),
+        options=dict(plan.table),
+        shapes={name: [*shape] for name, (*_, shape) in model.places.items()},
+        tied=_tied_names(model),
+        buffers=model.buffers,
+        most_carried=model.most_carried,
+        fragments=len(layout.fragments),
+    )
+    own = Belongings(layout, terms, plan.has_momentum)
+    if plan.config.privacy.unit == NONE:
+        return own._replace(
+            frozen_digests=model.frozen_digests,
+            carried=model.carried,
+            carried_digests=model.carried_digests,
+        )
+    # What the loop changes later has no noise.
+    digests = model.frozen_digests()
+    carried = model.carried()
+    return own._replace(frozen_digests=lambda: digests, carried=lambda: carried)
+
+
+def _tied_names(model: BorrowedModel) -> dict[str, str]:
+    tensors = model.names().tensors
+    placed = {id(tensor): name for name, tensor in tensors.items() if name in model.places}
+    return {
+        name: placed[id(tensor)]
+        for name, tensor in tensors.items()
+        if id(tensor) in placed and name not in model.places
+    }
+
+
+def start_of(model: BorrowedModel, own: Belongings, steps: int, folder: Folder | None) -> Snapshot:
+    """steps: those of the model. Raises UsageError."""
+    if folder is not None and (saved := folder.load()) is not None:
+        _check_fit(saved, own, folder)
+        if saved.progress >= steps:
+            LOG.info("the checkpoint in %s has %d steps", folder.path, saved.progress)
+            return _adapted(saved, own)
+    fragments = [model.read(span) for span in own.layout.fragments]
+    origin = origin_of(own.layout, fragments)
+    return Snapshot(own.terms, steps, 0, fragments, _no_momentum(own), b"", {}, origin)
+
+
+def _check_fit(saved: Snapshot, own: Belongings, folder: Folder) -> None:
+    here = _of_model(own.terms)
+    there = _of_model(saved.terms)
+    why = frozen_differences(own.frozen_digests(), saved.digests)
+    if [*here.items()] != [*there.items()]:
+        why = differences(here, there)
+    if why:
+        expected = "expected a new folder, or one of this model"
+        raise UsageError("checkpoint", str(folder.path), f"{expected}, but {why}")
+
+
+def _of_model(terms: Terms) -> dict[str, str]:
+    return {name: text for name, text in terms.description.items() if name.startswith(SHAPE)}
+
+
+def _adapted(saved: Snapshot, own: Belongings) -> Snapshot:
+    """The options may have changed since, and with them the fragments and the outer optimizer."""
+    keeps_momentum = own.has_momentum and len(saved.momentum) > 0
+    return saved._replace(
+        terms=own.terms,
+        fragments=own.layout.cut_anew(saved.fragments),
+        momentum=own.layout.cut_anew(saved.momentum) if keeps_momentum else _no_momentum(own),
+    )
+
+
+def _no_momentum(own: Belongings) -> list[np.ndarray]:
+    spans = own.layout.fragments if own.has_momentum else ()
+    return [np.zeros(stop - start, np.float32) for start, stop in spans]

@@ -1,0 +1,161 @@
+"""How a team is doing, as one member knows it: for `Peer.status` and `healmpi status`."""
+
+from __future__ import annotations
+
+import time
+from typing import Any
+
+from healmpi.peer import envelope, options, roll
+from healmpi.peer.envelope import ASK, BLANK, LONGEST_HEAD, ROLL, TEXT, Envelope
+from healmpi.peer.post import SMALL, TcpPost, address_in, is_reachable
+from healmpi.peer.roll import HAS_FINISHED, HAS_NO_DATA, IS_HUB, LEADS, Heard
+from healmpi.settings import UsageError
+from healmpi.transport.tcp.links import State
+from healmpi.transport.wire import WireError
+
+LOOK_S, AGAIN_S = 0.1, 1.0
+
+TITLES = "member", "role", "steps", "steps/s", "last average", "sent", "received"
+TEXT_COLUMNS = 2
+
+
+class TeamStatus(dict[str, Any]):
+    """Plain data, as docs/formats.md lists them. `print` shows a table."""
+
+    def __str__(self) -> str:
+        members = self["members"]
+        if not members:
+            return f"{self['address']} is not in a team yet"
+        count = "1 member" if len(members) == 1 else f"{len(members)} members"
+        head = (
+            f"{count}, as {self['address']} knows them: {self['progress']:,} steps, "
+            f"{self['steps_per_s']:.1f} steps/s, round {self['round']:,}"
+        )
+        rows = [TITLES, *map(_cells_of, members)]
+        widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+        return "\n".join([head, *(_line(row, widths) for row in rows)])
+
+
+def status_of(address: str, progress: int, rounds: int, present: list[Heard]) -> TeamStatus:
+    return TeamStatus(
+        address=address,
+        progress=progress,
+        round=rounds,
+        steps_per_s=sum(heard.row.speed for heard in present) / 1000,
+        members=[_member_of(heard) for heard in present],
+    )
+
+
+def _member_of(heard: Heard) -> dict[str, Any]:
+    row = heard.row
+    since_average_ms = row.lived_ms - row.averaged_ms + heard.age_ms
+    return {
+        "address": row.name,
+        "is_hub": bool(row.flags & IS_HUB),
+        "is_leader": bool(row.flags & LEADS),
+        "is_reachable": is_reachable(row.name),
+        "has_data": not row.flags & HAS_NO_DATA,
+        "has_finished": row.flags & (HAS_FINISHED | HAS_NO_DATA) == HAS_FINISHED,
+        "steps": row.steps,
+        "steps_per_s": row.speed / 1000,
+        "progress": row.progress,
+        "since_average_s": since_average_ms / 1000 if row.averaged_ms else None,
+        "bytes_sent": row.bytes_sent,
+        "bytes_received": row.bytes_received,
+        "age_s": heard.age_ms / 1000,
+    }
+
+
+def _cells_of(member: dict[str, Any]) -> tuple[str, ...]:
+    roles = {
+        "leader": member["is_leader"],
+        "hub": member["is_hub"],
+        "client": member["has_data"] and not member["is_hub"],
+        "no data": not member["has_data"],
+        "dials out": not member["is_reachable"],
+        "finished": member["has_finished"],
+    }
+    since = member["since_average_s"]
+    return (
+        member["address"],
+        ", ".join(role for role, holds in roles.items() if holds),
+        f"{member['steps']:,}" if member["has_data"] else "-",
+        f"{member['steps_per_s']:.1f}" if member["has_data"] else "-",
+        "never" if since is None else f"{since:.1f} s ago",
+        f"{member['bytes_sent'] / 1e6:,.1f} MB",
+        f"{member['bytes_received'] / 1e6:,.1f} MB",
+    )
+
+
+def _line(cells: tuple[str, ...], widths: list[int]) -> str:
+    return "  ".join(
+        cell.ljust(width) if column < TEXT_COLUMNS else cell.rjust(width)
+        for column, (cell, width) in enumerate(zip(cells, widths, strict=True))
+    )
+
+
+def answer_to_question(head: Envelope, rows: str = "[0]") -> Envelope:
+    """head: what the member says of itself. rows: its roll."""
+    return head._replace(says=ROLL, description={**options.protocol(), TEXT: rows})
+
+
+class Inquiry:
+    """Asks one member, and neither listens nor joins. Raises UsageError."""
+
+    def __init__(self, address: str, key: Any):
+        self._address = str(address_in("ADDRESS", address))
+        self._post = TcpPost(None, [address], key, LONGEST_HEAD)
+        self._state: State | None = None
+
+    def ask(self, timeout_s: float) -> TeamStatus:
+        """Raises ConnectionError without an answer."""
+        deadline = time.monotonic() + timeout_s
+        question = envelope.encode(Envelope(ASK, self._post.address, BLANK))
+        while self._post.receive() is not None:  # late answers to earlier questions
+            pass
+        again = 0.0
+        while (now := time.monotonic()) < deadline:
+            self._note_changes()
+            if now >= again:
+                again = now + AGAIN_S
+                for seed in self._post.seeds:
+                    self._post.send(seed, question, SMALL)
+            self._post.wait(LOOK_S)
+            if (data := self._post.receive()) is not None:
+                return self._status_in(data)
+        why = self._why_silent()
+        self._hang_up()
+        raise ConnectionError(f"{self._address} has not answered within {timeout_s:g} s: {why}")
+
+    def _note_changes(self) -> None:
+        for _, state in self._post.changes():
+            if state is State.UP or self._state is not State.REFUSED:
+                self._state = state
+
+    def _hang_up(self) -> None:
+        """Otherwise the questions would pile up."""
+        self._state = None
+        for seed in self._post.seeds:
+            self._post.forget(seed)
+
+    def _why_silent(self) -> str:
+        if self._post.unknown:
+            return "this host is not known"
+        if self._state is State.UP:
+            return f"it is busy, or {options.OTHER_PROTOCOL}"
+        return self._state.value if self._state else "check the address and the firewalls"
+
+    def _status_in(self, data: Any) -> TeamStatus:
+        try:
+            letter = envelope.decode(data)
+            if not options.protocol().items() <= letter.description.items():
+                raise ValueError(options.OTHER_PROTOCOL)
+            progress, rows = roll.parse(letter.description.get(TEXT, ""))
+        except (WireError, ValueError):
+            raise UsageError("ADDRESS", self._address, options.OTHER_PROTOCOL) from None
+        sender = options.printable(letter.sender)
+        return status_of(sender, progress, letter.round, roll.present(rows))
+
+    def close(self) -> None:
+        self._hang_up()
+        self._post.close()
