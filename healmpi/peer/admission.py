@@ -135,6 +135,7 @@ class Admission:
     - start: the state with which it would found a team; None once it is in one
     - origin: that of its team, see origin.py
     - is_awaited: another member wants this one's model
+    - stays: it gives way to no member that differs
     - served_at: when it has last sent a piece of that
     """
 
@@ -153,6 +154,7 @@ class Admission:
         self.start = start
         self.origin = start.origin if start else ""
         self.is_awaited = False
+        self.stays = False
         self.served_at = 0
         self._asked: tuple[Contact, int] | None = None  # who was asked for the model; a deadline
         self._asking = ASKING
@@ -317,7 +319,7 @@ class Admission:
     def _give_way(self, sender: Contact, why: str, is_newcomer: bool) -> None:
         """Of two members that differ, the newcomer gives way."""
         text = f"the peer at {sender.address} {why}"
-        if is_newcomer and not self._directory.live():
+        if is_newcomer and not (self.stays or self._directory.live()):
             raise UsageError(text)
         if sender.id not in self._warned:
             self._warned.add(sender.id)

@@ -18,7 +18,7 @@ import numpy as np
 from healmpi.algorithms.heal.settings import BY_SAMPLES
 from healmpi.algorithms.heal_fast.exchange import Exchange
 from healmpi.algorithms.heal_fast.hub import Waits
-from healmpi.algorithms.heal_fast.probes import Probes
+from healmpi.algorithms.heal_fast.probes import PeerProbes
 from healmpi.messages import to_each
 from healmpi.node import NEVER
 from healmpi.overlay.roster.follower import Follower
@@ -201,11 +201,11 @@ class ExactRunner(Runner):
             exchange.add(nothing)
         return Fragment(index, self._around.node, exchange, self._joins, now)
 
-    def _probes(self) -> Probes:
+    def _probes(self) -> PeerProbes:
         """They find the time for a window, since a hub must allow for all that is under way."""
         size = self._window * self._around.layout.longest
         share = self._exact.settings.probe_share / self._window
-        probes = Probes(self._around.node, size, share)
+        probes = PeerProbes(self._around.node, size, share)
         probes.patience += size * TICKS_FOR_VALUE // self._period
         return probes
 

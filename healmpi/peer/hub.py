@@ -98,6 +98,7 @@ class HubMember(Member):
 
     def _enter(self, entry: Entry) -> None:
         self._digests = entry.state.digests
+        self._admission.stays = True
         self._peers = set()
         self._attended_at = self._renewal = None
         super()._enter(entry)

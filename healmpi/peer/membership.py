@@ -20,7 +20,7 @@ from healmpi.learning.privacy.options import NONE
 from healmpi.peer.checkpoints import Folder
 from healmpi.peer.diary import Diary, path_for
 from healmpi.peer.download import largest_envelope
-from healmpi.peer.farewell import FAREWELL, NEXT_STEP_S, SAVING_S
+from healmpi.peer.farewell import FAREWELL, NEEDED_STEP_S, NEXT_STEP_S, SAVING_S
 from healmpi.peer.guard import Guard
 from healmpi.peer.keeper import Keeper, interval_of
 from healmpi.peer.loop import Loop
@@ -181,10 +181,13 @@ class Membership:
 
     # The farewell.
 
-    def see_off(self, ends: bool) -> None:
+    def see_off(self, ends: bool, next_step_s: float = NEXT_STEP_S) -> None:
         """See farewell.py. The loop's next step does the work, if it comes soon."""
         farewell = self._farewell = threading.Event()
-        farewell.wait(0 if self._has_loop_ended else NEXT_STEP_S)
+        deadline = time.monotonic() + (NEEDED_STEP_S if self._needs_step else next_step_s)
+        while not self._has_loop_ended and time.monotonic() < deadline:
+            if farewell.wait(LOOK_S):
+                break
         if self._in_loop.acquire(timeout=NEXT_STEP_S):
             try:
                 self._flush(farewell, hands_over=not (self._needs_step or self._has_loop_ended))

@@ -28,6 +28,7 @@ from healmpi.transport.clock import TICKS_IN_S
 
 LOG = logging.getLogger("healmpi.peer")
 
+KINDS_NAME = "the kinds of messages"
 PROTOCOL_NAME = "the version of the protocol"
 PROTOCOL = "4"
 """The version of what peers say to each other. Those that differ in it refuse each other."""
@@ -219,8 +220,15 @@ def described(plan: Plan) -> Description:
         description["run.algorithm"] = json.dumps(algorithms.ALL_REDUCE)
     description["learner.local_steps"] = str(plan.cadence.steps)
     description["clock.period_s"] = f"{plan.cadence.period / TICKS_IN_S:g}"
-    description["the kinds of messages"] = " ".join(map(repr, plan.kinds))
+    description[KINDS_NAME] = " ".join(map(repr, plan.kinds))
     return description
+
+
+def renewed(saved: Description, plan: Plan) -> Description:
+    """The options that any release has described, as this one describes them."""
+    present = described(plan)
+    kept = present.keys() - {PROTOCOL_NAME, KINDS_NAME}
+    return present | {name: text for name, text in saved.items() if name in kept}
 
 
 def protocol() -> Description:

@@ -51,7 +51,8 @@ def _restored(
     except UsageError as error:
         raise UsageError("--checkpoint", str(folder.path), str(error)) from None
     LOG.info("the hub at %s has a checkpoint of %d steps", post.address, saved.progress)
-    terms = saved.terms._replace(description=saved.terms.description | options.protocol())
+    description = options.renewed(saved.terms.description, plan) | saved.terms.of_model
+    terms = saved.terms._replace(description=description)
     return HubMember(plan, terms, terms.layout(), saved, post, keeper)
 
 

@@ -20,9 +20,6 @@ from healmpi.settings import UsageError
 
 LOG = logging.getLogger("healmpi.peer")
 
-SHAPE = "the shape of "
-"""Begins the names in a description that are about the model."""
-
 
 def steps_in(progress: Any) -> int | None:
     """The argument `progress` as a plain number. Raises UsageError."""
@@ -90,18 +87,14 @@ def start_of(model: BorrowedModel, own: Belongings, steps: int, folder: Folder |
 
 
 def _check_fit(saved: Snapshot, own: Belongings, folder: Folder) -> None:
-    here = _of_model(own.terms)
-    there = _of_model(saved.terms)
+    here = own.terms.of_model
+    there = saved.terms.of_model
     why = frozen_differences(own.frozen_digests(), saved.digests)
     if [*here.items()] != [*there.items()]:
         why = differences(here, there)
     if why:
         expected = "expected a new folder, or one of this model"
         raise UsageError("checkpoint", str(folder.path), f"{expected}, but {why}")
-
-
-def _of_model(terms: Terms) -> dict[str, str]:
-    return {name: text for name, text in terms.description.items() if name.startswith(SHAPE)}
 
 
 def _adapted(saved: Snapshot, own: Belongings) -> Snapshot:

@@ -9,6 +9,8 @@ from typing import Any, NamedTuple
 from healmpi.nesting import parse_json
 from healmpi.peer.layout import Layout
 
+SHAPE = "the shape of "
+
 MOST_FRAGMENTS = 2**14
 MOST_AXES = 64
 LARGEST = 2**48
@@ -38,6 +40,11 @@ class Terms(NamedTuple):
     def size(self) -> int:
         """The number of values in the vector."""
         return sum(map(math.prod, self.shapes.values()))
+
+    @property
+    def of_model(self) -> dict[str, str]:
+        """The part of the description that is not about options."""
+        return {name: text for name, text in self.description.items() if name.startswith(SHAPE)}
 
     def layout(self) -> Layout:
         places = {}

@@ -1,5 +1,7 @@
 """Peers that accept no connections, and hubs without a loop. The network is simulated."""
 
+import random
+
 import numpy as np
 import pytest
 from marked_teams import MarkedTeam
@@ -93,6 +95,35 @@ def test_hubs_that_were_away_do_not_pull_the_team_back_to_their_old_model(fault)
     assert serving(team) == {*HUBS}
     team.close_all()
     assert team.weights(6) == pytest.approx(1, **EXACTLY)
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_after_random_deaths_of_hubs_and_peers_the_team_is_exact_again(seed):
+    rng = random.Random(seed)
+    team = team_of(3, seed=seed, fragments=rng.choice((1, 4)))
+    team.run(2)
+    saved = {}
+    for _ in range(8):
+        number = rng.choice((*HUBS, *HUBS, 1, 2))
+        if number in team.posts:
+            if number in team.members and team.members[number].runner:
+                saved[number] = rng.choice((None, team.saved(number)))
+            team.kill(number)
+        elif number in HUBS:
+            team.add_hub(number, {*HUBS} - {number}, saved.get(number))
+        else:
+            team.add(number, HUBS, 0.2, listens=False, saved=saved.get(number))
+        team.run(rng.choice((0, 0.3, 2, 9)))
+    if 20 not in team.posts:
+        team.add_hub(20, [21], saved.get(20))
+    team.run(15)
+    calm_s = team.now / 1e6
+    team.run(3)
+    count = len(team.loops)
+    team.close_all()
+    team.assert_same_models()
+    assert team.weights(6, 8) == pytest.approx(1 / 3, **EXACTLY)
+    assert team.weights(calm_s) == pytest.approx(1 / count, **EXACTLY)
 
 
 def test_reachable_peers_are_hubs_beside_a_hub_and_carry_on_without_it():

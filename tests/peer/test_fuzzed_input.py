@@ -16,6 +16,14 @@ def test_odd_pieces_give_no_wrong_message_and_hold_up_no_other():
     peer_fuzz.pieces(random.Random(0), 3000)
 
 
+def test_damaged_rolls_are_rejected_or_can_be_merged_and_shown():
+    peer_fuzz.rolls(random.Random(0), 3000)
+
+
+def test_damaged_terms_are_rejected_or_within_the_limit_of_a_hub():
+    peer_fuzz.terms(random.Random(0), 1000)
+
+
 @pytest.mark.parametrize("seed", range(15))
 def test_members_outlive_well_formed_envelopes_with_odd_contents(seed):
     peer_fuzz.contents(random.Random(seed))

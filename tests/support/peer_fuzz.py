@@ -11,12 +11,17 @@ import random
 import time
 
 import numpy as np
+from checkpoint_fuzz import folders
 from peer_network import SIZE, Network
 from peers import DEADLINE_S, free_address
 
 from healmpi.messages import LOST, Message
-from healmpi.peer import envelope
-from healmpi.peer.envelope import NODE, SAYINGS, WELCOME, Envelope
+from healmpi.peer import envelope, roll
+from healmpi.peer.envelope import NODE, SAYINGS, TERMS, TEXT, WELCOME, Envelope
+from healmpi.peer.lobby import plan_for
+from healmpi.peer.origin import are_alike
+from healmpi.peer.status import status_of
+from healmpi.peer.terms import Terms
 from healmpi.transport.tcp.address import Address
 from healmpi.transport.tcp.links import HEADER, Links
 from healmpi.transport.wire import WireError
@@ -27,7 +32,7 @@ JSON = (*NUMBERS, 10**400, 0.5, float("nan"), None, True, "", "\ud800", [], [[]]
 
 
 def everything(seed: int) -> None:
-    for fuzz in (envelopes, pieces, contents):
+    for fuzz in (envelopes, pieces, contents, rolls, terms, folders):
         try:
             fuzz(random.Random(seed))
         except Exception as error:
@@ -109,20 +114,64 @@ def contents(rng: random.Random) -> None:
         return envelope.encode(_odd(envelope.decode(data), rng)) if rng.random() < share else data
 
     for number in range(4):
-        network.add(number, [0][:number])
+        network.add(number, [0][:number], listens=number < 3)
+    network.add_hub(4, [0])
     network.run(2)
     network.alter = alter
+    network.add_hub(5, [0])
     network.run(6)
     assert all(model.shape == (SIZE,) for model in network.models.values())
 
 
+def rolls(rng: random.Random, count: int = 1000) -> None:
+    """A damaged roll is rejected with ValueError, or can be merged, passed on and shown."""
+    own = roll.Roll("a", 1, 0, 0)
+    for now_ms in range(count):
+        text = json.dumps(_altered([7, [*roll.Row("b", rng.randrange(3), now_ms), 5]], rng))
+        assert are_alike("1 2", text)
+        try:
+            heard = roll.parse(text)
+        except ValueError:
+            continue
+        own.merge(*heard, now_ms)
+        total, rows = roll.parse(own.as_json(now_ms))
+        assert str(status_of("a", total, 0, roll.present(rows))).replace("\n", "").isprintable()
+
+
+def terms(rng: random.Random, count: int = 200) -> None:
+    """Damaged terms are rejected with ValueError, or describe a model within the hub's limit."""
+    options = {"rule": {"codec": "int8", "average": "mean"}, "run": {"nodes": 8}}
+    whole = Terms(
+        {"a": "b"}, options, {"weight": [10, 3], "mean": [3]}, {"tied": "weight"}, 3, 12, 2
+    )
+    for _ in range(count):
+        try:
+            damaged = Terms.from_json(json.dumps(_altered(whole._asdict(), rng)))
+            plan_for(damaged, SIZE)
+        except ValueError:
+            continue
+        assert all(0 <= start < stop <= SIZE for start, stop in damaged.layout().fragments)
+
+
+def _altered(tree: object, rng: random.Random) -> object:
+    """A copy of plain data with an odd value at any depth."""
+    if not (isinstance(tree, list | dict) and tree) or rng.random() < 0.1:
+        return rng.choice(JSON)
+    copy = tree.copy()
+    place = rng.choice([*copy] if isinstance(copy, dict) else range(len(copy)))
+    copy[place] = _altered(copy[place], rng)
+    return copy
+
+
 def _odd(letter: Envelope, rng: random.Random) -> Envelope:
     message = letter.message
+    if TEXT in letter.description and letter.says != TERMS and rng.random() < 0.5:
+        text = json.dumps(_altered(json.loads(letter.description[TEXT]), rng))
+        return letter._replace(description={TEXT: text})
     if message is None or rng.random() < 0.1:
-        field = rng.choice(
-            ("team", "age", "round", "cycle", "work", "stamp", "part", "sender", "addresses")
-        )
-        texts = rng.choices(("", "x", "0", "1", "99"), k=2)
+        counts = "team", "age", "round", "cycle", "work", "stamp", "part", "progress", "speed"
+        field = rng.choice((*counts, "sender", "addresses"))
+        texts = rng.choices(("", "x", "0", "1", "3~", "99"), k=2)
         value = {"sender": texts[0], "addresses": texts}.get(field, rng.choice(NUMBERS))
         return letter._replace(**{field: value})
     changes = [

@@ -47,7 +47,7 @@ class Team(contextlib.ExitStack):
         join = [self.addresses.setdefault(one, free_address()) for one in through]
         model = Tally() if model is None else model
         arguments = {"key": self.key, "options": self.options, "timeout": DEADLINE_S} | arguments
-        self.peers[number] = healmpi.Peer(model, listen=listen, join=join, **arguments)
+        self.peers[number] = healmpi.Peer(model, **{"listen": listen, "join": join} | arguments)
         self.models[number] = model
         return self.peers[number]
 

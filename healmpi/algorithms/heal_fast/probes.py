@@ -106,3 +106,18 @@ class Probes(Stateful):
             if self._arrivals and tick - self._last < self._per_float * floats:
                 self._per_float = (tick - self._last) / floats
             self._arrivals, self._last = self._arrivals + 1, tick
+
+
+class PeerProbes(Probes):
+    """Between peers a piece can overtake its notice, which must not then be paired with a later piece."""
+
+    def __init__(self, node: int, size: int, share: float):
+        super().__init__(node, size, share)
+        self._cycles: dict[int, int] = {}  # sender -> that of its notice
+
+    def handle(self, tick: int, message: Message) -> list[Message]:
+        if message.kind == NOTICE:
+            self._cycles[message.source] = message.cycle
+        elif message.kind == PIECE and self._cycles.pop(message.source, None) != message.cycle:
+            self._notices.pop(message.source, None)
+        return super().handle(tick, message)
