@@ -10,10 +10,12 @@ import datetime
 import hashlib
 import json
 import logging
+import signal
 import sys
 import time
 from pathlib import Path
 from typing import NamedTuple
+from unittest import mock
 
 import launch
 import torch
@@ -21,6 +23,8 @@ from peers import DEADLINE_S, Tally, free_address
 from torch import distributed, nn
 
 import healmpi
+from healmpi.learning.sites.ranks import Ranks
+from healmpi.peer.checkpoints import read_latest
 from healmpi.transport.tcp.key import write_key
 
 LOOPBACK = {"GLOO_SOCKET_IFNAME": "lo"}
@@ -56,6 +60,11 @@ class Sites(contextlib.ExitStack):
             )
             self.callback(end, process)
             self._processes[site].append(process)
+
+    def terminate(self, site):
+        """Send SIGTERM to one rank after the other, as torchrun does."""
+        for process in self._processes[site]:
+            process.terminate()
 
     def ends(self, site):
         return [launch.finish(process, 2 * DEADLINE_S) for process in self._processes[site]]
@@ -194,7 +203,7 @@ def train(place, kind, processes, dtype="float32"):
             optimizer.step()
             peer.step()
             parameters = [digest_of(parameter) for parameter in model.parameters()]
-            trace.append([parameters, peer.round, peer.is_hub, peer.members])
+            trace.append([parameters, peer.round, peer.is_hub, peer.members, peer.progress])
         tokens = torch.arange(11)
         with torch.no_grad():
             trained.eval()(tokens, 0)  # FSDP now keeps gathered copies of some parameters
@@ -253,6 +262,82 @@ def count(place, kind, processes, samples=None, has_slow_weights=False, **argume
 
 def sgd(parameters):
     return torch.optim.SGD(parameters, lr=1.0)
+
+
+def step_with_adam(place, kind, progress):
+    """Make three steps that raise both entries of a Counter, and so both of its shards."""
+    model = Counter(size=2)
+    trained = spread(model, kind)
+    optimizer = torch.optim.Adam(trained.parameters(), lr=1.0)
+    with place.peer(trained, progress=progress, options={"learner.local_steps": 1000}) as peer:
+        for _ in range(3):
+            optimizer.zero_grad()
+            trained([0, 1]).sum().backward()
+            optimizer.step()
+            peer.step()
+        return whole(model.counts).tolist()
+
+
+def count_until_sigterm(place, kind, last_steps_s):
+    """No round begins, so only a farewell hands steps over. The handler is a collective, as
+    Lightning's is, so it must run at the same point on all ranks.
+    """
+    model = Counter(size=2)
+    trained = spread(model, kind)
+    optimizer = sgd(trained.parameters())
+    handled = []
+    signal.signal(signal.SIGTERM, lambda *_: handled.append(saved_on_first_rank(place)))
+    options = {"learner.local_steps": 10**6}
+    with place.peer(trained, options=options, checkpoint="saved") as peer:
+        trace = []
+        while not handled:
+            if len(trace) == 5:
+                place.meet("training", place.count)
+                launch.wait_until(Path("signalled").exists, DEADLINE_S, "SIGTERM")
+            time.sleep(last_steps_s if len(trace) >= 5 else 0)
+            optimizer.zero_grad()
+            trained([0, 1]).sum().backward()
+            optimizer.step()
+            peer.step()
+            trace.append(peer.progress)
+    return {"trace": trace, "handled": handled}
+
+
+def saved_on_first_rank(place):
+    """The progress and the values of the checkpoint."""
+    saved = [None]
+    if place.rank == 0:
+        state = read_latest(Path("saved"), "checkpoint")
+        saved = [[state.progress, state.fragments[0].tolist()]]
+    distributed.broadcast_object_list(saved)
+    return saved[0]
+
+
+def resume(place, kind, **arguments):
+    """The progress and the values with which a Counter begins. It then makes three steps."""
+    model = Counter(size=2)
+    trained = spread(model, kind)
+    optimizer = sgd(trained.parameters())
+    with place.peer(trained, **arguments) as peer:
+        start = [peer.progress, whole(model.counts).tolist()]
+        for _ in range(3):
+            optimizer.zero_grad()
+            trained([0, 1]).sum().backward()
+            optimizer.step()
+            peer.step()
+    return start
+
+
+def count_broadcasts(place):
+    """Those of ten steps in which nothing is due."""
+    with place.peer(Tally(), options={"learner.local_steps": 10**6}) as peer:
+        peer.step()
+        with mock.patch.object(
+            Ranks, "broadcast", autospec=True, side_effect=Ranks.broadcast
+        ) as spy:
+            for _ in range(10):
+                peer.step()
+    return spy.call_count
 
 
 def report_samples(place):
