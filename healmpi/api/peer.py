@@ -142,7 +142,7 @@ class Peer:
         farewells = self._part.farewells
         self._part.step(samples)
         if self._part.farewells > farewells:
-            FAREWELL.hold()
+            FAREWELL.hold()  # further steps would be lost
 
     def record(self, /, **figures: Any) -> None:
         """Add numbers, or tensors without dimensions, to the log: `peer.record(loss=loss)`.

@@ -18,6 +18,7 @@ a second thread      member.py       stays in touch with a team, and passes mess
                      fragment.py         the round of one fragment (layout.py), with repair.py
                      by_rule.py        as any other rule says; groups.py has its hub groups
                      download.py     how a newcomer gets the model
+                     saving.py       when it saves
                      ending.py       when a peer that has finished may leave
                      directory.py    the other peers: addresses, connections, who lives
                      attendance.py   logs who comes and goes

@@ -304,7 +304,7 @@ class Admission:
         """Handle a member with another model or other options, or a hub that has none yet."""
         sender.is_live = False
         terms = self._own.terms
-        if letter.mark == BLANK and letter.description == options.protocol():
+        if letter.mark == BLANK and options.has_protocol(letter.description):
             self._say(sender, TERMS, description={TEXT: terms.as_json()})
         elif letter.says == HELLO and ours.team:
             # Earlier releases cannot read a head with the progress.

@@ -42,6 +42,7 @@ class Contact:
     - is_welcomed: it was sent the model over this connection, and so takes this peer for live
     - carried: while it fetches the model, what it gets beside that; see BorrowedModel.carried
     - round_trip, work, lag, has_finished: see Envelope
+    - has_left: it has said goodbye, and not greeted since
     - shown: see ending.py
     """
 
@@ -59,6 +60,7 @@ class Contact:
     work: int = 0
     lag: int = 0
     has_finished: bool = False
+    has_left: bool = False
     shown: Mapping[str, str] = field(default_factory=dict)
 
     @property
@@ -170,7 +172,7 @@ class Directory:
         for one in [*self._contacts.values()]:
             if one.opened is None:
                 one.is_live &= now < one.seen + CONNECTING
-                if not (one.is_live or one.is_reachable):
+                if not one.is_reachable and now >= one.seen + CONNECTING:
                     del self._contacts[one.id]
             elif now > one.needed or (one.state is not State.UP and now > one.opened + CONNECTING):
                 lost += [one] if one.is_live and one.state is not State.UP else []

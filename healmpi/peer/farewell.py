@@ -6,10 +6,12 @@ peers off and then sends the signal again. That one goes to the user's handler, 
 
 from __future__ import annotations
 
+import contextlib
 import os
 import signal
 import threading
 import time
+from collections.abc import Iterator
 from types import FrameType
 from typing import Any, Protocol
 
@@ -43,7 +45,8 @@ class _Handler:
             if callable(self.following):
                 self.following(number, frame)
         elif self._farewell.lets_pass(ends=self.following == signal.SIG_DFL):
-            self._pass_on(number, frame)
+            with self._farewell.children.resuming():
+                self._pass_on(number, frame)
 
     def _pass_on(self, number: int, frame: FrameType | None) -> None:
         if callable(self.following):
@@ -54,6 +57,34 @@ class _Handler:
             raise SystemExit(128 + number)  # the first process of a container ignores the signal
 
 
+class _Children:
+    """SIGTERM may kill the workers of a DataLoader too, and torch's handler of SIGCHLD then raises."""
+
+    def __init__(self) -> None:
+        self._handler: Any = None
+        self._has_died = False
+
+    def defer(self) -> None:
+        if self._handler is None and callable(signal.getsignal(signal.SIGCHLD)):
+            self._handler = signal.signal(signal.SIGCHLD, self._note)
+
+    def _note(self, *_: object) -> None:
+        self._has_died = True
+
+    @contextlib.contextmanager
+    def resuming(self) -> Iterator[None]:
+        """Unless its body raises, the handler is told of what it has missed."""
+        try:
+            yield
+        finally:
+            if self._handler is not None:
+                signal.signal(signal.SIGCHLD, self._handler)
+                self._handler = None
+        if self._has_died:
+            self._has_died = False
+            signal.raise_signal(signal.SIGCHLD)
+
+
 class Farewell:
     """That of this process. Only its main thread can set a handler."""
 
@@ -61,6 +92,7 @@ class Farewell:
         self._leavers: list[Leaver] = []
         self._thread: threading.Thread | None = None
         self._is_done = False
+        self.children = _Children()
 
     def add(self, leaver: Leaver) -> None:
         self._leavers.append(leaver)
@@ -87,6 +119,7 @@ class Farewell:
         """Whether this signal shall take its course. Otherwise it comes again after the farewell."""
         if self._thread is None and self._leavers:
             self._is_done = False
+            self.children.defer()
             self._thread = threading.Thread(target=self._run, args=(ends,), name="healmpi farewell")
             self._thread.start()
             return False
@@ -103,7 +136,7 @@ class Farewell:
             signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGTERM)
 
     def hold(self) -> None:
-        """Keep a loop from making steps that would be lost. Each wait of a farewell has a deadline."""
+        """Wait for a farewell that has begun. Each of its own waits has a deadline."""
         while (thread := self._thread) is not None and thread.is_alive():
             time.sleep(NAP_S)
 

@@ -7,6 +7,7 @@ further state wins, as after a restart.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Mapping
 from typing import ClassVar
 
@@ -26,6 +27,8 @@ from healmpi.peer.post import Post
 from healmpi.peer.runner import Runner
 from healmpi.peer.terms import Terms
 from healmpi.transport.clock import TICKS_IN_S
+
+LOG = logging.getLogger("healmpi.peer")
 
 INVITING = 3 * TICKS_IN_S
 """Time between two invitations."""
@@ -92,6 +95,7 @@ class HubMember(Member):
         self._now = self._tick()
         # It comes first, since a hub that was frozen must not answer with its old model.
         if self.runner and self._attended_at and self._now > self._attended_at + DESERTED:
+            LOG.info("all peers are gone; the hub keeps their model")
             self.runner.part(self._now)
             self._enter(new_team(self._state()))
         return super()._turn()

@@ -74,6 +74,7 @@ class Lobby:
         self._directory = Directory(post)
         self._head = Envelope(HELLO, post.address, BLANK)
         self._now = self._next_review = 0
+        self._usual = options.described(options.plan_of({}, None))  # 0.2.0 names what differs
         self._warning = ""
 
     def turn(self, now: int) -> tuple[Terms, Plan] | None:
@@ -107,7 +108,7 @@ class Lobby:
         elif letter.says == WHO:
             self._send(sender, self._head._replace(says=HERE, addresses=letter.addresses[:1]))
         elif letter.says == HELLO and letter.mark != BLANK:
-            self._refuse(sender, options.protocol())
+            self._refuse(sender, self._usual)
         elif letter.says == REFUSAL:
             self._warn(sender, options.OTHER_PROTOCOL)
         return None

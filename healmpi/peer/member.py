@@ -43,6 +43,7 @@ from healmpi.peer.keeper import Keeper
 from healmpi.peer.post import LARGE, SMALL, Post, is_reachable
 from healmpi.peer.progress import Progress
 from healmpi.peer.runner import Arrival, Runner, Standing, Surroundings
+from healmpi.peer.saving import Flush, Saving
 from healmpi.peer.status import answer_to_question
 from healmpi.transport.clock import TICKS_IN_S
 from healmpi.transport.wire import WireError
@@ -58,8 +59,8 @@ LONELY_REVIEWS = 10
 GOSSIPED = 2
 """With so many members it exchanges the roll at a time."""
 
-DELIVERING, FLUSH_LOOK = 3 * TICKS_IN_S, TICKS_IN_S // 100
-"""How long a farewell waits for the hubs before it saves, and how often it looks."""
+FLUSH_LOOK = TICKS_IN_S // 100
+"""How often it looks at the keeper during a farewell."""
 
 TICKS_FOR_VALUE = 100
 """A connection is kept until the pieces under way would have arrived at 0.3 Mbit/s."""
@@ -101,7 +102,7 @@ class Member:
         self._own = own
         self._post = post
         self._diary = diary
-        self._keeper = keeper
+        self._saving = Saving(keeper, self._state, self._version)
         self._mark = options.mark_of(own.terms.description)
         self.directory = Directory(post)
         self.desk = Desk()
@@ -116,7 +117,8 @@ class Member:
         self._now = self._team = self._founded = self._entered = self._next_review = 0
         self._entries = self._reviews = self._lonely = 0
         self._bytes_sent = self._bytes_received = 0
-        self._flushing: Iterator[bool] | None = None
+        self._flush: Flush | None = None
+        self._flushed_step: int | None = None
         self._lock = threading.Lock()  # nobody wakes a post that is closed
         self._thread = threading.Thread(target=self._run, name="healmpi.Peer", daemon=True)
 
@@ -145,7 +147,8 @@ class Member:
                 while not self._must_stop:
                     self._post.wait((self._turn() - self._tick()) / TICKS_IN_S)
             self._say_goodbye()
-            self._save_last()
+            is_saved = self._ending is None and self.desk.steps == self._flushed_step
+            self._saving.finish(self._now, saves=not is_saved)
         except Exception as error:  # the user's thread raises it
             self.desk.failure = error
         finally:
@@ -178,7 +181,7 @@ class Member:
         if now >= self._next_review:
             self._next_review = now + REVIEW
             self._review()
-        wake = now + FLUSH_LOOK if self._flushing else self._next_review
+        wake = now + FLUSH_LOOK if self._flush else self._next_review
         return wake if self.runner is None else min(wake, self.runner.wake)
 
     def _average(self, runner: Runner, arrivals: list[Arrival]) -> None:
@@ -191,11 +194,17 @@ class Member:
         if self._may_begin(runner):
             self.desk.has_joined.set()
         if flushed is not None and not flushed.is_set():
-            self._flushing = self._flushing or self._flush(runner)
-            if not next(self._flushing, False):
-                self._flushing = None
-                flushed.set()
+            self._go_on_flushing(runner, flushed)
         self._review_end(runner)
+
+    def _go_on_flushing(self, runner: Runner, flushed: threading.Event) -> None:
+        if self._flush is None:
+            self._flush = Flush(self._saving, self._now)
+            self._flushed_step = self.desk.steps
+        if self._flush.is_done(runner, self._now):
+            self._flush = None
+            self._gossip(self.directory.live())
+            flushed.set()
 
     def _may_begin(self, runner: Runner) -> bool:
         """A founder whose model is being fetched waits for that, like a newcomer for its hubs."""
@@ -235,8 +244,7 @@ class Member:
         self._write_row()
         if self.progress.review(now):
             self._gossip(self.directory.some_live(GOSSIPED), wants_answer=True)
-        if self._keeper and self._keeper.is_due(now):
-            self._save(self._keeper)
+        self._saving.review(now)
 
     def _call(self, runner: Runner, live: list[Contact]) -> None:
         """Renew the view, and greet it. Peers that only dial out learn their addresses that way."""
@@ -299,6 +307,11 @@ class Member:
 
     # Checkpoints.
 
+    def _version(self) -> tuple[int, ...] | None:
+        if self.runner is None or not self.progress.total:
+            return None
+        return self._entries, self.progress.total, self.runner.round, self.runner.heard_at
+
     def _state(self, is_last: bool = False) -> Snapshot:
         runner = self.runner
         assert runner is not None
@@ -312,30 +325,6 @@ class Member:
             digests=self._own.frozen_digests(),
             origin=self._admission.origin,
         )
-
-    def _save(self, keeper: Keeper, is_last: bool = False) -> None:
-        if self.runner is not None and self.progress.total:
-            version = self._entries, self.progress.total, self.runner.heard_at, is_last
-            keeper.save(self._now, version, lambda: self._state(is_last))
-
-    def _save_last(self) -> None:
-        if self._keeper:
-            self._keeper.wait()
-            self._save(self._keeper, is_last=True)
-            self._keeper.wait()
-
-    def _flush(self, runner: Runner) -> Iterator[bool]:
-        """Yields true in each turn until the hand-overs are delivered and saved."""
-        deadline = self._now + DELIVERING
-        while runner.has_company and not runner.has_delivered and self._now < deadline:
-            yield True
-        self._gossip(self.directory.live())
-        if keeper := self._keeper:
-            while keeper.is_busy:
-                yield True
-            self._save(keeper, is_last=True)
-            while keeper.is_busy:
-                yield True
 
     # The end.
 
@@ -479,7 +468,8 @@ class Member:
         if letter.team != self._team:
             sender.is_live = False
             return None
-        self._note(letter, sender)
+        if not (sender.has_left and letter.says == NODE):  # a goodbye can overtake slices
+            self._note(letter, sender)
         runner.heard_round = max(runner.heard_round, letter.round)
         runner.heard_cycle = max(runner.heard_cycle, letter.cycle)
         return self._for_node(letter.message, sender) if letter.says == NODE else None
@@ -496,6 +486,7 @@ class Member:
         """Note what a peer of the team tells of itself and of others."""
         was_live, now = sender.is_live, self._now
         sender.is_live = True
+        sender.has_left = letter.says == BYE
         sender.seen = now
         sender.work = letter.work
         if letter.says in (HELLO, ANSWER, BYE):  # models can be overtaken by these

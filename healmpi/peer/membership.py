@@ -266,17 +266,27 @@ class Membership:
             self._model.load(ranks.result, exactly=True)
 
     def leave(self) -> None:
+        if not self.is_open or os.getpid() != self._process:
+            return
+        try:
+            if not (self._has_loop_ended or self._needs_step):
+                FAREWELL.hold()  # SIGTERM may have caused the exception that has ended the loop
+        finally:
+            self._release()
+
+    def _release(self) -> None:
+        if not self.is_open:  # the user's handler has closed the peer
+            return
         atexit.unregister(self.leave)
-        if self.is_open and os.getpid() == self._process:
-            self.is_open = False
-            self._has_loop_ended = True
-            self._stop()
-            FAREWELL.remove(self)
-            self._model.close()
-            if self._folder:
-                self._folder.close()
-            if self._guard:
-                self._guard.close()
+        self.is_open = False
+        self._has_loop_ended = True
+        self._stop()
+        FAREWELL.remove(self)
+        self._model.close()
+        if self._folder:
+            self._folder.close()
+        if self._guard:
+            self._guard.close()
 
     def _stop(self) -> None:
         """Say goodbye, and finish the files. Any thread may call this, also again."""

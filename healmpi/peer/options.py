@@ -235,6 +235,10 @@ def protocol() -> Description:
     return {PROTOCOL_NAME: PROTOCOL}
 
 
+def has_protocol(description: Mapping[str, str]) -> bool:
+    return description.get(PROTOCOL_NAME) == PROTOCOL
+
+
 def mark_of(description: Description) -> str:
     """A short text that is the same for equal descriptions. Their order counts."""
     return hashlib.sha256(json.dumps(description).encode()).hexdigest()[:16]

@@ -36,7 +36,7 @@ class Repair:
         if message.kind == PING:
             pong = Message(PONG, self._node, sender, 0, now, EMPTY, message.number)
             self._exchange.outgoing.append(pong)
-        elif message.number >= self._since.get(sender, NEVER):
+        elif sender in self._since and message.number >= self._since[sender]:
             # The hub may still wait for other clients.
             self._lost_at.setdefault(sender, now + self._exchange.waits.patience)
 

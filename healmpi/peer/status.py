@@ -148,7 +148,7 @@ class Inquiry:
     def _status_in(self, data: Any) -> TeamStatus:
         try:
             letter = envelope.decode(data)
-            if not options.protocol().items() <= letter.description.items():
+            if not options.has_protocol(letter.description):
                 raise ValueError(options.OTHER_PROTOCOL)
             progress, rows = roll.parse(letter.description.get(TEXT, ""))
         except (WireError, ValueError):

@@ -3,6 +3,7 @@
 import multiprocessing
 import os
 import signal
+import subprocess
 import sys
 import time
 
@@ -81,7 +82,21 @@ def evaluate(step):
     time.sleep(2 * DEADLINE_S)
 
 
-@pytest.mark.parametrize("loop", [train_on, evaluate])
+def load_with_workers(step):
+    os.setpgrp()
+    for number, _ in enumerate(torch.utils.data.DataLoader(range(10**6), num_workers=1)):
+        step()
+        if number == 3:
+            subprocess.run(["kill", "--", f"-{os.getpid()}"], start_new_session=True, check=True)
+            time.sleep(0.3)
+
+
+def fail(step):
+    terminate()
+    raise RuntimeError("a worker is dead")
+
+
+@pytest.mark.parametrize("loop", [train_on, evaluate, load_with_workers, fail])
 def test_without_a_handler_the_process_ends_by_the_signal(team, tmp_path, loop):
     assert run(team, tmp_path, loop) == -signal.SIGTERM
 
