@@ -44,6 +44,9 @@ TICKS_FOR_VALUE = 16
 INSISTING = 2 * TICKS_IN_S
 """If the last models still differ after this time and `patience`, a peer fetches all of its own."""
 
+UNHEARD = 4 * LONGEST_CYCLE
+"""A hub that has heard nobody for this time averages only with itself, which is no round."""
+
 SAMPLED = 1024
 """Every so many values show at a glance that a change is not empty."""
 
@@ -66,6 +69,7 @@ class ExactRunner(Runner):
         self._election: Election | None = None
         self._durations = Durations()
         self._claim: Claim | None = None  # of its leader
+        self._contact_at = now  # when any other peer was last heard
         self._forget_rounds()
         self.adapt(now, ())
 
@@ -305,6 +309,7 @@ class ExactRunner(Runner):
     def _receive(self, now: int, arrivals: Sequence[Arrival]) -> None:
         count = len(self._fragments)
         for position, message in arrivals:
+            self._contact_at = now
             self._turns.hear(position)
             if message.kind != CALL:
                 self._fragments[position % count].receive(now, message, position)
@@ -459,8 +464,9 @@ class ExactRunner(Runner):
 
     def _end_round(self, now: int) -> None:
         if all(fragment.has_average for fragment in self._fragments):
-            self._count_average(now)
-            self._has_average = True
+            if now < self._contact_at + UNHEARD + 2 * self._durations.hop:
+                self._count_average(now)
+                self._has_average = True
             for fragment in self._fragments:
                 fragment.has_average = False
         if self._effort is None or self._open or self._turns.is_under_way:

@@ -68,15 +68,16 @@ def test_without_linger_a_peer_says_that_its_last_steps_may_be_lost():
     assert "the last steps of this peer may not have reached" in team.ended[0]
 
 
-def test_rounds_count_only_with_an_average_and_a_long_silence_is_reported(caplog):
+@pytest.mark.parametrize("survivor", [0, 1])  # one of them is the hub
+def test_rounds_count_only_with_an_average_and_a_long_silence_is_reported(caplog, survivor):
     team = team_of(2)
-    team.kill(1)
+    team.kill(1 - survivor)
     team.run(2)
-    rounds = team.members[0].runner.round
+    rounds = team.members[survivor].runner.round
     team.run(50)
     assert "no average" not in caplog.text
     team.run(60)
-    assert team.members[0].runner.round == rounds > 10
+    assert team.members[survivor].runner.round == rounds > 10
     assert caplog.text.count("no average for 6") == caplog.text.count("it trains alone") == 1
 
 
