@@ -23,6 +23,8 @@ nav:
       - From Python: docs/python.md
       - Your own training loop: docs/peer.md
       - Sites, Lightning and the Trainer: docs/sites.md
+      - Restarts and spot machines: docs/restarts.md
+      - Firewalls, hubs and the status: docs/firewalls.md
       - Tutorial notebook: docs/tutorial.ipynb
   - Concepts:
       - Nodes, cycles and hubs: docs/concepts.md

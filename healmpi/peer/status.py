@@ -15,12 +15,12 @@ from healmpi.transport.wire import WireError
 
 LOOK_S, AGAIN_S = 0.1, 1.0
 
-TITLES = "member", "role", "steps", "steps/s", "last average", "sent", "received"
+TITLES = "member", "role", "steps", "steps/s", "averaged", "MB out", "MB in"
 TEXT_COLUMNS = 2
 
 
 class TeamStatus(dict[str, Any]):
-    """Plain data, as docs/formats.md lists them. `print` shows a table."""
+    """Plain data, as docs/firewalls.md lists them. `print` shows a table."""
 
     def __str__(self) -> str:
         members = self["members"]
@@ -28,7 +28,7 @@ class TeamStatus(dict[str, Any]):
             return f"{self['address']} is not in a team yet"
         count = "1 member" if len(members) == 1 else f"{len(members)} members"
         head = (
-            f"{count}, as {self['address']} knows them: {self['progress']:,} steps, "
+            f"{self['address']} knows {count}: {self['progress']:,} steps, "
             f"{self['steps_per_s']:.1f} steps/s, round {self['round']:,}"
         )
         rows = [TITLES, *map(_cells_of, members)]
@@ -82,8 +82,8 @@ def _cells_of(member: dict[str, Any]) -> tuple[str, ...]:
         f"{member['steps']:,}" if member["has_data"] else "-",
         f"{member['steps_per_s']:.1f}" if member["has_data"] else "-",
         "never" if since is None else f"{since:.1f} s ago",
-        f"{member['bytes_sent'] / 1e6:,.1f} MB",
-        f"{member['bytes_received'] / 1e6:,.1f} MB",
+        f"{member['bytes_sent'] / 1e6:,.1f}",
+        f"{member['bytes_received'] / 1e6:,.1f}",
     )
 
 
