@@ -1,6 +1,7 @@
 """The shipped job scripts work on a real Slurm, which runs on this machine."""
 
 import contextlib
+import itertools
 import json
 import os
 import re
@@ -13,6 +14,7 @@ import h5py
 import numpy as np
 import pytest
 from launch import PREFIXES, ROOT, finish, healmpi, python, sets, start
+from peers import free_address
 from slurm_jobs import SCRIPT, Cluster, as_rank, checkout, interpreter, log
 
 pytestmark = pytest.mark.slow
@@ -111,7 +113,9 @@ def test_a_job_script_says_what_it_does_how_long_it_takes_and_how_to_submit_it(p
     assert "set -euo pipefail" in body
     assert "--hint=nomultithread" in body
     assert "--time=" in body and "--requeue" in body
-    goes_on_later = re.search(r"^ *(stoppable|experiment|step) ", body, re.MULTILINE) is not None
+    goes_on_later = (
+        re.search(r"^ *(stoppable|experiment|step|trap) ", body, re.MULTILINE) is not None
+    )
     assert ("--signal=B:USR1@" in body) == goes_on_later
 
 
@@ -609,6 +613,112 @@ def test_an_array_task_beyond_the_suite_ends_with_a_message(slurm, tmp_path):
     (job,) = slurm.ended(number)
     assert job.code == 0
     assert "nothing to do for task 500" in log(folder)
+
+
+# Two clusters, one model.
+
+IN_SHIFTS = """
+import os, runpy, sys, time
+from pathlib import Path
+
+import numpy, torch, healmpi
+
+attempt = os.environ.get("SLURM_RESTART_COUNT", "0")
+
+class Peer(healmpi.Peer):
+    def __init__(self, model, **arguments):
+        super().__init__(model, timeout=280, **arguments)
+        self.model = model
+        self.trace = []
+        self.note()
+
+    def note(self):
+        self.trace.append(torch.nn.utils.parameters_to_vector(self.model.parameters()).tolist())
+        numpy.save(f"models-{attempt}.npy", self.trace)
+
+    def step(self):
+        super().step()
+        self.note()
+        while attempt == "0" and len(self.trace) > 20:
+            Path("waiting").touch()
+            time.sleep(0.05)
+
+healmpi.Peer = Peer
+del sys.argv[0]
+runpy.run_path(sys.argv[0])
+"""
+"""Runs an example, and notes its first model and that after each step. The first attempt of a job
+makes 20 steps, and then waits for its end.
+"""
+
+
+@pytest.fixture
+def hub(tmp_path):
+    """Start a hub with the key tmp_path/team.key, and return its address."""
+    assert healmpi("key", "team.key", cwd=tmp_path).code == 0
+    address = free_address()
+    arguments = ["--listen", address, "--key", "team.key", "--checkpoint", "hub"]
+    process = start([python(), "-m", "healmpi", "hub", *arguments], tmp_path)
+    yield address
+    finish(process, 0)
+
+
+def train_first_shift(slurm, folder: Path, hub: str) -> str:
+    """Submit the example from a new folder. Return the job's number once it has made its steps."""
+    checkout(folder, "openmpi", f"python={python()}")
+    shutil.copy(folder.parent / "team.key", folder)
+    (folder / "in_shifts.py").write_text(IN_SHIFTS)
+    x = np.random.default_rng(0).normal(size=(256, 4))
+    np.savez(folder / "data.npz", x=x, y=x.argmax(1))
+    example = [ROOT / "docs/examples/spot_peer.py", "data.npz", "model.pt", "--steps", "60"]
+    number = slurm.submit(folder, "team.sh", "in_shifts.py", *example, "--join", hub)
+    slurm.until("20 steps", lambda: (folder / "waiting").exists() or "Error" in log(folder), 280)
+    assert "Error" not in log(folder)
+    return number
+
+
+def await_queue(slurm, number: str) -> None:
+    slurm.until("the queue again", lambda: slurm.jobs(number)[0].state == "PENDING", 280)
+
+
+@on_slurm
+def test_two_sites_whose_jobs_never_overlap_train_one_model_and_lose_no_step(slurm, tmp_path, hub):
+    north = tmp_path / "north"
+    north_job = train_first_shift(slurm, north, hub)
+    slurm.tool("scontrol", "hold", north_job)  # it runs on, but will wait in the queue
+    slurm.tool("scancel", "--batch", "--signal=USR1", north_job)
+    await_queue(slurm, north_job)
+
+    south = tmp_path / "south"
+    south_job = train_first_shift(slurm, south, hub)
+    slurm.tool("scontrol", "requeuehold", south_job)  # the signals of a preemption
+    await_queue(slurm, south_job)
+    slurm.tool("scancel", south_job)
+
+    slurm.tool("scontrol", "release", north_job)
+    (job,) = slurm.ended(north_job)
+    assert (job.state, job.code, job.restarts) == ("COMPLETED", 0, 1), log(north)
+    assert re.findall(r"starting after (\d+)", log(north)) == ["0", "40"], log(north)
+    assert re.findall(r"starting after (\d+)", log(south)) == ["20"], log(south)
+    assert (north / "model.pt").exists()
+    paths = [north / "models-0.npy", south / "models-0.npy", north / "models-1.npy"]
+    shifts = [np.load(path) for path in paths]
+    assert [len(models) - 1 for models in shifts] == [20, 20, 20]
+    for earlier, later in itertools.pairwise(shifts):
+        np.testing.assert_allclose(later[0], earlier[-1], atol=1e-5)
+
+
+@on_slurm
+def test_the_job_of_a_peer_is_not_requeued_after_an_error_or_scancel(slurm, tmp_path):
+    folder = checkout(tmp_path, "openmpi", f"python={python()}")
+    endless = "import signal; print('training'); signal.pause()"
+    cancelled = slurm.submit(folder, "team.sh", "-c", endless)
+    (job,) = slurm.ended(slurm.submit(folder, "team.sh", "-c", "raise SystemExit(7)"))
+    assert (job.state, job.code, job.restarts) == ("FAILED", 7, 0), log(folder)
+    slurm.until("the training", lambda: "training" in log(folder), 280)
+    slurm.tool("scancel", cancelled)
+    (job,) = slurm.ended(cancelled)
+    assert (job.state, job.restarts) == ("CANCELLED", 0), log(folder)
 
 
 # ReFrame.

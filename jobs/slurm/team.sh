@@ -1,0 +1,48 @@
+#!/usr/bin/env bash
+# One peer of a team, on one machine. It dials out to a `healmpi hub` with a checkpoint, so the jobs
+# of several clusters train one model, even if they never run at the same time (docs/clusters.md).
+# Takes as many jobs as the training needs. Adapt jobs/site.sh, then from the top folder:
+#   sbatch jobs/slurm/team.sh docs/examples/spot_peer.py data.npz model.pt --join HUB:7460
+#   sbatch --gpus-per-node=4 jobs/slurm/team.sh -m torch.distributed.run --nproc-per-node 4 site.py
+# The arguments are those of Python. Results: what your program writes, and the hub's checkpoint.
+# Before the time limit the program gets SIGTERM, and the job is requeued. If the program ends by
+# itself, with or without an error, so does the job.
+#SBATCH --job-name=healmpi-team
+#SBATCH --nodes=1
+#SBATCH --ntasks=1
+#SBATCH --cpus-per-task=1
+#SBATCH --hint=nomultithread
+#SBATCH --time=04:00:00
+#SBATCH --signal=B:USR1@120
+#SBATCH --requeue
+#SBATCH --open-mode=append
+#SBATCH --output=%x-%j.log
+set -euo pipefail
+cd "${SLURM_SUBMIT_DIR:-.}"
+. jobs/slurm/functions.sh
+: "${1:?expected a Python program with a healmpi.Peer, and its arguments}"
+
+# SIGTERM ends Python without emptying its buffers.
+PYTHONUNBUFFERED=1 "$python" "$@" &
+program=$!
+signalled=""
+trap 'signalled=1; kill -TERM "$program" 2> /dev/null || true' USR1 TERM
+
+code=0
+wait "$program" || code=$?
+# The code does not tell who was stopped: Python then returns 143, torchrun 1 and Lightning 0.
+[ -n "$signalled" ] || exit "$code"
+
+# Each signal interrupts `wait`. Slurm kills a program that does not end.
+until wait; do :; done
+
+if [ -z "$this_job" ] || [ "${SLURM_RESTART_COUNT:-0}" -ge "${MAX_RESTARTS:-20}" ]; then
+    echo "stopped; submit again to continue"
+elif [ "$(plain_slurm squeue --noheader --states=all --jobs "$this_job" --format %T)" = RUNNING ]; then
+    echo "stopped; the job is requeued"
+    scontrol requeue "$this_job"
+else
+    # Slurm itself requeues a job that it preempts, and a cancelled one must not return.
+    echo "stopped by Slurm"
+fi
+exit 75
