@@ -14,6 +14,8 @@ from healmpi.learning.sites.ranks import default_group
 class PeerCallback(Callback):
     """It takes the arguments of `healmpi.Peer` except the model. All processes are one peer.
 
+    Lightning's checkpoints keep `peer.progress`, which is the default of `progress` after resuming.
+
     - peer: None until the training begins
     """
 
@@ -22,10 +24,28 @@ class PeerCallback(Callback):
         self.peer: Peer | None = None
         self._steps = 0
         self._samples = 0
+        self._loaded_progress: int | None = None  # until a peer has begun with it
+
+    @property
+    def _progress(self) -> int:
+        if self._loaded_progress is not None:
+            return self._loaded_progress
+        return 0 if self.peer is None else self.peer.progress
+
+    def state_dict(self) -> dict[str, Any]:
+        return {"progress": self._progress}
+
+    def load_state_dict(self, state_dict: dict[str, Any]) -> None:
+        self._loaded_progress = state_dict["progress"]
 
     def on_train_start(self, trainer: Trainer, module: LightningModule) -> None:
         """The trainer has loaded its checkpoint by now."""
-        self.peer = Peer(module, **{"process_group": default_group(module)} | self.arguments)
+        defaults = {"process_group": default_group(module)}
+        if trainer.global_step:
+            # A checkpoint that was written without this callback has only the trainer's count.
+            defaults["progress"] = self._progress or trainer.global_step
+        self.peer = Peer(module, **defaults | self.arguments)
+        self._loaded_progress = None
         self._steps = trainer.global_step
         self._samples = 0
 

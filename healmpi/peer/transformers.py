@@ -15,6 +15,7 @@ class PeerCallback(TrainerCallback):
 
     The peer closes as soon as the Trainer has decided to stop. So the evaluation and the checkpoint
     of the last step have the last average, and `load_best_model_at_end` does not reach the team.
+    After resuming, the Trainer's `global_step` is the default of `progress`.
 
     - peer: None until the training begins
     """
@@ -23,12 +24,17 @@ class PeerCallback(TrainerCallback):
         self.arguments = arguments
         self.peer: Peer | None = None
 
-    def on_train_begin(self, *_: Any, **objects: Any) -> None:
+    def on_train_begin(
+        self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **objects: Any
+    ) -> None:
         """The Trainer has loaded its checkpoint by now."""
         if self.peer is not None:  # the Trainer tells no callback of an exception
             self.peer.__exit__(Exception)
         model = objects["model"]
-        self.peer = Peer(model, **{"process_group": default_group(model)} | self.arguments)
+        defaults = {"process_group": default_group(model)}
+        if state.global_step:
+            defaults["progress"] = state.global_step
+        self.peer = Peer(model, **defaults | self.arguments)
 
     def on_step_end(
         self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any

@@ -1,6 +1,7 @@
 """The callbacks for Lightning and the Hugging Face Trainer, with one process and with several."""
 
 import json
+import signal
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -12,6 +13,7 @@ from launch import ROOT
 from peers import DEADLINE_S, QUICK, Tally, Team, free_address
 
 import healmpi
+from healmpi.peer.checkpoints import read_latest
 from healmpi.transport.tcp.key import write_key
 
 EXAMPLES = ROOT / "docs/examples"
@@ -106,7 +108,7 @@ class Partner:
         torch.testing.assert_close(other.state_dict(), self.model.state_dict())
 
 
-def fit(callback, after_step, folder):
+def fit(callback, after_step, folder, checkpoint=None):
     """Let Lightning raise entry 1 of a Tally, until `after_step(module)` is true."""
     lightning = pytest.importorskip("lightning")
     from lightning.pytorch.plugins.environments import LightningEnvironment
@@ -132,7 +134,7 @@ def fit(callback, after_step, folder):
         plugins=[LightningEnvironment()],  # no MPI
         **dict.fromkeys(quiet, False),
     )
-    trainer.fit(Module(), torch.utils.data.DataLoader(range(8)))
+    trainer.fit(Module(), torch.utils.data.DataLoader(range(8)), ckpt_path=checkpoint)
     return trainer
 
 
@@ -255,6 +257,50 @@ def test_the_trainer_reports_the_samples_of_accumulated_batches(tmp_path, report
     sizes = {"per_device_train_batch_size": 3, "gradient_accumulation_steps": 2}
     small_trainer(tmp_path, [callback], max_steps=2, **sizes).train()
     assert reported == [6, 6]
+
+
+@pytest.mark.slow
+@foreign_warnings
+@pytest.mark.parametrize(("had_peer", "progress"), [(True, 58), (False, 8)])
+def test_lightning_resumes_with_the_progress_of_its_checkpoint(tmp_path, had_peer, progress):
+    peer_callback = lightning_callback("imported")
+    arguments = alone(tmp_path)
+    plain = pytest.importorskip("lightning").Callback()
+    earlier = peer_callback(**arguments, progress=50) if had_peer else plain
+    checkpoint = tmp_path / "own.ckpt"
+    fit(earlier, lambda module: module.global_step == 4, tmp_path).save_checkpoint(checkpoint)
+    later = peer_callback(**arguments)
+    fit(later, lambda module: module.global_step == 8, tmp_path, checkpoint)
+    assert later.peer.progress == progress
+
+
+@pytest.mark.slow
+@foreign_warnings
+def test_the_trainer_resumes_with_its_global_step_as_the_progress(tmp_path):
+    small_trainer(tmp_path, [], max_steps=2).train()
+    callback = trainer_callback("imported")(**alone(tmp_path))
+    small_trainer(tmp_path, [callback], max_steps=3).train(resume_from_checkpoint=True)
+    assert callback.peer.progress == 3
+
+
+@pytest.mark.slow
+@foreign_warnings
+def test_on_sigterm_lightning_stops_in_its_own_way_after_the_peer_has_saved(tmp_path):
+    arguments = alone(tmp_path, **{"learner.local_steps": 1000})
+    callback = lightning_callback("imported")(**arguments, checkpoint=tmp_path / "saved")
+    handler = signal.getsignal(signal.SIGTERM)
+
+    def after_step(module):
+        if module.global_step == 3:
+            signal.raise_signal(signal.SIGTERM)
+        return False
+
+    with pytest.raises(SystemExit) as stop:
+        fit(callback, after_step, tmp_path)
+    assert stop.typename == "SIGTERMException"
+    saved = read_latest(tmp_path / "saved", "checkpoint")
+    assert saved.fragments[0][1] == saved.progress == callback.peer.progress >= 3
+    assert signal.getsignal(signal.SIGTERM) == handler
 
 
 @pytest.mark.slow
