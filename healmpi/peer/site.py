@@ -7,6 +7,7 @@ change their model in the same call. Each call ends with its Status, which all r
 from __future__ import annotations
 
 import threading
+import time
 from collections.abc import Callable, Mapping
 from typing import Any, cast
 
@@ -18,15 +19,15 @@ from healmpi.learning.sites.orders import Orders, SiteModel
 from healmpi.learning.sites.ranks import Ranks
 from healmpi.learning.sites.replicas import Replicas
 from healmpi.learning.sites.spread import spread_of
-from healmpi.peer.farewell import FAREWELL
+from healmpi.peer.farewell import FAREWELL, NAP_S, NEEDED_STEP_S, SAVING_S
 from healmpi.peer.membership import Arguments, Membership, Status
 from healmpi.peer.options import Plan
 from healmpi.peer.samples import count_of, needs_samples
 from healmpi.peer.status import TeamStatus
 from healmpi.settings import UsageError
 
-FOLLOWING_S = 6.0
-"""After SIGTERM, the other ranks wait this long for a step in which the first one says farewell."""
+LATE_SIGNAL_S = 5.0
+"""How long a rank waits for its own SIGTERM after the first rank's farewell."""
 
 
 class Site:
@@ -42,6 +43,8 @@ class Site:
         self._last_model: np.ndarray | None = None
         self.is_open = True
         self.farewells = 0
+        self._steps = 0
+        self._in_step = threading.Lock()
         self._is_seen_off = threading.Event()
         terms = self._orders.together("Peer(...)", lambda: self._terms(read_plan, given))
         self.unit: str = terms["unit"]
@@ -53,8 +56,9 @@ class Site:
         except BaseException:
             self.leave()
             raise
-        if self._membership is None:
-            FAREWELL.add(self)
+        FAREWELL.add(self)
+        if self._membership is not None:
+            FAREWELL.remove(self._membership)
 
     def _terms(self, read_plan: Callable[[], Plan], given: Arguments) -> dict[str, Any]:
         """What the other ranks must know of the options."""
@@ -85,16 +89,27 @@ class Site:
     def _together(self, call: str, work: Callable[[], None], may_wait: bool = False) -> None:
         def with_status() -> Status:
             work()
-            return self._first.status
+            status = self._first.status
+            # Each rank adds the steps itself, since only a status that has changed is broadcast.
+            return status._replace(progress=status.progress - self._steps)
 
         status = Status(*self._orders.together(call, with_status, may_wait))
-        self.status = status._replace(members=tuple(status.members))
+        self.status = status._replace(
+            members=tuple(status.members), progress=status.progress + self._steps
+        )
         if status.farewells != self.farewells:
             self.farewells = status.farewells
             self._is_seen_off.set()
 
     def see_off(self, ends: bool) -> None:
-        self._is_seen_off.wait(FOLLOWING_S)
+        """See farewell.py. If a step comes soon, SIGTERM goes on at its end, on all ranks."""
+        if self._membership is None:
+            self._is_seen_off.wait(NEEDED_STEP_S)
+        else:
+            self._membership.see_off(ends, NEEDED_STEP_S)
+        # A handler may end the process or use the group, so it must not come between two orders.
+        if self._in_step.acquire(timeout=SAVING_S):
+            self._in_step.release()
         self._is_seen_off.clear()
 
     def team_status(self) -> TeamStatus:
@@ -104,7 +119,18 @@ class Site:
 
     def step(self, samples: Any) -> None:
         total = self._sum_of(samples) if self.needs_samples else count_of(samples, is_needed=False)
-        self._together("step()", lambda: self._first.step(total))
+        self._steps += 1
+        with self._in_step:
+            self._together("step()", lambda: self._first.step(total))
+        if self._is_seen_off.is_set():
+            self._await_signal()
+
+    def _await_signal(self) -> None:
+        """The first rank's handler may be what sends it, as Lightning's is."""
+        deadline = time.monotonic() + LATE_SIGNAL_S
+        while self._is_seen_off.is_set() and time.monotonic() < deadline:
+            time.sleep(NAP_S)
+        self._is_seen_off.clear()
 
     def _sum_of(self, samples: Any) -> int:
         """If one rank has no proper number, all raise."""
@@ -174,7 +200,7 @@ class Site:
         self.is_open = False
         if self._membership is None:
             self._is_seen_off.set()
-            FAREWELL.remove(self)
             self._spread.close()
         else:
             self._membership.leave()
+        FAREWELL.remove(self)

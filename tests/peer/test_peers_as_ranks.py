@@ -1,11 +1,12 @@
 """healmpi.Peer without addresses, under a real mpirun. The ranks run tests/support/peer_ranks.py."""
 
 import json
+import shutil
 import sys
 
 import pytest
 from launch import PREFIXES, SUPPORT, mpirun, run_command
-from peers import Tally
+from peers import Tally, Team
 
 import healmpi
 
@@ -37,6 +38,19 @@ def test_the_others_go_on_if_one_rank_raises_and_one_is_refused(flavour, tmp_pat
     assert "has another model or options" in refused
     assert one == other
     assert min(one["counts"][1:3]) > 1
+
+
+@pytest.mark.slow
+@pytest.mark.mpi
+def test_ranks_save_on_sigterm_and_resume_even_if_the_last_has_lost_its_folder(tmp_path):
+    earlier = found_by_ranks("openmpi", 3, "terminated", tmp_path)
+    assert all(outcome["saved"] > 0 for outcome in earlier)
+    assert [outcome["end"]["progress"] for outcome in earlier] == [30, 30, 30]
+    shutil.rmtree(tmp_path / "saved-2")
+    later = found_by_ranks("openmpi", 3, "terminated", tmp_path)
+    assert [outcome["start"]["progress"] for outcome in later] == [30, 30, 30]
+    for outcome in later:
+        assert outcome["start"]["counts"] == pytest.approx(earlier[0]["end"]["counts"])
 
 
 @pytest.mark.slow
@@ -80,9 +94,14 @@ def launched(monkeypatch):
         monkeypatch.setenv(name, value)
 
 
-def test_under_a_launcher_join_needs_listen(launched):
-    with pytest.raises(healmpi.UsageError, match="together with `listen`"):
-        healmpi.Peer(Tally(), join=["127.0.0.1:7460"])
+@pytest.mark.slow
+def test_under_a_launcher_a_peer_with_join_alone_dials_out(launched, tmp_path):
+    model = Tally()
+    with Team(tmp_path) as team:
+        team.add(0, model=Tally(start=7.0))
+        arguments = {"key": team.key, "options": team.options, "linger": 0}
+        with healmpi.Peer(model, join=team.addresses[0], **arguments):
+            assert model.counts[0] == 7
 
 
 def test_without_mpi4py_a_rank_gets_a_sentence(launched, monkeypatch):

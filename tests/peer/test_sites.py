@@ -70,6 +70,44 @@ def test_weights_in_the_state_of_a_sharded_optimizer_move_with_the_model(sites):
     assert second["seen"][-1][0] > 0
 
 
+def test_a_step_in_which_nothing_is_due_costs_one_broadcast(sites):
+    sites.start(programs.count_broadcasts, 2)
+    assert max(sites.results(0)) <= 10 + 2  # the site may become a hub meanwhile
+
+
+def test_a_site_that_dials_out_continues_where_the_team_is_and_adds_its_steps(sites, tmp_path):
+    model = Tally(size=2, start=7.0)
+    key = tmp_path / "team.key"
+    with healmpi.Peer(model, listen=sites.reserve(), key=key, progress=50, linger=0) as peer:
+        sites.start(programs.resume, 2, kind="fsdp", listen=None, linger=0.1)
+        assert sites.results(1) == [[50, [7, 7]]] * 2
+        launch.wait_until(lambda: peer.progress == 53, DEADLINE_S, "the site's steps count")
+        assert peer.global_model().counts.min() > 7
+
+
+@pytest.mark.parametrize(
+    ("kind", "last_steps_s", "is_late"), [("ddp", 0.2, True), ("fsdp", 1.5, False)]
+)
+def test_after_sigterm_a_site_saves_each_step_runs_all_handlers_and_resumes(
+    sites, tmp_path, kind, last_steps_s, is_late
+):
+    """torchrun signals all ranks at once, and Lightning the others after the first has saved."""
+    sites.start(programs.count_until_sigterm, 2, kind=kind, last_steps_s=last_steps_s)
+    launch.wait_until(lambda: len([*tmp_path.glob("training-*")]) == 2, DEADLINE_S, "five steps")
+    sites.terminate(0, rank=0)
+    (tmp_path / "signalled").touch()
+    if is_late:
+        launch.wait_until(lambda: [*tmp_path.glob("saved/team-*.npz")], DEADLINE_S, "a checkpoint")
+    sites.terminate(0, rank=1)
+    first, second = sites.results(0)
+    steps = len(first["trace"])
+    state = [steps, [steps, steps]]
+    assert first == second == {"trace": [*range(1, steps + 1)], "handled": [state]}
+
+    sites.start(programs.resume, 2, kind=kind, join=None, checkpoint="saved")
+    assert sites.results(1) == [state, state]
+
+
 def test_only_the_first_rank_writes_the_log(sites, tmp_path):
     sites.start(programs.count, 2, kind="ddp", processes=3, log="site.h5")
     sites.start(programs.count, 1, kind="alone", processes=3)

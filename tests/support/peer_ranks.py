@@ -1,19 +1,23 @@
 """A user's script for mpirun. The argument is the scene. Rank 0 prints what all ranks have found."""
 
 import json
+import signal
 import sys
 import threading
 import time
 import tracemalloc
 import zlib
+from pathlib import Path
 
 import mpi4py
 import numpy as np
 import torch
+from launch import wait_until
 from peers import DEADLINE_S, QUICK, Tally
 
 import healmpi
 from healmpi.peer import rank_post
+from healmpi.peer.checkpoints import read_latest
 from healmpi.peer.post import LARGE
 from healmpi.peer.rank_post import RankPost
 
@@ -47,7 +51,7 @@ def is_common(peer, entry, least):
 def together():
     """The last rank learns only after the others have finished. The script uses MPI all the time."""
     model, anything = Tally(100_000, start=float(-rank)), world.irecv()
-    with healmpi.Peer(model, options=QUICK) as peer:
+    with healmpi.Peer(model, options=QUICK, progress=0) as peer:
         start = model.counts[-1].item()
         loader = torch.utils.data.DataLoader(range(4), num_workers=2)
         assert sum(loader) == 6
@@ -73,6 +77,26 @@ def mishaps():
             raise KeyError("mishap")
         learn(peer, model, lambda: (peer.global_model().counts[1:last] > 5).all())
     return summary(model)
+
+
+def terminated():
+    """Each rank makes ten steps and gets SIGTERM. Its handler looks at its checkpoint."""
+    model = Tally()
+    saved = []
+    folder = Path(f"saved-{rank}")
+    signal.signal(signal.SIGTERM, lambda *_: saved.append(read_latest(folder, "checkpoint")))
+    with healmpi.Peer(
+        model, options={"learner.local_steps": 1000}, checkpoint="saved-{peer}"
+    ) as peer:
+        start = {"progress": peer.progress} | summary(model)
+        world.barrier()
+        for _ in range(10):
+            model.counts.data[rank] += 1
+            peer.step()
+        signal.raise_signal(signal.SIGTERM)
+        (state,) = wait_until(lambda: saved, DEADLINE_S, "the handler")
+    end = {"progress": peer.progress} | summary(model)
+    return {"start": start, "saved": float(state.fragments[0][rank]), "end": end}
 
 
 def last_mean(model):

@@ -61,10 +61,8 @@ class Sites(contextlib.ExitStack):
             self.callback(end, process)
             self._processes[site].append(process)
 
-    def terminate(self, site):
-        """Send SIGTERM to one rank after the other, as torchrun does."""
-        for process in self._processes[site]:
-            process.terminate()
+    def terminate(self, site, rank):
+        self._processes[site][rank].terminate()
 
     def ends(self, site):
         return [launch.finish(process, 2 * DEADLINE_S) for process in self._processes[site]]
