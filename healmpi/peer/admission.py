@@ -17,7 +17,7 @@ from healmpi.messages import Message
 from healmpi.peer import download, options, roll
 from healmpi.peer.checkpoints import Snapshot
 from healmpi.peer.desk import Desk
-from healmpi.peer.directory import Contact, Directory
+from healmpi.peer.directory import CONNECTING, Contact, Directory
 from healmpi.peer.download import Download
 from healmpi.peer.envelope import (
     BLANK,
@@ -65,12 +65,14 @@ class Belongings(NamedTuple):
 
     - has_momentum: whether an outer momentum goes with the model
     - is_counted: whether the user or a checkpoint has said how many steps the model has
+    - waiting: the ticks after which a model with steps founds a team, although `join` does not allow it
     """
 
     layout: Layout
     terms: Terms
     has_momentum: bool
     is_counted: bool = True
+    waiting: int = FOUNDING
     frozen_digests: Callable[[], Mapping[str, str]] = dict
     carried: Callable[[], bytes] = bytes
     carried_digests: Callable[[], Mapping[str, str]] = dict
@@ -158,6 +160,7 @@ class Admission:
         self.served_at = 0
         self._asked: tuple[Contact, int] | None = None  # who was asked for the model; a deadline
         self._asking = ASKING
+        self._outranked_until = 0
         self._download: Download | None = None
         self._digests: dict[str, str] = {}  # those of the sender
         self._warned: set[int] = set()
@@ -166,23 +169,19 @@ class Admission:
         if self._asked and (self._asked[0].opened is None or now > self._asked[1]):
             self._asked = None
 
-    @property
-    def is_fetching(self) -> bool:
+    def is_fetching(self, now: int) -> bool:
         """On a slow link, pieces come after their deadlines."""
-        begun = self._download
-        has_begun = begun is not None and begun.arrived > 0
-        is_connected = any(seed.state is State.UP for seed in self._directory.seeds)
-        return self._asked is not None or (has_begun and is_connected)
+        return self._asked is not None or now < self._outranked_until
 
     def founding(self, now: int, may_found: bool, has_join: bool) -> Entry | None:
         """The member's own team, if it is time to found it."""
-        if self.start is None or self.is_fetching:
+        if self.start is None or self.is_fetching(now):
             return None
         has_waited = now >= FOUNDING or not has_join
         if self.is_awaited or (may_found and has_waited):
             return new_team(self.start)
         is_refused = any(seed.state is State.REFUSED for seed in self._directory.seeds)
-        if not (has_waited and self.start.progress) or is_refused:
+        if may_found or is_refused or not self.start.progress or now < self._own.waiting:
             return None
         LOG.warning(
             "no team has answered at `join` so far; this one goes on from its %d steps, "
@@ -225,7 +224,10 @@ class Admission:
             if self._download and self._download.team == letter.team and letter.says == WELCOME:
                 self._asked = self._download = None
             return None
+        self._outranked_until = now + CONNECTING
         begun = self._download
+        if begun and begun.sender == sender.id and begun.team != letter.team:
+            self._asked = None  # the sender has changed its team
         is_piece = letter.says == WELCOME and begun is not None and begun.team == letter.team
         if begun and is_piece and begun.sender == sender.id:
             return self._take_piece(begun, letter, sender, now)

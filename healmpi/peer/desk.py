@@ -79,7 +79,7 @@ class Desk:
     - pieces: how many of a team's model have arrived
     - awaits_step: whether each step must wake it, because the peer's share depends on that
     - carried: what came with the team's model, see BorrowedModel.carried
-    - progress: the team's steps, without those that the loop has counted in `steps`
+    - progress: a team and its steps, without those that the loop has counted in `steps`
     - failure: why the thread has ended
     - missing: None until a peer that has finished may leave; then what its model lacks, or ''
     - has_joined, has_ended: set when the loop may begin, and after `missing`; both after a failure
@@ -97,7 +97,7 @@ class Desk:
         self.turn: Turn | None = None
         self.awaits_step = False
         self.carried = b""
-        self.progress = 0
+        self.progress = 0, 0
         self.failure: Exception | None = None
         self.missing: str | None = None
         self.has_joined = threading.Event()

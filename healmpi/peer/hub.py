@@ -135,7 +135,7 @@ class HubMember(Member):
 
     def _invite(self) -> None:
         """Several hubs mostly choose the same peer."""
-        is_empty = self._admission.start is None and not self._admission.is_fetching
+        is_empty = self._admission.start is None and not self._admission.is_fetching(self._now)
         if is_empty and self._applicants and self._now >= self._next_invitation:
             self._next_invitation = self._now + INVITING
             self._say(self._applicants[min(self._applicants)], INVITATION)

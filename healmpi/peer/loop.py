@@ -54,11 +54,20 @@ class Loop:
         self._handed_ns = time.thread_time_ns()
         self._has_diverged = False
         self._last_taken = 0
+        self._other_steps = 0
         # By fragment:
         self._bases: dict[int, np.ndarray] = {}  # without the steps that are not handed over
         self._seen: list[Offer] = []  # the last offers that it has looked at
         self._serials: list[int] = []  # of the last hand-overs
         self._handed_steps: list[int] = []
+
+    @property
+    def progress(self) -> int:
+        """The steps of the team whose model the loop has. The thread may be in another one already."""
+        team, steps = self._desk.progress
+        if team == self._team:
+            self._other_steps = steps
+        return self._other_steps + self._desk.steps
 
     def join(self, timeout_s: float) -> bool:
         """Wait for the model of a team, as long as pieces of it arrive. Returns whether it has come."""
@@ -185,7 +194,7 @@ class Loop:
             self._bases[index] = self._load(index, offer.model, exactly=True)
         with self._changing(), contextlib.suppress(ValueError):  # the sender is faulty
             self._model.load_carried(self._desk.carried)
-        if not self._desk.steps and self._desk.progress >= LATE_STEPS:
+        if not self._desk.steps and self.progress >= LATE_STEPS:
             self._model.ease_in()
 
     def _take(self, index: int, offer: Offer) -> np.ndarray | None:

@@ -108,7 +108,7 @@ class Member:
         self.desk = Desk()
         self.runner: Runner | None = None
         self.members: tuple[str, ...] = (post.address,)
-        self.progress = Progress(post.address, self.desk, start.progress if start else 0, [], 0)
+        self.progress = Progress(post.address, self.desk, 0, start.progress if start else 0, [], 0)
         self._admission = Admission(own, start, self.directory, self.desk, self._say)
         self._ending: Ending | None = None
         self._attendance = Attendance()
@@ -375,7 +375,9 @@ class Member:
         self._entries += 1
         self.desk.carried = state.carried
         address = self._post.address
-        self.progress = Progress(address, self.desk, state.progress, entry.rows, self._now)
+        self.progress = Progress(
+            address, self.desk, self._entries, state.progress, entry.rows, self._now
+        )
         acquainted = self.directory.acquainted()
         for contact in self.directory.live():
             contact.is_live = False

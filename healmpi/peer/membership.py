@@ -34,6 +34,7 @@ from healmpi.peer.start import belongings_of, start_of, steps_in
 from healmpi.peer.status import TeamStatus, status_of
 from healmpi.runs import launchers
 from healmpi.settings import UsageError
+from healmpi.transport.clock import TICKS_IN_S
 from healmpi.transport.tcp.links import State
 
 LOG = logging.getLogger("healmpi.peer")
@@ -47,6 +48,9 @@ WAITS_S, WAITS_OF_RANKS_S = (60, 10), (600, LONGEST_WAIT_S)
 
 FOUNDER_S = 60.0
 """Longest wait of a peer that founds a team unless another one answers."""
+
+WAITING_SHARE = 0.25
+"""After this share of `timeout` without a team, a peer that has steps goes on alone."""
 
 TURN_S = 30.0
 """Longest wait of a last fragment for its turn, unless `linger` is shorter. It saves memory."""
@@ -141,7 +145,10 @@ class Membership:
         if self._folder is not None:
             undo.callback(self._folder.close)
         start = start_of(self._model, own, steps or 0, self._folder)
-        own = own._replace(is_counted=steps is not None or start.progress > 0)
+        own = own._replace(
+            is_counted=steps is not None or start.progress > 0,
+            waiting=round(WAITING_SHARE * timeout * TICKS_IN_S),
+        )
         keeper = None if self._folder is None else Keeper(self._folder, interval)
         self._guard = None
         if self.unit != NONE:
@@ -231,7 +238,7 @@ class Membership:
             members=self._member.members,
             epsilon=self._guard.budget.epsilon if self._guard else math.inf,
             has_budget=self._guard is None or self._guard.budget.left > 0,
-            progress=self._member.desk.progress + self._member.desk.steps,
+            progress=self._loop.progress,
             farewells=self.farewells,
         )
 
@@ -305,6 +312,9 @@ def _seconds(name: str, value: Any, usual: float) -> float:
 
 def _paths(given: Arguments, address: str) -> list[Path | None]:
     """Those of `log`, `spent` and `checkpoint`."""
+    if not is_reachable(address) and "{peer}" in str(given.spent):
+        why = "expected a name without {peer}, since a peer without `listen` has no lasting address"
+        raise UsageError("spent", given.spent, why)
     paths: dict[str, Path | None] = {}
     for argument in ("log", "spent", "checkpoint"):
         value = getattr(given, argument)

@@ -24,16 +24,19 @@ MEASURED = 10
 
 
 class Progress:
-    """One member in one team. Times are ticks. total, rows: the roll when it enters.
+    """One member in one team. Times are ticks.
 
+    - team: see desk.py
+    - total, rows: the roll when it enters
     - present: the members at the last review. The user's thread may read it
     - speed: their steps in a second
     - has_learnt: whether the loop has changed the model in this team
     """
 
-    def __init__(self, name: str, desk: Desk, total: int, rows: list[Heard], now: int):
+    def __init__(self, name: str, desk: Desk, team: int, total: int, rows: list[Heard], now: int):
         self._name = name
         self._desk = desk
+        self._team = team
         self._roll = Roll(name, secrets.randbits(40), total, now // TICKS_IN_MS)
         self._roll.adopt(rows, now // TICKS_IN_MS)
         self._counted_step = desk.steps
@@ -49,7 +52,7 @@ class Progress:
         return self._roll.total
 
     def _publish(self) -> None:
-        self._desk.progress = self._roll.total - self._counted_step
+        self._desk.progress = self._team, self._roll.total - self._counted_step
 
     def handed_over(self, handover: Handover) -> None:
         self.has_learnt = self.has_learnt or not np.array_equal(handover.values, handover.base)

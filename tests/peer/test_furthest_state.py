@@ -12,8 +12,7 @@ pytestmark = pytest.mark.slow
 
 
 def progress_of(team, number):
-    desk = team.members[number].desk
-    return desk.progress + desk.steps
+    return team.loops[number].progress
 
 
 def rest(team):
@@ -61,6 +60,31 @@ def test_the_furthest_model_wins_in_any_order(steps, pause_s):
         assert 5000 < progress_of(team, number) < 6000
 
 
+def test_progress_belongs_to_the_model_that_the_loop_has():
+    team = Network()
+    team.add(0, step_s=None)
+    team.add(1, [0], step_s=None, start=7, progress=500)
+    team.run(8)
+    assert (team.models[0][-1], progress_of(team, 0)) == (0, 0)
+    team.loops[0].step(0)
+    assert (team.models[0][-1], progress_of(team, 0)) == (7, 501)
+
+
+def test_a_newcomer_follows_a_hub_that_begins_a_new_team_during_its_download(caplog):
+    team = Network()
+    team.add_hub(20)
+    team.add(0, [20], listens=False)
+    team.run(4)
+    saved = team.saved(0)
+    team.run(2)
+    team.close_all()
+    team.run(4.7)
+    team.add(0, [20], listens=False, saved=saved)
+    team.posts[0].delay_s = 0.15
+    team.run(6)
+    assert team.members[0].desk.steps and not caplog.text
+
+
 def test_a_peer_that_only_watches_gains_no_lead():
     team = Network()
     team.learn = lambda number: None
@@ -71,7 +95,7 @@ def test_a_peer_that_only_watches_gains_no_lead():
     assert team.models[0][-1] == 7
 
 
-def test_a_member_that_restarts_at_once_leaves_the_team_as_it_is(caplog):
+def test_a_member_that_restarts_at_once_leaves_the_team_as_it_is():
     team = Network()
     for number in range(3):
         team.add(number, [0][:number])

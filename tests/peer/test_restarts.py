@@ -14,6 +14,8 @@ from healmpi.peer.checkpoints import read_latest
 
 pytestmark = pytest.mark.slow
 
+PRIVATE = {"privacy.unit": "node", "privacy.noise": 1.0}
+
 
 @pytest.fixture
 def team(tmp_path):
@@ -66,7 +68,7 @@ def test_a_checkpoint_that_comes_after_an_empty_peer_wins(team, tmp_path, algori
 
 
 def test_a_peer_with_a_checkpoint_need_not_wait_for_those_in_join(team, caplog):
-    assert team.add(1, [0], progress=7).progress == 7
+    assert team.add(1, [0], progress=7, timeout=12).progress == 7
     assert "no team has answered" in caplog.text
 
 
@@ -118,6 +120,10 @@ def test_a_full_disk_does_not_stop_the_training(team, tmp_path, monkeypatch, cap
         ({"checkpoint": 3}, "checkpoint = 3 .* a folder"),
         ({"checkpoint_every": 5}, "checkpoint_every = 5 .* only with a folder"),
         ({"checkpoint_every": 0}, "checkpoint_every = 0 .* at least"),
+        (
+            {"listen": None, "join": "127.0.0.1", "spent": "{peer}", "options": PRIVATE},
+            "spent = .* no lasting address",
+        ),
         ({"advertise": "0.0.0.0"}, "advertise = .* under which the other peers reach"),
         ({"listen": None, "join": "127.0.0.1", "advertise": "127.0.0.1"}, "only together with"),
         (
