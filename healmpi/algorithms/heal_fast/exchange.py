@@ -289,7 +289,7 @@ class Exchange(Stateful):
         if self._is_strict:
             self._hub.share_memory(self.copy)
         marks = [Receipt.of(ids).marks_of(self._node) or () for ids, _ in arrived]
-        if (sealed_at := self.outbox.count(marks)) is not None:
+        if (sealed_at := self.outbox.count(marks, self._is_strict)) is not None:
             self.shared_at = sealed_at
         if not self.copy.is_outdated:
             self.news = self._answer

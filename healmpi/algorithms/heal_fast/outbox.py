@@ -195,18 +195,25 @@ class Outbox(Stateful):
             return least < self._forgotten
         return copy.version((marks[0][0], marks[-1][1])) == PRIVATE
 
-    def count(self, marks: list[Marks]) -> int | None:
+    def count(self, marks: list[Marks], keeps_version: bool = False) -> int | None:
         """Note the marks of slices that the copy has taken.
 
         Returns when the latest change in them was sealed; None if they have none that is kept.
+
+        keeps_version: all changes stay that these slices are the first to have, not only the last
         """
+        before = self.last - self.uncounted
         latest = self._origin
         for start, stop, mark in (piece for pieces in marks for piece in pieces):
             self._counted.put(start, stop, self._own(mark))
             latest = max(latest, self._own(mark))
         sealed_at = self._kept[latest][2] if latest in self._kept else None
         # The last counted one stays, for a new hub that has missed the version with it.
-        self._forgotten = max(self._forgotten, self.last - self.uncounted - 1)
+        counted = self.last - self.uncounted
+        if not keeps_version:
+            self._forgotten = max(self._forgotten, counted - 1)
+        elif counted > before:
+            self._forgotten = max(self._forgotten, before)
         self._kept = {
             number: kept for number, kept in self._kept.items() if number > self._forgotten
         }

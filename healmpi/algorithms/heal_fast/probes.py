@@ -109,7 +109,7 @@ class Probes(Stateful):
 
 
 class PeerProbes(Probes):
-    """Between peers a piece can overtake its notice, which must not then be paired with a later piece."""
+    """Between peers a piece can overtake its notice. It has no delay then, whatever came earlier."""
 
     def __init__(self, node: int, size: int, share: float):
         super().__init__(node, size, share)
@@ -119,5 +119,5 @@ class PeerProbes(Probes):
         if message.kind == NOTICE:
             self._cycles[message.source] = message.cycle
         elif message.kind == PIECE and self._cycles.pop(message.source, None) != message.cycle:
-            self._notices.pop(message.source, None)
+            self._notices[message.source] = tick
         return super().handle(tick, message)
