@@ -22,11 +22,12 @@ a second thread      member.py       stays in touch with a team, and passes mess
                      ending.py       when a peer that has finished may leave
                      directory.py    the other peers: addresses, connections, who lives
                      attendance.py   logs who comes and goes
-                     envelope.py     the format of what peers send
+                     envelope.py     the format of what peers send; courier.py applies it
                      contents.py     which messages a node can handle
                      post.py         carries the bytes; rank_post.py does so with MPI
 a third, for a log   diary.py        writes what has happened
-one for checkpoints  keeper.py       saves in the format of checkpoints.py and terms.py
+one for checkpoints  keeper.py       saves in a folder (checkpoints.py, lock.py)
+                     snapshot.py     the format of one file; terms.py describes the model
 `healmpi hub`        serving.py      first lobby.py, then hub.py: a member without a loop
 `healmpi status`     status.py       asks for the roll, and shows it
 """

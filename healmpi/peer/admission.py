@@ -15,7 +15,6 @@ from typing import NamedTuple
 
 from healmpi.messages import Message
 from healmpi.peer import download, options, roll
-from healmpi.peer.checkpoints import Snapshot
 from healmpi.peer.desk import Desk
 from healmpi.peer.directory import CONNECTING, Contact, Directory
 from healmpi.peer.download import Download
@@ -34,6 +33,7 @@ from healmpi.peer.envelope import (
 from healmpi.peer.layout import Layout
 from healmpi.peer.origin import are_alike
 from healmpi.peer.runner import Runner
+from healmpi.peer.snapshot import Snapshot
 from healmpi.peer.terms import Terms
 from healmpi.settings import UsageError
 from healmpi.transport.clock import TICKS_IN_S
@@ -168,6 +168,9 @@ class Admission:
     def review(self, now: int) -> None:
         if self._asked and (self._asked[0].opened is None or now > self._asked[1]):
             self._asked = None
+        # Until then it is kept, since the lead can change hands faster than a large model travels.
+        if self._asked is None and now > self._outranked_until + LONGEST_ASKING:
+            self._download = None
 
     def is_fetching(self, now: int) -> bool:
         """On a slow link, pieces come after their deadlines."""
@@ -197,6 +200,7 @@ class Admission:
             self.is_awaited = False
         self.origin = entry.state.origin
         self.start = self._asked = self._download = None
+        self._outranked_until = 0
 
     def _warn_of_loss(self, sender: str, new: Snapshot, progress: int, has_learnt: bool) -> None:
         if has_learnt or progress > new.progress:
@@ -221,8 +225,9 @@ class Admission:
             ours = ours._replace(progress=self.start.progress)
         if not outranks(letter, ours):
             self.is_awaited |= self.start is not None
-            if self._download and self._download.team == letter.team and letter.says == WELCOME:
-                self._asked = self._download = None
+            if self._asked and self._asked[0] is sender:
+                self._asked = None
+                self._asking = ASKING
             return None
         self._outranked_until = now + CONNECTING
         begun = self._download

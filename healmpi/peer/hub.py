@@ -14,7 +14,6 @@ from typing import ClassVar
 from healmpi.messages import Message
 from healmpi.overlay.roster.leader import DEDICATED
 from healmpi.peer.admission import FOUNDING, Belongings, Entry, digests_in, new_team
-from healmpi.peer.checkpoints import Snapshot
 from healmpi.peer.directory import Contact
 from healmpi.peer.download import Download
 from healmpi.peer.ending import MODEL, vouched
@@ -25,6 +24,7 @@ from healmpi.peer.member import REVIEW, Member
 from healmpi.peer.options import Plan
 from healmpi.peer.post import Post
 from healmpi.peer.runner import Runner
+from healmpi.peer.snapshot import Snapshot
 from healmpi.peer.terms import Terms
 from healmpi.transport.clock import TICKS_IN_S
 

@@ -8,7 +8,8 @@ import threading
 from collections.abc import Callable, Hashable
 from typing import Any
 
-from healmpi.peer.checkpoints import Folder, Snapshot
+from healmpi.peer.checkpoints import Folder
+from healmpi.peer.snapshot import Snapshot
 from healmpi.settings import UsageError
 from healmpi.transport.clock import TICKS_IN_S
 

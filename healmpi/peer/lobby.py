@@ -10,17 +10,17 @@ import logging
 from typing import Any
 
 from healmpi.config.catalogue import ALGORITHMS, AVERAGES, RULES, TOPOLOGIES
-from healmpi.peer import algorithms, envelope, options
-from healmpi.peer.directory import CONNECTING, Contact, Directory
+from healmpi.peer import algorithms, options
+from healmpi.peer.courier import Courier
+from healmpi.peer.directory import Contact, Directory
 from healmpi.peer.envelope import ASK, BLANK, HELLO, HERE, REFUSAL, TERMS, TEXT, WHO, Envelope
 from healmpi.peer.layout import LARGEST_FRAGMENT
-from healmpi.peer.member import AT_A_TIME, REVIEW
+from healmpi.peer.member import REVIEW
 from healmpi.peer.options import Plan
-from healmpi.peer.post import SMALL, Post
+from healmpi.peer.post import Post
 from healmpi.peer.status import answer_to_question
 from healmpi.peer.terms import Terms
 from healmpi.settings import UsageError
-from healmpi.transport.wire import WireError
 
 LOG = logging.getLogger("healmpi.peer")
 
@@ -69,9 +69,9 @@ class Lobby:
     """Times are ticks."""
 
     def __init__(self, post: Post, most_values: int):
-        self._post = post
         self._most_values = most_values
         self._directory = Directory(post)
+        self._courier = Courier(post, self._directory)
         self._head = Envelope(HELLO, post.address, BLANK)
         self._now = self._next_review = 0
         self._usual = options.described(options.plan_of({}, None))  # 0.2.0 names what differs
@@ -80,10 +80,8 @@ class Lobby:
     def turn(self, now: int) -> tuple[Terms, Plan] | None:
         """Do all that is due. Returns the first terms that it accepts."""
         self._now = now
-        for _ in range(AT_A_TIME):
-            if (data := self._post.receive()) is None:
-                break
-            if accepted := self._open(data):
+        for letter in self._courier.letters():
+            if accepted := self._open(letter):
                 self._directory.drop_all()
                 return accepted
         if now >= self._next_review:
@@ -93,19 +91,16 @@ class Lobby:
                 self._send(seed, self._head._replace(description=options.protocol()))
         return None
 
-    def _open(self, data: Any) -> tuple[Terms, Plan] | None:
-        try:
-            letter = envelope.decode(data)
-        except WireError:
+    def _open(self, letter: Envelope) -> tuple[Terms, Plan] | None:
+        if letter.says == ASK:
+            self._courier.answer(letter.sender, answer_to_question(self._head))
             return None
         sender = self._directory.add(letter.sender, self._now)
         if sender is None:
             return None
         if letter.says == TERMS:
             return self._judge(letter, sender)
-        if letter.says == ASK:
-            self._send(sender, answer_to_question(self._head))
-        elif letter.says == WHO:
+        if letter.says == WHO:
             self._send(sender, self._head._replace(says=HERE, addresses=letter.addresses[:1]))
         elif letter.says == HELLO and letter.mark != BLANK:
             self._refuse(sender, self._usual)
@@ -134,4 +129,4 @@ class Lobby:
         self._send(to, self._head._replace(says=REFUSAL, team=1, description=description))
 
     def _send(self, to: Contact, letter: Envelope) -> None:
-        self._directory.send(to, envelope.buffers_of(letter), SMALL, self._now, CONNECTING)
+        self._courier.send(to, letter, self._now)

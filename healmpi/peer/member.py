@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from typing import Any, ClassVar
 
 import numpy as np
@@ -13,12 +13,12 @@ import numpy as np
 from healmpi.algorithms.heal_fast.notes import NOTE
 from healmpi.messages import Message
 from healmpi.overlay.roster.leader import DEDICATED, ORDINARY, UNREACHABLE
-from healmpi.peer import download, envelope, options, roll
+from healmpi.peer import download, options, roll
 from healmpi.peer.admission import Admission, Belongings, Entry
 from healmpi.peer.attendance import Attendance
 from healmpi.peer.by_rule import RuleRunner
-from healmpi.peer.checkpoints import Snapshot
 from healmpi.peer.contents import is_sound
+from healmpi.peer.courier import Courier
 from healmpi.peer.desk import Desk
 from healmpi.peer.diary import Diary
 from healmpi.peer.directory import CONNECTING, Contact, Directory
@@ -40,13 +40,13 @@ from healmpi.peer.envelope import (
 )
 from healmpi.peer.exact import ExactRunner
 from healmpi.peer.keeper import Keeper
-from healmpi.peer.post import LARGE, SMALL, Post, is_reachable
+from healmpi.peer.post import Post, is_reachable
 from healmpi.peer.progress import Progress
 from healmpi.peer.runner import Arrival, Runner, Standing, Surroundings
 from healmpi.peer.saving import Flush, Saving
+from healmpi.peer.snapshot import Snapshot
 from healmpi.peer.status import answer_to_question
 from healmpi.transport.clock import TICKS_IN_S
-from healmpi.transport.wire import WireError
 
 LOG = logging.getLogger("healmpi.peer")
 
@@ -73,8 +73,6 @@ Steps that peers make apart at the start of a training are worth little.
 
 BYTES_IN_TICK = 300
 """How much the post copies and encrypts in a tick. Its thread has no clock of its own."""
-
-AT_A_TIME = 256
 
 
 class Member:
@@ -105,6 +103,7 @@ class Member:
         self._saving = Saving(keeper, self._state, self._version)
         self._mark = options.mark_of(own.terms.description)
         self.directory = Directory(post)
+        self._courier = Courier(post, self.directory, diary)
         self.desk = Desk()
         self.runner: Runner | None = None
         self.members: tuple[str, ...] = (post.address,)
@@ -116,7 +115,6 @@ class Member:
         self._origin = time.monotonic_ns()
         self._now = self._team = self._founded = self._entered = self._next_review = 0
         self._entries = self._reviews = self._lonely = 0
-        self._bytes_sent = self._bytes_received = 0
         self._flush: Flush | None = None
         self._flushed_step: int | None = None
         self._lock = threading.Lock()  # nobody wakes a post that is closed
@@ -161,7 +159,7 @@ class Member:
         return (time.monotonic_ns() - self._origin) // 1000
 
     def _effort(self) -> int:
-        moved = self._bytes_sent + self._bytes_received
+        moved = self._courier.bytes_sent + self._courier.bytes_received
         return time.thread_time_ns() // 1000 + moved // BYTES_IN_TICK
 
     def _turn(self) -> int:
@@ -171,7 +169,7 @@ class Member:
             while self._post.receive() is not None:
                 pass
             return now + REVIEW
-        arrivals = [*self._arrived()]
+        arrivals = self._arrived()
         if self.runner is None:
             entry = self._admission.founding(now, self._post.may_found, self._post.has_join)
             if entry is not None:
@@ -195,6 +193,8 @@ class Member:
             self.desk.has_joined.set()
         if flushed is not None and not flushed.is_set():
             self._go_on_flushing(runner, flushed)
+        else:
+            self._flush = None  # the loop may have given up on it
         self._review_end(runner)
 
     def _go_on_flushing(self, runner: Runner, flushed: threading.Event) -> None:
@@ -292,8 +292,8 @@ class Member:
             self._now,
             runner.averaged_at,
             flags=sum(flag for flag, holds in flags.items() if holds),
-            bytes_sent=self._bytes_sent,
-            bytes_received=self._bytes_received,
+            bytes_sent=self._courier.bytes_sent,
+            bytes_received=self._courier.bytes_received,
         )
 
     def _roll(self) -> str:
@@ -350,6 +350,8 @@ class Member:
             return
         if runner.has_company and not live and not ending.is_agreed:
             runner.part(self._now)
+        if self._admission.is_fetching(self._now):
+            missing = "a team with more steps has answered, but its model has not arrived yet"
         runner.offer_last()
         self.desk.missing = missing
         self.desk.has_ended.set()
@@ -419,34 +421,25 @@ class Member:
 
     # Receiving.
 
-    def _arrived(self) -> Iterator[Arrival]:
-        """Handle the envelopes that have arrived, and yield their messages for the node."""
-        for _ in range(AT_A_TIME):
-            if (data := self._post.receive()) is None:
-                return
-            try:
-                letter = envelope.decode(data)
-            except WireError:  # such as the empty message that opens a lane
-                continue
+    def _arrived(self) -> list[Arrival]:
+        """Handle the envelopes that have arrived, and return their messages for the node."""
+        opened = []
+        for letter in self._courier.letters():
             if letter.says == ASK:
                 self._answer(letter.sender)
-                continue
-            self._bytes_received += memoryview(data).nbytes
-            if self._diary:
-                self._diary.bytes_received += memoryview(data).nbytes
-            sender = self.directory.add(letter.sender, self._now)
-            if sender is not None and (message := self._open(letter, sender)) is not None:
-                yield letter.part, message
+            elif sender := self.directory.add(letter.sender, self._now):
+                opened.append((letter, self._open(letter, sender)))
+        # The member may have left the team of the first ones.
+        return [
+            (letter.part, message)
+            for letter, message in opened
+            if message is not None and letter.team == self._team
+        ]
 
     def _answer(self, asker: str) -> None:
-        """Whoever asks for the status is no contact, and no part of the traffic."""
-        node = self._post.id_of(asker)
-        if node is None or is_reachable(asker) or self.directory.get(node):
-            return
         head = self._head(ROLL)
         answer = answer_to_question(head, self._roll()) if self.runner else answer_to_question(head)
-        self._post.send(asker, envelope.encode(answer.within_limits()), SMALL)
-        self._post.forget(asker)
+        self._courier.answer(asker, answer)
 
     def _open(self, letter: Envelope, sender: Contact) -> Message | None:
         if letter.says in (WHO, HERE):
@@ -555,10 +548,4 @@ class Member:
             needed_for += TICKS_FOR_VALUE * min(self._own.layout.size, download.UNDER_WAY)
         if says == NODE and self.runner is not None:
             needed_for += self.runner.patience
-        is_large = letter.message is not None and type(letter.message.payload) is np.ndarray
-        data = envelope.buffers_of(letter.within_limits())
-        length = sum(memoryview(buffer).nbytes for buffer in data)
-        self._bytes_sent += length
-        if self._diary:
-            self._diary.bytes_sent += length
-        self.directory.send(to, data, LARGE if is_large else SMALL, self._now, needed_for)
+        self._courier.send(to, letter, self._now, needed_for)

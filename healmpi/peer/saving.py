@@ -5,9 +5,9 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Hashable
 
-from healmpi.peer.checkpoints import Snapshot
 from healmpi.peer.keeper import Keeper
 from healmpi.peer.runner import Runner
+from healmpi.peer.snapshot import Snapshot
 from healmpi.transport.clock import TICKS_IN_S
 
 LOG = logging.getLogger("healmpi.peer")

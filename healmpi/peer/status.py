@@ -121,7 +121,7 @@ class Inquiry:
                 for seed in self._post.seeds:
                     self._post.send(seed, question, SMALL)
             self._post.wait(LOOK_S)
-            if data := self._post.receive():  # an empty message only opens a lane
+            if (data := self._post.receive()) is not None:
                 return self._status_in(data)
         why = self._why_silent()
         self._hang_up()

@@ -30,7 +30,7 @@ from torch import nn
 from healmpi.cli.dispatch import main
 from healmpi.learning.borrowed import BorrowedModel
 from healmpi.learning.models import files
-from healmpi.peer import checkpoints
+from healmpi.peer import checkpoints, lock
 from healmpi.peer.checkpoints import Folder, read_latest
 from healmpi.peer.terms import Terms
 from healmpi.settings import UsageError
@@ -195,9 +195,9 @@ def test_a_reader_looks_again_if_its_files_were_replaced(folder, monkeypatch, ca
         monkeypatch.undo()
         folder.save(numbered(3))
         folder.save(numbered(4))
-        return checkpoints._read(path)
+        return checkpoints.read_snapshot(path)
 
-    monkeypatch.setattr(checkpoints, "_read", overtaken)
+    monkeypatch.setattr(checkpoints, "read_snapshot", overtaken)
     assert checked_progress(read_latest(folder.path, "FOLDER")) == 4
     assert not caplog.records
 
@@ -283,7 +283,7 @@ def test_random_damage_leaves_the_newest_whole_checkpoint(seed):
 
 
 def test_a_second_user_is_refused_in_this_process_and_in_another(folder, tmp_path, monkeypatch):
-    monkeypatch.setattr(checkpoints, "LOCK_WAIT_S", 0.1)
+    monkeypatch.setattr(lock, "LOCK_WAIT_S", 0.1)
     (tmp_path / "link").symlink_to(folder.path)
 
     def be_refused(say_ready):
@@ -303,7 +303,7 @@ def test_a_forked_worker_does_not_hold_the_lock(folder):
 
 
 def test_the_lock_of_a_dying_process_is_waited_for(tmp_path, monkeypatch):
-    monkeypatch.setattr(checkpoints, "LOCK_WAIT_S", DEADLINE_S)
+    monkeypatch.setattr(lock, "LOCK_WAIT_S", DEADLINE_S)
 
     def hold(say_ready):
         Folder(tmp_path)
@@ -317,7 +317,7 @@ def test_the_lock_of_a_dying_process_is_waited_for(tmp_path, monkeypatch):
 
 
 def test_a_file_system_without_locks_works(tmp_path, monkeypatch):
-    monkeypatch.setattr(checkpoints.fcntl, "lockf", failing(errno.ENOLCK))
+    monkeypatch.setattr(lock.fcntl, "lockf", failing(errno.ENOLCK))
     with contextlib.closing(Folder(tmp_path)) as folder:
         folder.save(numbered(1))
         assert checked_progress(folder.load()) == 1

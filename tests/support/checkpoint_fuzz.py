@@ -18,7 +18,8 @@ from unittest import mock
 import numpy as np
 
 from healmpi.peer import checkpoints
-from healmpi.peer.checkpoints import Folder, Snapshot, read_latest
+from healmpi.peer.checkpoints import Folder, read_latest
+from healmpi.peer.snapshot import Snapshot
 from healmpi.peer.terms import Terms
 from healmpi.settings import UsageError
 

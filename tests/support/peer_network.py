@@ -18,7 +18,6 @@ import numpy as np
 from peers import Tally
 
 from healmpi.learning.borrowed import BorrowedModel
-from healmpi.peer.checkpoints import Snapshot
 from healmpi.peer.hub import HubMember
 from healmpi.peer.layout import Layout
 from healmpi.peer.lobby import Lobby
@@ -26,6 +25,7 @@ from healmpi.peer.loop import Loop
 from healmpi.peer.member import Member
 from healmpi.peer.options import plan_of
 from healmpi.peer.post import SILENT_S
+from healmpi.peer.snapshot import Snapshot
 from healmpi.peer.start import belongings_of, start_of
 from healmpi.transport.clock import TICKS_IN_S
 from healmpi.transport.tcp.links import State
