@@ -8,9 +8,11 @@ from __future__ import annotations
 import ctypes
 import os
 import signal
+import socket
 import subprocess
 from pathlib import Path
 
+CLONE_NEWUTS = 0x04000000
 CLONE_NEWUSER = 0x10000000
 CLONE_NEWNET = 0x40000000
 PR_SET_PDEATHSIG = 1
@@ -52,6 +54,16 @@ def _become_root() -> None:
     Path("/proc/self/setgroups").write_text("deny")
     Path("/proc/self/uid_map").write_text(f"0 {user} 1")
     Path("/proc/self/gid_map").write_text(f"0 {group} 1")
+
+
+def isolate() -> None:
+    """Leave this process only loopback, also under the host's name, which torchft hands out."""
+    _become_root()
+    os.close(_new_namespace())
+    _system_call("unshare", CLONE_NEWUTS)
+    socket.sethostname("localhost")
+    os.environ["GLOO_SOCKET_IFNAME"] = "lo"
+    os.environ["no_proxy"] = "*"
 
 
 class Network:

@@ -13,7 +13,7 @@ from pathlib import Path
 import torch
 import torch.distributed as dist
 from learners.network import Network, end_with_parent
-from learners.runs import ALONE, DDP, LOCAL, PEER, Run
+from learners.runs import ALONE, DDP, LOCAL, PEER, USUAL_BETA1, Run
 from learners.workloads import WORKLOADS
 from torch import nn
 from torch.nn.utils import parameters_to_vector, vector_to_parameters
@@ -56,10 +56,10 @@ def rate_factor(progress: float) -> float:
     return 0.55 + 0.45 * math.cos(math.pi * min(1, (progress - WARM_UP) / (1 - WARM_UP)))
 
 
-def optimizer_for(model: nn.Module, name: str) -> torch.optim.Optimizer:
+def optimizer_for(model: nn.Module, name: str, beta1: float = USUAL_BETA1) -> torch.optim.Optimizer:
     if name == "sgd":
         return torch.optim.SGD(model.parameters(), foreach=True)
-    return torch.optim.AdamW(model.parameters(), betas=(0.9, 0.99), weight_decay=0.1, fused=True)
+    return torch.optim.AdamW(model.parameters(), betas=(beta1, 0.99), weight_decay=0.1, fused=True)
 
 
 class Learner:
@@ -76,7 +76,7 @@ class Learner:
         workload = WORKLOADS[run.model]
         torch.manual_seed(run.seed)
         self.model = workload.build()
-        self._optimizer = optimizer_for(self.model, run.optimizer)
+        self._optimizer = optimizer_for(self.model, run.optimizer, run.beta1)
 
         self._samples = workload.split().training.at(slice(index, None, run.processes))
         self._random = random.Random(f"{run.seed} {index}")

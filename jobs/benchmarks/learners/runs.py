@@ -11,6 +11,7 @@ DDP = "ddp"
 LOCAL = "local"
 PEER = "peer"
 METHODS = (ALONE, DDP, LOCAL, PEER)
+USUAL_BETA1 = 0.9
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,8 +23,9 @@ class Run:
       the run lasts for `steps * step_s`, however many steps fit into that time
     - period: steps between averages. With 0, peers choose
     - outer_momentum: that of Nesterov's outer optimizer, or 0 for a plain average
-    - kills: whether each process is killed once, and restarted
+    - kills: whether processes are killed: each once in learning.py, and by a trace in spot.py
     - codec: the peers' `rule.codec`
+    - beta1: the momentum of AdamW
     """
 
     model: str
@@ -39,11 +41,12 @@ class Run:
     outer_momentum: float = 0.0
     kills: bool = False
     codec: str = "none"
+    beta1: float = USUAL_BETA1
 
     @property
     def sleeps(self) -> bool:
         """Whether time affects the result. If not, steps follow each other without a pause."""
-        return self.method == PEER or self.link_mbit > 0
+        return self.method == PEER or self.link_mbit > 0 or self.kills
 
     @property
     def restarts(self) -> int:
@@ -84,7 +87,8 @@ class Results:
     Runs that are asked for and are not in the file are noted in `missing`.
     """
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, outcome_type: type = Outcome) -> None:
+        self.outcome_type = outcome_type
         self._path = path
         self._outcomes: dict[Run, Outcome] = {}
         self.missing: list[Run] = []
@@ -92,7 +96,7 @@ class Results:
         path.touch()
         for line in path.read_text().splitlines():
             record = json.loads(line)
-            self._outcomes[Run(**record["run"])] = Outcome(**record["outcome"])
+            self._outcomes[Run(**record["run"])] = outcome_type(**record["outcome"])
 
     def add(self, run: Run, outcome: Outcome) -> None:
         self._outcomes[run] = outcome

@@ -92,7 +92,7 @@ def _row(series: Series) -> Row:
     }
 
 
-def _excess(series: Series | None, reference: Series | None) -> str:
+def excess(series: Series | None, reference: Series | None) -> str:
     if series is None or reference is None or series is reference:
         return "-"
     return interval(_differences(series.losses, reference.losses), sign="+")
@@ -120,6 +120,10 @@ class Study:
             return self.series(replace(run, rate=usual))
         if run.method == PEER and run.processes >= TEAM and not run.link_mbit:
             usual *= 2  # their best is usually higher, and their runs take the longest
+        return self.tuned_around(run, usual)
+
+    def tuned_around(self, run: Run, usual: float) -> Series | None:
+        """Begin the search at this rate. It uses the seed of `run`."""
         rates = [usual / 2, usual, usual * 2]
         while outcomes := self.results.of([replace(run, rate=rate) for rate in rates]):
             losses = [outcome.loss for outcome in outcomes]
@@ -161,7 +165,7 @@ class Study:
             if series:
                 yield _row(series) | {
                     "method": _name(series.run) + note,
-                    "above peers": _excess(series, peers),
+                    "above peers": excess(series, peers),
                     "steps": f"{series.mean('steps'):.0f}",
                     "MB sent": f"{series.mean('bytes_sent') / 1e6:.1f}",
                     "end, s": f"{series.mean('training_s') + series.mean('closing_s'):.1f}",
@@ -173,7 +177,7 @@ class Study:
         for series in filter(None, (calm, killed)):
             yield _row(series) | {
                 "restarts": f"{series.mean('restarts'):.0f}",
-                "above no faults": _excess(series, calm),
+                "above no faults": excess(series, calm),
             }
 
     def codec(self) -> Iterator[Row]:
@@ -189,7 +193,7 @@ class Study:
                 yield _row(series) | {
                     "codec": series.run.codec,
                     "MB sent": f"{series.mean('bytes_sent') / 1e6:.1f}",
-                    "above float32": _excess(series, plain),
+                    "above float32": excess(series, plain),
                 }
 
     def outer(self) -> Iterator[Row]:
@@ -212,7 +216,7 @@ class Study:
                     "rate": synchronous.rate_text,
                     "synchronous": interval(synchronous.losses),
                     "peers": interval(peers.losses) if peers else "-",
-                    "peers above synchronous": _excess(peers, synchronous),
+                    "peers above synchronous": excess(peers, synchronous),
                     "steps per average": _row(peers)["steps per average"] if peers else "-",
                 }
 

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from dataclasses import asdict
 from multiprocessing.process import BaseProcess
 from pathlib import Path
+from typing import Any
 
 from learners.network import end_with_parent
 from learners.process import FORK, WAIT_S, Board, live
@@ -23,6 +24,9 @@ from healmpi.transport.tcp.key import write_key
 POLL_S = 0.05
 DOWN_STEPS = 20
 """A killed process is restarted after the time of this many steps."""
+
+Conduct = Callable[[Run, Path], Any]
+"""What a supervisor does: it gets a run and a temporary folder, and returns the outcome."""
 
 
 class Team:
@@ -97,25 +101,29 @@ class Team:
         )
 
 
-def _supervise(run: Run, folder: Path) -> None:
+def _train(run: Run, folder: Path) -> Outcome:
+    return Team(run, folder).outcome(folder / "output")
+
+
+def _supervise(run: Run, folder: Path, conduct: Conduct) -> None:
     output = folder / "output"
     descriptor = os.open(output, os.O_WRONLY | os.O_APPEND)
     for stream in (1, 2):
         os.dup2(descriptor, stream)
     end_with_parent()
-    outcome = Team(run, folder).outcome(output)
+    outcome = conduct(run, folder)
     (folder / "outcome").write_text(json.dumps(asdict(outcome)))
 
 
 class Job:
     """A run under way. It ends by itself, since all waits of its supervisor have a deadline."""
 
-    def __init__(self, run: Run) -> None:
+    def __init__(self, run: Run, conduct: Conduct) -> None:
         self._run = run
         self._temporary = tempfile.TemporaryDirectory(prefix="learning-")
         self._folder = Path(self._temporary.name)
         (self._folder / "output").touch()
-        self.supervisor = FORK.Process(target=_supervise, args=(run, self._folder))
+        self.supervisor = FORK.Process(target=_supervise, args=(run, self._folder, conduct))
         self.supervisor.start()
 
     def collect(self, results: Results) -> bool:
@@ -123,7 +131,7 @@ class Job:
         has_outcome = (self._folder / "outcome").exists()
         verdict = "failed"
         if has_outcome:
-            outcome = Outcome(**json.loads((self._folder / "outcome").read_text()))
+            outcome = results.outcome_type(**json.loads((self._folder / "outcome").read_text()))
             results.add(self._run, outcome)
             verdict = f"loss {outcome.loss:.3f}"
         output = (self._folder / "output").read_text(errors="replace")
@@ -136,7 +144,9 @@ class Job:
         self._temporary.cleanup()
 
 
-def carry_out(wanted: Callable[[], list[Run]], results: Results, places: int) -> list[Run]:
+def carry_out(
+    wanted: Callable[[], list[Run]], results: Results, places: int, conduct: Conduct = _train
+) -> list[Run]:
     """Carry out runs until no more are wanted, and return those that have failed.
 
     Runs that sleep share the machine, with up to `places` processes. The others have it alone.
@@ -152,7 +162,7 @@ def carry_out(wanted: Callable[[], list[Run]], results: Results, places: int) ->
             for run in wanted():
                 has_room = sum(map(load, jobs)) + load(run) <= places
                 if has_room and run not in jobs and run not in failed:
-                    jobs[run] = Job(run)
+                    jobs[run] = Job(run, conduct)
             if not jobs:
                 return failed
             while all(job.supervisor.is_alive() for job in jobs.values()):

@@ -58,7 +58,7 @@ def peer(model: torch.nn.Module, optimizer: torch.optim.SGD, place: Place) -> It
         yield Member(optimizer, lambda: mine.round, after_step=mine.step)
 
 
-def lighthouse() -> None:
+def lighthouse(heartbeat_timeout_ms: int = 500) -> None:
     """Be torchft's coordinator. By default it would wait 5 s for a dead process."""
     from torchft.coordination import LighthouseServer
 
@@ -67,7 +67,7 @@ def lighthouse() -> None:
         min_replicas=1,
         join_timeout_ms=30_000,  # a wait below one period would split the team
         quorum_tick_ms=10,
-        heartbeat_timeout_ms=500,
+        heartbeat_timeout_ms=heartbeat_timeout_ms,
     )
     signal.pause()
 

@@ -1,0 +1,131 @@
+"""The supervisor of a run: it starts and kills machines as the trace says, and tests the model."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import sys
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from multiprocessing.process import BaseProcess
+from pathlib import Path
+
+import numpy as np
+from fleet.methods import METHODS
+from fleet.student import Board, Student, first_model
+from fleet.trace import Machine, alive, thinned
+from learners.network import end_with_parent, isolate
+from learners.process import FORK, WAIT_S
+from learners.runs import Run
+from learners.workloads import WORKLOADS
+from torch import nn
+from torch.nn.utils import vector_to_parameters
+
+from healmpi.transport.tcp.key import write_key
+
+IDEAL = "ideal"
+POLL_S = 0.02
+COORDINATOR_START_S = 1
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """What a run has yielded.
+
+    - loss: on held-out samples, of the team's model when the time is over
+    - steps_share: the steps that were made, divided by those that fit into the machines' lives
+    - pace: the nominal time of a step divided by the median. An overloaded machine lowers it
+    - crashes: how many processes have ended by themselves. They are started again at once
+    """
+
+    loss: float
+    steps_share: float
+    pace: float
+    kills: int
+    crashes: int
+
+
+def _start(program: Callable[..., None], *arguments: object) -> BaseProcess:
+    def live() -> None:
+        end_with_parent()
+        program(*arguments)
+
+    process = FORK.Process(target=live)
+    process.start()
+    return process
+
+
+def _kill(processes: list[BaseProcess]) -> None:
+    """Kill these at the same moment. The system then kills the worker of a torchrun agent."""
+    for process in processes:
+        process.kill()
+    for process in processes:
+        process.join(WAIT_S)
+
+
+def _follow_trace(board: Board) -> int:
+    """Keep a process on each live machine until the time is over. Return the number of crashes."""
+    train = METHODS[board.run.method].train
+    processes: dict[Machine, BaseProcess] = {}
+    crashes = 0
+    try:
+        while board.moment < 1:
+            machines = board.alive
+            _kill([processes.pop(machine) for machine in processes.keys() - machines])
+            for machine in machines:
+                if machine not in processes:
+                    processes[machine] = _start(train, board, machine)
+                elif not processes[machine].is_alive():
+                    crashes += 1
+                    processes[machine] = _start(train, board, machine)
+            time.sleep(POLL_S)
+        time.sleep(board.run.step_s)  # so that nobody is killed while it shows the last model
+    finally:
+        _kill(list(processes.values()))
+    return crashes
+
+
+def _loss(run: Run, model: nn.Module) -> float:
+    loss = WORKLOADS[run.model].held_out_loss(model)
+    return loss if math.isfinite(loss) else math.inf
+
+
+def _ideal_model(run: Run, machines: list[Machine]) -> nn.Module:
+    """Compute in one process what DDP would learn if arrivals and deaths took no time."""
+    student = Student(run)
+    for tick in range(run.steps):
+        student.backward(alive(machines, tick / run.steps), tick)
+        student.update(tick)
+    return student.model
+
+
+def replay(trace: list[Machine], run: Run, folder: Path) -> Outcome:
+    machines = thinned(trace, run.processes, run.seed)
+    kills = sum(machine.death < 1 for machine in machines)
+    if run.method == IDEAL:
+        loss = _loss(run, _ideal_model(run, machines))
+        return Outcome(loss, steps_share=1, pace=1, kills=kills, crashes=0)
+
+    isolate()
+    with contextlib.ExitStack() as stack:
+        if coordinator := METHODS[run.method].coordinator:
+            stack.callback(_kill, [_start(coordinator)])
+            time.sleep(COORDINATOR_START_S)
+        board = Board(run, machines, folder)
+        write_key(board.key)
+        crashes = _follow_trace(board)
+
+    durations_s = board.durations_s[board.durations_s > 0]
+    if not durations_s.size:
+        sys.exit("No machine has made a step.")
+    possible_steps = run.steps * sum(machine.lifetime for machine in machines)
+    model = first_model(run)
+    vector_to_parameters(board.values, model.parameters())
+    return Outcome(
+        loss=_loss(run, model),
+        steps_share=durations_s.size / possible_steps,
+        pace=run.step_s / np.median(durations_s),
+        kills=kills,
+        crashes=crashes,
+    )

@@ -1,0 +1,152 @@
+"""Replays a trace of spot machines with healmpi.Peer, torchft and torchrun, and compares the losses.
+
+    pip install torchft==0.2.0 opentelemetry-sdk==1.39.1
+    python jobs/benchmarks/spot.py bamboo-p3-trace.csv 2> spot.log   # about 40 minutes
+
+The trace has rows of `milliseconds,add|remove,name`, like those of Bamboo (Thorpe et al., NSDI 2023;
+MIT licence). It is compressed to the time of --steps, and thinned to --processes machines.
+
+peer      healmpi.Peer, without any process that outlives its machine.
+torchft   Averages gradients at every step. It is left out if it is not installed.
+torchrun  Restarts DDP from the checkpoint of the last step.
+ideal     What DDP would learn if arrivals and deaths took no time, computed in one process.
+
+Finished runs are kept in the file of --results and are not repeated, so delete it when the code or
+the trace has changed. docs/performance.md explains the figures. The rivals listen on all addresses,
+so each run has a network with only loopback. This needs Linux with user namespaces, `ip` and scipy.
+"""
+
+from __future__ import annotations
+
+import argparse
+import functools
+import importlib
+import importlib.util
+import math
+import os
+import shutil
+import signal
+import sys
+from dataclasses import replace
+from pathlib import Path
+
+from costs.common import machine
+from fleet import trace
+from fleet.methods import METHODS
+from fleet.replay import IDEAL, Outcome, replay
+from learners.runs import PEER, Results, Run
+from learners.tables import Row, Series, Study, excess, interval, markdown
+from learners.team import carry_out
+from learning import prepare
+
+MODEL = "transformer"
+TUNING_SEED = -1
+"""Rates are chosen on a seed that is not measured."""
+
+
+def main() -> None:
+    options, machines, results = arguments()
+    base = Run(
+        MODEL,
+        options.steps,
+        options.step_ms / 1000,
+        processes=options.processes,
+        seed=TUNING_SEED,
+        beta1=options.beta1,
+    )
+    study = Study(
+        results, base, team_sizes=[], seeds=options.seeds, link_mbit=0, searches_rate=True
+    )
+
+    def measured() -> dict[str, Series | None]:
+        return {method: series_of(study, method, options) for method in options.methods}
+
+    def wanted() -> list[Run]:
+        """Take one seed at a time, so that its methods run side by side and meet the same load."""
+        results.missing.clear()
+        measured()
+        return sorted(results.missing, key=lambda run: (run.sleeps, run.seed, run.rate))
+
+    os.environ["TORCHFT_USE_OTEL"] = "false"
+    for method in METHODS.keys() & options.methods:
+        importlib.import_module(METHODS[method].module)
+    prepare([MODEL])
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that temporary files go too
+    places = options.side_by_side * options.processes
+    failed = carry_out(wanted, results, places, functools.partial(replay, machines))
+
+    by_method = measured()
+    rows = [row(series, by_method.get(PEER)) for series in by_method.values() if series]
+    print(f"Machine: {machine()}.\n\n{markdown(rows)}")
+    if failed:
+        sys.exit(f"Runs that have failed, and whose rows are left out: {len(failed)}.")
+
+
+def series_of(study: Study, method: str, options: argparse.Namespace) -> Series | None:
+    run = replace(study.base, method=method, kills=method != IDEAL)
+    if method == PEER:
+        run = replace(run, period=options.local_steps)
+    if options.rate:
+        return study.series(replace(run, rate=options.rate))
+    return study.tuned_around(run, METHODS["torchrun" if method == IDEAL else method].usual_rate)
+
+
+def row(series: Series, peers: Series | None) -> Row:
+    return {
+        "method": series.run.method,
+        "rate": series.rate_text,
+        "loss": interval(series.losses),
+        "above peers": excess(series, peers),
+        "steps made, %": f"{100 * series.mean('steps_share'):.1f}",
+        "pace, %": f"{100 * series.mean('pace'):.1f}",
+        "kills": f"{series.mean('kills'):.1f}",
+        "crashes": f"{series.mean('crashes'):.1f}",
+    }
+
+
+def arguments() -> tuple[argparse.Namespace, list[trace.Machine], Results]:
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    methods = [name for name, method in METHODS.items() if importlib.util.find_spec(method.module)]
+    methods.append(IDEAL)
+    add = parser.add_argument
+    add("trace", type=Path, metavar="TRACE")
+    add("--methods", nargs="+", choices=methods, default=methods)
+    add("--processes", type=int, default=8, help="the most machines at a time")
+    add("--seeds", type=int, default=3, help="number of seeds")
+    add("--steps", type=int, default=640, help="of a machine that lives throughout and never waits")
+    add("--step-ms", type=int, default=500, help="least time of a step")
+    add("--rate", type=float, help="a learning rate for all, instead of a search for each")
+    add("--beta1", type=float, default=0.7, help="the momentum of AdamW")
+    add("--local-steps", type=int, default=1, help="between averages of peers; 0: they choose")
+    add("--side-by-side", type=int, default=3, help="number of runs at a time")
+    add("--results", type=Path, help="by default out/spot-TRACE.jsonl")
+    options = parser.parse_args()
+
+    for name in ("processes", "seeds", "steps", "step-ms", "side-by-side"):
+        if (value := getattr(options, name.replace("-", "_"))) < 1:
+            parser.error(f"--{name} = {value} is not allowed: expected 1 or more")
+    if options.rate is not None and not 0 < options.rate < math.inf:
+        parser.error(f"--rate = {options.rate} is not allowed: expected a positive number")
+    if not 0 <= options.beta1 < 1:
+        parser.error(f"--beta1 = {options.beta1} is not allowed: expected 0 or more, and below 1")
+    if options.local_steps < 0:
+        parser.error(f"--local-steps = {options.local_steps} is not allowed: expected 0 or more")
+    if not shutil.which("ip"):
+        parser.error("this script needs the program ip")
+    try:
+        machines = trace.read(options.trace)
+        for seed in range(TUNING_SEED, options.seeds):
+            trace.thinned(machines, options.processes, seed)
+    except (OSError, ValueError) as error:
+        parser.error(f"{options.trace} is not usable as a trace: {error}")
+    path = options.results or Path(f"out/spot-{options.trace.stem}.jsonl")
+    try:
+        return options, machines, Results(path, Outcome)
+    except (OSError, ValueError, KeyError, TypeError) as error:
+        parser.error(f"--results = {path} is not usable as a file of results: {error}")
+
+
+if __name__ == "__main__":
+    main()
