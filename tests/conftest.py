@@ -27,6 +27,7 @@ LONGEST_FIRST = (
         "hosts",
         "tcp",
         "example_under_faults",
+        "behind_firewalls",
         "lost_ranks",
         "checkpoint",
         "realtime",

@@ -161,6 +161,7 @@ class Admission:
         self._asked: tuple[Contact, int] | None = None  # who was asked for the model; a deadline
         self._asking = ASKING
         self._outranked_until = 0
+        self._source: Contact | None = None  # of the last piece, while it is connected
         self._download: Download | None = None
         self._digests: dict[str, str] = {}  # those of the sender
         self._warned: set[int] = set()
@@ -168,13 +169,15 @@ class Admission:
     def review(self, now: int) -> None:
         if self._asked and (self._asked[0].opened is None or now > self._asked[1]):
             self._asked = None
+        if self._source and self._source.opened is None:
+            self._source = None
         # Until then it is kept, since the lead can change hands faster than a large model travels.
         if self._asked is None and now > self._outranked_until + LONGEST_ASKING:
-            self._download = None
+            self._download = self._source = None
 
     def is_fetching(self, now: int) -> bool:
         """On a slow link, pieces come after their deadlines."""
-        return self._asked is not None or now < self._outranked_until
+        return bool(self._asked or self._source) or now < self._outranked_until
 
     def founding(self, now: int, may_found: bool, has_join: bool) -> Entry | None:
         """The member's own team, if it is time to found it."""
@@ -199,7 +202,7 @@ class Admission:
             self._warn_of_loss(entry.welcome.sender, entry.state, progress, has_learnt)
             self.is_awaited = False
         self.origin = entry.state.origin
-        self.start = self._asked = self._download = None
+        self.start = self._asked = self._download = self._source = None
         self._outranked_until = 0
 
     def _warn_of_loss(self, sender: str, new: Snapshot, progress: int, has_learnt: bool) -> None:
@@ -225,6 +228,8 @@ class Admission:
             ours = ours._replace(progress=self.start.progress)
         if not outranks(letter, ours):
             self.is_awaited |= self.start is not None
+            if self._source is sender:
+                self._source = None
             if self._asked and self._asked[0] is sender:
                 self._asked = None
                 self._asking = ASKING
@@ -255,6 +260,7 @@ class Admission:
                 self._give_way(sender, _other_terms(differences), is_newcomer=True)
                 return None
         self._asked = sender, now + self._asking
+        self._source = sender
         for number in begun.take(letter.part, letter.message):
             self._say(sender, JOIN, part=number)
         self._desk.pieces = max(self._desk.pieces, begun.arrived)

@@ -55,7 +55,7 @@ ELSEWHERE = {
     r"--listen (alpha|beta)": "needs several machines; tested by test_own_loop.py and test_trainer_callbacks.py",
     r"with healmpi\.Peer\(model": "part of a loop; the examples in docs/examples are tested",
     r"status alpha|export-model state": "needs a team; tested by test_hub_and_status.py and test_restarts.py",
-    r"jobs/benchmarks/on_hosts\.py": "takes minutes and needs root",
+    r"jobs/benchmarks/on_hosts\.py|firewalled_team\.py": "takes minutes and needs root",
     r"python jobs/benchmarks/differences\.py": "by test_jobs.py",
     r"python jobs/benchmark(s/\w+)?\.py": "takes minutes and needs idle cores",
     r"--with-ft ulfm": "tested by test_realtime.py",
