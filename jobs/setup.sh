@@ -86,6 +86,7 @@ install_system_packages() {
     bash jobs/slurm/local-cluster.sh install || true
     command -v chromedriver > /dev/null || apt_install chromium chromium-driver
     { command -v ip && command -v wirefilter; } > /dev/null || apt_install iproute2 vde-switch vde-wirefilter
+    command -v nft > /dev/null || apt_install --no-install-recommends nftables
     # The package has the program for replays, so they need no compiler.
     command -v smpirun > /dev/null || apt_install --no-install-recommends libsimgrid-dev
 }
@@ -123,6 +124,7 @@ if [ "$what" = test ]; then
     command -v slurmctld > /dev/null || absent="Slurm"
     command -v chromedriver > /dev/null || absent="${absent:+$absent and }Chromium"
     command -v wirefilter > /dev/null || absent="${absent:+$absent and }wirefilter"
+    command -v nft > /dev/null || absent="${absent:+$absent and }nftables"
     command -v smpirun > /dev/null || absent="${absent:+$absent and }SimGrid"
     [ -z "$absent" ] ||
         echo "jobs/setup.sh: $absent not installed, so some tests are skipped. As root, HEALMPI_SYSTEM_PACKAGES=1 installs what is missing." >&2

@@ -7,7 +7,7 @@
 The hosts are named h1, h2, ... They share cores and files, and can reach only each other: the
 bridge is in a namespace of its own. Each namespace is held by a process that ends with this one, so
 nothing is left behind. This needs root and iproute2; `delay` also needs Debian's packages
-vde-switch and vde-wirefilter.
+vde-switch and vde-wirefilter, and `drop_inbound` needs nftables.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -39,6 +40,17 @@ case "$host" in
     *) echo "connect to host $host: No route to host" >&2; exit 255 ;;
 esac
 cd && exec nsenter --target "$holder" --net --uts env -i HOME="$HOME" TMPDIR="$TMPDIR" PATH=/usr/bin:/bin sh -c "$*"
+"""
+
+FIREWALL = """
+table inet firewall {
+    counter dropped_calls {}
+    chain inbound {
+        type filter hook input priority 0; policy drop;
+        ct state established,related accept
+        tcp flags & (syn | ack) == syn counter name dropped_calls
+    }
+}
 """
 
 
@@ -153,6 +165,21 @@ class Hosts:
         """
         line = 'mount --bind "$1/$(hostname)" "$2" && cd "$2" && shift 2 && exec "$@"'
         return ["unshare", "--mount", "sh", "-c", line, "sh", str(disks), str(place)]
+
+    # Firewalls.
+
+    def drop_inbound(self, host: str) -> None:
+        """From now on, a host drops all packets but those of connections that it has opened."""
+        _require("nft")
+        command = [*self.on(host), "nft"]
+        if subprocess.run([*command, "list", "tables"], capture_output=True).returncode:
+            pytest.skip("firewalls of test hosts need a kernel with nftables")
+        subprocess.run([*command, "--file", "-"], input=FIREWALL, text=True, check=True)
+
+    def dropped_calls(self, host: str) -> int:
+        """The number of packets that tried to open a connection through a host's firewall."""
+        listing = subprocess.check_output([*self.on(host), "nft", "list", "counters"], text=True)
+        return int(re.search(r"packets (\d+)", listing)[1])
 
     # Faults.
 
