@@ -3,9 +3,13 @@
     bash jobs/test.sh soak peers [MINUTES]
     python tests/support/peer_soak.py --seed 123456       the same choices, but not the same timing
 
-After each few faults all peers that are awake must mix again, and none may end unasked. The first
-peer is only frozen, and neither its memory nor its descriptors may grow. In between, the decoders
-get random bytes (peer_fuzz.py).
+The team has peers that listen, peers that only dial out, and `healmpi hub`, all with checkpoints.
+After each few faults all peers that are awake must mix again, the hubs must follow, and none may end
+unasked. In between, the decoders get random bytes (peer_fuzz.py).
+
+For the first two thirds of the time, one member of each kind is only frozen, and neither its memory
+nor its descriptors may grow. After that all die, again and again. Some return, in random order, and
+must agree on the furthest state that one of them has saved.
 """
 
 from __future__ import annotations
@@ -18,17 +22,35 @@ import tempfile
 import time
 from pathlib import Path
 
+import numpy as np
 import peer_fuzz
-from peer_processes import PLACES, Processes
+from peer_processes import PLACES, Kind, Processes
 
-SURVIVOR, AT_FIRST = 0, 6
+SURVIVORS = {0: Kind.LISTENER, 1: Kind.HUB, 2: Kind.CALLER}
+"""Their places. They die only when all do."""
 
-FAULTS = ("kill", "restart", "freeze", "thaw", "thaw", "leave", "join", "join", "join")
+ANCHORS = 0, 1
+"""The survivors that every member has in `join`."""
+
+AT_FIRST = 6
+KINDS = Kind.LISTENER, Kind.LISTENER, Kind.CALLER, Kind.CALLER, Kind.HUB
+
+FAULTS = ("kill", "terminate", "restart", "freeze", "leave", *["thaw"] * 2, *["join"] * 4)
+ARRIVALS = {"restart", "thaw", "join"}
+GAPS_S = 0, 0.1, 0.5, 2
+
+FUZZING_PERIOD = 5
+"""Fuzzing takes as long as a few faults, so it follows only one mixing in so many."""
+
+SURVIVING_SHARE = 2 / 3
+RETURNING_SHARE = 0.6
+WIPED_SHARE = 0.3
 
 ALLOWED = {"MB": 5, "descriptors": 30}
-"""Growth from the second quarter of the time to the last. Both vary with the size of the team."""
+"""Growth from the second quarter of the samples to the last. Both vary with the size of the team."""
 
-FEWEST_SAMPLES = 40
+FEWEST_SAMPLES = 24
+"""A short soak goes on until it has so many, which takes some minutes."""
 
 
 def main() -> None:
@@ -39,78 +61,179 @@ def main() -> None:
     parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(10**9))
     options = parser.parse_args()
     print(f"seed {options.seed}", flush=True)
-    with tempfile.TemporaryDirectory() as folder, Processes(Path(folder)) as team:
-        soak(team, random.Random(options.seed), 60 * options.minutes)
+    with tempfile.TemporaryDirectory() as folder, Processes(Path(folder), saves=True) as team:
+        Soak(team, random.Random(options.seed)).run(60 * options.minutes)
 
 
-def soak(team: Processes, rng: random.Random, seconds: float) -> None:
-    team.start(SURVIVOR)
-    for place in range(1, AT_FIRST):
-        team.start(place, [place - 1])
-    team.until_mixed()
-    begun, counts, samples, waits = time.monotonic(), collections.Counter(), [], []
-    while time.monotonic() < begun + seconds:
-        print(f"{time.monotonic() - begun:5.0f} s:", end=" ")
-        for _ in range(rng.randint(1, 5)):
-            fault, place = _strike(team, rng)
-            counts[fault] += 1
-            print(f"{fault} {place},", end=" ", flush=True)
-            time.sleep(rng.choice((0, 0.1, 0.5, 2)))
-        if len(team.running) > len(team.awake) and not team.board["steps"][team.awake].all():
-            for place in team.frozen & {SURVIVOR}:  # a newcomer may know no other peer
-                team.thaw(place)
+class Soak:
+    def __init__(self, team: Processes, rng: random.Random):
+        self._team = team
+        self._rng = rng
+        self._begun = time.monotonic()
+        self._counts: collections.Counter[str] = collections.Counter()
+        self._waits_s: list[float] = []
+
+    @property
+    def _elapsed_s(self) -> float:
+        return time.monotonic() - self._begun
+
+    def run(self, seconds: float) -> None:
+        team = self._team
+        for place in range(AT_FIRST):
+            team.start(place, ANCHORS[:place], kind=SURVIVORS.get(place, self._rng.choice(KINDS)))
+        self._mix()
+
+        samples = {place: [] for place in SURVIVORS}
+        while self._elapsed_s < SURVIVING_SHARE * seconds or len(samples[0]) < FEWEST_SAMPLES:
+            self._few_faults()
+            for place in SURVIVORS:
+                samples[place].append(team.usage(place))
+        for place, kind in SURVIVORS.items():
+            _check_growth(kind, samples[place])
+
+        end_s = self._elapsed_s + (1 - SURVIVING_SHARE) * seconds
+        while self._elapsed_s < end_s:
+            self._end_all()
+            self._bring_back()
+            self._few_faults()
+
+        print(", ".join(f"{count} x {fault}" for fault, count in sorted(self._counts.items())))
+        waits = f"median {statistics.median(self._waits_s):.1f} s, most {max(self._waits_s):.1f} s"
+        print(f"mixed {len(self._waits_s)} times: {waits}")
+        print("passed")
+
+    def _mix(self) -> None:
+        team = self._team
         calm = time.monotonic()
         team.until_mixed()
-        waits.append(time.monotonic() - calm)
-        samples.append(team.usage(SURVIVOR))
-        print(
-            f"{len(team.awake)} mixed in {waits[-1]:.1f} s; "
-            f"{samples[-1][0]:.1f} MB, {samples[-1][1]} descriptors",
-            flush=True,
-        )
-        peer_fuzz.everything(rng.randrange(10**9))
-    print(", ".join(f"{count} x {fault}" for fault, count in sorted(counts.items())))
-    print(
-        f"mixed {len(waits)} times: median {statistics.median(waits):.1f} s, most {max(waits):.1f} s"
-    )
-    _check_growth(samples)
-    print("passed")
+        team.until_hubs_know(team.board["progress"][team.training].max())
+        self._waits_s.append(time.monotonic() - calm)
+        print(f"{len(team.awake)} mixed in {self._waits_s[-1]:.1f} s", flush=True)
+
+    def _note(self, fault: str, place: int) -> None:
+        self._counts[fault] += 1
+        print(f"{fault} {self._team.kinds[place]} {place},", end=" ", flush=True)
+        time.sleep(self._rng.choice(GAPS_S))
+
+    def _few_faults(self) -> None:
+        team = self._team
+        print(f"{self._elapsed_s:5.0f} s:", end=" ")
+        faults = {self._strike() for _ in range(self._rng.randint(1, 5))}
+        # Whoever has been away may know no other member.
+        if team.frozen.issuperset(ANCHORS) and (faults & ARRIVALS or not team.reachable):
+            anchor = self._rng.choice(ANCHORS)
+            team.thaw(anchor)
+            self._note("thaw", anchor)
+        self._mix()
+        if len(self._waits_s) % FUZZING_PERIOD == 0:
+            peer_fuzz.everything(self._rng.randrange(10**9))
+
+    def _strike(self) -> str:
+        """Cause one fault, and return it. At least one peer stays awake."""
+        team = self._team
+        rng = self._rng
+        spare = [place for place in team.awake if team.training != [place]]
+        mortal = [place for place in spare if place not in SURVIVORS]
+        begun = [place for place in mortal if team.has_begun(place)]
+        places = {
+            "kill": mortal + sorted(team.frozen - SURVIVORS.keys()),
+            "terminate": begun,
+            "restart": mortal,
+            "freeze": spare,
+            "thaw": sorted(team.frozen),
+            "leave": [place for place in begun if place in team.training],
+            "join": sorted({*range(PLACES)} - team.running.keys()),
+        }
+        fault = rng.choice([fault for fault in FAULTS if places[fault]])
+        hubs = [place for place in places[fault] if team.board["is_hub"][place]]
+        place = rng.choice(places[fault] + 2 * hubs)
+        if fault == "restart":
+            team.kill(place)
+            team.start(place, self._through())
+        elif fault == "join":
+            if rng.random() < WIPED_SHARE:
+                team.wipe(place)
+            team.start(place, self._through(), moves=True, kind=rng.choice(KINDS))
+        elif fault == "terminate":
+            self._terminate(place)
+        else:
+            getattr(team, fault)(place)
+        self._note(fault, place)
+        return fault
+
+    def _through(self) -> list[int]:
+        """The member that a newcomer names first may be the next to die."""
+        return [self._rng.choice(self._team.reachable or ANCHORS), *ANCHORS]
+
+    def _terminate(self, *places: int) -> None:
+        """A peer must save all the steps that it knew of."""
+        team = self._team
+        known = {place: team.board["progress"][place] for place in places if place in team.training}
+        team.terminate(*places)
+        for place, progress in known.items():
+            state = team.saved(place)
+            saved = state.progress if state else 0
+            assert saved >= progress, f"peer {place} has saved {saved} of {progress} steps"
+
+    # The death of all.
+
+    def _end_all(self) -> None:
+        team = self._team
+        fault = self._rng.choice(("kill all", "terminate all"))
+        self._counts[fault] += 1
+        print(f"{self._elapsed_s:5.0f} s: {fault},", end=" ", flush=True)
+        team.until(lambda: any(map(team.saved, team.awake)), "a member has saved")
+        if fault == "terminate all":
+            self._terminate(*team.awake)
+        team.kill(*team.running)
+
+    def _choose_returning(self) -> list[int]:
+        """Some have died long ago, and some lose their disks. At least one has a checkpoint."""
+        team = self._team
+        rng = self._rng
+        spared = rng.choice([place for place in team.kinds if team.saved(place)])
+        chosen = [place for place in team.kinds if rng.random() < RETURNING_SHARE]
+        returning = sorted({spared, *SURVIVORS, *chosen})
+        rng.shuffle(returning)
+        for place in team.kinds:
+            # A further state that returned later would rightly replace the team's.
+            if place not in returning or (place != spared and rng.random() < WIPED_SHARE):
+                team.wipe(place)
+        return returning
+
+    def _bring_back(self) -> None:
+        """The loops pause, since new steps would hide which state has won."""
+        team = self._team
+        states = {place: team.saved(place) for place in self._choose_returning()}
+        steps = {place: state.progress if state else 0 for place, state in states.items()}
+        furthest = max(steps.values())
+        models = [
+            states[place].fragments[0][:PLACES] for place in steps if steps[place] == furthest
+        ]
+        print(f"saved {steps},", end=" ")
+
+        def has_furthest(place: int) -> bool:
+            row = team.board[place]
+            has_model = any(np.allclose(row["values"], model, atol=1e-5) for model in models)
+            return has_model and row["progress"] == furthest
+
+        team.board["pauses"] = True
+        for place in states:
+            team.start(place, ANCHORS)
+            self._note("return", place)
+        team.until(lambda: all(map(has_furthest, team.training)), f"{furthest} steps in {models}")
+        team.until_hubs_know(furthest)
+        team.board["pauses"] = False
+        self._mix()
 
 
-def _strike(team: Processes, rng: random.Random) -> tuple[str, int]:
-    """Cause one fault, and return it with its place. At least one peer stays awake."""
-    awake = team.awake if len(team.awake) > 1 else []
-    mortal = [place for place in awake if place != SURVIVOR]
-    places = {
-        "kill": mortal and sorted(team.running.keys() - {SURVIVOR}),
-        "restart": mortal,
-        "freeze": awake,
-        "thaw": sorted(team.frozen),
-        "leave": [place for place in mortal if team.board["steps"][place]],
-        "join": sorted({*range(PLACES)} - team.running.keys()),
-    }
-    fault = rng.choice([one for one in FAULTS if places[one]])
-    hubs = [place for place in places[fault] if team.board["is_hub"][place]]
-    place = rng.choice(places[fault] + 2 * hubs)
-    if fault == "restart":
-        team.kill(place)
-    if fault in ("restart", "join"):
-        # The peer that it names first may be the next to die.
-        team.start(place, [rng.choice(team.awake), SURVIVOR], moves=fault == "join")
-    else:
-        getattr(team, fault)(place)
-    return fault, place
-
-
-def _check_growth(samples: list[tuple[float, int]]) -> None:
-    if len(samples) < FEWEST_SAMPLES:
-        print("too short to judge the growth of memory and descriptors")
-        return
+def _check_growth(kind: Kind, samples: list[tuple[float, int]]) -> None:
     quarter = len(samples) // 4
     for (unit, allowed), values in zip(ALLOWED.items(), zip(*samples, strict=True), strict=True):
-        early, late = map(statistics.median, (values[quarter : 2 * quarter], values[-quarter:]))
-        print(f"{unit}: {early:.1f} in the second quarter, {late:.1f} in the last")
-        assert late <= early + allowed, f"the first peer has grown by {late - early:.1f} {unit}"
+        early = statistics.median(values[quarter : 2 * quarter])
+        late = statistics.median(values[-quarter:])
+        print(f"{kind}: {early:.1f} {unit} in the second quarter, {late:.1f} in the last")
+        assert late <= early + allowed, f"the first {kind} has grown by {late - early:.1f} {unit}"
 
 
 if __name__ == "__main__":
