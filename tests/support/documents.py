@@ -54,7 +54,7 @@ ELSEWHERE = {
     r"--hosts? alpha": "needs several machines; tested by test_hosts.py",
     r"--listen (alpha|beta)": "needs several machines; tested by test_own_loop.py and test_trainer_callbacks.py",
     r"with healmpi\.Peer\(model": "part of a loop; the examples in docs/examples are tested",
-    r"status alpha|export-model state": "needs a team; tested by test_hub_and_status.py and test_restarts.py",
+    r"status alpha|export-model state": "needs a team; tested by test_hub_and_status.py and test_death_of_all.py",
     r"jobs/benchmarks/on_hosts\.py|firewalled_team\.py": "takes minutes and needs root",
     r"python jobs/benchmarks/differences\.py": "by test_jobs.py",
     r"python jobs/benchmark(s/\w+)?\.py": "takes minutes and needs idle cores",
