@@ -27,6 +27,9 @@ SHORT = [
     *realtime_runs.drawn.TINY,
 ]
 
+UNHURRIED = [*SHORT, "clock.slack_ms=100", "clock.period_s=1"]
+"""For runs in which models must arrive. On a busy machine, hardly a message takes under 10 ms."""
+
 # The list of hosts.
 
 
@@ -336,12 +339,13 @@ def test_newcomers_replace_the_nodes_of_a_dead_rank_that_is_started_again(how, t
 
     Of its nodes, 5 has crashed for good, and 4 is replaced in every cycle.
     """
-    faults = '[{cycle=2, nodes=[5]}, {kind="churn", cycle=3, last_cycle=50, nodes=[4]}]'
-    plan = "run.nodes=9", "run.cycles=50", f"faults.plan={faults}"
-    command, path = ["run", *sets(*SHORT, *plan), "-o", "x.h5"], tmp_path / "x.h5"
+    faults = '[{cycle=2, nodes=[5]}, {kind="churn", cycle=3, last_cycle=18, nodes=[4]}]'
+    plan = "run.nodes=9", "run.cycles=18", f"faults.plan={faults}"
+    command = ["run", *sets(*UNHURRIED, *plan), "-o", "x.h5"]
+    path = tmp_path / "x.h5"
     started = realtime_runs.on_loopback(command, 3, tmp_path)
     realtime_runs.wait_for_start(path)
-    time.sleep(0.5)
+    time.sleep(3.5)  # until both faults have begun
     # Those that are not rank 0 say their rank first.
     victim = next(one for one in started if "rank 1 of 3" in one.stderr.readline())
     victim.kill()
