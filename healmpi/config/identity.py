@@ -143,6 +143,8 @@ class Identity:
                     continue
                 effect = decides(title, name)
                 why = _planned_by_length(self.config) if effect == LENGTH else ""
+                if _decides_the_end(self.config, title, name):
+                    why = ", and run.until_goal depends on it"
                 if why or effect not in passed_over:
                     yield f"{title}.{name} was {there_is!r} but is now {here_is!r}{why}"
         for name, digest in self.sources.items():
@@ -161,6 +163,12 @@ def _first_changed(files: str, digests: str, before: str) -> str:
     if not len(names) == len(now) == len(then):
         return files
     return next(name for name, one, other in zip(names, now, then, strict=True) if one != other)
+
+
+def _decides_the_end(config: Table, title: str, name: str) -> bool:
+    """Whether a field that otherwise affects only the record decides when this run ends."""
+    is_about_goal = title == "evaluation" or (title, name) == ("task", "goals")
+    return is_about_goal and bool(config.get("run", {}).get("until_goal"))
 
 
 def _planned_by_length(config: Table) -> str:

@@ -100,6 +100,11 @@ class RunSection(Section):
         low=0.0,
         high=1e12,
     )
+    until_goal: bool = option(
+        False,
+        "The run ends early, with the first evaluation at which the averaged models have reached "
+        "the hardest of task.goals. Not available in real time.",
+    )
     warmup_cycles: int = option(
         0,
         "Number of cycles before cycle 1 in which only the overlay runs. The last one "

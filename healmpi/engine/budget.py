@@ -20,7 +20,7 @@ def last_tick(config: Config) -> int:
 
 
 def last_cycle(config: Config, period: int) -> int:
-    """The number of the last cycle, unless `run.megabytes` end the run earlier.
+    """The number of the last cycle, unless megabytes or a goal end the run earlier.
 
     period: ticks of a cycle in simulated or real time
     """

@@ -18,7 +18,7 @@ import numpy as np
 
 from healmpi import streams
 from healmpi.config.configuration import Config
-from healmpi.engine import spending
+from healmpi.engine import goal, spending
 from healmpi.engine.audit import Recomputed
 from healmpi.engine.driver import Context
 from healmpi.engine.recorder import (
@@ -144,17 +144,21 @@ class EndOfCycle(ABC):
         found = self._recorder.measures["link_bytes"] = self._recorder.link_bytes(scale)
         return int(found.sum())
 
-    def end_cycle(self, cycle: int, ticks: int, started: float, tick: int, is_last: bool) -> None:
-        """End a cycle whose last tick has been closed.
+    def end_cycle(self, cycle: int, ticks: int, started: float, tick: int, is_last: bool) -> bool:
+        """End a cycle whose last tick has been closed. Returns whether the run ends with it.
 
         - ticks: number of ticks in which something happened
         - started: time.perf_counter() at the start of the cycle
         - tick: first tick of the next cycle
-        - is_last: whether the run ends with this cycle
+        - is_last: whether the budget ends the run with this cycle
         """
         self._transport.end_cycle(tick)
         ended = time.perf_counter()
-        self._measure(cycle, self._evaluates(cycle, is_last))
+        evaluates = self._evaluates(cycle, is_last)
+        self._measure(cycle, evaluates)
+        if evaluates and not is_last and self._ends_early():
+            is_last = True
+            self._transport.drain()  # the last rows account for the messages under way
         evaluated = time.perf_counter()
         self._report(cycle)
         self._account(evaluated - ended, time.perf_counter() - started + self.tail_s)
@@ -164,6 +168,13 @@ class EndOfCycle(ABC):
         handing_over = time.perf_counter()
         self._guard(lambda: self._pass_on_rows(cycle, ticks, tick))
         self.tail_s = time.perf_counter() - handing_over
+        return is_last
+
+    def _ends_early(self) -> bool:
+        """Whether the evaluation of this cycle ends the run. Called on all ranks together."""
+        if not self._config.run.until_goal:
+            return False
+        return goal.is_reached(self._config, self._recorder.evaluations, self._transport)
 
     # Evaluation.
 

@@ -120,7 +120,7 @@ class Host(ABC):
             if is_last:
                 driver.end_last_cycle()
             # 4. Evaluate models and write the rows of the cycle.
-            self.end_of_cycle.end_cycle(cycle, ticks, started, self._tick, is_last)
+            is_last = self.end_of_cycle.end_cycle(cycle, ticks, started, self._tick, is_last)
             if is_last and cycle < self._budget.last_cycle:
                 break
             # 5. Save the state, or stop, if the first rank has decided so.

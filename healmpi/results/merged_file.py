@@ -116,8 +116,8 @@ def _complete(run: Run, config_json: str) -> bool:
     """Whether every rank has finished and recorded all configured cycles."""
     wanted = json.loads(config_json).get("run", {})
     expected = wanted.get("cycles", len(run.cycles)) + wanted.get("warmup_cycles", 0)
-    if wanted.get("seconds") or wanted.get("megabytes"):
-        expected = len(run.cycles)  # a rank finishes only when the budget is used up
+    if wanted.get("seconds") or wanted.get("megabytes") or wanted.get("until_goal"):
+        expected = len(run.cycles)  # a rank finishes only at the budget or the goal
     lengths = {len(run.cycles), *(part.committed["cycles"] for part in run.parts)}
     return bool((run.states == FINISHED).all()) and lengths == {expected}
 

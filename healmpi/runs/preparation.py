@@ -103,7 +103,7 @@ class Prepared:
 
     @property
     def last_cycle(self) -> int:
-        """The number of the last cycle, unless `run.megabytes` end the run earlier."""
+        """The number of the last cycle, unless megabytes or a goal end the run earlier."""
         return budget.last_cycle(self.config, self.clock.period)
 
     @property

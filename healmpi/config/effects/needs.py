@@ -339,7 +339,7 @@ def _of_time() -> dict[str, Needs]:
 
 def _of_the_run() -> dict[str, Needs]:
     return {
-        **_each("run", "algorithm nodes megabytes warmup_cycles seed"),
+        **_each("run", "algorithm nodes megabytes until_goal warmup_cycles seed"),
         "run.cycles": (without("run.seconds", "run.megabytes"),),
         "run.seconds": (HAS_TIME,),
         "evaluation.every": (without("evaluation.every_s"),),

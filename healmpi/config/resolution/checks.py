@@ -45,6 +45,8 @@ def check_combination(draft: Draft, nodes: int, chosen: Chosen) -> None:
     privacy.check_options(draft, chosen)
     if draft.has_budget:
         _check_budget(draft)
+    if run.until_goal:
+        _check_until_goal(draft, chosen)
     if chosen.has_ledger:
         _check_ledger(draft, chosen)
     if chosen.rule.needs == SLICES:
@@ -140,6 +142,25 @@ def _check_budget(draft: Draft) -> None:
     refuse_changed(learner, "schedule", why)
     if 0 < learner.warmup < 1:
         raise learner.refusal("warmup", f"expected 0 or a number of steps{why}")
+
+
+def _check_until_goal(draft: Draft, chosen: Chosen) -> None:
+    """Raise UsageError if the run cannot tell when it has reached its goal."""
+    evaluation = draft.sections["evaluation"]
+    events = plan.events_of(draft.sections["faults"])
+    if draft.sections["clock"].kind == REALTIME:
+        why = f"if clock.kind is {REALTIME!r}: scores are known only after the run"
+    elif not chosen.rule.learns:
+        why = "in a run that trains no models"
+    elif not draft.sections["task"].goals:
+        why = "unless task.goals has a goal, such as [0.9]"
+    elif not (evaluation.every or evaluation.every_s):
+        why = "unless evaluation.every or evaluation.every_s is more than 0"
+    elif any(event.kind == Byzantine.name for event in events):
+        why = "with Byzantine nodes: their scores count in the results, but not in reports"
+    else:
+        return
+    raise draft.sections["run"].refusal("until_goal", f"expected false {why}")
 
 
 def _check_ledger(draft: Draft, chosen: Chosen) -> None:
