@@ -8,6 +8,7 @@ from typing import Any
 
 from healmpi.config.resolution.draft import Draft
 from healmpi.config.resolution.learning import resolve_data, resolve_model, resolve_task
+from healmpi.config.sections import split_seed_of
 from healmpi.learning import lack_of_memory
 from healmpi.plugins.finding import file_source
 
@@ -17,7 +18,8 @@ _KNOWN: dict[str, int] = {}
 
 def count_owners(sections: Mapping[str, Any]) -> int:
     """Load the data set and return its number of owners; 0 if it has none. Raises UsageError."""
-    draft, seed = Draft(sections), sections["run"].seed
+    draft = Draft(sections)
+    seed = split_seed_of(sections)
     data = resolve_data(draft)
     resolve_model(draft, data, resolve_task(draft, data))
     with draft.choices["data"].called(f"load({seed})", OSError, MemoryError):

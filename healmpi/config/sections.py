@@ -154,9 +154,16 @@ class DataSection(Section):
     )
     test_samples: int = option(
         0,
-        "Largest number of test samples that are scored, a random choice that depends on the seed. "
+        "Largest number of test samples that are scored, a random choice made with `split_seed`. "
         "0: all; for 'tokens', as many as have 65,536 tokens.",
         low=0,
+    )
+    split_seed: int = option(
+        -1,
+        "Seed that chooses the test and validation samples, and generates synthetic ones, so that "
+        "they are the same for every run.seed. -1: run.seed.",
+        low=-1,
+        high=2**63 - 1,
     )
     scaling: str = option(
         "standard",
@@ -168,6 +175,12 @@ class DataSection(Section):
         },
     )
     augment: str = augment_option()
+
+
+def split_seed_of(sections: Mapping[str, Any]) -> int:
+    """The seed with which the data are loaded and split."""
+    given: int = sections["data"].split_seed
+    return given if given >= 0 else int(sections["run"].seed)
 
 
 @dataclass(frozen=True, slots=True)

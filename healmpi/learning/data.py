@@ -100,7 +100,7 @@ class Data:
     def load(self, seed: int) -> Dataset:
         """Load the samples.
 
-        - seed: seed of the run; it determines the split and any generated samples
+        - seed: `data.split_seed`, or that of the run; it determines the split and any generated samples
 
         Raises UsageError if files are missing or malformed.
         """

@@ -25,7 +25,7 @@ from healmpi.config.catalogue import DIGEST, Chosen
 from healmpi.config.configuration import Config
 from healmpi.config.identity import Identity
 from healmpi.config.resolution import privacy
-from healmpi.config.sections import REALTIME
+from healmpi.config.sections import REALTIME, split_seed_of
 from healmpi.engine import budget, provenance
 from healmpi.engine.audit import Recomputed
 from healmpi.engine.end_of_cycle import audits_in_place, wants_audit
@@ -286,7 +286,7 @@ def _load_all(
     """
     chosen, seed, nodes = config.chosen, config.run.seed, placement.hosted[ranks.rank]
     with lack_of_memory.of_samples(chosen.data):
-        data, parts = _distributed(config, load(chosen, seed, ranks))
+        data, parts = _distributed(config, load(chosen, split_seed_of(config.sections), ranks))
     _check_vocabulary(config, data, parts)
     remarks = privacy.check_data(config.sections, chosen, data, parts)
     census, counts = data.census, np.zeros((len(parts), 0), np.int64)
@@ -526,7 +526,8 @@ def _distributed(config: Config, data: Dataset) -> tuple[Dataset, tuple[np.ndarr
 
     Raises UsageError if the data do not fit the configuration.
     """
-    chosen, seed = config.chosen, config.run.seed
+    chosen = config.chosen
+    seed = split_seed_of(config.sections)
     data = augmented(data, config.data.augment)
     if config.data.validation_fraction:
         if data.sizes[0] < 2:
@@ -543,7 +544,7 @@ def _distributed(config: Config, data: Dataset) -> tuple[Dataset, tuple[np.ndarr
     if chosen.local is not None:
         local_data.check(config, data)
         return data, local_data.parts(data)
-    return data, _parts(chosen, data, config.run.nodes, seed)
+    return data, _parts(chosen, data, config.run.nodes, config.run.seed)
 
 
 def _parts(chosen: Chosen, data: Dataset, nodes: int, seed: int) -> tuple[np.ndarray, ...]:
@@ -579,7 +580,7 @@ def data_summary(config: Config, ranks: Ranks | None = None) -> str:
     own, missing = chosen.choices["data"].own, chosen.data_files() is None
     try:
         with lack_of_memory.of_samples(chosen.data):
-            data = load(chosen, config.run.seed, ranks)
+            data = load(chosen, split_seed_of(config.sections), ranks)
     except (UsageError, OSError) as error:
         if (own or missing) and chosen.local is None:
             return f"not read: {error}"

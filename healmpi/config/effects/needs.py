@@ -211,7 +211,7 @@ OF_SECTION: dict[str, Needs] = {
 def _of_learning() -> dict[str, Needs]:
     return {
         **_each("data", "dataset factory partition local validation_fraction test_samples"),
-        **_each("data", "scaling augment"),
+        **_each("data", "split_seed scaling augment"),
         "data.options": (with_any("data.factory"),),
         "data.test_fraction": (Fact("data without a test part of their own", _may_lack_test_part),),
         **_each("data", "partitioner_options partitioner_shuffle", PARTITIONER),
