@@ -651,8 +651,9 @@ class Trace(FaultKind):
 
         file: str = option(
             "",
-            "Trace of failures and repairs: a table with the columns node, start and end, or a JSON "
-            "list of events with node_id, event_time and event_type.",
+            "Trace of failures and repairs: a table with the columns node, start and end, a JSON "
+            "list of events with node_id, event_time and event_type, rows of spot machines that are "
+            "added and removed, or the included 'bamboo-p3'.",
         )
         window: tuple[float, ...] = option(
             (),

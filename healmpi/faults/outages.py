@@ -43,13 +43,21 @@ def span(event: Any) -> tuple[float, float]:
 # Traces.
 
 
+def _file_of(event: Any, path_of: PathOf) -> Path:
+    """Return the file of a trace. The user's file goes before an included trace of that name."""
+    path = path_of(event.file)
+    if event.file in trace_files.SHIPPED and not path.is_file():
+        return trace_files.SHIPPED[event.file]
+    return path
+
+
 def in_window(event: Any, path_of: PathOf) -> tuple[list[Outage], list[str]]:
     """Return the outages in the window of a trace, at their times in the run, and all machines.
 
     Raises UsageError.
     """
     try:
-        every = trace_files.read(path_of(event.file))
+        every = trace_files.read(_file_of(event, path_of))
     except ValueError as error:
         raise UsageError("faults.plan.file", event.file, str(error)) from None
     machines = sorted({one.machine for one in every})
@@ -83,7 +91,7 @@ def checked_traces(events: Sequence[Any], path_of: PathOf) -> Source | None:
     traces = [event for event in events if event.kind == Trace.name]
     for event in traces:
         in_window(event, path_of)
-    files = [file_source(path_of(event.file)) for event in traces]
+    files = [file_source(_file_of(event, path_of)) for event in traces]
     names, digests = ", ".join(one.file for one in files), " ".join(one.sha256 for one in files)
     return Source(names, digests) if traces else None
 

@@ -1,4 +1,4 @@
-"""Reads a trace of failures and repairs: a table of faults, or a list of events.
+"""Reads a trace of failures and repairs: a table of faults or spot machines, or a list of events.
 
 Source of the list's format: the fault trace of InfiniteHBD (Shou et al. 2025, arXiv 2502.03885).
 """
@@ -15,8 +15,12 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from healmpi.faults import spot_machines
 from healmpi.learning.datasets.csv import dialect, packed
 from healmpi.nesting import TooDeep, parse_json
+
+SHIPPED = {"bamboo-p3": Path(__file__).parents[1] / "data" / "bamboo-p3-trace.csv"}
+"""The included traces by name, see data/README.md."""
 
 LARGEST_MB, MOST_ROWS = 64, 200_000
 """Limits of a file after decompression. Every rank reads it."""
@@ -55,7 +59,8 @@ def read(path: Path) -> tuple[Outage, ...]:
     """
     try:
         if not path.is_file():
-            raise ValueError("it is a folder" if path.is_dir() else "there is no such file")
+            why = "it is a folder" if path.is_dir() else "there is no such file"
+            raise ValueError(f"{why}; expected a file or an included trace: {', '.join(SHIPPED)}")
         found = path.stat()
         return _read(path, found.st_ino, found.st_size, found.st_mtime_ns)
     except dialect.DoubtfulNumbers as error:
@@ -153,6 +158,8 @@ def _of_table(path: Path) -> list[Outage]:
     if all(name.split("_") in names for name in EVENT):
         places = [names.index(name.split("_")) for name in EVENT]
         return _of_events(_cells(lines[1:], places, len(names)), times)
+    if not _names_faults(names) and any(map(_has_action, lines[:2])):
+        return _of_spot_machines(lines, times)
     places, has_names = _columns(lines[0], names)
     found = []
     for place, (machine, begins, ends) in _cells(lines[has_names:], places, len(names)):
@@ -162,6 +169,11 @@ def _of_table(path: Path) -> list[Outage]:
             raise ValueError(f"{place}: the end {ends!r:.40} is before the start {begins!r:.40}")
         found.append(Outage(start, end, _machine(machine, place)))
     return times.finished(found)
+
+
+def _names_faults(names: Sequence[Sequence[str]]) -> bool:
+    """Whether the words of a first line name the columns of a table of faults."""
+    return all(any(map(words.intersection, names)) for words in _COLUMNS)
 
 
 def _columns(first: dialect.Line, names: Sequence[Sequence[str]]) -> tuple[list[int], bool]:
@@ -189,6 +201,38 @@ def _cells(
         if len(cells) <= max(places) or "".join(cells[width:]).strip():
             raise ValueError(f"line {number} has {len(cells)} columns, not {width}")
         yield f"line {number}", [cells[at] for at in places]
+
+
+# Spot machines.
+
+
+def _has_action(line: dialect.Line) -> bool:
+    return len(line.cells) > 1 and line.cells[1].strip().casefold() in spot_machines.ACTIONS
+
+
+def _of_spot_machines(lines: Sequence[dialect.Line], times: _Times) -> list[Outage]:
+    """Return the times in which places have no machine. lines: time, action and name."""
+    first = lines[0]
+    has_names = not _has_action(first) and not re.match(r"\s*\d", first.cells[0])
+    body = lines[1:] if has_names else lines
+    stays = spot_machines.stays_of(
+        spot_machines.Row(
+            where, times.of(time, where), action.strip().casefold(), _machine(name, where)
+        )
+        for where, (time, action, name) in _cells(body, range(3), max(3, len(first.cells)))
+    )
+    outages = []
+    empty_since: dict[str, float] = {}
+    for stay in stays:
+        # A bare number would be a node id, and the same nodes would fail with every seed.
+        place = f"place {stay.place}"
+        if place in empty_since or stay.arrival > stays[0].arrival:
+            outages.append(Outage(empty_since.get(place, stays[0].arrival), stay.arrival, place))
+        empty_since[place] = stay.loss
+    for place, loss in empty_since.items():
+        if loss < math.inf:
+            outages.append(Outage(loss, math.inf, place))
+    return times.finished(outages) if outages else []
 
 
 # Cells.

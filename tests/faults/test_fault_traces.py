@@ -11,6 +11,7 @@ from compare import assert_same, bits_on_ranks
 from simulate import bits, simulate
 
 from healmpi import streams
+from healmpi.algorithms.ask_for_model import HANDOVER
 from healmpi.cli import dispatch
 from healmpi.config.configuration import Config
 from healmpi.faults import trace_files
@@ -114,8 +115,13 @@ def test_a_repair_without_a_fault_ends_one_that_began_before_the_trace(saved):
         (as_json(("a", 1, "begin")), "event 1: event_type is 'fault_begin'"),
         (gzip.compress(TABLE.encode())[:-9], "it cannot be read"),
         (b"PK\x03\x04", "an incomplete zip archive or workbook"),
+        ("0,add,a\n1,add,a\n", "line 2: 'a' is added while it runs"),
+        ("0,add,a\n1,remove,b\n", "line 2: 'b' is removed while it does not run"),
+        ("0,ad,a\n1,add,b\n", "line 1: the action is 'ad', not add or remove"),
+        ("5,add,a\n1,add,b\n", "line 2 is earlier than the one before it"),
+        ("0,add,a\n0,add,b\n", "it contains no fault"),
     ],
-    ids=range(17),
+    ids=range(22),
 )
 def test_a_bad_file_is_refused_before_the_run(saved, tmp_path, capsys, content, sentence):
     plan = f"faults.plan=[{{kind='trace', file='{saved(content)}', last_cycle=9}}]"
@@ -243,6 +249,39 @@ def test_three_ranks_give_the_same_bits(saved, tmp_path):
     for run, found in zip(runs, bits_on_ranks("openmpi", 3, runs, tmp_path), strict=True):
         assert b"restart" in found["faults"].tobytes()
         assert_same(bits(run), found, str(run))
+
+
+# Spot machines.
+
+SPOT = "0,add,a\n0,add,b\n5,add,c\n7,remove,c\n8,remove,a\n9,add,d\n12,remove,b\n12,add,e\n"
+
+
+@pytest.mark.parametrize("text", [SPOT, "Time;Action;Name\r\n" + SPOT.replace(",", "; ").upper()])
+def test_an_arriving_machine_takes_the_lowest_free_place(saved, text):
+    assert trace_files.read(saved(text)) == (
+        (0, 5, "place 2"),
+        (7, math.inf, "place 2"),
+        (8, 9, "place 0"),
+        (12, 12, "place 1"),
+    )
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("period_s", [1, 2])
+def test_as_many_nodes_live_as_machines_of_the_included_trace(period_s):
+    # The file has 32 machines after 25 minutes, loses four after 34, and gets four after 43.
+    entry = "kind='trace', file='bamboo-p3', window=[1.8e6, 2.7e6], until_s=30, restart_from='ask'"
+    clock = "clock.kind=virtual", f"clock.period_s={period_s}", "run.seconds=28"
+    run = simulate(*SMALL, *clock, "run.nodes=32", f"faults.plan=[{{{entry}}}]")
+    each_second = run.column("alive").sum(axis=1).repeat(period_s)
+    assert each_second.tolist() == [32] * 8 + [28] * 18 + [32] * 2
+    assert run.of_kinds("messages_in", HANDOVER).sum() >= 4
+
+
+def test_a_file_with_the_name_of_an_included_trace_is_read(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "bamboo-p3").write_text(TABLE)
+    assert crashes(5, kind="trace", file="bamboo-p3", last_cycle=11) == [(1, 1, 3), (5, 3, 0)]
 
 
 # Bursts.

@@ -53,6 +53,7 @@ import numpy as np
 from digests import digests
 
 from healmpi.cli import dispatch
+from healmpi.faults import trace_files
 from healmpi.faults.plan import FaultEvent, Plan, Surroundings
 
 CASE_S = 120
@@ -500,7 +501,7 @@ class DataFiles(Kind):
 
 
 class Traces(Kind):
-    """Traces of failures as csv, csv.gz and JSON: run --dry-run, then the crashes of the plan."""
+    """Traces of failures in all formats: run --dry-run, then the crashes of the plan."""
 
     CELLS = ("", "nan", "-1", "1e400", "1e-320", "1,5", "2024-02-30", "2024-03-30", "5 s", "²", '"')
 
@@ -519,6 +520,7 @@ class Traces(Kind):
         (self.folder / "a.json").write_text(json.dumps(events, indent=1))
         self.good = self._crashes(self.folder / "a.csv")
         assert self.good and all(self._crashes(one) == self.good for one in self.folder.iterdir())
+        shutil.copy(trace_files.SHIPPED["bamboo-p3"], self.folder / "spot.csv")
 
     @staticmethod
     def _crashes(path: Path) -> list:
@@ -526,7 +528,7 @@ class Traces(Kind):
         return [one for cycle in range(1, 31) for one in plan.due(cycle, Surroundings(range(10)))]
 
     def case(self, place: Path, rng: random.Random) -> tuple[str, Callable[[], Outcome]]:
-        bad = place / rng.choice(["a.csv", "a.csv.gz", "a.json"])
+        bad = place / rng.choice(["a.csv", "a.csv.gz", "a.json", "spot.csv"])
         shutil.copy(self.folder / bad.name, bad)
         if bad.suffix == ".gz" or rng.random() < 0.5:
             return damage_file(bad, rng), lambda: self._read(bad)

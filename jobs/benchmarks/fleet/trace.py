@@ -7,12 +7,13 @@ their lifetimes, and those that were lost together still are.
 
 from __future__ import annotations
 
-import itertools
 import math
 import random
 import re
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
+
+from healmpi.faults.spot_machines import Row, stays_of
 
 ROW = re.compile(r"(\d+),(add|remove),(.+)")
 MOST_DRAWS = 100
@@ -35,35 +36,19 @@ class Machine:
 def read(path: Path) -> list[Machine]:
     """Return the machines in the order of arrival. Raises `ValueError` for a wrong row."""
     rows = []
-    end_ms = 0
     for line in path.read_text().splitlines():
         row = ROW.fullmatch(line)
         if not row:
             raise ValueError(f"the row {line[:60]!r} is not `milliseconds,add|remove,name`")
-        if int(row[1]) < end_ms:
-            raise ValueError(f"the row {line!r} is earlier than the one before it")
-        end_ms = int(row[1])
-        rows.append(row.groups())
+        rows.append(Row(f"the row {line!r}", int(row[1]), row[2], row[3]))
+    stays = stays_of(rows)
+    end_ms = rows[-1].time if rows else 0
     if not end_ms:
         raise ValueError("it has no row after the time 0")
-
-    machines: list[Machine] = []
-    running: dict[str, Machine] = {}
-    for time_ms, action, name in rows:
-        moment = int(time_ms) / end_ms
-        if action == "add":
-            if name in running:
-                raise ValueError(f"{name} is added while it runs")
-            taken = {machine.slot for machine in running.values()}
-            slot = next(slot for slot in itertools.count() if slot not in taken)
-            running[name] = Machine(len(machines), slot, moment)
-            machines.append(running[name])
-        else:
-            if name not in running:
-                raise ValueError(f"{name} is removed while it does not run")
-            machine = running.pop(name)
-            machines[machine.number] = replace(machine, death=moment)
-    return machines
+    return [
+        Machine(number, stay.place, stay.arrival / end_ms, stay.loss / end_ms)
+        for number, stay in enumerate(stays)
+    ]
 
 
 def alive(machines: list[Machine], moment: float) -> list[Machine]:
