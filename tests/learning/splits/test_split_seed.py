@@ -44,4 +44,4 @@ def test_an_exported_model_has_the_score_of_the_run(tmp_path, capsys):
     job = [*DIGITS, "run.cycles=1", "data.split_seed=7"]
     path = execute([*job, "results.save_models=true"], tmp_path / "x.h5")
     assert dispatch.main(["export-model", str(path), "-o", str(tmp_path / "model.pt")]) == 0
-    assert f"{bits(job)['averaged_accuracy'][-1, 0]:.4f}" in capsys.readouterr().out
+    assert f"accuracy {bits(job)['averaged_accuracy'][-1, 0]:.4g} on" in capsys.readouterr().out
