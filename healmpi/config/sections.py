@@ -105,6 +105,12 @@ class RunSection(Section):
         "The run ends early, with the first evaluation at which the averaged models have reached "
         "the hardest of task.goals. Not available in real time.",
     )
+    give_up_after: float = option(
+        0.0,
+        "With `until_goal`, the run also ends with the first evaluation after this many seconds or, "
+        "in lockstep, cycles. Up to there it is the same run. 0: no such limit.",
+        low=0.0,
+    )
     warmup_cycles: int = option(
         0,
         "Number of cycles before cycle 1 in which only the overlay runs. The last one "

@@ -18,6 +18,7 @@ import numpy as np
 
 from healmpi import streams
 from healmpi.config.configuration import Config
+from healmpi.config.sections import LOCKSTEP
 from healmpi.engine import goal, spending
 from healmpi.engine.audit import Recomputed
 from healmpi.engine.driver import Context
@@ -156,7 +157,7 @@ class EndOfCycle(ABC):
         ended = time.perf_counter()
         evaluates = self._evaluates(cycle, is_last)
         self._measure(cycle, evaluates)
-        if evaluates and not is_last and self._ends_early():
+        if evaluates and not is_last and self._ends_early(cycle, tick):
             is_last = True
             self._transport.drain()  # the last rows account for the messages under way
         evaluated = time.perf_counter()
@@ -170,10 +171,13 @@ class EndOfCycle(ABC):
         self.tail_s = time.perf_counter() - handing_over
         return is_last
 
-    def _ends_early(self) -> bool:
+    def _ends_early(self, cycle: int, tick: int) -> bool:
         """Whether the evaluation of this cycle ends the run. Called on all ranks together."""
         if not self._config.run.until_goal:
             return False
+        elapsed = cycle if self._config.clock.kind == LOCKSTEP else tick / TICKS_IN_S
+        if 0 < self._config.run.give_up_after < elapsed:
+            return True
         return goal.is_reached(self._config, self._recorder.evaluations, self._transport)
 
     # Evaluation.

@@ -5,20 +5,24 @@ from __future__ import annotations
 import math
 import os
 from collections.abc import Mapping
+from dataclasses import fields
 from functools import partial
 from pathlib import Path
 
-from healmpi.config.sections import LOCKSTEP
+import numpy as np
+
+from healmpi.config.sections import LOCKSTEP, SECTIONS
+from healmpi.engine.goal import hardest_goal
 from healmpi.engine.stop_conditions import STOP_FILE, Limits
 from healmpi.results import info
 from healmpi.results.folder import alone_in
 from healmpi.results.schema import ResultsError
 from healmpi.results.scores import StoredScore, all_goals
 from healmpi.runs import run_suite, tuning_file
-from healmpi.runs.process import FAULT, VALID, say
+from healmpi.runs.process import FAULT, VALID, note, say
 from healmpi.runs.ranks import Ranks
 from healmpi.runs.run_suite import Outcome, result_path
-from healmpi.runs.suite_file import Suite, Trials
+from healmpi.runs.suite_file import Experiment, Suite, Trials
 from healmpi.runs.tuning_file import Choice
 from healmpi.settings import UsageError, toml_value, wrapped
 
@@ -31,6 +35,51 @@ Standing = tuple[float, float]
 FAILED: Standing = (math.inf, math.inf)
 
 
+class _Search:
+    """The search for the choice of one combination.
+
+    What it tries follows from the standings alone, so every process that runs or resumes it asks
+    for the same trials.
+    """
+
+    def __init__(self, trials: Trials, key: str):
+        self._trials = trials
+        self._key = key
+        self._tried: list[Choice] = []
+        self._standings: list[Standing] = []
+        self.best = tuning_file.start_of(trials.steps[key])
+        self._gives_up = trials.experiment(key, self.best).config.run.until_goal
+
+    @property
+    def is_hopeless(self) -> bool:
+        """Whether it has made trials, and all have failed."""
+        return set(self._standings) == {FAILED}
+
+    def advance(self, step: int) -> list[Choice]:
+        """Move to the best known choice. Returns what the step tries next; nothing at its end."""
+        steps = self._trials.steps[self._key]
+        while step < len(steps):
+            candidates = steps[step].candidates(self.best)
+            if untried := [choice for choice in candidates if choice not in self._tried]:
+                # Each trial may shorten the next.
+                return untried[:1] if self._gives_up else untried
+            winner = min(candidates, key=lambda choice: self._standings[self._tried.index(choice)])
+            if winner == self.best:
+                break
+            self.best = winner
+        return []
+
+    def trial(self, choice: Choice) -> Experiment:
+        """The trial of a choice. Raises UsageError."""
+        best_time, _ = min(self._standings, default=FAILED)
+        return self._trials.experiment(self._key, choice, best_time if self._gives_up else math.inf)
+
+    def record(self, choice: Choice, standing: Standing) -> None:
+        """Note how a trial has ended."""
+        self._tried.append(choice)
+        self._standings.append(standing)
+
+
 def tune(
     trials: Trials, ranks: Ranks, out: Path, force: bool, limits: Limits, verify: bool
 ) -> int | None:
@@ -40,44 +89,43 @@ def tune(
     Returns the exit code on the rank that prints. Raises what `run_suite.run` raises.
     """
     folder, hopeless = out / FOLDER, list[str]()
-    best = {key: tuning_file.start_of(steps) for key, steps in trials.steps.items()}
+    searches = {key: _Search(trials, key) for key in trials.steps}
     count = max(map(len, trials.steps.values()))
     limits = limits.with_files(out / STOP_FILE)
     for step in range(count):
-        due = {key: trials.steps[key][step] for key in best if step < len(trials.steps[key])}
-        tried = [(key, one) for key in due for one in due[key].candidates(best[key])]
-        if not tried:
-            break
-        with ranks.refuse_together():
-            experiments = tuple(trials.experiment(*one) for one in tried)
-        title = f"Tuning, step {step + 1} of {count}"
-        outcomes = run_suite.run(Suite(title, experiments), ranks, folder, force, limits, verify)
-        standings = ranks.of_first(partial(_standings, outcomes, folder, verify))
-        for key in due:
-            mine = [index for index, one in enumerate(tried) if one[0] == key]
-            ended = {index: found for index in mine if (found := standings[index]) is not None}
-            if len(ended) < len(mine):
-                del best[key]
-            elif min(ended.values()) == FAILED:
-                hopeless.append(key)
-                del best[key]
-            else:
-                best[key] = tried[min(ended, key=ended.__getitem__)][1]
+        while due := [(key, choice) for key in searches for choice in searches[key].advance(step)]:
+            with ranks.refuse_together():
+                experiments = tuple(searches[key].trial(choice) for key, choice in due)
+            suite = Suite(f"Tuning, step {step + 1} of {count}", experiments)
+            outcomes = run_suite.run(suite, ranks, folder, force, limits, verify)
+            standings = ranks.of_first(
+                partial(_standings, outcomes, folder, verify, trials.rank_by)
+            )
+            for (key, choice), standing in zip(due, standings, strict=True):
+                if standing is None:
+                    searches.pop(key, None)
+                elif key in searches:
+                    searches[key].record(choice, standing)
+        hopeless += [key for key, search in searches.items() if search.is_hopeless]
+        searches = {key: search for key, search in searches.items() if not search.is_hopeless}
+    best = {key: search.best for key, search in searches.items()}
     ranks.of_first(partial(_store, best, out))
     return _conclude(trials, best, hopeless, out) if ranks.leads else None
 
 
-def _standings(outcomes: list[Outcome], folder: Path, verify: bool) -> list[Standing | None]:
+def _standings(
+    outcomes: list[Outcome], folder: Path, verify: bool, rank_by: str
+) -> list[Standing | None]:
     """The standing of each trial; None for one that another process is still running."""
     return [
         None
         if one.elsewhere and not result_path(one.experiment, folder).exists()
-        else _standing(one, folder, verify)
+        else _standing(one, folder, verify, rank_by)
         for one in outcomes
     ]
 
 
-def _standing(outcome: Outcome, folder: Path, verify: bool) -> Standing:
+def _standing(outcome: Outcome, folder: Path, verify: bool, rank_by: str) -> Standing:
     """Raises UsageError if the results cannot be read, since the trial might have been the best."""
     if outcome.failure is not None:
         return FAILED
@@ -93,13 +141,30 @@ def _standing(outcome: Outcome, folder: Path, verify: bool) -> Standing:
     if reasons or math.isnan(final):
         return FAILED
     sign = -1 if score.higher_is_better else 1
-    time = math.inf
-    if config.task.goals:
-        hardest = min(config.task.goals, key=lambda goal: sign * goal)
-        names = {float(name): name for name in all_goals(score, [hardest])}
-        unit = "cycles" if config.clock.kind == LOCKSTEP else "seconds"
-        time = figures.get(f"{unit}_to_{names[float(f'{hardest:.6g}')]}", math.inf)
+    if not config.task.goals:
+        return math.inf, sign * final
+    hardest = hardest_goal(config)
+    goal = next(name for name in all_goals(score, [hardest]) if float(name) == hardest)
+    cycle = figures.get(f"cycles_to_{goal}", math.inf)
+    if config.clock.kind == LOCKSTEP or cycle == math.inf:
+        time = cycle
+    elif rank_by == tuning_file.READY:
+        time = seconds_until_ready(path, int(cycle))
+    else:
+        time = figures.get(f"seconds_to_{goal}", math.inf)
     return time, sign * final
+
+
+def seconds_until_ready(path: Path, cycle: int) -> float:
+    """The moment in a cycle at which the last of the evaluated nodes had its averaged model."""
+    with info.open_run(path, False) as file:
+        cycles = file["cycles"]
+        row = cycle - int(cycles["cycle"][0])
+        begin_s = cycles["time_s"][row - 1] if row else 0.0
+        end_s = cycles["time_s"][row]
+        is_evaluated = (cycles["alive"][row] != 0) & ~np.isnan(cycles["averaged_loss"][row])
+        ready_s = cycles["averaged_s"][row][is_evaluated].max(initial=-np.inf)
+    return float(np.clip(ready_s, begin_s, end_s) if np.isfinite(ready_s) else end_s)
 
 
 def _store(best: Mapping[str, Choice], out: Path) -> None:
@@ -119,6 +184,9 @@ def _conclude(trials: Trials, best: Mapping[str, Choice], hopeless: list[str], o
     for key, choice in best.items():
         values = ", ".join(f"{name}={toml_value(value)}" for name, value in choice.items())
         print(wrapped(f"{key}: {values}"))
+        for name, value in choice.items():
+            if value in tuning_file.ends_of(name, trials.steps[key]) and not _is_limit(name, value):
+                note(f"{key}: {name} = {value} is at the end of its list; try values beyond it")
     for key in hopeless:
         print(f"FAILED {key}: no trial ended valid and with a score")
     if left := len(trials.steps) - len(best) - len(hopeless):
@@ -127,3 +195,14 @@ def _conclude(trials: Trials, best: Mapping[str, Choice], hopeless: list[str], o
         f"choices: {out / tuning_file.FILE}\nthe same command without --tune uses them", flush=True
     )
     return FAULT if hopeless else VALID
+
+
+def _is_limit(name: str, value: float) -> bool:
+    """Whether this is the lowest or highest value that a 'section.option' allows."""
+    title, _, option = name.partition(".")
+    declared = fields(SECTIONS[title]) if title in SECTIONS else ()
+    return any(
+        value in (field.metadata.get("low"), field.metadata.get("high"))
+        for field in declared
+        if field.name == option
+    )

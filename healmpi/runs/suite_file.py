@@ -31,6 +31,7 @@ import copy
 import fnmatch
 import hashlib
 import itertools
+import math
 import re
 import tomllib
 from collections.abc import Callable, Sequence
@@ -133,9 +134,11 @@ def from_table(
 class Trials:
     """The trials with which a suite is tuned. The arguments are those of `load`.
 
-    On the axes for which no choice is made, a trial has the first value. Raises UsageError.
+    On the axes for which no choice is made, a trial has the value of `tuning.on`, or else the
+    first. Raises UsageError.
 
     - steps: the steps of each combination for which the selected experiments need a choice
+    - rank_by: which moment counts as the time of a trial
     """
 
     def __init__(
@@ -146,17 +149,33 @@ class Trials:
         if found is None:
             raise UsageError("--tune", True, f"the suite {name} has no table `tuning`")
         self._base, self._context = found.base, (overrides, ranks, folder_of(name))
-        self._first = {found.key(place.labels): place for place in reversed(places.values())}
+        self.rank_by = found.rank_by
+        self._first = {
+            found.key(place.labels): place
+            for place in reversed(places.values())
+            if found.on.items() <= place.labels.items()
+        }
         selected = (places[place] for place, _ in _matching(name, list(places), [], only))
         self.steps = {found.key(one.labels): found.steps_for(one.labels) for one in selected}
         # Refuse a wrong value of a late step before the work starts.
         for key, steps in self.steps.items():
+            if key not in self._first:
+                allowed = f"expected values that `exclude` leaves for {key}"
+                raise UsageError("tuning.on", found.on, allowed)
+            tuning_file.check_ladders(steps)
             for step in steps:
-                for choice in step.candidates(tuning_file.start_of(steps)):
+                for choice in step.combinations(tuning_file.start_of(steps)):
                     self.experiment(key, choice)
 
-    def experiment(self, key: str, choice: tuning_file.Choice) -> Experiment:
-        """The trial of a choice. Equal choices have equal names. Raises UsageError."""
+    def experiment(
+        self, key: str, choice: tuning_file.Choice, best_time: float = math.inf
+    ) -> Experiment:
+        """The trial of a choice. Equal arguments give equal names. Raises UsageError.
+
+        - best_time: the seconds or cycles after which the trial gives up
+        """
+        if best_time < math.inf:
+            choice = choice | {"run.give_up_after": best_time}
         name = f"{key}-{hashlib.sha256(toml_value(choice).encode()).hexdigest()[:8]}"
         place = self._first[key].changed(self._base).changed(tuning_file.sections_of(choice))
         found = _experiment(name, *place, *self._context)

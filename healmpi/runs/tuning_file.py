@@ -2,6 +2,8 @@
 
     [tuning]
     for_each = ["algorithm", "network"]     # one choice for each combination of these axes
+    on = {scenario = "churn"}               # values of other axes, instead of their first
+    rank_by = "ready"                       # when the models were ready, not "cycle_end"
     [tuning.base.data]                      # what differs in all trials
     validation_fraction = 0.2
     [[tuning.steps]]                        # a step tries all combinations of its values
@@ -11,10 +13,12 @@
     [[tuning.steps]]
     algorithm = ["heal"]                    # a step for some values of an axis only
     "elevator.hub_count" = [5, 10]
+    [[tuning.steps]]                        # a ladder is walked while the trials improve
+    "clock.period_s" = {ladder = [1, 2, 4, 8, 16], start = 4}
     [tuned]
     gossip-lan = {"learner.learning_rate" = 0.3, "learner.local_steps" = 5}
 
-An option has the first value of its list until its step has chosen one.
+An option has the first value of its list, or the start of its ladder, until its step has chosen one.
 """
 
 from __future__ import annotations
@@ -36,18 +40,36 @@ MOST_TRIALS = 1000
 
 STEPS = "expected [[tuning.steps]] tables that map a quoted 'section.option' to a list of values"
 
+CYCLE_END = "cycle_end"
+READY = "ready"
+
 Choice = dict[str, Any]
 """A value for each tuned option, by 'section.option'."""
 
 
 class Step(NamedTuple):
-    """The values that a step tries for each option, and the values of axes that it is for."""
+    """The values that a step tries for each option, and the values of axes that it is for.
+
+    - is_ladder: whether it walks along the values of its only option, instead of trying all
+    - start: the value at which a ladder starts, unless an earlier step has chosen one
+    """
 
     options: dict[str, list[Any]]
     only: dict[str, list[str]]
+    is_ladder: bool = False
+    start: Any = None
 
     def candidates(self, best: Choice) -> list[Choice]:
-        """What the step tries. The best choice so far comes first, so that it wins ties."""
+        """What the step compares. The best choice so far comes first, so that it wins ties."""
+        if not self.is_ladder:
+            return self.combinations(best)
+        ((name, values),) = self.options.items()
+        rung = values.index(best[name])
+        neighbours = [value for index, value in enumerate(values) if abs(index - rung) == 1]
+        return [best, *(best | {name: value} for value in neighbours)]
+
+    def combinations(self, best: Choice) -> list[Choice]:
+        """A choice, and all that the step's values can make of it."""
         values = itertools.product(*self.options.values())
         tried = (best | dict(zip(self.options, one, strict=True)) for one in values)
         return [best, *(one for one in tried if one != best)]
@@ -58,8 +80,37 @@ def start_of(steps: Sequence[Step]) -> Choice:
     found: Choice = {}
     for step in steps:
         for name, values in step.options.items():
-            found.setdefault(name, values[0])
+            found.setdefault(name, step.start if step.is_ladder else values[0])
     return found
+
+
+def check_ladders(steps: Sequence[Step]) -> None:
+    """Raise UsageError unless each ladder has a value to start at, whatever is chosen before it."""
+    for index, step in enumerate(steps):
+        if not step.is_ladder:
+            continue
+        ((name, values),) = step.options.items()
+        earlier = _values_of(name, steps[:index])
+        if not earlier and step.start is None:
+            allowed = "expected a `start` beside it, since no earlier step chooses this option"
+            raise UsageError(f"tuning.steps.{name}.ladder", values, allowed)
+        if missing := [value for value in earlier if value not in values]:
+            allowed = f"expected {toml_value(missing[0])} too, since an earlier step may choose it"
+            raise UsageError(f"tuning.steps.{name}.ladder", values, allowed)
+
+
+def ends_of(name: str, steps: Sequence[Step]) -> tuple[float, ...]:
+    """The values at both ends of an option's list; none unless it has several numbers."""
+    values = _values_of(name, steps)
+    if any(type(value) not in (int, float) for value in values) or len(set(values)) < 2:
+        return ()
+    last = next(step for step in reversed(steps) if name in step.options)
+    ordered = last.options[name] if last.is_ladder else sorted(values)
+    return ordered[0], ordered[-1]
+
+
+def _values_of(name: str, steps: Sequence[Step]) -> list[Any]:
+    return [value for step in steps for value in step.options.get(name, ())]
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,6 +121,8 @@ class Tuning:
     base: dict[str, dict[str, Any]]
     steps: tuple[Step, ...]
     chosen: dict[str, Choice]
+    on: dict[str, str]
+    rank_by: str
 
     def key(self, labels: Mapping[str, str]) -> str:
         """The name under which the choice for an experiment is stored."""
@@ -104,8 +157,9 @@ def read(
             raise UsageError("tuned", table["tuned"], "it needs the table `tuning`")
         return None
     given = table["tuning"]
-    if not isinstance(given, dict) or given.keys() - {"for_each", "base", "steps"}:
-        raise UsageError("tuning", given, "expected a table with for_each, base and steps")
+    if not isinstance(given, dict) or given.keys() - {"for_each", "base", "steps", "on", "rank_by"}:
+        allowed = "expected a table with for_each, base and steps, and optionally on and rank_by"
+        raise UsageError("tuning", given, allowed)
     for_each, known = given.get("for_each"), [axis for axis in axes if axis != "seed"]
     if not isinstance(for_each, list) or not for_each or any(one not in known for one in for_each):
         raise UsageError("tuning.for_each", for_each, f"expected a list of {', '.join(known)}")
@@ -117,7 +171,18 @@ def read(
     if not isinstance(steps, list) or not steps:
         raise UsageError("tuning.steps", steps, STEPS)
     mine = {axis: axes[axis] for axis in for_each}
-    return Tuning(tuple(for_each), base, tuple(_step(one, mine) for one in steps), chosen)
+    others = {axis: labels for axis, labels in axes.items() if axis not in for_each}
+    rank_by = given.get("rank_by", CYCLE_END)
+    if rank_by not in (CYCLE_END, READY):
+        raise UsageError("tuning.rank_by", rank_by, f"expected {CYCLE_END!r} or {READY!r}")
+    return Tuning(
+        for_each=tuple(for_each),
+        base=base,
+        steps=tuple(_step(step, mine) for step in steps),
+        chosen=chosen,
+        on=_on(given.get("on", {}), others),
+        rank_by=rank_by,
+    )
 
 
 def stored(out: Path) -> dict[str, Choice]:
@@ -141,7 +206,42 @@ def sections_of(choice: Choice) -> dict[str, dict[str, Any]]:
     return found
 
 
+def _on(given: Any, axes: Mapping[str, Collection[str]]) -> dict[str, str]:
+    if not isinstance(given, dict) or given.keys() - axes.keys():
+        allowed = f"expected a table of axes that are not in for_each: {', '.join(axes) or 'none'}"
+        raise UsageError("tuning.on", given, allowed)
+    for axis, label in given.items():
+        if label not in list(axes[axis]):
+            raise UsageError(f"tuning.on.{axis}", label, f"expected one of {', '.join(axes[axis])}")
+    return given
+
+
 def _step(given: Any, axes: Mapping[str, Collection[str]]) -> Step:
+    if isinstance(given, dict):
+        for name, value in given.items():
+            if isinstance(value, dict) and "." in name and name not in axes:
+                return _ladder(given, name, axes)
+    return _grid(given, axes)
+
+
+def _ladder(given: dict[str, Any], name: str, axes: Mapping[str, Collection[str]]) -> Step:
+    field = f"tuning.steps.{name}"
+    values = given[name].get("ladder")
+    start = given[name].get("start")
+    if given[name].keys() - {"ladder", "start"} or not isinstance(values, list) or not values:
+        allowed = "expected a list, or a table such as {ladder = [1, 2, 4], start = 2}"
+        raise UsageError(field, given[name], allowed)
+    if len(given.keys() - axes.keys()) > 1:
+        raise UsageError("tuning.steps", list(given), "expected no other option beside a ladder")
+    step = _grid(given | {name: values}, axes)
+    if any(values.count(value) > 1 for value in values):
+        raise UsageError(f"{field}.ladder", values, "expected each value once")
+    if start is not None and start not in values:
+        raise UsageError(f"{field}.start", start, f"expected one of {toml_value(values)}")
+    return step._replace(is_ladder=True, start=start)
+
+
+def _grid(given: Any, axes: Mapping[str, Collection[str]]) -> Step:
     if not _is_table_of(given, list) or not all(given.values()):
         raise UsageError("tuning.steps", given, STEPS)
     only = {name: values for name, values in given.items() if name in axes}

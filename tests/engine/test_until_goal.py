@@ -69,6 +69,12 @@ def test_the_hardest_goal_for_a_perplexity_is_the_lowest():
     assert len(simulate(*job, UNTIL, f"task.goals=[1000, {perplexities[1:3].mean()}]").rows) == 3
 
 
+@pytest.mark.parametrize(("clock", "cycles"), [([], 9), (TIMED, 6)])
+def test_a_run_gives_up_at_the_next_evaluation(clock, cycles):
+    job = [*SMALL, *clock, UNTIL, "task.goals=[1.0]", "evaluation.every=3", "run.give_up_after=6"]
+    assert len(simulate(*job).rows) == cycles
+
+
 def test_seconds_remain_the_limit():
     assert len(simulate(*SMALL, *TIMED, UNTIL, "task.goals=[1.0]", "run.seconds=5").rows) == 3
 

@@ -6,6 +6,8 @@ import tomllib
 import h5py
 import numpy as np
 import pytest
+from healmpi_analysis import metrics
+from healmpi_analysis.records import read_record
 from launch import finish, healmpi, healmpi_mpi, python, start_forked
 
 from healmpi.results import info
@@ -178,6 +180,17 @@ def test_a_stop_file_in_the_folder_stops_the_trials(tmp_path):
         ("[1.0, 0.5, 4.0]", "[]", "quoted 'section.option'"),
         ("[1.0, 0.5, 4.0]", "[1.0, -1.0]", "clock.period_s = -1.0"),
         pytest.param("[1.0, 0.5, 4.0]", str([*range(1001)]), "at most 1000", id="many"),
+        ("[1.0, 0.5, 4.0]", "{ladder = [1, 2]}", "expected a `start`"),
+        ("[1.0, 0.5, 4.0]", "{ladder = [1, 2], start = 3}", "start = 3.*expected one of"),
+        ("[1.0, 0.5, 4.0]", "{ladder = [1, 2, 1], start = 1}", "each value once"),
+        ("[1.0, 0.5, 4.0]", "{ladder = [-1, 1, 2], start = 2}", "clock.period_s = -1"),
+        ("[1.0, 0.5, 4.0]", "{values = [1, 2]}", "a table such as"),
+        ("[1.0, 0.01]", "{ladder = [1, 2], start = 1}", "no other option beside a ladder"),
+        ("4.0]", "4.0]\n[[tuning.steps]]\n'clock.period_s' = {ladder = [1, 4]}", "0.5 too"),
+        ("[tuning]", "[tuning]\nrank_by = 'time'", "'cycle_end' or 'ready'"),
+        ("[tuning]", "[tuning]\non.algorithm = 'ring'", "not in for_each: seed, scenario"),
+        ("[tuning]", "[tuning]\non.scenario = 'all'", "expected one of none, half"),
+        ("[tuning]", "[[exclude]]\nseed = 's2'\n[tuning]\non.seed = 's2'", "leaves for fedavg"),
         ("[tuning]", "[tuned]\nring = 1\n[tuning]", "a table of tables"),
         ("[tuning]", "[tuned]\nring = {period_s = 1}\n[tuning]", "tuned.ring = "),
         pytest.param(SUITE[SUITE.index("[tuning]") :], "", "no table `tuning`", id="none"),
@@ -186,3 +199,112 @@ def test_a_stop_file_in_the_folder_stops_the_trials(tmp_path):
 def test_a_wrong_tuning_is_refused_before_any_trial(tmp_path, old, new, message):
     with pytest.raises(UsageError, match=message):
         suites.Trials(written(tmp_path, SUITE.replace(old, new)), (), 1, (), tmp_path)
+
+
+# Few trials.
+
+HEAD = SUITE[: SUITE.index("[[tuning.steps]]")]
+BY_READY = HEAD.replace("[tuning]", "[tuning]\nrank_by = 'ready'")
+LADDERS = f"""{BY_READY}run.until_goal = true
+[[tuning.steps]]
+"learner.learning_rate" = {{ladder = [1e-6, 1e-5, 0.003, 0.005, 0.01], start = 0.003}}
+[[tuning.steps]]
+"clock.period_s" = {{ladder = [0.5, 1.0, 2.0, 4.0], start = 1.0}}
+[[tuning.steps]]
+"learner.learning_rate" = {{ladder = [1e-6, 1e-5, 0.003, 0.005, 0.01]}}
+"""
+
+
+def tune_fedavg(folder, text):
+    written(folder, text)
+    done = healmpi(*TUNE, "--only", "fedavg-*", cwd=folder)
+    assert done.code == 0, done.err
+    return " ".join(done.err.split())
+
+
+def trials_in(folder):
+    """The files of FedAvg's trials, by rate and period."""
+    trials = {}
+    for path in folder.glob("out/tuning/fedavg*.h5"):
+        config = config_of(path)
+        values = config["learner"]["learning_rate"], config["clock"]["period_s"]
+        assert values not in trials
+        trials[values] = path
+    return trials
+
+
+@pytest.fixture(scope="module")
+def walked(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("walked")
+    written(folder, LADDERS)
+    done = healmpi(*TUNE, cwd=folder)
+    assert done.code == 0, done.err
+    return folder
+
+
+@pytest.mark.slow
+def test_a_ladder_is_walked_only_while_the_trials_improve(walked):
+    rates = {(1e-5, 1.0), (0.003, 1.0), (0.005, 1.0), (0.01, 1.0)}
+    assert set(trials_in(walked)) == rates | {(0.01, 0.5), (0.01, 2.0), (0.005, 0.5)}
+    assert choices(walked)["fedavg"] == {"learner.learning_rate": 0.01, "clock.period_s": 0.5}
+
+
+@pytest.mark.slow
+def test_a_trial_ends_after_the_best_time_as_the_analysis_measures_it(walked):
+    trials = trials_in(walked)
+    best = read_record(trials[0.01, 0.5])
+    best_s = metrics.seconds_until_ready(best, 0.87)
+    assert best_s < metrics.seconds_to(best, 0.87)
+    assert config_of(trials[0.005, 0.5])["run"]["give_up_after"] == best_s
+    loser = read_record(trials[0.005, 0.5])
+    assert best_s < metrics.seconds(loser) <= best_s + 0.5
+    assert np.isnan(metrics.cycles_to(loser, 0.87))
+
+
+@pytest.mark.slow
+def test_two_processes_make_the_same_trials_and_a_third_only_the_missing_one(walked, tmp_path):
+    def files(folder):
+        return {path.name: path.stat().st_mtime_ns for path in folder.glob("out/tuning/*.h5")}
+
+    written(tmp_path, LADDERS)
+    both = [start_forked([python(), "-m", "healmpi", *TUNE], tmp_path) for _ in range(2)]
+    assert [finish(process, 120).code for process in both] == [0, 0]
+    before = files(tmp_path)
+    assert before.keys() == files(walked).keys()
+    assert choices(tmp_path) == choices(walked)
+
+    missing = trials_in(tmp_path)[0.01, 0.5]
+    missing.unlink()
+    tune_fedavg(tmp_path, LADDERS)
+    assert [name for name, _ in files(tmp_path).items() - before.items()] == [missing.name]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("head", "period_s"), [(HEAD, 1), (BY_READY, 2)], ids=["end", "ready"])
+def test_the_idle_rest_of_a_period_counts_unless_ranked_by_ready(tmp_path, head, period_s):
+    step = "run.until_goal = true\n[[tuning.steps]]\n'clock.period_s' = [2, 1]"
+    tune_fedavg(tmp_path, head.replace("0.87", "0.1") + step)
+    assert choices(tmp_path)["fedavg"] == {"clock.period_s": period_s}
+
+
+@pytest.mark.slow
+def test_a_choice_at_the_end_of_its_list_gets_a_note_unless_it_is_the_limit(tmp_path):
+    # The last two options change nothing, so they keep their first value.
+    steps = """
+        [[tuning.steps]]
+        "learner.learning_rate" = [1e-5, 0.1, 1e-3]
+        "learner.batch_size" = [16]
+        [[tuning.steps]]
+        "results.flush_every" = [1, 2]
+        [[tuning.steps]]
+        "results.views_every" = {ladder = [1, 2, 3], start = 2}
+    """
+    said = tune_fedavg(tmp_path, HEAD + steps)
+    assert "fedavg: learner.learning_rate = 0.1 is at the end of its list" in said
+    assert said.count("at the end of its list") == 1
+
+
+def test_trials_run_on_the_named_value_of_another_axis(tmp_path):
+    file = written(tmp_path, SUITE.replace("[tuning]", "[tuning]\non.scenario = 'half'"))
+    trial = suites.Trials(file, (), 1, (), tmp_path).experiment("ring", BEST)
+    assert trial.config.faults.crash_fraction == 0.5

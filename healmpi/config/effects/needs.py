@@ -341,6 +341,7 @@ def _of_the_run() -> dict[str, Needs]:
     return {
         **_each("run", "algorithm nodes megabytes until_goal warmup_cycles seed"),
         "run.cycles": (without("run.seconds", "run.megabytes"),),
+        "run.give_up_after": (with_any("run.until_goal"),),
         "run.seconds": (HAS_TIME,),
         "evaluation.every": (without("evaluation.every_s"),),
         "evaluation.every_s": (HAS_TIME,),
