@@ -18,6 +18,7 @@ Modules, from a file to a page:
     records                      reduce each run to values per cycle
     groups, scenario             name runs by algorithm, options and faults; group them by task
     metrics, recovery, timing, topology, statistics, seeds          measure runs and groups
+    ratios                       the rule by which times are compared
     verdicts                     which algorithms survive which faults, and at what cost
     answers                      the plain sentences with which the answers of a report begin
     contest/                     who reaches a target first in simulated time
