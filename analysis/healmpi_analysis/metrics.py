@@ -12,9 +12,13 @@ import numpy as np
 import pandas as pd
 
 from healmpi_analysis import seeds, statistics
+from healmpi_analysis.ratios import Time
 from healmpi_analysis.records import Record
 from healmpi_analysis.results.integrity import damage_of
 from healmpi_analysis.source import BLOCK_BYTES, Source
+
+_TICK_S = 1e-6
+"""The step of simulated time."""
 
 
 def final_score(record: Record) -> float:
@@ -188,6 +192,22 @@ def seconds_until_ready(record: Record, target: float) -> float:
         return end
     ready, lasted = record.series.loc[cycles_to(record, target), ["ready_s", "seconds"]]
     return float(np.clip(ready, end - lasted, end)) if np.isfinite(ready) else end
+
+
+def time_to(record: Record, target: float) -> Time:
+    """The `seconds_until_ready` of an evaluated run or, if it misses, until its last evaluation."""
+    cycle = cycles_to(record, target)
+    evaluations = record.series["elapsed"][record.main.index]
+    if np.isnan(cycle):
+        return Time(max(float(evaluations.iloc[-1]), _TICK_S), is_missed=True)
+    before_s = float(evaluations[evaluations.index < cycle].to_numpy().max(initial=0.0))
+    ready_s = max(seconds_until_ready(record, target), _TICK_S)
+    return Time(ready_s, resolution_s=ready_s - before_s)
+
+
+def rounds_until(record: Record, cycle: float) -> float:
+    """How often a node has trained and then averaged up to this cycle; mean over live nodes."""
+    return np.nan if record.rounds is None else float(record.rounds[record.cycles <= cycle].sum())
 
 
 def bytes_to(record: Record, target: float) -> float:

@@ -108,6 +108,10 @@ class Record:
     config: 'section.option' -> value.
     is_averaged: whether `main` and `column` refer to the nodes' last averaged models. Otherwise
         they refer to the models that the nodes held.
+    rounds: float64 [cycles], share of the live nodes that ended a round in each cycle. None if
+        the times of averages were not recorded.
+    link_spread: how unequal the uplinks are: the 90th percentile of the nodes' busy time per byte,
+        divided by the 10th; nan if that is unknown.
     """
 
     facts: Facts
@@ -121,6 +125,13 @@ class Record:
     faults: pd.DataFrame
     rank_table: pd.DataFrame
     is_averaged: bool = False
+    rounds: np.ndarray | None = None
+    link_spread: float = np.nan
+
+    @property
+    def ends_at_goal(self) -> bool:
+        """Whether the run stops once it is good enough, so that its final score ranks nothing."""
+        return bool(self.config.get("run.until_goal"))
 
     @property
     def held(self) -> Record:
@@ -252,6 +263,8 @@ def reduce_source(source: Source) -> Record:
     hubs_before: dict[int, np.ndarray] = {}
     incarnation = np.zeros(facts.nodes, np.int64)
     has_averaged_scores = False
+    rounds = _Rounds(facts.nodes)
+    uplinks = _Uplinks(facts.nodes)
     pieces: list[dict[str, np.ndarray]] = []
     # A run without cycles has one empty block.
     for start, stop in list(source.blocks(tables)) or [(0, 0)]:
@@ -278,6 +291,8 @@ def reduce_source(source: Source) -> Record:
             | clock.add(block["seconds"])
             | _simulated(block, alive, hub, duration)
         )
+        rounds.add(block, alive)
+        uplinks.add(block)
         for name in block.keys() & {"averaged_accuracy", "averaged_scores"}:
             has_averaged_scores |= not np.isnan(block[name]).all()
         if "incarnation" in block and stop > start:
@@ -310,6 +325,8 @@ def reduce_source(source: Source) -> Record:
         faults=faults.assign(was_hub=np.array(was_hub, bool)),
         rank_table=ranks,
         is_averaged="averaged_accuracy" in tables and not has_only_held_scores,
+        rounds=rounds.shares(),
+        link_spread=uplinks.spread(),
         **arrays,
     )
 
@@ -455,6 +472,56 @@ def _traffic(
         found[f"hub_{what}"] = (load * hub).sum(axis=1)
         found[f"other_{what}"] = (load * (alive & ~hub)).sum(axis=1)
     return found | {"kind_messages": messages, "kind_bytes": size}
+
+
+class _Rounds:
+    """Counts, block by block, the nodes that get their first average after a training.
+
+    Further averages belong to the same round. Where a model comes in slices, counting them all
+    gives 26 rounds for 14 trainings.
+    """
+
+    def __init__(self, nodes: int):
+        self._latest_s = np.full(nodes, -np.inf)
+        self._has_trained = np.zeros(nodes, bool)
+        self._shares: list[float] = []
+
+    def add(self, block: dict[str, np.ndarray], alive: np.ndarray) -> None:
+        if "averaged_s" not in block:
+            return
+        for row, averaged_s in enumerate(block["averaged_s"]):
+            # Steps that were not counted are -1, and then every average ends a round.
+            self._has_trained |= block["steps_trained"][row] != 0
+            ends_round = alive[row] & self._has_trained & (averaged_s > self._latest_s)
+            self._shares.append(ends_round.sum() / max(1, alive[row].sum()))
+            self._has_trained &= ~ends_round
+            self._latest_s = np.fmax(self._latest_s, averaged_s)
+
+    def shares(self) -> np.ndarray | None:
+        """Return Record.rounds."""
+        return np.array(self._shares) if np.isfinite(self._latest_s).any() else None
+
+
+class _Uplinks:
+    """Adds up, block by block, the time and bytes of the cycles in which a node sent models."""
+
+    def __init__(self, nodes: int):
+        self._busy_s = np.zeros(nodes)
+        self._bytes = np.zeros(nodes)
+
+    def add(self, block: dict[str, np.ndarray]) -> None:
+        if "uplink_s" in block and "link_bytes" in block:
+            sends = (block["uplink_s"] > 0) & (block["link_bytes"] > 0)
+            self._busy_s += block["uplink_s"].sum(axis=0, where=sends)
+            self._bytes += block["link_bytes"].sum(axis=0, where=sends)
+
+    def spread(self) -> float:
+        """Return Record.link_spread."""
+        has_sent = self._bytes > 0
+        if not has_sent.any():
+            return np.nan
+        fast, slow = np.percentile(self._busy_s[has_sent] / self._bytes[has_sent], [10, 90])
+        return float(slow / fast)
 
 
 class _Clock:
