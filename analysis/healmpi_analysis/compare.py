@@ -10,21 +10,22 @@ intervals.
 - A single run has no interval; then the tolerance decides. It is compared only with runs of the
   same seed, since another seed can change the accuracy by more than the tolerance.
 - Times are evaluated only if runs of A and B were started alternately, because the load of a
-  machine changes.
+  machine changes. Their ratios and intervals are those of ratios.py.
 """
 
 from __future__ import annotations
 
+import functools
 import itertools
 import textwrap
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterator, Sequence
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
 import numpy as np
 
-from healmpi_analysis import identical_runs, metrics, statistics
+from healmpi_analysis import identical_runs, metrics, ratios, statistics
 from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.formatting import number, plural
 from healmpi_analysis.groups import Group, differences, group_records
@@ -72,6 +73,8 @@ class Change:
     - change: B / A - 1, or B - A if `absolute`
     - low, high: its 95 % interval; nan if there is none
     - needed: what is missing for a verdict
+    - bound: 'at least' or 'at most' if runs of B or of A missed the goal
+    - standing: the verdict of ratios.py on B's time, which does not affect the exit code
     """
 
     name: str
@@ -84,6 +87,8 @@ class Change:
     absolute: bool = False
     verdict: str = ""
     needed: str = ""
+    bound: str = ""
+    standing: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -376,6 +381,9 @@ def _score(a: Group, b: Group, tolerance: float) -> Change | None:
     if score != other:
         name, needed = f"{score.name} and {other.name}", "the same main score on both sides"
         return Change(name, "1", np.nan, np.nan, np.nan, verdict=UNKNOWN, needed=needed)
+    if a.runs[0].ends_at_goal or b.runs[0].ends_at_goal:
+        needed = "runs that do not end at their goal"
+        return Change(score.name, "1", np.nan, np.nan, np.nan, verdict=UNKNOWN, needed=needed)
     sides = [
         {run.seed: metrics.final_score(run.held) for run in group.one_of_each_seed}
         for group in (a, b)
@@ -413,8 +421,11 @@ def _verdict(change: float, low: float, high: float, tolerance: float, more: str
 
 def _time(a: Group, b: Group, tolerance: float | None) -> Change:
     # Cycles of one run are not independent samples, so each run counts as one.
-    sides = [[run.series["seconds"].to_numpy().mean() for run in one.runs] for one in (a, b)]
-    change = _ratio("seconds per cycle", "s", *sides)
+    change = _of_times(
+        "seconds per cycle", a.runs, b.runs, lambda run: ratios.Time(metrics.seconds_per_cycle(run))
+    )
+    # The tolerance of the user takes the place of the range of a tie.
+    change = replace(change, standing="")
     if tolerance is None:
         return change
     if not _in_turns(a.runs, b.runs):
@@ -425,6 +436,48 @@ def _time(a: Group, b: Group, tolerance: float | None) -> Change:
         return replace(change, verdict=UNKNOWN, needed=needed)
     verdict = _verdict(change.change, change.low, change.high, tolerance, SLOWER, FASTER)
     return replace(change, verdict=verdict)
+
+
+def _of_times(
+    name: str, a: Sequence[Record], b: Sequence[Record], measure: Callable[[Record], ratios.Time]
+) -> Change:
+    """Return the mean times of both sides, and the change of the paired runs."""
+    in_turns = _in_turns(a, b)
+    sides = [_by_repeat(a), _by_repeat(b)]
+    if in_turns and len(sides[0].keys() & sides[1].keys()) < FEWEST_REPEATS:
+        # Without common seeds, neighbours in time still share the load of the machine.
+        sides = [dict(enumerate(side.values())) for side in sides]
+    before, after = ({key: measure(run) for key, run in side.items()} for side in sides)
+    before_s = [time.seconds for time in before.values()]
+    after_s = [time.seconds for time in after.values()]
+    change = Change(name, "s", statistics.mean(before_s), statistics.mean(after_s), np.nan)
+    if not all(seconds > 0 for seconds in before_s + after_s):
+        return change
+    ratio = ratios.paired(after, before)
+    return replace(
+        change,
+        change=ratio.value - 1,
+        low=ratio.low - 1 if ratio.low else np.nan,
+        high=ratio.high - 1 if ratio.high < np.inf else np.nan,
+        bound=ratio.bound,
+        standing=ratio.verdict if in_turns or all(map(_is_virtual, [*a, *b])) else "",
+    )
+
+
+def _by_repeat(runs: Sequence[Record]) -> dict[Hashable, Record]:
+    """Index runs, in the order of their starts, by their seed and how often it ran before."""
+    repeats: Counter[int] = Counter()
+    indexed: dict[Hashable, Record] = {}
+    for run in sorted(runs, key=lambda run: str(run.facts.provenance.get("started", ""))):
+        indexed[run.seed, repeats[run.seed]] = run
+        # In simulated time, a repeat gives the same time again and is no further evidence.
+        if not _is_virtual(run):
+            repeats[run.seed] += 1
+    return indexed
+
+
+def _is_virtual(run: Record) -> bool:
+    return run.config.get("clock.kind") == "virtual"
 
 
 def _in_turns(a: Sequence[Record], b: Sequence[Record]) -> bool:
@@ -459,17 +512,17 @@ def _traffic(a: Group, b: Group, name: str, unit: str) -> Change:
 
 
 def _seconds_to(a: Group, b: Group) -> list[Change]:
-    """Compare the seconds to the most difficult goal that all runs of both sides reached."""
+    """Compare the seconds to the most difficult goal that all runs of one side reached."""
     both = [list(a.runs), list(b.runs)]
     if not all(run.is_averaged for side in both for run in side):
         both = [[run.held for run in side] for side in both]
     runs = [*both[0], *both[1]]
-    if len({run.score for run in runs}) > 1:
+    if len({run.score for run in runs}) > 1 or not all(len(run.main) for run in runs):
         return []
     for goal, target in reversed(metrics.goals_reached(runs).items()):
-        sides = [[metrics.seconds_to(run, target) for run in side] for side in both]
-        if all(0 < value < np.inf for side in sides for value in side):
-            return [_ratio(f"seconds to {runs[0].score.name} {goal}", "s", *sides)]
+        measure = functools.partial(metrics.time_to, target=target)
+        if any(all(not measure(run).is_missed for run in side) for side in both):
+            return [_of_times(f"seconds to {runs[0].score.name} {goal}", both[0], both[1], measure)]
     return []
 
 
@@ -515,16 +568,20 @@ def _wrapped(line: str) -> str:
 
 def _lines(change: Change) -> list[str]:
     def show(value: float) -> str:
+        if not np.isfinite(value):
+            return "-"
         return f"{value:+.4f}" if change.absolute else f"{100 * value:+.1f} %"
 
     digits = 4 if max(abs(change.a), abs(change.b)) < 100 else 1
-    interval = f" [{show(change.low)}, {show(change.high)}]" if np.isfinite(change.low) else ""
-    moved = show(change.change) if np.isfinite(change.change) else "-"
+    has_interval = np.isfinite([change.low, change.high]).any()
+    interval = f" [{show(change.low)}, {show(change.high)}]" if has_interval else ""
+    moved = f"{change.bound} {show(change.change)}".lstrip()
+    standing = f" (B: {change.standing})" if change.standing else ""
     unit = "" if change.unit == "1" else f" {change.unit}"
     values = f"{number(change.a, digits)} -> {number(change.b, digits)}{unit}"
     needed = f": needs {change.needed}" if change.needed else ""
     verdict = [f"    {change.verdict}{needed}"] if change.verdict else []
-    return [f"  {change.name}: {values}, {moved}{interval}", *verdict]
+    return [f"  {change.name}: {values}, {moved}{interval}{standing}", *verdict]
 
 
 def _without_nan(value):

@@ -239,6 +239,17 @@ def test_ignored_time_is_reported_and_needs_no_repeats(tmp_path, capsys):
     )
 
 
+def test_times_are_paired_by_seed_and_a_missed_goal_gives_a_bound(tmp_path):
+    a = seeds(tmp_path / "a", 3, turn=0)
+    b = seeds(tmp_path / "b", 3, turn=1, scale=2.0, lift=-0.3, facts={"healmpi": "2"})
+    comparison = compare(a, b)
+    _, per_cycle, to_goal, *_ = comparison.pairs[0].changes
+    # The seeds differ by 1 %, but each takes exactly twice as long in B.
+    assert [per_cycle.low, per_cycle.high] == pytest.approx([1, 1], abs=1e-5)
+    assert (to_goal.bound, to_goal.standing) == ("at least", "loses")
+    assert "at least +100.0 % [+100.0 %, -]" in " ".join(describe(comparison).split())
+
+
 # Missing and incomplete runs.
 
 
