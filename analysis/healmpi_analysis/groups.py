@@ -80,6 +80,11 @@ class Group:
         return tuple(best[seed] for seed in sorted(best))
 
 
+def of_full_length(groups: Sequence[Group]) -> list[Group]:
+    """Return the groups whose final scores can be compared: those that do not end at a goal."""
+    return [group for group in groups if not group.runs[0].ends_at_goal]
+
+
 def score_of(groups: Sequence[Group]) -> StoredScore:
     """Return the main score of groups of one task."""
     return groups[0].runs[0].score if groups else ACCURACY

@@ -126,6 +126,21 @@ def of_median(values: Sequence[float]) -> Bounds:
     array = np.sort(finite(values))
     if array.size < FEWEST_FOR_MEDIAN or _all_equal(array):
         return _range(array)
+    return _of_sorted(array)
+
+
+def median_time(values: Sequence[float]) -> tuple[float, Bounds]:
+    """Return the median time until a target, and its bounds. A miss is nan, and counts as infinite."""
+    array = np.sort(np.where(np.isnan(values), np.inf, values))
+    middle = float(np.median(array))
+    if middle == math.inf:
+        return middle, of_median([])
+    if array[-1] < math.inf:
+        return middle, of_median(values)
+    return middle, _range(array) if array.size < FEWEST_FOR_MEDIAN else _of_sorted(array)
+
+
+def _of_sorted(array: np.ndarray) -> Bounds:
     below = scipy.special.bdtr(np.arange(array.size), array.size, 0.5)
     outside = int(np.searchsorted(below, (1 - CONFIDENCE) / 2, side="right")) - 1
     return Bounds(float(array[outside]), float(array[-1 - outside]), INTERVAL)

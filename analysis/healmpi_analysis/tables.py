@@ -29,7 +29,7 @@ from healmpi_analysis.formatting import (
     to_goal,
     with_unit,
 )
-from healmpi_analysis.groups import Group, by_ranks, score_of
+from healmpi_analysis.groups import Group, by_ranks, of_full_length, score_of
 from healmpi_analysis.records import Record, by, column_of
 from healmpi_analysis.recovery import NEVER, Recovery, by_episode
 from healmpi_analysis.results.scores import ACCURACY, StoredScore
@@ -49,7 +49,7 @@ def all_tables(groups: Sequence[Group], consensus: dict | None = None) -> list[T
     timed = by_ranks(groups)
     made = [
         *_by_score(score_table, groups),
-        class_table(groups),
+        class_table(of_full_length(groups)),
         *_by_score(target_table, timed),
         traffic_table(groups),
         load_table(groups),
@@ -173,7 +173,7 @@ def _time_until(name: str, values: Sequence[float]) -> dict:
 def score_table(groups: Sequence[Group]) -> Table:
     """Return the table of final scores. The groups must have the same main score."""
     score, rows = score_of(groups), []
-    for group in groups:
+    for group in of_full_length(groups):
         runs = group.one_of_each_seed
         if values := [metrics.final_score(run) for run in runs if len(run.main)]:
             spreads = [run.series[run.column("std")].dropna().tail(1).mean() for run in runs]
@@ -280,13 +280,13 @@ def target_table(timed: Sequence[Group]) -> Table:
             row = {"group": group.label, "target": target, "n": len(group.runs)}
             row["reached"] = len(statistics.finite(found[0]))
             for name, values in zip(("cycles", "seconds", "bytes"), found, strict=True):
-                row |= _time_until(name, [NEVER if np.isnan(one) else one for one in values])
+                row |= _with_bounds(name, *statistics.median_time(values))
             rows.append(row)
     note = (
         f"The first evaluated cycle in which the mean {score.name} reaches the goal; the seconds "
         "until its end, without evaluation and recording; the bytes that all nodes had sent by "
-        f"then. Medians over the runs that reached it, {_OF_MEDIANS}. If some runs did not reach "
-        "it, the median is too favourable. never: no run reached it. "
+        f"then. Medians over all runs, {_OF_MEDIANS}. A run that did not reach it counts as the "
+        "slowest. never: at most half of the runs reached it. "
         + metrics.scored_models([run for group in timed for run in group.runs])
     )
     texts = {value: text for text, value in goals.items()}

@@ -37,7 +37,7 @@ import pandas as pd
 
 from healmpi_analysis import metrics, statistics
 from healmpi_analysis.formatting import capitalized, decimals, number, short, size
-from healmpi_analysis.groups import Group, Task, is_central
+from healmpi_analysis.groups import Group, Task, is_central, of_full_length
 from healmpi_analysis.records import Record, column_of
 from healmpi_analysis.recovery import HIT_NOBODY, NEVER, episodes, fault_free_runs
 from healmpi_analysis.results.scores import ACCURACY, StoredScore
@@ -183,9 +183,10 @@ class Sentence:
 
 
 def matrix(task: Task) -> list[Cell]:
-    """Return one cell for each group with a measured score, in the order of the groups."""
+    """Return one cell for each group with a final score, in the order of the groups."""
     fault_free = fault_free_runs(task.records)
-    measured = [group for group in task.groups if any(len(run.main) for run in group.runs)]
+    groups = of_full_length(task.groups)
+    measured = [group for group in groups if any(len(run.main) for run in group.runs)]
     cells = [_cell(group, fault_free) for group in measured]
     ends = [cell.final for cell in cells if cell.scenario == FAULT_FREE and not cell.central]
     best = task.score.best(np.array(ends)) if ends else np.nan

@@ -26,7 +26,7 @@ from healmpi_analysis.figures.learning import (
 )
 from healmpi_analysis.figures.picture import Picture, pictures
 from healmpi_analysis.formatting import extent, heading
-from healmpi_analysis.groups import Group, is_central, score_of
+from healmpi_analysis.groups import Group, is_central, of_full_length, score_of
 from healmpi_analysis.records import Record, by
 from healmpi_analysis.recovery import episodes
 from healmpi_analysis.results.scores import ACCURACY
@@ -179,7 +179,7 @@ def costs(groups: Sequence[Group], looks: style.Palette) -> Iterator[Picture]:
     ):
         yield from _over(mine, looks, name, what, unit, cost_of)
     if sending:
-        yield from _pareto_front(groups, looks)
+        yield from _pareto_front(of_full_length(groups), looks)
 
 
 def _over(

@@ -14,7 +14,7 @@ from healmpi_analysis.figures import by_fault, learning, network, privacy, time,
 from healmpi_analysis.figures.picture import Picture
 from healmpi_analysis.figures.scaling_phases import scaling_phases
 from healmpi_analysis.figures.style import house_style, looks_of
-from healmpi_analysis.groups import DETAILED, Group, by_ranks, is_central
+from healmpi_analysis.groups import DETAILED, Group, by_ranks, is_central, of_full_length
 from healmpi_analysis.hubs.figure import hub_membership
 from healmpi_analysis.hubs.timeline import dullness
 
@@ -59,6 +59,7 @@ def makers(
     # The central baseline sends nothing, so it is left out of figures about communication.
     networks = [group for group in groups if not is_central(group)] or list(groups)
     detailed_groups = _hit_first(networks, detailed)
+    complete = of_full_length(groups)
     return {
         "survive": lambda: by_fault.survival(groups, looks),
         "costs": lambda: by_fault.costs(groups, looks),
@@ -70,9 +71,9 @@ def makers(
             learning.over_simulated_seconds(groups, looks),
         ),
         "score_bytes": lambda: learning.over_bytes(groups, looks),
-        "score_epsilon": lambda: privacy.over_epsilon(groups, algorithms),
-        "score_own": lambda: learning.on_own_data(groups, looks),
-        "accuracy_classes": lambda: learning.by_class(groups, looks),
+        "score_epsilon": lambda: privacy.over_epsilon(complete, algorithms),
+        "score_own": lambda: learning.on_own_data(complete, looks),
+        "accuracy_classes": lambda: learning.by_class(complete, looks),
         "time_to_goals": lambda: time_until.time_to_goals(timed),
         "recovery": lambda: time_until.recovery(timed),
         "simulated_time": lambda: time.simulated_time(groups),

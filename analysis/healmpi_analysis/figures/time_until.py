@@ -80,12 +80,12 @@ def time_to_goals(timed: Sequence[Group]) -> Iterator[Picture]:
             for row, found in enumerate(rows):
                 for place, (values, look) in enumerate(zip(found, looks, strict=True)):
                     y = row + 0.08 * (place - (len(targets) - 1) / 2)
-                    _draw_median(axes, y, values, *look, hollow=not np.isfinite(values).all())
+                    _draw_arrival(axes, y, values, *look)
             never = never_column(axes, label == "cycles")
             step = 0.018 * axes.get_xlim()[1]
             for row, found in enumerate(rows):
                 for place, values in enumerate(found):
-                    if not np.isfinite(values).any():
+                    if statistics.median_time(values)[0] == NEVER:
                         x = never + step * (place - (len(targets) - 1) / 2)
                         axes.plot(x, row, "x", color=COLOURS[place], markersize=5)
             name_rows(axes, [group.label for group in piece])
@@ -93,16 +93,26 @@ def time_to_goals(timed: Sequence[Group]) -> Iterator[Picture]:
         held = metrics.of_held_models([run for group in piece for run in group.runs])
         names = [f"{score.name} {goal}{held}" for goal in goals]
         _legend(figure, panels[0], names, looks, 2 if held else 3)
-        counts = [len(statistics.finite(values)) for found in rows for values in found]
+        counts = [len(values) for found in rows for values in found]
         return Picture(
             figure,
-            f"Medians over the runs that reached it; {bars(counts)}. Hollow marks: not all runs "
-            "reached it. Crosses: no run did.",
+            f"Medians over all runs; {bars(counts)}. A run that did not reach it counts as the "
+            "slowest; the mark is then hollow, and its bar ends at the last arrival at the latest. "
+            "Crosses: at most half of the runs reached it.",
         )
 
     pieces = chunks(groups, MOST_ROWS) if targets else []
     name, title = file_name("time_to_{}", score), f"Time {to_goal(score)}"
     return pictures(name, title, pieces, drawn)
+
+
+def _draw_arrival(axes: Axes, y: float, values: Sequence[float], marker: str, colour: str) -> None:
+    """Draw the median time with its bounds, if most runs arrive. A miss is nan."""
+    middle, bounds = statistics.median_time(values)
+    if middle < NEVER:
+        ends = np.minimum([bounds.low, bounds.high], np.nanmax(values))
+        axes.plot(ends, [y, y], color=colour, linewidth=1.4)
+        _draw_mark(axes, middle, y, marker, colour, hollow=bool(np.isnan(values).any()))
 
 
 def _unit(groups: Sequence[Group]) -> str:
