@@ -13,6 +13,7 @@ from healmpi_analysis.contest.results import Contest
 from healmpi_analysis.contest.tables import goal
 from healmpi_analysis.formatting import decimals, listed, number, short, size
 from healmpi_analysis.groups import Task
+from healmpi_analysis.ratios import TIES, WINS
 from healmpi_analysis.recovery import episodes
 from healmpi_analysis.scenario import FAULT_FREE
 from healmpi_analysis.verdicts import Cell
@@ -85,22 +86,25 @@ def cost(task: Task, cells: Sequence[Cell], scenario: str) -> str:
 
 
 def first(contest: Contest) -> str:
-    """Say who reaches the target first, or most often."""
-    results, target = contest.results, goal(contest.results)
-    leads = [one.lead for one in results if one.lead]
+    """Say who wins the race, or the most races."""
+    results = contest.results
+    target = goal(results)
+    leads = [result.lead for result in results if result.lead]
     if not leads:
         return f"No algorithm reaches {target}."
     if len(results) == 1:
-        doubt = ", but its lead is not clear" if leads[0].unclear else ""
-        return f"{leads[0].first.name} reaches {target} first{doubt}."
-    counts = Counter(lead.first.name for lead in leads)
-    most = max(counts.values())
-    names = [name for name, count in counts.items() if count == most]
-    races = f"in {most} of {len(results)} races"
+        entry, opponent, ratio = leads[0]
+        if ratio.verdict == TIES:
+            return f"{entry.name} and {opponent.name} tie in the race to {target}."
+        caveat = "" if ratio.verdict == WINS else ", but its lead is not clear"
+        return f"{entry.name} reaches {target} first{caveat}."
+
+    wins = Counter(lead.entry.name for lead in leads if lead.ratio.verdict == WINS)
+    races = f"{len(results)} races to {target}"
+    if not wins:
+        return f"None of the {races} has a clear winner."
+    most = max(wins.values())
+    names = [name for name, count in wins.items() if count == most]
     if len(names) > MOST_NAMED:
-        return f"No algorithm is first in more than {most} of {len(results)} races."
-    unclear = any(lead.unclear for lead in leads if lead.first.name in names)
-    doubt = ", though not every lead is clear" if unclear else ""
-    return (
-        f"{listed(names)} {'each reach' if names[1:] else 'reaches'} {target} first {races}{doubt}."
-    )
+        return f"No algorithm wins more than {most} of {races}."
+    return f"{listed(names)} {'each win' if names[1:] else 'wins'} {most} of {races}."

@@ -133,7 +133,7 @@ def _write(reading: Reading, folder: Folder, name: str, wanted: Wanted, quiet: b
     tasks = split_tasks(used)
     results, found = _evaluated(tasks)
     contest = contest_of(tasks) if FIRST in (wanted.questions or HEADINGS) else None
-    makers = contest_tables.race_table, contest_tables.entry_table
+    makers = contest_tables.race_table, contest_tables.entry_table, contest_tables.duel_table
     races = [make(contest) for make in makers] if contest else []
     draws, brief = wanted.figures, _is_brief(contest, wanted, len(groups))
     wanted = _with_questions(wanted, contest, brief, any(map(has_hubs, used)))
@@ -217,11 +217,12 @@ def _distances(records: Sequence[Record]) -> dict[Path, float]:
 
 def _draw_contest(folder: Folder, contest: Contest) -> list[str]:
     """Save the pictures of a contest, and return their HTML."""
-    from healmpi_analysis.contest.figure import contest_pictures  # imports matplotlib
+    from healmpi_analysis.contest.figure import map_picture  # imports matplotlib
+    from healmpi_analysis.contest.profile import profile_picture
     from healmpi_analysis.figures.catalogue import styled
 
     drawn = []
-    for one in styled(lambda: contest_pictures(contest)):
+    for one in styled(lambda: (draw(contest) for draw in (map_picture, profile_picture))):
         place, files = f"figures/{one.name}", one.files()
         for ending, data in files.items():
             folder.save(f"{place}.{ending}", data)

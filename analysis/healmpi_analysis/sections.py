@@ -1,7 +1,7 @@
 """The sections of a report's page as HTML.
 
 header        what was run, and links to the sections
-first         who reaches the target first: a sentence, a row for each race, the picture
+first         who reaches the target first: a sentence, the pictures, a row for each race
 survival      sentences, matrices and figures on which algorithms survive which faults
 cost          sentences and figures on what the algorithms sent
 machine       signs that the measured times are unreliable
@@ -21,9 +21,10 @@ import pandas as pd
 
 from healmpi_analysis import __version__, answers, formatting, page, verdicts
 from healmpi_analysis.contest import tables as contest_tables
-from healmpi_analysis.contest.results import LOSES, WINS, Contest
+from healmpi_analysis.contest.results import Contest
 from healmpi_analysis.groups import Group, Task, differences
 from healmpi_analysis.page import escape
+from healmpi_analysis.ratios import LOSES, WINS
 from healmpi_analysis.records import Reading, Record, by
 from healmpi_analysis.results.scores import ACCURACY
 from healmpi_analysis.scenario import FAULT_FREE
@@ -134,20 +135,20 @@ def _any_used(records: Sequence[Record], used: Sequence[Record]) -> bool:
 
 
 def first(contest: Contest | None, tables: Sequence[formatting.Table], drawn: Sequence[str]) -> str:
-    """Return the answer. tables: of the races and of their entries. drawn: HTML of the pictures."""
+    """Return the answer. tables: that of the races first. drawn: HTML of the pictures."""
     if contest is None:
         return (
             "<p>This question needs several algorithms in simulated time, with the same task, "
             "network and faults. Scores other than accuracy also need a target in task.goals.</p>"
         )
-    races, entries = tables
+    races, *details = tables
+    folds = [
+        page.fold(table.title, f'<div class="races">{page.table(table)}</div>') for table in details
+    ]
     return (
         page.answer(answers.first(contest), escape(contest_tables.summary(contest)))
-        + f'{_races(contest, races)}<p class="note">{escape(races.note)}</p>{page.pictures(drawn)}'
-        + page.fold(
-            f"{entries.title}, with their settings",
-            f'<div class="races">{page.table(entries)}</div>',
-        )
+        + f'{page.pictures(drawn)}{_races(contest, races)}<p class="note">{escape(races.note)}</p>'
+        + "".join(folds)
     )
 
 
@@ -207,6 +208,8 @@ def survival(results: Sequence[Result], found: Sequence[verdicts.Sentence]) -> s
 
 def _answers(found: Sequence[verdicts.Sentence], results: Sequence[Result], score: str) -> str:
     """Return the sentences as HTML. score: name of the main score."""
+    if not found and any(run.ends_at_goal for result in results for run in result.task.records):
+        return page.answer("There is no verdict on faults for runs that end at their goal.")
     if not found:
         return page.answer(
             f"There is no verdict on faults: no run had faults, or no {score} was measured."

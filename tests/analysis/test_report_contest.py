@@ -14,15 +14,17 @@ import pytest
 pytest.importorskip("matplotlib", reason="the extra `analysis` is not installed")
 
 from analysis_sample import CYCLES, config, write
-from healmpi_analysis import report
+from healmpi_analysis import answers, report, verdicts
 from healmpi_analysis.cli import main
 from healmpi_analysis.contest import tables
-from healmpi_analysis.contest.figure import contest_pictures
+from healmpi_analysis.contest.figure import map_picture
+from healmpi_analysis.contest.grid import grid_of
+from healmpi_analysis.contest.profile import profile_picture
 from healmpi_analysis.contest.results import Contest, contest_of
-from healmpi_analysis.figures.catalogue import styled
 from healmpi_analysis.groups import split_tasks
 from healmpi_analysis.records import Reading, Record, read_record
 from healmpi_analysis.results.scores import StoredScore
+from healmpi_analysis.tables import score_table, target_table
 from simulate import execute
 
 NEVER = CYCLES + 1
@@ -67,65 +69,79 @@ def row_of(*lists: list[Record]) -> dict[str, str]:
     return row
 
 
-def test_a_clear_lead_has_its_time_factor_and_bytes(runs):
-    found = contest(runs("gossip", 10, (3, 4, 5)), runs("heal+", 4, (2, 4, 3)))
-    assert shown(tables.race_table(found)) == [
+def test_a_win_has_its_time_factor_interval_and_bytes(runs):
+    races = contest(runs("gossip", 10, (5, 5, 5)), runs("heal+", 4, (4, 4, 4)))
+    assert shown(tables.race_table(races)) == [
         {
             "network": "lan, 1 MB",
             "faults": "no faults",
             "first": "heal+",
-            "seconds (range)": "12 (8.0 to 16)",
-            "sent": "3 kB",
-            "faster than the next": "3.3× gossip",
-            "HEAL": "wins: 3.3× faster",
+            "seconds (range)": "16",
+            "sent": "4 kB",
+            "faster than the next": "3.1× gossip",
+            "best opponent": "gossip",
+            "HEAL": "wins: 0.32 [0.24, 0.40]",  # from 12 / 50 to 16 / 40
         }
     ]
-    assert tables.summary(found) == (
-        "In the race to accuracy 0.8, heal+ is first; against the best baseline, HEAL wins 1, ties "
-        "0 and loses 0."
+    assert tables.summary(races) == (
+        "In the race to accuracy 0.8, heal+ is first. Against the best opponent, heal+ wins 1, "
+        "ties 0 and loses 0, with 0 undecided."
     )
 
 
 @pytest.mark.parametrize(
     ("heal", "other", "unclear", "standing"),
     [
-        ((1, (2,)), (10, (5,)), "too few seeds", "open: 25.0× faster"),
-        ((1, (2, 2, 2)), (10, (5, 5)), "too few seeds", "open: 25.0× faster"),
-        ((1, (2, 2, 4)), (1, (4, 5, 5)), "seeds overlap", "ties: 2.5× faster"),
-        ((1, (2, 2, NEVER)), (10, (5, 5, 5)), "seeds overlap", "ties: 25.0× faster"),
-        # The other was evaluated after 10 and 20 s, so it may have been there before 12 s.
-        ((4, (3, 3, 3)), (10, (2, 2, 2)), "below resolution", "ties: 1.67× faster"),
-        ((4, (3, 3, 3)), (4, (3, 3, 3)), "below resolution", "ties: equal"),
-        # The other ended after 6 s.
-        ((4, (3, 3, 3)), (1, (NEVER,) * 3), "runs too short", "open"),
-        ((4, (3, 3, 3)), (4, (4, 4, 4)), None, "wins: 1.33× faster"),
-        ((4, (4, 4, 4)), (4, (3, 3, 3)), None, "loses: 1.33× slower"),
+        ((1, (2, 2, 2)), (10, (5, 5)), "too few seeds", "undecided: 0.04"),
+        ((4, (3, 3, 3)), (10, (2, 2, 2)), "interval includes 1", "undecided: 0.60 [0.40, 1.20]"),
+        ((4, (3, 3, 3)), (1, (NEVER,) * 3), "runs too short", "undecided: at most 2.0 [below 2.0]"),
+        ((1, (2, 2, NEVER)), (9, (NEVER,) * 3), "runs too short", "undecided: both miss"),
+        ((1, (3, 3, 3)), (2, (NEVER,) * 3), None, "wins: at most 0.25 [below 0.25]"),
+        ((2, (NEVER,) * 3), (1, (3, 3, 3)), None, "loses: at least 4.0 [above 4.0]"),
     ],
 )
-def test_a_lead_is_unclear_by_the_stated_rule(runs, heal, other, unclear, standing):
+def test_the_table_shows_bounds_and_why_a_race_is_undecided(runs, heal, other, unclear, standing):
     row = row_of(runs("heal", *heal), runs("gossip", *other))
     assert (row.get("unclear"), row["HEAL"]) == (unclear, standing)
 
 
-def test_a_lead_is_clear_only_against_all_others(runs):
-    lists = runs("heal", 1, (2, 2, 2)), runs("gossip", 1, (4, 4, 4)), runs("ring", 1, (1, 6, 6))
-    row = row_of(*lists)
-    assert (row["faster than the next"], row["unclear"]) == ("2.0× gossip", "seeds overlap")
+def test_a_win_needs_a_win_against_each_opponent(runs):
+    races = contest(
+        runs("heal", 1, (2, 2, 2)), runs("gossip", 1, (4, 4, 4)), runs("ring", 1, (2, 6, 6))
+    )
+    duels = [(row["opponent"], row["verdict"]) for row in shown(tables.duel_table(races))]
+    assert duels == [("gossip", "wins"), ("ring", "undecided")]
+    row = tables.race_table(races).frame.iloc[0]
+    assert row[["baseline", "verdict", "heal_standing"]].tolist() == ["gossip", "undecided", "open"]
 
 
-def test_heal_loses_to_any_baseline_that_is_clearly_faster(runs):
+def test_heal_loses_if_it_loses_to_any_opponent(runs):
     lists = runs("heal", 1, (5, 5, 5)), runs("gossip", 1, (1, 1, 6)), runs("ring", 1, (3, 3, 3))
-    assert row_of(*lists)["HEAL"] == "loses: 5.0× slower"
+    assert row_of(*lists)["HEAL"].startswith("loses")
+
+
+def test_one_variant_stands_for_heal_in_all_races(runs):
+    lists = [
+        runs(name, period_s, (5, 5, 5), options={"network.model_mb": size})
+        for size, periods in ((1, (1, 9, 3)), (2, (1, 9, 3)), (3, (9, 1, 3)))
+        for name, period_s in zip(("heal-fast", "heal", "ring"), periods, strict=True)
+    ]
+    races = contest(*lists)
+    assert answers.first(races) == "heal-fast wins 2 of 3 races to accuracy 0.8."
+    assert tables.summary(races).endswith(
+        "heal-fast wins 2, ties 0 and loses 1, with 0 undecided. After Holm's correction for 3 "
+        "races, it wins 2, ties 0 and loses 1."
+    )
 
 
 def test_runs_that_never_reach_the_target_are_censored_not_dropped(runs):
-    # Without its two censored runs, HEAL would be first. 62 / 21 is 2.95, a lower bound.
+    # Without its two censored runs, HEAL would be first. (62 * 62 * 31 / 3) ** (1 / 3) is 34.1.
     found = contest(runs("heal", 31 / 3, (1, NEVER, NEVER)), runs("gossip", 7, (3, 3, 3)))
     (row,) = shown(tables.race_table(found))
-    assert (row["first"], row["faster than the next"]) == ("gossip", "at least 2.9× heal")
+    assert (row["first"], row["faster than the next"]) == ("gossip", "at least 1.62× heal")
     last = shown(tables.entry_table(found))[-1]
     assert [last[name] for name in ("reached", "seconds (range)", "sent")] == [
-        "1 of 3", "not reached by 62", "over 6 kB",
+        "1 of 3", "over 34 (10 to never)", "over 6 kB",
     ]  # fmt: skip
     numbers = tables.entry_table(found).frame
     assert numbers["seconds"].tolist() == [21, math.inf]
@@ -136,6 +152,23 @@ def test_if_nobody_reaches_the_target_the_best_final_score_is_named(runs):
     (row,) = shown(tables.race_table(found))
     assert (row["first"], row["faster than the next"]) == ("nobody", "best: gossip, 0.700")
     assert "no algorithm reaches it" in tables.summary(found)
+
+
+def test_the_median_time_to_a_goal_counts_the_runs_that_miss_it(runs):
+    (task,) = split_tasks(runs("heal", 1, (1, NEVER, NEVER)) + runs("ring", 1, (2, 4, NEVER)))
+    frame = target_table(task.groups).frame.drop_duplicates("group")
+    assert frame["cycles"].tolist() == [math.inf, 4]
+
+
+def test_runs_that_end_at_their_goal_are_not_ranked_by_final_scores(runs):
+    options = {"run.until_goal": True}
+    records = runs("heal", 1, [NEVER] * 3, options=options)
+    records += runs("gossip", 1, [NEVER] * 3, low=0.7, options=options)
+    assert "faster than the next" not in row_of(records)
+    assert "final score" not in shown(tables.entry_table(contest(records)))[0]
+    (task,) = split_tasks(records)
+    assert not verdicts.matrix(task)
+    assert score_table(task.groups).frame.empty
 
 
 def test_the_target_is_the_hardest_goal_that_is_reached_also_if_lower_is_better(runs):
@@ -168,9 +201,9 @@ def test_algorithms_with_their_own_settings_share_a_race_for_each_network_and_fa
     found, crash = contest(tuned(runs)), "all hubs crash repeatedly, 5% churn"
     table = tables.race_table(found)
     assert [(row["network"], row["faults"], row["HEAL"]) for row in shown(table)] == [
-        ("aws, 1 MB", "no faults", "ties: equal"),
-        ("aws, 1 MB", crash, "ties: equal"),
-        *(("lan, 1 MB", one, "wins: 3.0× faster") for one in ("no faults", "5% loss", crash)),
+        ("aws, 1 MB", "no faults", "undecided: 1.00 [0.50, 1.50]"),
+        ("aws, 1 MB", crash, "undecided: 1.00 [0.50, 1.50]"),
+        *(("lan, 1 MB", one, "wins: 0.33 [0.17, 0.50]") for one in ("no faults", "5% loss", crash)),
     ]
     assert "only one algorithm: 1 of" in table.note and "every 40 s from 20 s" in table.note
     assert {(row["algorithm"], row["settings"]) for row in shown(tables.entry_table(found))} == {
@@ -200,9 +233,6 @@ def test_the_note_names_algorithms_that_a_fault_does_not_hit(runs):
     found = contest(runs("heal", 10, (3,), **crash), spared)
     note = tables.race_table(found).note
     assert "'all hubs crash' hit no node of gossip." in note and "placed in cycles" in note
-    assert "HEAL is ahead in 0 and behind in 1 that need more or longer runs" in tables.summary(
-        found
-    )
 
 
 def test_a_contest_needs_several_algorithms_in_simulated_time(runs):
@@ -211,26 +241,113 @@ def test_a_contest_needs_several_algorithms_in_simulated_time(runs):
     assert contest(runs("heal", 1, (2,), **real), runs("gossip", 1, (2,), **real)) is None
 
 
-def test_the_picture_shows_times_spread_roles_and_who_does_not_arrive(runs):
-    found = contest(
-        runs("heal", 4, (2, 4, 3)),
-        runs("ring", 10, (3, 4, 5)),
-        runs("gossip", 10, [NEVER] * 3),
+def race(runs, profile, crashes, *, spread=1.0, unreachable=0.0, hubs="none") -> list[Record]:
+    """Return runs of 6 s with so many crashes. The rounds of the fastest take 2 s."""
+    place = {"network.profile": profile, "network.unreachable": unreachable}
+    plan = f"{crashes} nodes and {hubs} hubs" if crashes else ""
+    records = runs("heal", 1, (2, 2, 2), faults=plan, options=place)
+    records += runs("fedavg", 1, (6, 6, 6), faults=plan, options=place | {"network.server_mbit": 9})
+    section = {"faults": {"plan": [{"hubs": hubs}] if crashes else []}}
+    return [
+        replace(
+            run,
+            facts=replace(run.facts, config=run.facts.config | section),
+            faults=pd.DataFrame({"kind": ["crash", "restart"] * crashes, "cycle": 1}),
+            rounds=np.array([0, 1] * 3),
+            link_spread=spread,
+        )
+        for run in records
+    ]
+
+
+def places(races: Contest) -> list[dict[int, float]]:
+    columns = grid_of(races).columns
+    return [{cell.row: round(cell.faults_per_round, 2) for cell in column} for column in columns]
+
+
+def test_the_map_is_ordered_by_measured_links_and_faults_and_omits_aimed_faults(runs):
+    races = contest(
+        *(race(runs, "phones", crashes, spread=4, unreachable=0.75) for crashes in (0, 12)),
+        *(race(runs, "phones", crashes, spread=5) for crashes in (0, 3, 12)),
+        race(runs, "uniform", 3),
+        race(runs, "uniform", 6, hubs="all"),
     )
-    (picture,) = styled(lambda: contest_pictures(found))
-    (axes,) = picture.figure.axes
-    assert [text.get_text() for text in axes.texts] == [
-        "heal", "12", "gossip", "not reached", "ring", "40",
-    ]  # fmt: skip
-    assert [(bar.get_width(), bar.get_fill()) for bar in axes.patches] == [
-        (12, True), (60, False), (40, True),
-    ]  # fmt: skip
-    assert [list(line.get_xdata()) for line in axes.lines[1:]] == [[8, 16], [30, 50]]
-    assert "HEAL wins, 3.3×" in [text.get_text() for text in picture.figure.texts]
+    names = [network.name for network in grid_of(races).networks]
+    assert names == ["uniform, 1 MB", "phones, 1 MB", "phones, 1 MB, 75% unreachable"]
+    assert places(races) == [{1: 0, 2: 0}, {0: 1, 1: 1}, {1: 4, 2: 4}]
+
+
+def test_different_plans_with_similar_rates_share_a_column(runs):
+    plans = [("aws", 3), ("aws", 12), ("lan", 4), ("lan", 15)]
+    races = contest(*(race(runs, *plan) for plan in plans))
+    assert places(races) == [{0: 1, 1: 1.33}, {0: 4, 1: 5}]
+
+
+@pytest.mark.parametrize(
+    ("cycles", "words", "hatch"),
+    [
+        ((6, 6, 6), ["ring", "2.0× as fast", "as gossip"], None),
+        ((2, 3, 6), ["undecided", "ring 1.10× as fast", "as gossip?"], "//"),
+    ],
+)
+def test_a_cell_has_a_colour_only_for_a_win_and_always_shows_heal(runs, cycles, words, hatch):
+    races = contest(
+        runs("ring", 1, (3, 3, 3)), runs("gossip", 1, cycles), runs("heal", 2, [NEVER] * 3)
+    )
+    (axes,) = map_picture(races).figure.axes
+    assert [text.get_text() for text in axes.texts[-4:]] == [*words, "heal: ≥ 4.0× the time"]
+    (cell,) = axes.patches
+    assert cell.get_hatch() == hatch
+    assert (cell.get_facecolor() == (1, 1, 1, 1)) == bool(hatch)
+
+
+def test_cells_name_their_targets_if_these_differ(runs):
+    easier = [
+        replace(run, facts=replace(run.facts, config=run.facts.config | {"task": {"goals": [0.7]}}))
+        for run in race(runs, "aws", 0)
+    ]
+    (axes,) = map_picture(contest(easier, race(runs, "lan", 0))).figure.axes
+    assert {"to accuracy 0.7", "to accuracy 0.8"} < {text.get_text() for text in axes.texts}
+
+
+def test_the_profile_has_one_line_for_a_tuned_algorithm_and_a_miss_is_infinite(runs):
+    aws = {"network.profile": "aws"}
+    races = contest(
+        runs("heal", 1, (2, 2, 2)),
+        runs("ring", 1, (6, 6, 6)),
+        runs("heal", 2, (1, 1, NEVER), options=aws),
+        runs("ring", 3, (2, 2, 2), options=aws),
+        runs("gossip", 3, (4, 4, 4), options=aws),
+    )
+    (axes,) = profile_picture(races).figure.axes
+    assert {line.get_label(): line.get_xydata().round(2).tolist() for line in axes.lines} == {
+        "heal": [[1, 0.5], [3.75, 0.5]],
+        "ring": [[1, 0.5], [3, 1], [3.75, 1]],
+        "gossip (ran 1 of 2)": [[1, 0], [2, 1], [3.75, 1]],
+    }
 
 
 @pytest.mark.slow
-def test_a_large_tuned_contest_has_one_figure_and_names_stay_text(runs, tmp_path):
+@pytest.mark.parametrize(("profile", "least", "most"), [("uniform", 1, 1.05), ("phones", 2, 100)])
+def test_rounds_and_unequal_links_are_measured_in_a_real_run(tmp_path, profile, least, most):
+    options = [
+        "data.dataset=synthetic", "model.name=logistic", "run.nodes=10", "clock.kind=virtual", "run.algorithm=heal-fast",
+        "run.cycles=40", "clock.period_s=1", f"network.profile={profile}", "network.model_mb=1", "compute.profile=uniform",
+        "compute.sample_ms=80", "learner.batch_size=10", "learner.local_steps=5",
+    ]  # fmt: skip
+    if profile == "uniform":
+        options.append("network.rate_mbit=10")
+    path = execute(options, tmp_path / "a.h5")
+    with h5py.File(path) as file:
+        trainings = (file["cycles/steps_kept"][()] > 0).sum(axis=0).mean()
+    record = read_record(path)
+    assert trainings > 5
+    assert record.rounds.sum() == pytest.approx(trainings, abs=1)
+    assert least <= record.link_spread <= most
+
+
+@pytest.mark.slow
+def test_a_large_tuned_contest_has_two_figures_and_names_stay_text(runs, tmp_path):
     name = "<b>$x_|"
     records = tuned(runs, name)
     records += [
@@ -241,7 +358,10 @@ def test_a_large_tuned_contest_has_one_figure_and_names_stay_text(runs, tmp_path
     ]
     folder = report.Folder(tmp_path, report.MANIFEST, report.PAGE)
     report._write(Reading(records, [], [], []), folder, "title", report.Wanted(), quiet=True)
-    assert {path.stem for path in (tmp_path / "figures").iterdir()} == {"contest"}
+    assert {path.stem for path in (tmp_path / "figures").iterdir()} == {
+        "contest",
+        "contest_profile",
+    }
     text = (tmp_path / "index.html").read_text()
     assert name not in text and "&lt;b&gt;$x_|" in text and "--question" in text
     # Unescaped, <b> would be a tag, $ could begin a formula, _ emphasis, and | would end the cell.
@@ -272,6 +392,6 @@ def test_the_report_of_real_runs_agrees_with_their_figures_of_merit(tmp_path, ca
         assert end_s - 3 < table.loc[algorithm, "seconds"] < end_s - 0.5
     assert table["bytes"].min() > 1e7
     printed, first = capsys.readouterr().out, min(expected, key=expected.get)
-    assert f"{first} is first (unclear)" in printed and "too few seeds  " in printed
+    assert f"{first} is first (without a win)" in printed and "too few seeds  " in printed
     text = (out / "index.html").read_text()
     assert text.index('id="first"') < text.index("too few seeds</td>") < text.index('id="survive"')

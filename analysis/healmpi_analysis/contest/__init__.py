@@ -1,7 +1,9 @@
 """Compare algorithms by the simulated seconds that they need to reach a target.
 
 races      which runs compete with each other, and under which name
-results    who is first, by what factor, and whether that is clear
+results    who is first, by what factor, and where HEAL stands
 tables     the summary in a sentence, and the tables
-figure     the picture of all races
+grid       the place of a race on the map
+figure     the map
+profile    the performance profile of all races
 """

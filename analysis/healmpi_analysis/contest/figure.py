@@ -1,204 +1,256 @@
-"""The picture of a contest: a panel for each race, with a bar for each algorithm.
+"""The map of a contest: who is fastest, and by what factor, over faults and links.
 
-It is made for a width of 900 pixels. Colours show roles, not algorithms: HEAL, the best baseline of
-the race, and the others.
+Only a win has a colour, that of the winner. A tie is grey, and an undecided race is hatched.
+Positions are in inches from the top left corner.
 """
 
 from __future__ import annotations
 
 import math
 import textwrap
-from collections import Counter
-from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Any
+from collections.abc import Sequence
+from typing import Any
 
 import pandas as pd
+from matplotlib.axes import Axes
+from matplotlib.patches import Rectangle
 
 from healmpi_analysis.contest import tables
-from healmpi_analysis.contest.results import LOSES, TIES, WINS, Contest, Entry, Result
-from healmpi_analysis.figures.picture import COLUMNS, Picture, pictures
-from healmpi_analysis.figures.style import COLOURS, chunks, new_figure
-from healmpi_analysis.formatting import extent
+from healmpi_analysis.contest.grid import Cell, Grid, Network, grid_of
+from healmpi_analysis.contest.results import FEW, SHORT, Contest, Entry, Result, duel_of
+from healmpi_analysis.figures.colours import mixed
+from healmpi_analysis.figures.picture import COLUMNS, Picture
+from healmpi_analysis.figures.style import Palette, new_figure, palette_of
+from healmpi_analysis.formatting import extent, short
 from healmpi_analysis.metrics import of_held_models
+from healmpi_analysis.ratios import TIES, WINS
+from healmpi_analysis.records import by
+from healmpi_analysis.scenario import FAULT_FREE
 
-if TYPE_CHECKING:
-    from matplotlib.axes import Axes
-    from matplotlib.figure import Figure
+WIDTH_IN = 9.6
+LEFT_IN = 1.7
+TOP_IN = 1.5
+FOOT_IN = 0.4
+COLUMN_IN = 1.95
+ROW_IN = 1.3
+GAP_IN = 0.07
 
-MOST_PANELS, MOST_COLUMNS, MOST_LETTERS = 30, 5, 34
-WIDTH_IN, BAR_IN, LINE_IN, GAP_IN, HEAD_IN, LETTER_IN = 9.0, 0.155, 0.145, 0.16, 0.8, 0.068
-HEAL, BASELINE, OTHER, INK, SOFT = COLOURS[0], COLOURS[1], "#b9bfc6", "#1b1f24", "#5a6470"
-SIZE = 8
+INK = "#1b1f24"
+SOFT = "#5a6470"
 
-_ROOM = 1.24
-"""Width of a panel relative to its longest bar. The rest is for the numbers."""
+MOST_VARIANTS = 2
+"""Number of small lines about variants of HEAL in a cell."""
 
+_EQUAL_LINKS = 1.15
+"""A smaller spread counts as none: control messages add bytes to a link, but no recorded time."""
 
-def contest_pictures(contest: Contest) -> Iterator[Picture]:
-    """Yield the picture, or several if there are very many races."""
-    title = f"Simulated seconds until {tables.goal(contest.results)} is reached"
-    pieces = chunks(contest.results, MOST_PANELS)
-    return pictures(
-        "contest", "All algorithms in a picture", pieces, lambda piece: _picture(piece, title)
-    )
+_DEEPEST_LEAD = 3.0
+"""The factor from which a colour gets no deeper."""
 
 
-def _picture(results: Sequence[Result], title: str) -> Picture:
-    columns = _columns(results)
-    rows = [results[start : start + columns] for start in range(0, len(results), columns)]
-    names = [_names(row) for row in rows]
-    left = 0.2 + LETTER_IN * min(MOST_LETTERS, max(len(one) for mine in names for one in mine))
-    width = (WIDTH_IN - left) / columns
-    headings = [[_heading(one, results, width) for one in row] for row in rows]
-    above = [LINE_IN * max(map(len, row)) + 0.05 for row in headings]
-    height = HEAD_IN + sum(above) + sum(BAR_IN * len(mine) + GAP_IN for mine in names)
-    figure = new_figure(height, width_in=WIDTH_IN)
+def looks_of_entries(contest: Contest) -> Palette:
+    """Return the look of each entry, by name."""
+    algorithms = by(contest.entries, lambda entry: entry.group.runs[0].algorithm)
+    names = {
+        algorithm: sorted({entry.name for entry in entries})
+        for algorithm, entries in algorithms.items()
+    }
+    return palette_of(names, ())
+
+
+def map_picture(contest: Contest) -> Picture:
+    """Draw the races that grid.py selects."""
+    grid = grid_of(contest)
+    looks = looks_of_entries(contest)
+    column_in = max(COLUMN_IN, (WIDTH_IN - LEFT_IN - GAP_IN) / len(grid.columns))
+    width_in = LEFT_IN + column_in * len(grid.columns) + GAP_IN
+    height_in = TOP_IN + ROW_IN * len(grid.networks) + FOOT_IN
+    figure = new_figure(height_in, width_in=width_in)
     figure.set_layout_engine("none")
-    _head(figure, title, results)
-    bottom = height - HEAD_IN
-    for row, mine, texts, room in zip(rows, names, headings, above, strict=True):
-        bottom -= room + BAR_IN * len(mine)
-        for place, (result, lines) in enumerate(zip(row, texts, strict=True)):
-            x, top = left + place * width, bottom + BAR_IN * len(mine) + room
-            box = x / WIDTH_IN, bottom / height, (width - 0.1) / WIDTH_IN
-            axes = figure.add_axes((*box, BAR_IN * len(mine) / height))
-            _panel(axes, result, mine, named=not place)
-            for line, (text, look) in enumerate(lines, 1):
-                _write(figure, x, top - line * LINE_IN + 0.02, text, **look)
-        bottom -= GAP_IN
-    caption = (
-        "Dotted outlines end where the runs ended. "
-        "Bars and numbers: medians over the seeds. "
-        "Lines: from the fastest to the slowest seed, with an arrow if that never reached the target."
-    )
-    return Picture(figure, caption, wide=True, frame=_frame(results))
-
-
-def _columns(results: Sequence[Result]) -> int:
-    """Return the number of panels in a row: one network in each row, if they all fill it."""
-    counts = set(Counter((one.race.task, one.race.network) for one in results).values())
-    if len(counts) == 1 and 3 <= min(counts) <= MOST_COLUMNS:
-        return min(counts)
-    return math.ceil(len(results) / math.ceil(len(results) / 4))
-
-
-def _names(results: Sequence[Result]) -> list[str]:
-    """Return the names of the bars, HEAL first."""
-    found = {(not entry.is_heal, entry.name) for one in results for entry in one.entries}
-    return [name for _, name in sorted(found)]
-
-
-def _write(figure: Figure, x_in: float, y_in: float, text: str, **look: Any) -> None:
-    figure.text(x_in, y_in, text, {"size": SIZE} | look, transform=figure.dpi_scale_trans)
-
-
-def _head(figure: Figure, title: str, results: Sequence[Result]) -> None:
-    """Write the title and the legend."""
-    top = figure.get_figheight()
-    _write(figure, 0.1, top - 0.24, f"{title} (shorter is better)", size=11, weight="bold")
-    _write(figure, 0.1, top - 0.43, _what_was_run(results), color=INK)
-    has_heal = any(one.best(heal=True) for one in results)
-    roles = [("HEAL", HEAL), ("best baseline", BASELINE)] if has_heal else [("first", BASELINE)]
-    x = 0.1
-    for name, colour in (*roles, ("others", OTHER)):
-        _write(figure, x, top - 0.64, "■", color=colour, size=10)
-        _write(figure, x + 0.17, top - 0.63, name, color=INK)
-        x += 0.35 + LETTER_IN * len(name)
-    text = "bar: median of the seeds     line: their range     ▸ a seed did not reach it"
-    _write(figure, x + 0.1, top - 0.63, text, color=SOFT)
-
-
-def _what_was_run(results: Sequence[Result]) -> str:
-    tasks = {one.race.task for one in results}
-    entries = [entry for one in results for entry in one.entries]
-    nodes = extent([entry.group.runs[0].facts.nodes for entry in entries])
-    seeds = extent([len(entry.finishes) for entry in entries])
-    task = textwrap.shorten(min(tasks), 90) if len(tasks) == 1 else f"{len(tasks)} tasks"
-    held = of_held_models([run for entry in entries for run in entry.group.runs], "; scores ")
-    return (
-        f"{task}; {nodes} nodes; {seeds} seed{'s' * (seeds != '1')}{held}. "
-        "Each panel has its own scale."
-    )
-
-
-def _heading(result: Result, results: Sequence[Result], width_in: float) -> list[tuple[str, dict]]:
-    """Return the lines above a panel, each with its look."""
-    race, letters = result.race, int((width_in - 0.1) / (0.85 * LETTER_IN))
-    about = [race.task] * (len({one.race.task for one in results}) > 1) + [race.faults]
-    if len({one.target for one in results}) > 1:
-        about.append(f"to {result.target}")
-    colour = {WINS: HEAL, LOSES: BASELINE}.get(result.standing, SOFT)
-    parts: list[tuple[str, dict]] = [
-        (race.network, {"weight": "bold", "color": INK}),
-        (", ".join(about), {"color": INK}),
-        (_verdict(result), {"color": colour, "style": "italic"}),
-    ]
-    return [
-        (line, look)
-        for text, look in parts
-        for line in textwrap.wrap(text, letters, max_lines=3, placeholder="…")
-    ]
-
-
-def _verdict(result: Result) -> str:
-    """Return where HEAL stands or, without that, why the race is unclear."""
-    if result.duel and result.standing in (WINS, LOSES):
-        return f"HEAL {result.standing}, {tables.factor(result.duel)}".replace("at least", "≥")
-    if result.standing == TIES:
-        return f"HEAL {TIES}"
-    lead = result.duel or result.lead
-    return result.unclear if lead is None else f"unclear: {lead.unclear}" * bool(lead.unclear)
-
-
-def _panel(axes: Axes, result: Result, names: Sequence[str], *, named: bool) -> None:
-    entries = {one.name: one for one in result.entries}
-    longest = max(finish.least_s for one in result.entries for finish in one.finishes)
-    axes.set(xlim=(0, _ROOM * longest), ylim=(len(names) - 0.5, -0.5))
+    axes = figure.add_axes((0, 0, 1, 1), xlim=(0, width_in), ylim=(height_in, 0))
     axes.set_axis_off()
-    axes.axvline(0, color=SOFT, linewidth=1.2)
-    for row, name in enumerate(names):
-        entry = entries.get(name)
-        if named:
-            label = name if len(name) <= MOST_LETTERS else f"{name[: MOST_LETTERS - 1]}…"
-            axes.text(-0.04 * longest, row, label, size=SIZE, ha="right", va="center", color=INK)
-        if entry is None:
-            axes.text(0.04 * longest, row, "not run", size=SIZE - 1, va="center", color=OTHER)
-        else:
-            strong = entry is result.best(heal=False)
-            _bar(axes, row, entry, HEAL if entry.is_heal else BASELINE if strong else OTHER)
+
+    _surround(axes, grid, len(contest.results))
+    for row, network in enumerate(grid.networks):
+        _name_row(axes, network, TOP_IN + (row + 0.5) * ROW_IN)
+    for place, column in enumerate(grid.columns):
+        x = LEFT_IN + (place + 0.5) * column_in
+        _name_column(axes, column, x, column_in)
+        results = {cell.row: cell.result for cell in column}
+        for row in range(len(grid.networks)):
+            y = TOP_IN + row * ROW_IN
+            if row not in results:
+                _write(axes, (x, y + ROW_IN / 2), "not run", column_in, color=SOFT)
+                continue
+            _draw_cell(axes, results[row], looks, (x, y), column_in)
+            if len({result.target for result in grid.results}) > 1:
+                _write(axes, (x, y + 0.82), f"to {tables.goal([results[row]])}", column_in, size=7)
+
+    caption = (
+        "Factors are geometric means over paired seeds, and bounds if a seed missed the target. "
+        "A round is that of the fastest algorithm in the row's race with the fewest faults. Links "
+        "differ by the ratio of the 90th to the 10th percentile of the nodes' time per byte."
+    )
+    return Picture(figure, caption, "contest", "The map", wide=True, frame=_frame(contest, grid))
 
 
-def _bar(axes: Axes, row: int, entry: Entry, colour: str) -> None:
-    """Draw a bar with its number. An entry that does not arrive is an outline as long as its runs."""
-    gap = 0.025 * axes.get_xlim()[1]
-    look: dict[str, Any] = {"size": SIZE, "va": "center", "color": SOFT}
-    if colour != OTHER:
-        look |= {"color": colour, "weight": "bold"}
-    if not entry.arrives:
-        axes.barh(row, entry.least_s, 0.8, fill=False, edgecolor=colour, linewidth=0.6, ls=":")
-        some = f"reached by {entry.reached} of {len(entry.finishes)}"
-        text = some if entry.reached else tables.NOT_REACHED
-        look["size"] = SIZE - 1
-        axes.text(gap, row + 0.04, text, **look)
-        return
-    low, high = min(entry.times), max(one.least_s for one in entry.finishes)
-    axes.barh(row, entry.seconds, 0.8, color=colour)
-    axes.plot([low, high], [row, row], color=INK, linewidth=1, solid_capstyle="butt")
-    if entry.reached < len(entry.finishes):
-        axes.plot(high, row, ">", color=INK, markersize=3)
-    axes.text(high + gap, row + 0.04, tables.seconds(entry.seconds), **look)
+def _write(axes: Axes, place: tuple[float, float], text: str, room_in: float, **look: Any) -> None:
+    """Write a text, in smaller letters if it would be wider than its room."""
+    look = {"size": 8.5, "color": INK, "ha": "center", "va": "center", **look}
+    written = axes.text(*place, text, **look)
+    width_in = written.get_window_extent().width / axes.figure.dpi
+    room_in -= 3 * GAP_IN
+    if width_in > room_in:
+        written.set_fontsize(look["size"] * room_in / width_in)
 
 
-def _range(entry: Entry) -> tuple[float, float]:
-    return min(entry.times), max(entry.times)
+# Around the cells.
 
 
-def _frame(results: Sequence[Result]) -> pd.DataFrame:
-    """Return the numbers of the picture. Those of runs that never arrive are empty."""
-    rows = [
-        (f"{one.race.network}; {one.race.faults}", entry.name, entry.seconds, *_range(entry))
-        for one in results
-        for entry in one.entries
+def _surround(axes: Axes, grid: Grid, races: int) -> None:
+    """Write the title, the names of the axes and the legend."""
+    width_in = axes.get_xlim()[1]
+    height_in = axes.get_ylim()[0]
+    title = f"Who reaches {tables.goal(grid.results)} first?"
+    _write(axes, (0.1, 0.25), title, width_in, size=15, weight="bold", ha="left")
+    _write(axes, (0.1, 0.53), _what_was_run(grid.results, races), width_in, ha="left", color=SOFT)
+    if any(result.race.has_random_faults for result in grid.results):
+        _write(axes, ((LEFT_IN + width_in) / 2, 0.88), "more faults →", width_in, size=10)
+    if len(grid.networks) > 1:
+        _write(axes, (0.1, TOP_IN - 0.25), "less equal links ↓", LEFT_IN, size=10, ha="left")
+    legend = (
+        "Colour: faster than all others, with 95 % confidence.    "
+        "Grey: a tie, within 10 %.    Hatched: these seeds do not decide."
+    )
+    _write(axes, (0.1, height_in - FOOT_IN / 2), legend, width_in, ha="left", color=SOFT)
+
+
+def _what_was_run(results: Sequence[Result], races: int) -> str:
+    runs = [run for result in results for run in result.race.runs]
+    seeds = extent([len(entry.finishes) for result in results for entry in result.entries])
+    parts = [
+        textwrap.shorten(results[0].race.task, 90),
+        f"{extent([run.facts.nodes for run in runs])} nodes",
+        f"{extent([len(result.entries) for result in results])} algorithms",
+        "1 seed" if seeds == "1" else f"{seeds} seeds",
+        "simulated time" + of_held_models(runs, "; scores "),
     ]
-    frame = pd.DataFrame(rows, columns=["panel", "row", "x", "low", "high"])
-    return frame.replace(math.inf, math.nan).reindex(columns=COLUMNS)
+    if len(results) < races:
+        parts.append(f"{len(results)} of {races} races")
+    return "; ".join(parts)
+
+
+def _name_row(axes: Axes, network: Network, y: float) -> None:
+    lines = []
+    if network.link_spread >= _EQUAL_LINKS:
+        lines.append(f"links differ {short(network.link_spread, 2)}×")
+    elif not math.isnan(network.link_spread):
+        lines.append("equal links")
+    if network.unreachable:
+        lines.append(f"{100 * network.unreachable:.3g}% unreachable")
+    name = ", ".join(part for part in network.name.split(", ") if part not in lines)
+    details = f"{textwrap.fill(name, 24, max_lines=3)}\nrounds of {short(network.round_s, 2)} s"
+    heading = "\n".join(lines)
+    _write(axes, (0.1, y - 0.08), heading, LEFT_IN, size=11, weight="bold", ha="left", va="bottom")
+    _write(axes, (0.1, y - 0.03), details, LEFT_IN, color=SOFT, ha="left", va="top")
+
+
+def _name_column(axes: Axes, column: Sequence[Cell], x: float, width_in: float) -> None:
+    race = column[0].result.race
+    if race.has_random_faults:
+        rates = [float(f"{cell.faults_per_round:.2g}") for cell in column]
+        _write(axes, (x, TOP_IN - 0.33), extent(rates, "g"), width_in, size=11, weight="bold")
+        _write(axes, (x, TOP_IN - 0.14), "faults per round", width_in)
+    else:
+        name = textwrap.fill(race.faults, int(13 * width_in), max_lines=3)
+        size = 11 if name == FAULT_FREE else 9
+        _write(axes, (x, TOP_IN - 0.28), name, width_in, size=size, weight="bold")
+
+
+# A cell.
+
+
+def _draw_cell(
+    axes: Axes, result: Result, looks: Palette, top: tuple[float, float], width_in: float
+) -> None:
+    """top: the middle of the upper edge."""
+    x, y = top
+    corner = (x - (width_in - GAP_IN) / 2, y)
+    axes.add_patch(Rectangle(corner, width_in - GAP_IN, ROW_IN - GAP_IN, **_fill(result, looks)))
+
+    look = {"color": SOFT} if result.unclear else {"weight": "bold"}
+    headline, finding, detail = _words(result)
+    _write(axes, (x, y + 0.22), headline, width_in, size=13, **look)
+    _write(axes, (x, y + 0.47), finding, width_in, size=8.5 if result.unclear else 13, **look)
+    _write(axes, (x, y + 0.68), detail, width_in, color=look.get("color", INK))
+
+    if result.lead is None:
+        return
+    others = [entry for entry in result.entries[1:] if entry is not result.lead.opponent]
+    # By name, the published HEAL comes before its variants.
+    variants = sorted((entry for entry in others if entry.is_heal), key=lambda entry: entry.name)
+    for line, entry in enumerate(variants[:MOST_VARIANTS]):
+        _write(axes, (x, y + 1.1 - 0.15 * line), _behind(entry, result), width_in, size=8)
+
+
+def _fill(result: Result, looks: Palette) -> dict[str, Any]:
+    lead = result.lead
+    if lead and lead.ratio.verdict == WINS:
+        depth = min(1.0, math.log(1 / lead.ratio.value, _DEEPEST_LEAD))
+        return {"facecolor": mixed(looks[lead.entry.name].colour, 0.75 - 0.3 * depth)}
+    if lead and lead.ratio.verdict == TIES:
+        return {"facecolor": "#e3e6e9"}
+    return {"facecolor": "white", "edgecolor": "#e3e6e9", "hatch": "//"}
+
+
+def _words(result: Result) -> tuple[str, str, str]:
+    """Return the three lines of a cell."""
+    lead = result.lead
+    if lead is None:
+        return "nobody", f"reaches {result.target}", ""
+    first = lead.entry.name
+    second = lead.opponent.name
+    if lead.ratio.verdict == WINS:
+        return first, f"{_with_signs(tables.factor(lead.ratio))} as fast", f"as {second}"
+    if lead.ratio.verdict == TIES:
+        return "tie", first, f"and {second}"
+    if result.unclear == SHORT:
+        return "undecided", f"{first} or {second}", "seeds miss the target"
+    headline = FEW if result.unclear == FEW else "undecided"
+    return headline, f"{first} {_with_signs(tables.factor(lead.ratio))} as fast", f"as {second}?"
+
+
+def _behind(entry: Entry, result: Result) -> str:
+    """Compare the time of an entry with that of the first."""
+    ratio = duel_of(entry, result.entries[:1]).ratio
+    if entry.has_misses and not ratio.value > 1:
+        return f"{entry.name}: {entry.reached} of {len(entry.finishes)} seeds arrive"
+    mark = "?" if ratio.low <= 1 and ratio.verdict != TIES else ""
+    return f"{entry.name}: {_with_signs(tables.bounded(ratio.value, ratio.bound))}× the time{mark}"
+
+
+def _with_signs(text: str) -> str:
+    return text.replace("at least", "≥").replace("at most", "≤")
+
+
+def _frame(contest: Contest, grid: Grid) -> pd.DataFrame:
+    """Return the median and range of the seconds in all races, and the places of those on the map."""
+    places = {
+        id(cell.result): {
+            "faults_per_round": cell.faults_per_round,
+            "link_spread": grid.networks[cell.row].link_spread,
+        }
+        for column in grid.columns
+        for cell in column
+    }
+    rows = [
+        dict.fromkeys(COLUMNS)
+        | {"panel": f"{result.race.network}; {result.race.faults}", "row": entry.name}
+        | {"x": entry.seconds, "low": min(entry.times), "high": max(entry.times)}
+        | {"task": result.race.task, "mean_s": math.nan if entry.has_misses else entry.mean_s}
+        | places.get(id(result), {})
+        for result in contest.results
+        for entry in result.entries
+    ]
+    frame = pd.DataFrame(rows)
+    return frame.mask(frame == math.inf)

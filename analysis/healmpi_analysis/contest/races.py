@@ -12,11 +12,14 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from healmpi_analysis.groups import Group, Task, differences, group_records, is_central
-from healmpi_analysis.records import by, options_of
+from healmpi_analysis.records import CHURN, Record, by, options_of
+from healmpi_analysis.recovery import HIT_NOBODY, RESTART
 from healmpi_analysis.scenario import FAULT_FREE, scenario_labels
 
-SURROUNDINGS = ("run.nodes", "network.", "compute.")
-"""Prefixes of the options that define a race, besides those of the task and the faults."""
+UNREACHABLE = "network.unreachable"
+
+_OF_NODES = ("crash", CHURN)
+"""The kinds of faults that take a node away."""
 
 _PROFILE, _SIZE, _LOSS, _BURSTS = (
     f"network.{name}" for name in ("profile", "model_mb", "loss", "gemodel")
@@ -38,6 +41,45 @@ class Race:
     faults: str
     plan: str
     groups: tuple[Group, ...]
+
+    @property
+    def runs(self) -> list[Record]:
+        return [run for group in self.groups for run in group.one_of_each_seed if len(run.main)]
+
+    @property
+    def surroundings(self) -> tuple:
+        """The options that races share if they differ only in faults and lost messages."""
+        options = options_of(self.runs[0], without=(_LOSS, _BURSTS))
+        return tuple((name, value) for name, value in options if is_surrounding(name))
+
+    @property
+    def faults_per_s(self) -> float:
+        """Nodes that crash or are replaced in a second, over all runs."""
+        faults = sum(run.faults["kind"].isin(_OF_NODES).sum() for run in self.runs)
+        return float(faults / sum(run.series["elapsed"].iloc[-1] for run in self.runs))
+
+    @property
+    def has_random_faults(self) -> bool:
+        """Whether nodes crash or are replaced whatever their role, and nothing else goes wrong."""
+        first = self.runs[0]
+        section = first.facts.config.get("faults", {})
+        crash = {name.removeprefix("crash_"): value for name, value in section.items()}
+        is_aimed = any(
+            event.get("hubs", "none") != "none" or event.get("best_connected")
+            for event in (crash, *section.get("plan", ()))
+        )
+        loses_messages = _with_loss(FAULT_FREE, first.config) != FAULT_FREE
+        if self.plan == FAULT_FREE or is_aimed or loses_messages:
+            return False
+        kinds = {kind for run in self.runs for kind in run.faults["kind"]} - {RESTART, HIT_NOBODY}
+        return bool(kinds) and kinds.issubset(_OF_NODES)
+
+
+def is_surrounding(option: str) -> bool:
+    """Whether an option defines a race, as those of the task and the faults also do."""
+    # An algorithm with a server brings the server's link along.
+    is_own = option == "network.server_mbit"
+    return option.startswith(("run.nodes", "network.", "compute.")) and not is_own
 
 
 def races_of(task: Task) -> list[Race]:
@@ -63,7 +105,7 @@ def races_of(task: Task) -> list[Race]:
     def order(race: Race) -> tuple:
         config = race.groups[0].config
         place = str(config.get(_PROFILE)), config.get(_SIZE) or 0, race.network
-        return *place, race.faults != FAULT_FREE, race.faults
+        return *place, race.faults != FAULT_FREE, race.faults_per_s, race.faults
 
     return sorted(races, key=order)
 
@@ -71,8 +113,12 @@ def races_of(task: Task) -> list[Race]:
 def _key(group: Group) -> tuple:
     """Return what the groups of a race share. Without faults, the fault section does not count."""
     run = group.runs[0]
-    shared = SURROUNDINGS if run.scenario == FAULT_FREE else (*SURROUNDINGS, "faults.")
-    return tuple(one for one in options_of(run) if one[0].startswith(shared))
+    has_faults = run.scenario != FAULT_FREE
+    return tuple(
+        (name, value)
+        for name, value in options_of(run)
+        if is_surrounding(name) or (has_faults and name.startswith("faults."))
+    )
 
 
 # Names.
@@ -82,6 +128,8 @@ def _in_short(plan: str) -> str:
     """Shorten 'all hubs crash every 40 s from 20 s (restart after 30 s)' to its victims and kind."""
 
     def shortened(found: re.Match) -> str:
+        if rate := re.search(r"every \S+ s on average", found[2]):
+            return f"{found[1]} {rate[0]}"
         return found[1] + " repeatedly" * (found[1] == "crash" and "every" in found[2])
 
     return re.sub(
@@ -98,15 +146,20 @@ def _with_loss(scenario: str, config: dict) -> str:
     return ", ".join(found) or FAULT_FREE
 
 
+def _network(config: dict) -> str:
+    parts = ["no network" if config.get(_PROFILE) == "none" else str(config.get(_PROFILE))]
+    if config.get(_SIZE):
+        parts.append(f"{config[_SIZE]:g} MB")
+    if config.get(UNREACHABLE):
+        parts.append(f"{100 * config[UNREACHABLE]:.3g}% unreachable")
+    return ", ".join(parts)
+
+
 def _networks(configs: Sequence[dict], faults: Sequence[str]) -> list[str]:
     """Name the network and the size of a model, and the options that make a race's name unique."""
-    names = [
-        ("no network" if one.get(_PROFILE) == "none" else str(one.get(_PROFILE)))
-        + (f", {one[_SIZE]:g} MB" if one.get(_SIZE) else "")
-        for one in configs
-    ]
+    names = [_network(config) for config in configs]
     for option in differences(configs):
-        if option.startswith(SURROUNDINGS):
+        if is_surrounding(option):
             alike = by(range(len(configs)), lambda place: (names[place], faults[place]))
             for places in alike.values():
                 if len({repr(configs[place].get(option)) for place in places}) > 1:

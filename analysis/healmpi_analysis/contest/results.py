@@ -1,61 +1,51 @@
-"""Find who is first in each race, by what factor, and whether that is clear.
+"""Find who is first in each race, and where HEAL stands. All verdicts are those of ratios.py.
 
-The time of an algorithm is the median over its seeds. A run that does not reach the target is
-censored: it counts as slower than all that do, and its length is a lower bound of its time.
-`doubt` is the only rule for whether one algorithm is clearly before another.
+A run that does not reach the target is censored: its length is a lower bound of its time.
 """
 
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 import numpy as np
 
-from healmpi_analysis import metrics, statistics
+from healmpi_analysis import metrics, ratios, statistics
 from healmpi_analysis.contest.races import Race, races_of
 from healmpi_analysis.groups import Group, Task, known_algorithms
 from healmpi_analysis.records import Record
 from healmpi_analysis.results.scores import StoredScore
 from healmpi_analysis.statistics import FEWEST_SEEDS
 
-FEW, OVERLAP, CLOSE, SHORT = (
-    "too few seeds",
-    "seeds overlap",
-    "below resolution",
-    "runs too short",
-)
+# Why the first of a race has not won it.
+FEW = "too few seeds"
+SHORT = "runs too short"
+TIED = "tie"
+WIDE = "interval includes 1"
 NOBODY = "nobody reaches it"
-WINS, TIES, LOSES, OPEN = "wins", "ties", "loses", "open"
-
-_TICK_S = 1e-6
-"""The step of simulated time."""
 
 
 class Finish(NamedTuple):
-    """How one run did.
+    """How one run did until the target or, if it missed that, until its end.
 
-    - seconds: until the target; infinite if it was not reached
-    - missed_s: the last evaluation before that, or of the run: the true time is later
-    - bytes: sent by all nodes until the target or, if it was not reached, in the whole run
+    - bytes: sent by all nodes
+    - rounds: see metrics.rounds_until
     """
 
-    seconds: float
-    missed_s: float
+    seed: int
+    time: ratios.Time
     bytes: float
-
-    @property
-    def least_s(self) -> float:
-        return self.seconds if math.isfinite(self.seconds) else self.missed_s
+    rounds: float
 
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """One algorithm in one race, with a Finish for each seed. Its numbers are medians.
+    """One algorithm in one race, with a Finish for each seed. Numbers but `mean_s` are medians.
 
-    - final: the main score at the end
+    - final: the main score at the end; nan if the runs end at their goal
     - kept: share of the training steps that ended up in a common model; nan if not recorded
     """
 
@@ -74,7 +64,21 @@ class Entry:
 
     @property
     def times(self) -> list[float]:
-        return [one.seconds for one in self.finishes]
+        """The seconds of each seed; infinite for a miss."""
+        return [math.inf if time.is_missed else time.seconds for time in self.by_seed.values()]
+
+    @property
+    def by_seed(self) -> dict[int, ratios.Time]:
+        return {finish.seed: finish.time for finish in self.finishes}
+
+    @property
+    def mean_s(self) -> float:
+        """The geometric mean; a lower bound if there are misses."""
+        return ratios.mean_s(self.by_seed.values())
+
+    @property
+    def has_misses(self) -> bool:
+        return math.inf in self.times
 
     @property
     def reached(self) -> int:
@@ -93,14 +97,34 @@ class Entry:
     @property
     def least_s(self) -> float:
         """The time or, if that is infinite, its lower bound."""
-        return self.seconds if self.arrives else _median(one.least_s for one in self.finishes)
+        return (
+            self.seconds
+            if self.arrives
+            else _median(finish.time.seconds for finish in self.finishes)
+        )
 
     @property
     def bytes(self) -> float:
         """Bytes until the target; a lower bound if the entry does not arrive."""
+        return self._until_target([finish.bytes for finish in self.finishes])
+
+    @property
+    def rounds(self) -> float:
+        """Rounds until the target, likewise; nan if they were not recorded."""
+        return self._until_target([finish.rounds for finish in self.finishes])
+
+    @property
+    def round_s(self) -> float:
+        """The length of a round or, if rounds were not recorded, of a cycle."""
+        lengths = [
+            finish.time.seconds / finish.rounds for finish in self.finishes if finish.rounds > 0
+        ]
+        return _median(lengths or self.group.runs[0].series["seconds"])
+
+    def _until_target(self, amounts: Sequence[float]) -> float:
         if not self.arrives:
-            return _median(one.bytes for one in self.finishes)
-        return _median(one.bytes if one.seconds < math.inf else math.inf for one in self.finishes)
+            return _median(amounts)
+        return _median(np.where(np.isfinite(self.times), amounts, math.inf))
 
 
 def _median(values: Iterable[float]) -> float:
@@ -108,40 +132,17 @@ def _median(values: Iterable[float]) -> float:
     return float(np.median(list(values)))
 
 
-def doubt(first: Entry, second: Entry) -> str:
-    """Return why `first`, which arrives, is not clearly before `second`; '' if it is."""
-    if min(len(first.finishes), len(second.finishes)) < FEWEST_SEEDS:
-        return FEW
-    if (
-        second.arrives
-        and _median(one.missed_s for one in second.finishes) < first.seconds - _TICK_S / 2
-    ):
-        return CLOSE
-    slowest = max(first.times)
-    if slowest == math.inf or slowest >= min(second.times):
-        return OVERLAP
-    return SHORT if any(one.least_s < slowest - _TICK_S / 2 for one in second.finishes) else ""
+class Duel(NamedTuple):
+    """The time of an entry divided by that of the best of some opponents."""
+
+    entry: Entry
+    opponent: Entry
+    ratio: ratios.Ratio
 
 
-class Lead(NamedTuple):
-    """How far an entry that arrives is before others.
-
-    - second: the best of the others
-    - factor: its time divided by that of `first`; a lower bound if it does not arrive
-    - unclear: why `first` is not clearly before all the others; '' if it is
-    """
-
-    first: Entry
-    second: Entry
-    factor: float
-    unclear: str
-
-
-def _lead(first: Entry, others: Sequence[Entry]) -> Lead:
-    """others: the best one first."""
-    time = others[0].seconds if others[0].arrives else min(one.least_s for one in others)
-    unclear = next(filter(None, (doubt(first, other) for other in others)), "")
-    return Lead(first, others[0], time / first.seconds, unclear)
+def duel_of(entry: Entry, opponents: Sequence[Entry]) -> Duel:
+    against_each = [ratios.paired(entry.by_seed, opponent.by_seed) for opponent in opponents]
+    return Duel(entry, opponents[ratios.hardest(against_each)], ratios.against_best(against_each))
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,46 +150,51 @@ class Result:
     """The result of a race.
 
     - target: the value of the main score, as text
-    - entries: two or more, the fastest first; those that do not arrive by their final score
+    - entries: two or more, the fastest first
+    - lead: of the first against all others; None if nobody arrives
+    - heal: the variant that stands for HEAL
     """
 
     race: Race
     score: StoredScore
     target: str
     entries: tuple[Entry, ...]
-
-    @property
-    def lead(self) -> Lead | None:
-        """The lead of the first; None if nobody arrives."""
-        first, *others = self.entries
-        return _lead(first, others) if first.arrives else None
+    lead: Duel | None
+    heal: Entry | None = None
 
     @property
     def unclear(self) -> str:
-        return self.lead.unclear if self.lead else NOBODY
-
-    def best(self, *, heal: bool) -> Entry | None:
-        """Return the best variant of HEAL, or the best baseline."""
-        return next((one for one in self.entries if one.is_heal == heal), None)
+        """Why the first has not won; '' if it has."""
+        if self.lead is None:
+            return NOBODY
+        ratio = self.lead.ratio
+        if ratio.verdict == ratios.WINS:
+            return ""
+        if ratio.verdict == ratios.TIES:
+            return TIED
+        if ratio.pairs < FEWEST_SEEDS:
+            return FEW
+        return SHORT if ratio.has_misses else WIDE
 
     @property
-    def duel(self) -> Lead | None:
-        """The lead of HEAL over all baselines, or of the best baseline over all variants of HEAL."""
-        first = self.entries[0]
-        others = [one for one in self.entries if one.is_heal != first.is_heal]
-        return _lead(first, others) if others and first.arrives else None
+    def variants(self) -> list[Entry]:
+        """The variants of HEAL, the fastest first."""
+        return [entry for entry in self.entries if entry.is_heal]
+
+    @property
+    def opponents(self) -> list[Entry]:
+        return [entry for entry in self.entries if not entry.is_heal]
+
+    @property
+    def duel(self) -> Duel | None:
+        """HEAL against its best opponent; None if the race lacks one of the two."""
+        return duel_of(self.heal, self.opponents) if self.heal and self.opponents else None
 
     @property
     def standing(self) -> str:
-        """Where HEAL stands against the baselines; '' if the race lacks one of the two."""
-        if len({one.is_heal for one in self.entries}) < 2:
-            return ""
-        for entry in self.entries:
-            others = [one for one in self.entries if one.is_heal != entry.is_heal]
-            if entry.arrives and not _lead(entry, others).unclear:
-                return WINS if entry.is_heal else LOSES
+        """The verdict of that duel, or ''."""
         duel = self.duel
-        return TIES if duel and duel.second.arrives and duel.unclear in (OVERLAP, CLOSE) else OPEN
+        return duel.ratio.verdict if duel else ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -198,14 +204,36 @@ class Contest:
     results: tuple[Result, ...]
     alone: int
 
+    @property
+    def entries(self) -> list[Entry]:
+        return [entry for result in self.results for entry in result.entries]
+
 
 def contest_of(tasks: Sequence[Task]) -> Contest | None:
     """Return None unless several algorithms ran in the same race, and it has a target."""
     races = [race for task in tasks for race in races_of(task) if _goals(race)]
     if all(len({one.runs[0].algorithm for one in race.groups}) < 2 for race in races):
         return None
-    results = tuple(_result(race) for race in races if len(race.groups) > 1)
-    return Contest(results, len(races) - len(results))
+    results = [_result(race) for race in races if len(race.groups) > 1]
+    return Contest(_with_heal(results), len(races) - len(results))
+
+
+def _with_heal(results: Sequence[Result]) -> tuple[Result, ...]:
+    """Let the variant that is most often HEAL's fastest stand for it wherever it ran.
+
+    The best variant of each race would give HEAL several tries in each.
+    """
+    firsts = Counter(
+        result.variants[0].name
+        for result in results
+        if result.variants and result.variants[0].arrives
+    )
+    return tuple(
+        replace(
+            result, heal=max(result.variants, key=lambda entry: firsts[entry.name], default=None)
+        )
+        for result in results
+    )
 
 
 def _goals(race: Race) -> list[str]:
@@ -224,24 +252,29 @@ def _result(race: Race) -> Result:
         entries = [_entry(group, float(goal)) for group in race.groups]
         if any(one.arrives for one in entries):
             break
-    entries.sort(key=lambda one: (one.seconds, score.worsening(0.0, one.final)))
-    return Result(race, score, goal, tuple(entries))
+
+    def order(entry: Entry) -> tuple[float, float]:
+        if entry.arrives:
+            return entry.mean_s, 0.0
+        if any(math.isnan(other.final) for other in entries):
+            return math.inf, -entry.reached
+        return math.inf, score.worsening(0.0, entry.final)
+
+    first, *others = sorted(entries, key=order)
+    lead = duel_of(first, others) if first.arrives else None
+    return Result(race, score, goal, (first, *others), lead)
 
 
 def _entry(group: Group, target: float) -> Entry:
     runs = [run for run in group.one_of_each_seed if len(run.main)]
     finishes = tuple(_finish(run, target) for run in runs)
     kept = statistics.median([metrics.kept_share(run) for run in runs])
-    return Entry(group, finishes, _median(map(metrics.final_score, runs)), kept)
+    final = math.nan if runs[0].ends_at_goal else _median(map(metrics.final_score, runs))
+    return Entry(group, finishes, final, kept)
 
 
 def _finish(run: Record, target: float) -> Finish:
-    cycle, elapsed = metrics.cycles_to(run, target), run.series["elapsed"]
-    evaluations = elapsed[run.main.index]
-    if math.isnan(cycle):
-        return Finish(
-            math.inf, float(evaluations.iloc[-1]), float(metrics.link_bytes(run).iloc[-1])
-        )
-    missed_s = float(evaluations[evaluations.index < cycle].to_numpy().max(initial=0.0))
-    seconds = max(metrics.seconds_until_ready(run, target), _TICK_S)
-    return Finish(seconds, missed_s, metrics.bytes_to(run, target))
+    time = metrics.time_to(run, target)
+    cycle = run.cycles[-1] if time.is_missed else metrics.cycles_to(run, target)
+    sent = float(metrics.link_bytes(run)[cycle])
+    return Finish(run.seed, time, sent, metrics.rounds_until(run, cycle))
