@@ -135,7 +135,7 @@ class Trials:
     """The trials with which a suite is tuned. The arguments are those of `load`.
 
     On the axes for which no choice is made, a trial has the value of `tuning.on`, or else the
-    first. Raises UsageError.
+    first that `exclude` leaves. Raises UsageError.
 
     - steps: the steps of each combination for which the selected experiments need a choice
     - rank_by: which moment counts as the time of a trial
@@ -148,20 +148,16 @@ class Trials:
         places, found = _places(table), _tuning(table, out)
         if found is None:
             raise UsageError("--tune", True, f"the suite {name} has no table `tuning`")
-        self._base, self._context = found.base, (overrides, ranks, folder_of(name))
+        self._tuning = found
+        self._context = overrides, ranks, folder_of(name)
         self.rank_by = found.rank_by
-        self._first = {
-            found.key(place.labels): place
-            for place in reversed(places.values())
-            if found.on.items() <= place.labels.items()
-        }
+        preferred = [place for place in places.values() if found.on.items() <= place.labels.items()]
+        in_order = [*preferred, *places.values()]
+        self._first = {found.key(place.labels): place for place in reversed(in_order)}
         selected = (places[place] for place, _ in _matching(name, list(places), [], only))
         self.steps = {found.key(one.labels): found.steps_for(one.labels) for one in selected}
         # Refuse a wrong value of a late step before the work starts.
         for key, steps in self.steps.items():
-            if key not in self._first:
-                allowed = f"expected values that `exclude` leaves for {key}"
-                raise UsageError("tuning.on", found.on, allowed)
             tuning_file.check_ladders(steps)
             for step in steps:
                 for choice in step.combinations(tuning_file.start_of(steps)):
@@ -177,8 +173,10 @@ class Trials:
         if best_time < math.inf:
             choice = choice | {"run.give_up_after": best_time}
         name = f"{key}-{hashlib.sha256(toml_value(choice).encode()).hexdigest()[:8]}"
-        place = self._first[key].changed(self._base).changed(tuning_file.sections_of(choice))
-        found = _experiment(name, *place, *self._context)
+        place = self._first[key]
+        for sections in (*self._tuning.changes_for(place.labels), tuning_file.sections_of(choice)):
+            place = place.changed(sections)
+        found = _experiment(name, place.base, place.labels, place.values, *self._context)
         if not found.config.data.validation_fraction:
             allowed = "expected more than 0, since trials must not be scored on the test samples"
             raise UsageError("tuning.base.data.validation_fraction", 0, allowed)

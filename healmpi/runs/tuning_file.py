@@ -6,6 +6,8 @@
     rank_by = "ready"                       # when the models were ready, not "cycle_end"
     [tuning.base.data]                      # what differs in all trials
     validation_fraction = 0.2
+    [tuning.axes.network.huge.run]          # ... and in those for one value of an axis
+    nodes = 50
     [[tuning.steps]]                        # a step tries all combinations of its values
     "learner.learning_rate" = [0.1, 0.03, 0.3]
     [[tuning.steps]]                        # ... with the best values of the steps before
@@ -34,6 +36,8 @@ from healmpi.settings import UsageError, read_toml, toml_value
 
 FILE = "tuned.toml"
 """In the folder of the results: choices that take the place of those in the suite file."""
+
+KEYS = {"for_each", "base", "steps", "axes", "on", "rank_by"}
 
 MOST_TRIALS = 1000
 """Limit for the combinations of values in a step."""
@@ -123,6 +127,11 @@ class Tuning:
     chosen: dict[str, Choice]
     on: dict[str, str]
     rank_by: str
+    axes: dict[str, dict[str, Any]]
+
+    def changes_for(self, labels: Mapping[str, str]) -> list[dict[str, dict[str, Any]]]:
+        """The sections by which a trial differs from its experiment, besides the choice."""
+        return [self.base, *(values.get(labels[axis], {}) for axis, values in self.axes.items())]
 
     def key(self, labels: Mapping[str, str]) -> str:
         """The name under which the choice for an experiment is stored."""
@@ -157,8 +166,10 @@ def read(
             raise UsageError("tuned", table["tuned"], "it needs the table `tuning`")
         return None
     given = table["tuning"]
-    if not isinstance(given, dict) or given.keys() - {"for_each", "base", "steps", "on", "rank_by"}:
-        allowed = "expected a table with for_each, base and steps, and optionally on and rank_by"
+    if not isinstance(given, dict) or given.keys() - KEYS:
+        allowed = (
+            "expected a table with for_each, base and steps, and optionally axes, on and rank_by"
+        )
         raise UsageError("tuning", given, allowed)
     for_each, known = given.get("for_each"), [axis for axis in axes if axis != "seed"]
     if not isinstance(for_each, list) or not for_each or any(one not in known for one in for_each):
@@ -182,7 +193,19 @@ def read(
         chosen=chosen,
         on=_on(given.get("on", {}), others),
         rank_by=rank_by,
+        axes=_changes_by_axis(given.get("axes", {}), mine),
     )
+
+
+def _changes_by_axis(given: Any, axes: Mapping[str, Collection[str]]) -> dict[str, dict[str, Any]]:
+    if not _is_table_of(given, dict) or given.keys() - axes.keys():
+        raise UsageError("tuning.axes", given, f"expected a table for any of {', '.join(axes)}")
+    for axis, values in given.items():
+        for label, sections in values.items():
+            if label not in axes[axis] or not _is_table_of(sections, dict):
+                allowed = f"expected a table of sections for any of {', '.join(axes[axis])}"
+                raise UsageError(f"tuning.axes.{axis}", label, allowed)
+    return given
 
 
 def stored(out: Path) -> dict[str, Choice]:
