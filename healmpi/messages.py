@@ -19,6 +19,11 @@ from typing import Any, NamedTuple
 HEADER_BYTES = 32
 """Size in bytes of the header of a message between ranks (transport/wire.py)."""
 
+PACKET_BYTES = 1500
+"""On a simulated link, messages up to this size do not wait for others."""
+
+PACKET_IDS = PACKET_BYTES // 4
+
 MOST_KINDS = 255
 """Largest number of kinds. A message has one byte for the kind, and 255 has a special meaning."""
 

@@ -19,6 +19,7 @@ from typing import Any, ClassVar, NamedTuple, cast
 
 import numpy as np
 
+from healmpi.capacities import UNLIMITED, Capacities
 from healmpi.lineage import Lineage
 from healmpi.messages import MODEL, Kind, Message
 from healmpi.pace import LOCKSTEP, Pace
@@ -267,6 +268,7 @@ class Setup(NamedTuple):
       shape, so that the tensor is model[start:stop].reshape(shape). Frozen parameters are not in
       the model. All nodes share this table
     - lineage: receives what the rule records about its averages; None: nobody does
+    - capacities: the true rates of all links, and who accepts no connections
     """
 
     node: int
@@ -287,6 +289,7 @@ class Setup(NamedTuple):
     learning_rate: Callable[[int], float] | None = None
     parameters: Mapping[str, tuple[int, int, tuple[int, ...]]] = {}
     lineage: Lineage | None = None
+    capacities: Capacities = UNLIMITED
 
 
 class Rule(Stateful):
@@ -305,6 +308,7 @@ class Rule(Stateful):
     - open_membership: it also works if nodes with any ids come and go, as in `healmpi.Peer`
     - sends_updates: it sends updates instead of whole models
     - sends_entries: a message has only some entries of a model
+    - sends_slices: these entries are a slice that one node averages for all
     - centres: it passes its own model to averages, so it can use `centred` ones
     - common_model: its nodes continue from a common global model, so `rule.codec` can be 'topk'.
       Hubs send that model in a kind with `serves=CLIENTS`, after they have returned a
@@ -338,6 +342,7 @@ class Rule(Stateful):
     open_membership: ClassVar[bool] = False
     sends_updates: ClassVar[bool] = False
     sends_entries: ClassVar[bool] = False
+    sends_slices: ClassVar[bool] = False
     centres: ClassVar[bool] = False
     common_model: ClassVar[bool] = False
     packs_itself: ClassVar[bool] = False

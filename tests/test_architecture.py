@@ -59,7 +59,8 @@ ALLOWED_IMPORTERS = {
     "tqdm": ("runs/progress.py",),
 }  # fmt: skip
 PURE = (
-    "overlay/", "algorithms/", "config/", "node.py", "lineage.py", "pace.py", "state.py", "messages.py", "streams.py", "settings.py",
+    "overlay/", "algorithms/", "config/", "node.py", "capacities.py", "lineage.py", "pace.py", "state.py", "messages.py",
+    "streams.py", "settings.py",
     "faults/plan.py", "faults/kinds.py",
 )  # fmt: skip
 WORLD_BOUND = {

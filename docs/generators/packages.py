@@ -42,7 +42,7 @@ LAYERS = {
         ("learning: data, models, learners", "algorithms: HEAL, the baselines", ""),
         ("", "", "overlay: Elevator, other topologies"),
         ("", "node: handle(event) -> actions", ""),
-        ("", "lineage: what becomes of a training", "pace: expected durations"),
+        ("capacities: what links can carry", "lineage: what becomes of a training", "pace: expected durations"),
         ("", "state: plain data for checkpoints", ""),
     ],
     "Used everywhere, so drawn without arrows": [

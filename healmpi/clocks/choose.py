@@ -46,6 +46,7 @@ from healmpi.network.machines import (
     drawn_absences,
     traced_absences,
 )
+from healmpi.overlay.static import Graph
 from healmpi.transport.clock import TICKS_IN_S, Clock
 from healmpi.transport.interface import Job, Transport
 from healmpi.transport.placement import Placement, placed
@@ -74,7 +75,7 @@ def clock_of(
     """
     if config.clock.kind == LOCKSTEP:
         return Lockstep()
-    chosen, links, machines = config.chosen, _links(config, model_size + local), _machines(config)
+    chosen, links, machines = config.chosen, links_of(config, model_size + local), _machines(config)
     load = timeouts.load_of(config, model_size, buffers, sizes, rehearsed)
     hosted = placement.hosted
     slowest = Needs(*map(max, zip(*needs, strict=True))) if config.clock.kind == REALTIME else None
@@ -97,14 +98,23 @@ def clock_of(
     )
 
 
-def _links(config: Config, model_size: int) -> Links | None:
+def links_of(config: Config, model_size: int) -> Links | None:
+    """The simulated links of a run, if it has any. model_size: with the local floats."""
     profile = profiles.chosen(config.network, config.path_of(config.network.profile))
     if profile is None:
         return None
     simulated = 1e6 * config.network.model_mb
     float_bytes = simulated / model_size if simulated and model_size else 4
-    balanced = config.chosen.rule.all_reduces
-    return Links(profile, config.run.nodes, config.run.seed, float_bytes, balanced)
+    chosen = config.chosen
+    return Links(
+        profile,
+        config.run.nodes,
+        config.run.seed,
+        float_bytes,
+        balanced=chosen.rule.all_reduces,
+        servers=chosen.topology.servers if isinstance(chosen.topology, Graph) else (),
+        server_mbit=config.network.server_mbit if chosen.has_servers else 0.0,
+    )
 
 
 def _machines(config: Config) -> Machines:

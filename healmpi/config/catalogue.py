@@ -41,8 +41,9 @@ from healmpi.learning.model import Model
 from healmpi.learning.partition import PARTITIONS as PARTITIONS
 from healmpi.learning.partition import Partition
 from healmpi.learning.task import Task
-from healmpi.messages import PROOF, Kind
+from healmpi.messages import MODEL, PROOF, Kind
 from healmpi.node import HUBS, Rule
+from healmpi.overlay.standby import Standby
 from healmpi.overlay.topology import Topology
 from healmpi.plugins.finding import (
     NO_SOURCE,
@@ -225,6 +226,12 @@ class Chosen:
         proofs = (PROOF,) if self.has_ledger else ()
         further = *requests, *proofs, *(ask_for_model.KINDS if self.restarts_ask else ())
         return tuple(dict.fromkeys((*self.topology.kinds, *self.rule.kinds, *further)))
+
+    @property
+    def has_servers(self) -> bool:
+        """Whether clients send their models to fixed servers, or to one with standbys."""
+        is_given = self.topology.static or isinstance(self.topology, Standby)
+        return is_given and self.rule.needs == HUBS and MODEL in self.rule.kinds
 
     @property
     def participation(self) -> float:

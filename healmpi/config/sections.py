@@ -448,6 +448,20 @@ class NetworkSection(Section):
         low=0.0,
         high=1.0,
     )
+    unreachable: float = option(
+        0.0,
+        "Share of the nodes that accept no connections, so that two of them cannot talk. Node 0 "
+        "and fixed servers always accept them. 0: as the profile says.",
+        low=0.0,
+        high=1.0,
+    )
+    server_mbit: float = option(
+        0.0,
+        "Upload and download rate of a server, and of any standby that takes its place. Hubs and "
+        "the members of an all-reduce never have it. 0: that of any other node.",
+        low=0.0,
+        high=1e9,
+    )
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,6 +14,7 @@ from healmpi.algorithms.averaging import Counts
 from healmpi.algorithms.codecs.codec import NONE, TOPK, Codec, rounding
 from healmpi.algorithms.codecs.topk import LargestChanges
 from healmpi.algorithms.participation import Draw
+from healmpi.capacities import UNLIMITED
 from healmpi.config.configuration import Config
 from healmpi.config.sections import COMMON, REALTIME
 from healmpi.faults.boundary import FaultBoundary
@@ -121,9 +122,14 @@ class Population:
         """
         seed, incarnation = self._config.run.seed, self.incarnation[node]
         chosen = self._config.chosen
-        overlay = chosen.topology.overlay(
-            Start(node, known, cycle, streams.picker(seed, "overlay", node, incarnation))
-        )
+        links = self._transport.clock.links
+        capacities = UNLIMITED if links is None else links.capacities
+        unreachable = capacities.unreachable
+        if node in unreachable:  # it knows some addresses even if nobody is there now
+            everybody = range(self._config.run.nodes)
+            known = sorted(set(known) - unreachable or set(everybody) - unreachable)
+        picker = streams.picker(seed, "overlay", node, incarnation)
+        overlay = chosen.topology.overlay(Start(node, known, cycle, picker, unreachable))
         pace = self._transport.clock.pace
         if model is None:
             return Node(node, overlay, None, pace)
@@ -154,6 +160,7 @@ class Population:
             learning_rate=None if chosen.task.has_optimizer else rate,
             parameters=self._learner.places,
             lineage=self.lineages[node],
+            capacities=capacities,
         )
         if not chosen.restarts_ask:
             return Node(node, overlay, chosen.rule(setup), pace)

@@ -6,6 +6,9 @@ for as long as its size requires. A message that fits into a packet or two does 
 packets of different messages interleave. If a network has rates between regions, the uplink uses
 the rate of the pair, and there is no downlink.
 
+A node that accepts no connections keeps one open to each node that does. So only messages between
+two such nodes are lost, and they use no link.
+
 All random numbers are generated where a message is sent, from the stream of its sender.
 """
 
@@ -17,19 +20,26 @@ import math
 import random
 import statistics
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Any
 
 from healmpi import streams
-from healmpi.messages import HEADER_BYTES, KIND_OF, LONGEST_WAY, LOST, Message, counts_as_model
+from healmpi.capacities import Capacities
+from healmpi.messages import (
+    HEADER_BYTES,
+    HUBS,
+    KIND_OF,
+    LONGEST_WAY,
+    LOST,
+    MODEL,
+    PACKET_BYTES,
+    PACKET_IDS,
+    Message,
+    counts_as_model,
+)
 from healmpi.network.profiles import Network, ticks
 
 UP, DOWN = 0, 1
-
-PACKET_BYTES = 1500
-"""Messages up to this size do not wait for others."""
-
-PACKET_IDS = PACKET_BYTES // 4
 
 BYTES_IN_MBIT = 0.125
 """Bytes per microsecond at 1 Mbit/s."""
@@ -58,6 +68,8 @@ class Links:
     - nodes: number of nodes in the run
     - float_bytes: size of each float of a model on the network. More than 4 simulates larger models
     - balanced: whether groups average as in `all_reduce`
+    - servers: the fixed servers, which accept connections
+    - server_mbit: the rate of whichever node serves; 0: its own
     """
 
     def __init__(
@@ -67,7 +79,11 @@ class Links:
         seed: int,
         float_bytes: float = 4,
         balanced: bool = False,
+        servers: Collection[int] = (),
+        server_mbit: float = 0.0,
     ):
+        self.unreachable = network.unreachable_among(nodes, servers)
+        self._server = BYTES_IN_MBIT * server_mbit
         self._balanced = balanced
         self._network, self._seed, self._float_bytes = network, seed, float_bytes
         self.region = network.placed(nodes)
@@ -77,7 +93,7 @@ class Links:
         self._scale = 1000.0 * network.jitter_ms
         # Equally likely values, in ticks.
         self._jitter = jitters(network.jitter, self._scale) if network.jitter_ms else []
-        self.lossy = bool(network.loss or network.gemodel)
+        self.lossy = bool(network.loss or network.gemodel or self.unreachable)
         self._rngs: dict[int, random.Random] = {}
         # (source, target) of the links in the bad state of the Gilbert-Elliott model.
         self._bad: set[tuple[int, int]] = set()
@@ -97,7 +113,24 @@ class Links:
 
     @property
     def has_downlinks(self) -> bool:
-        return bool(self._down)
+        return bool(self._down or self._server)
+
+    @functools.cached_property
+    def capacities(self) -> Capacities:
+        """With rates between regions, an uplink counts with its mean time to all nodes."""
+        up = self._up
+        if self._rate:
+            sizes = Counter(self.region)
+            means = [
+                len(self.region) / sum(size / row[region] for region, size in sizes.items())
+                for row in self._rate
+            ]
+            up = [means[region] for region in self.region]
+        return Capacities(
+            tuple(self._float_bytes / rate for rate in up),
+            tuple(self._float_bytes / rate for rate in self._down),
+            self.unreachable,
+        )
 
     def region_names(self) -> list[str]:
         """The region of each node."""
@@ -137,6 +170,8 @@ class Links:
         """
         size, ways = self._of_model(floats), self._ways()
         slowest = sum(math.ceil(size / min(rates)) for rates in ways if rates)
+        if self._server:
+            return slowest + (out + into - 1) * math.ceil(size / self._server)
         return slowest + sum(
             (count - 1) * _usual(size, rates)
             for count, rates in zip((out, into), ways, strict=True)
@@ -166,12 +201,14 @@ class Links:
         Slices are sent to the members and averages are returned, each at the rate of the slowest
         link.
         """
-        if self._balanced:
+        if self._balanced or len(self.unreachable.intersection(members)) > 1:
             return self.all_reduce(members, floats)
         regions = {self.region[member] for member in members}
         latency = max(self._latency[one][other] for one in regions for other in regions)
         part = self._of_model(floats) * (len(members) - 1) // len(members)
         rates = [rates[member] for rates in (self._up, self._down) if rates for member in members]
+        if self._server:
+            rates = [self._server]
         rates += [self._rate[one][other] for one in regions for other in regions if self._rate]
         return 2 * (latency + (math.ceil(part / min(rates)) if rates else 0))
 
@@ -180,8 +217,9 @@ class Links:
 
         Each member averages a slice. It receives that slice from all others and returns the
         average, so there are two latencies for any number of members. With equal links each member
-        sends and receives 2 (m - 1) / m of a vector.
+        sends and receives 2 (m - 1) / m of a vector. Those that accept no connections have no slice.
         """
+        reducers = [member for member in members if member not in self.unreachable] or members
         regions = Counter(self.region[member] for member in members)
         latency = max(self._latency[one][other] for one in regions for other in regions)
         size, count = self._of_model(floats), len(members)
@@ -189,16 +227,17 @@ class Links:
             # Equal slices, each at the rate of its pair of regions.
             per_byte = max(
                 sum((regions[other] - (one == other)) / self._rate[one][other] for other in regions)
-                for one in regions
+                for one in {self.region[member] for member in reducers}
             )
-            return 2 * (latency + math.ceil(size * per_byte / count))
+            return 2 * (latency + math.ceil(size * per_byte / len(reducers)))
         ways = [rates for rates in (self._up, self._down) if rates]
         if not ways:
             return 2 * latency
-        slower = [min(rates[member] for rates in ways) for member in members]
+        slower = {member: min(rates[member] for rates in ways) for member in members}
+        capacity = sum(slower[member] for member in reducers)
         # Slices in proportion to what the links can carry, as in hivemind. A member with the share
         # f moves 1 + (m - 2) f vectors each way. Even with f = 0 that is one vector.
-        per_byte = max(1 / min(slower), 2 * (count - 1) / sum(slower))
+        per_byte = max(1 / min(slower.values()), (len(reducers) + count - 2) / capacity)
         return 2 * latency + math.ceil(size * per_byte)
 
     # Sending and receiving.
@@ -212,6 +251,8 @@ class Links:
         kind, source, target, _, _, payload, _ = message
         here, there = self.region[source], self.region[target]
         due = tick + self._latency[here][there]
+        if source in self.unreachable and target in self.unreachable and source != target:
+            return due, message._replace(payload=LOST)
         if (
             payload is not None
             and (
@@ -222,7 +263,12 @@ class Links:
             and (size := self._bytes(message))
         ):
             rate = self._rate[here][there] if self._rate else self._up[source] if self._up else 0.0
-            due += self._through(UP, source, tick, size / rate) - tick if rate else 0
+            if self._server and KIND_OF[kind].serves:
+                # Its connections run side by side, each at the rate of its regions at most.
+                sent = self._through(UP, source, tick, size / self._server)
+                due += max(sent - tick, math.ceil(size / rate) if self._rate else 0)
+            elif rate:
+                due += self._through(UP, source, tick, size / rate) - tick
             if due - tick > FULL:
                 # A queue of hours is treated as loss. The wire format could not encode longer
                 # delays.
@@ -265,8 +311,13 @@ class Links:
 
         Messages must be given in the order in which they reach it.
         """
-        target, size = message.target, self._bytes(message) if self._down else 0
-        return self._through(DOWN, target, tick, size / self._down[target]) if size else tick
+        kind = KIND_OF[message.kind]
+        if self._server and (kind == MODEL or kind.serves == HUBS):
+            rate = self._server
+        else:
+            rate = self._down[message.target] if self._down else 0.0
+        size = self._bytes(message) if rate else 0
+        return self._through(DOWN, message.target, tick, size / rate) if size else tick
 
     def take_busy(self) -> tuple[dict[int, int], dict[int, int]]:
         """Return for how many ticks each link was in use since the last call.

@@ -10,6 +10,7 @@ A profile is a TOML file with these fields:
     rate_mbit = [[1000, 50], [50, 1000]]  between two nodes of these regions
     loss = 0.01                           share of all messages that are lost
     gemodel = [p, r, 1-h, 1-k]            Gilbert-Elliott model for each directed link
+    unreachable = 0.8                     share of the nodes that accept no connections
 
 Two pairs of fields can replace rate_mbit. up_mbit = [20, 10] and down_mbit have a rate for each
 region. device_up_mbit = [1, 10, 100] and device_down_mbit have the minimum, median and maximum of
@@ -22,6 +23,8 @@ The names are those of netem, and matrices are symmetric. Shipped profiles are i
 from __future__ import annotations
 
 import math
+from collections import Counter
+from collections.abc import Collection
 from dataclasses import dataclass, replace
 from importlib import resources
 from pathlib import Path
@@ -87,6 +90,9 @@ class Network(Section):
     loss: float = option(0.0, "Share of all messages that are lost.", low=0.0, high=1.0)
     gemodel: tuple[float, ...] = option(
         (), "Gilbert-Elliott model of loss: p, r, 1-h, 1-k.", low=0.0, high=1.0
+    )
+    unreachable: float = option(
+        0.0, "Share of the nodes that accept no connections.", low=0.0, high=1.0
     )
 
     def __post_init__(self) -> None:
@@ -169,6 +175,16 @@ class Network(Section):
             found += [region] * (end - len(found))
         return found
 
+    def unreachable_among(self, nodes: int, servers: Collection[int] = ()) -> frozenset[int]:
+        """The nodes that accept no connections: the last of each region, never 0 or a server."""
+        if not self.unreachable:
+            return frozenset()
+        sizes = Counter(self.placed(nodes)).values()
+        depth = [place / size for size in sizes for place in range(size)]
+        candidates = [node for node in range(1, nodes) if node not in servers]
+        candidates.sort(key=lambda node: (depth[node], node), reverse=True)
+        return frozenset(candidates[: round(self.unreachable * nodes)])
+
 
 def shipped() -> list[str]:
     """Names of the profiles that are shipped with healmpi."""
@@ -229,8 +245,10 @@ def chosen(section: Any, path: Path) -> Network | None:
 
     Raises UsageError.
     """
+    if 0 < section.server_mbit < LEAST_MBIT:
+        raise section.refusal("server_mbit", f"expected 0, or at least {LEAST_MBIT:g}")
     if section.profile == NONE:
-        if not section.loss and not section.gemodel:
+        if not (section.loss or section.gemodel or section.unreachable):
             return None
         found = alike(0.0, 0.0, 0.0)
     elif section.profile == UNIFORM:
@@ -240,7 +258,9 @@ def chosen(section: Any, path: Path) -> Network | None:
     else:
         found = load(section.profile, path)
     loss = 1.0 - (1.0 - found.loss) * (1.0 - section.loss)
-    return replace(found, loss=loss, gemodel=tuple(section.gemodel) or found.gemodel)
+    gemodel = tuple(section.gemodel) or found.gemodel
+    unreachable = section.unreachable or found.unreachable
+    return replace(found, loss=loss, gemodel=gemodel, unreachable=unreachable)
 
 
 def alike(latency_ms: float, jitter_ms: float, rate_mbit: float) -> Network:

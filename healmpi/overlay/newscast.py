@@ -212,6 +212,22 @@ class NewscastNode(Overlay):
         return sorted([entry for _, entry in values[:count]])
 
 
+class DiallingNewscastNode(NewscastNode):
+    """A node that accepts no connections. It keeps no entries of others like it."""
+
+    __slots__ = ("_unreachable",)
+
+    unsaved: ClassVar[frozenset[str]] = frozenset(__slots__)
+    not_owned: ClassVar[frozenset[str]] = unsaved
+
+    def __init__(self, start: Start, size: int):
+        super().__init__(start.node, size, first_view(start, size), start.rng)
+        self._unreachable = start.unreachable
+
+    def _latest(self, entries: Sequence[int]) -> list[int]:
+        return super()._latest([entry for entry in entries if entry & IDS not in self._unreachable])
+
+
 class OpenNewscastNode(NewscastNode):
     """A node among ids that do not fit into an entry. It numbers them as it meets them, itself 0.
 
@@ -281,6 +297,8 @@ class Newscast(Topology):
         return self.view_size, f"expected at most topology.view_size ({self.view_size})"
 
     def overlay(self, start: Start) -> Overlay:
+        if start.node in start.unreachable:
+            return DiallingNewscastNode(start, self.view_size)
         view = first_view(start, self.view_size)
         return NewscastNode(start.node, self.view_size, view, start.rng)
 

@@ -180,6 +180,16 @@ class StandbyNode(Overlay):
         return (*range(self.node), *range(self.node + 1, self._nodes))
 
 
+class MereClient(StandbyNode):
+    """A node that accepts no connections, and so is no successor."""
+
+    def advance(self, offset: int, tick: int, cycle: int) -> list[Message]:
+        return [] if offset == CLAIM else super().advance(offset, tick, cycle)
+
+    def receive(self, tick: int, messages: Sequence[Message]) -> list[Message]:
+        return super().receive(tick, [message for message in messages if message.kind != PROBE])
+
+
 class Standby(Topology):
     """One server, which the next live node replaces if it fails.
 
@@ -201,4 +211,5 @@ class Standby(Topology):
         return 1, "expected 1: there is one server"
 
     def overlay(self, start: Start) -> Overlay:
-        return StandbyNode(start, self.nodes)
+        role = MereClient if start.node in start.unreachable else StandbyNode
+        return role(start, self.nodes)

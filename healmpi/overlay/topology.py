@@ -28,12 +28,14 @@ class Start(NamedTuple):
     - known: ids for the first view; a sequence must be ascending
     - cycle: first cycle of the node
     - rng: random stream of the node
+    - unreachable: the nodes that accept no connections, which their addresses would show
     """
 
     node: int
     known: Collection[int]
     cycle: int
     rng: random.Random
+    unreachable: frozenset[int] = frozenset()
 
 
 class Tally(Protocol):

@@ -15,6 +15,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from healmpi.algorithms.adpsgd import AdPsgd
+from healmpi.algorithms.allreduce.rule import AllReduce
 from healmpi.algorithms.asynchronous_server import FedBuff
 from healmpi.algorithms.gasloc import GASLoC
 from healmpi.algorithms.heal_fast.rule import HealFast
@@ -26,6 +27,7 @@ from healmpi.learning.models.flat import FlatModel
 from healmpi.learning.models.huggingface.model import HuggingFace
 from healmpi.learning.privacy.options import NODE, SAMPLE
 from healmpi.learning.tasks.regression import Regression
+from healmpi.messages import PACKET_IDS
 from healmpi.runs.preparation import Prepared
 
 VERSION = 4
@@ -134,6 +136,11 @@ def _has_own_rule_on_links(run: Prepared, learner: Learner) -> bool:
     return has_costs and bool(run.config.chosen.choices["rule"].own)
 
 
+def _has_long_lists(run: Prepared, learner: Learner) -> bool:
+    is_large = run.config.run.nodes >= PACKET_IDS and run.clock.links is not None
+    return is_large and issubclass(run.config.chosen.rule, AllReduce)
+
+
 CORRECTIONS = (
     Correction(2, "control variates add to network.model_mb", _doubles_vectors),
     Correction(3, "buffers are averaged instead of extrapolated", _adds_to_buffers),
@@ -150,6 +157,7 @@ CORRECTIONS = (
     Correction(4, "the loss takes the model's outputs as probabilities", _returns_probabilities),
     Correction(4, "a restarted node waits for a whole model", _waits_longer_after_restarts),
     Correction(4, "a custom rule pays for what it sends", _has_own_rule_on_links),
+    Correction(4, "a large all-reduce lists its members as a bitmap", _has_long_lists),
 )
 """A change of how data are read needs no entry: conversion.py compares the samples."""
 

@@ -211,9 +211,10 @@ class RealTimeRun:
             return {"incident": f"{self._named(rank)} {what}"}
         facts: RankFacts = {"died_us": death.died, "noticed_us": death.noticed}
         text = f"died in cycle {cycle}; noticed after {(death.noticed - death.died) / 1000:.0f} ms"
+        config = self._prepared.config
         if death.healed is not None:
             facts["healed_us"] = death.healed
             text += f", healed after {(death.healed - death.died) / 1000:.0f} ms"
-        elif self._prepared.config.hubs_wanted and self._prepared.learner:
+        elif config.hubs_wanted and self._prepared.learner and not config.chosen.rule.sends_slices:
             text += ", not healed"
         return facts | {"incident": f"{self._named(rank)} {text}"}

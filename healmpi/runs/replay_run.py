@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from healmpi.clocks.choose import links_of
 from healmpi.clocks.realtime.journal import entries
 from healmpi.clocks.realtime.replay import Findings, Replay, differences
 from healmpi.config.configuration import Config
@@ -55,7 +56,8 @@ def replay(out: Path) -> Report:
     kinds = {
         int(number): int(named(name)) for number, name in head["kinds"].items() if name in names
     }
-    played = Replay(config, prepared.learner, Pace(*head["pace"]), kinds)
+    links = links_of(config, prepared.whole_size)
+    played = Replay(config, prepared.learner, Pace(*head["pace"]), kinds, links)
     findings = played.play(entries(path) for path in folder.journals_there())
     wrong = differences(findings, crc, cycles)
     corrected = computation.differences(prepared, facts.get("computation", computation.UNRECORDED))

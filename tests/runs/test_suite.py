@@ -345,6 +345,7 @@ def test_suite_s_has_every_published_algorithm_and_fits_the_job_array():
         "federated-standby",
         "diloco-standby",
         "allreduce",
+        "butterfly",
         "noloco",
         "sparta",
         "sgp",

@@ -7,7 +7,6 @@ import random
 from healmpi.algorithms.participation import OPTION as PARTICIPATION
 from healmpi.config.catalogue import ALGORITHMS, RULES, TOPOLOGIES
 from healmpi.faults.boundary import POINTS
-from healmpi.node import SLICES
 from healmpi.settings import field_names
 
 TINY = [
@@ -33,7 +32,7 @@ PAIRS = [
     for name, rule in LEARNING.items()
     for topology, one in SIZABLE.items()
     if rule.needs in one.serves and (name != "gradient-tracking" or topology in BOTH_WAYS)
-    if not rule.all_reduces or topology in ("star", "standby")
+    if name not in ("allreduce", "butterfly") or topology in ("star", "standby")
 ]
 
 
@@ -63,6 +62,7 @@ def of_algorithm(number: int, name: str) -> list[str]:
         *codec(rng, ALGORITHMS[name].rule),
         *(adaptive(rng) if name == "fedavg" else []),
         *(fast(rng) if name == "heal-fast" else []),
+        *(butterfly(rng) if name == "butterfly" else []),
         *([f"rule.outer={rng.choice(['none', 'nesterov'])}"] if name == "allreduce" else []),
         *([f"rule.trains_on={rng.choice(['true', 'false'])}"] if name == "allreduce" else []),
     ]
@@ -117,7 +117,7 @@ def participation(rng: random.Random, rule: str) -> list[str]:
 
 def codec(rng: random.Random, rule: str) -> list[str]:
     """In half of the runs models are packed, if the rule sends any."""
-    in_slices = RULES[rule].all_reduces or RULES[rule].needs == SLICES
+    in_slices = RULES[rule].all_reduces or RULES[rule].sends_slices
     if in_slices or not any(kind.carries_model for kind in RULES[rule].kinds):
         return []
     found = rng.choice(["none", "bf16", "int8", "topk" if RULES[rule].common_model else "none"])
@@ -139,6 +139,19 @@ def fast(rng: random.Random) -> list[str]:
         f"rule.outer={rng.choice(['none', 'momentum', 'nesterov'])}",
         f"rule.longest_wait={rng.choice([0.0, 1.0])}",
         f"topology.most_hubs={rng.choice([1, 3, 64])}",
+        f"topology.hub_share={rng.choice([0.3, 2 / 3, 1.0])}",
+        *rng.choice([[], [], ["rule.codec=int8", "rule.exact_copies=false"]]),
+    ]
+
+
+def butterfly(rng: random.Random) -> list[str]:
+    """Return options of the butterfly all-reduce."""
+    return [
+        f"rule.outer={rng.choice(['none', 'momentum', 'nesterov'])}",
+        f"rule.trains_on={rng.choice(['true', 'false'])}",
+        f"rule.codec={rng.choice(['none', 'bf16', 'int8'])}",
+        f"rule.left_out={rng.choice([0.0, 0.3])}",
+        f"rule.most_reducers={rng.choice([1, 3, 256])}",
     ]
 
 

@@ -12,10 +12,11 @@ A single lost message would make a whole group fail, so each is sent several tim
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 from typing import Any
 
-from healmpi.messages import Message, kind, to_each
+from healmpi.algorithms.bitmaps import bitmap_of, ids_in
+from healmpi.messages import PACKET_IDS, Message, kind, to_each
 from healmpi.node import NEVER
 from healmpi.pace import Pace
 from healmpi.state import Stateful
@@ -33,7 +34,7 @@ ROLL_CALL = kind("roll_call")
 
 JOIN = kind("join")
 """The group is agreed on. payload: its members; bitwise inverted if their models do not count.
-With a codec, the mark that all have reported follows, or UNPACKED.
+With a codec, the mark that all have reported follows, or UNPACKED. A long list is `folded`.
 
 number: 2 * epoch, plus 1 if the group is reused. cycle: the last one in which a member that counts
 began its round.
@@ -54,6 +55,28 @@ At 5 % loss, one of 80 first attempts of 100 nodes fails.
 
 EPOCHS_IN_CYCLE = 1024
 """Epochs of a cycle for each coordinator, so that a newcomer reuses none of its predecessor's."""
+
+
+FOLDED = -(2**31)
+"""Begins a folded list. No inverted id is so low."""
+
+
+def folded(listed: tuple[int, ...], nodes: int) -> tuple[int, ...]:
+    """A list of members as two bitmaps. Sent as ids to each, it would fill the coordinator's link."""
+    counting = bitmap_of((node for node in listed if node >= 0), nodes)
+    outdated = bitmap_of((~node for node in listed if node < 0), nodes)
+    return FOLDED, *counting, *outdated
+
+
+def unfolded(payload: tuple[int, ...]) -> Sequence[int]:
+    """The payload of a JOIN with an id for each member."""
+    if payload[0] != FOLDED:
+        return payload
+    words = (len(payload) - 1) // 2
+    counting = ids_in(payload[1 : 1 + words])
+    outdated = set(ids_in(payload[1 + words : 1 + 2 * words]))
+    listed = [~node if node in outdated else node for node in sorted((*counting, *outdated))]
+    return *listed, *payload[1 + 2 * words :]
 
 
 def repeated(targets: Iterable[int], attempt: int, *fields: Any) -> list[Any]:
@@ -144,7 +167,10 @@ class Quorum(Stateful):
         members = tuple(sorted(ready))
         newest = max(one.payload[1] for one in ready.values())
         listed = tuple(node if ready[node].payload[1] == newest else ~node for node in members)
-        if marks := {mark for report in ready.values() for mark in report.payload[3:]}:
+        marks = {mark for report in ready.values() for mark in report.payload[3:]}
+        if len(listed) + bool(marks) > PACKET_IDS:
+            listed = folded(listed, self._nodes)
+        if marks:
             listed += (marks.pop() if len(marks) == 1 else UNPACKED,)
         self.note_group(tick, members)
         number = self._number(cycle, members, pace)

@@ -101,6 +101,21 @@ class AllReduceSettings(Section):
     )
 
 
+def resolved(name: str, settings: Any, topology: Any) -> Any:
+    """The options of an all-reduce with automatic values replaced. Raises UsageError."""
+    if topology.hubs_wanted != 1:
+        allowed = "expected a topology with one server, such as 'standby' or 'star'"
+        raise UsageError("rule.name", name, f"{allowed}, to coordinate the group")
+    if settings.outer in (ADAM, YOGI):
+        allowed = f"expected 'none', 'momentum' or 'nesterov' with rule.name = {name!r}"
+        raise settings.refusal("outer", f"{allowed}, whose members need a linear outer step")
+    if settings.codec == TOPK:
+        allowed = f"expected {NONE!r}, {BF16!r} or {INT8!r} with rule.name = {name!r}"
+        why = "the largest changes of its members are in different places, so their mean is dense"
+        raise settings.refusal("codec", f"{allowed}: {why}")
+    return replace(settings, outer_rate=settings.outer_rate or RATES[settings.outer])
+
+
 class Phase(Enum):
     """State of a node in its round."""
 
@@ -130,19 +145,7 @@ class AllReduce(Rule):
 
     @classmethod
     def resolve(cls, settings: AllReduceSettings, topology: Any) -> AllReduceSettings:
-        if topology.hubs_wanted != 1:
-            allowed = "expected a topology with one server, such as 'standby' or 'star'"
-            raise UsageError("rule.name", cls.name, f"{allowed}, to coordinate the group")
-        if settings.outer in (ADAM, YOGI):
-            allowed = f"expected 'none', 'momentum' or 'nesterov' with rule.name = {cls.name!r}"
-            raise settings.refusal("outer", f"{allowed}, whose members need a linear outer step")
-        if settings.codec == TOPK:
-            allowed = f"expected {NONE!r}, {BF16!r} or {INT8!r} with rule.name = {cls.name!r}"
-            why = (
-                "the largest changes of its members are in different places, so their mean is dense"
-            )
-            raise settings.refusal("codec", f"{allowed}: {why}")
-        return replace(settings, outer_rate=settings.outer_rate or RATES[settings.outer])
+        return resolved(cls.name, settings, topology)
 
     @classmethod
     def round_ticks(cls, settings: AllReduceSettings) -> int:
@@ -311,7 +314,7 @@ class AllReduce(Rule):
 
     def _join(self, tick: int, message: Message) -> list[Action]:
         """Follow a JOIN. All members enter one hop after it was sent."""
-        listed = message.payload
+        listed = quorum.unfolded(message.payload)
         packed = 0
         if self._rounding:
             *listed, mark = listed

@@ -79,6 +79,7 @@ class Exchange(Stateful):
         self._node = setup.node
         self._overlay = cast(RosterNode, setup.overlay)
         self._rng = setup.rng
+        self._settings = setup.settings
         self._is_strict = is_strict
         self._by_samples = setup.settings.weighting == BY_SAMPLES
         self.keeps_own = True
@@ -313,8 +314,11 @@ class Exchange(Stateful):
         for hub in before.keys() - same:
             self.outbox.go_back(hub)
             self._latest.pop(hub, None)
-        self._receipts = {hub: self._receipts[hub] for hub in self._receipts.keys() & self.spans}
-        self._slices = {hub: self._slices[hub] for hub in self._slices.keys() & self.spans}
+        senders = set(self.spans)
+        if self._node in same:  # what is handed over to it stays; see `_pair`
+            senders.update(key for key in self._receipts if key < 0)
+        self._receipts = {key: self._receipts[key] for key in self._receipts.keys() & senders}
+        self._slices = {key: self._slices[key] for key in self._slices.keys() & senders}
         if self._node not in same or self._hub.span is None:
             self._take_slice(tick, roster)
         self._hub.expect(tick, roster.clients, self.waits)
@@ -394,14 +398,18 @@ class Exchange(Stateful):
     def _pair(self, tick: int, message: Message) -> None:
         """Bring a slice and its receipt together. Either can come first."""
         source = message.source
-        receipts = self._receipts.setdefault(source, {})
+        start = message.payload[0] if message.kind == NOTE else notes.start_of(message.number)
+        # What a hub hands over can have the same version as its own slice, so it is kept apart.
+        is_handed_over = self._hub.span is not None and self._hub.span[0] == start
+        sender = ~source if is_handed_over and source != self._node else source
+        receipts = self._receipts.setdefault(sender, {})
         if message.kind == NOTE:
             receipts[message.payload[2]] = message
             if len(receipts) > MOST_UNPAIRED:
                 del receipts[next(iter(receipts))]
         else:
-            self._slices[source] = message
-        answer = self._slices.get(source)
+            self._slices[sender] = message
+        answer = self._slices.get(sender)
         if answer is None or (note := receipts.get(notes.version_of(answer.number))) is None:
             return
         start, stop, version = note.payload[:3]
@@ -409,9 +417,11 @@ class Exchange(Stateful):
         fits = is_move or len(answer.payload) == stop - start
         if notes.start_of(answer.number) != start or not fits:
             return
-        del self._slices[source]
+        del self._slices[sender]
         is_from_hub = self.spans.get(source) == (start, stop)
-        if is_move and is_from_hub:
+        if is_move and not is_from_hub:  # the receipt may also be that of a copy that follows
+            return
+        if is_move:
             values = self._after_move((start, stop), answer.payload)
             if values is None:  # the receipt waits on, as if the slice were lost
                 self._post(tick, NOTE, source, (start, stop, *State(version)), UNPACK)
@@ -419,16 +429,18 @@ class Exchange(Stateful):
             answer = answer._replace(payload=values)
         if self._is_strict and source != self._node:  # a peer stamps messages when they arrive
             self.lag += (max(0, answer.tick - note.tick) - self.lag) // 2
-        self._receipts[source] = {later: receipts[later] for later in receipts if later > version}
+        self._receipts[sender] = {later: receipts[later] for later in receipts if later > version}
         if is_from_hub:
             self._take(tick, note, answer)
-        elif self._hub.span == (start, stop) and not is_move:
+        elif self._hub.span == (start, stop):
             self._hub.fetched(tick, source, Receipt.of(note.payload), answer.payload, self.waits)
 
     def _after_move(self, span: Span, move: np.ndarray) -> np.ndarray | None:
         """The latest values of a span after a hub's move; None if they are not the hub's."""
         if self._codec is None:
             return None
+        if not self._settings.exact_copies:
+            return self._codec.unpacked(move, span)
         arrived = [values for ids, values in self._arrived if ids[:2] == span]
         latest = arrived[-1] if arrived else self.copy.dealt[slice(*span)]
         return moved(self._codec, span, latest, move)

@@ -21,7 +21,7 @@ from healmpi.algorithms.heal_fast.momentum import coast_after, move_of
 from healmpi.algorithms.heal_fast.moves import Moves
 from healmpi.algorithms.heal_fast.notes import Label, Marks, Receipt, State
 from healmpi.algorithms.heal_fast.piecewise import Span
-from healmpi.algorithms.heal_fast.slice_codec import SliceCodec
+from healmpi.algorithms.heal_fast.slice_codec import SliceCodec, joined
 from healmpi.node import NEVER
 from healmpi.state import Stateful
 
@@ -77,7 +77,8 @@ class Hub(Stateful):
         self._average = average
         if codec is not None:
             self._codec = codec
-            self._moves = Moves(codec)
+            if settings.exact_copies:
+                self._moves = Moves(codec)
         self.resign()
 
     def resign(self) -> None:
@@ -251,19 +252,29 @@ class Hub(Stateful):
         names_all = len(self._marks) <= MOST_NAMED
         if names_all:
             receipt = *head, int(self._is_complete), *notes.rows_of(self._marks)
+        rounded = self._rounded_values() if targets else None
         answers = []
         for client in targets:
             if not names_all:
                 own = {client: self._marks[client]} if client in self._marks else {}
                 receipt = *head, 0, *notes.rows_of(own)
             refused = self._refused.get(client, 0)
-            move = None
+            move = None if client == self._node else rounded
             if self._moves is not None and client != self._node:
                 move = self._moves.payload_for(client, self._version)
             vector = self._values if move is None else move
             answers.append(Answer(client, receipt, vector, refused, is_average, move is not None))
             self._supplied[client] = tick
         return answers
+
+    def _rounded_values(self) -> np.ndarray | None:
+        """What clients get in place of a move, without `exact_copies`."""
+        if self._codec is None or self._moves is not None:
+            return None
+        trained = self._trained
+        packed = joined(self._codec.pack(self._values[:trained]), self._values[trained:])
+        packed.flags.writeable = False
+        return packed
 
     # The next version.
 

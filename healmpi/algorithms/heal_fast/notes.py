@@ -24,7 +24,8 @@ With a codec it is packed, unless it is a whole model or the client is the hub i
 GLOBAL_SLICE = kind("global_slice", carries_model=True, serves=CLIENTS)
 """A version of a slice of the global model. It counts only with its receipt. number: `numbered`.
 
-With a codec it can be the move from the version before: see moves.py.
+With a codec it can be the move from the version before: see moves.py. Without
+`rule.exact_copies` it is marked as a move, but has the rounded values.
 """
 
 NOTE = kind("slice_request")

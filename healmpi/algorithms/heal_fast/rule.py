@@ -18,7 +18,7 @@ from typing import Any, ClassVar
 import numpy as np
 
 from healmpi.algorithms.averaging import is_finite
-from healmpi.algorithms.codecs.codec import codec_option
+from healmpi.algorithms.codecs.codec import NONE, codec_option
 from healmpi.algorithms.heal.settings import BY_SAMPLES, check_samples, weighting_option
 from healmpi.algorithms.heal_fast import exchange, notes, probes
 from healmpi.algorithms.heal_fast.exchange import Exchange
@@ -62,6 +62,12 @@ class FastSettings(Section):
         "trainings. Otherwise they train on, and add their progress to it.",
         low=0.0,
     )
+    exact_copies: bool = option(
+        True,
+        "'heal-fast' with a codec: whether all nodes have the bits of their hubs, for which those "
+        "that missed a version get float32. Otherwise hubs always send rounded values, which is "
+        "faster under frequent faults. Only a hub then has its slice in full precision.",
+    )
     keeps_slices: bool = option(
         False,
         "'heal-fast': has no effect. Late slices always count, and so do both sides of a partition.",
@@ -86,6 +92,7 @@ class HealFast(Rule):
     asynchronous: ClassVar[bool] = True
     open_membership: ClassVar[bool] = True
     sends_entries: ClassVar[bool] = True
+    sends_slices: ClassVar[bool] = True
     packs_itself: ClassVar[bool] = True
     keeps_record: ClassVar[bool] = False
     follows_rounds: ClassVar[bool] = True
@@ -138,6 +145,8 @@ class HealFast(Rule):
         hop = self.pace.hop
         transfer = Roster.of(roster).transfer
         patience = 2 * self.pace.lag + 4 * (transfer + hop)
+        if not self.settings.exact_copies and self.settings.codec != NONE:  # all answers are packed
+            patience = self.pace.lag + 2 * (self._packed(transfer) + hop)
         self._exchange.waits = Waits(hop, int(GRACE * self._packed(transfer)) + hop, patience)
         self._round_time = self.pace.work + 2 * (self._packed(transfer) + hop)
 

@@ -24,6 +24,7 @@ from healmpi.engine.population import Population
 from healmpi.faults.kinds import ASK, STATE
 from healmpi.learning.learners.learner import Learner, TrainJob, TrainResult
 from healmpi.messages import Message
+from healmpi.network.links import Links
 from healmpi.node import (
     CycleStarted,
     EnterGroup,
@@ -60,14 +61,21 @@ class Replay:
 
     - pace: the expected durations that the run used
     - kinds: number of a message kind in the journals -> its number in this process
+    - links: the emulated ones, whose rates and firewalls the nodes have known
     """
 
     def __init__(
-        self, config: Config, learner: Learner | None, pace: Pace, kinds: Mapping[int, int]
+        self,
+        config: Config,
+        learner: Learner | None,
+        pace: Pace,
+        kinds: Mapping[int, int],
+        links: Links | None = None,
     ):
         self._config, self._learner, self._kinds = config, learner, kinds
         # The attributes of a transport that Population needs.
-        transport: Any = SimpleNamespace(clock=SimpleNamespace(pace=pace), isolated=frozenset())
+        clock = SimpleNamespace(pace=pace, links=links)
+        transport: Any = SimpleNamespace(clock=clock, isolated=frozenset())
         self.population = Population(config, range(config.run.nodes), learner, transport)
         self._waiting: dict[int, deque[Entry]] = defaultdict(deque)
         # (source, target) -> messages that have not been received yet

@@ -10,9 +10,6 @@ WHOLE = 2**20
 
 FEWEST_HUBS = 5
 
-LARGEST_SHARE = 2 / 3
-"""Largest share of the nodes that are hubs. The others carry on if all hubs fail."""
-
 WORTH_A_CHANGE = 0.8
 """Hubs are chosen anew if the load of the busiest would fall to this share, at most.
 
@@ -40,7 +37,7 @@ def chosen(
     - are_measured: no cost is a guess
     """
     fastest = sorted(costs, key=lambda node: (costs[node], node))
-    candidates = fastest[: min(most, math.ceil(LARGEST_SHARE * len(costs)))]
+    candidates = fastest[:most]
     best = _best(candidates, costs, enough, math.inf)
     if are_measured and len(few := _best(candidates, costs, enough, CLIFF)) < len(best):
         best = few

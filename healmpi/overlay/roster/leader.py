@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import math
 import statistics
 from typing import Any, NamedTuple
 
 from healmpi.node import NEVER
-from healmpi.overlay.roster import choice
+from healmpi.overlay.roster import choice, repair
 from healmpi.pace import Pace
 from healmpi.state import Stateful
 
@@ -28,6 +29,9 @@ SHARE_OF_TRAINING, SHARE_OF_HOP = 0.015, 0.25
 Nor are they once that is faster than a typical node can send its model.
 """
 
+CALM_ROUNDS, WORST_REPAIR = 2, 2.5
+"""For so long after the loss of a hub, few slices change, unless that is so many times as slow."""
+
 STANDINGS = 4
 
 OUTDATED, CURRENT, SETTLED, ELECTED = range(STANDINGS)
@@ -35,6 +39,9 @@ OUTDATED, CURRENT, SETTLED, ELECTED = range(STANDINGS)
 
 ELECTED: it has the model, and Elevator has made it a hub. Only peers say that.
 """
+
+MOST_UNSETTLED = 0.25
+"""If a larger share of the nodes lacks the momentum, as under frequent faults, hubs may lack it."""
 
 ORDINARY, UNREACHABLE, DEDICATED = range(3)
 """The duty of a node: it may be a hub; it accepts no connections; it is only there to be a hub."""
@@ -90,6 +97,8 @@ class Leader(Stateful):
     - roster: the last one, as ids; it has no hubs at first
     - wake: when `review` must be called
     """
+
+    _calm_at = 0  # when all slices may change again
 
     def __init__(self, settings: Any):
         self._settings = settings
@@ -147,33 +156,29 @@ class Leader(Stateful):
         if all(report.duty == UNREACHABLE for report in reports.values()):
             return False  # this node was frozen, and has dropped itself until its next cycle
         old = Roster.of(self.roster)
-        new = self._roster(reports, old if old.hubs else Roster.of(self._before), pace)
+        new = self._roster(tick, reports, old if old.hubs else Roster.of(self._before), pace)
         self.roster = new.as_ids()
         return new._replace(transfer=0) != old._replace(transfer=0)
 
-    def _roster(self, reports: dict[int, Report], old: Roster, pace: Pace) -> Roster:
+    def _roster(self, tick: int, reports: dict[int, Report], old: Roster, pace: Pace) -> Roster:
         # If no node has the global model, the models of the hubs take its place.
         reachable = {node: report for node, report in reports.items() if report.duty != UNREACHABLE}
         best = max(report.standing for report in reachable.values())
         least = min(best, CURRENT)
         current = [report.weight for report in reports.values() if report.standing >= least]
-        costs = {node: report.cost for node, report in reachable.items() if report.standing == best}
-        are_measured = UNKNOWN not in costs.values()
+        costs = {node: reachable[node].cost for node in _candidates(reachable, best, old.hubs)}
         slowest = max({*costs.values()} - {UNKNOWN}, default=0)
         costs = {node: max(1, min(cost, slowest)) for node, cost in costs.items()}
         typical = statistics.median_low(costs.values())
         if not self._settings.by_capacity:
             costs = dict.fromkeys(costs, typical)
         enough = max(SHARE_OF_HOP * pace.hop, SHARE_OF_TRAINING * pace.work, typical) / len(current)
-        before = dict(zip(old.hubs, old.shares, strict=True))
-        most = self._settings.most_hubs
         if best == ELECTED:
-            shares = dict.fromkeys(sorted(costs)[:most], 1)
-        elif any(report.duty != ORDINARY for report in reports.values()):
-            dedicated = {node for node in costs if reports[node].duty == DEDICATED}
-            shares = choice.shared(costs, dedicated, before, max(1, enough), most)
+            shares = dict.fromkeys(sorted(costs)[: self._settings.most_hubs], 1)
         else:
-            shares = choice.chosen(costs, before, enough if slowest else 1, most, are_measured)
+            if not costs.keys() >= {*old.hubs}:
+                self._calm_at = tick + CALM_ROUNDS * (pace.work + old.transfer + 2 * pace.hop)
+            shares = self._shares(tick, reports, old, costs, enough)
         weight = sum(weight for *_, weight in reports.values())
         # Nodes whose cycles begin at other times notice the last leader's death up to a cycle later.
         if not self._period and pace.lag > pace.work + 2 * pace.hop:
@@ -186,3 +191,40 @@ class Leader(Stateful):
             hubs=(*shares,),
             shares=(*shares.values(),),
         )
+
+    def _shares(
+        self,
+        tick: int,
+        reports: dict[int, Report],
+        old: Roster,
+        costs: dict[int, int],
+        enough: float,
+    ) -> choice.Shares:
+        """For the last arguments see `choice.chosen`."""
+        before = dict(zip(old.hubs, old.shares, strict=True))
+        most = self._settings.most_hubs
+        dedicated = {node for node in costs if reports[node].duty == DEDICATED}
+        if all(report.duty == ORDINARY for report in reports.values()):
+            most = min(most, math.ceil(self._settings.hub_share * len(costs)))
+            has_costs = any(0 < reports[node].cost < UNKNOWN for node in costs)
+            are_measured = all(reports[node].cost < UNKNOWN for node in costs)
+            anew = choice.chosen(costs, before, enough if has_costs else 1, most, are_measured)
+        else:
+            anew = choice.shared(costs, dedicated, before, max(1, enough), most)
+        if 2 * len(before.keys() & costs.keys()) <= len(before):  # there is little to keep
+            self._calm_at = tick
+        if tick >= self._calm_at or dedicated:
+            return anew
+        repaired = repair.repaired(costs, before, enough, most)
+        is_bearable = choice.load(repaired, costs) <= WORST_REPAIR * choice.load(anew, costs)
+        return repaired if is_bearable else anew
+
+
+def _candidates(reports: dict[int, Report], best: int, hubs: tuple[int, ...]) -> list[int]:
+    """The nodes that may be hubs. best: the best standing of all."""
+    candidates = [node for node, report in reports.items() if report.standing == best]
+    if best != SETTLED:
+        return candidates
+    unsettled = [node for node, report in reports.items() if report.standing == CURRENT]
+    are_needed = len(unsettled) > MOST_UNSETTLED * len(reports)
+    return candidates + [node for node in unsettled if are_needed or node in hubs]

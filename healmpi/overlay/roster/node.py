@@ -13,6 +13,8 @@ therefore calls them, with its own messages and deadlines (algorithms/heal_fast/
 
 from __future__ import annotations
 
+import struct
+import zlib
 from typing import Any, ClassVar
 
 from healmpi.messages import Message, kind, to_each
@@ -28,10 +30,13 @@ CLAIM = kind("claim")
 """payload: the Claim of the sender's leader. number: 1 if it is no part of an election."""
 
 PULSE = kind("pulse")
-"""payload: the cycle of the receiver's Claim, and the sender's report; see `Leader`."""
+"""payload: the cycle of the receiver's Claim, and the sender's report; see `Leader`.
+
+number: the checksum of the roster that the sender has from this leader; 0: it has none.
+"""
 
 ROSTER = kind("roster")
-"""payload: `Roster.as_ids`. number: the cycle of the sender's Claim."""
+"""payload: `Roster.as_ids`; without hubs if the receiver has it. number: the cycle of the Claim."""
 
 INTRODUCTION = kind("introduction")
 """The answer to a CLAIM that names the same leader. payload: an id from the sender's view."""
@@ -48,13 +53,17 @@ REMEMBERED = 8
 """Number of dead claims that a node remembers, so that it does not follow them again."""
 
 
+def _checksum(roster: tuple[int, ...]) -> int:
+    return 1 + zlib.crc32(struct.pack(f"<{len(roster)}i", *roster))
+
+
 class RosterNode(Overlay):
     """A follower, or the leader.
 
     - claim: that of its leader; None before its first cycle and after a restart
     - roster: the last one with hubs, as ids
     - cost, standing, weight: what it tells the leader; the rule sets them
-    - duty: it tells that too. Only peers have another than ORDINARY
+    - duty: it tells that too.
     - wake: when `alarm` must be called
     """
 
@@ -129,7 +138,8 @@ class RosterNode(Overlay):
 
     def _pulses(self, tick: int, claim: Claim, copies: int) -> list[Message]:
         told = claim[0], *self._report
-        return to_each([claim[1]] * copies, PULSE, self.node, self._cycle, tick, told)
+        known = _checksum(self.roster) if self._is_confirmed and claim == self.claim else 0
+        return to_each([claim[1]] * copies, PULSE, self.node, self._cycle, tick, told, known)
 
     def alarm(self, tick: int) -> list[Message]:
         sent = []
@@ -162,13 +172,14 @@ class RosterNode(Overlay):
         if self.claim != (message.payload[0], self.node):
             return [Message(CLAIM, self.node, message.source, self._cycle, tick, self.claim)]
         self._leader.hear(tick, message.source, message.payload[1:], self.pace)
-        return self._rosters(tick, [message.source])
+        is_known = message.number == _checksum(self._leader.roster)
+        return self._rosters(tick, [message.source], is_known)
 
     # Leaders.
 
-    def _rosters(self, tick: int, targets: list[int]) -> list[Message]:
+    def _rosters(self, tick: int, targets: list[int], is_known: bool = False) -> list[Message]:
         assert self.claim is not None
-        roster = self._leader.roster
+        roster = Roster().as_ids() if is_known else self._leader.roster
         return to_each(targets, ROSTER, self.node, self._cycle, tick, roster, self.claim[0])
 
     def _take_roster(self, tick: int, claim: Claim, roster: tuple[int, ...]) -> list[Message]:

@@ -7,6 +7,7 @@ from typing import ClassVar
 
 from healmpi.messages import Kind
 from healmpi.node import SLICES, Overlay
+from healmpi.overlay.roster.follower import Follower
 from healmpi.overlay.roster.node import KINDS, RosterNode
 from healmpi.overlay.topology import Start, Topology, resolved_view_size, view_size_option
 from healmpi.settings import Section, option
@@ -20,6 +21,13 @@ class RosterSettings(Section):
     view_size: int = view_size_option()
     # A roster of this many hubs fits into a packet.
     most_hubs: int = option(64, "'roster': largest number of hubs.", low=1, high=180)
+    hub_share: float = option(
+        2 / 3,
+        "'roster': largest share of the nodes that are hubs. The others replace those that fail. "
+        "If some nodes accept no connections, all others may be hubs.",
+        above=0.0,
+        high=1.0,
+    )
     by_capacity: bool = option(
         True,
         "'roster': whether the nodes that report the fastest links become hubs. If false, all links "
@@ -46,4 +54,7 @@ class Rosters(Topology):
         self.view_size = settings.view_size
 
     def overlay(self, start: Start) -> Overlay:
-        return RosterNode(start, self.settings)
+        if start.unreachable:  # views are passed on, so none has a node that cannot be called
+            start = start._replace(known=sorted(set(start.known) - start.unreachable))
+        role = Follower if start.node in start.unreachable else RosterNode
+        return role(start, self.settings)

@@ -1,0 +1,81 @@
+"""Who averages which slice. Each member derives the same plan from the group and the links."""
+
+from __future__ import annotations
+
+import functools
+import itertools
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from healmpi.algorithms.bitmaps import ids_in
+from healmpi.algorithms.heal_fast.piecewise import Span
+from healmpi.capacities import Capacities
+
+HALVINGS = 40
+
+
+class Plan(NamedTuple):
+    """The roles in a group.
+
+    - members: all that get the average, ascending
+    - givers: those whose models count
+    - spans: each *reducer*, with the slice that it averages
+    - ticks: how long the links need for all of it, without a codec
+    """
+
+    members: tuple[int, ...]
+    givers: frozenset[int]
+    spans: tuple[tuple[int, Span], ...]
+    ticks: int
+
+
+@functools.lru_cache(maxsize=4)
+def plan_of(group: tuple[int, ...], size: int, links: Capacities, settings: Any) -> Plan:
+    """group: the payload of coordinator.GROUP. size: the floats in a model."""
+    members = ids_in(group[: len(group) // 2])
+    current = ids_in(group[len(group) // 2 :])
+    up = np.array(links.up or [0.0] * (members[-1] + 1))
+    down = np.array(links.down or [0.0] * (members[-1] + 1))
+
+    left_out = int(settings.left_out * len(current))
+    slowest_up = sorted(up[list(current)])[-1 - left_out]
+    givers = frozenset(node for node in current if up[node] <= slowest_up)
+
+    reachable = [node for node in members if node not in links.unreachable]
+    reachable.sort(key=lambda node: up[node] + down[node])
+    reducers = sorted(reachable[: settings.most_reducers])
+    if not reducers:
+        return Plan(members, givers, (), 0)
+    shares, per_float = _shares(
+        len(givers) * down[reducers], len(members) * up[reducers], slowest_up
+    )
+    ends = np.rint(size * np.cumsum(shares) / shares.sum()).astype(int).tolist()
+    spans = zip(reducers, itertools.pairwise([0, *ends]), strict=True)
+    filled = tuple((node, span) for node, span in spans if span[0] < span[1])
+    per_float = max(per_float, slowest_up + down[list(members)].max())
+    return Plan(members, givers, filled, int(size * per_float))
+
+
+def _shares(gather: np.ndarray, scatter: np.ndarray, earliest: float) -> tuple[np.ndarray, float]:
+    """The shares of the model with which all reducers end together, and when they do.
+
+    - gather, scatter: how long each would receive and send if it had the whole model
+    - earliest: when the slowest giver has sent all
+    """
+    if not (gather + scatter).all():
+        return np.ones(len(gather)), 0.0
+
+    def done_by(end: float) -> np.ndarray:
+        shares = end / (gather + scatter)
+        return np.minimum(shares, (end - earliest) / scatter) if scatter.all() else shares
+
+    too_early = earliest
+    enough = earliest + (gather + scatter).min()
+    for _ in range(HALVINGS):
+        middle = (too_early + enough) / 2
+        if done_by(middle).sum() >= 1:
+            enough = middle
+        else:
+            too_early = middle
+    return done_by(enough), enough

@@ -1,0 +1,174 @@
+"""The slices of one member: it sends a PART to each reducer, and gets the MEAN of all such parts.
+
+A reducer waits for all givers, and a member for all reducers, unless they are dead or a deadline has
+passed. Where a mean is missing, the member keeps its own values. Members average models and not
+changes, so the next round makes them equal again.
+
+With a codec both are rounded, and each error is added to what the node sends next in that place.
+"""
+
+from __future__ import annotations
+
+import bisect
+from collections.abc import Sequence
+from typing import TypeVar
+
+import numpy as np
+
+from healmpi.algorithms.averaging import is_finite
+from healmpi.algorithms.butterfly.plan import Plan
+from healmpi.algorithms.heal_fast.piecewise import Span
+from healmpi.algorithms.heal_fast.slice_codec import joined, no_error, slice_codec
+from healmpi.messages import CLIENTS, Message, kind, message_of, to_each
+from healmpi.node import NEVER, Setup
+from healmpi.state import Stateful
+
+PART = kind("slice_part", carries_model=True)
+"""A slice of a giver's model, for its reducer. number: the epoch of the group."""
+
+MEAN = kind("slice_mean", carries_model=True, serves=CLIENTS)
+"""The average of a slice; no payload if no part was usable. number: the epoch of the group."""
+
+Item = TypeVar("Item")
+
+
+class Reduction(Stateful):
+    """The group that a node is in. Methods return messages, also to the node itself.
+
+    - epoch: of its last group; 0: none
+    - gives: whether its model counts there
+    - wake: when `due` must be called
+    """
+
+    def __init__(self, setup: Setup):
+        self._node = setup.node
+        self._average = setup.average
+        trained = len(setup.model) - setup.buffers
+        self._codec = slice_codec(setup.settings.codec, trained)
+        self._part_error = no_error(trained if self._codec else 0)
+        self._mean_error = self._part_error.copy()
+        self.leave()
+
+    def leave(self) -> None:
+        """Forget the group, as after a crash."""
+        self.epoch = 0
+        self.gives = False
+        self._early: dict[tuple[int, bool], Message] = {}  # they have overtaken their GROUP
+        self._clear()
+
+    def _clear(self) -> None:
+        self._members: tuple[int, ...] = ()
+        self._spans: dict[int, Span] = {}
+        self._values = np.zeros(0, np.float32)
+        self._parts: dict[int, np.ndarray] = {}
+        self._averaged: list[Span] = []
+        self._awaited_givers: set[int] = set()
+        self._awaited_reducers: set[int] = set()
+        self._reduce_at = self._end_at = NEVER
+
+    @property
+    def wake(self) -> int:
+        return min(self._reduce_at, self._end_at)
+
+    @property
+    def has_ended(self) -> bool:
+        return not self._awaited_reducers
+
+    def begin(
+        self,
+        tick: int,
+        group: Message,
+        plan: Plan,
+        model: np.ndarray,
+        all_begun: int,
+        patience: int,
+    ) -> list[Message]:
+        """all_begun: when all members have the GROUP. patience: how long either half may take."""
+        self.epoch = group.number
+        self.gives = self._node in plan.givers
+        self._members = plan.members
+        self._spans = dict(plan.spans)
+        self._values = model.copy()
+        self._awaited_reducers = set(self._spans)
+        self._end_at = all_begun + 2 * patience
+        if self._node in self._spans:
+            self._awaited_givers = set(plan.givers)
+            self._reduce_at = all_begun + patience
+        early = self._early
+        self._early = {}
+        for message in early.values():
+            self.receive(message)
+        if not self.gives:
+            return []
+        sent = []
+        for reducer, span in self._in_turn(plan.spans):
+            part = self._packed(model[slice(*span)], span, self._part_error)
+            sent.append(
+                message_of((PART, self._node, reducer, group.cycle, tick, part, self.epoch))
+            )
+        return sent
+
+    def _in_turn(self, targets: Sequence[Item]) -> list[Item]:
+        """Each member begins at another place, so that all downlinks are in use at once."""
+        first = bisect.bisect(self._members, self._node) * len(targets) // len(self._members)
+        return [*targets[first:], *targets[:first]]
+
+    def receive(self, message: Message) -> None:
+        """Take a PART or a MEAN."""
+        source = message.source
+        if message.number > self.epoch:
+            self._early[source, message.kind == PART] = message
+        elif message.number < self.epoch:
+            return
+        elif message.kind == PART and self._reduce_at != NEVER:
+            if (part := self._unpacked(message.payload, self._spans[self._node])) is not None:
+                self._parts[source] = part
+            self._awaited_givers.discard(source)
+        elif message.kind == MEAN and source in self._spans:
+            span = self._spans[source]
+            mean = self._unpacked(message.payload, span)
+            if mean is not None and self._average.takes(mean):
+                self._values[slice(*span)] = mean
+                self._averaged.append(span)
+            self._awaited_reducers.discard(source)
+
+    def wait_only_for(self, present: Sequence[int]) -> None:
+        self._awaited_givers.intersection_update(present)
+        self._awaited_reducers.intersection_update((self._node, *present))
+
+    def due(self, tick: int, cycle: int) -> list[Message]:
+        """Average the node's slice, and give up waiting, if it is time."""
+        if self._end_at <= tick:
+            self._awaited_reducers = set()
+        if self._reduce_at == NEVER or (self._awaited_givers and tick < self._reduce_at):
+            return []
+        self._reduce_at = NEVER
+        mean, _ = self._average.sift([self._parts[giver] for giver in sorted(self._parts)])
+        self._parts = {}
+        if mean is not None:
+            mean = self._packed(mean, self._spans[self._node], self._mean_error)
+        targets = self._in_turn(self._members)
+        return to_each(targets, MEAN, self._node, cycle, tick, mean, self.epoch)
+
+    def end(self) -> tuple[np.ndarray, list[Span]]:
+        """The node's next model, and the spans of it that were averaged."""
+        values = self._values
+        values.flags.writeable = False
+        averaged = self._averaged if is_finite(values) else []
+        self._clear()
+        return values, averaged
+
+    def _packed(self, values: np.ndarray, span: Span, errors: np.ndarray) -> np.ndarray:
+        if self._codec is not None:
+            count = self._codec.differences_in(span)
+            packed, _ = self._codec.rounded(values[:count].copy(), errors[slice(*span)])
+            values = joined(packed, values[count:])
+        values.flags.writeable = False
+        return values
+
+    def _unpacked(self, payload: np.ndarray | None, span: Span) -> np.ndarray | None:
+        if payload is None:
+            return None
+        if self._codec is not None:
+            return self._codec.unpacked(payload, span)
+        return payload if len(payload) == span[1] - span[0] else None
