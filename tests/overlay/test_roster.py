@@ -1,5 +1,8 @@
 """The overlay of heal-fast is quiet, keeps one leader, and lets the fastest nodes serve."""
 
+import itertools
+import random
+
 import drawn
 import numpy as np
 import pytest
@@ -9,7 +12,8 @@ from healmpi_analysis.recovery import recoveries
 from simulate import execute, simulate
 
 from healmpi.overlay.roster.leader import Roster
-from healmpi.overlay.roster.node import CLAIM, KINDS
+from healmpi.overlay.roster.node import CLAIM, KINDS, ROSTER
+from healmpi.overlay.roster.repair import repaired
 from healmpi.results import info
 
 FAST = (*drawn.TINY, "run.algorithm=heal-fast", "data.samples=600", "evaluation.every=0")
@@ -102,3 +106,55 @@ def test_results_name_no_intended_number_of_hubs(tmp_path):
     assert "wanted" not in info.describe(path)
     record = read_record(path)
     assert "took over" in story_of(record).answer and recoveries(record)[0].hub_cycles == 0
+
+
+def test_a_node_that_has_the_roster_gets_an_answer_that_does_not_grow_with_the_hubs():
+    runs = [
+        simulate(*FAST, "run.nodes=20", "run.cycles=4", f"topology.most_hubs={hubs}")
+        for hubs in (1, 5)
+    ]
+    few, many = (run.of_kinds("bytes_out", ROSTER).sum(axis=(1, 2)) for run in runs)
+    assert few[0] < many[0] and few[-1] == many[-1] > 0
+
+
+SLOW_LINKS = (
+    *(*FAST, *TIMED, "run.nodes=12", "data.features=400", "clock.period_s=1"),
+    *("network.profile=uniform", "network.rate_mbit=16", "network.model_mb=1"),
+)
+
+
+@pytest.mark.parametrize(("share", "hubs"), [(0.25, 3), (1.0, 12)])
+def test_on_equal_links_the_given_share_of_the_nodes_are_hubs(share, hubs):
+    run = simulate(*SLOW_LINKS, f"topology.hub_share={share}", "run.cycles=5")
+    assert len(Roster.of(run.nodes[0].overlay.roster).hubs) == hubs
+
+
+def places(shares: dict[int, int]) -> set[tuple[int, int, int]]:
+    return set(zip(shares, shares.values(), itertools.accumulate(shares.values()), strict=True))
+
+
+def test_without_a_spare_node_a_neighbour_takes_the_slice_until_the_hubs_are_calm():
+    options = *SLOW_LINKS, "topology.hub_share=1", plan({"nodes": [5], "at_s": 5.0})
+    runs = [simulate(*options, f"run.seconds={seconds}") for seconds in (5, 7, 14)]
+    rosters = [Roster.of(run.nodes[0].overlay.roster) for run in runs]
+    before, soon, later = (dict(zip(roster.hubs, roster.shares, strict=True)) for roster in rosters)
+    assert len(places(before) & places(soon)) == 10 and len(soon) == 11
+    assert max(later.values()) < 0.75 * max(soon.values())
+
+
+def test_a_repair_covers_the_model_with_live_hubs_and_moves_few_slices():
+    rng = random.Random(1)
+    for _ in range(500):
+        before = {hub: rng.randint(1, 1000) for hub in rng.sample(range(14), 10)}
+        gone = rng.sample([*before], rng.randint(0, 4))
+        spares = rng.sample(sorted({*range(14)} - {*before}), rng.randint(0, 4))
+        costs = {node: rng.randint(1, 20) for node in (*before, *spares) if node not in gone}
+        after = repaired(costs, before, 0, 10)
+        assert after.keys() <= costs.keys() and len(after) <= 10
+        assert sum(after.values()) == sum(before.values()) and min(after.values()) > 0
+        assert len(places(before) - places(after)) <= 2 * len(gone) + 1
+
+
+def test_a_fast_node_that_returns_relieves_the_slow_one_that_took_its_slice():
+    costs = {1: 1, 2: 1, 3: 9, 4: 1}
+    assert repaired(costs, {1: 10, 3: 10, 2: 10}, 0, 3) == {1: 10, 4: 10, 2: 10}

@@ -9,6 +9,8 @@ from compare import assert_same, tables
 from launch import mpirun, run_command, run_many, sets
 from simulate import Interruption, bits, check_valid, execute, simulate, simulate_config, until
 
+from healmpi.algorithms.heal_fast.exchange import Exchange
+from healmpi.algorithms.heal_fast.notes import GLOBAL_SLICE, SLICE
 from healmpi.algorithms.heal_fast.rule import HealFast
 from healmpi.config.configuration import Config
 from healmpi.settings import UsageError
@@ -154,3 +156,53 @@ def test_a_run_resumes_in_mid_round_on_other_ranks(tmp_path):
     done = run_command([*mpirun("openmpi", 3), *command], tmp_path)
     assert done.code == 0, done.err
     assert_same(tables(whole), tables(path), "resumed")
+
+
+# Frequent faults.
+
+UNQUIET = (
+    *(*FAST, *TIMED, "data.features=2000", "run.cycles=80", "clock.period_s=0.5"),
+    *("network.profile=phones", "network.model_mb=4", "rule.codec=int8", "evaluation.every=80"),
+    plan({"mtbf_s": 2.0, "restart_after_s": 6.0}),
+)
+
+
+@pytest.mark.slow
+def test_rounded_copies_keep_the_gain_of_a_codec_under_frequent_faults():
+    ratios = {}
+    for is_exact in "true", "false":
+        run = simulate(*UNQUIET, f"rule.exact_copies={is_exact}")
+        answer, change = (
+            run.of_kinds("bytes_out", kind).sum() / run.of_kinds("messages_out", kind).sum()
+            for kind in (GLOBAL_SLICE, SLICE)
+        )
+        ratios[is_exact] = answer / change
+    assert ratios["false"] < 1.15 and ratios["true"] > 1.4
+
+
+def test_the_rounding_of_copies_does_not_add_up_in_the_hubs():
+    options = *FAST, "run.cycles=30", "learner.optimizer=sgd", "learner.learning_rate=0.002"
+    exact = simulate(*options).host.result(True).models
+    rounded = simulate(*options, "rule.codec=int8", "rule.exact_copies=false")
+    error = np.abs(rounded.host.result(True).models - exact).max()
+    assert 0 < error < 1.2 * np.abs(exact).max() / 127
+
+
+@pytest.mark.slow
+def test_a_new_hub_takes_each_copy_that_it_has_asked_for_and_that_arrives(monkeypatch):
+    """Between a copy and its receipt, a roster can come, or the sender's own slice."""
+    ignored = []
+    pair = Exchange._pair
+
+    def watched(exchange, tick, message):
+        hub = exchange._hub
+        is_awaited = message.kind == GLOBAL_SLICE and message.source in hub._wanted
+        is_copy = is_awaited and len(message.payload) == hub.span[1] - hub.span[0]
+        pair(exchange, tick, message)
+        if is_copy:
+            ignored.append(message.source in hub._wanted)
+
+    monkeypatch.setattr(Exchange, "_pair", watched)
+    for seed in 1, 2, 3:
+        simulate(*UNQUIET, "rule.exact_copies=false", f"run.seed={seed}")
+    assert len(ignored) >= 10 and not any(ignored)
