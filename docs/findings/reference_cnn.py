@@ -1,6 +1,6 @@
 """The network of Li et al. (arXiv 2102.02079), for fedavg_reference.toml: LeNet5 without padding."""
 
-from torch import Tensor, nn
+from torch import Tensor, channels_last, nn
 
 
 class ReferenceCnn(nn.Module):
@@ -24,4 +24,5 @@ class ReferenceCnn(nn.Module):
         )
 
     def forward(self, pixels: Tensor) -> Tensor:
-        return self.layers(pixels / 255)
+        scaled = pixels / 255
+        return self.layers(scaled.to(memory_format=channels_last))  # faster on a CPU

@@ -2,6 +2,7 @@
 
 import json
 import tomllib
+from pathlib import Path
 
 import h5py
 import numpy as np
@@ -190,7 +191,8 @@ def test_a_stop_file_in_the_folder_stops_the_trials(tmp_path):
         ("[tuning]", "[tuning]\nrank_by = 'time'", "'cycle_end' or 'ready'"),
         ("[tuning]", "[tuning]\non.algorithm = 'ring'", "not in for_each: seed, scenario"),
         ("[tuning]", "[tuning]\non.scenario = 'all'", "expected one of none, half"),
-        ("[tuning]", "[[exclude]]\nseed = 's2'\n[tuning]\non.seed = 's2'", "leaves for fedavg"),
+        ("[tuning]", "[tuning]\naxes.scenario.none = {}", "a table for any of algorithm"),
+        ("[tuning]", "[tuning]\naxes.algorithm.heal = {}", "sections for any of fedavg, ring"),
         ("[tuning]", "[tuned]\nring = 1\n[tuning]", "a table of tables"),
         ("[tuning]", "[tuned]\nring = {period_s = 1}\n[tuning]", "tuned.ring = "),
         pytest.param(SUITE[SUITE.index("[tuning]") :], "", "no table `tuning`", id="none"),
@@ -199,6 +201,17 @@ def test_a_stop_file_in_the_folder_stops_the_trials(tmp_path):
 def test_a_wrong_tuning_is_refused_before_any_trial(tmp_path, old, new, message):
     with pytest.raises(UsageError, match=message):
         suites.Trials(written(tmp_path, SUITE.replace(old, new)), (), 1, (), tmp_path)
+
+
+def test_the_trials_for_one_value_of_an_axis_can_be_smaller_and_have_another_scenario(tmp_path):
+    excluded = "[[exclude]]\nalgorithm = 'ring'\nscenario = 'half'\n"
+    tuning = "[tuning]\non.scenario = 'half'\naxes.algorithm.ring.run.nodes = 3"
+    path = written(tmp_path, SUITE.replace("[tuning]", excluded + tuning))
+    trials = suites.Trials(path, (), 1, (), tmp_path)
+    ring = trials.experiment("ring", {}).config
+    fedavg = trials.experiment("fedavg", {}).config
+    assert ring.run.nodes == 3 < fedavg.run.nodes
+    assert (ring.faults.crash_fraction, fedavg.faults.crash_fraction) == (0, 0.5)
 
 
 # Few trials.
@@ -308,3 +321,13 @@ def test_trials_run_on_the_named_value_of_another_axis(tmp_path):
     file = written(tmp_path, SUITE.replace("[tuning]", "[tuning]\non.scenario = 'half'"))
     trial = suites.Trials(file, (), 1, (), tmp_path).experiment("ring", BEST)
     assert trial.config.faults.crash_fraction == 0.5
+
+
+@pytest.mark.slow
+def test_in_the_suite_of_the_map_every_entrant_tunes_its_rate_and_its_steps(tmp_path):
+    path = Path(__file__).parents[2] / "docs/findings/map.toml"
+    trials = suites.Trials(str(path), (), 1, (), tmp_path)
+    assert len(trials.steps) == 25
+    for steps in trials.steps.values():
+        tuned = {option for step in steps for option in step.options}
+        assert tuned >= {"learner.learning_rate", "learner.local_steps"}
