@@ -294,11 +294,15 @@ def test_scaffold_and_an_outer_optimizer_are_refused():
     ("algorithm", "option", "end"),
     [
         ("federated", "outer_rate=0.3", "runs with rule.outer, and GASLoC"),
-        ("gasloc", "outer=adam", "runs with rule.name = 'allreduce', 'central' or 'heal-fast'"),
+        (
+            "gasloc",
+            "outer=adam",
+            "runs with rule.name = 'allreduce', 'butterfly', 'central' or 'heal-fast'",
+        ),
         (
             "noloco",
             "outer_momentum=0.1",
-            "runs with rule.name = 'allreduce', 'central', 'gasloc' or 'heal-fast'",
+            "runs with rule.name = 'allreduce', 'butterfly', 'central', 'gasloc' or 'heal-fast'",
         ),
         ("diloco", "outer_tau=0.1", "runs with rule.outer = 'adam' or 'yogi'"),
         ("diloco", "outer_rate=0.3", ""),

@@ -8,7 +8,9 @@ from collections.abc import Iterable, Iterator, Sequence
 import numpy as np
 from transcripts.watching import Moment, Names
 
-from healmpi.algorithms.allreduce.quorum import KINDS as COPIED
+from healmpi.algorithms.allreduce import quorum
+from healmpi.algorithms.bitmaps import ids_in
+from healmpi.algorithms.butterfly import coordinator
 from healmpi.algorithms.heal.agreement import read_commit
 from healmpi.algorithms.heal_fast.notes import FETCH, REQUEST, Receipt, version_of
 from healmpi.messages import Commitment, Message, numbered
@@ -28,6 +30,8 @@ OWN = "\0"
 """Placeholder for the node's id in the names of its models, since several nodes can share a
 line.
 """
+
+COPIED = (*quorum.KINDS, *coordinator.KINDS)
 
 SHOWN_ONCE = ("group_propose", "group_commit", "join", "news_request", "news_reply")
 """Message kinds whose content is shown only where they are sent."""
@@ -178,14 +182,19 @@ class Wording:
             return f"weight {number}"
         if kind in ("news_request", "news_reply"):
             return " ".join(f"{entry & IDS}@{entry >> 20}" for entry in payload)
-        if kind == "slice":
+        if kind == "member_status":
+            return ("reducing", "idle", "training", "ready")[payload[0]]
+        if kind == "member_group":
+            return ids(ids_in(payload[: len(payload) // 2]))
+        if kind in ("slice", "slice_part", "slice_mean"):
             return self.model(payload)
         if kind == "global_slice":
             return f"version {version_of(number)}"
         if kind == "slice_request":
             return _note(message)
         if kind == "roster":
-            return f"hubs {ids(Roster.of(payload).hubs)}"
+            hubs = Roster.of(payload).hubs
+            return f"hubs {ids(hubs)}" if hubs else "nothing new"
         if kind == "claim":
             return f"{payload[1]} leads since {payload[0]}"
         if kind == "pulse" or kind.startswith("probe_"):
