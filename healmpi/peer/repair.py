@@ -55,8 +55,15 @@ class Repair:
                 exchange.give_up(now, hub)
             elif now >= self._overdue_at.setdefault(hub, now + timeout):
                 self._overdue_at[hub] = now + timeout
-                exchange.outgoing.append(Message(PING, self._node, hub, 0, now, EMPTY, now))
+                self._ping(now, hub)
         self.wake = min((*self._overdue_at.values(), *self._lost_at.values()), default=NEVER)
+
+    def _ping(self, now: int, hub: int) -> None:
+        """A peer's own hub loses its changes too, if it takes over the other side of a partition."""
+        if hub == self._node:
+            self.receive(now, Message(PONG, hub, hub, 0, now, EMPTY, now))
+        else:
+            self._exchange.outgoing.append(Message(PING, self._node, hub, 0, now, EMPTY, now))
 
     def _forget(self, hub: int) -> None:
         for moments in (self._since, self._overdue_at, self._lost_at):
