@@ -52,6 +52,9 @@ This bounds its memory and its queues.
 ANSWERS = {False: 2, True: 1}
 """By `is_strict`: versions that a client gets for one message. A second one covers a lost slice."""
 
+REPEATED_REQUESTS = 3
+"""Copies of a newcomer's later requests, to outlast a burst of losses. A hub answers only one."""
+
 MOST_UNPAIRED = 8
 """Receipts of one node that wait for their slices."""
 
@@ -219,7 +222,7 @@ class Exchange(Stateful):
     def request_lacking(self, tick: int) -> None:
         if self.copy.is_outdated:
             hubs = [hub for hub, span in self.spans.items() if self.copy.version(span) == LACKING]
-            self.request(tick, hubs)
+            self.request(tick, hubs * REPEATED_REQUESTS)
 
     # Events.
 

@@ -57,6 +57,7 @@ class Probes(Stateful):
         self._sent = 0
         self._echoes: dict[int, int] = {}
         self._notices: dict[int, int] = {}  # sender -> when it arrived
+        self._cycles: dict[int, int] = {}  # sender -> that of its notice
         self._arrivals, self._last, self._per_float = 0, 0, math.inf
 
     @property
@@ -84,16 +85,24 @@ class Probes(Stateful):
         source = message.source
         if message.kind == NOTICE:
             self._notices[source] = tick
+            self._cycles[source] = message.cycle
         elif message.kind == ECHO:
             self._echoes[message.payload[0]] = message.payload[1]
             if message.payload[0] == self._sent:
                 self._conclude()
         else:
             self.arrived(tick, len(message.payload))
+            is_stale = self._cycles.pop(source, message.cycle) != message.cycle
+            if is_stale or source not in self._notices:
+                self._without_notice(tick, source)
             if source in self._notices:
                 told = message.number, min(UNKNOWN, tick - self._notices.pop(source))
                 return [Message(ECHO, self._node, source, message.cycle, tick, told)]
         return []
+
+    def _without_notice(self, tick: int, source: int) -> None:
+        """A notice of an earlier piece would make the link seem slow for good."""
+        self._notices.pop(source, None)
 
     def _conclude(self) -> None:
         last = sorted(self._echoes.items())[-COUNTED:]
@@ -111,13 +120,5 @@ class Probes(Stateful):
 class PeerProbes(Probes):
     """Between peers a piece can overtake its notice. It has no delay then, whatever came earlier."""
 
-    def __init__(self, node: int, size: int, share: float):
-        super().__init__(node, size, share)
-        self._cycles: dict[int, int] = {}  # sender -> that of its notice
-
-    def handle(self, tick: int, message: Message) -> list[Message]:
-        if message.kind == NOTICE:
-            self._cycles[message.source] = message.cycle
-        elif message.kind == PIECE and self._cycles.pop(message.source, None) != message.cycle:
-            self._notices[message.source] = tick
-        return super().handle(tick, message)
+    def _without_notice(self, tick: int, source: int) -> None:
+        self._notices[source] = tick

@@ -11,6 +11,7 @@ from simulate import Interruption, bits, check_valid, execute, simulate, simulat
 
 from healmpi.algorithms.heal_fast.exchange import Exchange
 from healmpi.algorithms.heal_fast.notes import GLOBAL_SLICE, SLICE
+from healmpi.algorithms.heal_fast.probes import Probes
 from healmpi.algorithms.heal_fast.rule import HealFast
 from healmpi.config.configuration import Config
 from healmpi.settings import UsageError
@@ -177,7 +178,7 @@ def test_rounded_copies_keep_the_gain_of_a_codec_under_frequent_faults():
             for kind in (GLOBAL_SLICE, SLICE)
         )
         ratios[is_exact] = answer / change
-    assert ratios["false"] < 1.15 and ratios["true"] > 1.4
+    assert ratios["false"] < 1.1 and ratios["true"] > 1.25
 
 
 def test_the_rounding_of_copies_does_not_add_up_in_the_hubs():
@@ -206,3 +207,13 @@ def test_a_new_hub_takes_each_copy_that_it_has_asked_for_and_that_arrives(monkey
     for seed in 1, 2, 3:
         simulate(*UNQUIET, "rule.exact_copies=false", f"run.seed={seed}")
     assert len(ignored) >= 10 and not any(ignored)
+
+
+def test_a_piece_is_not_timed_by_the_notice_of_a_lost_one():
+    receiver = Probes(0, 640)
+    old_notice, _ = Probes(1, 640).begin_cycle(0, 1, [0])
+    notice, piece = Probes(1, 640).begin_cycle(10_000, 11, [0])
+    receiver.handle(5, old_notice)
+    assert receiver.handle(10_007, piece) == []
+    receiver.handle(10_005, notice)
+    assert receiver.handle(10_007, piece)[0].payload == (1, 2)
