@@ -30,7 +30,7 @@ from healmpi.learning.tasks.regression import Regression
 from healmpi.messages import PACKET_IDS
 from healmpi.runs.preparation import Prepared
 
-VERSION = 4
+VERSION = 5
 
 UNRECORDED = 2
 """The version to assume for results that record none: those of healmpi 0.1."""
@@ -157,7 +157,8 @@ CORRECTIONS = (
     Correction(4, "the loss takes the model's outputs as probabilities", _returns_probabilities),
     Correction(4, "a restarted node waits for a whole model", _waits_longer_after_restarts),
     Correction(4, "a custom rule pays for what it sends", _has_own_rule_on_links),
-    Correction(4, "a large all-reduce lists its members as a bitmap", _has_long_lists),
+    Correction(5, "heal-fast moves fewer slices and ignores stale probes", _is_heal_fast),
+    Correction(5, "a large all-reduce lists its members as a bitmap", _has_long_lists),
 )
 """A change of how data are read needs no entry: conversion.py compares the samples."""
 

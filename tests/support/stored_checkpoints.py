@@ -1,6 +1,6 @@
 """Stores checkpoints of this version, which every later one must resume (test_stored_checkpoints.py).
 
-    mpirun -n 2 python -m mpi4py tests/support/stored_checkpoints.py tests/support/checkpoints/format-7.tar.xz
+    mpirun -n 2 python -m mpi4py tests/support/stored_checkpoints.py tests/support/checkpoints/NAME.tar.xz
 
 Run it when the format or the version of the computation is raised, and keep the earlier archives.
 An archive has the parts of runs that were stopped after cycle 4, and in `expected.json` what the

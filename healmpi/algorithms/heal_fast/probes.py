@@ -10,12 +10,13 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from typing import Any
 
 import numpy as np
 
 from healmpi.messages import Message, kind, to_each
 from healmpi.overlay.roster.leader import UNKNOWN
-from healmpi.state import Stateful
+from healmpi.state import KEEPS_OTHERS, Stateful
 
 NOTICE = kind("probe_notice")
 """A PIECE follows."""
@@ -59,6 +60,9 @@ class Probes(Stateful):
         self._notices: dict[int, int] = {}  # sender -> when it arrived
         self._cycles: dict[int, int] = {}  # sender -> that of its notice
         self._arrivals, self._last, self._per_float = 0, 0, math.inf
+
+    def restore(self, state: dict[str, Any]) -> None:
+        super().restore(state | {KEEPS_OTHERS: True})  # earlier checkpoints lack `_cycles`
 
     @property
     def cost(self) -> int:
