@@ -201,6 +201,7 @@ class Member:
         if self._flush is None:
             self._flush = Flush(self._saving, self._now)
             self._flushed_step = self.desk.steps
+            self._gossip(self.directory.live())  # the process may end before a later roll has left
         if self._flush.is_done(runner, self._now):
             self._flush = None
             self._gossip(self.directory.live())
