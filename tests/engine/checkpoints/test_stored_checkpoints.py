@@ -116,7 +116,9 @@ DIFFERENT = runs(lambda run, is_corrected: is_corrected and not is_real(run))
 def test_a_corrected_run_continues_says_so_and_records_the_cycle(name, run, resumed, capfd):
     out = resumed(name, run)
     assert f"from cycle {STOP + 1} on the run is computed differently: " in capfd.readouterr().err
-    assert expected(out)["loss"] != STORED[name]["runs"][run]["loss"]
+    # After version 4, runs in which no hub dies differ only in the bytes of their rosters.
+    corrected = "tables" if STORED[name]["computation"] == 4 else "loss"
+    assert expected(out)[corrected] != STORED[name]["runs"][run][corrected]
     with h5py.File(out) as file:
         assert file["provenance"].attrs["computed_differently_from"] == STOP + 1
         assert f"differently from cycle {STOP + 1} on: " in file["summary"].attrs["notes"][0]
