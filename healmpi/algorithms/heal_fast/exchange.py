@@ -74,7 +74,7 @@ class Exchange(Stateful):
     - shared_at: when the latest change in `copy` was sealed. The owner clears it
     """
 
-    unsaved: ClassVar[frozenset[str]] = frozenset(("_overlay", "_by_samples"))
+    unsaved: ClassVar[frozenset[str]] = frozenset(("_overlay",))
     not_owned: ClassVar[frozenset[str]] = unsaved
     _codec: SliceCodec | None = None  # without one, a checkpoint has nothing about codecs
 
@@ -84,7 +84,6 @@ class Exchange(Stateful):
         self._rng = setup.rng
         self._settings = setup.settings
         self._is_strict = is_strict
-        self._by_samples = setup.settings.weighting == BY_SAMPLES
         self.keeps_own = True
         self.copy = GlobalCopy(setup, deals=not is_strict)
         if codec := slice_codec(setup.settings.codec, self.copy.trained):
@@ -277,7 +276,8 @@ class Exchange(Stateful):
         """Answer as a hub, and end the round as a client, if it is time."""
         while self._hub.wake <= tick:
             # Newcomers that still fetch the model are not waited for, but have their share.
-            clients = self.roster[0] if self._by_samples else Roster.of(self.roster).weight
+            roster = Roster.of(self.roster)
+            clients = roster.clients if self._settings.weighting == BY_SAMPLES else roster.weight
             self._answer_with(tick, self._hub.answers(tick, clients, self._rng.getrandbits(32)))
         if self._deadline <= tick:
             self.awaited = set()

@@ -21,7 +21,7 @@ from healmpi.algorithms.heal_fast.momentum import coast_after, move_of
 from healmpi.algorithms.heal_fast.moves import Moves
 from healmpi.algorithms.heal_fast.notes import Label, Marks, Receipt, State
 from healmpi.algorithms.heal_fast.piecewise import Span
-from healmpi.algorithms.heal_fast.slice_codec import SliceCodec, joined
+from healmpi.algorithms.heal_fast.slice_codec import SliceCodec
 from healmpi.node import NEVER
 from healmpi.state import Stateful
 
@@ -252,7 +252,7 @@ class Hub(Stateful):
         names_all = len(self._marks) <= MOST_NAMED
         if names_all:
             receipt = *head, int(self._is_complete), *notes.rows_of(self._marks)
-        rounded = self._rounded_values() if targets else None
+        rounded = self._rounded_values(self.span) if targets else None
         answers = []
         for client in targets:
             if not names_all:
@@ -267,12 +267,11 @@ class Hub(Stateful):
             self._supplied[client] = tick
         return answers
 
-    def _rounded_values(self) -> np.ndarray | None:
+    def _rounded_values(self, span: Span) -> np.ndarray | None:
         """What clients get in place of a move, without `exact_copies`."""
         if self._codec is None or self._moves is not None:
             return None
-        trained = self._trained
-        packed = joined(self._codec.pack(self._values[:trained]), self._values[trained:])
+        packed = self._codec.pack_with_buffers(self._values, span)
         packed.flags.writeable = False
         return packed
 

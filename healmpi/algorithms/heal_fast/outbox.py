@@ -232,7 +232,7 @@ class Outbox(Stateful):
             return
         change, share, sealed_at = self._kept[number]
         if change.dtype != PACKED:
-            packed = joined(self._storage.pack(change[: self._trained]), change[self._trained :])
+            packed = self._storage.pack_with_buffers(change, (0, self._size))
             self._kept[number] = packed.view(PACKED), share, sealed_at
 
     def _own(self, mark: int) -> int:

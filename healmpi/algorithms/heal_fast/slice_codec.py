@@ -49,6 +49,11 @@ class SliceCodec(Configured):
         pack = packing.pack_int8 if self._name == INT8 else packing.pack_bfloat16
         return pack(differences)
 
+    def pack_with_buffers(self, vector: np.ndarray, span: Span) -> np.ndarray:
+        """Pack the values of a span, and forget the error. `unpacked` reads them."""
+        count = self.differences_in(span)
+        return joined(self.pack(vector[:count]), vector[count:])
+
     def _unpack(self, packed: np.ndarray) -> np.ndarray:
         if not len(packed):
             return packed.copy()

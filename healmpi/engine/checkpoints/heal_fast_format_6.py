@@ -62,7 +62,7 @@ def convert_rule(rule: State, outer_momentum: float) -> None:
         "Exchange",
         {"_rng": own["rng"], "_cycle": own.get("_cycle", 0)},
         copy=copy,
-        probes=parts.pop("_probes") | {KEEPS_OTHERS: True},
+        probes=parts.pop("_probes"),
     )
     for name in _OF_THE_ROUND:
         del own[name]
