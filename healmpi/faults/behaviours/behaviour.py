@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, ClassVar, NamedTuple
 
 from healmpi.messages import Message, numbered
-from healmpi.node import Action
+from healmpi.node import SLICES, Action
 from healmpi.state import Stateful
 from healmpi.streams import Picker
 
@@ -97,7 +97,7 @@ class Behaviour(Stateful):
 
         rule: a subclass of node.Rule.
         """
-        if rule.sends_slices and not cls.affects_slices:
+        if (rule.sends_slices or rule.needs == SLICES) and not cls.affects_slices:
             return "a rule with requests for views, weights of models or an exchange among hubs"
         return ""
 
