@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs what is missing and runs the tests, under Open MPI and MPICH. Times are for 2 cores.
-#   bash jobs/test.sh                           all tests: about 30 minutes
+#   bash jobs/test.sh                           all tests: about 50 minutes
 #   bash jobs/test.sh fast                      linter, types, quick tests: under 3 minutes
 #   bash jobs/test.sh soak [MINUTES]            random runs; failures are printed with their seed
 #   bash jobs/test.sh soak damage [MINUTES]     damaged files, which all commands must handle
