@@ -30,7 +30,7 @@ from healmpi.learning.tasks.regression import Regression
 from healmpi.messages import PACKET_IDS
 from healmpi.runs.preparation import Prepared
 
-VERSION = 5
+VERSION = 6
 
 UNRECORDED = 2
 """The version to assume for results that record none: those of healmpi 0.1."""
@@ -159,6 +159,7 @@ CORRECTIONS = (
     Correction(4, "a custom rule pays for what it sends", _has_own_rule_on_links),
     Correction(5, "heal-fast moves fewer slices and ignores stale probes", _is_heal_fast),
     Correction(5, "a large all-reduce lists its members as a bitmap", _has_long_lists),
+    Correction(6, "heal-fast recovers sooner from restarts and lost pulses", _is_heal_fast),
 )
 """A change of how data are read needs no entry: conversion.py compares the samples."""
 

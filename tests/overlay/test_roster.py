@@ -11,8 +11,9 @@ from healmpi_analysis.records import read_record
 from healmpi_analysis.recovery import recoveries
 from simulate import execute, simulate
 
+from healmpi.messages import Message
 from healmpi.overlay.roster.leader import Roster
-from healmpi.overlay.roster.node import CLAIM, KINDS, ROSTER
+from healmpi.overlay.roster.node import CLAIM, KINDS, PULSE, ROSTER
 from healmpi.overlay.roster.repair import repaired
 from healmpi.results import info
 
@@ -158,3 +159,17 @@ def test_a_repair_covers_the_model_with_live_hubs_and_moves_few_slices():
 def test_a_fast_node_that_returns_relieves_the_slow_one_that_took_its_slice():
     costs = {1: 1, 2: 1, 3: 9, 4: 1}
     assert repaired(costs, {1: 10, 3: 10, 2: 10}, 0, 3) == {1: 10, 4: 10, 2: 10}
+
+
+@pytest.mark.parametrize("is_lost", [True, False])
+def test_a_roster_that_comes_unasked_does_not_hide_a_lost_pulse(is_lost):
+    run = simulate(*FAST, "run.nodes=6", "run.cycles=3")
+    leader = run.nodes[0].overlay
+    follower = run.nodes[5].overlay
+    (pulse,) = follower.pulse(1000)
+    follower.handle(1001, Message(ROSTER, 0, 5, 3, 1000, leader.roster, leader.claim[0]))
+    if not is_lost:
+        for answer in leader.handle(1001, pulse):
+            follower.handle(1002, answer)
+    repeats = any(message.kind == PULSE for message in follower.alarm(1010))
+    assert repeats == is_lost

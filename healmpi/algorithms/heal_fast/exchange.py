@@ -221,7 +221,16 @@ class Exchange(Stateful):
     def request_lacking(self, tick: int) -> None:
         if self.copy.is_outdated:
             hubs = [hub for hub, span in self.spans.items() if self.copy.version(span) == LACKING]
-            self.request(tick, hubs * REPEATED_REQUESTS)
+            silent = [hub for hub in hubs if not self._is_sending(tick, hub)]
+            self.request(tick, silent * REPEATED_REQUESTS)
+
+    def _is_sending(self, tick: int, hub: int) -> bool:
+        """Whether slices seem to wait in a hub's queue, which further requests would lengthen."""
+        receipts = self._receipts.get(hub)
+        if self._is_strict or not receipts:
+            return False
+        latest = max(receipt.tick for receipt in receipts.values())
+        return tick < latest + len(receipts) * self.waits.patience
 
     # Events.
 

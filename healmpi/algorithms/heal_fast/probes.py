@@ -109,9 +109,19 @@ class Probes(Stateful):
         self._notices.pop(source, None)
 
     def _conclude(self) -> None:
-        last = sorted(self._echoes.items())[-COUNTED:]
+        last = sorted(self._telling_echoes().items())[-COUNTED:]
         each = min(delay / number for number, delay in last)
         self.up = min(UNKNOWN - 1, int(each * self._size / self._piece))
+
+    def _telling_echoes(self) -> dict[int, int]:
+        """The later half of those with a delay.
+
+        A peer that was restarting gets notice and piece at once, however slow the link is. The
+        first pieces show only the way to the first peers, which may be near.
+        """
+        delayed = {number: delay for number, delay in self._echoes.items() if delay}
+        later = {number: delay for number, delay in delayed.items() if 2 * number > max(delayed)}
+        return later or self._echoes
 
     def arrived(self, tick: int, floats: int) -> None:
         """Note that a part of a model has arrived. Smaller ones than a piece may pass others."""
@@ -126,3 +136,6 @@ class PeerProbes(Probes):
 
     def _without_notice(self, tick: int, source: int) -> None:
         self._notices[source] = tick
+
+    def _telling_echoes(self) -> dict[int, int]:
+        return self._echoes

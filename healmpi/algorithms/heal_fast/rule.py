@@ -6,7 +6,7 @@
 
 Rounds follow each other, not the cycles; only a training begins at most once in a cycle. If a new
 roster has few of the hubs and slices that the node waits for, it sends again at once. So does a node
-that restarts in the round in which it has crashed.
+that restarts within a few rounds.
 """
 
 from __future__ import annotations
@@ -41,6 +41,12 @@ from healmpi.settings import Section, option
 
 GRACE = 0.5
 """After half of the slices, the wait for the others, as a share of the time for all of them."""
+
+LONGEST_ABSENCE = 4
+"""Rounds after which a node that returns must fetch the whole model before it trains or is a hub.
+
+If all fast nodes did that at once, they would wait for the links of the slow ones.
+"""
 
 MEETING_CYCLES = 3
 """In the first cycles of a run, the leader may not have heard of all nodes yet."""
@@ -179,7 +185,7 @@ class HealFast(Rule):
         self._cycle = cycle
 
     def begin(self, tick: int, cycle: int) -> list[Action]:
-        if self._is_back and tick - self._begun > self._round_time + self.pace.work:
+        if self._is_back and tick - self._begun > LONGEST_ABSENCE * self._round_time:
             self._lose()
         self._cycle = cycle
         self._begun = tick

@@ -36,7 +36,10 @@ number: the checksum of the roster that the sender has from this leader; 0: it h
 """
 
 ROSTER = kind("roster")
-"""payload: `Roster.as_ids`; without hubs if the receiver has it. number: the cycle of the Claim."""
+"""payload: `Roster.as_ids`, or CONFIRMATION. number: the cycle of the Claim."""
+
+CONFIRMATION = Roster().as_ids()
+"""A roster without hubs answers each pulse. The true one comes too, if the node lacks it."""
 
 INTRODUCTION = kind("introduction")
 """The answer to a CLAIM that names the same leader. payload: an id from the sender's view."""
@@ -154,7 +157,7 @@ class RosterNode(Overlay):
             self.roster, self._is_confirmed = self._leader.roster, True
             # A hub that misses its roster would cost all nodes a slice.
             targets = [*self._leader.followers, *Roster.of(self.roster).hubs]
-            sent += self._rosters(tick, [one for one in targets if one != self.node])
+            sent += self._rosters(tick, [one for one in targets if one != self.node], self.roster)
         return sent
 
     def handle(self, tick: int, message: Message) -> list[Message]:
@@ -172,14 +175,16 @@ class RosterNode(Overlay):
         if self.claim != (message.payload[0], self.node):
             return [Message(CLAIM, self.node, message.source, self._cycle, tick, self.claim)]
         self._leader.hear(tick, message.source, message.payload[1:], self.pace)
-        is_known = message.number == _checksum(self._leader.roster)
-        return self._rosters(tick, [message.source], is_known)
+        roster = self._leader.roster
+        confirmation = self._rosters(tick, [message.source], CONFIRMATION)
+        if roster == CONFIRMATION or message.number == _checksum(roster):
+            return confirmation
+        return self._rosters(tick, [message.source], roster) + confirmation
 
     # Leaders.
 
-    def _rosters(self, tick: int, targets: list[int], is_known: bool = False) -> list[Message]:
+    def _rosters(self, tick: int, targets: list[int], roster: tuple[int, ...]) -> list[Message]:
         assert self.claim is not None
-        roster = Roster().as_ids() if is_known else self._leader.roster
         return to_each(targets, ROSTER, self.node, self._cycle, tick, roster, self.claim[0])
 
     def _take_roster(self, tick: int, claim: Claim, roster: tuple[int, ...]) -> list[Message]:
@@ -189,8 +194,11 @@ class RosterNode(Overlay):
             self._dead = [one for one in self._dead if one != claim]
             sent = self._follow(tick, claim)
         if claim == self.claim:
-            self._deadline = NEVER
-            if len(roster) > len(Roster().as_ids()):
+            has_hubs = len(roster) > len(CONFIRMATION)
+            # A roster can come unasked, so it shows that the leader lives, but not that it has heard.
+            if self._has_repeated or not has_hubs:
+                self._deadline = NEVER
+            if has_hubs:
                 self.roster, self._is_confirmed = roster, True
         return sent
 

@@ -217,3 +217,40 @@ def test_a_piece_is_not_timed_by_the_notice_of_a_lost_one():
     assert receiver.handle(10_007, piece) == []
     receiver.handle(10_005, notice)
     assert receiver.handle(10_007, piece)[0].payload == (1, 2)
+
+
+@pytest.mark.parametrize(
+    ("delays", "model_ticks"), [((10, 0, 30), 640), ((1, 20, 30), 640), ((0, 0, 0), 0)]
+)
+def test_no_restarting_or_near_peer_makes_a_link_seem_fast(delays, model_ticks):
+    sender = Probes(0, 640)
+    sent = sender.begin_cycle(0, 1, [1, 2, 3])
+    for notice, piece, delay in zip(sent[:3], sent[3:], delays, strict=True):
+        receiver = Probes(piece.target, 640)
+        receiver.handle(5, notice)
+        (echo,) = receiver.handle(5 + delay, piece)
+        sender.handle(50, echo)
+    assert sender.up == model_ticks
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("away_s", "is_at_work"), [(4, True), (16, False)])
+def test_hubs_that_return_soon_train_at_once_and_others_fetch_the_model(away_s, is_at_work):
+    crash = plan({"hubs": "all", "at_s": 6.0, "restart_after_s": float(away_s)})
+    run = simulate(*UNQUIET, "run.cycles=50", crash)
+    alive = run.column("alive").astype(bool)
+    away = ~alive.all(axis=0)
+    back = np.flatnonzero(~alive.all(axis=1))[-1] + 1
+    has_trained = run.column("trained")[back : back + 3, away].any(axis=0)
+    assert away.sum() >= 8
+    assert has_trained.all() == is_at_work
+
+
+@pytest.mark.slow
+def test_newcomers_do_not_fill_the_queues_of_overrated_hubs(monkeypatch):
+    """Each of two hubs needs a second for one slice, and all take it for a hundredth of that."""
+    monkeypatch.setattr(Probes, "cost", 80_000)
+    links = "network.profile=uniform", "network.rate_mbit=4", "topology.most_hubs=2"
+    crash = plan({"nodes": [*range(3, 12)], "cycle": 1, "restart_after": 40})
+    run = simulate(*UNQUIET, *links, "rule.exact_copies=false", "run.cycles=120", crash)
+    assert run.column("trained")[40:, 3:].any(axis=0).all()

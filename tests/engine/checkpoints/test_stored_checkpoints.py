@@ -31,7 +31,7 @@ pytestmark = pytest.mark.slow
 
 ARCHIVES = {path.name.partition(".")[0]: path for path in (SUPPORT / "checkpoints").iterdir()}
 
-CORRECTED = {"federated-scaffold": 2, "fedbuff-normed": 3} | dict.fromkeys(FAST_RUNS, 5)
+CORRECTED = {"federated-scaffold": 2, "fedbuff-normed": 3} | dict.fromkeys(FAST_RUNS, 6)
 """Runs that a correction concerns, with the first version of the computation that has it."""
 
 
