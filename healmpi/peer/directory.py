@@ -9,7 +9,7 @@ is what ends a partition. A peer that only dials out is a contact only while it 
 from __future__ import annotations
 
 import random
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -213,9 +213,12 @@ class Directory:
         spare = [one.id for one in candidates if one.id not in kept]
         return kept + self._rng.sample(spare, max(0, min(len(spare), size - len(kept)))) or [*view]
 
-    def some_live(self, count: int) -> list[Contact]:
+    def some_live(self, count: int, preferred: Container[int]) -> list[Contact]:
+        """Others than the preferred ones are drawn only if those are too few."""
         live = self.live()
-        return self._rng.sample(live, min(count, len(live)))
+        among = [contact for contact in live if contact.id in preferred]
+        pool = among if len(among) >= count else live
+        return self._rng.sample(pool, min(count, len(pool)))
 
     def to_call(self, has_room: bool) -> list[Contact]:
         """Some peers that are not known to live. has_room: whether the view has."""

@@ -244,7 +244,9 @@ class Member:
         self._count_members()
         self._write_row()
         if self.progress.review(now):
-            self._gossip(self.directory.some_live(GOSSIPED), wants_answer=True)
+            # Gossip with others would keep connections open that have no other use.
+            neighbours = {*runner.view, *runner.callers}
+            self._gossip(self.directory.some_live(GOSSIPED, neighbours), wants_answer=True)
         self._saving.review(now)
 
     def _call(self, runner: Runner, live: list[Contact]) -> None:
