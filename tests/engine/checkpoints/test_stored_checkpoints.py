@@ -31,7 +31,11 @@ pytestmark = pytest.mark.slow
 
 ARCHIVES = {path.name.partition(".")[0]: path for path in (SUPPORT / "checkpoints").iterdir()}
 
-CORRECTED = {"federated-scaffold": 2, "fedbuff-normed": 3} | dict.fromkeys(FAST_RUNS, 6)
+CORRECTED = dict.fromkeys(FAST_RUNS, 6) | {
+    "federated-scaffold": 2,
+    "fedbuff-normed": 3,
+    "fast-real-time": 5,  # it has neither restarts nor losses, so version 6 replays it
+}
 """Runs that a correction concerns, with the first version of the computation that has it."""
 
 
@@ -111,14 +115,21 @@ def test_with_the_same_torch_its_models_have_the_same_bits(name, run, resumed, t
 
 DIFFERENT = runs(lambda run, is_corrected: is_corrected and not is_real(run))
 
+UNAFFECTED = [("format-7-computation-5", "fast-eager"), ("format-7-computation-5", "fast-normed")]
+"""These are told of a correction, but nothing that it concerns happens after their stop."""
+
 
 @pytest.mark.parametrize(("name", "run"), DIFFERENT)
 def test_a_corrected_run_continues_says_so_and_records_the_cycle(name, run, resumed, capfd):
     out = resumed(name, run)
     assert f"from cycle {STOP + 1} on the run is computed differently: " in capfd.readouterr().err
-    # After version 4, runs in which no hub dies differ only in the bytes of their rosters.
-    corrected = "tables" if STORED[name]["computation"] == 4 else "loss"
-    assert expected(out)[corrected] != STORED[name]["runs"][run][corrected]
+    found, stored = expected(out), STORED[name]["runs"][run]
+    if (name, run) in UNAFFECTED:
+        np.testing.assert_allclose(found["loss"], stored["loss"], rtol=1e-4)
+    else:
+        # From version 4 on, runs in which no hub dies differ only in the bytes of their rosters.
+        corrected = "tables" if STORED[name]["computation"] >= 4 else "loss"
+        assert found[corrected] != stored[corrected]
     with h5py.File(out) as file:
         assert file["provenance"].attrs["computed_differently_from"] == STOP + 1
         assert f"differently from cycle {STOP + 1} on: " in file["summary"].attrs["notes"][0]
