@@ -132,7 +132,7 @@ class Suite:
             name, table, folder = "suite", _tables(self._suite, offering), None
         elif isinstance(self._suite, str):
             name = self._suite
-            table, folder = suite_file.read(name), suite_file.folder_of(name)
+            table, folder = suite_file.read(name, only), suite_file.folder_of(name)
         else:
             allowed = "expected the name of a suite, the path of a TOML file, or a dictionary"
             raise UsageError("suite", self._suite, allowed)

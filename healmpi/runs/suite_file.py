@@ -101,7 +101,7 @@ def load(
 
     Raises UsageError.
     """
-    return from_table(name, read(name), folder_of(name), overrides, ranks, only, out)
+    return from_table(name, read(name, only), folder_of(name), overrides, ranks, only, out)
 
 
 def from_table(
@@ -144,7 +144,7 @@ class Trials:
     def __init__(
         self, name: str, overrides: Sequence[str], ranks: int, only: Sequence[str], out: Path
     ):
-        table = read(name)
+        table = read(name, only)
         places, found = _places(table), _tuning(table, out)
         if found is None:
             raise UsageError("--tune", True, f"the suite {name} has no table `tuning`")
@@ -281,11 +281,24 @@ class _Axis(NamedTuple):
         return {"nodes": 1, "seed": 2}.get(self.name, 0)
 
 
-def read(name: str) -> dict[str, Any]:
-    """The tables of an included suite or of a file. Raises UsageError."""
+def read(name: str, only: Sequence[str] = ()) -> dict[str, Any]:
+    """The tables of an included suite or of a file. Raises UsageError.
+
+    only: if these patterns fit just an earlier suite of that name, its tables are returned
+    """
     path = SHIPPED / f"{name}.toml" if name in shipped() else path_of(name)
     allowed = f"expected a file ({{}}), or one of the included suites: {', '.join(shipped())}"
-    return read_toml("SUITE", path, missing=allowed)
+    table = read_toml("SUITE", path, missing=allowed)
+    replaced = SHIPPED / "earlier" / f"{name}.toml"
+    if name not in shipped() or not replaced.is_file() or _has_all(table, only):
+        return table
+    earlier = read_toml("SUITE", replaced)
+    return earlier if _has_all(earlier, only) else table
+
+
+def _has_all(table: dict[str, Any], patterns: Sequence[str]) -> bool:
+    names = _places(table)
+    return all(fnmatch.filter(names, pattern) for pattern in patterns)
 
 
 def _table(table: dict[str, Any], key: str) -> dict[str, Any]:

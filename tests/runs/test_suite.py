@@ -240,9 +240,18 @@ def test_for_an_unknown_suite_the_shipped_ones_are_listed():
         suites.load("X")
 
 
+def test_experiments_of_the_released_contest_run_if_they_are_named():
+    (earlier,) = suites.load("contest", only=["allreduce-aws-10mb-none-s1"]).experiments
+    (current,) = suites.load("contest", only=["butterfly-equal-none-s201"]).experiments
+    assert (earlier.config.run.nodes, current.config.run.nodes) == (100, 16)
+    with pytest.raises(UsageError, match="no-such"):
+        suites.load("contest", only=["no-such"])
+
+
 @pytest.mark.parametrize("name", suites.shipped())
 def test_every_shipped_suite_is_valid(name):
-    suite = suites.load(name, only=["*-s1"])  # the other seeds have the same configurations
+    first_seed = 201 if name == "contest" else 1  # the others have the same configurations
+    suite = suites.load(name, only=[f"*-s{first_seed}"])
     names = [one.name for one in suite.experiments]
     assert len(set(names)) == len(names) and len(
         {one.config.hash() for one in suite.experiments}

@@ -2,7 +2,6 @@
 
 import json
 import tomllib
-from pathlib import Path
 
 import h5py
 import numpy as np
@@ -324,10 +323,24 @@ def test_trials_run_on_the_named_value_of_another_axis(tmp_path):
 
 
 @pytest.mark.slow
-def test_in_the_suite_of_the_map_every_entrant_tunes_its_rate_and_its_steps(tmp_path):
-    path = Path(__file__).parents[2] / "docs/findings/map.toml"
-    trials = suites.Trials(str(path), (), 1, (), tmp_path)
+def test_in_the_contest_every_entrant_tunes_its_rate_and_its_steps(tmp_path):
+    trials = suites.Trials("contest", (), 1, (), tmp_path)
     assert len(trials.steps) == 25
     for steps in trials.steps.values():
         tuned = {option for step in steps for option in step.options}
         assert tuned >= {"learner.learning_rate", "learner.local_steps"}
+
+
+def test_in_the_contest_a_choice_ends_its_ladder_only_where_the_option_ends():
+    contest = suites.read("contest")
+    limits = {"learner.local_steps", "rule.fanout", "rule.participation", "rule.quorum"}
+    assert len(contest["tuned"]) == 25
+    for entrant, chosen in contest["tuned"].items():
+        algorithm, field = entrant.rsplit("-", 1)
+        for step in contest["tuning"]["steps"]:
+            if algorithm in step.get("algorithm", [algorithm]) and field in step.get(
+                "field", [field]
+            ):
+                for option, values in step.items():
+                    if "ladder" in values and not (option in limits and chosen[option] == 1):
+                        assert chosen[option] in values["ladder"][1:-1], (entrant, option)

@@ -50,7 +50,6 @@ ELSEWHERE = {
     r"git clone|\$EDITOR": "left to the reader",
     r"healmpi merge killed": "tested by test_cli.py with a killed run",
     r"bash jobs/pitch\.sh|healmpi suite (cost|heal-options)": "takes minutes; checked by test_suite.py",
-    r"suite docs/findings/map\.toml": "its tuning takes hours; loaded by test_tuning.py",
     r"sbatch|srun|sbcast|venv\.tar": "tested by test_slurm.py on a local Slurm",
     r"--hosts? alpha": "needs several machines; tested by test_hosts.py",
     r"--listen (alpha|beta)": "needs several machines; tested by test_own_loop.py and test_trainer_callbacks.py",
