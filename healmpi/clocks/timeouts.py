@@ -158,9 +158,12 @@ def durations_of(
         pace = _in_real_time(config, pace, needs, hosted)
         training = max(training, needs.work)
         way = way_of(needs.round_trip) + hosted * needs.transfer
+    else:
+        pace = pace.longer(_given_slack(config))
     if links is not None:
         way += pace.hop + links.usual(load.usual)
-    takes_time = links is not None or needs is not None or pace.work > 0
+    waits = pace.work > 0 or _given_slack(config) > 0
+    takes_time = links is not None or needs is not None or waits
     in_lockstep = lockstep_cycle(chosen, chosen.rule.learns)
     period = round(TICKS_IN_S * config.clock.period_s) or (
         _period(chosen, pace, training, way) if takes_time else in_lockstep
@@ -199,13 +202,15 @@ def _in_real_time(config: Config, pace: Pace, needs: Needs, hosted: int) -> Pace
     """
     chosen = config.chosen
     answering = math.ceil(hosted * chosen.topology.view_size * MESSAGE_US)
-    slack = round(1000 * config.clock.slack_ms) or max(
-        LEAST_SLACK, STEPS_OF_SLACK * needs.step, 2 * answering
-    )
+    slack = _given_slack(config) or max(LEAST_SLACK, STEPS_OF_SLACK * needs.step, 2 * answering)
     # The nodes of a rank share its link. If it hosts all hubs, all models cross that link.
     models = _fanout(chosen) * (config.run.nodes if chosen.rule.needs == HUBS else hosted)
     pace = pace.longer(slack + way_of(needs.round_trip), models * needs.transfer)
     return pace._replace(work=max(pace.work, needs.work))
+
+
+def _given_slack(config: Config) -> int:
+    return round(1000 * config.clock.slack_ms)
 
 
 def _fanout(chosen: Chosen) -> int:

@@ -406,8 +406,8 @@ class ClockSection(Section):
     )
     slack_ms: float = option(
         0.0,
-        "Real time: extra time that nodes wait for a message, on top of the network delay. It is "
-        "needed because ranks answer only between training steps. 0: measured before the run.",
+        "Extra time that nodes wait for a message, on top of the network delay. Real time needs "
+        "it, because ranks answer only between training steps; there 0 means that it is measured.",
         low=0.0,
         high=1e6,
     )

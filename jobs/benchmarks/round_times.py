@@ -3,8 +3,8 @@
     python jobs/benchmarks/round_times.py out/rounds [SEED ...]
 
 `heal-fast` and `butterfly` run with one node on each host, on equal and on unequal links, with and
-without kills. The real runs emulate no network. The simulation is given the rates, the delay and the
-time of a training as they are set here, and nothing that was measured. Then it prints a table.
+without kills. The real runs emulate no network. The simulation is given the rates, the delay, the slack
+and the time of a training as they are set here, and nothing that was measured. Then it prints a table.
 
 Without a profile `butterfly` knows no rates and takes equal slices, so its simulation does that too.
 
@@ -52,6 +52,10 @@ ALGORITHMS = {
     "butterfly": (),
 }
 
+SLACK_MS = {"heal-fast": 600, "butterfly": 150}
+"""Small messages wait behind slices, so with less `heal-fast` takes live nodes for dead. `butterfly`
+must fit four such waits into a period."""
+
 RUN = (
     *(f"run.nodes={NODES}", "run.cycles=40", f"clock.period_s={PERIOD_S}", "evaluation.every=0"),
     *("data.dataset=synthetic", "data.samples=400", "data.features=1000", "data.classes=100"),
@@ -61,7 +65,7 @@ RUN = (
 )
 """The model has 400 kB, and a training needs only milliseconds of a core."""
 
-REAL = ("clock.kind=realtime", "network.profile=none", "clock.slack_ms=150")
+REAL = ("clock.kind=realtime", "network.profile=none")
 
 RUNS_AT_ONCE = 2
 """The ranks of a run and the programs that delay its packets take most of a core."""
@@ -88,7 +92,8 @@ class Case(NamedTuple):
 
     def arguments(self, seed: int) -> list[str]:
         algorithm = f"run.algorithm={self.algorithm}", *ALGORITHMS[self.algorithm]
-        return ["run", *sets(*RUN, *algorithm, f"run.seed={seed}")]
+        slack = f"clock.slack_ms={SLACK_MS[self.algorithm]}"
+        return ["run", *sets(*RUN, *algorithm, slack, f"run.seed={seed}")]
 
 
 def simulate(case: Case, seed: int, folder: Path) -> None:

@@ -326,7 +326,7 @@ def _of_time() -> dict[str, Needs]:
         "clock.kind": ALWAYS,
         **_each("clock", "period_s phases", HAS_TIME),
         "clock.patience": (LEARNS, OneOf("compute.profile", unequal)),
-        "clock.slack_ms": (OneOf("clock.kind", (REALTIME,), refuses=True),),
+        "clock.slack_ms": (OneOf("clock.kind", TIMED, refuses=True),),
         **_each("network", "profile loss gemodel unreachable"),
         "network.server_mbit": (
             Fact("servers that average models", lambda run: run.chosen.has_servers),

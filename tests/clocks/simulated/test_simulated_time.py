@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 from compare import assert_same, assert_same_on_ranks, tables
 from launch import healmpi, healmpi_mpi, sets
-from simulate import bits, execute, simulate_config
+from simulate import bits, execute, simulate, simulate_config
 
 from healmpi.cli import dispatch
 from healmpi.config.configuration import Config
@@ -228,3 +228,20 @@ def test_options_without_effect_or_with_endless_runs_are_rejected(settings, sent
 def test_a_network_profile_is_rejected_in_lockstep(override, tmp_path):
     done = healmpi("run", "--dry-run", *sets(override), "-o", "x.h5", cwd=tmp_path)
     assert done.code == 2 and "unless clock.kind is 'virtual'" in " ".join(done.err.split())
+
+
+@pytest.mark.parametrize("network", ["none", "lan"])
+def test_with_a_slack_a_dead_leader_is_given_up_after_two_longer_round_trips(network):
+    def cycles_without_hubs(slack_ms):
+        run = simulate(
+            *drawn.TINY,
+            *("run.algorithm=heal-fast", "run.nodes=8", "run.cycles=40", "topology.most_hubs=2"),
+            *("clock.kind=virtual", "clock.period_s=1", f"network.profile={network}"),
+            *(f"clock.slack_ms={slack_ms}", "faults.crash_hubs=all", "faults.crash_cycle=15"),
+        )
+        has_hubs = run.column("is_hub")[14:].any(axis=1)
+        assert has_hubs[-1]
+        return (~has_hubs).sum()
+
+    assert cycles_without_hubs(0) <= 1
+    assert cycles_without_hubs(1000) >= 4
