@@ -256,8 +256,8 @@ class Hub(Stateful):
         answers = []
         for client in targets:
             if not names_all:
-                own = {client: self._marks[client]} if client in self._marks else {}
-                receipt = *head, 0, *notes.rows_of(own)
+                marks = self._marks_of(client)
+                receipt = *head, 0, *notes.rows_of({client: marks} if marks else {})
             refused = self._refused.get(client, 0)
             move = None if client == self._node else rounded
             if self._moves is not None and client != self._node:
@@ -266,6 +266,11 @@ class Hub(Stateful):
             answers.append(Answer(client, receipt, vector, refused, is_average, move is not None))
             self._supplied[client] = tick
         return answers
+
+    def _marks_of(self, client: int) -> Marks | None:
+        """None: they are unknown, so the hub accepts any change."""
+        assert self.span is not None
+        return self._marks.get(client, ((*self.span, 0),) if self._is_complete else None)
 
     def _rounded_values(self, span: Span) -> np.ndarray | None:
         """What clients get in place of a move, without `exact_copies`."""
@@ -315,12 +320,11 @@ class Hub(Stateful):
     ) -> tuple[bool, np.ndarray | None]:
         """The sum of those parts that continue the client's marks, and whether it is a model."""
         assert self.span is not None
-        unknown = ((*self.span, 0),) if self._is_complete else None
         total: np.ndarray | None = None
         is_whole = False
         for number, vector in sorted(parts, key=lambda part: part[0]):
             label = Label.of(number)
-            marks = self._marks.get(client, unknown)
+            marks = self._marks_of(client)
             # A weighted change cannot be added to a model, so the client sends it again.
             if is_whole or (marks is not None and notes.checksum(marks) != label.follows):
                 self._refused[client] = label.change

@@ -1,6 +1,7 @@
 """heal-fast recovers from faults, keeps its bits, and refuses what it cannot do."""
 
 import pickle
+from unittest import mock
 
 import drawn
 import numpy as np
@@ -9,8 +10,10 @@ from compare import assert_same, tables
 from launch import mpirun, run_command, run_many, sets
 from simulate import Interruption, bits, check_valid, execute, simulate, simulate_config, until
 
+from healmpi.algorithms.heal_fast import notes
 from healmpi.algorithms.heal_fast.exchange import Exchange
-from healmpi.algorithms.heal_fast.notes import GLOBAL_SLICE, SLICE
+from healmpi.algorithms.heal_fast.hub import MOST_NAMED, Hub, Waits
+from healmpi.algorithms.heal_fast.notes import GLOBAL_SLICE, SLICE, Label, Receipt
 from healmpi.algorithms.heal_fast.probes import Probes
 from healmpi.algorithms.heal_fast.rule import HealFast
 from healmpi.config.configuration import Config
@@ -254,3 +257,26 @@ def test_newcomers_do_not_fill_the_queues_of_overrated_hubs(monkeypatch):
     crash = plan({"nodes": [*range(3, 12)], "cycle": 1, "restart_after": 40})
     run = simulate(*UNQUIET, *links, "rule.exact_copies=false", "run.cycles=120", crash)
     assert run.column("trained")[40:, 3:].any(axis=0).all()
+
+
+def test_a_hub_with_short_receipts_tells_a_refused_client_that_it_has_nothing_of_it():
+    """The last client builds on a change that an earlier hub had. It would be refused for ever."""
+    span = (0, 4)
+    clients = MOST_NAMED + 2
+    start = Receipt(*span, notes.FIRST_VERSION, 0, 0, is_complete=1, rows=())
+    copy = mock.Mock(trained=4, coast=None, dealt=np.zeros(4, np.float32))
+    copy.receipt.return_value = start
+    copy.state_of.return_value = notes.State(start.version)
+    average = mock.Mock(sift=lambda vectors: (vectors[0] if vectors else None, vectors))
+    hub = Hub(0, None, average)
+    waits = Waits(1, 1, 1)
+    hub.serve(0, span, copy, waits)
+    for client in range(clients):
+        builds_on = 7 if client == clients - 1 else 0
+        label = Label(8, False, notes.place_of(span), notes.checksum(((*span, builds_on),)))
+        assert hub.collect(client, label.as_number(), np.ones(4, np.float32))
+        hub.owe(client, 1)
+    hub.expect(5, clients, waits)
+    answer = hub.answers(5, clients, 0)[-1]
+    assert (answer.client, answer.refused) == (clients - 1, 8)
+    assert Receipt.of(answer.receipt).marks_of(answer.client) == ((*span, 0),)
