@@ -16,8 +16,8 @@ import pytest
 from packages import ROW_OF, imports, imports_of, module_graph, package_of
 
 from healmpi.config.catalogue import AVERAGES, DATASETS, LEARNERS, MODELS, RULES, TOPOLOGIES
+from healmpi.datasets.partition import PARTITIONS
 from healmpi.faults.plan import FAULTS
-from healmpi.learning.partition import PARTITIONS
 
 TOP = packages.ROOT
 ROOT, TESTS = TOP / "healmpi", TOP / "tests"
@@ -53,7 +53,7 @@ ALLOWED_IMPORTERS = {
     "mpi4py": ("bench/", "transport/mpi/", "clocks/realtime/mpi.py", "clocks/simulated/idle_ranks.py"),
     "torch": ("learning/", "api/result.py", "api/peer.py", "bench/buffers.py"),
     **dict.fromkeys(("cryptography", "libipld", "web3"), ("ledger/",)),
-    "h5py": ("results/", "learning/datasets/other_formats/advice.py"),
+    "h5py": ("results/", "datasets/other_formats/advice.py"),
     "healmpi_analysis": ("api/plotting.py", "api/interval_table.py"),
     "zmq": ("transport/tcp/",),
     "tqdm": ("runs/progress.py",),
@@ -307,8 +307,8 @@ def own_name(statement: ast.stmt) -> str | None:
 @pytest.mark.parametrize(
     ("place", "catalogue"),
     [
-        ("overlay/", TOPOLOGIES), ("algorithms/averages/", AVERAGES), ("algorithms/", RULES), ("learning/datasets/", DATASETS),
-        ("learning/models/", MODELS), ("learning/learners/kinds.py", LEARNERS), ("learning/partition.py", PARTITIONS),
+        ("overlay/", TOPOLOGIES), ("algorithms/averages/", AVERAGES), ("algorithms/", RULES), ("datasets/", DATASETS),
+        ("learning/models/", MODELS), ("learning/learners/kinds.py", LEARNERS), ("datasets/partition.py", PARTITIONS),
         ("faults/kinds.py", FAULTS),
     ],
     ids=str,

@@ -12,7 +12,7 @@ import pytest
 
 from healmpi import nesting
 from healmpi.clocks.realtime import journal
-from healmpi.learning.models.huggingface.folders import Folder
+from healmpi.datasets.pretrained_folders import Folder
 from healmpi.nesting import TooDeep, parse_json, parse_toml
 from healmpi.results import integrity
 from healmpi.runs import reference_file

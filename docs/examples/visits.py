@@ -4,8 +4,8 @@ import contextlib
 import sqlite3
 from dataclasses import dataclass
 
-from healmpi.learning.data import existing_file
-from healmpi.learning.datasets.arrow.custom import CustomTable
+from healmpi.datasets.arrow.custom import CustomTable
+from healmpi.datasets.data import existing_file
 from healmpi.settings import Section, option
 
 

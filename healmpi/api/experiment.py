@@ -46,7 +46,7 @@ class Experiment:
         topology: A class derived from `healmpi.overlay.topology.Topology`.
         average: A class derived from `healmpi.algorithms.averaging.Average`.
         task: A class derived from `healmpi.learning.task.Task`.
-        partition: A class derived from `healmpi.learning.partition.Partition`, or a partitioner of
+        partition: A class derived from `healmpi.datasets.partition.Partition`, or a partitioner of
             Flower Datasets, which divides a table in `train`.
 
     In place of a class, a string names one that healmpi includes: `average="median"`.

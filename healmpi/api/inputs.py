@@ -13,8 +13,8 @@ import numpy as np
 
 from healmpi.api.call import File
 from healmpi.config import earlier_names
-from healmpi.learning.datasets.arrow.flower import is_from_flower
-from healmpi.learning.datasets.in_python import Given, InPython, data_of
+from healmpi.datasets.arrow.flower import is_from_flower
+from healmpi.datasets.in_python import Given, InPython, data_of
 from healmpi.plugins.finding import path_of
 from healmpi.plugins.objects import offered
 from healmpi.settings import UsageError, read_toml

@@ -5,11 +5,11 @@ Shipped classes are collected from the files that declare them:
     TOPOLOGIES  healmpi/overlay/*.py
     RULES       healmpi/algorithms/*.py
     AVERAGES    healmpi/algorithms/averages/*.py
-    DATASETS    healmpi/learning/datasets/*.py
+    DATASETS    healmpi/datasets/*.py
     MODELS      healmpi/learning/models/*.py
     TASKS       healmpi/learning/tasks/*.py
     LEARNERS    healmpi/learning/learners/kinds.py
-    PARTITIONS  healmpi/learning/partition.py
+    PARTITIONS  healmpi/datasets/partition.py
     ALGORITHMS  healmpi/algorithms/algorithms.toml: named algorithms, each a topology and a rule
 
 A custom class is named as "module:Name". Nothing here imports torch or MPI.
@@ -27,19 +27,19 @@ from importlib import resources
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from healmpi import algorithms, overlay
+from healmpi import algorithms, datasets, overlay
 from healmpi.algorithms import ask_for_model, averages
 from healmpi.algorithms.averaging import Average
 from healmpi.algorithms.participation import MODEL_REQUEST, participation_of
-from healmpi.learning import datasets, models, tasks
-from healmpi.learning.data import Data
-from healmpi.learning.datasets.images.image_folder import ImageFolder
-from healmpi.learning.datasets.local_files import LocalFiles
+from healmpi.datasets.data import Data
+from healmpi.datasets.images.image_folder import ImageFolder
+from healmpi.datasets.local_files import LocalFiles
+from healmpi.datasets.partition import PARTITIONS as PARTITIONS
+from healmpi.datasets.partition import Partition
+from healmpi.learning import models, tasks
 from healmpi.learning.learners.kinds import LEARNERS as LEARNERS
 from healmpi.learning.learners.kinds import LearnerKind
 from healmpi.learning.model import Model
-from healmpi.learning.partition import PARTITIONS as PARTITIONS
-from healmpi.learning.partition import Partition
 from healmpi.learning.task import Task
 from healmpi.messages import MODEL, PROOF, Kind
 from healmpi.node import HUBS, Rule

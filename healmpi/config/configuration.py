@@ -25,8 +25,8 @@ from healmpi.config.identity import Identity, text_of
 from healmpi.config.resolution import local, steps
 from healmpi.config.resolution.averages import AVERAGED
 from healmpi.config.sections import SECTIONS
+from healmpi.datasets.local_files import NO_FILES, LocalFiles
 from healmpi.faults import plan
-from healmpi.learning.datasets.local_files import NO_FILES, LocalFiles
 from healmpi.plugins.finding import beside, path_of
 from healmpi.settings import (
     Section,
@@ -111,7 +111,7 @@ class Config:
 
         - ranks: number of MPI processes
 
-        Raises UsageError for impossible combinations. `learning.partition` checks what depends on
+        Raises UsageError for impossible combinations. `datasets.partition` checks what depends on
         the data set. If each owner in the data gets a node, `with_owners` completes the work.
         """
         with beside(self._folder):

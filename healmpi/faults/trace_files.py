@@ -15,8 +15,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from healmpi.datasets.csv import dialect, packed
 from healmpi.faults import spot_machines
-from healmpi.learning.datasets.csv import dialect, packed
 from healmpi.nesting import TooDeep, parse_json
 
 SHIPPED = {"bamboo-p3": Path(__file__).parents[1] / "data" / "bamboo-p3-trace.csv"}

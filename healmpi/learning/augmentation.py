@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
-from healmpi.learning.data import Dataset
+from healmpi.datasets.data import Dataset
 from healmpi.settings import UsageError, option
 
 if TYPE_CHECKING:

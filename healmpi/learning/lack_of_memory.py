@@ -6,10 +6,10 @@ import contextlib
 import math
 from collections.abc import Iterator
 
-from healmpi.learning.data import Data, Dataset
-from healmpi.learning.datasets.csv.file import Csv
-from healmpi.learning.datasets.npz_file import Npz
-from healmpi.learning.datasets.user_files import UserData
+from healmpi.datasets.csv.file import Csv
+from healmpi.datasets.data import Data, Dataset
+from healmpi.datasets.npz_file import Npz
+from healmpi.datasets.user_files import UserData
 from healmpi.learning.task import Task
 from healmpi.machine import memory
 from healmpi.settings import UsageError

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 import numpy as np
 
-from healmpi.learning.data import EXTRAS, MASK, Dataset
+from healmpi.datasets.data import EXTRAS, MASK, Dataset
 from healmpi.learning.models.files import Start
 from healmpi.learning.models.flat import OtherBuffers
 from healmpi.learning.models.huggingface import pad_tokens

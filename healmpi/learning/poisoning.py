@@ -11,9 +11,9 @@ import functools
 
 import numpy as np
 
-from healmpi.learning import lazy_rows
-from healmpi.learning.data import Dataset
-from healmpi.learning.lazy_rows import LazyRows, Samples
+from healmpi.datasets import lazy_rows
+from healmpi.datasets.data import Dataset
+from healmpi.datasets.lazy_rows import LazyRows, Samples
 
 FLIPPED, BACKDOOR = "flipped", "backdoor"
 """Ways to poison the samples of a job.

@@ -10,8 +10,8 @@ from typing import Any
 
 import numpy as np
 
-from healmpi.learning.data import Dataset
-from healmpi.learning.lazy_rows import FixedRows, extremes, unread
+from healmpi.datasets.data import Dataset
+from healmpi.datasets.lazy_rows import FixedRows, extremes, unread
 
 
 def left_on_disk(data: Dataset) -> Dataset:

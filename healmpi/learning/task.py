@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
 
 import numpy as np
 
-from healmpi.learning.targets import KINDS
+from healmpi.datasets.targets import KINDS
 from healmpi.settings import NoSettings, Section, UsageError
 
 if TYPE_CHECKING:
     import torch
 
-    from healmpi.learning.data import Dataset
+    from healmpi.datasets.data import Dataset
 
 LONGEST_SCORE_NAME = 32
 

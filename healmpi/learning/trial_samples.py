@@ -8,7 +8,7 @@ from __future__ import annotations
 import numpy as np
 
 from healmpi import streams
-from healmpi.learning.data import Dataset
+from healmpi.datasets.data import Dataset
 
 
 def trial_samples(data: Dataset, count: int) -> tuple[np.ndarray, np.ndarray]:

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from healmpi import streams
-from healmpi.learning.datasets.csv import dialect
+from healmpi.datasets.csv import dialect
 from healmpi.settings import UsageError
 
 NONE, STRAGGLERS = "none", "stragglers"

@@ -30,7 +30,7 @@ from importlib import resources
 from pathlib import Path
 from typing import Any
 
-from healmpi.learning.datasets.csv import dialect
+from healmpi.datasets.csv import dialect
 from healmpi.settings import Section, UsageError, from_table, option, read_toml
 
 SHIPPED = resources.files("healmpi") / "network" / "shipped"

@@ -19,8 +19,8 @@ from healmpi.algorithms.allreduce.rule import AllReduce
 from healmpi.algorithms.asynchronous_server import FedBuff
 from healmpi.algorithms.gasloc import GASLoC
 from healmpi.algorithms.heal_fast.rule import HealFast
+from healmpi.datasets import class_numbers
 from healmpi.faults import restarts
-from healmpi.learning.datasets import class_numbers
 from healmpi.learning.learners.learner import Learner
 from healmpi.learning.models import modes
 from healmpi.learning.models.flat import FlatModel

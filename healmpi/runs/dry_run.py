@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from healmpi.config.configuration import Config
-from healmpi.learning.data import Dataset
-from healmpi.learning.models.huggingface.folders import Folder
+from healmpi.datasets.data import Dataset
+from healmpi.datasets.pretrained_folders import Folder
 from healmpi.learning.models.huggingface.model import HuggingFace
 from healmpi.ledger import optional_packages
 from healmpi.network.machines import ABSENCES, traced_absences

@@ -13,7 +13,7 @@ import numpy as np
 from healmpi.config.catalogue import DIGEST, TASKS
 from healmpi.config.configuration import Config
 from healmpi.config.resolution.local import WITH_LOCAL
-from healmpi.learning.data import Dataset
+from healmpi.datasets.data import Dataset
 from healmpi.learning.learners.learner import Learner
 from healmpi.learning.models import files
 from healmpi.learning.task import Task

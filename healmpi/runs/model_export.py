@@ -9,13 +9,13 @@ from pathlib import Path
 from typing import Any
 
 from healmpi.config.configuration import Config
-from healmpi.learning import uncorrected_data
-from healmpi.learning.data import Dataset
-from healmpi.learning.datasets.sentences.tokenizer import OWN, Tokenizer
+from healmpi.datasets import uncorrected_data
+from healmpi.datasets.data import Dataset
+from healmpi.datasets.pretrained_folders import Folder
+from healmpi.datasets.sentences.tokenizer import OWN, Tokenizer
 from healmpi.learning.learners.options import LearnerSettings
 from healmpi.learning.models import files
 from healmpi.learning.models.huggingface import pad_tokens
-from healmpi.learning.models.huggingface.folders import Folder
 from healmpi.learning.models.huggingface.model import HuggingFace
 from healmpi.plugins import global_generators
 from healmpi.results import final_models

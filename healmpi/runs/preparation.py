@@ -26,23 +26,23 @@ from healmpi.config.configuration import Config
 from healmpi.config.identity import Identity
 from healmpi.config.resolution import privacy
 from healmpi.config.sections import REALTIME, split_seed_of
+from healmpi.datasets import from_factory, lazy_rows, local_loading
+from healmpi.datasets.census import rows_by_owner
+from healmpi.datasets.data import Data, Dataset
+from healmpi.datasets.partition import checked, label_counts
+from healmpi.datasets.ranks import Peers
+from healmpi.datasets.splits import scored, soundness
+from healmpi.datasets.user_files import UserData
 from healmpi.engine import budget, provenance
 from healmpi.engine.audit import Recomputed
 from healmpi.engine.end_of_cycle import audits_in_place, wants_audit
 from healmpi.faults import plan
-from healmpi.learning import lack_of_memory, lazy_rows, share
+from healmpi.learning import lack_of_memory, share
 from healmpi.learning.augmentation import augmented
-from healmpi.learning.census import rows_by_owner
-from healmpi.learning.data import Data, Dataset
-from healmpi.learning.datasets import from_factory, local_loading
-from healmpi.learning.datasets.user_files import UserData
 from healmpi.learning.learners.learner import Learner
 from healmpi.learning.learners.local_layers import LocalLayers
 from healmpi.learning.models.huggingface.pretrained import trains_embeddings
-from healmpi.learning.partition import checked, label_counts
-from healmpi.learning.peers import Peers
 from healmpi.learning.privacy.options import NONE
-from healmpi.learning.splits import scored, soundness
 from healmpi.machine import allocator
 from healmpi.messages import Kind, put_in_force
 from healmpi.node import SLICES, Overlay
@@ -507,7 +507,7 @@ def _checked_data(chosen: Chosen, seed: int) -> Dataset:
         data = from_factory.converted(chosen.data.load(seed), chosen.data, seed)
     if not isinstance(data, Dataset):
         found = type(data).__name__
-        allowed = "its load(seed) must return a healmpi.learning.data.Dataset"
+        allowed = "its load(seed) must return a healmpi.datasets.data.Dataset"
         raise choice.refusal(f"{allowed}, not {found}")
     data = share.left_on_disk(data)
     if choice.own or isinstance(chosen.data, UserData):

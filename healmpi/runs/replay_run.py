@@ -9,8 +9,8 @@ from healmpi.clocks.choose import links_of
 from healmpi.clocks.realtime.journal import entries
 from healmpi.clocks.realtime.replay import Findings, Replay, differences
 from healmpi.config.configuration import Config
+from healmpi.datasets import uncorrected_data
 from healmpi.faults.kinds import Byzantine
-from healmpi.learning import uncorrected_data
 from healmpi.messages import KIND_OF, named
 from healmpi.nesting import parse_json
 from healmpi.pace import Pace

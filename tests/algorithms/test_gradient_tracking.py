@@ -5,8 +5,8 @@ import pytest
 from simulate import bits, simulate
 
 from healmpi.config.configuration import Config
-from healmpi.learning.data import Data, dataset
-from healmpi.learning.partition import Partition
+from healmpi.datasets.data import Data, dataset
+from healmpi.datasets.partition import Partition
 from healmpi.settings import UsageError
 
 NODES, EACH = 6, 8

@@ -13,7 +13,7 @@ import torch
 from launch import healmpi, healmpi_mpi, sets
 from torch import nn
 
-from healmpi.learning.data import dataset
+from healmpi.datasets.data import dataset
 from healmpi.learning.models import files
 from healmpi.learning.models.flat import FlatModel
 from healmpi.settings import UsageError
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.slow
 OWN = """
 import numpy as np
 from torch import nn
-from healmpi.learning.data import Data, dataset
+from healmpi.datasets.data import Data, dataset
 
 def samples():
     draw = np.random.default_rng(0)

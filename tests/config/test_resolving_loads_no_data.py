@@ -14,7 +14,7 @@ from healmpi.settings import UsageError
 
 OWN_DATA = """
 from pathlib import Path
-from healmpi.learning.data import Data
+from healmpi.datasets.data import Data
 
 class Own(Data):
     def files(self):

@@ -123,7 +123,7 @@ def test_what_rules_and_clocks_add_is_named(capsys, overrides, said):
 CUSTOM = """
 import numpy as np
 from healmpi.algorithms.epidemic import Epidemic
-from healmpi.learning.partition import Partition
+from healmpi.datasets.partition import Partition
 from healmpi.learning.tasks.classification import Classification
 
 class MyRule(Epidemic): pass

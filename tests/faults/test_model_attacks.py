@@ -14,10 +14,10 @@ from simulate import bits, execute, simulate
 
 from healmpi.config.catalogue import ALGORITHMS, RULES
 from healmpi.config.configuration import Config
+from healmpi.datasets.data import Dataset, dataset
 from healmpi.faults.behaviours import BEHAVIOURS
 from healmpi.faults.behaviours.behaviour import ALWAYS, AS_HUB, ONCE_HUB, AttackGroup
 from healmpi.faults.behaviours.models import Knowledge, ModelAttack, SentModel, largest_z
-from healmpi.learning.data import Dataset, dataset
 from healmpi.learning.learners.kinds import Batched, Serial
 from healmpi.learning.learners.learner import TrainJob
 from healmpi.learning.models.logistic import Logistic

@@ -66,7 +66,7 @@ def test_a_huge_table_is_refused_before_it_is_read():
 
 def test_a_failed_allocation_names_the_data_set():
     Path("greedy.py").write_text(
-        "import numpy as np\nfrom healmpi.learning.data import Data\n"
+        "import numpy as np\nfrom healmpi.datasets.data import Data\n"
         "class Greedy(Data):\n    def load(self, seed):\n        return np.ones(10**9)\n"
     )
     config = Config.load(None, ["data.factory=greedy.py:Greedy"]).resolve()

@@ -74,7 +74,7 @@ def test_a_job_brings_its_samples_to_another_rank(files):
 
 def test_a_prepared_run_has_dropped_what_its_nodes_do_not_have(files, tmp_path):
     (tmp_path / "few.py").write_text(
-        "from healmpi.learning.partition import Partition\n"
+        "from healmpi.datasets.partition import Partition\n"
         "class Few(Partition):\n    def assign(self, data, nodes, rng):\n"
         "        return [[node] for node in range(nodes)]\n"
     )

@@ -671,7 +671,7 @@ def test_a_file_that_cannot_be_imported_is_rejected_in_one_line(text, tmp_path):
 
 
 DATA = {
-    "SomethingElse": ["its load(seed) must return a healmpi.learning.data.Dataset, not tuple"],
+    "SomethingElse": ["its load(seed) must return a healmpi.datasets.data.Dataset, not tuple"],
     "Fails": ["its load(1) failed (KeyError: 'x')"],
     "FilesFail": ["its files() failed (KeyError: 'x')"],
     "FloatLabels": ["train_y must be int64"],

@@ -127,7 +127,7 @@ def test_a_note_says_if_more_was_spent_than_planned(trainings, tmp_path):
 
 SHARING = """
 import numpy as np
-from healmpi.learning.partition import Partition
+from healmpi.datasets.partition import Partition
 
 class Sharing(Partition):
     def assign(self, data, nodes, rng):

@@ -77,7 +77,7 @@ def test_neither_host_opens_the_file_of_the_other_or_sends_a_sample(tmp_path, mo
         assert {name for name in named if name.endswith(b".csv") and b"hospitals" in name} == {
             f"hospitals/{owner}.csv".encode()
         }
-        assert b"healmpi.learning.peers" in written, "the trace shows what MPI sends"
+        assert b"healmpi.datasets.ranks" in written, "the trace shows what MPI sends"
         age = PLANTED[owner]
         numbers = np.float32(age), np.float64(age), (np.float32(age) - mean) / std
         forms = [

@@ -6,7 +6,7 @@ import torch
 from launch import ROOT
 from simulate import until
 
-from healmpi.learning import uncorrected_data
+from healmpi.datasets import uncorrected_data
 from healmpi.results.integrity import seal
 from healmpi.runs.model_export import export
 

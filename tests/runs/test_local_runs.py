@@ -16,7 +16,7 @@ from launch import healmpi as command
 from simulate import execute
 
 import healmpi
-from healmpi.learning.datasets.local_files import shared_out
+from healmpi.datasets.local_files import shared_out
 from healmpi.results import info
 from healmpi.runs import model_export
 from healmpi.runs.ranks import Refused

@@ -7,7 +7,7 @@ import pytest
 from compare import assert_same, bits_on_ranks
 from simulate import bits, simulate
 
-from healmpi.learning import lazy_rows
+from healmpi.datasets import lazy_rows
 from healmpi.learning.learners import learner
 
 pytest.importorskip("opacus")

@@ -11,10 +11,10 @@ import torch
 from simulate import until
 
 from healmpi.clocks.realtime import journal
+from healmpi.datasets import uncorrected_data
 from healmpi.engine.checkpoints import checkpoint
 from healmpi.engine.guard import RunFailed
 from healmpi.engine.stop_conditions import Limits
-from healmpi.learning import uncorrected_data
 from healmpi.results import info
 from healmpi.results.folder import PartsFolder
 from healmpi.results.integrity import seal

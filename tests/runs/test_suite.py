@@ -21,9 +21,9 @@ from launch import (
 from simulate import simulate_config
 
 from healmpi.config.configuration import Config
+from healmpi.datasets.data import Dataset
 from healmpi.engine.host import Host
 from healmpi.engine.stop_conditions import Limits
-from healmpi.learning.data import Dataset
 from healmpi.results.folder import PartsFolder
 from healmpi.runs import run_suite
 from healmpi.runs import suite_file as suites

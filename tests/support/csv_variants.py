@@ -9,8 +9,8 @@ from pathlib import Path
 
 import numpy as np
 
-from healmpi.learning.data import Dataset
-from healmpi.learning.datasets.csv.file import Csv
+from healmpi.datasets.csv.file import Csv
+from healmpi.datasets.data import Dataset
 from healmpi.settings import UsageError
 
 CELLS = (

@@ -7,9 +7,9 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from healmpi.learning.data import Data, Dataset
-from healmpi.learning.datasets.csv.file import Csv
-from healmpi.learning.datasets.npz_file import Npz
+from healmpi.datasets.csv.file import Csv
+from healmpi.datasets.data import Data, Dataset
+from healmpi.datasets.npz_file import Npz
 
 
 def load(kind: type[Data], seed: int, **options: object) -> Dataset:

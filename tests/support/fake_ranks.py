@@ -11,11 +11,11 @@ from typing import Any
 
 import numpy as np
 
-from healmpi.learning.data import Dataset
-from healmpi.learning.datasets.local_loading import loaded
-from healmpi.learning.datasets.user_files import UserData
-from healmpi.learning.peers import Peers
-from healmpi.learning.splits import soundness
+from healmpi.datasets.data import Dataset
+from healmpi.datasets.local_loading import loaded
+from healmpi.datasets.ranks import Peers
+from healmpi.datasets.splits import soundness
+from healmpi.datasets.user_files import UserData
 from healmpi.learning.task import Task
 from healmpi.learning.tasks.classification import Classification
 from healmpi.settings import NoSettings, UsageError

@@ -11,7 +11,7 @@ from typing import Any
 import numpy as np
 import torch
 
-from healmpi.learning.datasets.in_python import data_of
+from healmpi.datasets.in_python import data_of
 from healmpi.plugins.objects import offered
 
 SMALL = {"run.algorithm": "gossip", "run.cycles": 2, "learner.batch_size": 8}

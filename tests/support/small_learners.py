@@ -6,13 +6,13 @@ from dataclasses import dataclass, field
 
 import numpy as np
 
-from healmpi.learning.data import Data, Dataset
-from healmpi.learning.datasets.synthetic import Synthetic
+from healmpi.datasets.data import Data, Dataset
+from healmpi.datasets.partition import Iid
+from healmpi.datasets.synthetic import Synthetic
 from healmpi.learning.learners.kinds import Serial
 from healmpi.learning.learners.learner import Learner, TrainJob
 from healmpi.learning.model import CustomModel, Model
 from healmpi.learning.models.mlp import Mlp
-from healmpi.learning.partition import Iid
 from healmpi.plugins.finding import find
 
 NETS = """

@@ -8,7 +8,7 @@ import pytest
 import torch
 from torch.utils._python_dispatch import TorchDispatchMode
 
-from healmpi.learning.data import dataset
+from healmpi.datasets.data import dataset
 from healmpi.learning.learners.kinds import Serial
 from healmpi.learning.learners.learner import TrainJob
 from healmpi.learning.models.gpt import Gpt

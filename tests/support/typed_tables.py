@@ -13,7 +13,7 @@ import numpy as np
 import pytest
 
 from healmpi.config.configuration import Config
-from healmpi.learning.data import Dataset
+from healmpi.datasets.data import Dataset
 from healmpi.runs import preparation
 from healmpi.settings import UsageError, toml_value
 

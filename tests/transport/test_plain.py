@@ -16,8 +16,8 @@ from healmpi import state
 from healmpi.clocks.realtime.incidents import Observations
 from healmpi.clocks.timeouts import Needs
 from healmpi.config.configuration import Config
+from healmpi.datasets.tables.decisions import Question, Undecided
 from healmpi.engine.checkpoints.checkpoint import Index
-from healmpi.learning.datasets.tables.decisions import Question, Undecided
 from healmpi.runs.output_path.plan import Plan
 from healmpi.settings import Misuse, UsageError
 from healmpi.transport.interface import WireFault

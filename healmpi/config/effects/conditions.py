@@ -10,10 +10,10 @@ from dataclasses import dataclass
 from typing import Any
 
 from healmpi.config.catalogue import Chosen
-from healmpi.learning.datasets.arrow.custom import CustomTable
-from healmpi.learning.datasets.arrow.file import Tables
-from healmpi.learning.datasets.in_python import InPython
-from healmpi.learning.datasets.npz_file import Npz
+from healmpi.datasets.arrow.custom import CustomTable
+from healmpi.datasets.arrow.file import Tables
+from healmpi.datasets.in_python import InPython
+from healmpi.datasets.npz_file import Npz
 from healmpi.node import HUBS, SLICES
 from healmpi.overlay.static import Star
 

@@ -37,6 +37,8 @@ from healmpi.config.effects.conditions import (
 )
 from healmpi.config.resolution.averages import AVERAGED
 from healmpi.config.sections import LOG, REALTIME, SECTIONS, TIMED, VIRTUAL
+from healmpi.datasets.in_python import Parts
+from healmpi.datasets.synthetic import Synthetic
 from healmpi.faults import plan
 from healmpi.faults.behaviours import BEHAVIOURS
 from healmpi.faults.behaviours.behaviour import OPTIONS as OPTIONS_OF_BEHAVIOURS
@@ -52,8 +54,6 @@ from healmpi.faults.kinds import (
     Crash,
     Loss,
 )
-from healmpi.learning.datasets.in_python import Parts
-from healmpi.learning.datasets.synthetic import Synthetic
 from healmpi.learning.learners.options import REPLACED_BY_TASK
 from healmpi.learning.privacy.options import NODE, SAMPLE
 from healmpi.messages import GROUP_REDUCTION

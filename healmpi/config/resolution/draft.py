@@ -9,7 +9,7 @@ from typing import Any
 
 from healmpi.config.catalogue import ALGORITHMS, AUTO, CUSTOM, Choice, own
 from healmpi.config.sections import SECTIONS
-from healmpi.learning.datasets.local_files import LocalFiles
+from healmpi.datasets.local_files import LocalFiles
 from healmpi.settings import Section, UsageError, full_name, pick, put_back, table_of, title_of
 
 

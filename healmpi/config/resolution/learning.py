@@ -22,22 +22,22 @@ from healmpi.config.catalogue import (
 from healmpi.config.resolution.draft import Draft, refuse_changed
 from healmpi.config.resolution.readers import reader_of
 from healmpi.config.sections import UNSCALED
-from healmpi.learning.data import Data, located
-from healmpi.learning.datasets import from_factory
-from healmpi.learning.datasets.arrow.base import ArrowSettings
-from healmpi.learning.datasets.arrow.custom import CustomTable
-from healmpi.learning.datasets.csv.file import Csv
-from healmpi.learning.datasets.in_python import InPython
-from healmpi.learning.datasets.leaf import Leaf
-from healmpi.learning.datasets.npz_file import Npz
-from healmpi.learning.datasets.tables.file import TableData
-from healmpi.learning.datasets.user_files import UserData
+from healmpi.datasets import from_factory
+from healmpi.datasets.arrow.base import ArrowSettings
+from healmpi.datasets.arrow.custom import CustomTable
+from healmpi.datasets.csv.file import Csv
+from healmpi.datasets.data import Data, located
+from healmpi.datasets.in_python import InPython
+from healmpi.datasets.leaf import Leaf
+from healmpi.datasets.npz_file import Npz
+from healmpi.datasets.partition import Natural, Partition
+from healmpi.datasets.tables.file import TableData
+from healmpi.datasets.targets import KINDS, TOKENS
+from healmpi.datasets.user_files import UserData
 from healmpi.learning.model import CustomModel, Model
 from healmpi.learning.models.files import Start
 from healmpi.learning.models.gpt import Gpt
 from healmpi.learning.models.huggingface.model import HuggingFace
-from healmpi.learning.partition import Natural, Partition
-from healmpi.learning.targets import KINDS, TOKENS
 from healmpi.learning.task import Task, check
 from healmpi.plugins.finding import find, path_of
 from healmpi.settings import NoSettings, UsageError, pick, put_back, table_of

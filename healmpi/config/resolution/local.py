@@ -14,14 +14,14 @@ from typing import Any, NamedTuple
 from healmpi.config.catalogue import AUTO, DATASETS, TASKS, Chosen
 from healmpi.config.resolution.draft import Draft, refuse_changed
 from healmpi.config.resolution.readers import reader_of
+from healmpi.datasets import npy_files
+from healmpi.datasets.local_files import LocalFiles, shared_out
+from healmpi.datasets.npz_file import Npz
+from healmpi.datasets.partition import Natural
+from healmpi.datasets.targets import TOKENS
+from healmpi.datasets.user_files import UserFiles, assigned, names_in
 from healmpi.faults import plan
-from healmpi.learning.datasets import npy_files
-from healmpi.learning.datasets.local_files import LocalFiles, shared_out
-from healmpi.learning.datasets.npz_file import Npz
-from healmpi.learning.datasets.user_files import UserFiles, assigned, names_in
-from healmpi.learning.partition import Natural
 from healmpi.learning.poisoning import BACKDOOR
-from healmpi.learning.targets import TOKENS
 from healmpi.plugins.finding import file_source, path_of
 from healmpi.settings import UsageError
 from healmpi.state import record

@@ -16,8 +16,8 @@ from healmpi.algorithms.heal.settings import BY_MODELS, BY_SAMPLES
 from healmpi.config.catalogue import Chosen
 from healmpi.config.resolution.draft import Draft
 from healmpi.config.sections import LOCKSTEP, UNSCALED
-from healmpi.learning.data import Dataset
-from healmpi.learning.datasets.tables.file import TableData
+from healmpi.datasets.data import Dataset
+from healmpi.datasets.tables.file import TableData
 from healmpi.learning.privacy.accounting import noise_for, require_opacus
 from healmpi.learning.privacy.options import NODE, NONE, SAMPLE
 from healmpi.learning.tasks.regression import Regression

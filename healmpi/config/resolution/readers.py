@@ -15,13 +15,13 @@ from typing import Any
 
 from healmpi.config.catalogue import DATASETS
 from healmpi.config.sections import DEFAULT_DATASET
-from healmpi.learning.datasets import npy_files
-from healmpi.learning.datasets.arrow import folders, formats, json_lines
-from healmpi.learning.datasets.arrow.file import Tables
-from healmpi.learning.datasets.images.cifar import is_cifar_folder
-from healmpi.learning.datasets.images.layout import is_image_folder
-from healmpi.learning.datasets.leaf import Leaf
-from healmpi.learning.datasets.user_files import user_files
+from healmpi.datasets import npy_files
+from healmpi.datasets.arrow import folders, formats, json_lines
+from healmpi.datasets.arrow.file import Tables
+from healmpi.datasets.images.cifar import is_cifar_folder
+from healmpi.datasets.images.layout import is_image_folder
+from healmpi.datasets.leaf import Leaf
+from healmpi.datasets.user_files import user_files
 from healmpi.plugins.finding import path_of
 from healmpi.settings import UsageError
 

@@ -21,8 +21,8 @@ from healmpi.config.resolution.learning import (
     resolve_task,
 )
 from healmpi.config.sections import NO_LEDGER, SECTIONS
+from healmpi.datasets.local_files import LocalFiles
 from healmpi.faults import plan, restarts
-from healmpi.learning.datasets.local_files import LocalFiles
 from healmpi.settings import UsageError, defaults_of
 
 DEFAULT_NODES = 8

@@ -21,8 +21,9 @@ import torch
 from torch.nn.functional import pad
 
 from healmpi import streams
-from healmpi.learning import cross_entropy, lazy_rows
-from healmpi.learning.data import Dataset
+from healmpi.datasets import lazy_rows
+from healmpi.datasets.data import Dataset
+from healmpi.learning import cross_entropy
 from healmpi.learning.learners import device, optimizers
 from healmpi.learning.learners.learner import (
     Assignment,

@@ -11,7 +11,7 @@ from typing import Any
 import torch
 from torch.func import vmap
 
-from healmpi.learning.targets import IGNORED
+from healmpi.datasets.targets import IGNORED
 from healmpi.learning.task import Task
 
 

@@ -10,7 +10,7 @@ from typing import Any, ClassVar
 
 import numpy as np
 
-from healmpi.learning.data import Dataset
+from healmpi.datasets.data import Dataset
 from healmpi.learning.learners.learner import Assignment, Learner
 from healmpi.learning.learners.options import LearnerSettings, VmapSettings
 from healmpi.learning.model import Model, widths_of

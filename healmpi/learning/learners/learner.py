@@ -15,15 +15,16 @@ from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, TypeVar
 import numpy as np
 
 from healmpi import streams
-from healmpi.learning import lazy_rows, share
-from healmpi.learning.data import Dataset
-from healmpi.learning.lazy_rows import LazyRows
+from healmpi.datasets import lazy_rows
+from healmpi.datasets.data import Dataset
+from healmpi.datasets.lazy_rows import LazyRows
+from healmpi.datasets.targets import IGNORED
+from healmpi.learning import share
 from healmpi.learning.local_names import local_names
 from healmpi.learning.poisoning import backdoor_test_set, poisoned_rows
 from healmpi.learning.privacy.accounting import Spending, noise_for_all, sampling_rate
 from healmpi.learning.privacy.options import NODE, NONE, SAMPLE, PrivacySettings
 from healmpi.learning.privacy.updates import PrivateUpdates
-from healmpi.learning.targets import IGNORED
 from healmpi.learning.task import LONGEST_SCORE_NAME, Score, Task
 from healmpi.plugins import global_generators
 

@@ -37,12 +37,12 @@ import torch
 from torch import nn
 from torch.utils.hooks import RemovableHandle
 
-from healmpi.learning.data import Dataset
+from healmpi.datasets.data import Dataset
+from healmpi.datasets.targets import IGNORED
 from healmpi.learning.learners import ignored_targets
 from healmpi.learning.learners.learner import evaluation_batch
 from healmpi.learning.model import CustomModel, shape_of
 from healmpi.learning.models.flat import FlatModel
-from healmpi.learning.targets import IGNORED
 from healmpi.learning.task import Task
 from healmpi.learning.trial_samples import trial_samples, trial_test_samples
 from healmpi.plugins import digests, global_generators

@@ -24,7 +24,9 @@ import numpy as np
 import torch
 
 from healmpi import streams
-from healmpi.learning import cross_entropy, lazy_rows
+from healmpi.datasets import lazy_rows
+from healmpi.datasets.targets import IGNORED
+from healmpi.learning import cross_entropy
 from healmpi.learning.convolutions import WithoutAutograd
 from healmpi.learning.learners import (
     device,
@@ -49,7 +51,6 @@ from healmpi.learning.learners.text_inputs import Inputs, check_lazy_tokens
 from healmpi.learning.model import CustomModel
 from healmpi.learning.models.flat import FlatModel
 from healmpi.learning.poisoning import poisoned
-from healmpi.learning.targets import IGNORED
 from healmpi.learning.task import Task, means_of
 from healmpi.learning.trial_samples import trial_samples
 from healmpi.plugins import global_generators

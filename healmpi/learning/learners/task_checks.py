@@ -9,11 +9,11 @@ import numpy as np
 import torch
 from torch import nn
 
-from healmpi.learning import padding
-from healmpi.learning.data import Dataset
+from healmpi.datasets import padding
+from healmpi.datasets.data import Dataset
+from healmpi.datasets.targets import IGNORED
 from healmpi.learning.learners import ignored_targets
 from healmpi.learning.model import shape_of
-from healmpi.learning.targets import IGNORED
 from healmpi.learning.task import Task, means_of
 from healmpi.learning.trial_samples import trial_samples
 from healmpi.plugins import global_generators

@@ -15,13 +15,13 @@ import numpy as np
 import torch
 from torch import nn
 
-from healmpi.learning import padding, uncorrected_data
-from healmpi.learning.data import MASK, POSITIONS, TYPES, Dataset
-from healmpi.learning.lazy_rows import by_blocks, gathered, joined, rowwise, selected
+from healmpi.datasets import padding, uncorrected_data
+from healmpi.datasets.data import MASK, POSITIONS, TYPES, Dataset
+from healmpi.datasets.lazy_rows import by_blocks, gathered, joined, rowwise, selected
+from healmpi.datasets.padding import Rows, is_all
+from healmpi.datasets.targets import IGNORED
 from healmpi.learning.model import Model, arguments_of
 from healmpi.learning.models.huggingface import pad_tokens
-from healmpi.learning.padding import Rows, is_all
-from healmpi.learning.targets import IGNORED
 from healmpi.plugins.finding import path_of
 
 

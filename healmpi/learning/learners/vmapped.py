@@ -27,7 +27,8 @@ from torch.func import functional_call, vmap
 from torch.nn.attention import SDPBackend, sdpa_kernel
 
 from healmpi import streams
-from healmpi.learning import lazy_rows
+from healmpi.datasets import lazy_rows
+from healmpi.datasets.targets import IGNORED
 from healmpi.learning.learners import device, ignored_targets, optimizers
 from healmpi.learning.learners.learner import (
     Assignment,
@@ -38,7 +39,6 @@ from healmpi.learning.learners.learner import (
 )
 from healmpi.learning.learners.options import LearnerSettings, VmapSettings
 from healmpi.learning.learners.serial import Samples, SerialLearner
-from healmpi.learning.targets import IGNORED
 from healmpi.learning.trial_samples import trial_samples
 from healmpi.plugins import global_generators
 from healmpi.settings import UsageError, error_text

@@ -17,9 +17,9 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from healmpi.learning.data import Dataset
+from healmpi.datasets.data import Dataset
+from healmpi.datasets.pretrained_folders import ADAPTER_CONFIG
 from healmpi.learning.models.huggingface import adapters
-from healmpi.learning.models.huggingface.folders import ADAPTER_CONFIG
 from healmpi.nesting import parse_json
 from healmpi.settings import UsageError, error_text, installing
 

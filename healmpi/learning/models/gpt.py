@@ -10,8 +10,8 @@ import math
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, ClassVar
 
+from healmpi.datasets.targets import TOKENS
 from healmpi.learning.model import Model
-from healmpi.learning.targets import TOKENS
 from healmpi.learning.task import Task
 from healmpi.settings import Section, UsageError, option
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     import torch
     from torch import nn
 
-    from healmpi.learning.data import Dataset
+    from healmpi.datasets.data import Dataset
 
 
 class Gpt(Model):

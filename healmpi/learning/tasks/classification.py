@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, ClassVar
 
-from healmpi.learning.targets import CLASSES
+from healmpi.datasets.targets import CLASSES
 from healmpi.learning.task import Score, Task, refuse_data
 
 if TYPE_CHECKING:
     import torch
 
-    from healmpi.learning.data import Dataset
+    from healmpi.datasets.data import Dataset
 
 
 class Classification(Task):

@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 import numpy as np
 
-from healmpi.learning.targets import TOKENS
+from healmpi.datasets.targets import TOKENS
 from healmpi.learning.task import Score, Task, refuse_data
 
 if TYPE_CHECKING:
     import torch
 
-    from healmpi.learning.data import Dataset
+    from healmpi.datasets.data import Dataset
 
 
 class NextToken(Task):

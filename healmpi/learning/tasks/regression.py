@@ -9,15 +9,15 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 import numpy as np
 
-from healmpi.learning import census
-from healmpi.learning.targets import NUMBERS
+from healmpi.datasets import census
+from healmpi.datasets.targets import NUMBERS
 from healmpi.learning.task import Score, Task, refuse_data
 from healmpi.settings import Section, option
 
 if TYPE_CHECKING:
     import torch
 
-    from healmpi.learning.data import Dataset
+    from healmpi.datasets.data import Dataset
 
 
 class Regression(Task):

@@ -21,7 +21,7 @@ TABLES = {"numbers": 50, "texts and gaps": 50, "wide": 20_000}
 """Name -> number of features."""
 
 _HEALMPI = (
-    "from healmpi.learning.datasets.csv.file import Csv; from healmpi.machine import allocator; "
+    "from healmpi.datasets.csv.file import Csv; from healmpi.machine import allocator; "
     "allocator.keep_freed_memory()"  # as in a run
 )
 _LOAD = "Csv(Csv.Settings(file=sys.argv[1])).load(0)"

@@ -13,8 +13,9 @@ from torch import nn
 from torch.nn.functional import cross_entropy
 from torch.nn.utils import parameters_to_vector, vector_to_parameters
 
+from healmpi.datasets.data import Dataset
+from healmpi.datasets.targets import IGNORED
 from healmpi.learning.augmentation import augmented
-from healmpi.learning.data import Dataset
 from healmpi.learning.learners.kinds import Auto, Batched, Serial, Vmap
 from healmpi.learning.learners.learner import TrainJob, run_to_end
 from healmpi.learning.model import CustomModel
@@ -23,7 +24,6 @@ from healmpi.learning.models.lenet5 import Lenet5
 from healmpi.learning.models.mlp import Mlp, perceptron
 from healmpi.learning.models.resnet20 import Resnet20
 from healmpi.learning.privacy.options import PrivacySettings
-from healmpi.learning.targets import IGNORED
 from healmpi.learning.task import Score, Task
 from healmpi.learning.tasks.multi_label import MultiLabel
 from healmpi.learning.tasks.next_token import NextToken

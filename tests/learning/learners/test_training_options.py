@@ -15,7 +15,7 @@ from torch import nn
 
 from healmpi import streams
 from healmpi.config.configuration import Config
-from healmpi.learning.data import dataset
+from healmpi.datasets.data import dataset
 from healmpi.learning.learners.kinds import LEARNERS
 from healmpi.learning.learners.learner import TrainJob
 from healmpi.learning.learners.optimizers import factors
@@ -313,7 +313,7 @@ def run_of(*options: str) -> list[str]:
 OWN = """
 import numpy as np
 import torch
-from healmpi.learning.datasets.synthetic import Synthetic
+from healmpi.datasets.synthetic import Synthetic
 from healmpi.learning.tasks.classification import Classification
 
 class Own(Classification):

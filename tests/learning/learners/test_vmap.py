@@ -19,7 +19,7 @@ from launch import healmpi_mpi, sets
 from simulate import bits, execute, simulate
 from torch import nn
 
-from healmpi.learning.data import dataset
+from healmpi.datasets.data import dataset
 from healmpi.learning.learners.device import Resident
 from healmpi.learning.learners.kinds import Serial, Vmap
 from healmpi.learning.learners.learner import TrainJob, run_to_end

@@ -12,7 +12,7 @@ from launch import HUGGING_FACE, healmpi, healmpi_mpi, sets
 
 from healmpi import streams
 from healmpi.config.configuration import Config
-from healmpi.learning.data import dataset
+from healmpi.datasets.data import dataset
 from healmpi.learning.learners.kinds import LEARNERS
 from healmpi.learning.learners.learner import TrainJob
 from healmpi.learning.learners.options import LearnerSettings

@@ -13,7 +13,7 @@ from launch import healmpi, healmpi_mpi, sets
 from torch import nn
 
 from healmpi.config.configuration import Config
-from healmpi.learning.data import dataset
+from healmpi.datasets.data import dataset
 from healmpi.learning.learners.kinds import LEARNERS
 from healmpi.learning.learners.learner import TrainJob
 from healmpi.learning.learners.options import LearnerSettings
@@ -126,7 +126,7 @@ def test_linear_regression_has_the_bits_of_plain_torch():
 
 OWN = """
 import numpy as np
-from healmpi.learning.data import Data, dataset
+from healmpi.datasets.data import Data, dataset
 from healmpi.learning.task import Score, Task
 
 class Lines(Data):

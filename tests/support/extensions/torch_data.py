@@ -7,7 +7,7 @@ import numpy as np
 import torch
 from torch.utils.data import Dataset, TensorDataset, random_split
 
-from healmpi.learning.data import Data
+from healmpi.datasets.data import Data
 
 
 class Jittered(Dataset):

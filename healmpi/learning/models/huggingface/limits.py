@@ -9,8 +9,8 @@ from typing import Any
 
 import numpy as np
 
-from healmpi.learning.data import Dataset
-from healmpi.learning.lazy_rows import gathered
+from healmpi.datasets.data import Dataset
+from healmpi.datasets.lazy_rows import gathered
 from healmpi.plugins import global_generators
 from healmpi.settings import error_text
 

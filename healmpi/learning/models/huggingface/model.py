@@ -15,17 +15,17 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 import numpy as np
 
+from healmpi.datasets.pretrained_folders import ADAPTER_CONFIG, Folder
 from healmpi.learning.model import Model, logits_of
 from healmpi.learning.models.huggingface import adapters, limits, pretrained
-from healmpi.learning.models.huggingface.folders import ADAPTER_CONFIG, Folder
 from healmpi.settings import Section, UsageError, error_text, installing, option
 
 if TYPE_CHECKING:
     import torch
     from torch import nn
 
-    from healmpi.learning.data import Dataset
-    from healmpi.learning.padding import NOT_IN_LAZY_TOKENS
+    from healmpi.datasets.data import Dataset
+    from healmpi.datasets.padding import NOT_IN_LAZY_TOKENS
 from healmpi.learning.task import Task
 
 ALL, HEAD, LORA = "all", "head", "lora"

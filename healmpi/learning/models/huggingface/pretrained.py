@@ -15,14 +15,14 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from healmpi.learning.models.files import unwrapped
-from healmpi.learning.models.huggingface import adapters
-from healmpi.learning.models.huggingface.folders import (
+from healmpi.datasets.pretrained_folders import (
     ADAPTER_CONFIG,
     ADAPTER_WEIGHTS,
     CONFIG,
     Folder,
 )
+from healmpi.learning.models.files import unwrapped
+from healmpi.learning.models.huggingface import adapters
 
 BUILT_IN = {
     "_attn_implementation": ("eager", "sdpa"),

@@ -1,0 +1,58 @@
+"""Reads a file in the format that its first bytes reveal, whatever its name."""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Collection
+from pathlib import Path
+
+from healmpi.datasets.arrow import json_lines, workbooks
+from healmpi.datasets.arrow.piece import Piece, from_extra
+from healmpi.datasets.csv.dialect import TableError
+from healmpi.datasets.other_formats.advice import what_is
+from healmpi.datasets.other_formats.recognition import format_of
+from healmpi.settings import UsageError, error_text
+
+BINARY = ".parquet", ".pq", ".arrow", ".arrows", ".feather", ".ipc"
+LINES = ".jsonl", ".ndjson"
+WORKBOOKS = ".xlsx", ".xlsm", ".xlsb", ".xls", ".ods"
+ENDINGS = (*BINARY, *LINES, *WORKBOOKS)
+"""Endings of the files, in the order of preference in a folder."""
+
+_WORKBOOK_MARKS = b"PK\x03\x04", b"\xd0\xcf\x11\xe0"
+
+
+def read(
+    path: Path, sheet: str | int = "", named: Collection[str | int] = (), decimal: str = ""
+) -> Piece:
+    """The table in a file. Raises TableError and UsageError.
+
+    - sheet, named, decimal: see `workbooks.read`
+    """
+    with from_extra():
+        import pyarrow as pa
+        import pyarrow.parquet as pq
+    try:
+        with path.open("rb") as file:
+            begin = file.read(64)
+        if begin.startswith(_WORKBOOK_MARKS):
+            return workbooks.read(path, sheet, named, decimal)
+        if sheet != "":
+            raise UsageError("data.sheet", sheet, f"expected '', since {path.name} is no workbook")
+        if begin.startswith(b"PAR1"):
+            with pq.ParquetFile(pa.OSFile(str(path))) as file:
+                table = file.read(use_threads=False)
+        elif begin.startswith(b"ARROW1"):
+            table = pa.ipc.open_file(pa.memory_map(str(path))).read_all()
+        elif begin.startswith(b"\xff\xff\xff\xff"):
+            table = pa.ipc.open_stream(pa.memory_map(str(path))).read_all()
+        elif format_of(path).kind not in ("", "json"):
+            raise TableError(f"a table; it is {what_is(path)}")
+        else:
+            return json_lines.read(path)
+        table.validate(full=True)  # wrong offsets in a damaged file would crash the process
+    except MemoryError:
+        raise
+    except (pa.ArrowException, OSError, EOFError, UnicodeError, zlib.error) as error:
+        raise TableError(f"a readable, complete file ({error_text(error)})") from error
+    return Piece(table)

@@ -1,0 +1,165 @@
+"""Reads a data set of Hugging Face's hub by its name.
+
+The first process that needs it downloads it into the cache of the package datasets, and records its
+files there. All others, and later runs, find that record and contact nobody.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, ClassVar
+
+from healmpi.datasets.arrow import formats, libraries
+from healmpi.datasets.arrow.base import ArrowData, ArrowSettings, Named
+from healmpi.datasets.arrow.piece import Piece
+from healmpi.nesting import parse_json
+from healmpi.settings import UsageError, error_text, option
+
+_NAME = re.compile(r"(?!buckets/)\w[\w.-]*/\w[\w.-]*(?<!\.py)")
+"""With other names, the package datasets reads local files or other servers."""
+
+ANSWER_S = 10.0
+"""How long the hub may take for its first answer."""
+
+
+class Hub(ArrowData):
+    """A data set of Hugging Face's hub, which `name` names."""
+
+    @dataclass(frozen=True, slots=True)
+    class Settings(ArrowSettings):
+        """Options of 'huggingface'."""
+
+        unused: ClassVar[tuple[str, ...]] = ("separator", "file", "folder")
+        name: str = option(
+            "",
+            "'huggingface': the data set's name on huggingface.co, such as 'ylecun/mnist', from "
+            "where it is downloaded once.",
+        )
+        subset: str = option("", "'huggingface': its subset (configuration). Empty: the default.")
+        revision: str = option(
+            "",
+            "'huggingface': its branch, tag or commit. Empty: the newest when it is downloaded.",
+        )
+
+    name: ClassVar[str] = "huggingface"
+    reads_locally: ClassVar[bool] = False
+    settings: Settings
+    _trouble: str = ""
+
+    def origin(self) -> str:
+        return self.settings.name
+
+    def refused(self, allowed: str) -> UsageError:
+        return self.settings.refusal("name", allowed)
+
+    def piece(self, path: Path) -> Piece:
+        return formats.read(path)
+
+    def samples(self) -> int:
+        """A guess, since the number must not cost a download."""
+        return 10_000
+
+    def named(self) -> tuple[Named, Sequence[str]]:
+        settings = self.settings
+        self.require(not Path(settings.name or "/-").is_dir(), "this is a folder; set data.folder")
+        self.require(_NAME.fullmatch(settings.name), "expected a name such as 'ylecun/mnist'")
+        with libraries.datasets() as datasets:
+            asked = datasets.config.HF_ENDPOINT, settings.name, settings.subset, settings.revision
+            key = hashlib.sha256(json.dumps(asked).encode()).hexdigest()[:32]
+            record = Path(datasets.config.HF_DATASETS_CACHE, "healmpi", f"{key}.json")
+            try:
+                return _recorded(record) or self._downloaded(datasets, record), ()
+            except OSError as error:
+                allowed = f"expected a cache that can be written; set HF_HOME ({error_text(error)})"
+                raise self.refused(allowed) from error
+
+    def _downloaded(self, datasets: Any, record: Path) -> Named:
+        from filelock import FileLock
+
+        # Ranks that find no hub must not wait for it one after another.
+        commit, trouble = ("", self._trouble) if self._trouble else self._commit(datasets)
+        self._trouble = trouble  # a run asks for its files several times, and waits only once
+        record.parent.mkdir(parents=True, exist_ok=True)
+        # The wait ends with the download of another process, or with that process.
+        with FileLock(record.with_suffix(".lock")):
+            if found := _recorded(record):
+                return found
+            splits = self._splits_of_library(commit, record.parent / commit, trouble)
+            files = [
+                (name, one["filename"]) for name, rows in splits.items() for one in rows.cache_files
+            ]
+            self.require(files, "expected a data set with samples")
+            if not trouble:
+                record.with_suffix(".new").write_text(json.dumps(files))
+                os.replace(record.with_suffix(".new"), record)
+        return [(str(name), Path(path)) for name, path in files]
+
+    def _commit(self, datasets: Any) -> tuple[str, str]:
+        """The commit to download, or why the hub cannot be asked. Raises UsageError."""
+        from huggingface_hub import HfApi, errors
+
+        settings, hub = self.settings, datasets.config.HF_ENDPOINT
+        if datasets.config.HF_HUB_OFFLINE:
+            return "", "HF_HUB_OFFLINE forbids a download"
+        try:
+            info = HfApi(hub).dataset_info(
+                settings.name, revision=settings.revision or None, timeout=ANSWER_S
+            )
+        except errors.RevisionNotFoundError as error:
+            allowed = f"expected a branch, tag or commit of {settings.name}"
+            raise settings.refusal("revision", allowed) from error
+        except errors.RepositoryNotFoundError as error:
+            how = "for a private or gated one, run 'hf auth login'"
+            raise self.refused(f"expected a data set that {hub} has; {how}") from error
+        except Exception as error:  # its HTTP library has exceptions of its own
+            return "", f"{hub} cannot be reached ({_short(error)})"
+        return str(info.sha), ""
+
+    def _splits_of_library(self, commit: str, folder: Path, trouble: str) -> Any:
+        """The DatasetDict; only from the library's usual cache if there is trouble.
+
+        After any error the library takes whichever revision its cache has. So each commit gets a
+        cache of its own in `folder`.
+        """
+        settings = self.settings
+        with libraries.datasets(is_offline=bool(trouble)) as datasets:
+            try:
+                self.require(not (trouble and settings.revision), "")
+                return datasets.load_dataset(
+                    settings.name,
+                    settings.subset or None,
+                    revision=commit or None,
+                    cache_dir=None if trouble else str(folder),
+                    keep_in_memory=False,
+                )
+            except Exception as error:  # the readers of many formats raise many kinds
+                if trouble:
+                    how = "run the same command with --dry-run where the hub can be reached"
+                    allowed = f"it is not in the cache, and {trouble}; to fill the cache, {how}"
+                    raise self.refused(allowed) from error
+                if isinstance(error, ValueError) and "config" in str(error).casefold():
+                    allowed = f"expected a subset of {settings.name} ({_short(error)})"
+                    raise settings.refusal("subset", allowed) from error
+                allowed = f"expected a data set that can be downloaded and read ({_short(error)})"
+                raise self.refused(allowed) from error
+
+
+def _recorded(record: Path) -> Named:
+    """The files that a record lists; empty unless all of them still exist."""
+    try:
+        found = [(str(name), Path(path)) for name, path in parse_json(record.read_text())]
+    except (FileNotFoundError, ValueError, TypeError):
+        return []
+    return found if all(path.is_file() for _, path in found) else []
+
+
+def _short(error: Exception) -> str:
+    return (
+        " ".join(str(error).partition("Example of usage")[0].split())[:400] or type(error).__name__
+    )

@@ -1,0 +1,55 @@
+"""Loads a data set of which this rank has only its own files, or none."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+
+import numpy as np
+
+from healmpi.datasets.data import Dataset
+from healmpi.datasets.ranks import Peers
+from healmpi.settings import UsageError
+
+
+def loaded(peers: Peers, load: Callable[[], Dataset], has_files: bool) -> Dataset:
+    """The data set with this rank's samples. All ranks raise the same UsageError, or none does.
+
+    - load: reads and checks this rank's files; it is not called on a rank without files, which gets
+      a data set without samples
+    """
+    data = None
+    with peers.together(is_idle=not has_files):
+        if has_files and (data := load()).census is None:
+            raise UsageError(
+                "data.local",
+                True,
+                f"the data set {data.name!r} must be made by split or dataset with `sites`",
+            )
+    with peers.together():
+        hollow = next(filter(None, peers.gather("description", data and _without_samples(data))))
+    if data is None:
+        assert hollow.sites is not None
+        return replace(hollow, sites=hollow.sites._replace(peers=peers))
+    return data
+
+
+def _without_samples(data: Dataset) -> Dataset:
+    """What is the same on all ranks."""
+    assert data.sites is not None
+    x, y = (np.zeros((0, *one.shape[1:]), one.dtype) for one in (data.train_x, data.train_y))
+    extras = {name: one[:0].copy() for name, one in data.train_extras.items()}
+    return replace(
+        data,
+        train_x=x,
+        train_y=y,
+        test_x=x,
+        test_y=y,
+        owners=np.zeros(0, np.int64),
+        test_owners=np.zeros(0, np.int64),
+        train_extras=extras,
+        test_extras=extras,
+        train_gaps=None if data.train_gaps is None else np.zeros(x.shape, bool),
+        augment=None,
+        sites=data.sites._replace(peers=Peers()),
+    )

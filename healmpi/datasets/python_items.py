@@ -1,0 +1,212 @@
+"""Reads a map-style data set of torch, or any object with `__len__` and `__getitem__`, lazily.
+
+Its targets are kept, since partitions and tasks need them before the run. Its inputs are read again
+for each batch, and each item is checked whenever it is read.
+"""
+
+from __future__ import annotations
+
+import math
+import sys
+from collections.abc import Iterator
+from typing import Any
+
+import numpy as np
+
+from healmpi.datasets.lazy_rows import BLOCK_VALUES, LazyRows
+from healmpi.datasets.python_values import as_array, digest_of, first_unusable
+from healmpi.plugins import global_generators
+from healmpi.settings import UsageError, error_text
+
+_TRIED = 32
+"""Number of items that are read several times before the run, to see what is random in them."""
+
+
+class Items:
+    """The items (x, y) of a data set.
+
+    - x: its inputs
+    - y: its targets, [items, ...], numbers or texts
+    - digest: SHA-256 of the targets and of the inputs that were read at the start
+    - is_random: whether the inputs depend on the global generators
+    """
+
+    def __init__(self, dataset: Any, name: str):
+        """Read the targets. name: of the data set, for messages. Raises UsageError."""
+        self._dataset, self._name = dataset, name
+        try:
+            count = len(dataset)
+        except Exception as error:
+            raise self._refusal(f"its __len__ failed ({error_text(error)})") from error
+        if not count:
+            raise self._refusal("expected at least one sample; it is empty")
+        tried = np.unique(np.linspace(0, count - 1, _TRIED).astype(np.int64))
+        with global_generators.isolated():
+            global_generators.seed_all(0)
+            x, y = self._item(0)
+            self._shape, self._dtype, self._target = x.shape, x.dtype, y
+            self._tensors = _tensors_of(dataset)
+            self.x = LazyRows(self._inputs, np.arange(count), x.shape, x.dtype)
+            stated = _stated_targets(dataset)
+            if stated is not None and len(stated) == count and self._has(tried, stated[tried]):
+                self.y, inputs = stated, digest_of(self._scan(tried, []))
+            else:
+                targets: list[np.ndarray] = []
+                inputs = digest_of(self._scan(np.arange(count), targets))
+                self.y = np.concatenate(targets)
+        self.digest = digest_of([np.array(inputs), self.y])
+        one, again, other = (
+            digest_of(self.x.read(tried[at : at + 1], seed + at) for at in range(len(tried)))
+            for seed in (0, 0, _TRIED)
+        )
+        if one != again:
+            raise self._refusal(
+                "its items differ each time they are read, whatever the seed; take random numbers "
+                "from the global generators of torch, numpy or Python"
+            )
+        self.is_random = one != other
+
+    def _refusal(self, allowed: str) -> UsageError:
+        return UsageError(self._name, type(self._dataset).__name__, allowed)
+
+    def _scan(self, indices: np.ndarray, targets: list[np.ndarray]) -> Iterator[np.ndarray]:
+        """The inputs of these items, block by block. Their targets are appended to `targets`."""
+        rows = max(1, BLOCK_VALUES // math.prod(self._shape))
+        for first in range(0, len(indices), rows):
+            x, y = self._read(indices[first : first + rows])
+            targets.append(y)
+            yield x
+
+    def _has(self, indices: np.ndarray, targets: np.ndarray) -> bool:
+        """Whether these items have these targets."""
+        return all(
+            np.array_equal(self._item(at)[1], y)
+            for at, y in zip(indices.tolist(), targets, strict=True)
+        )
+
+    def _inputs(self, indices: np.ndarray) -> np.ndarray:
+        """The inputs of these items. Raises UsageError unless they still have their targets."""
+        (x, y), known = self._read(indices), self.y[indices]
+        if np.array_equal(y, known):
+            return x
+        # The last bits of a computed target can depend on the number of threads.
+        is_same = np.isclose(y, known) if known.dtype.kind == "f" else y == known
+        if not is_same.all():
+            index = indices[np.argwhere(~is_same)[0, 0]]
+            raise self._refusal(
+                f"item {index} had another target when it was read before; expected targets that "
+                "are neither random nor changed during the run"
+            )
+        return x
+
+    def _read(self, indices: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+        """The inputs and targets of these items, as new arrays. Raises UsageError."""
+        if self._tensors is not None:
+            inputs, targets, rows = self._tensors
+            x, y = inputs[rows[indices]].reshape(-1, *self._shape), targets[rows[indices]]
+        else:
+            x, found = np.empty((len(indices), *self._shape), self._dtype), []
+            for row, index in enumerate(indices.tolist()):
+                one, target = self._item(index)
+                self._check_like_first(index, one, target)
+                # Both are copied at once, since a data set may use their memory again.
+                x[row] = one
+                found.append(target.copy())
+            y = np.array(found)
+        for name, array in (("x", x), ("y", y)):
+            if (place := first_unusable(array)) is not None:
+                has = f"{name} of item {indices[place[0]]} contains {array[place]}"
+                raise self._refusal(f"expected numbers that are finite in float32; {has}")
+        return x, y
+
+    def _item(self, index: int) -> tuple[np.ndarray, np.ndarray]:
+        """The input and the target of an item. Raises UsageError."""
+        try:
+            item = self._dataset[index]
+        except (Exception, SystemExit) as error:
+            raise self._refusal(f"reading item {index} failed ({error_text(error)})") from error
+        if not (isinstance(item, tuple | list) and len(item) == 2):
+            what = "a dictionary" if hasattr(item, "keys") else f"of the type {type(item).__name__}"
+            what = f"a sequence of {len(item)}" if isinstance(item, tuple | list) else what
+            raise self._refusal(f"expected items that are pairs (x, y); item {index} is {what}")
+        try:
+            x = as_array(item[0], f"x of item {index}")
+            y = as_array(item[1], f"y of item {index}", has_texts=True)
+        except ValueError as error:
+            raise self._refusal(str(error)) from error
+        if not x.size:
+            raise self._refusal(f"expected at least one feature; x of item {index} is empty")
+        return np.atleast_1d(x), y
+
+    def _check_like_first(self, index: int, x: np.ndarray, y: np.ndarray) -> None:
+        first = self._target
+        for name, shape, wanted in (("x", x.shape, self._shape), ("y", y.shape, first.shape)):
+            if shape != wanted:
+                has = f"{name} of item {index} has {shape}, but that of item 0 has {wanted}"
+                raise self._refusal(f"expected items of equal shape; {has}; resize or pad them")
+        for name, found, first_has, fits in (
+            (
+                "x",
+                x.dtype,
+                self._dtype,
+                x.dtype.kind == self._dtype.kind == "f" or np.can_cast(x.dtype, self._dtype),
+            ),
+            ("y", y.dtype, first.dtype, (y.dtype.kind in "US") == (first.dtype.kind in "US")),
+        ):
+            if not fits:
+                has = f"{name} of item {index} is {found}, but that of item 0 is {first_has}"
+                raise self._refusal(f"expected items of one type; {has}")
+
+
+def reads_like(dataset: Any, name: str) -> bool:
+    """Whether a data set reads its items with the code of this class of torch.utils.data."""
+    kind = getattr(sys.modules.get("torch.utils.data"), name, None)
+    return kind is not None and type(dataset).__getitem__ is kind.__getitem__
+
+
+def rows_of(subset: Any, count: int) -> np.ndarray | None:
+    """The indices of a Subset of `count` items; None unless all of them are valid."""
+    rows = np.asarray(subset.indices)
+    is_valid = rows.dtype.kind in "iu" and rows.shape == (len(subset),) and rows.size
+    return rows if is_valid and -count <= rows.min() and rows.max() < count else None
+
+
+def _tensors_of(dataset: Any) -> tuple[np.ndarray, np.ndarray, np.ndarray] | None:
+    """For a TensorDataset or a Subset of one: its inputs, its targets, and the row of each item.
+
+    With them a batch takes one call instead of one for each item.
+    """
+    if reads_like(dataset, "Subset") and (inner := _tensors_of(dataset.dataset)):
+        rows = rows_of(dataset, len(inner[2]))
+        return None if rows is None else (inner[0], inner[1], inner[2][rows])
+    if not reads_like(dataset, "TensorDataset"):
+        return None
+    try:
+        x, y = (one.detach().numpy() for one in dataset.tensors)
+    except (AttributeError, TypeError):  # numpy cannot share their memory, as on a GPU
+        return None
+    return (x, y, np.arange(len(x))) if len(x) == len(y) == len(dataset) else None
+
+
+def _stated_targets(dataset: Any) -> np.ndarray | None:
+    """The targets of torchvision's data sets, which spares decoding all images; else None.
+
+    Any other `targets` may differ from what `__getitem__` returns.
+    """
+    if reads_like(dataset, "Subset") and (inner := _stated_targets(dataset.dataset)) is not None:
+        rows = rows_of(dataset, len(inner))
+        return None if rows is None else inner[rows]
+    if reads_like(dataset, "ConcatDataset"):
+        parts = [one for one in map(_stated_targets, dataset.datasets) if one is not None]
+        return np.concatenate(parts) if len(parts) == len(dataset.datasets) else None
+    home = getattr(type(dataset).__getitem__, "__module__", None) or ""
+    if (
+        not home.startswith("torchvision.datasets.")
+        or getattr(dataset, "target_transform", None) is not None
+    ):
+        return None
+    try:
+        targets = as_array(getattr(dataset, "targets", None), "targets")
+    except ValueError:
+        return None
+    return targets.copy() if targets.ndim == 1 and targets.dtype.kind in "iu" else None

@@ -1,0 +1,181 @@
+"""Tells apart the forms in which data are given in Python, and reads each shard.
+
+a Dataset                         any object with `__len__` and `__getitem__`; items are (x, y)
+(x, y)                            arrays, tensors, tables or lists with a row for each sample
+[shard, shard, ...]               one of these two for each node
+[(x, label), (x, label), ...]     a Dataset too, since a single label cannot be a shard's
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Mapping
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from healmpi.datasets.lazy_rows import Samples
+from healmpi.datasets.python_items import Items
+from healmpi.datasets.python_values import as_array, digest_of, first_unusable
+from healmpi.settings import UsageError
+
+_FORMS = (
+    "expected a torch Dataset, a pair of arrays (x, y), or a list with one of these for each node"
+)
+
+
+class Shard(NamedTuple):
+    """The samples of a Dataset or of a pair of arrays.
+
+    - name: for messages, such as 'train[3]'
+    - kind: the name of its type
+    - x, y: inputs and targets, in the types in which they are given
+    - digest: their SHA-256
+    - is_random: whether the inputs have random transforms
+    - columns: the names of the features, if they come from a table
+    - dataset: the Dataset; None for arrays
+    """
+
+    name: str
+    kind: str
+    x: Samples
+    y: np.ndarray
+    digest: str
+    is_random: bool = False
+    columns: tuple[str, ...] = ()
+    dataset: Any = None
+
+    def refusal(self, allowed: str) -> UsageError:
+        """The exception to raise if the shard cannot be used."""
+        return UsageError(self.name, self.kind, allowed)
+
+
+def is_dataset(value: Any) -> bool:
+    """Whether a value is meant as a Dataset, although it may be of a kind that is refused."""
+    if _derives_from(value, "Dataset", "DataLoader"):
+        return True
+    is_other = isinstance(value, list | tuple | range | str | bytes | Mapping | type)
+    is_array = hasattr(value, "__array__") or hasattr(value, "toarray")
+    return (
+        hasattr(value, "__len__") and hasattr(value, "__getitem__") and not (is_other or is_array)
+    )
+
+
+def is_per_node(value: Any) -> bool:
+    """Whether a value is a list of shards."""
+    if not isinstance(value, list | tuple):
+        return False
+    return any(map(is_dataset, value)) or (_has_pairs(value) and not _has_labelled_items(value))
+
+
+def shards_of(value: Any, name: str) -> list[Shard]:
+    """The shards of a list, or the value as the only one. Raises UsageError."""
+    if is_per_node(value):
+        return [_shard(one, f"{name}[{node}]") for node, one in enumerate(value)]
+    return [_shard(value, name)]
+
+
+def check_alike(first: Shard, other: Shard) -> None:
+    """Raise UsageError unless two shards can be parts of one data set."""
+
+    def values(x: Samples) -> str:
+        # Bytes beside floats are most likely images of which only some were scaled.
+        return "uint8" if x.dtype == np.uint8 else "other numbers"
+
+    def labels(y: np.ndarray) -> str:
+        return "texts" if y.dtype.kind in "US" else "numbers"
+
+    def target(y: np.ndarray) -> tuple[int, ...]:
+        return () if y.shape[1:] == (1,) else y.shape[1:]
+
+    for what, there, here in (
+        ("samples of equal shape", first.x.shape[1:], other.x.shape[1:]),
+        ("samples of one type", values(first.x), values(other.x)),
+        ("targets of equal shape", target(first.y), target(other.y)),
+        ("targets of one type", labels(first.y), labels(other.y)),
+    ):
+        if there != here:
+            raise other.refusal(f"expected {what}; it has {here}, but {first.name} has {there}")
+    if first.columns and other.columns and first.columns != other.columns:
+        here, there = next(
+            two for two in zip(other.columns, first.columns, strict=True) if two[0] != two[1]
+        )
+        has = f"it has {here!r} where {first.name} has {there!r}"
+        raise other.refusal(f"expected the same columns in the same order; {has}")
+
+
+def _derives_from(value: Any, *names: str) -> bool:
+    """Whether a value is an instance of one of these classes of torch."""
+    kinds = type(value).__mro__
+    return any(one.__name__ in names and one.__module__.startswith("torch.") for one in kinds)
+
+
+def _has_pairs(values: Any) -> bool:
+    """Whether all entries are pairs that begin with more than a number."""
+    return bool(values) and all(
+        isinstance(one, list | tuple) and len(one) == 2 and not _is_single(one[0]) for one in values
+    )
+
+
+def _has_labelled_items(values: Any) -> bool:
+    """Whether a value is a list of pairs (x, label)."""
+    return isinstance(values, list | tuple) and _has_pairs(values) and _is_single(values[0][1])
+
+
+def _is_single(value: Any) -> bool:
+    return np.isscalar(value) or getattr(value, "ndim", None) == 0
+
+
+def _shard(value: Any, name: str) -> Shard:
+    kind = type(value).__name__
+    if reason := _why_not(value):
+        raise UsageError(name, kind, reason)
+    if is_dataset(value) or _has_labelled_items(value):
+        items = Items(value, name)
+        return Shard(name, kind, items.x, items.y, items.digest, items.is_random, dataset=value)
+    try:
+        x, y = _arrays(*value)
+    except ValueError as error:
+        raise UsageError(name, "(x, y)", str(error)) from error
+    columns = tuple(one for one in getattr(value[0], "columns", ()) if isinstance(one, str))
+    columns = columns if x.shape[1:] == (len(columns),) else ()
+    return Shard(name, "(x, y)", x, y, digest_of([x, y]), columns=columns)
+
+
+def _why_not(value: Any) -> str:
+    """Why a value is no shard; '' if it may be one."""
+    if _derives_from(value, "DataLoader"):
+        return "pass its `.dataset`; healmpi makes the batches, see learner.batch_size"
+    if _derives_from(value, "IterableDataset"):
+        return "expected a Dataset with __len__ and __getitem__, since nodes read samples by index, which an IterableDataset does not allow"
+    if is_dataset(value) or _has_labelled_items(value):
+        return ""
+    if isinstance(value, list | tuple):
+        return "" if len(value) == 2 else f"{_FORMS}; its length is {len(value)}"
+    if isinstance(value, str | os.PathLike):
+        return f"{_FORMS}; name a file with the option data.file"
+    if isinstance(value, type):
+        return f"{_FORMS}; pass an instance of {value.__name__}, not the class"
+    if hasattr(value, "__array__"):
+        return f"{_FORMS}; the targets are missing"
+    return f"{_FORMS}{'; a Dataset has __len__ and __getitem__' * isinstance(value, Iterable)}"
+
+
+def _arrays(inputs: Any, targets: Any) -> tuple[np.ndarray, np.ndarray]:
+    """A pair as arrays with a row for each sample. Raises ValueError."""
+    if hasattr(inputs, "toarray"):
+        raise ValueError("expected a dense array; x is sparse, so pass x.toarray()")
+    x, y = as_array(inputs, "x"), as_array(targets, "y", has_texts=True)
+    if not x.size:
+        raise ValueError(f"expected at least one sample; x is empty, with the shape {x.shape}")
+    if x.ndim < 2:
+        how = "for a single feature, pass x.reshape(-1, 1)"
+        raise ValueError(f"expected a row for each sample; x has the shape {x.shape}; {how}")
+    if y.shape[:1] != x.shape[:1]:
+        shapes = f"x has the shape {x.shape}, but y has {y.shape}"
+        raise ValueError(f"expected a target for each sample; {shapes}")
+    for name, array in (("x", x), ("y", y)):
+        if (place := first_unusable(array)) is not None:
+            has = f"{name}{list(place)} is {array[place]}"
+            raise ValueError(f"expected numbers that are finite in float32; {has}")
+    return x, y

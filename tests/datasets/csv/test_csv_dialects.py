@@ -1,0 +1,173 @@
+"""The separator can be named, and compressed files, comments and ARFF are read."""
+
+from __future__ import annotations
+
+import bz2
+import gzip
+import io
+import lzma
+import random
+import zipfile
+from csv import field_size_limit
+
+import pytest
+from csv_variants import rows_of
+from data_files import csv
+
+from healmpi.datasets.csv import blocks, dialect
+from healmpi.datasets.csv.file import Csv
+from healmpi.settings import UsageError
+
+TEXT = "a,b,c\n0.5,2,1\n1.5,-2,0\n-1,1e3,2\n"
+ROWS = [(-1.0, 1e3, 2), (0.5, 2.0, 1), (1.5, -2.0, 0)]
+
+
+def zipped(files: dict[str, bytes], method: int = zipfile.ZIP_DEFLATED) -> bytes:
+    content = io.BytesIO()
+    with zipfile.ZipFile(content, "w", method) as archive:
+        for name, data in files.items():
+            archive.writestr(name, data)
+    return content.getvalue()
+
+
+PACKERS = {
+    "gz": gzip.compress,
+    "bz2": bz2.compress,
+    "xz": lambda data: lzma.compress(data, preset=0),
+    "zip": lambda data: zipped({"README.txt": b"-", "t/t.csv": data, "__MACOSX/t/t.csv": b"-"}),
+}
+
+
+@pytest.mark.parametrize(
+    ("name", "letter"), [("tab", "\t"), ("space", " "), (":", ":"), ("§", "§"), ("\x1f", "\x1f")]
+)
+def test_the_separator_can_be_named(tmp_path, name, letter):
+    assert rows_of(csv(tmp_path, TEXT.replace(",", letter), separator=name).load(1)) == ROWS
+
+
+def test_a_named_separator_wins_and_an_unknown_one_is_asked_for(tmp_path):
+    for text, options in ((TEXT, {"separator": ";"}), (TEXT.replace(",", ":"), {})):
+        with pytest.raises(UsageError, match=r"has one column; .* data\.separator"):
+            csv(tmp_path, text, **options).load(1)
+
+
+@pytest.mark.parametrize("name", ["::", '"', "\n"])
+def test_a_separator_is_one_character(name):
+    with pytest.raises(UsageError, match=r"data\.separator = .* expected 'tab'"):
+        Csv.Settings(separator=name)
+
+
+@pytest.mark.parametrize(("separator", "quote"), [(",", '"'), (",", ""), ("\t", ""), (";", '"')])
+def test_spaces_and_commas_in_sentences_do_not_separate_columns(tmp_path, separator, quote):
+    rng = random.Random(0)
+    words = [*({"go;", "now,", "a|b"} - {"go;" * (separator == ";"), "now," * (separator == ",")})]
+    words = [*sorted(words), "we", "meet", "at", "5", "12"]
+    rows = [["kind", "text"]]
+    rows += [[rng.choice("xy"), " ".join(rng.choices(words, k=3 + n % 9))] for n in range(40)]
+    path = tmp_path / "set.csv"
+    path.write_text("".join(separator.join(quote + c + quote for c in r) + "\n" for r in rows))
+    with dialect.opened(path) as table:
+        assert [line.cells for line in table.lines] == rows
+
+
+@pytest.mark.parametrize("dropped", ["code", 1])
+def test_a_dropped_column_does_not_decide_the_decimal_mark(tmp_path, dropped):
+    text = "code\ta\tb\tc\n7.0\t0,5\t2\t1\n8.0\t1,5\t-2\t0\n9.0\t-1,0\t1000\t2\n"
+    assert rows_of(csv(tmp_path, text, drop=(dropped,)).load(1)) == ROWS
+
+
+def test_comments_within_and_below_a_table_are_skipped_and_counted(tmp_path):
+    text = TEXT.replace("1.5", "# again, later\n1.5") + "%\n% the end\n"
+    found = csv(tmp_path, text).load(1)
+    assert rows_of(found) == ROWS and found.source.endswith("left out: 3 comment lines")
+    with pytest.raises(UsageError, match="line 5 has 2 columns"):
+        csv(tmp_path, TEXT + "#7,1\n").load(1)
+
+
+@pytest.mark.parametrize("column", ["", "word"])
+def test_a_block_can_have_nothing_but_comments(tmp_path, monkeypatch, column):
+    for name in ("_CHARACTERS", "_MOST_CHARACTERS"):
+        monkeypatch.setattr(blocks, name, 20)
+    table = "word,size,label\n" + "red,5 kg,0\nblue,7 kg,1\n" * 5 + "# the end\n" * 9
+    (path := tmp_path / "set.csv").write_text(table)
+    found = Csv(Csv.Settings(file=str(path), text=column)).load(1)
+    assert sum(found.sizes) == 10 and "9 comment lines" in found.source
+
+
+def test_a_cell_can_be_a_long_document_and_the_limit_of_the_process_stays(tmp_path):
+    (path := tmp_path / "set.csv").write_text(f'a,b\n"{"word " * 50_000}",1\n')
+    with dialect.opened(path) as table:
+        assert [len(line.cells[0]) for line in table.lines] == [1, 250_000]
+    assert field_size_limit() < 250_000
+
+
+@pytest.mark.parametrize("ending", PACKERS)
+def test_a_compressed_table_is_read_unless_it_is_damaged(tmp_path, ending):
+    content = PACKERS[ending](TEXT.encode())
+    assert rows_of(csv(tmp_path, content, "set.packed").load(1)) == ROWS
+    at = content.index(b"t/t.csv") + 12 if ending == "zip" else len(content) // 2
+    damaged = csv(tmp_path, content[:at] + b"\xff\xff" + content[at + 2 :], "set.packed")
+    with pytest.raises(UsageError, match="expected a readable, complete file"):
+        damaged.load(1)
+    assert damaged.samples() == 0
+
+
+@pytest.mark.parametrize("ending", PACKERS)
+@pytest.mark.parametrize("lines", [0, 300])
+def test_an_endless_line_is_not_unpacked_whole(tmp_path, monkeypatch, ending, lines):
+    monkeypatch.setattr(dialect, "LONGEST_LINE", 1000)
+    monkeypatch.setattr("healmpi.datasets.csv.blocks._CHARACTERS", 1000)
+    content = PACKERS[ending](b"1,2,0\n" * lines + b"1" * 50_000)
+    with pytest.raises(UsageError, match="lines of less than 1000 characters"):
+        csv(tmp_path, content, "set.packed").load(1)
+
+
+def test_an_archive_needs_one_table_in_the_usual_compression(tmp_path):
+    with pytest.raises(UsageError, match=r"one table, not 2 files \(a.csv, b.csv\); .* unpack it"):
+        csv(tmp_path, zipped({"a.csv": b"1", "b.csv": b"2"}), "set.zip").load(1)
+    with pytest.raises(UsageError, match=r"the usual compression .*; unpack it"):
+        csv(tmp_path, zipped({"a.csv": b"1"}, zipfile.ZIP_BZIP2), "set.zip").load(1)
+
+
+def test_the_owners_in_a_folder_can_have_compressed_files(tmp_path):
+    for owner in "north", "south":
+        (tmp_path / f"{owner}.csv.zip").write_bytes(PACKERS["zip"](TEXT.encode()))
+    assert Csv(Csv.Settings(folder=str(tmp_path))).load(1).owner_names == ("north", "south")
+
+
+ARFF = """% A comment, with 'quotes
+@RELATION 'some flowers'
+@attribute 'petal, long' numeric
+@attribute wide {'not wide', wide}
+@ATTRIBUTE class {a,'b\\'s'}
+
+@DATA
+0.5,wide,a
+% another comment
+1.5, 'not wide', 'b\\'s' % and one more
+?,wide,a
+{0 2.5, 2 "b's"}
+{1 wide}
+"""
+
+
+def test_arff_is_read_with_its_names_quotes_gaps_and_sparse_lines(tmp_path):
+    found = csv(tmp_path, ARFF, "set.arff.gz").load(1)
+    assert found.features == ("petal, long", "wide=not wide", "wide=wide")
+    assert found.labels == ("a", "b's")
+    assert rows_of(found) == [(0, 0, 1, 0), (0.5, 0, 1, 0), (1.5, 1, 0, 1), (2.5, 1, 0, 1)]
+
+
+def test_arff_can_declare_many_columns(tmp_path):
+    names = "".join(f"@attribute {n} real\n" for n in range(301))
+    lines = "".join(f"{f'{n}.5,' * 300}{n % 2}\n" for n in range(4))
+    assert csv(tmp_path, f"@relation r\n{names}@data\n{lines}").load(1).input_shape == (300,)
+
+
+@pytest.mark.parametrize(
+    ("line", "reason"),
+    [("1,wide", "line 14 has 2 columns"), ("{7 1}", "a column from 0 to 2 and a value in line 14")],
+)
+def test_a_mistake_in_arff_is_reported_with_its_line(tmp_path, line, reason):
+    with pytest.raises(UsageError, match=reason):
+        csv(tmp_path, f"{ARFF}{line}\n").load(1)
