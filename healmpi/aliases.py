@@ -133,7 +133,7 @@ MODULES = {
     "simulated.network": "network.profiles",
     "simulated.transport": "clocks.simulated.transport transport.timed_queue",
     "suite": "runs.suite_file",
-    "tables": "datasets.csv.dialect datasets.csv.packed",
+    "tables": "text_tables.dialect text_tables.packed",
     "transport.clock": "clocks.lockstep.clock clocks.simulated.clock clocks.realtime.clock clocks.timeouts",
     "transport.hub_groups": "clocks.lockstep.hub_groups",
     "transport.local": "clocks.lockstep.transport",

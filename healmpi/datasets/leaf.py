@@ -23,7 +23,6 @@ from healmpi.datasets.data import (
 )
 from healmpi.datasets.images import decoding
 from healmpi.datasets.other_formats.advice import what_is
-from healmpi.datasets.other_formats.recognition import format_of
 from healmpi.datasets.sentences import encoding
 from healmpi.datasets.sentences.options import (
     context_option,
@@ -34,6 +33,7 @@ from healmpi.datasets.targets import FLAGS, NUMBERS, TOKENS
 from healmpi.datasets.user_files import UserData, file_option, folder_option, in_order
 from healmpi.nesting import TooDeep, parse_json
 from healmpi.settings import Section, UsageError
+from healmpi.text_tables.recognition import format_of
 
 _IMAGE = (28, 28)  # FEMNIST's images are lists of 784 numbers
 

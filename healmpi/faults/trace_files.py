@@ -15,9 +15,9 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from healmpi.datasets.csv import dialect, packed
 from healmpi.faults import spot_machines
 from healmpi.nesting import TooDeep, parse_json
+from healmpi.text_tables import dialect, packed
 
 SHIPPED = {"bamboo-p3": Path(__file__).parents[1] / "data" / "bamboo-p3-trace.csv"}
 """The included traces by name, see data/README.md."""

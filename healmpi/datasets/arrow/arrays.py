@@ -17,7 +17,6 @@ import numpy as np
 from healmpi.datasets import lazy_rows
 from healmpi.datasets.arrow import flat, labels, values
 from healmpi.datasets.arrow.piece import Piece
-from healmpi.datasets.csv.dialect import TableError
 from healmpi.datasets.data import EXTRAS, MASK, Dataset
 from healmpi.datasets.images import decoding
 from healmpi.datasets.npz_file import FIRST, Names, Npz, Read
@@ -26,6 +25,7 @@ from healmpi.datasets.tables.table import Coded
 from healmpi.datasets.targets import FLAGS, IGNORED, NUMBERS, TOKENS
 from healmpi.datasets.user_files import UserData, UserFiles
 from healmpi.settings import UsageError, plural
+from healmpi.text_tables.dialect import TableError
 
 _TOKENS = "input_ids"
 

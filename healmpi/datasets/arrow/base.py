@@ -13,7 +13,6 @@ from typing import Any, ClassVar
 
 from healmpi.datasets.arrow import arrays, flat, flower, labels
 from healmpi.datasets.arrow.piece import Piece, without_index, without_records
-from healmpi.datasets.csv.dialect import TableError
 from healmpi.datasets.data import Dataset
 from healmpi.datasets.images.decoding import image_size_option
 from healmpi.datasets.npz_file import Npz
@@ -22,6 +21,7 @@ from healmpi.datasets.tables.file import TableData
 from healmpi.datasets.tables.table import Table
 from healmpi.datasets.user_files import UserFile, UserFiles, in_parts, part_of
 from healmpi.settings import Section, UsageError, option
+from healmpi.text_tables.dialect import TableError
 
 Named = Sequence[tuple[str, Path]]
 """Files, each with the name of its owner or part. The shards of a table have the same name."""

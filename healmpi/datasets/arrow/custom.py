@@ -12,9 +12,9 @@ from typing import Any, ClassVar
 from healmpi.datasets.arrow import flower, formats, libraries, values
 from healmpi.datasets.arrow.base import ArrowData, ArrowSettings, Named
 from healmpi.datasets.arrow.piece import Piece, from_extra
-from healmpi.datasets.csv.dialect import TableError
 from healmpi.datasets.data import Data, Dataset
 from healmpi.settings import UsageError, error_text
+from healmpi.text_tables.dialect import TableError
 
 _KINDS = (
     ("pyarrow", "Table"),

@@ -15,11 +15,11 @@ import numpy as np
 
 from healmpi.datasets.arrow import values
 from healmpi.datasets.arrow.piece import Piece
-from healmpi.datasets.csv.dialect import Line, TableError, mark_in
 from healmpi.datasets.tables.columns import CsvSettings, listed
 from healmpi.datasets.tables.decisions import Question, undecided
 from healmpi.datasets.tables.table import Block, Coded, Request, Table
 from healmpi.datasets.targets import FLAGS, TOKENS
+from healmpi.text_tables.dialect import Line, TableError, mark_in
 
 _HEAD_ROWS = 200  # with the names, as for a csv file
 _HEAD_CELLS, _CELLS_AT_ONCE = 2**17, 2**21

@@ -17,9 +17,9 @@ from typing import Any
 
 from healmpi.datasets.arrow.formats import ENDINGS
 from healmpi.datasets.arrow.piece import Piece
-from healmpi.datasets.csv.dialect import TableError
 from healmpi.datasets.user_files import in_order
 from healmpi.nesting import parse_json
+from healmpi.text_tables.dialect import TableError
 
 _STATE, _SPLITS = "state.json", "dataset_dict.json"
 

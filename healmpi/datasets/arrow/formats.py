@@ -8,10 +8,10 @@ from pathlib import Path
 
 from healmpi.datasets.arrow import json_lines, workbooks
 from healmpi.datasets.arrow.piece import Piece, from_extra
-from healmpi.datasets.csv.dialect import TableError
 from healmpi.datasets.other_formats.advice import what_is
-from healmpi.datasets.other_formats.recognition import format_of
 from healmpi.settings import UsageError, error_text
+from healmpi.text_tables.dialect import TableError
+from healmpi.text_tables.recognition import format_of
 
 BINARY = ".parquet", ".pq", ".arrow", ".arrows", ".feather", ".ipc"
 LINES = ".jsonl", ".ndjson"

@@ -16,10 +16,10 @@ from typing import Any
 from healmpi.datasets.arrow import custom, flower, libraries
 from healmpi.datasets.arrow.custom import CustomTable, InMemory, is_table, piece_of
 from healmpi.datasets.arrow.piece import Piece
-from healmpi.datasets.csv.dialect import TableError
 from healmpi.datasets.data import Dataset
 from healmpi.datasets.user_files import part_of
 from healmpi.settings import UsageError, error_text
+from healmpi.text_tables.dialect import TableError
 
 
 class GivenTables(CustomTable):

@@ -10,9 +10,9 @@ from typing import Any
 
 from healmpi.datasets.arrow.piece import Piece, from_extra
 from healmpi.datasets.arrow.values import column_of
-from healmpi.datasets.csv import packed
-from healmpi.datasets.csv.dialect import TableError
 from healmpi.nesting import TooDeep, is_too_deep, parse_json
+from healmpi.text_tables import packed
+from healmpi.text_tables.dialect import TableError
 
 _HEAD_BYTES = 2**20
 

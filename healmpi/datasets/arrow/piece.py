@@ -7,9 +7,9 @@ import re
 from collections.abc import Collection, Iterator, Sequence
 from typing import Any, NamedTuple
 
-from healmpi.datasets.csv.dialect import TableError
 from healmpi.nesting import parse_json
 from healmpi.settings import installing
+from healmpi.text_tables.dialect import TableError
 
 _UNNAMED_INDEX = re.compile(r"__index_level_\d+__")
 

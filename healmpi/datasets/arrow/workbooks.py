@@ -15,11 +15,11 @@ from xml.etree import ElementTree
 
 from healmpi.datasets.arrow.piece import Piece, from_extra
 from healmpi.datasets.arrow.values import column_of, text_of
-from healmpi.datasets.csv.dialect import Line, TableError, sure_marks
 from healmpi.datasets.tables.columns import is_header
 from healmpi.datasets.tables.decisions import Question, Undecided
 from healmpi.datasets.tables.table import Table
 from healmpi.settings import UsageError, plural
+from healmpi.text_tables.dialect import Line, TableError, sure_marks
 
 _HEAD = 200
 

@@ -14,9 +14,10 @@ from pathlib import Path
 
 import numpy as np
 
-from healmpi.datasets.csv import dialect, libraries
-from healmpi.datasets.csv.dialect import Line
+from healmpi.datasets.csv import libraries
 from healmpi.datasets.tables.table import LARGEST, Block, Coded, OtherWidth, Request, Table
+from healmpi.text_tables import dialect
+from healmpi.text_tables.dialect import Line
 
 _CHARACTERS, _MOST_CHARACTERS, _CHARACTERS_PER_COLUMN = 2**21, 2**23, 2**12
 """The size of a block. It is larger for a wide table, where each column takes some time."""

@@ -8,14 +8,14 @@ from __future__ import annotations
 from pathlib import Path
 from typing import ClassVar
 
-from healmpi.datasets.csv import packed
 from healmpi.datasets.csv.blocks import table_of
-from healmpi.datasets.csv.dialect import TableError
 from healmpi.datasets.tables.columns import SEPARATOR_NAMES
 from healmpi.datasets.tables.file import TableData
 from healmpi.datasets.tables.sentence_columns import columns_of
 from healmpi.datasets.tables.table import Table
 from healmpi.settings import UsageError
+from healmpi.text_tables import packed
+from healmpi.text_tables.dialect import TableError
 
 _HEAD_BYTES = 2**20  # read to estimate the number of lines
 

@@ -19,8 +19,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from healmpi.datasets.images.layout import is_image_folder
-from healmpi.datasets.other_formats.recognition import format_of
 from healmpi.settings import installing
+from healmpi.text_tables.recognition import format_of
 
 _IN_WORDS = {
     "lfs": "a Git LFS pointer; run 'git lfs pull' to download the file itself",

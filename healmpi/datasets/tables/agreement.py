@@ -11,7 +11,6 @@ from typing import NamedTuple
 
 import numpy as np
 
-from healmpi.datasets.csv import dialect
 from healmpi.datasets.data import FEW_CLASSES, PREDICTS
 from healmpi.datasets.ranks import Peers
 from healmpi.datasets.tables import kinds, roles
@@ -26,6 +25,7 @@ from healmpi.datasets.tables.table import Table
 from healmpi.datasets.targets import NUMBERS
 from healmpi.datasets.user_files import UserFiles
 from healmpi.state import record
+from healmpi.text_tables import dialect
 
 MOST_DIFFERENT = 0.75
 """Ratio of different texts to samples from which a column would only tell the samples apart."""

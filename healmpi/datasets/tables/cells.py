@@ -9,8 +9,6 @@ from collections.abc import Mapping, Sequence
 
 import numpy as np
 
-from healmpi.datasets.csv import dialect
-from healmpi.datasets.csv.dialect import MISSING
 from healmpi.datasets.tables import kinds, slips
 from healmpi.datasets.tables.agreement import Heads
 from healmpi.datasets.tables.columns import Columns, CsvSettings, other_width
@@ -18,6 +16,8 @@ from healmpi.datasets.tables.decisions import Question
 from healmpi.datasets.tables.table import LARGEST, Block, Coded, OtherWidth, Request, Table
 from healmpi.datasets.targets import CLASSES, FLAGS, NUMBERS
 from healmpi.settings import UsageError
+from healmpi.text_tables import dialect
+from healmpi.text_tables.dialect import MISSING
 
 _MOST_LABELS = 100_000
 """Reading stops with an error if there are more distinct labels than this."""

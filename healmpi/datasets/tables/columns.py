@@ -14,8 +14,6 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import ClassVar, NamedTuple
 
-from healmpi.datasets.csv import dialect
-from healmpi.datasets.csv.dialect import MISSING, Line
 from healmpi.datasets.data import test_fraction_option
 from healmpi.datasets.sentences.options import (
     context_option,
@@ -36,6 +34,8 @@ from healmpi.datasets.user_files import (
 )
 from healmpi.settings import Section, UsageError, option
 from healmpi.state import record
+from healmpi.text_tables import dialect
+from healmpi.text_tables.dialect import MISSING, Line
 
 MANY_CLASSES, FEWEST_OF_A_CLASS = 20, 5
 """Limits beyond which a last column of whole numbers is taken for counts instead of labels.

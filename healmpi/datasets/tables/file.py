@@ -5,7 +5,6 @@ from __future__ import annotations
 from pathlib import Path
 from typing import ClassVar
 
-from healmpi.datasets.csv.dialect import DoubtfulNumbers, TableError
 from healmpi.datasets.data import Dataset
 from healmpi.datasets.sentences import encoding
 from healmpi.datasets.tables.columns import CsvSettings, listed
@@ -16,6 +15,7 @@ from healmpi.datasets.tables.samples import Samples
 from healmpi.datasets.tables.table import Table
 from healmpi.datasets.user_files import UserData
 from healmpi.settings import Section
+from healmpi.text_tables.dialect import DoubtfulNumbers, TableError
 
 
 class TableData(UserData):

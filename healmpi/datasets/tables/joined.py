@@ -8,12 +8,12 @@ import itertools
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 
-from healmpi.datasets.csv import dialect
-from healmpi.datasets.csv.dialect import DoubtfulNumbers, Line, TableError
 from healmpi.datasets.ranks import ALONE, Peers
 from healmpi.datasets.tables.columns import is_header
 from healmpi.datasets.tables.table import Block, OtherWidth, Request, Table
 from healmpi.datasets.user_files import UserFiles
+from healmpi.text_tables import dialect
+from healmpi.text_tables.dialect import DoubtfulNumbers, Line, TableError
 
 _HEAD, _LEAST = 1000, 20
 """Number of lines in the head of the joined table, and the minimum taken from each file."""

@@ -8,7 +8,6 @@ from collections import Counter
 
 import numpy as np
 
-from healmpi.datasets.csv import dialect
 from healmpi.datasets.data import Data
 from healmpi.datasets.ranks import ALONE
 from healmpi.datasets.tables import agreement, dates, sentence_columns
@@ -20,6 +19,7 @@ from healmpi.datasets.tables.table import Table
 from healmpi.datasets.tables.text_columns import TextColumns
 from healmpi.datasets.targets import FLAGS
 from healmpi.settings import plural
+from healmpi.text_tables import dialect
 
 _MOVED_VALUES = 2**16
 

@@ -6,10 +6,10 @@ from collections.abc import Mapping
 
 import numpy as np
 
-from healmpi.datasets.csv import dialect
 from healmpi.datasets.tables import dates, kinds
 from healmpi.datasets.tables.columns import Columns, CsvSettings
 from healmpi.datasets.tables.decisions import Question
+from healmpi.text_tables import dialect
 
 MOST_MARKS = 5
 """Largest number of different texts in a column that may all be marks for gaps."""

@@ -8,7 +8,6 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from healmpi.datasets.csv import dialect
 from healmpi.datasets.data import (
     MOST_CLASSES,
     PREDICTS,
@@ -24,6 +23,7 @@ from healmpi.datasets.tables.columns import (
 from healmpi.datasets.tables.decisions import Question, undecided
 from healmpi.datasets.tables.samples import Samples
 from healmpi.datasets.targets import FLAGS
+from healmpi.text_tables import dialect
 
 _FIRST_ROWS = 50
 

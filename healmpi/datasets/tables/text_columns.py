@@ -12,12 +12,12 @@ from collections.abc import Mapping, Sequence
 
 import numpy as np
 
-from healmpi.datasets.csv import dialect
 from healmpi.datasets.tables import agreement, dates, kinds, slips
 from healmpi.datasets.tables.cells import Texts
 from healmpi.datasets.tables.columns import Columns, CsvSettings
 from healmpi.datasets.tables.decisions import Question, undecided
 from healmpi.datasets.tables.spread import Spread
+from healmpi.text_tables import dialect
 
 MOST_TEXTS = 100
 """Largest number of categories in a feature column, apart from those for rare texts and gaps."""

@@ -22,9 +22,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from healmpi.datasets.csv import arff, packed
 from healmpi.datasets.other_formats.advice import what_is
-from healmpi.datasets.other_formats.recognition import kind_of
+from healmpi.text_tables import arff, packed
+from healmpi.text_tables.recognition import kind_of
 
 SEPARATORS = {",": "commas", ";": "semicolons", "\t": "tabs", "|": "bars", " ": "spaces"}
 
