@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING, Any
 
 from healmpi.api import inputs
 from healmpi.api.call import File
-from healmpi.learning.borrowed import BorrowedModel
 from healmpi.learning.privacy.options import SAMPLE
-from healmpi.learning.sites.ranks import check_alone
 from healmpi.peer.diary import figures_of
 from healmpi.peer.farewell import FAREWELL
 from healmpi.peer.membership import Arguments, Membership
+from healmpi.peer.model.borrowed import BorrowedModel
 from healmpi.peer.options import Plan, plan_of
 from healmpi.peer.site import Site
+from healmpi.peer.sites.ranks import check_alone
 from healmpi.peer.status import TeamStatus
 from healmpi.settings import UsageError
 

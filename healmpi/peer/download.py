@@ -3,7 +3,7 @@
 So the sender copies nothing, its queue stays short, and its rounds go on between the pieces. Each
 piece has the values of the moment in which it is asked for. The outer momentum, if there is one, comes
 like a second model. The state that is carried beside the
-vector (learning/carried.py) follows in further pieces, all of one moment.
+vector (peer/model/carried.py) follows in further pieces, all of one moment.
 """
 
 from __future__ import annotations

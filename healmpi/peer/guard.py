@@ -14,15 +14,15 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from healmpi.learning.borrowed import BorrowedModel, Watch
 from healmpi.learning.privacy.options import NODE, PrivacySettings
 from healmpi.learning.privacy.updates import private_update
 from healmpi.peer.budget import Budget
+from healmpi.peer.model.borrowed import BorrowedModel, Watch
 from healmpi.settings import UsageError
 
 if TYPE_CHECKING:
-    from healmpi.learning.privacy.own_loop.batches import PoissonBatches
-    from healmpi.learning.privacy.own_loop.optimizer import PrivateOptimizer
+    from healmpi.peer.private_loop.batches import PoissonBatches
+    from healmpi.peer.private_loop.optimizer import PrivateOptimizer
 
 LOG = logging.getLogger("healmpi.peer")
 
@@ -50,8 +50,8 @@ class Guard:
 
     def make_private(self, optimizer: Any, loader: Any, loss_reduction: Any) -> tuple[Any, Any]:
         """See Peer.make_private."""
-        from healmpi.learning.privacy.own_loop.batches import poisson_loader
-        from healmpi.learning.privacy.own_loop.optimizer import Mechanism, PrivateOptimizer
+        from healmpi.peer.private_loop.batches import poisson_loader
+        from healmpi.peer.private_loop.optimizer import Mechanism, PrivateOptimizer
 
         if self._optimizer is not None:
             raise UsageError("make_private has been called already; use what it has returned")

@@ -8,7 +8,7 @@ from lightning.pytorch import Callback, LightningModule, Trainer
 from lightning.pytorch.utilities.data import extract_batch_size
 
 from healmpi.api.peer import Peer
-from healmpi.learning.sites.ranks import default_group
+from healmpi.peer.sites.ranks import default_group
 
 
 class PeerCallback(Callback):

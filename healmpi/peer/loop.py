@@ -14,10 +14,10 @@ from collections.abc import Callable
 import numpy as np
 
 from healmpi.algorithms.averaging import is_finite
-from healmpi.learning.borrowed import BorrowedModel
 from healmpi.peer.desk import Desk, Handover, Offer
 from healmpi.peer.guard import Guard
 from healmpi.peer.layout import Layout
+from healmpi.peer.model.borrowed import BorrowedModel
 from healmpi.transport.clock import TICKS_IN_S
 
 LOG = logging.getLogger("healmpi.peer")

@@ -15,7 +15,6 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from healmpi.learning.borrowed import BorrowedModel
 from healmpi.learning.privacy.options import NONE
 from healmpi.peer.checkpoints import Folder
 from healmpi.peer.diary import Diary, path_for
@@ -25,6 +24,7 @@ from healmpi.peer.guard import Guard
 from healmpi.peer.keeper import Keeper, interval_of
 from healmpi.peer.loop import Loop
 from healmpi.peer.member import Member
+from healmpi.peer.model.borrowed import BorrowedModel
 from healmpi.peer.options import Plan, require_exact
 from healmpi.peer.post import Post, TcpPost, is_reachable
 from healmpi.peer.rank_post import RankPost

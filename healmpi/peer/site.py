@@ -1,6 +1,6 @@
 """A peer that consists of the ranks of a torch process group (docs/sites.md).
 
-Only the first rank has a Membership. It gives the others orders (learning/sites/orders.py), so all
+Only the first rank has a Membership. It gives the others orders (peer/sites/orders.py), so all
 change their model in the same call. Each call ends with its Status, which all ranks then show.
 """
 
@@ -13,16 +13,16 @@ from typing import Any, cast
 
 import numpy as np
 
-from healmpi.learning.borrowed import BorrowedModel
 from healmpi.learning.privacy.options import SAMPLE
-from healmpi.learning.sites.orders import Orders, SiteModel
-from healmpi.learning.sites.ranks import Ranks
-from healmpi.learning.sites.replicas import Replicas
-from healmpi.learning.sites.spread import spread_of
 from healmpi.peer.farewell import FAREWELL, NAP_S, NEEDED_STEP_S, SAVING_S
 from healmpi.peer.membership import Arguments, Membership, Status
+from healmpi.peer.model.borrowed import BorrowedModel
 from healmpi.peer.options import Plan
 from healmpi.peer.samples import count_of, needs_samples
+from healmpi.peer.sites.orders import Orders, SiteModel
+from healmpi.peer.sites.ranks import Ranks
+from healmpi.peer.sites.replicas import Replicas
+from healmpi.peer.sites.spread import spread_of
 from healmpi.peer.status import TeamStatus
 from healmpi.settings import UsageError
 

@@ -41,7 +41,7 @@ class Snapshot(NamedTuple):
     - progress: the steps of all peers together
     - fragments: the model, as float32 and cut as `terms.layout().fragments`; read-only if loaded
     - momentum: that of the outer optimizer, cut likewise; empty without one
-    - carried: the records of learning/carried.py
+    - carried: the records of peer/model/carried.py
     - digests: those of the frozen parameters
     - origin: the fingerprint of the team's first model, or ''
     """

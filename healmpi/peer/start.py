@@ -8,11 +8,11 @@ from typing import Any
 
 import numpy as np
 
-from healmpi.learning.borrowed import BorrowedModel
 from healmpi.learning.privacy.options import NONE
 from healmpi.peer.admission import Belongings, frozen_differences
 from healmpi.peer.checkpoints import Folder
 from healmpi.peer.layout import LARGEST_FRAGMENT, Layout
+from healmpi.peer.model.borrowed import BorrowedModel
 from healmpi.peer.options import Plan, described, differences
 from healmpi.peer.origin import origin_of
 from healmpi.peer.snapshot import Snapshot

@@ -7,7 +7,7 @@ from typing import Any
 from transformers import TrainerCallback, TrainerControl, TrainerState, TrainingArguments
 
 from healmpi.api.peer import Peer
-from healmpi.learning.sites.ranks import default_group
+from healmpi.peer.sites.ranks import default_group
 
 
 class PeerCallback(TrainerCallback):

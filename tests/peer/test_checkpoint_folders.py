@@ -28,10 +28,10 @@ from launch import SUPPORT
 from torch import nn
 
 from healmpi.cli.dispatch import main
-from healmpi.learning.borrowed import BorrowedModel
 from healmpi.learning.models import files
 from healmpi.peer import checkpoints, lock
 from healmpi.peer.checkpoints import Folder, read_latest
+from healmpi.peer.model.borrowed import BorrowedModel
 from healmpi.peer.terms import Terms
 from healmpi.settings import UsageError
 

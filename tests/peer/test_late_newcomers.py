@@ -1,4 +1,4 @@
-"""A peer that begins with a trained model eases its fresh Adam in (learning/ramp.py)."""
+"""A peer that begins with a trained model eases its fresh Adam in (peer/model/ramp.py)."""
 
 import pytest
 import torch

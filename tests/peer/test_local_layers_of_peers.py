@@ -6,7 +6,7 @@ from peers import QUICK, Tally, Team
 from torch import nn
 
 from healmpi import UsageError
-from healmpi.learning.borrowed import BorrowedModel
+from healmpi.peer.model.borrowed import BorrowedModel
 
 
 def headed(classes):

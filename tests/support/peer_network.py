@@ -17,12 +17,12 @@ from unittest import mock
 import numpy as np
 from peers import Tally
 
-from healmpi.learning.borrowed import BorrowedModel
 from healmpi.peer.hub import HubMember
 from healmpi.peer.layout import Layout
 from healmpi.peer.lobby import Lobby
 from healmpi.peer.loop import Loop
 from healmpi.peer.member import Member
+from healmpi.peer.model.borrowed import BorrowedModel
 from healmpi.peer.options import plan_of
 from healmpi.peer.post import SILENT_S
 from healmpi.peer.snapshot import Snapshot

@@ -23,8 +23,8 @@ from peers import DEADLINE_S, Tally, free_address
 from torch import distributed, nn
 
 import healmpi
-from healmpi.learning.sites.ranks import Ranks
 from healmpi.peer.checkpoints import read_latest
+from healmpi.peer.sites.ranks import Ranks
 from healmpi.transport.tcp.key import write_key
 
 LOOPBACK = {"GLOO_SOCKET_IFNAME": "lo"}

@@ -14,7 +14,7 @@ import numpy as np
 import torch
 from torch import distributed, nn
 
-from healmpi.learning.shard_parts import is_dtensor
+from healmpi.peer.model.shard_parts import is_dtensor
 from healmpi.settings import UsageError
 
 LOG = logging.getLogger("healmpi.peer")

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import numpy as np
 import torch
 
-from healmpi.learning import blocks
+from healmpi.peer.model import blocks
 
 
 class Staging:

@@ -24,12 +24,12 @@ from dataclasses import dataclass, field
 import torch
 from torch.optim import Optimizer
 
-from healmpi.learning.blocks import Block
-from healmpi.learning.masters import Place, Search, is_ordinary, living_tensors, memory_of
-from healmpi.learning.missed import Missed
-from healmpi.learning.shard_parts import part_of
-from healmpi.learning.state_weights import StateWeights, distance
-from healmpi.learning.step_hook import STEP_HOOK, stepping_optimizers
+from healmpi.peer.model.blocks import Block
+from healmpi.peer.model.masters import Place, Search, is_ordinary, living_tensors, memory_of
+from healmpi.peer.model.missed import Missed
+from healmpi.peer.model.shard_parts import part_of
+from healmpi.peer.model.state_weights import StateWeights, distance
+from healmpi.peer.model.step_hook import STEP_HOOK, stepping_optimizers
 
 LOG = logging.getLogger("healmpi.peer")
 

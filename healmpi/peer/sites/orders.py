@@ -19,13 +19,13 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import numpy as np
 from torch import nn
 
-from healmpi.learning.plain_names import PlainNames
-from healmpi.learning.sites.ranks import Ranks
-from healmpi.learning.sites.replicas import Replicas
+from healmpi.peer.model.plain_names import PlainNames
+from healmpi.peer.sites.ranks import Ranks
+from healmpi.peer.sites.replicas import Replicas
 from healmpi.settings import UsageError
 
 if TYPE_CHECKING:
-    from healmpi.learning.sites.shards import Shards
+    from healmpi.peer.sites.shards import Shards
 
 WAIT_PERIOD_S = 0.5
 """While the first rank waits for its team, it says so this often, or the group would time out."""

@@ -12,10 +12,10 @@ import torch
 from opacus.optimizers import DPOptimizer
 from torch import nn
 
-from healmpi.learning.privacy.own_loop.batches import PoissonBatches
-from healmpi.learning.privacy.own_loop.calls import Calls
-from healmpi.learning.privacy.own_loop.penalties import Penalties
 from healmpi.learning.privacy.sample_gradients import Rows, SampleGradients
+from healmpi.peer.private_loop.batches import PoissonBatches
+from healmpi.peer.private_loop.calls import Calls
+from healmpi.peer.private_loop.penalties import Penalties
 from healmpi.settings import UsageError
 
 LOG = logging.getLogger("healmpi.peer")

@@ -8,7 +8,7 @@ from __future__ import annotations
 from torch import nn
 from torch.distributed.fsdp import FSDPModule
 
-from healmpi.learning.shard_parts import part_of
+from healmpi.peer.model.shard_parts import part_of
 
 
 class Mirror:

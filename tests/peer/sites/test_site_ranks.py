@@ -3,7 +3,7 @@
 import pytest
 import torch
 
-from healmpi.learning.sites.ranks import Ranks, default_group, device_for
+from healmpi.peer.sites.ranks import Ranks, default_group, device_for
 from healmpi.settings import UsageError
 
 

@@ -12,8 +12,8 @@ from typing import Any
 import torch
 from torch.optim import Optimizer
 
-from healmpi.learning.masters import is_ordinary
-from healmpi.learning.shard_parts import part_of, whole_of
+from healmpi.peer.model.masters import is_ordinary
+from healmpi.peer.model.shard_parts import part_of, whole_of
 
 WEIGHT_KEYS = frozenset(
     (

@@ -9,7 +9,7 @@ import mmap
 
 import torch
 
-from healmpi.learning.blocks import Block
+from healmpi.peer.model.blocks import Block
 
 SAMPLE = 4096
 """A parameter with more values is judged by at most so many."""

@@ -12,10 +12,10 @@ import torch
 from torch import nn
 from torch.utils._pytree import tree_flatten, tree_leaves, tree_unflatten
 
-from healmpi.learning.privacy.own_loop.hooks import surround
-from healmpi.learning.privacy.own_loop.penalties import Samples, as_plain
 from healmpi.learning.privacy.sample_gradients import SampleGradients
 from healmpi.learning.privacy.trial import TOLERANCE, Batch, Trial
+from healmpi.peer.private_loop.hooks import surround
+from healmpi.peer.private_loop.penalties import Samples, as_plain
 from healmpi.settings import UsageError
 
 TRIALS = 2

@@ -14,8 +14,8 @@ from torch import nn
 from torch.nn.utils import parameters_to_vector
 from torch.optim import optimizer as optimizers
 
-from healmpi.learning import blocks, missed
-from healmpi.learning.borrowed import BorrowedModel
+from healmpi.peer.model import blocks, missed
+from healmpi.peer.model.borrowed import BorrowedModel
 
 BFLOAT16, FLOAT16, FLOAT32 = torch.bfloat16, torch.float16, torch.float32
 

@@ -20,13 +20,13 @@ import torch
 from torch import distributed, nn
 from torch.overrides import TorchFunctionMode
 
-from healmpi.learning.blocks import Block, blocks
-from healmpi.learning.carried import Carried, can_be_carried
 from healmpi.learning.models.constants import LARGEST
-from healmpi.learning.own_weights import OwnWeights
-from healmpi.learning.plain_names import PlainNames, distinct
-from healmpi.learning.ramp import Ramp
-from healmpi.learning.staging import Staging
+from healmpi.peer.model.blocks import Block, blocks
+from healmpi.peer.model.carried import Carried, can_be_carried
+from healmpi.peer.model.own_weights import OwnWeights
+from healmpi.peer.model.plain_names import PlainNames, distinct
+from healmpi.peer.model.ramp import Ramp
+from healmpi.peer.model.staging import Staging
 from healmpi.settings import UsageError
 
 LOG = logging.getLogger("healmpi.peer")

@@ -10,8 +10,8 @@ import numpy as np
 import torch
 from torch import nn
 
-from healmpi.learning.carried import Carried
 from healmpi.nesting import parse_json
+from healmpi.peer.model.carried import Carried
 
 SHAPE_OF = "the shape of "
 CARRIED_FORM = re.compile(r"(?P<shape>\[[0-9, ]*\]) of (?P<dtype>\w+)")

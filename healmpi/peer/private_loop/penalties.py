@@ -20,8 +20,8 @@ from torch import nn
 from torch.autograd.graph import Node
 from torch.utils._pytree import tree_leaves, tree_map_only
 
-from healmpi.learning.privacy.own_loop.hooks import surround
 from healmpi.learning.privacy.sample_gradients import SampleGradients
+from healmpi.peer.private_loop.hooks import surround
 
 SUMS = frozenset({"add", "radd", "iadd", "sub", "rsub", "isub", "stack", "cat"})
 PRODUCTS = frozenset({"mul", "rmul", "imul"})

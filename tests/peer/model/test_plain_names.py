@@ -7,7 +7,7 @@ from torch import distributed, nn
 from torch.distributed.algorithms._checkpoint.checkpoint_wrapper import checkpoint_wrapper
 from torch.nn.parallel import DistributedDataParallel
 
-from healmpi.learning.borrowed import BorrowedModel, Watch
+from healmpi.peer.model.borrowed import BorrowedModel, Watch
 from healmpi.settings import UsageError
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*torch.jit.* is deprecated")

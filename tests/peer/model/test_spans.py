@@ -12,8 +12,8 @@ from torch.overrides import TorchFunctionMode
 from torch.utils._python_dispatch import TorchDispatchMode
 from torch.utils._pytree import tree_leaves
 
-from healmpi.learning import blocks, missed, own_weights
-from healmpi.learning.borrowed import BorrowedModel
+from healmpi.peer.model import blocks, missed, own_weights
+from healmpi.peer.model.borrowed import BorrowedModel
 
 
 def borrowed(net):

@@ -15,8 +15,8 @@ import torch
 from torch import optim
 from torch.utils.hooks import RemovableHandle
 
-from healmpi.learning.shard_parts import whole_of
-from healmpi.learning.step_hook import STEP_HOOK
+from healmpi.peer.model.shard_parts import whole_of
+from healmpi.peer.model.step_hook import STEP_HOOK
 
 RAMP_STEPS = 20
 """Step n has n / RAMP_STEPS of the rate. With 10 the loss still rises, and 50 delay the learning."""

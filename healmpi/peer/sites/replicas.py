@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import numpy as np
 
-from healmpi.learning.borrowed import BorrowedModel
-from healmpi.learning.sites.ranks import Ranks
+from healmpi.peer.model.borrowed import BorrowedModel
+from healmpi.peer.sites.ranks import Ranks
 
 
 class Replicas:

@@ -8,7 +8,7 @@ import pytest
 import torch
 from torch import nn, optim
 
-from healmpi.learning.borrowed import BorrowedModel
+from healmpi.peer.model.borrowed import BorrowedModel
 
 RATE = 0.125
 RISING = [min(1, step / 20) for step in range(1, 25)]

@@ -13,12 +13,12 @@ import torch
 from torch import nn
 from torch.distributed.tensor import DTensor, Replicate, Shard
 
-from healmpi.learning.borrowed import BorrowedModel
-from healmpi.learning.carried import Carried, can_be_carried
-from healmpi.learning.plain_names import PlainNames, distinct
-from healmpi.learning.sites.mirror import Mirror
-from healmpi.learning.sites.ranks import Ranks
-from healmpi.learning.sites.stripes import Holding, Span, Stripe
+from healmpi.peer.model.borrowed import BorrowedModel
+from healmpi.peer.model.carried import Carried, can_be_carried
+from healmpi.peer.model.plain_names import PlainNames, distinct
+from healmpi.peer.sites.mirror import Mirror
+from healmpi.peer.sites.ranks import Ranks
+from healmpi.peer.sites.stripes import Holding, Span, Stripe
 from healmpi.settings import UsageError
 
 

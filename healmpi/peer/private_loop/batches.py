@@ -12,7 +12,7 @@ from opacus.data_loader import wrap_collate_with_empty
 from torch.utils import data
 
 from healmpi.learning.privacy.accounting import sampling_rate
-from healmpi.learning.privacy.own_loop.penalties import as_samples
+from healmpi.peer.private_loop.penalties import as_samples
 from healmpi.settings import UsageError
 
 KEPT = (

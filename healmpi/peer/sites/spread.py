@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING, Any
 
 from torch import nn
 
-from healmpi.learning.borrowed import BorrowedModel
-from healmpi.learning.sites.ranks import Ranks, is_sharded, ranks_of_replicas
-from healmpi.learning.sites.replicas import Replicas
+from healmpi.peer.model.borrowed import BorrowedModel
+from healmpi.peer.sites.ranks import Ranks, is_sharded, ranks_of_replicas
+from healmpi.peer.sites.replicas import Replicas
 from healmpi.settings import UsageError
 
 if TYPE_CHECKING:
-    from healmpi.learning.sites.shards import Shards
+    from healmpi.peer.sites.shards import Shards
 
 
 def spread_of(module: Any, local: Sequence[str], ranks: Ranks) -> Replicas | Shards:
@@ -40,7 +40,7 @@ def spread_of(module: Any, local: Sequence[str], ranks: Ranks) -> Replicas | Sha
 
 def _of_this_rank(module: Any, local: Sequence[str], ranks: Ranks) -> Replicas | Shards:
     if isinstance(module, nn.Module) and is_sharded(module):
-        from healmpi.learning.sites.shards import Shards  # its imports take a second
+        from healmpi.peer.sites.shards import Shards  # its imports take a second
 
         return Shards(module, local, ranks)
     own = BorrowedModel(module, local)

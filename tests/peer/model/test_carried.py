@@ -7,7 +7,7 @@ import pytest
 import torch
 from torch import nn
 
-from healmpi.learning.borrowed import BorrowedModel
+from healmpi.peer.model.borrowed import BorrowedModel
 
 AVERAGE = "the digest of the frozen average"
 BASE = "the digest of the frozen base"
