@@ -112,7 +112,7 @@ MODULES = {
     "realtime.carrier": "clocks.realtime.carrier",
     "realtime.deferred_evaluation": "clocks.realtime.deferred_evaluation",
     "realtime.host": "clocks.realtime.host clocks.realtime.rank_killer",
-    "realtime.hub_groups": "clocks.realtime.hub_groups",
+    "realtime.hub_groups": "transport.realtime_groups",
     "realtime.incidents": "clocks.realtime.incidents",
     "realtime.journal": "clocks.realtime.journal",
     "realtime.mpi": "clocks.realtime.mpi",

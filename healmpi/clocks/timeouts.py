@@ -11,7 +11,7 @@ Rules derive their deadlines from the Pace: a hub waits algorithms/heal/hub.py:H
     a cycle in lockstep             an overlay step and a round                     lockstep_cycle
     the period of other cycles      an overlay step, then a training or a model     _period
     a member waits for its group    two model hops                                  group_patience
-    a hub group is kept             four times as long                              group_lifetime
+    a hub group is kept             four times as long                              transport/hub_groups.py
 
 Real time adds:
 
@@ -282,11 +282,6 @@ def round_time(chosen: Chosen, pace: Pace) -> int:
 def group_patience(pace: Pace) -> int:
     """How long a member of a hub group waits for the others."""
     return 2 * pace.model_hop
-
-
-def group_lifetime(patience: int) -> int:
-    """How long a hub group is kept. No member can enter it after that."""
-    return 4 * patience
 
 
 def adapted(

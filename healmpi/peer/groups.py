@@ -1,4 +1,4 @@
-"""Hub groups among peers: each peer is a rank of its own in clocks/realtime/hub_groups.py."""
+"""Hub groups among peers: each peer is a rank of its own in transport/realtime_groups.py."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ import numpy as np
 
 from healmpi.algorithms.averaging import Average
 from healmpi.clocks import timeouts
-from healmpi.clocks.realtime.hub_groups import RealTimeGroups
 from healmpi.messages import GROUP_REDUCTION, Message
 from healmpi.node import EnterGroup, Event, GroupAbandoned
 from healmpi.pace import Pace
 from healmpi.transport.hub_groups import GuardedAverage
+from healmpi.transport.realtime_groups import RealTimeGroups
 
 BYTES_IN_TICK = 50
 """The speed of a link that is assumed at first: 400 Mbit/s."""

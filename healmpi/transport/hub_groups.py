@@ -154,3 +154,8 @@ class Backend(Protocol):
 
     def end_cycle(self) -> None:
         """Free communicators that were used neither in this cycle nor in the one before."""
+
+
+def group_lifetime(patience: int) -> int:
+    """How long a hub group is kept. No member can enter it after that."""
+    return 4 * patience

@@ -17,7 +17,6 @@ from typing import Any, cast
 
 import numpy as np
 
-from healmpi.clocks.realtime.hub_groups import averaged
 from healmpi.clocks.realtime.journal import OF_MESSAGE, Code, Entry, fits
 from healmpi.config.configuration import Config
 from healmpi.engine.population import Population
@@ -36,6 +35,7 @@ from healmpi.node import (
     Trained,
 )
 from healmpi.pace import Pace
+from healmpi.transport.realtime_groups import averaged
 
 MOST_KEPT = 1000
 """Number of unreceived messages that are kept for each pair of nodes. Older ones count as lost."""

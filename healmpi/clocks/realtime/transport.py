@@ -18,13 +18,13 @@ from healmpi.algorithms.averaging import Average
 from healmpi.clocks import timeouts
 from healmpi.clocks.realtime.carrier import Carrier
 from healmpi.clocks.realtime.clock import RealTimeClock
-from healmpi.clocks.realtime.hub_groups import RealTimeGroups
 from healmpi.messages import Message
 from healmpi.node import NEVER, Action, EnterGroup, GroupReport
 from healmpi.pace import Pace
 from healmpi.transport.clock import TICKS_IN_S
 from healmpi.transport.interface import FAILED, Seconds, TickEnd, TransportBase, nothing
 from healmpi.transport.placement import Placement
+from healmpi.transport.realtime_groups import RealTimeGroups
 from healmpi.transport.timed_queue import TimedQueue
 from healmpi.transport.wire import NOTICE
 

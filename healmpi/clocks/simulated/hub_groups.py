@@ -23,10 +23,9 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from healmpi.algorithms.averaging import is_finite
-from healmpi.clocks import timeouts
 from healmpi.messages import Commitment
 from healmpi.node import NEVER, EnterGroup, GroupAbandoned, GroupAveraged
-from healmpi.transport.hub_groups import Backend, Reduction
+from healmpi.transport.hub_groups import Backend, Reduction, group_lifetime
 from healmpi.transport.interface import Outcome
 
 
@@ -275,7 +274,7 @@ class SimulatedGroups:
     def end_cycle(self, now: int) -> None:
         """Remove groups that no member can enter any more; all ranks remove the same ones."""
         for epoch, entered in list(self._entered.items()):
-            if not entered or min(entered.values()) + timeouts.group_lifetime(self._patience) < now:
+            if not entered or min(entered.values()) + group_lifetime(self._patience) < now:
                 del self._entered[epoch]
                 self._open.pop(epoch, None)
                 self._rejected.pop(epoch, None)

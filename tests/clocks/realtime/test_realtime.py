@@ -26,7 +26,6 @@ from simulate import execute
 from healmpi.algorithms.averages.mean import Mean
 from healmpi.clocks.realtime import incidents, journal
 from healmpi.clocks.realtime.clock import Lateness, RealTimeClock, WallClock
-from healmpi.clocks.realtime.hub_groups import RealTimeGroups
 from healmpi.clocks.realtime.incidents import Observations
 from healmpi.clocks.realtime.journal import Code, Journal, entries
 from healmpi.clocks.realtime.round_trips import RoundTrips, Trip
@@ -39,6 +38,7 @@ from healmpi.runs.preparation import prepare
 from healmpi.runs.ranks import Ranks
 from healmpi.runs.replay_run import replay
 from healmpi.transport.hub_groups import GuardedAverage
+from healmpi.transport.realtime_groups import RealTimeGroups
 
 SHORT = [
     "clock.kind=realtime",

@@ -20,10 +20,9 @@ from typing import Any
 import numpy as np
 
 from healmpi.algorithms.averaging import is_finite
-from healmpi.clocks import timeouts
 from healmpi.messages import Commitment, Message, message_of
 from healmpi.node import NEVER, EnterGroup, GroupAbandoned, GroupAveraged
-from healmpi.transport.hub_groups import GuardedAverage
+from healmpi.transport.hub_groups import GuardedAverage, group_lifetime
 from healmpi.transport.interface import Outcome
 from healmpi.transport.wire import NOTICE
 
@@ -179,7 +178,7 @@ class RealTimeGroups:
     def end_cycle(self, now: int) -> None:
         """Remove groups that no member can enter any more."""
         for epoch, one in list(self._open.items()):
-            if not one.waiting and one.since + timeouts.group_lifetime(self.patience) < now:
+            if not one.waiting and one.since + group_lifetime(self.patience) < now:
                 del self._open[epoch]
 
     def state(self) -> Any:
