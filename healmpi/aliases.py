@@ -78,7 +78,7 @@ MODULES = {
     "launch.run_bench": "cli.bench",
     "launch.run_one": "runs.run_one runs.ranks",
     "launch.run_output": "runs.final_lines",
-    "launch.run_pattern": "cli.pattern runs.pattern_record",
+    "launch.run_pattern": "cli.pattern bench_runs.pattern_record",
     "launch.run_suite": "runs.run_suite",
     "launch.suite": "runs.suite_file",
     "launch.trackers": "runs.trackers",

@@ -21,9 +21,9 @@ from pathlib import Path
 from healmpi.bench import pattern
 from healmpi.bench.pattern import Row
 from healmpi.bench.simgrid import Trace, Transfer
+from healmpi.bench_runs import pattern_export, pattern_record
 from healmpi.config.configuration import Config
 from healmpi.messages import HEADER_BYTES
-from healmpi.runs import pattern_export, pattern_record
 from healmpi.runs.ranks import Ranks
 
 ALGORITHMS = ("heal", "federated", "allreduce")

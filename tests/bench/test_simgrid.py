@@ -10,7 +10,7 @@ import pytest
 from launch import healmpi, shell
 
 from healmpi.bench import pattern, simgrid
-from healmpi.runs import pattern_export
+from healmpi.bench_runs import pattern_export
 from healmpi.settings import UsageError
 
 needs_simgrid = pytest.mark.skipif(not shutil.which("smpirun"), reason="SimGrid is not installed")

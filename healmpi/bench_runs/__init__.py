@@ -1,0 +1,1 @@
+"""What `healmpi bench` and `healmpi pattern` do with the benchmarks in bench/."""
