@@ -24,6 +24,32 @@ ROBUST_AVERAGES = (
 
 HEAL_FILES = "rule settings roles client hub scaffold recording"
 
+FROM_LEARNING = """
+census data gaps lazy_rows padding partition targets uncorrected_data splits.labels splits.overlap
+splits.scored splits.soundness splits.windows
+"""
+
+FROM_LEARNING_DATASETS = """
+array_files array_names arrow.arrays arrow.base arrow.custom arrow.file arrow.flat arrow.flower
+arrow.folders arrow.formats arrow.given arrow.hub arrow.json_lines arrow.labels arrow.libraries
+arrow.piece arrow.values arrow.workbooks csv.blocks csv.file csv.libraries custom_files from_factory
+images.base images.cifar images.decoding images.image_folder images.layout in_python leaf
+local_files local_loading mnist npy_files npz_file npz_texts other_formats.advice python_items
+python_shards python_values sentences.encoding sentences.options sentences.tokenizer sentences.words
+spambase synthetic tables.agreement tables.cells tables.columns tables.dates tables.decisions
+tables.description tables.features tables.file tables.joined tables.kinds tables.lost_lines
+tables.other_label tables.reader tables.roles tables.samples tables.selection
+tables.sentence_columns tables.slips tables.spread tables.table tables.targets tables.text_columns
+text token_file user_files
+"""
+
+DATA_PACKAGES = """
+datasets datasets.arrow datasets.csv datasets.images datasets.other_formats datasets.sentences
+datasets.tables splits
+"""
+
+BENCH_RUNS = "bench_run pattern_export pattern_record pattern_replay"
+
 MODULES = {
     "algorithms.agreement": "algorithms.heal.agreement algorithms.heal.hub_averaging",
     "algorithms.central": " ".join(f"algorithms.heal.{name}" for name in HEAL_FILES.split()),
@@ -37,6 +63,8 @@ MODULES = {
     "algorithms.robust": "algorithms.averages.robust_base",
     "catalogue": "config.catalogue",
     "cli": "cli.dispatch",
+    "clocks.realtime.hub_groups": "transport.realtime_groups",
+    "clocks.timeouts": "transport.hub_groups",
     "config": "config.configuration config.catalogue config.sections config.resolution.steps config.resolution.averages",
     "cores": "machine.cores",
     "extension": "plugins.finding",
@@ -83,6 +111,11 @@ MODULES = {
     "launch.suite": "runs.suite_file",
     "launch.trackers": "runs.trackers",
     "learning.batched": "learning.learners.batched",
+    "learning.borrowed": "peer.model.borrowed",
+    "learning.datasets.csv.arff": "text_tables.arff",
+    "learning.datasets.csv.dialect": "text_tables.dialect",
+    "learning.datasets.csv.packed": "text_tables.packed",
+    "learning.datasets.other_formats.recognition": "text_tables.recognition",
     "learning.datasets.csv_cells": "datasets.tables.cells",
     "learning.datasets.csv_columns": "datasets.tables.columns",
     "learning.datasets.csv_file": "datasets.csv.file",
@@ -96,8 +129,11 @@ MODULES = {
     "learning.learner_kinds": "learning.learners.kinds",
     "learning.model_checks": "learning.learners.model_checks",
     "learning.models.huggingface": "learning.models.huggingface.model",
+    "learning.models.huggingface.folders": "datasets.pretrained_folders",
     "learning.optimizers": "learning.learners.optimizers",
+    "learning.peers": "datasets.ranks",
     "learning.perceptrons": "learning.learners.perceptrons",
+    "learning.privacy.own_loop": "peer.private_loop.batches peer.private_loop.optimizer",
     "learning.serial": "learning.learners.serial",
     "learning.task": "datasets.targets",
     "learning.task_checks": "learning.learners.task_checks",
@@ -143,6 +179,10 @@ MODULES = {
     "transport.steps": "transport.mpi.steps",
     "transport.tcp": "transport.tcp.job transport.tcp.connections",
     "transport.tcp_start": "transport.tcp.connect transport.tcp.address",
+    **{f"learning.{name}": "" for name in DATA_PACKAGES.split()},
+    **{f"learning.{name}": f"datasets.{name}" for name in FROM_LEARNING.split()},
+    **{f"learning.datasets.{name}": f"datasets.{name}" for name in FROM_LEARNING_DATASETS.split()},
+    **{f"runs.{name}": f"bench_runs.{name}" for name in BENCH_RUNS.split()},
     **{f"overlay.{name}": "overlay.static" for name in GRAPHS.split()},
     **{
         f"algorithms.averages.{name}": "algorithms.averages.robust"

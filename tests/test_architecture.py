@@ -51,7 +51,10 @@ SHARED = {
 # library -> folders and files that may import it
 ALLOWED_IMPORTERS = {
     "mpi4py": ("bench/", "transport/mpi/", "clocks/realtime/mpi.py", "clocks/simulated/idle_ranks.py"),
-    "torch": ("learning/", "api/result.py", "api/peer.py", "bench/buffers.py"),
+    "torch": (
+        "learning/", "datasets/", "peer/model/", "peer/private_loop/", "peer/sites/",
+        "api/result.py", "api/peer.py", "bench/buffers.py",
+    ),
     **dict.fromkeys(("cryptography", "libipld", "web3"), ("ledger/",)),
     "h5py": ("results/", "datasets/other_formats/advice.py"),
     "healmpi_analysis": ("api/plotting.py", "api/interval_table.py"),
@@ -314,7 +317,7 @@ def own_name(statement: ast.stmt) -> str | None:
     ids=str,
 )  # fmt: skip
 def test_every_choice_is_declared_once(place, catalogue):
-    inner = "algorithms/averages/" if place == "algorithms/" else "-"
+    inner = {"algorithms/": "algorithms/averages/", "datasets/": "datasets/partition.py"}.get(place, "-")
     here = {
         name: one
         for path, name, one in declarations()

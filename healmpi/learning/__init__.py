@@ -1,1 +1,1 @@
-"""Machine learning: data sets, their partition among nodes, models and training."""
+"""Machine learning: models, tasks and training."""

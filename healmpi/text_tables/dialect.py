@@ -18,13 +18,12 @@ import itertools
 import math
 import re
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from healmpi.datasets.other_formats.advice import what_is
 from healmpi.text_tables import arff, packed
-from healmpi.text_tables.recognition import kind_of
+from healmpi.text_tables.recognition import format_of, kind_of
 
 SEPARATORS = {",": "commas", ";": "semicolons", "\t": "tabs", "|": "bars", " ": "spaces"}
 
@@ -177,19 +176,29 @@ def number(cell: str, decimal: str) -> float:
     return float(text.replace(decimal or ".", "."))
 
 
+def _named_format(path: Path) -> str:
+    kind = format_of(path).kind
+    return f"in the format {kind}" if kind else ""
+
+
 @contextlib.contextmanager
 def opened(
-    path: Path, decimal: str = "", separator: str = "", dropped: Sequence[str | int] = ()
+    path: Path,
+    decimal: str = "",
+    separator: str = "",
+    dropped: Sequence[str | int] = (),
+    what_is: Callable[[Path], str] = _named_format,
 ) -> Iterator[Table]:
     """Context manager: open the table in a file.
 
     - decimal: decimal mark, '.' or ','; empty: detect it
     - separator: the character between columns; empty: detect it
     - dropped: columns that will not be used, by name or number from 1
+    - what_is: describes a file of another format, to follow "it is"
 
     Raises TableError, also while lines are read.
     """
-    with text_of(path) as text:
+    with text_of(path, what_is) as text:
         is_arff = isinstance(getattr(text.buffer, "raw", None), arff.Translated)
         start = list(_start(text, is_arff))
         separator = separator if separator and not is_arff else _separator(start)
@@ -204,7 +213,9 @@ def opened(
 
 
 @contextlib.contextmanager
-def text_of(path: Path) -> Iterator[io.TextIOWrapper]:
+def text_of(
+    path: Path, what_is: Callable[[Path], str] = _named_format
+) -> Iterator[io.TextIOWrapper]:
     """Context manager: the text in a file. Raises TableError, also while it is read."""
     try:
         with path.open("rb") as raw, packed.unpacked(raw) as stream:

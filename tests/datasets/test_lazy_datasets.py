@@ -22,7 +22,7 @@ from healmpi.runs.preparation import load
 from healmpi.runs.ranks import Refused
 
 X, Y = table()
-FACTORIES = Path(__file__).parents[2] / "support" / "extensions" / "torch_data.py"
+FACTORIES = Path(__file__).parents[1] / "support" / "extensions" / "torch_data.py"
 KINDS = ["serial", "batched", "vmap"]
 
 

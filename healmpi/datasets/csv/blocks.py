@@ -15,6 +15,7 @@ from pathlib import Path
 import numpy as np
 
 from healmpi.datasets.csv import libraries
+from healmpi.datasets.other_formats.advice import what_is
 from healmpi.datasets.tables.table import LARGEST, Block, Coded, OtherWidth, Request, Table
 from healmpi.text_tables import dialect
 from healmpi.text_tables.dialect import Line
@@ -32,7 +33,7 @@ def table_of(
     path: Path, decimal: str = "", separator: str = "", dropped: Sequence[str | int] = ()
 ) -> Table:
     """The table in a csv file. The arguments are those of `dialect.opened`. Raises TableError."""
-    with dialect.opened(path, decimal, separator, dropped) as found:
+    with dialect.opened(path, decimal, separator, dropped, what_is) as found:
         first = found.head[0].number if found.head else 1
         blocks = functools.partial(_blocks, path, found.separator, found.decimal, first)
         return Table(found.head, blocks, found.decimal, found.separator, found.has_names)
@@ -44,7 +45,7 @@ def _blocks(
     """The samples. first: the number of the table's first line, below any titles."""
     size = min(max(_CHARACTERS, _CHARACTERS_PER_COLUMN * request.width), _MOST_CHARACTERS)
     odd = set[int]()  # columns of numbers that the library could not read as numbers
-    with dialect.text_of(path) as text:
+    with dialect.text_of(path, what_is) as text:
         start = list(itertools.islice(dialect.lines_of(text), first))
         above = [0, *(line.number for line in dialect.split(start, separator))]
         before = above[-1] if request.has_header else max(above[:-1], default=0)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import Protocol
 
 import numpy as np
 
@@ -12,7 +13,16 @@ from healmpi.datasets.data import Dataset, as_written
 from healmpi.datasets.lazy_rows import FixedRows, LazyRows, Samples, selected
 from healmpi.datasets.splits import labels, windows
 from healmpi.datasets.targets import FLAGS
-from healmpi.learning.task import Task
+
+
+class Task(Protocol):
+    """What the checks need to know of a task."""
+
+    @property
+    def targets(self) -> str: ...
+
+    @property
+    def is_classification(self) -> bool: ...
 
 
 def checked(data: Dataset, task: Task) -> Dataset:
