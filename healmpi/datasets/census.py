@@ -130,14 +130,43 @@ def moments(
         deviation = math.sqrt(size * squares - total**2) / size
         return np.asarray(total / size), np.asarray(deviation**2)
 
-    def mean_of(term: Callable[[np.ndarray], np.ndarray]) -> np.ndarray:
-        axis = 0 if per_feature else None
-        found = _sums(peers, topic, x, owners, lambda rows: term(rows).sum(axis=axis))
-        size = sum(count for count, _ in found) * (1 if per_feature else math.prod(x.shape[1:]))
-        return np.asarray(sum(one for _, one in found) / size)
+    of_owners = owner_moments(peers, topic, x, owners, per_feature)
+    return of_owners.mean, of_owners.variance
 
-    mean = mean_of(lambda rows: rows)
-    return mean, mean_of(lambda rows: (rows - mean) ** 2)
+
+class OwnerMoments(NamedTuple):
+    """The moments of all samples, and those of each owner that has samples: float64.
+
+    - counts: int64 [owners], their numbers of samples
+    - means, variances: [owners, ...]
+    """
+
+    mean: np.ndarray
+    variance: np.ndarray
+    counts: np.ndarray
+    means: np.ndarray
+    variances: np.ndarray
+
+
+def owner_moments(
+    peers: Peers, topic: str, x: Samples, owners: np.ndarray, per_feature: bool = True
+) -> OwnerMoments:
+    """Like `moments`, with what the same sums say about each owner."""
+    axis = 0 if per_feature else None
+    values_in_sample = 1 if per_feature else math.prod(x.shape[1:])
+
+    sums = _sums(peers, topic, x, owners, lambda rows: rows.sum(axis=axis))
+    counts = np.array([count for count, _ in sums])
+    size = int(counts.sum()) * values_in_sample
+    mean = np.asarray(sum(total for _, total in sums) / size)
+
+    squares = _sums(peers, topic, x, owners, lambda rows: ((rows - mean) ** 2).sum(axis=axis))
+    variance = np.asarray(sum(total for _, total in squares) / size)
+
+    means = np.array([total / (count * values_in_sample) for count, total in sums])
+    around_mean = np.array([total / (count * values_in_sample) for count, total in squares])
+    variances = np.maximum(around_mean - (means - mean) ** 2, 0)
+    return OwnerMoments(mean, variance, counts, means, variances)
 
 
 def _sums(

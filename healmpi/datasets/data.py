@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 import os.path
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
@@ -18,8 +18,11 @@ import numpy as np
 from healmpi import streams
 from healmpi.datasets import census, gaps, lazy_rows, uncorrected_data
 from healmpi.datasets.census import Census, Sites
-from healmpi.datasets.lazy_rows import FixedRows, LazyRows, Samples, blocks, may_vary, selected
+from healmpi.datasets.lazy_rows import FixedRows, LazyRows, Samples, may_vary, selected
 from healmpi.datasets.ranks import ALONE, Peers
+from healmpi.datasets.scaling import for_scaling, moments
+from healmpi.datasets.scaling import imprecision as imprecision
+from healmpi.datasets.scaling import origins as origins
 from healmpi.datasets.splits.windows import Parts, refuse_windows, split_windows
 from healmpi.datasets.targets import CLASSES, IGNORED
 from healmpi.plugins.finding import path_of
@@ -46,17 +49,6 @@ With more classes and so few samples of each, the column probably does not conta
 
 PREDICTS = "set task.name = 'regression' to predict numbers"
 """Advice for labels that are numbers but do not look like classes."""
-
-_FLOAT32_ROOM = 2.0**12
-"""Ratio of a feature's magnitude to its range above which `origins` returns an offset.
-
-At this ratio, half of float32's 24 bits of precision remain for the differences between values.
-"""
-
-_ROUNDED_SHARE = 0.01
-"""Largest rounding error of a target, relative to the standard deviation of the targets."""
-
-_ROWS_AT_ONCE = 4096  # rows that `moments` converts to float64 at a time
 
 
 class Data:
@@ -395,7 +387,7 @@ class Dataset:
         else:
             how = self.train_x, self.owners, per_feature
             mean, variance = census.moments(self.peers, "sums of features", *how)
-            mean, std = _for_scaling(mean, np.sqrt(variance))
+            mean, std = for_scaling(mean, np.sqrt(variance))
         return replace(self, mean=mean, std=std)
 
     def without_scaling(self) -> Dataset:
@@ -650,100 +642,6 @@ def dataset(
         data = Dataset(*known, owners, names, others, sites=owned.sites, census=counts)
     is_read = train_x.dtype != np.int64 and not may_vary(train_x)
     return data.with_scaling() if is_read and measures else data
-
-
-def moments(x: Samples, per_feature: bool) -> tuple[np.ndarray, np.ndarray]:
-    """Mean and standard deviation, float32: [features], or scalars if `per_feature` is false.
-
-    They are computed in float64, a block of rows at a time, since the data set can be large.
-    """
-    if x.dtype == np.uint8 and not per_feature:
-        # These sums are exact, so one pass over all bytes suffices.
-        total = squares = 0
-        for rows in blocks(x, 256):
-            block = rows.ravel().astype(np.float64)
-            total, squares = total + int(block.sum()), squares + int(block @ block)
-        mean = np.asarray(total / x.size)
-        std = np.asarray(math.sqrt(x.size * squares - total**2) / x.size)
-    else:
-        mean = _row_mean(x, lambda block: block, per_feature)
-        std = np.sqrt(_row_mean(x, lambda block: (block - mean) ** 2, per_feature))
-    return _for_scaling(mean, std)
-
-
-def _for_scaling(mean: np.ndarray, std: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    # A constant feature carries no information. Dividing by 1 makes it 0 instead of NaN.
-    std = np.where(std.astype(np.float32) > 0, std, 1.0)
-    return mean.astype(np.float32), std.astype(np.float32)
-
-
-def _row_mean(
-    x: Samples, term: Callable[[np.ndarray], np.ndarray], per_feature: bool
-) -> np.ndarray:
-    total = np.zeros(math.prod(x.shape[1:]))
-    step = max(1, lazy_rows.BLOCK_VALUES // len(total))
-    groups: Iterable[Samples] = (
-        blocks(x, _ROWS_AT_ONCE)
-        if may_vary(x)
-        else (selected(x, slice(at, at + _ROWS_AT_ONCE)) for at in range(0, len(x), _ROWS_AT_ONCE))
-    )
-    for group in groups:
-        part = np.zeros(len(total))
-        for rows in blocks(group, step):
-            terms = term(rows.reshape(len(rows), -1).astype(np.float64))
-            # numpy adds row after row, so the blocks of a group do not change the bits of its sum.
-            terms[0] += part
-            part = terms.sum(axis=0)
-        total += part
-    total /= len(x)
-    return total if per_feature else np.asarray(total.mean())
-
-
-# Checks for files from users.
-
-
-def origins(x: np.ndarray, peers: Peers = ALONE) -> np.ndarray:
-    """Offsets to subtract from features in float64 before they become float32.
-
-    - x: float64 [samples, features], finite
-
-    Returns float64 [features], with 0 where float32 is precise enough. A typical case is a time in
-    seconds since 1970: float32 would round it to two minutes.
-    """
-    low, high = x.min(axis=0, initial=np.inf), x.max(axis=0, initial=-np.inf)
-    # If all values are crowded, so are those of each rank. Only then are extremes revealed.
-    is_wide = np.maximum(np.abs(low), np.abs(high)) <= (_FLOAT32_ROOM - 1) * (high - low)
-    rounded = ~peers.any("checks", is_wide)
-    for feature in np.flatnonzero(rounded):
-        rounded[feature] = (x[:, feature].astype(np.float32) != x[:, feature]).any()
-    rounded = peers.any("checks", rounded)
-    if not rounded.any():
-        return np.zeros(x.shape[1])
-    found = np.array(peers.gather("extremes", np.where(rounded, [low, high], 0.0)))
-    low, high = found[:, 0].min(axis=0), found[:, 1].max(axis=0)
-    crowded = (high > low) & (np.maximum(np.abs(low), np.abs(high)) > _FLOAT32_ROOM * (high - low))
-    return np.where(crowded, low, 0.0)
-
-
-def imprecision(y: np.ndarray, peers: Peers = ALONE, files: np.ndarray | None = None) -> str:
-    """An error message if float32 cannot distinguish the targets `y`, [samples, ...]; else ''.
-
-    - files: with `data.local`, a number for the file of each sample
-    """
-    rows = y.reshape(len(y), math.prod(y.shape[1:])).astype(np.float64)
-    files = np.zeros(len(y), np.int64) if files is None else files
-    for column in rows.T[origins(rows, peers) != 0]:
-        deviation = np.sqrt(census.moments(peers, "sums of targets", column, files)[1])
-        error = np.abs(column.astype(np.float32) - column)
-        if peers.any("checks", (error > _ROUNDED_SHARE * deviation).any()):
-            own = column.min(initial=np.inf), column.max(initial=-np.inf)
-            lows, highs = zip(*peers.gather("extremes", own), strict=True)
-            low, high = min(lows), max(highs)
-            return (
-                f"the numbers to predict, {low:.12g} to {high:.12g}, are too close to each other for "
-                f"float32; subtract {low:.12g} from them"
-            )
-    return ""
 
 
 def numbered(

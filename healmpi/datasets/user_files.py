@@ -7,12 +7,15 @@ and test, or both parts for each owner, such as hospital-1-train.csv.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, ClassVar, NamedTuple
 
 from healmpi.datasets.census import Sites
 from healmpi.datasets.data import Data, existing_file
+from healmpi.datasets.phrases import first_of
+from healmpi.datasets.ranks import ALONE, Peers
+from healmpi.datasets.reading import Reading
 from healmpi.plugins.finding import path_of
 from healmpi.settings import UsageError, option
 
@@ -20,6 +23,13 @@ TRAINING = frozenset({"train", "training", "trn"})
 TESTING = frozenset({"test", "testing", "tst", "holdout"})
 VALIDATION = frozenset({"val", "valid", "validation", "dev", "eval", "evaluation"})
 """Words that name the parts, in lower case. Without a test part, the validation part is used."""
+
+_WITHOUT_SAMPLES = re.compile(
+    r"^(read_?me|licen[sc]e|notes?|code_?book|meta(data)?|thumbs)\b|^[~_]"
+    r"|\.(md|rst|pdf|docx?|html|png|jpe?g|svg|py|ipynb|r|sh|toml|ya?ml|ini|log|names)$",
+    re.IGNORECASE,
+)
+"""Names of files that lie beside data, and are no owner's."""
 
 
 class UserFile(NamedTuple):
@@ -39,28 +49,83 @@ class UserFile(NamedTuple):
 
 
 class UserFiles(NamedTuple):
-    """The files of a data set, in the order of their names, and the names of files left out."""
+    """The files of a data set, in the order of their names.
+
+    - left: the names of files that are left out
+    - notes: sentences about those that may be an owner's
+    """
 
     files: tuple[UserFile, ...]
     left: tuple[str, ...] = ()
+    notes: tuple[str, ...] = ()
 
     @property
     def owners(self) -> tuple[str, ...]:
         """The names of all owners, in the order of the files; empty if a file has no owner."""
-        names = tuple(dict.fromkeys(one.owner for one in self.files if not one.is_public))
+        names = tuple(dict.fromkeys(file.owner for file in self.files if not file.is_public))
         return () if "" in names else names
 
     @property
     def owner_numbers(self) -> list[int]:
         """For each file, the index of its owner in `owners`; -1 if it has none."""
-        numbers = {name: at for at, name in enumerate(self.owners)}
-        return [numbers.get(one.owner, -1) for one in self.files]
+        numbers = {name: number for number, name in enumerate(self.owners)}
+        return [numbers.get(file.owner, -1) for file in self.files]
 
-    def name(self, at: int) -> str:
+    @property
+    def here(self) -> dict[int, UserFile]:
+        """The files that this rank reads, by their indices."""
+        return {index: file for index, file in enumerate(self.files) if file.is_here}
+
+    @property
+    def is_single(self) -> bool:
+        """Whether all samples are in one file, whose name says nothing."""
+        return len(self.files) == 1 and not self.owners
+
+    def name(self, index: int) -> str:
         """The name of a file for messages; with its folder if the name alone is not unique."""
-        path = self.files[at].path
-        is_unique = sum(one.path.name == path.name for one in self.files) == 1
+        path = self.files[index].path
+        is_unique = sum(file.path.name == path.name for file in self.files) == 1
         return path.name if is_unique else f"{path.parent.name}/{path.name}"
+
+    def file_order(self, reading: Reading) -> tuple[int, ...]:
+        """The owner of each training file, as in `Sites.order`. Raises UsageError."""
+        numbers = zip(self.files, self.owner_numbers, strict=True)
+        order = tuple(owner for file, owner in numbers if not file.is_test)
+        if reading.peers.is_local and len(set(order)) < len(order):
+            twice = self.owners[max(order, key=order.count)]
+            raise reading.refused(f"expected one training file of each owner; {twice} has several")
+        return order
+
+    def with_test_file(self, settings: Any) -> UserFiles:
+        """These files, followed by `data.test_file` if it is set. Raises UsageError."""
+        if not getattr(settings, "test_file", ""):
+            return self
+        public = existing_file(settings, "test_file")
+        others = [
+            file
+            for file in self.files
+            if not file.is_here or file.path.resolve() != public.resolve()
+        ]
+        if not others:
+            raise settings.refusal("test_file", "expected another file than the training file")
+        if tests := [file.path.name for file in others if file.is_test]:
+            allowed = f"the folder already has a test part, {tests[0]}; leave this option empty"
+            raise settings.refusal("test_file", allowed)
+        training = (file._replace(is_test=False) for file in others)
+        return self._replace(files=(*training, UserFile(public, is_test=True, is_public=True)))
+
+
+class Listing(NamedTuple):
+    """The files of a source, before they are assigned to owners and parts.
+
+    - named: each file that is used, with the name of its owner or part; shards share a name
+    - left: the names of the others
+    - reasons: for some of those, why they are left out
+    """
+
+    named: Sequence[tuple[str, Path]]
+    left: Sequence[str] = ()
+    reasons: Mapping[str, str] = {}
 
 
 def part_of(word: str) -> str:
@@ -69,22 +134,14 @@ def part_of(word: str) -> str:
     return next((part for part, words in names.items() if word.casefold() in words), "")
 
 
-def user_files(settings: Any, endings: Sequence[str]) -> UserFiles:
-    """The file that `data.file` names, or the files in `data.folder` and its direct subfolders.
-
-    - endings: accepted file endings, in order of preference; only files with the first ending that
-      occurs in the folder are used; '' matches any ending
-
-    Raises UsageError.
-    """
-    if not settings.folder:
-        return UserFiles((UserFile(existing_file(settings)),))
+def folder_of(settings: Any) -> Path:
+    """The folder that `data.folder` names. Raises UsageError."""
     if settings.file:
         raise settings.refusal("folder", "set either data.file or data.folder, not both")
     folder = path_of(settings.folder)
     if not folder.is_dir():
         raise settings.refusal("folder", "expected an existing folder")
-    return assigned(settings, folder, names_in(folder), endings)
+    return folder
 
 
 def names_in(folder: Path) -> list[Path]:
@@ -94,51 +151,89 @@ def names_in(folder: Path) -> list[Path]:
     return [name for name in names if not any(part.startswith(".") for part in name.parts)]
 
 
-def assigned(
-    settings: Any, folder: Path, there: Iterable[Path], endings: Sequence[str]
-) -> UserFiles:
-    """Like `user_files`, for a folder with the files `there`. Only their names are looked at."""
-    found = {name: folder / name for name in sorted(there)}
-    names = sorted(found, key=lambda name: in_order(name.as_posix()))
-    ending = next((one for one in endings if any(_bare(name, one) for name in names)), None)
-    if ending is None:
-        kinds = " or ".join(filter(None, endings))
-        raise settings.refusal(
-            "folder", f"expected a folder with files{f' ending in {kinds}' * bool(kinds)}"
-        )
-    used = [name for name in names if _bare(name, ending)]
-    left = [str(name) for name in names if name not in used]
-    return in_parts([(_bare(name, ending), found[name]) for name in used], folder, left)
+def listing_of(
+    settings: Any, folder: Path, names: Iterable[Path], endings: Sequence[str]
+) -> Listing:
+    """The files with the first of `endings` that occurs; '' matches any. Raises UsageError.
 
-
-def in_parts(named: Sequence[tuple[str, Path]], folder: Path, left: Sequence[str]) -> UserFiles:
-    """Files with the part and the owner that their names state.
-
-    - named: for each file its name without ending, and its path
-    - left: names of files that are left out
+    - names: the files in the folder; they are not opened
     """
-    parts, left = [_part_and_rest(name) for name, _ in named], [*left]
-    there = {part for part, _ in parts}
-    if "train" not in there or len(there - {""}) < 2:
-        files = [UserFile(path, name) for name, path in named]
-        return UserFiles(tuple(files), tuple(left))
-    files, test = [], "test" if "test" in there else "val"
-    for (_, path), (part, rest) in zip(named, parts, strict=True):
+    names = sorted(names, key=lambda name: (in_order(name.as_posix()), name))
+    for ending in endings:
+        if named := [(bare(name, ending), folder / name) for name in names if bare(name, ending)]:
+            return Listing(named, [str(name) for name in names if not bare(name, ending)])
+    kinds = " or ".join(filter(None, endings))
+    files = f"files ending in {kinds}" if kinds else "files"
+    raise settings.refusal("folder", f"expected a folder with {files}")
+
+
+def in_parts(
+    named: Sequence[tuple[str, Path]],
+    folder: Path,
+    left: Sequence[str],
+    reasons: Mapping[str, str] = {},
+) -> UserFiles:
+    """The files of a Listing, with the part and the owner that their names state."""
+    parts = {_part_and_rest(name)[0] for name, _ in named}
+    if "train" not in parts or len(parts - {""}) < 2:
+        return noted([UserFile(path, name) for name, path in named], left, reasons)
+    test = "test" if "test" in parts else "val"
+    files = []
+    unassigned = {}
+    for name, path in named:
+        part, owner = _part_and_rest(name)
         if part in ("train", test):
-            files.append(UserFile(path, rest, part == test))
+            files.append(UserFile(path, owner, part == test))
         else:
-            left.append(str(path.relative_to(folder)))
-    return UserFiles(tuple(files), tuple(left))
+            unassigned[str(path.relative_to(folder))] = (
+                f"the other files have train or {test} in their names"
+            )
+    return noted(files, [*left, *unassigned], {**reasons, **unassigned})
+
+
+def noted(files: Sequence[UserFile], left: Sequence[str], reasons: Mapping[str, str]) -> UserFiles:
+    """Files, with notes on those that are left out and may be a further owner's."""
+    assigned = UserFiles(tuple(files), tuple(left))
+    if not assigned.owners:
+        return assigned
+    owners = {_owner_in(owner) for owner in assigned.owners}
+    other_format = f"only files like {files[0].path.name} are read"
+    by_reason: dict[str, list[str]] = {}
+    for name in left:
+        is_new = _owner_in(re.sub(r"(?i)\.\w+(\.(gz|bz2|xz|zip))?$", "", name)) not in {"", *owners}
+        if is_new and not _WITHOUT_SAMPLES.search(Path(name).name):
+            by_reason.setdefault(reasons.get(name, other_format), []).append(name)
+    notes = (
+        f"{first_of(names)} {'is' if len(names) == 1 else 'are'} left out, since {reason}"
+        for reason, names in by_reason.items()
+    )
+    return assigned._replace(notes=tuple(notes))
+
+
+def _owner_in(name: str) -> str:
+    return _part_and_rest(name)[1]
+
+
+def _notes_on_subfolders(folder: Path, names: Sequence[Path]) -> list[str]:
+    """A note on subfolders whose files lie too deep to be among `names`."""
+    outer = {path.parent.name for path in folder.glob("[!._]*/[!.]*") if path.is_dir()}
+    unseen = sorted(outer - {name.parts[0] for name in names})
+    if not unseen:
+        return []
+    return [
+        f"the folders within {first_of(unseen)} are left out, since files are read only one level deep"
+    ]
 
 
 def in_order(name: str) -> list[tuple[int, int, str]]:
     """A key that sorts names with numbers as people do: node-2 comes before node-10."""
     return [
-        (0, int(one), "") if one.isdecimal() else (1, 0, one) for one in re.split(r"(\d+)", name)
+        (0, int(piece), "") if piece.isdecimal() else (1, 0, piece)
+        for piece in re.split(r"(\d+)", name)
     ]
 
 
-def _bare(name: Path, ending: str) -> str:
+def bare(name: Path, ending: str) -> str:
     """The name without this ending and without '.gz'; '' if it has a different ending."""
     text = re.sub(r"\.gz$", "", name.as_posix(), flags=re.IGNORECASE)
     return text[: len(text) - len(ending)] if text.lower().endswith(ending) else ""
@@ -158,47 +253,49 @@ def _part_and_rest(name: str) -> tuple[str, str]:
 class UserData(Data):
     """Base class of data sets that are read from `data.file` or `data.folder`.
 
-    - endings: endings of the files in a folder, see `user_files`
+    - endings: endings of the files in a folder, see `listing_of`
     - of_all_ranks: with `data.local`, the files that the ranks have found
     """
 
     endings: ClassVar[Sequence[str]] = ()
     of_all_ranks: UserFiles | None = None
 
+    @classmethod
+    def among(cls, settings: Any, folder: Path, names: Collection[Path], peers: Peers) -> UserFiles:
+        """Its files among those of a folder. With `data.local` all ranks call this together.
+
+        Raises UsageError.
+        """
+        listing = listing_of(settings, folder, names, cls.endings)
+        return in_parts(listing.named, folder, listing.left)
+
     def found(self) -> UserFiles:
-        """The file, or all files of the folder. Raises UsageError."""
-        return self.of_all_ranks or user_files(self.settings, self.endings)
+        """The file, or the files in the folder and its direct subfolders. Raises UsageError."""
+        if self.of_all_ranks:
+            return self.of_all_ranks
+        if not self.settings.folder:
+            return UserFiles((UserFile(existing_file(self.settings)),))
+        folder = folder_of(self.settings)
+        names = names_in(folder)
+        files = self.among(self.settings, folder, names, ALONE)
+        if not files.owners:
+            return files
+        return files._replace(notes=(*files.notes, *_notes_on_subfolders(folder, names)))
 
     def files_to_read(self) -> UserFiles:
         """`found`, followed by `data.test_file` if it is set. Raises UsageError."""
-        found = self.found()
-        if not getattr(self.settings, "test_file", ""):
-            return found
-        public = existing_file(self.settings, "test_file")
-        files = [
-            one for one in found.files if not one.is_here or one.path.resolve() != public.resolve()
-        ]
-        if not files:
-            raise self.settings.refusal("test_file", "expected another file than the training file")
-        if tested := [one.path.name for one in files if one.is_test]:
-            allowed = f"the folder already has a test part, {tested[0]}; leave this option empty"
-            raise self.settings.refusal("test_file", allowed)
-        trained = (one._replace(is_test=False) for one in files)
-        return found._replace(files=(*trained, UserFile(public, is_test=True, is_public=True)))
-
-    def sites(self, found: UserFiles) -> Sites | None:
-        """`Dataset.sites` for these files; None unless they have owners. Raises UsageError."""
-        if not found.owners:
-            return None
-        pairs = zip(found.files, found.owner_numbers, strict=True)
-        order = [owner for one, owner in pairs if not one.is_test]
-        if self.peers.is_local and len({*order}) < len(order):
-            twice = found.owners[max(order, key=order.count)]
-            raise self.refused(f"expected one training file of each owner; {twice} has several")
-        return Sites(self.peers, tuple(order))
+        return self.found().with_test_file(self.settings)
 
     def files(self) -> tuple[Path, ...]:
-        return tuple(one.path for one in self.files_to_read().files if one.is_here)
+        return tuple(file.path for file in self.files_to_read().here.values())
+
+    def sites(self, files: UserFiles) -> Sites | None:
+        """`Dataset.sites` for these files; None unless they have owners. Raises UsageError."""
+        return Sites(self.peers, files.file_order(self.reading())) if files.owners else None
+
+    def reading(self) -> Reading:
+        """What its reader must know."""
+        return Reading.of(self, self.name or type(self).__name__, self.settings, self.refused)
 
     def refused(self, allowed: str) -> UsageError:
         """The error for files that cannot be used."""

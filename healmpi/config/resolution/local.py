@@ -19,7 +19,7 @@ from healmpi.datasets.local_files import LocalFiles, shared_out
 from healmpi.datasets.npz_file import Npz
 from healmpi.datasets.partition import Natural
 from healmpi.datasets.targets import TOKENS
-from healmpi.datasets.user_files import UserFiles, assigned, names_in
+from healmpi.datasets.user_files import UserFiles, names_in
 from healmpi.faults import plan
 from healmpi.learning.poisoning import BACKDOOR
 from healmpi.plugins.finding import file_source, path_of
@@ -82,7 +82,7 @@ def survey(
         sections = {**sections, "data": section}
     kind: Any = own.chosen if own else DATASETS[section.dataset]
     names = {Path(name) for one in finds for name in one.names}
-    found = assigned(section, folder, names, kind.endings)
+    found = kind.among(section, folder, names, None)
     if npy_files.is_npy(found.files[0].path) and issubclass(kind, Npz):
         found = npy_files.with_owners(folder, found)
     _check_owners(section, found)

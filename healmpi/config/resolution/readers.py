@@ -21,7 +21,7 @@ from healmpi.datasets.arrow.file import Tables
 from healmpi.datasets.images.cifar import is_cifar_folder
 from healmpi.datasets.images.layout import is_image_folder
 from healmpi.datasets.leaf import Leaf
-from healmpi.datasets.user_files import user_files
+from healmpi.datasets.user_files import folder_of, in_parts, listing_of, names_in
 from healmpi.plugins.finding import path_of
 from healmpi.settings import UsageError
 
@@ -105,7 +105,8 @@ def _of_folder(section: Any) -> str:
             if folder.is_dir() and is_one(folder):
                 return name
     try:
-        found = user_files(section, _ENDINGS)
+        listing = listing_of(section, folder_of(section), names_in(folder), _ENDINGS)
+        found = in_parts(listing.named, folder, listing.left)
     except UsageError:
         return _TABLE  # it takes any ending, and reports a missing or empty folder
     file = found.files[0].path.name

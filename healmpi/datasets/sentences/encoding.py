@@ -9,8 +9,9 @@ from typing import Any
 
 import numpy as np
 
-from healmpi.datasets.data import MASK, TYPES, Data, Dataset, Owned, dataset
+from healmpi.datasets.data import MASK, TYPES, Dataset, Owned, dataset
 from healmpi.datasets.lazy_rows import MOST_HELD_VALUES, selected
+from healmpi.datasets.reading import Reading
 from healmpi.datasets.sentences import words
 from healmpi.datasets.sentences.options import CONTEXT
 from healmpi.datasets.sentences.tokenizer import OF_MODEL, OWN, Tokenizer
@@ -26,40 +27,40 @@ Split = Callable[[np.ndarray, Mapping[str, np.ndarray]], Dataset]
 _AT_ONCE = 256  # texts in one call of a tokenizer
 
 
-def tokenizer_of(data: Data) -> Tokenizer | None:
+def tokenizer_of(reading: Reading) -> Tokenizer | None:
     """The tokenizer of a data set's texts: that of `data.tokenizer`, else that of the model."""
-    if data.settings.tokenizer:
-        return Tokenizer(OWN, data.settings.tokenizer)
-    return Tokenizer(OF_MODEL, data.pretrained) if data.pretrained else None
+    if reading.settings.tokenizer:
+        return Tokenizer(OWN, reading.settings.tokenizer)
+    return Tokenizer(OF_MODEL, reading.pretrained) if reading.pretrained else None
 
 
-def tokenizer_files(data: Data) -> tuple[Path, ...]:
+def tokenizer_files(reading: Reading) -> tuple[Path, ...]:
     """`Data.tokenizer_files`."""
-    return named.files() if (named := tokenizer_of(data)) else ()
+    return named.files() if (named := tokenizer_of(reading)) else ()
 
 
 def dataset_of_texts(
-    data: Data, texts: Texts, split: Split, is_public: np.ndarray | bool = False
+    reading: Reading, texts: Texts, split: Split, is_public: np.ndarray | bool = False
 ) -> Dataset:
     """The data set of texts, for the model and the task of the run. Raises UsageError.
 
-    - data: its settings have the options `context` and `tokenizer`
+    - reading: its settings have the options `context` and `tokenizer`
     - is_public: bool [samples], whether all ranks have a sample under `data.local`
     """
-    named = tokenizer_of(data)
+    named = tokenizer_of(reading)
     tokenizer = named.load() if named else None
-    if data.wanted == TOKENS:
-        found, how = _documents(data, texts, tokenizer, split)
-    elif data.keeps_tokens:
-        found, how = _padded(data, texts, tokenizer, split, is_public)
+    if reading.wanted == TOKENS:
+        found, how = _documents(reading, texts, tokenizer, split)
+    elif reading.keeps_tokens:
+        found, how = _padded(reading, texts, tokenizer, split, is_public)
     else:
         found, how = _bags(texts, tokenizer, split)
-        if data.settings.context != CONTEXT:
+        if reading.settings.context != CONTEXT:
             found = found.noting("data.context has no effect, since this model gets all words")
-    facts: dict[str, Any] = {"context": data.settings.context} if data.keeps_tokens else {}
+    facts: dict[str, Any] = {"context": reading.settings.context} if reading.keeps_tokens else {}
     if named:
         facts["tokenizer"], by = named.place, f"by {named.place}"
-    elif data.wanted == TOKENS:
+    elif reading.wanted == TOKENS:
         by = "into characters"
     else:
         facts |= {"words": words.WORD.pattern, "word_number": words.RULE}
@@ -85,10 +86,10 @@ def _bags(texts: Texts, tokenizer: Any, split: Split) -> tuple[Dataset, str]:
 
 
 def _padded(
-    data: Data, texts: Texts, tokenizer: Any, split: Split, is_public: np.ndarray | bool
+    reading: Reading, texts: Texts, tokenizer: Any, split: Split, is_public: np.ndarray | bool
 ) -> tuple[Dataset, str]:
     """A row of `data.context` tokens for each sample."""
-    context = data.settings.context
+    context = reading.settings.context
     if tokenizer is None:
         x, extras, lengths = _padded_words(texts, context)
         full = [*range(len(x))]
@@ -96,27 +97,27 @@ def _padded(
         least = tokenizer.num_special_tokens_to_add(pair=len(texts) > 1) + len(texts)
         if context < least:
             why = "since the tokenizer adds special tokens"
-            raise data.settings.refusal("context", f"expected at least {least}, {why}")
+            raise reading.settings.refusal("context", f"expected at least {least}, {why}")
         x, extras = _padded_tokens(texts, context, tokenizer)
         full = np.flatnonzero(extras[MASK].all(axis=1)).tolist()
         lengths = [*map(len, _ids(tokenizer, [[one[at] for at in full] for one in texts]))]
     if (is_empty := ~extras[MASK].any(axis=1)).any():
         there = plural(int(is_empty.sum()), "text")
-        raise data.settings.refusal("tokenizer", f"it finds no token in {there}; remove these")
+        raise reading.settings.refusal("tokenizer", f"it finds no token in {there}; remove these")
     found, cut = split(x, extras), np.zeros(len(x), bool)
     cut[full] = np.array(lengths, np.int64) > context
-    return found.noting(_truncated(data, cut, is_public)), ""
+    return found.noting(_truncated(reading, cut, is_public)), ""
 
 
-def _truncated(data: Data, cut: np.ndarray, is_public: np.ndarray | bool) -> str:
+def _truncated(reading: Reading, cut: np.ndarray, is_public: np.ndarray | bool) -> str:
     """A note that counts the truncated texts of all ranks; '' if there are none."""
     marks = np.stack([cut, np.ones_like(cut)])
     public = (marks & is_public).sum(axis=1)
     own = marks.sum(axis=1) - public
-    count, texts = (data.peers.total("numbers of truncated texts", own) + public).tolist()
+    count, texts = (reading.peers.total("numbers of truncated texts", own) + public).tolist()
     return bool(count) * (
         f"{count} of {plural(texts, 'text')} {'is' if count == 1 else 'are'} truncated to "
-        f"data.context = {data.settings.context} tokens"
+        f"data.context = {reading.settings.context} tokens"
     )
 
 
@@ -162,24 +163,24 @@ def _ids(tokenizer: Any, texts: Texts) -> Iterator[list[int]]:
 # Texts whose own tokens are the targets.
 
 
-def _documents(data: Data, texts: Texts, tokenizer: Any, split: Split) -> tuple[Dataset, str]:
+def _documents(reading: Reading, texts: Texts, tokenizer: Any, split: Split) -> tuple[Dataset, str]:
     """Each text is cut into samples, which all lie in the same part."""
     letters: tuple[str, ...] = ()
     if tokenizer is None:
         whole = ["\n".join(sample) for sample in zip(*texts, strict=True)]
-        letters = tuple(data.peers.union("characters", set[str]().union(*whole)))
+        letters = tuple(reading.peers.union("characters", set[str]().union(*whole)))
         numbers = {letter: number for number, letter in enumerate(letters)}
         tokens = [np.fromiter(map(numbers.__getitem__, text), np.int32) for text in whole]
         size, pad = len(letters), 0
     else:
         tokens = [np.array(one, np.int32) for one in _ids(tokenizer, texts)]
         size, pad = len(tokenizer), tokenizer.pad_token_id
-    found, context = split(np.arange(len(tokens))[:, None], {}), data.settings.context
+    found, context = split(np.arange(len(tokens))[:, None], {}), reading.settings.context
     parts = [[tokens[row] for row in x[:][:, 0]] for x in (found.train_x, found.test_x)]
     (x, y, counts), (test_x, test_y, test_counts) = (_pieces(one, context, pad) for one in parts)
-    if not data.peers.any("checks", [len(x) > 0, len(test_x) > 0]).all():
+    if not reading.peers.any("checks", [len(x) > 0, len(test_x) > 0]).all():
         allowed = "expected training texts and test texts of at least two tokens"
-        raise data.settings.refusal("text", allowed)
+        raise reading.settings.refusal("text", allowed)
     owned = None
     if found.owners is not None and found.test_owners is not None:
         owners = np.repeat(found.owners, counts), np.repeat(found.test_owners, test_counts)

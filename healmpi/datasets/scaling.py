@@ -1,0 +1,117 @@
+"""The moments that scale samples, and the offsets that keep them precise in float32."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable
+
+import numpy as np
+
+from healmpi.datasets import census, lazy_rows
+from healmpi.datasets.lazy_rows import Samples, blocks, may_vary, selected
+from healmpi.datasets.ranks import ALONE, Peers
+
+_FLOAT32_ROOM = 2.0**12
+"""Ratio of a feature's magnitude to its range above which `origins` returns an offset.
+
+At this ratio, half of float32's 24 bits of precision remain for the differences between values.
+"""
+
+_ROUNDED_SHARE = 0.01
+"""Largest rounding error of a target, relative to the standard deviation of the targets."""
+
+_ROWS_AT_ONCE = 4096  # rows that `moments` converts to float64 at a time
+
+
+def moments(x: Samples, per_feature: bool) -> tuple[np.ndarray, np.ndarray]:
+    """Mean and standard deviation, float32: [features], or scalars if `per_feature` is false.
+
+    They are computed in float64, a block of rows at a time, since the data set can be large.
+    """
+    if x.dtype == np.uint8 and not per_feature:
+        # These sums are exact, so one pass over all bytes suffices.
+        total = squares = 0
+        for rows in blocks(x, 256):
+            block = rows.ravel().astype(np.float64)
+            total, squares = total + int(block.sum()), squares + int(block @ block)
+        mean = np.asarray(total / x.size)
+        std = np.asarray(math.sqrt(x.size * squares - total**2) / x.size)
+    else:
+        mean = _row_mean(x, lambda block: block, per_feature)
+        std = np.sqrt(_row_mean(x, lambda block: (block - mean) ** 2, per_feature))
+    return for_scaling(mean, std)
+
+
+def for_scaling(mean: np.ndarray, std: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+    # A constant feature carries no information. Dividing by 1 makes it 0 instead of NaN.
+    std = np.where(std.astype(np.float32) > 0, std, 1.0)
+    return mean.astype(np.float32), std.astype(np.float32)
+
+
+def _row_mean(
+    x: Samples, term: Callable[[np.ndarray], np.ndarray], per_feature: bool
+) -> np.ndarray:
+    total = np.zeros(math.prod(x.shape[1:]))
+    step = max(1, lazy_rows.BLOCK_VALUES // len(total))
+    groups: Iterable[Samples] = (
+        blocks(x, _ROWS_AT_ONCE)
+        if may_vary(x)
+        else (selected(x, slice(at, at + _ROWS_AT_ONCE)) for at in range(0, len(x), _ROWS_AT_ONCE))
+    )
+    for group in groups:
+        part = np.zeros(len(total))
+        for rows in blocks(group, step):
+            terms = term(rows.reshape(len(rows), -1).astype(np.float64))
+            # numpy adds row after row, so the blocks of a group do not change the bits of its sum.
+            terms[0] += part
+            part = terms.sum(axis=0)
+        total += part
+    total /= len(x)
+    return total if per_feature else np.asarray(total.mean())
+
+
+# Checks for files from users.
+
+
+def origins(x: np.ndarray, peers: Peers = ALONE) -> np.ndarray:
+    """Offsets to subtract from features in float64 before they become float32.
+
+    - x: float64 [samples, features], finite
+
+    Returns float64 [features], with 0 where float32 is precise enough. A typical case is a time in
+    seconds since 1970: float32 would round it to two minutes.
+    """
+    low, high = x.min(axis=0, initial=np.inf), x.max(axis=0, initial=-np.inf)
+    # If all values are crowded, so are those of each rank. Only then are extremes revealed.
+    is_wide = np.maximum(np.abs(low), np.abs(high)) <= (_FLOAT32_ROOM - 1) * (high - low)
+    rounded = ~peers.any("checks", is_wide)
+    for feature in np.flatnonzero(rounded):
+        rounded[feature] = (x[:, feature].astype(np.float32) != x[:, feature]).any()
+    rounded = peers.any("checks", rounded)
+    if not rounded.any():
+        return np.zeros(x.shape[1])
+    found = np.array(peers.gather("extremes", np.where(rounded, [low, high], 0.0)))
+    low, high = found[:, 0].min(axis=0), found[:, 1].max(axis=0)
+    crowded = (high > low) & (np.maximum(np.abs(low), np.abs(high)) > _FLOAT32_ROOM * (high - low))
+    return np.where(crowded, low, 0.0)
+
+
+def imprecision(y: np.ndarray, peers: Peers = ALONE, files: np.ndarray | None = None) -> str:
+    """An error message if float32 cannot distinguish the targets `y`, [samples, ...]; else ''.
+
+    - files: with `data.local`, a number for the file of each sample
+    """
+    rows = y.reshape(len(y), math.prod(y.shape[1:])).astype(np.float64)
+    files = np.zeros(len(y), np.int64) if files is None else files
+    for column in rows.T[origins(rows, peers) != 0]:
+        deviation = np.sqrt(census.moments(peers, "sums of targets", column, files)[1])
+        error = np.abs(column.astype(np.float32) - column)
+        if peers.any("checks", (error > _ROUNDED_SHARE * deviation).any()):
+            own = column.min(initial=np.inf), column.max(initial=-np.inf)
+            lows, highs = zip(*peers.gather("extremes", own), strict=True)
+            low, high = min(lows), max(highs)
+            return (
+                f"the numbers to predict, {low:.12g} to {high:.12g}, are too close to each other for "
+                f"float32; subtract {low:.12g} from them"
+            )
+    return ""
