@@ -45,6 +45,7 @@ SHARED = {
         "commit",
         "hosting",
         "peer_log",
+        "peer_events",
     )
 }
 
@@ -231,7 +232,7 @@ HOMONYMS = {
     "elevator": (
         "analysis/healmpi_analysis/published/",
         "healmpi/config/earlier_names.py",
-        "healmpi/config/resolution/checks.py",
+        "healmpi/config/protocol/checks.py",
         "healmpi/overlay/elevator/node.py",
     ),
     "roster": (
@@ -317,7 +318,9 @@ def own_name(statement: ast.stmt) -> str | None:
     ids=str,
 )  # fmt: skip
 def test_every_choice_is_declared_once(place, catalogue):
-    inner = {"algorithms/": "algorithms/averages/", "datasets/": "datasets/partition.py"}.get(place, "-")
+    inner = {"algorithms/": "algorithms/averages/", "datasets/": "datasets/partition.py"}.get(
+        place, "-"
+    )
     here = {
         name: one
         for path, name, one in declarations()

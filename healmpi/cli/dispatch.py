@@ -12,6 +12,7 @@ import atexit
 import contextlib
 import gc
 import os
+import sys
 import time
 from collections.abc import Sequence
 from importlib import import_module
@@ -19,8 +20,6 @@ from types import ModuleType
 from typing import Any
 
 from healmpi.api.hygiene import borrowed_process
-from healmpi.cli.arguments import AS_WRITTEN
-from healmpi.cli.run import EXAMPLES
 from healmpi.engine.stop_conditions import Rejoining
 from healmpi.network.urls import without_secrets
 from healmpi.results.commit import with_commit
@@ -49,6 +48,9 @@ COMMANDS = (
     "status",
 )
 """The commands, in the order of `--help`. Each has a file of its name in this folder."""
+
+FOR_PEERS = ("key", "hub", "status")
+"""Commands that are parsed without the others, whose files load the benchmark and its data sets."""
 
 
 def main(given: Sequence[str] | None = None) -> int:
@@ -107,8 +109,11 @@ def _execute(options: argparse.Namespace) -> int:
 
 def _parsed(given: Sequence[str] | None) -> argparse.Namespace:
     """Parse the arguments. Raises Refused."""
+    arguments = sys.argv[1:] if given is None else given
+    is_for_peers = bool(arguments) and arguments[0] in FOR_PEERS
     try:
-        return parser().parse_args(given)
+        chosen = _parser_of(FOR_PEERS) if is_for_peers else parser()
+        return chosen.parse_args(arguments)
     except BadArguments as error:
         if process.launched():
             # The other ranks may have valid arguments and wait.
@@ -141,16 +146,20 @@ def parser() -> argparse.ArgumentParser:
 
     The attribute `command` of its result names the command.
     """
+    return _parser_of(COMMANDS, _module("run").EXAMPLES)
+
+
+def _parser_of(names: Sequence[str], examples: str | None = None) -> argparse.ArgumentParser:
     made = _Parser(
         prog="healmpi",
         description="Benchmarks decentralized learning under node failures, over MPI.",
-        epilog=EXAMPLES,
-        formatter_class=AS_WRITTEN,
+        epilog=examples,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     version = f"healmpi {with_commit(__version__)}"
     made.add_argument("--version", action="version", version=version)
     commands = made.add_subparsers(required=True, metavar="COMMAND", dest="command")
-    for name in COMMANDS:
+    for name in names:
         _module(name).add_parser(commands)
     return made
 

@@ -23,7 +23,7 @@ Real time adds:
     a pause is announced            0.3 s and a hop ahead                           cycles_until_pause
 
 In lockstep the pace is pace.py:LOCKSTEP. `limits.step_timeout_s`, after which a stuck run ends, is
-an option and is not computed.
+an option and is not computed. The functions that a Peer needs too are in waits.py.
 """
 
 from __future__ import annotations
@@ -34,6 +34,8 @@ from typing import NamedTuple
 
 from healmpi import streams
 from healmpi.algorithms.codecs.codec import exact_floats, floats_sent
+from healmpi.clocks.waits import given_slack, way_of
+from healmpi.clocks.waits import group_patience as group_patience
 from healmpi.config.catalogue import Chosen
 from healmpi.config.configuration import Config
 from healmpi.config.sections import COMMON, MOST_CYCLES
@@ -159,10 +161,10 @@ def durations_of(
         training = max(training, needs.work)
         way = way_of(needs.round_trip) + hosted * needs.transfer
     else:
-        pace = pace.longer(_given_slack(config))
+        pace = pace.longer(given_slack(config.clock))
     if links is not None:
         way += pace.hop + links.usual(load.usual)
-    waits = pace.work > 0 or _given_slack(config) > 0
+    waits = pace.work > 0 or given_slack(config.clock) > 0
     takes_time = links is not None or needs is not None or waits
     in_lockstep = lockstep_cycle(chosen, chosen.rule.learns)
     period = round(TICKS_IN_S * config.clock.period_s) or (
@@ -202,25 +204,18 @@ def _in_real_time(config: Config, pace: Pace, needs: Needs, hosted: int) -> Pace
     """
     chosen = config.chosen
     answering = math.ceil(hosted * chosen.topology.view_size * MESSAGE_US)
-    slack = _given_slack(config) or max(LEAST_SLACK, STEPS_OF_SLACK * needs.step, 2 * answering)
+    slack = given_slack(config.clock) or max(
+        LEAST_SLACK, STEPS_OF_SLACK * needs.step, 2 * answering
+    )
     # The nodes of a rank share its link. If it hosts all hubs, all models cross that link.
     models = _fanout(chosen) * (config.run.nodes if chosen.rule.needs == HUBS else hosted)
     pace = pace.longer(slack + way_of(needs.round_trip), models * needs.transfer)
     return pace._replace(work=max(pace.work, needs.work))
 
 
-def _given_slack(config: Config) -> int:
-    return round(1000 * config.clock.slack_ms)
-
-
 def _fanout(chosen: Chosen) -> int:
     """Number of nodes to which a node sends its model in a round."""
     return getattr(chosen.rule_settings, "fanout", 1) or 1
-
-
-def way_of(round_trip: int) -> int:
-    """The time that nodes allow for one way: half of the round trip, plus 50 % for jitter."""
-    return 3 * round_trip // 4
 
 
 def _period(chosen: Chosen, pace: Pace, training: int, way: int) -> int:
@@ -277,11 +272,6 @@ def round_time(chosen: Chosen, pace: Pace) -> int:
 
 
 # During a run.
-
-
-def group_patience(pace: Pace) -> int:
-    """How long a member of a hub group waits for the others."""
-    return 2 * pace.model_hop
 
 
 def adapted(

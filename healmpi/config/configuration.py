@@ -19,9 +19,10 @@ from typing import Any
 
 from healmpi.algorithms.averaging import Average
 from healmpi.config import earlier_names
-from healmpi.config.catalogue import ALGORITHMS, CUSTOM, Chosen, name_of
+from healmpi.config.catalogue import CUSTOM, Chosen, name_of
 from healmpi.config.data_owners import count_owners
 from healmpi.config.identity import Identity, text_of
+from healmpi.config.protocol.sections import sections_of
 from healmpi.config.resolution import local, steps
 from healmpi.config.resolution.averages import AVERAGED
 from healmpi.config.sections import SECTIONS
@@ -31,7 +32,6 @@ from healmpi.plugins.finding import beside, path_of
 from healmpi.settings import (
     Section,
     UsageError,
-    from_table,
     override,
     read_toml,
     table_of,
@@ -84,17 +84,7 @@ class Config:
 
         Raises UsageError.
         """
-        sections = {title: kind() for title, kind in SECTIONS.items()}
-        for key, value in _with_options_of_algorithm(earlier_names.renamed(table)).items():
-            if key not in SECTIONS:
-                raise UsageError(
-                    key, value, f"unknown section; known sections are {', '.join(SECTIONS)}"
-                )
-            if not isinstance(value, dict):
-                known = ", ".join(item.name for item in dataclasses.fields(SECTIONS[key]))
-                raise UsageError(key, value, f"expected a table of {known}")
-            sections[key] = from_table(SECTIONS[key], value, key)
-        return Config(sections, _folder=folder)
+        return Config(sections_of(table, SECTIONS), _folder=folder)
 
     @staticmethod
     def load(path: str | None, overrides: Sequence[str] = ()) -> Config:
@@ -307,17 +297,4 @@ def overridden(table: Mapping[str, Any], overrides: Sequence[str]) -> dict[str, 
         name, equals, value = text.partition("=")
         override(found, earlier_names.option_name(name.strip()) + equals + value, SECTIONS)
     earlier_names.renamed(alone)  # refuses overrides that contradict each other
-    return found
-
-
-def _with_options_of_algorithm(table: Mapping[str, Any]) -> Mapping[str, Any]:
-    """The table with the options of its algorithm added. Options in the table take precedence."""
-    run = table.get("run")
-    algorithm = run.get("algorithm") if isinstance(run, dict) else None
-    named = ALGORITHMS.get(algorithm) if isinstance(algorithm, str) else None
-    found = dict(table)
-    for title, options in named.options.items() if named else ():
-        given = found.get(title, {})
-        if isinstance(given, dict):
-            found[title] = {**options, **given}
     return found

@@ -1,8 +1,8 @@
 """The sections of the configuration.
 
-Each consists of the general options below and of those that topologies, rules and so on declare
+Each consists of the general options below and of those that data sets, models and so on declare
 (catalogue.py). In `nodes`, `view_size`, `hub_count` and others, 0 means "choose for me", since TOML
-has no null.
+has no null. The sections that a Peer has too are in protocol/sections.py.
 """
 
 from __future__ import annotations
@@ -11,114 +11,34 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, ClassVar
 
-from healmpi.algorithms.codecs.codec import codec_option, share_option
-from healmpi.config.catalogue import (
-    ALGORITHMS,
-    AUTO,
-    AVERAGES,
-    DATASETS,
-    LEARNERS,
-    MODELS,
-    PARTITIONS,
-    RULES,
-    TASKS,
-    TOPOLOGIES,
+from healmpi.config.catalogue import AUTO, DATASETS, LEARNERS, MODELS, PARTITIONS, TASKS
+from healmpi.config.protocol.sections import (
+    ALGORITHM_SECTIONS,
+    OWN,
+    ClockSection,
+    RunSection,
+    choices_of,
+    local_option,
+    with_declared,
 )
+from healmpi.config.protocol.sections import COMMON as COMMON
+from healmpi.config.protocol.sections import LOCKSTEP as LOCKSTEP
+from healmpi.config.protocol.sections import MOST_CYCLES as MOST_CYCLES
+from healmpi.config.protocol.sections import RANDOM as RANDOM
+from healmpi.config.protocol.sections import REALTIME as REALTIME
+from healmpi.config.protocol.sections import TIMED as TIMED
+from healmpi.config.protocol.sections import VIRTUAL as VIRTUAL
 from healmpi.faults import plan
 from healmpi.learning.augmentation import augment_option
 from healmpi.learning.privacy.options import PrivacySettings
 from healmpi.learning.tasks.classification import Classification
 from healmpi.network import machines, profiles
-from healmpi.settings import LENGTH, NOTHING, RECORD, Section, assemble, option
+from healmpi.settings import NOTHING, RECORD, Section, option
 
 DEFAULT_DATASET = "mnist10k"
 
-LOCKSTEP, VIRTUAL, REALTIME = "lockstep", "virtual", "realtime"
-
-TIMED = (VIRTUAL, REALTIME)
-"""Clocks in which messages and training take time."""
-
-MOST_CYCLES = 10_000_000
-
-COMMON, RANDOM = "common", "random"
-
-
-OWN = "a custom one, given in `factory`"
-
 UNSCALED = "none"
 """Value of `data.scaling` for features that stay as they are."""
-
-
-def _choices(catalogue: Mapping[str, Any], **more: str) -> dict[str, Any]:
-    """The choices of an option with a short explanation of each.
-
-    - catalogue: shipped classes by name
-    - more: further choices and their explanations
-    """
-    meanings = {
-        name: getattr(one, "doc", None) or (one.__doc__ or "").splitlines()[0].rstrip(".")
-        for name, one in catalogue.items()
-    }
-    return {"choices": (*meanings, *more), "meanings": meanings | more}
-
-
-@dataclass(frozen=True, slots=True)
-class RunSection(Section):
-    """The algorithm, the number of nodes and the length of the run."""
-
-    title: ClassVar[str] = "run"
-    algorithm: str = option(
-        "heal",
-        "The algorithm: a combination of a topology and a rule.",
-        **_choices(ALGORITHMS, custom="the combination of topology.name and rule.name"),
-    )
-    nodes: int = option(
-        0,
-        "Number of nodes. 0: one per MPI rank, but at least 8; with data.partition = 'natural', "
-        "one per data owner.",
-        low=0,
-        high=1_000_000,
-    )
-    cycles: int = option(
-        30,
-        "Number of learning cycles. They are numbered from 1. Ignored if `seconds` or `megabytes` "
-        "is set.",
-        low=1,
-        high=MOST_CYCLES,
-        decides=LENGTH,
-    )
-    seconds: float = option(
-        0.0,
-        "Simulated and real time: the run ends after this time, warm-up included. 0: no such limit.",
-        low=0.0,
-        high=1e9,
-    )
-    megabytes: float = option(
-        0.0,
-        "The run ends with the cycle in which all nodes together have sent this much, with models "
-        "counted as in network.model_mb. Not available in real time. 0: no such limit.",
-        low=0.0,
-        high=1e12,
-    )
-    until_goal: bool = option(
-        False,
-        "The run ends early, with the first evaluation at which the averaged models have reached "
-        "the hardest of task.goals. Not available in real time.",
-    )
-    give_up_after: float = option(
-        0.0,
-        "With `until_goal`, the run also ends with the first evaluation after this many seconds or, "
-        "in lockstep, cycles. Up to there it is the same run. 0: no such limit.",
-        low=0.0,
-    )
-    warmup_cycles: int = option(
-        0,
-        "Number of cycles before cycle 1 in which only the overlay runs. The last one "
-        "has number 0.",
-        low=0,
-        high=1_000_000,
-    )
-    seed: int = option(1, "Seed of all random numbers of the run.", low=0, high=2**63 - 1)
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,7 +49,7 @@ class DataSection(Section):
     dataset: str = option(
         AUTO,
         "The data set.",
-        **_choices(
+        **choices_of(
             DATASETS,
             custom=OWN,
             auto=(
@@ -143,7 +63,7 @@ class DataSection(Section):
     partition: str = option(
         "iid",
         "How training samples are distributed to nodes.",
-        **_choices(PARTITIONS, custom="a custom one, given in `partition.factory`"),
+        **choices_of(PARTITIONS, custom="a custom one, given in `partition.factory`"),
     )
     local: bool = option(
         False,
@@ -206,7 +126,7 @@ class TaskSection(Section):
     name: str = option(
         AUTO,
         "The task.",
-        **_choices(
+        **choices_of(
             TASKS,
             custom=OWN,
             auto="from `factory` if set, otherwise the data set's default task",
@@ -231,7 +151,7 @@ class ModelSection(Section):
     name: str = option(
         AUTO,
         "The network.",
-        **_choices(
+        **choices_of(
             MODELS,
             custom=OWN,
             auto="from `factory` if set, otherwise the data set's default model",
@@ -255,11 +175,7 @@ class ModelSection(Section):
         "may differ in its number of outputs; that layer is then initialized randomly. Empty: "
         "random weights.",
     )
-    local: tuple[str, ...] = option(
-        (),
-        "Patterns for the names of parameters and buffers that stay on their node, such as "
-        "'head.*' (FedPer, FedBN). They are trained, but never sent.",
-    )
+    local: tuple[str, ...] = local_option()
 
 
 @dataclass(frozen=True, slots=True)
@@ -270,60 +186,8 @@ class LearnerSection(Section):
     kind: str = option(
         "auto",
         "Whether the nodes of a rank are trained together or one after another.",
-        **_choices(LEARNERS),
+        **choices_of(LEARNERS),
     )
-
-
-@dataclass(frozen=True, slots=True)
-class TopologySection(Section):
-    """Which nodes know each other."""
-
-    title: ClassVar[str] = "topology"
-    name: str = option(
-        AUTO,
-        "The topology.",
-        **_choices(
-            TOPOLOGIES, custom=OWN, auto="from `factory` if set, otherwise from run.algorithm"
-        ),
-    )
-    factory: str = option("", "'module:Class' of a custom topology, see docs/extending.md.")
-    options: dict[str, Any] = option({}, "Options of the custom topology.")
-
-
-@dataclass(frozen=True, slots=True)
-class RuleSection(Section):
-    """The learning round: which nodes train, and which models are averaged."""
-
-    title: ClassVar[str] = "rule"
-    name: str = option(
-        AUTO,
-        "The rule.",
-        **_choices(RULES, custom=OWN, auto="from `factory` if set, otherwise from run.algorithm"),
-    )
-    factory: str = option("", "'module:Class' of a custom rule, see docs/extending.md.")
-    options: dict[str, Any] = option({}, "Options of the custom rule.")
-    average: str = option(
-        "mean",
-        f"How models are averaged: {', '.join(map(repr, AVERAGES))}, or 'module:Class' "
-        "of a custom averaging rule.",
-    )
-    average_options: dict[str, Any] = option({}, "Options of the custom averaging rule.")
-    hub_average: str = option(
-        "", "Averaging rule that hubs use among themselves. Empty: the same as `average`."
-    )
-    hub_average_options: dict[str, Any] = option(
-        {},
-        "Options of `hub_average`, for example {tolerated = 1}. Omitted options are taken from "
-        "`average`.",
-    )
-    client_average: str = option(
-        "",
-        "Averaging rule of a client that receives models from several hubs. Empty: the "
-        "same as `average`.",
-    )
-    client_average_options: dict[str, Any] = option({}, "Options of `client_average`.")
-    codec: str = codec_option()
-    codec_share: float = share_option()
 
 
 NO_LEDGER, LOG = "none", "log"
@@ -361,55 +225,6 @@ class LedgerSection(Section):
         "",
         "Folder with the Ed25519 key of each node: node-0.pem, node-1.pem and so on. Empty: the "
         "keys are derived from run.seed, and are not secret.",
-    )
-
-
-@dataclass(frozen=True, slots=True)
-class ClockSection(Section):
-    """How time passes."""
-
-    title: ClassVar[str] = "clock"
-    kind: str = option(
-        LOCKSTEP,
-        "What drives the nodes, see docs/clocks.md.",
-        choices=(LOCKSTEP, VIRTUAL, REALTIME),
-        meanings={
-            LOCKSTEP: "supersteps; a message takes one superstep, and training takes no time",
-            VIRTUAL: (
-                "simulated time; `network` sets how long messages take, `compute` how "
-                "long training takes"
-            ),
-            REALTIME: (
-                "the wall clock; ranks do not wait for each other, and `network` and "
-                "`compute` add delays"
-            ),
-        },
-    )
-    period_s: float = option(
-        0.0,
-        "Seconds between the starts of a node's cycles. 0: as short as the fastest "
-        "nodes allow. A node that has not finished its round starts the next one later.",
-        low=0.0,
-        high=1e6,
-    )
-    phases: str = option(
-        COMMON,
-        "'common': all nodes start their cycles together; 'random': each node has its "
-        "own random offset.",
-        choices=(COMMON, RANDOM),
-    )
-    patience: float = option(
-        0.9,
-        "Share of the nodes whose training a hub waits for. Slower nodes are late.",
-        above=0.0,
-        high=1.0,
-    )
-    slack_ms: float = option(
-        0.0,
-        "Extra time that nodes wait for a message, on top of the network delay. Real time needs "
-        "it, because ranks answer only between training steps; there 0 means that it is measured.",
-        low=0.0,
-        high=1e6,
     )
 
 
@@ -597,21 +412,21 @@ def _sections() -> dict[str, type[Section]]:
     """
     shipped: list[Any] = [*DATASETS.values(), *PARTITIONS.values(), *TASKS.values()]
     shipped += [*MODELS.values(), *LEARNERS.values()]
-    shipped += [*TOPOLOGIES.values(), *RULES.values(), *AVERAGES.values()]
-    declared = [kind.Settings for kind in shipped]
-    general: list[type[Section]] = [RunSection, DataSection, PartitionSection, TaskSection]
-    general += [ModelSection, LearnerSection, TopologySection, RuleSection]
-    found: dict[str, Any] = {
-        kind.title: assemble(kind.title, kind.__doc__ or "", kind, declared) for kind in general
-    }
-    # A topology can declare a section with its own name.
-    for name, topology in TOPOLOGIES.items():
-        if topology.Settings.title == name:
-            found[name] = assemble(name, topology.Settings.__doc__ or "", None, [topology.Settings])
-    found["faults"], found["ledger"] = plan.FaultsSection, LedgerSection
-    found["privacy"] = PrivacySettings
-    plain = (ClockSection, NetworkSection, ComputeSection, EvaluationSection, ResultsSection)
-    return found | {kind.title: kind for kind in (*plain, LimitsSection)}
+    general = (RunSection, DataSection, PartitionSection, TaskSection, ModelSection, LearnerSection)
+    sections: list[type[Section]] = [
+        *(with_declared(kind, shipped) for kind in general),
+        *ALGORITHM_SECTIONS,
+        plan.FaultsSection,
+        LedgerSection,
+        PrivacySettings,
+        ClockSection,
+        NetworkSection,
+        ComputeSection,
+        EvaluationSection,
+        ResultsSection,
+        LimitsSection,
+    ]
+    return {kind.title: kind for kind in sections}
 
 
 SECTIONS = _sections()

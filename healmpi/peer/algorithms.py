@@ -12,8 +12,8 @@ from healmpi.algorithms.heal.rule import Heal
 from healmpi.algorithms.heal.settings import BY_SAMPLES
 from healmpi.algorithms.heal_fast.rule import HealFast
 from healmpi.algorithms.outer_optimizers import ADAM, YOGI
-from healmpi.config.catalogue import ALGORITHMS, RULES, TOPOLOGIES
-from healmpi.config.configuration import Config
+from healmpi.config.protocol.catalogue import ALGORITHMS, RULES, TOPOLOGIES
+from healmpi.config.protocol.configuration import ProtocolConfig
 from healmpi.overlay.elevator.topology import Elevator
 from healmpi.settings import UsageError
 
@@ -44,14 +44,14 @@ OF_PUBLISHED_ROUND = (
 """Options of HEAL's rule that the exact round cannot follow."""
 
 
-def is_exact(config: Config, table: Mapping[str, Any]) -> bool:
+def is_exact(config: ProtocolConfig, table: Mapping[str, Any]) -> bool:
     """Whether each step counts once (exact.py). table: what the user has set."""
     chosen = config.chosen
     is_heal = chosen.rule is Heal and isinstance(chosen.topology, Elevator)
     return chosen.rule is HealFast or (is_heal and not inexact_options(config, table))
 
 
-def inexact_options(config: Config, table: Mapping[str, Any]) -> list[str]:
+def inexact_options(config: ProtocolConfig, table: Mapping[str, Any]) -> list[str]:
     """The user's options for which a peer runs HEAL's round as published."""
     if config.chosen.rule is not Heal:
         return []
@@ -60,7 +60,7 @@ def inexact_options(config: Config, table: Mapping[str, Any]) -> list[str]:
     return [f"rule.{name}" for name in (*names, *outer)]
 
 
-def check(config: Config, table: Mapping[str, Any]) -> None:
+def check(config: ProtocolConfig, table: Mapping[str, Any]) -> None:
     """Raise UsageError if a peer cannot follow a configuration. table: what the user has set."""
     chosen = config.chosen
     if not (chosen.topology.open_membership and chosen.rule.open_membership):

@@ -17,7 +17,7 @@ import numpy as np
 
 from healmpi.plugins.finding import path_of
 from healmpi.results import ResultsError
-from healmpi.results.peer_log import (
+from healmpi.results.peer_events import (
     CAME,
     DROPPED,
     FOUNDED,
@@ -27,7 +27,6 @@ from healmpi.results.peer_log import (
     TEXT_BYTES,
     WENT,
 )
-from healmpi.results.peer_log_writer import LogWriter
 from healmpi.settings import UsageError
 
 LOG = logging.getLogger("healmpi.peer")
@@ -92,6 +91,8 @@ class Diary:
     """
 
     def __init__(self, path: Path, address: str):
+        from healmpi.results.peer_log_writer import LogWriter  # only a log needs h5py
+
         try:
             self._writer = LogWriter(path)
         except ResultsError as error:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 from typing import Any
 
-from healmpi.config.catalogue import ALGORITHMS, AVERAGES, RULES, TOPOLOGIES
+from healmpi.config.protocol.catalogue import ALGORITHMS, AVERAGES, RULES, TOPOLOGIES
 from healmpi.peer import algorithms, options
 from healmpi.peer.courier import Courier
 from healmpi.peer.directory import Contact, Directory

@@ -13,17 +13,18 @@ from typing import Any, NamedTuple
 
 from healmpi.algorithms import outer_optimizers
 from healmpi.algorithms.heal_fast.rule import FastSettings, HealFast
-from healmpi.config import sections
-from healmpi.config.catalogue import TOPOLOGIES
-from healmpi.config.configuration import Config
-from healmpi.config.effects.notes import notes_on_options, unmet_conditions
+from healmpi.config.effects.table import notes_on_options
+from healmpi.config.protocol.catalogue import TOPOLOGIES
+from healmpi.config.protocol.configuration import ProtocolConfig
+from healmpi.config.protocol.needs import PROTOCOL_NEEDS
+from healmpi.config.protocol.sections import PROTOCOL_SECTIONS, sections_of
 from healmpi.learning.privacy.accounting import require_opacus
 from healmpi.learning.privacy.options import NONE, SEED
 from healmpi.messages import Kind, kind
 from healmpi.overlay.roster.topology import Rosters, RosterSettings
 from healmpi.overlay.topology import Topology
 from healmpi.peer import algorithms
-from healmpi.settings import UsageError
+from healmpi.settings import UsageError, table_of
 from healmpi.transport.clock import TICKS_IN_S
 
 LOG = logging.getLogger("healmpi.peer")
@@ -38,10 +39,11 @@ OTHER_PROTOCOL = "its healmpi speaks another protocol; install the same version 
 CALL = kind("call")
 """The sender has begun a round, see turns.py."""
 
-PING, PONG = kind("ping", carries_model=True), kind("pong", carries_model=True)
+PING = kind("ping", carries_model=True)
+PONG = kind("pong", carries_model=True)
 """See repair.py. number: when the PING was sent."""
 
-SECTIONS = ("topology", "rule", "privacy", *sorted(TOPOLOGIES.keys() & sections.SECTIONS.keys()))
+SECTIONS = ("topology", "rule", "privacy", *sorted(TOPOLOGIES.keys() & PROTOCOL_SECTIONS.keys()))
 SINGLE = (
     "run.algorithm",
     "run.nodes",
@@ -54,6 +56,9 @@ SINGLE = (
 
 MOST_NAMED = 5
 """Number of differences that a refusal names."""
+
+LONGEST_TEXT = 2000
+"""Characters of another peer's text that are shown: about one screen."""
 
 Description = dict[str, str]
 """What peers must agree on, as texts by name."""
@@ -85,7 +90,7 @@ class Exact(NamedTuple):
 class Plan(NamedTuple):
     """What a peer does. exact: None if it follows the round of its rule. table: the user's options."""
 
-    config: Config
+    config: ProtocolConfig
     cadence: Cadence
     exact: Exact | None
     kinds: tuple[Kind, ...]
@@ -136,7 +141,7 @@ def require_exact(plan: Plan, when: str) -> None:
         raise plan.config.run.refusal("algorithm", f"expected {when} {why}")
 
 
-def _free(usual: Cadence, config: Config, table: Mapping[str, Any]) -> Cadence:
+def _free(usual: Cadence, config: ProtocolConfig, table: Mapping[str, Any]) -> Cadence:
     """As many rounds as a peer can afford, unless the user has said how many."""
     has_steps = "local_steps" in table.get("learner", {})
     has_period = "period_s" in table.get("clock", {})
@@ -150,7 +155,7 @@ def _free(usual: Cadence, config: Config, table: Mapping[str, Any]) -> Cadence:
     )
 
 
-def _exact_of(config: Config) -> Exact:
+def _exact_of(config: ProtocolConfig) -> Exact:
     chosen = config.chosen
     if chosen.rule is HealFast:
         return Exact(chosen.rule_settings, chosen.topology, None)
@@ -166,18 +171,14 @@ def _exact_of(config: Config) -> Exact:
     return Exact(settings, Rosters(views, config.run.nodes, config.run.seed), chosen.topology)
 
 
-def _config_of(table: Mapping[str, Any], folder: Path | None) -> Config:
+def _config_of(table: Mapping[str, Any], folder: Path | None) -> ProtocolConfig:
     """The resolved configuration for the user's options. Raises UsageError."""
-    Config.from_table(table, folder)  # names unknown options
-    found = tomllib.loads((resources.files(__package__) / "defaults.toml").read_text("utf-8"))
+    _check_given(table)
+    completed = tomllib.loads((resources.files(__package__) / "defaults.toml").read_text("utf-8"))
     for title, section in table.items():
         for name, value in section.items():
-            if not has_effect(title, name):
-                known = ", ".join((*SINGLE, *(f"{one}.*" for one in SECTIONS)))
-                why = f"your own loop has the data and the optimizer, so a Peer takes only {known}"
-                raise UsageError(f"{title}.{name}", value, why)
-            found.setdefault(title, {})[name] = value
-    config = Config.from_table(found, folder).resolve()
+            completed.setdefault(title, {})[name] = value
+    config = ProtocolConfig.resolved(completed, folder)
     if not config.learner.local_steps:
         raise config.learner.refusal("local_steps", "expected at least 1 in a Peer")
     for name in ("period_s", "slack_ms"):
@@ -195,11 +196,35 @@ def _config_of(table: Mapping[str, Any], folder: Path | None) -> Config:
     return config
 
 
-def _warn_of_unused(config: Config, table: Mapping[str, Any]) -> None:
+def _check_given(table: Mapping[str, Any]) -> None:
+    """Raise UsageError for the first option that is unknown, invalid or not for a Peer."""
+    if all(_is_for_peers(title, section) for title, section in table.items()):
+        sections_of(table, PROTOCOL_SECTIONS)
+        return
+    # Only the configuration of a run can tell a misspelt option from one that a Peer does not take.
+    from healmpi.config.configuration import Config
+
+    Config.from_table(table)
+    known = ", ".join((*SINGLE, *(f"{title}.*" for title in SECTIONS)))
+    why = f"your own loop has the data and the optimizer, so a Peer takes only {known}"
+    for title, section in table.items():
+        for name, value in section.items():
+            if not has_effect(title, name):
+                raise UsageError(f"{title}.{name}", value, why)
+
+
+def _is_for_peers(title: str, section: Any) -> bool:
+    is_section = title in PROTOCOL_SECTIONS and isinstance(section, dict)
+    return is_section and all(has_effect(title, name) for name in section)
+
+
+def _warn_of_unused(config: ProtocolConfig, table: Mapping[str, Any]) -> None:
     """Log the notes of a run on the user's options for the algorithm."""
     given = {f"{title}.{name}" for title in table if title in SECTIONS for name in table[title]}
     given.discard("rule.newcomers_ask")  # Peers join without a plan of churn.
-    unmet = {option: need for option, need in unmet_conditions(config).items() if option in given}
+    unmet = {
+        option: need for option, need in PROTOCOL_NEEDS.unmet(config).items() if option in given
+    }
     for text in notes_on_options(unmet):
         LOG.warning("%s", text)
 
@@ -212,8 +237,8 @@ def described(plan: Plan) -> Description:
     """The options that have an effect, and the messages that they imply."""
     config = plan.config
     description = protocol()
-    for title, section in config.to_table().items():
-        for name, value in section.items():
+    for title, section in config.sections.items():
+        for name, value in table_of(section).items():
             if has_effect(title, name):
                 description[f"{title}.{name}"] = json.dumps(value, sort_keys=True)
     if plan.exact and plan.exact.all_are_hubs:
@@ -244,20 +269,21 @@ def mark_of(description: Description) -> str:
     return hashlib.sha256(json.dumps(description).encode()).hexdigest()[:16]
 
 
-def differences(here: Description, there: Description) -> str:
+def differences(ours: Description, theirs: Description) -> str:
     """What differs, as part of a sentence."""
-    if here.get(PROTOCOL_NAME) != there.get(PROTOCOL_NAME):
+    if ours.get(PROTOCOL_NAME) != theirs.get(PROTOCOL_NAME):
         return OTHER_PROTOCOL
-    found = [
-        f"{name} is {here.get(name, 'missing')} here and {there.get(name, 'missing')} there"
-        for name in here | there
-        if here.get(name) != there.get(name)
+    clauses = [
+        f"{name} is {ours.get(name, 'missing')} here and {theirs.get(name, 'missing')} there"
+        for name in ours | theirs
+        if ours.get(name) != theirs.get(name)
     ]
-    more = [f"and {len(found) - MOST_NAMED} more"] * (len(found) > MOST_NAMED)
-    text = "; ".join(found[:MOST_NAMED] + more) or "the order of the parameters differs"
-    return printable(text)
+    named = clauses[:MOST_NAMED]
+    if len(clauses) > MOST_NAMED:
+        named.append(f"and {len(clauses) - MOST_NAMED} more")
+    return printable("; ".join(named) or "the order of the parameters differs")
 
 
 def printable(text: str) -> str:
     """Another peer's text, fit for a terminal."""
-    return "".join(letter if letter.isprintable() else "?" for letter in text[:2000])
+    return "".join(letter if letter.isprintable() else "?" for letter in text[:LONGEST_TEXT])

@@ -15,7 +15,7 @@ import numpy as np
 
 from healmpi import streams
 from healmpi.algorithms.averaging import Counts
-from healmpi.clocks import timeouts
+from healmpi.clocks import waits
 from healmpi.lineage import Lineage
 from healmpi.messages import Message
 from healmpi.node import Overlay, Setup
@@ -231,8 +231,8 @@ class Runner:
         return [*filter(None, (self.work(now), *(contact.work for contact in live)))]
 
     def _hop(self, round_trips: Sequence[int]) -> int:
-        slack = round(1000 * self._around.plan.config.clock.slack_ms)
-        return slack + timeouts.way_of(max(round_trips, default=0))
+        slack = waits.given_slack(self._around.plan.config.clock)
+        return slack + waits.way_of(max(round_trips, default=0))
 
     def _begins_cycle(self, now: int) -> bool:
         """Count the next cycle if it is time."""

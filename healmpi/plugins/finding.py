@@ -24,7 +24,7 @@ import pkgutil
 import sys
 import traceback
 import zlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextvars import ContextVar
 from dataclasses import fields
 from pathlib import Path
@@ -77,13 +77,19 @@ def path_of(text: str) -> Path:
     return folder / path if (folder / path).exists() else path
 
 
-def discover(package: ModuleType, base: type[Base]) -> dict[str, type[Base]]:
+def discover(
+    package: ModuleType, base: type[Base], skipped: Collection[str] = ()
+) -> dict[str, type[Base]]:
     """Return the classes in a package, at any depth, that derive from `base` and have a name.
 
     They are sorted by name.
+
+    - skipped: modules without such a class that are not to be imported
     """
     found: dict[str, type[Base]] = {}
     for entry in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
+        if entry.name in skipped:
+            continue
         module = importlib.import_module(entry.name)
         for value in vars(module).values():
             if not (

@@ -25,19 +25,17 @@ import shutil
 import socket
 import stat
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import IO, NamedTuple
 
 from healmpi.results.parts import OWN_FILE, is_locked, part_files
 from healmpi.results.schema import PART_FILES
+from healmpi.results.whole_files import write_whole as write_whole
 from healmpi.settings import UsageError
 
 LONGEST_WAIT_S = 60.0
 """Longest wait for another run to create or delete its folder. That takes milliseconds."""
-
-BUFFER_BYTES = 2**18
-"""Size of the write buffer."""
 
 _SUFFIX = ".parts"
 _CONVERTED = "converted"
@@ -321,26 +319,3 @@ def refusing(out: Path) -> Iterator[None]:
         yield
     except OSError as error:
         raise refusal(out, f"it cannot be written ({error.strerror or error})") from None
-
-
-def write_whole(path: Path, data: bytes | Iterable[bytes | memoryview]) -> None:
-    """Write a file atomically: completely or not at all, even if the power fails.
-
-    - data: the contents, or pieces of them
-
-    Raises OSError.
-    """
-    temporary = path.with_name(path.name + ".new")
-    try:
-        temporary.unlink(missing_ok=True)  # left by a killed process, or a link to another file
-        with temporary.open("xb", buffering=BUFFER_BYTES) as file:
-            for piece in [data] if isinstance(data, bytes) else data:
-                file.write(piece)
-            file.flush()
-            os.fsync(file.fileno())
-        os.replace(temporary, path)
-    except BaseException:
-        # On a full disk, an incomplete file would use space that is needed.
-        with contextlib.suppress(OSError):
-            temporary.unlink(missing_ok=True)
-        raise

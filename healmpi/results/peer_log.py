@@ -13,12 +13,13 @@ import numpy as np
 
 from . import Damage, ResultsError, printable
 from .integrity import FAULTS, damage_of, root_text
+from .peer_events import CAME as CAME
+from .peer_events import DROPPED, FOUNDED, JOINED, LEFT, STARTED, TEXT_BYTES
+from .peer_events import WENT as WENT
 from .reader import check_signature, open_unchecked, schema_of
 from .schema import PEER_SCHEMA
 
 VERSION = "1.0"
-
-TEXT_BYTES = 128
 
 _WHEN = [("life", "<i4"), ("time_s", "<f8"), ("team", "<i8"), ("age_s", "<f8"), ("round", "<i8")]
 
@@ -36,11 +37,6 @@ COMMITTED = "committed"
 """int64 [tables, 2]: for each table the number of valid rows, and their CRC-32."""
 
 BLOCK_ROWS = 2**14
-
-STARTED, FOUNDED, JOINED, CAME, WENT, DROPPED, LEFT = (
-    b"started", b"founded", b"joined", b"came", b"went", b"dropped", b"left",
-)  # fmt: skip
-"""The kinds of events."""
 
 
 class PeerLog(NamedTuple):

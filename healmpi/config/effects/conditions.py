@@ -9,28 +9,20 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from healmpi.config.catalogue import Chosen
-from healmpi.datasets.arrow.custom import CustomTable
-from healmpi.datasets.arrow.file import Tables
-from healmpi.datasets.in_python import InPython
-from healmpi.datasets.npz_file import Npz
+from healmpi.config.protocol.catalogue import ChosenProtocol
 from healmpi.node import HUBS, SLICES
 from healmpi.overlay.static import Star
 
 
 @dataclass(frozen=True, slots=True)
-class Run:
-    """A resolved configuration: its sections by title, and what they name."""
+class ProtocolRun:
+    """A resolved protocol: its sections by title, and what they name."""
 
     sections: Mapping[str, Any]
-    chosen: Chosen
+    chosen: ChosenProtocol
 
     def __getitem__(self, option: str) -> Any:
-        """The value of 'section.field'. Data given in Python count as the files that they resemble."""
-        if option == "data.dataset" and isinstance(self.chosen.data, InPython):
-            return Npz.name
-        if option == "data.dataset" and isinstance(self.chosen.data, CustomTable):
-            return Tables.name
+        """The value of 'section.field'."""
         title, name = option.split(".")
         return getattr(self.sections[title], name)
 
@@ -57,7 +49,7 @@ class OneOf:
     values: tuple[str, ...]
     refuses: bool = False
 
-    def holds(self, run: Run) -> bool:
+    def holds(self, run: ProtocolRun) -> bool:
         return run[self.option] in self.values
 
     @property
@@ -70,10 +62,11 @@ class Fact:
     """Any other condition.
 
     - text: a noun phrase that continues "it applies only to"
+    - holds: takes a ProtocolRun, or a Run if the condition is about more than the protocol
     """
 
     text: str
-    holds: Callable[[Run], bool]
+    holds: Callable[[Any], bool]
 
 
 Condition = OneOf | Fact

@@ -12,7 +12,7 @@ from healmpi.algorithms.outer_optimizers import NONE
 from healmpi.algorithms.push_sum import PushSum
 from healmpi.algorithms.relaysum import RelaySum
 from healmpi.config.catalogue import CUSTOM
-from healmpi.config.effects.conditions import Run
+from healmpi.config.effects.run import Run
 from healmpi.config.sections import LOCKSTEP
 from healmpi.faults import plan
 from healmpi.faults.behaviours import alters_views

@@ -5,20 +5,17 @@ An option counts as set if it differs from its default, or from what `run.algori
 
 from __future__ import annotations
 
-import functools
-from collections.abc import Iterable, Iterator, Mapping
-from typing import Any
+from collections.abc import Iterable, Iterator
 
-from healmpi.config.catalogue import ALGORITHMS
 from healmpi.config.configuration import Config
-from healmpi.config.effects.conditions import Condition, OneOf, Run, listed
+from healmpi.config.effects.conditions import Condition
 from healmpi.config.effects.idle_faults import missing_target, why_idle
-from healmpi.config.effects.needs import needs_of
-from healmpi.config.sections import SECTIONS
+from healmpi.config.effects.needs import NEEDS
+from healmpi.config.effects.run import Run
+from healmpi.config.effects.table import notes_on_options
 from healmpi.faults import plan
 from healmpi.faults.behaviours import kinds_of
 from healmpi.faults.kinds import Byzantine
-from healmpi.settings import Section, field_names
 
 
 def notes_on(configs: Iterable[Config]) -> list[str]:
@@ -38,43 +35,9 @@ def notes_on(configs: Iterable[Config]) -> list[str]:
     return [*notes_on_options(unmet), *dict.fromkeys(on_faults)]
 
 
-def notes_on_options(unmet: Mapping[str, Condition | None]) -> list[str]:
-    """One note for each condition in the result of `unmet_conditions`."""
-    options_by_need: dict[str, list[str]] = {}
-    for option, condition in unmet.items():
-        if condition is not None:
-            need = f"runs with {condition.text}" if isinstance(condition, OneOf) else condition.text
-            options_by_need.setdefault(need, []).append(option)
-    return [_on_options(options, need) for need, options in options_by_need.items()]
-
-
 def unmet_conditions(config: Config) -> dict[str, Condition | None]:
     """For each option that is set: the first of its conditions that is not met, or None."""
-    run = Run(config.sections, config.chosen)
-    return {
-        option: next((need for need in needs_of(option) if not need.holds(run)), None)
-        for option in _set_options(config.chosen.given)
-    }
-
-
-def _set_options(sections: Mapping[str, Any]) -> Iterator[str]:
-    algorithm = ALGORITHMS.get(sections["run"].algorithm)
-    for title, section in sections.items():
-        implied = algorithm.options.get(title, {}) if algorithm else {}
-        for name in field_names(type(section)):
-            if getattr(section, name) != implied.get(name, getattr(_defaults(title), name)):
-                yield f"{title}.{name}"
-
-
-@functools.cache
-def _defaults(title: str) -> Section:
-    return SECTIONS[title]()
-
-
-def _on_options(options: list[str], need: str) -> str:
-    if len(options) == 1:
-        return f"{options[0]} has no effect: it applies only to {need}"
-    return f"{listed(options, 'and')} have no effect: they apply only to {need}"
+    return NEEDS.unmet(Run(config.sections, config.chosen))
 
 
 def _on_faults(config: Config) -> Iterator[str]:

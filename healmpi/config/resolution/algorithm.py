@@ -7,7 +7,7 @@ from typing import Any
 
 from healmpi.algorithms import participation
 from healmpi.algorithms.codecs.codec import BF16, INT8, NONE, TOPK
-from healmpi.config.catalogue import ALGORITHMS, AUTO, CUSTOM, RULES, TOPOLOGIES, Choice
+from healmpi.config.protocol.catalogue import ALGORITHMS, AUTO, CUSTOM, RULES, TOPOLOGIES, Choice
 from healmpi.config.resolution.draft import Draft, refuse_changed
 from healmpi.messages import GROUP_REDUCTION, Kind
 from healmpi.node import Rule

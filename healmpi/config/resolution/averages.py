@@ -10,7 +10,7 @@ from typing import Any
 from healmpi.algorithms.averages.robust_base import ignores_sparse_changes
 from healmpi.algorithms.averaging import Average
 from healmpi.algorithms.codecs.codec import TOPK
-from healmpi.config.catalogue import AVERAGES, Choice
+from healmpi.config.protocol.catalogue import AVERAGES, Choice
 from healmpi.config.resolution.draft import Draft
 from healmpi.node import Rule
 from healmpi.overlay.topology import Topology

@@ -10,8 +10,14 @@ from typing import Any
 from healmpi.algorithms.codecs.codec import NONE
 from healmpi.algorithms.heal.rule import Heal
 from healmpi.config.catalogue import ALGORITHMS, Choice, Chosen, NamedFile
-from healmpi.config.effects.conditions import Run
-from healmpi.config.effects.needs import required
+from healmpi.config.effects.needs import NEEDS
+from healmpi.config.effects.run import Run
+from healmpi.config.protocol.checks import (
+    check_asynchronous,
+    check_lift,
+    check_required,
+    check_ticks,
+)
 from healmpi.config.resolution import privacy
 from healmpi.config.resolution.averages import AVERAGED
 from healmpi.config.resolution.draft import Draft, refuse_changed
@@ -30,7 +36,6 @@ from healmpi.faults.behaviours.models import LabelFlip
 from healmpi.faults.kinds import Byzantine
 from healmpi.network import profiles
 from healmpi.network.machines import ABSENCES
-from healmpi.node import SLICES
 from healmpi.plugins.finding import path_of
 from healmpi.settings import NoSettings, field_names, table_of, title_of
 
@@ -49,9 +54,7 @@ def check_combination(draft: Draft, nodes: int, chosen: Chosen) -> None:
         _check_until_goal(draft, chosen)
     if chosen.has_ledger:
         _check_ledger(draft, chosen)
-    if chosen.rule.needs == SLICES:
-        why = f" with rule.name = {draft.choices['rule'].label!r}, whose hubs a leader names"
-        refuse_changed(draft.sections["elevator"], "lift_cycle", why)
+    check_lift(draft, chosen)
     regions = _check_network(draft)
     most, rule = (plan.ANY_NUMBER, None) if chosen.topology.spared else (nodes, chosen.rule)
     cycles = MOST_CYCLES if draft.has_budget else run.cycles
@@ -61,12 +64,7 @@ def check_combination(draft: Draft, nodes: int, chosen: Chosen) -> None:
         _check_attacks_on_packed(draft)
     if traces := outages.checked_traces(draft.sections["faults"].plan, path_of):
         draft.choices["trace"] = Choice("faults.plan", "file", None, NoSettings(), True, traces)
-    ticks = chosen.overlay_ticks + 1 + chosen.round_ticks
-    if (run.cycles + run.warmup_cycles) * ticks >= 2**31:
-        allowed = (
-            "too many cycles; a run must have fewer than 2^31 ticks, and each cycle takes up to"
-        )
-        raise run.refusal("cycles", f"{allowed} {ticks}")
+    check_ticks(draft, chosen)
     if evaluation.nodes > nodes:
         raise evaluation.refusal(
             "nodes", f"expected at most run.nodes ({nodes}), or 0 for all nodes"
@@ -93,7 +91,7 @@ def _check_clock(draft: Draft, chosen: Chosen) -> None:
             for name in field_names(SECTIONS[title]):
                 if name != "kind":
                     refuse_changed(draft.sections[title], name, no_time)
-    _check_required(draft, chosen)
+    check_required(Run(draft.sections, chosen), NEEDS)
     faults = draft.sections["faults"]
     if faults.real and kind != REALTIME:
         why = "with other clocks all ranks wait for each other"
@@ -105,22 +103,7 @@ def _check_clock(draft: Draft, chosen: Chosen) -> None:
         plan.check_without_time(faults, no_time)
     if draft.sections["evaluation"].every_s and kind == LOCKSTEP:
         raise draft.sections["evaluation"].refusal("every_s", f"expected 0{no_time}")
-    for title in ("topology", "rule"):
-        if kind in TIMED and not draft.choices[title].chosen.asynchronous:
-            allowed = (
-                "expected a class with `asynchronous = True` (docs/extending.md) if clock.kind is"
-            )
-            raise draft.choices[title].refusal(f"{allowed} {kind!r}")
-
-
-def _check_required(draft: Draft, chosen: Chosen) -> None:
-    """Raise UsageError for those options without effect that get no mere note."""
-    run = Run(draft.sections, chosen)
-    for option, need in required():
-        if not need.holds(run):
-            title, name = option.split(".")
-            unless = f" unless {need.option} is {' or '.join(map(repr, need.values))}"
-            refuse_changed(draft.sections[title], name, unless)
+    check_asynchronous(draft)
 
 
 def _check_budget(draft: Draft) -> None:

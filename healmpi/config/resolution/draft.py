@@ -5,24 +5,28 @@ from __future__ import annotations
 import dataclasses
 import functools
 from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from healmpi.config.catalogue import ALGORITHMS, AUTO, CUSTOM, Choice, own
-from healmpi.config.sections import SECTIONS
-from healmpi.datasets.local_files import LocalFiles
+from healmpi.config.protocol.catalogue import ALGORITHMS, AUTO, CUSTOM, Choice, own
 from healmpi.settings import Section, UsageError, full_name, pick, put_back, table_of, title_of
+
+if TYPE_CHECKING:
+    from healmpi.datasets.local_files import LocalFiles
 
 
 class Draft:
     """A configuration that is being resolved. The given sections are not changed.
 
-    - sections: the sections by title, with the values that have been filled in so far
+    - given: the sections by title
+    - sections: the same, with the values that have been filled in so far
     - local: with `data.local`, the files of all ranks
     - choices: what the options name, as far as it is known
     """
 
     def __init__(self, sections: Mapping[str, Any], local: LocalFiles | None = None):
-        self.sections, self.local = dict(sections), local
+        self.given = sections
+        self.sections = dict(sections)
+        self.local = local
         self.choices: dict[str, Choice] = {}
 
     @property
@@ -119,14 +123,20 @@ class Draft:
 
         Returns their values.
         """
-        algorithm, found = ALGORITHMS.get(self.sections["run"].algorithm), {}
+        algorithm = ALGORITHMS.get(self.sections["run"].algorithm)
+        inherited = {}
         for item in dataclasses.fields(kind):
             title = title_of(kind, item)
             value = algorithm.options.get(title, {}).get(item.name) if algorithm else None
-            if value is not None and getattr(self.sections[title], item.name) == value:
-                found[item.name] = value
-                self.set(title, **{item.name: getattr(SECTIONS[title](), item.name)})
-        return found
+            if value is None:
+                continue
+            section: Any = self.sections.get(title)
+            if not hasattr(section, item.name):  # a Peer lacks most options of `learner`
+                inherited[item.name] = value
+            elif getattr(section, item.name) == value:
+                inherited[item.name] = value
+                self.set(title, **{item.name: getattr(type(section)(), item.name)})
+        return inherited
 
     def _check_place(self, title: str, choice: Choice) -> None:
         """Raise UsageError if an option of a custom class is set in a section of the configuration.

@@ -11,9 +11,8 @@ from typing import Any
 
 import numpy as np
 
-from healmpi.algorithms.gradient_tracking import GradientTracking
-from healmpi.algorithms.heal.settings import BY_MODELS, BY_SAMPLES
 from healmpi.config.catalogue import Chosen
+from healmpi.config.protocol.checks import check_privacy, divided_by_steps
 from healmpi.config.resolution.draft import Draft
 from healmpi.config.sections import LOCKSTEP, UNSCALED
 from healmpi.datasets.data import Dataset
@@ -43,29 +42,12 @@ NOT_PRIVATE = (
 
 def check_options(draft: Draft, chosen: Chosen) -> None:
     """Raise UsageError for options that contradict `privacy`."""
-    privacy = draft.sections["privacy"]
-    privacy.check()
-    if privacy.unit == NONE:
-        return
-    if not chosen.rule.learns:
-        raise privacy.refusal("unit", f"expected {NONE!r}, since this run trains no models")
-    if privacy.epsilon and draft.has_budget and not privacy.trainings:
-        raise privacy.refusal(
-            "trainings",
-            "expected at least 1 with privacy.epsilon and run.seconds or run.megabytes, since the "
-            "number of cycles is not given; or set privacy.noise instead",
-        )
-    unit = f"with privacy.unit = {privacy.unit!r}"
-    if getattr(chosen.rule_settings, "weighting", "") == BY_SAMPLES:
-        why = "a weight tells the exact number of a node's samples"
-        raise UsageError("rule.weighting", BY_SAMPLES, f"expected {BY_MODELS!r} {unit}; {why}")
-    if (what := _divides_by_steps(chosen)) and not draft.sections["learner"].local_steps:
-        why = "they tell the number of a node's steps, and with epochs that of its samples"
-        allowed = f"expected at least 1 with {what} and privacy.unit = {privacy.unit!r}; {why}"
-        raise draft.sections["learner"].refusal("local_steps", allowed)
-    if _scales_targets(chosen) and not _is_public(chosen):
+    check_privacy(draft, chosen, chosen.learner.plain_rate(chosen.task))
+    unit = draft.sections["privacy"].unit
+    if unit != NONE and _scales_targets(chosen) and not _is_public(chosen):
         why = "mean and deviation of the private targets would enter every model without noise"
-        raise UsageError("task.scale_targets", True, f"expected false {unit}; {why}")
+        allowed = f"expected false with privacy.unit = {unit!r}; {why}"
+        raise UsageError("task.scale_targets", True, allowed)
 
 
 def check_run(sections: Mapping[str, Any]) -> None:
@@ -149,7 +131,7 @@ def _on_rules(sections: Mapping[str, Any], chosen: Chosen) -> Iterator[str]:
         yield "as in Opacus, the number of a node's samples counts as public"
     elif sections["clock"].kind != LOCKSTEP:
         yield "the time that a node trains tells how many samples it has"
-    if what := _divides_by_steps(chosen):
+    if what := divided_by_steps(chosen, chosen.learner.plain_rate(chosen.task)):
         yield f"{what} are computed from noisy models alone, so they spend nothing more"
     for title, condition in (
         ("rule", "sends neither the number of a node's samples nor that of its steps"),
@@ -181,12 +163,3 @@ def _is_scaled_by_samples(chosen: Chosen, data: Dataset) -> bool:
     if start is not None and np.array_equal(np.float32(start.facts.get("std", np.nan)), data.std):
         return False
     return data.train_x.dtype != np.int64 and bool(np.any(data.mean != 0) or np.any(data.std != 1))
-
-
-def _divides_by_steps(chosen: Chosen) -> str:
-    """What the rule sends that is an update divided by its number of steps; '' if nothing."""
-    if getattr(chosen.rule_settings, "control_variates", False):
-        return "control variates"
-    if issubclass(chosen.rule, GradientTracking) and chosen.learner.plain_rate(chosen.task):
-        return "the flows of gradient tracking"
-    return ""

@@ -8,6 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import ClassVar
 
+from healmpi.learning.learners.local_steps import local_steps_option
 from healmpi.learning.model import Model
 from healmpi.learning.task import Task
 from healmpi.learning.tasks.classification import Classification
@@ -87,9 +88,7 @@ class LearnerSettings(Section):
         low=1,
         high=10_000,
     )
-    local_steps: int = option(
-        0, "Training steps per cycle. 0: use `local_epochs`.", low=0, high=10_000_000
-    )
+    local_steps: int = local_steps_option()
     optimizer_state: str = option(
         "keep",
         "Momentum and Adam's moments: 'keep' them from cycle to cycle, or start each "

@@ -1,0 +1,28 @@
+"""A whole run, as conditions see it."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any
+
+from healmpi.config.catalogue import Chosen
+from healmpi.config.effects.conditions import ProtocolRun
+from healmpi.datasets.arrow.custom import CustomTable
+from healmpi.datasets.arrow.file import Tables
+from healmpi.datasets.in_python import InPython
+from healmpi.datasets.npz_file import Npz
+
+
+@dataclass(frozen=True)
+class Run(ProtocolRun):
+    """A resolved configuration: its sections by title, and what they name."""
+
+    chosen: Chosen
+
+    def __getitem__(self, option: str) -> Any:
+        """The value of 'section.field'. Data given in Python count as the files that they resemble."""
+        if option == "data.dataset" and isinstance(self.chosen.data, InPython):
+            return Npz.name
+        if option == "data.dataset" and isinstance(self.chosen.data, CustomTable):
+            return Tables.name
+        return super().__getitem__(option)

@@ -1,0 +1,229 @@
+"""Finds the topologies, rules, averages and algorithms that an option can name.
+
+Shipped classes are collected from the files that declare them:
+
+    TOPOLOGIES  healmpi/overlay/*.py
+    RULES       healmpi/algorithms/*.py
+    AVERAGES    healmpi/algorithms/averages/*.py
+    ALGORITHMS  healmpi/algorithms/algorithms.toml: named algorithms, each a topology and a rule
+
+A custom class is named as "module:Name".
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import tomllib
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, fields
+from importlib import resources
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from healmpi import algorithms, overlay
+from healmpi.algorithms import ask_for_model, averages
+from healmpi.algorithms.averaging import Average
+from healmpi.algorithms.participation import MODEL_REQUEST, participation_of
+from healmpi.messages import MODEL, PROOF, Kind
+from healmpi.node import HUBS, Rule
+from healmpi.overlay.standby import Standby
+from healmpi.overlay.topology import Topology
+from healmpi.plugins.finding import (
+    NO_SOURCE,
+    Source,
+    check_settings,
+    discover,
+    file_source,
+    find,
+    source_of,
+)
+from healmpi.settings import NoSettings, Section, UsageError, as_text, from_table, full_name
+
+CUSTOM = "custom"
+"""Name of a custom class in `name` options, and of an algorithm that is not in ALGORITHMS."""
+
+AUTO = "auto"
+"""Value of an option that is derived from other options."""
+
+# Elevator imports its vectorized form itself, in the runs that use it.
+TOPOLOGIES = discover(overlay, Topology, skipped=["healmpi.overlay.elevator.arrays"])
+RULES = discover(algorithms, Rule)
+AVERAGES = discover(averages, Average)
+
+
+class Algorithm(NamedTuple):
+    """A named algorithm.
+
+    - options: section -> field -> value; fields that the user sets take precedence
+    """
+
+    topology: str
+    rule: str
+    doc: str
+    options: Mapping[str, Mapping[str, Any]] = {}
+
+
+_FILE = resources.files("healmpi") / "algorithms" / "algorithms.toml"
+
+ALGORITHMS = {
+    name: Algorithm(**table) for name, table in tomllib.loads(as_text(_FILE.read_bytes())).items()
+}
+
+
+def name_of(topology: str, rule: str) -> str:
+    """The name of the algorithm with this topology and rule, else 'topology+rule'."""
+    for name, algorithm in ALGORITHMS.items():
+        if algorithm.topology == topology and algorithm.rule == rule:
+            return name
+    return f"{topology}+{rule}"
+
+
+class NamedFile:
+    """A file that an option names, and that affects the results. It is hashed on first use."""
+
+    def __init__(self, path: Path):
+        self._path = path
+
+    @functools.cached_property
+    def source(self) -> Source:
+        """Its path and hash."""
+        return file_source(self._path)
+
+
+@dataclass(frozen=True, slots=True)
+class Choice:
+    """A class or function that an option names.
+
+    - option: the option, for error messages
+    - label: its name, or "module:Name"
+    - chosen: the class or function
+    - settings: its options
+    - own: whether it is custom
+    - source: the file of a custom one
+    """
+
+    option: str
+    label: str
+    chosen: Any
+    settings: Any
+    own: bool = False
+    source: Source | NamedFile = NO_SOURCE
+
+    def refusal(self, allowed: str) -> UsageError:
+        """The exception to raise if the class cannot be used."""
+        return UsageError(self.option, self.label, allowed)
+
+    @contextlib.contextmanager
+    def called(self, call: str, *passed: type[Exception]) -> Iterator[None]:
+        """Context manager: errors of custom code become a UsageError that names the option.
+
+        - call: what is called, for the message
+        - passed: exceptions that are not changed
+        """
+        if not self.own:
+            yield
+            return
+        table, factory, _ = self.option.rpartition(".factory")
+        try:
+            with naming_options(
+                type(self.settings), f"{table}.options" if factory else f"{self.option}_options"
+            ):
+                yield
+        except Exception as error:
+            if isinstance(error, (UsageError, *passed)):
+                raise
+            reason = f"its {call} failed ({type(error).__name__}: {error})"
+            raise self.refusal(reason) from error
+
+
+def own(option: str, text: str, base: type | None, table: dict[str, Any], options: str) -> Choice:
+    """The custom class or function that an option names.
+
+    - text: value of the option, "module:Name"
+    - base: class that it must inherit from; None: any
+    - table: values of its options
+    - options: name of the option that contains `table`
+
+    Raises UsageError.
+    """
+    custom = find(option, text, base)
+    kind = getattr(custom, "Settings", NoSettings)
+    check_settings(option, text, kind)
+    with naming_options(kind, options):
+        settings = from_table(kind, table, options)
+    # The file is read now, since it may change while the run is in progress.
+    return Choice(option, text, custom, settings, True, source_of(custom, text))
+
+
+@contextlib.contextmanager
+def naming_options(kind: type[Section], options: str) -> Iterator[None]:
+    """Context manager: errors about custom options name them as the user wrote them."""
+    names = {full_name(kind, item): item.name for item in fields(kind)}
+    try:
+        yield
+    except UsageError as error:
+        name, value, allowed = error.args
+        name = f"{options}.{names[name]}" if name in names else name
+        raise UsageError(name, value, allowed) from None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ChosenProtocol:
+    """The objects that decide what nodes send, and to whom.
+
+    - topology, average: created for this run
+    - rule, rule_settings: the class and its resolved options
+    - choices: what each option names, for the results file
+    - given: the sections by title, before anything was filled in
+    - has_ledger: whether nodes keep a ledger
+    - restarts_ask: whether nodes that restart can ask others for a model
+    """
+
+    topology: Topology
+    rule: type[Rule]
+    rule_settings: Any
+    average: Average
+    choices: dict[str, Choice]
+    given: Mapping[str, Any]
+    has_ledger: bool = False
+    restarts_ask: bool = False
+
+    @property
+    def kinds(self) -> tuple[Kind, ...]:
+        """Kinds of messages that this run sends, in the order in which results list them."""
+        asks = self.participation < 1.0 or getattr(self.rule_settings, "newcomers_ask", False)
+        kinds = [*self.topology.kinds, *self.rule.kinds]
+        if self.rule.needs == HUBS and asks:
+            kinds.append(MODEL_REQUEST)
+        if self.has_ledger:
+            kinds.append(PROOF)
+        if self.restarts_ask:
+            kinds += ask_for_model.KINDS
+        return tuple(dict.fromkeys(kinds))
+
+    @property
+    def has_servers(self) -> bool:
+        """Whether clients send their models to fixed servers, or to one with standbys."""
+        is_given = self.topology.static or isinstance(self.topology, Standby)
+        return is_given and self.rule.needs == HUBS and MODEL in self.rule.kinds
+
+    @property
+    def participation(self) -> float:
+        """Share of the clients that take part in a round; without hubs, share of all nodes."""
+        return participation_of(self.rule_settings)
+
+    @property
+    def overlay_ticks(self) -> int:
+        """Ticks that the overlay step of a cycle takes."""
+        return self.topology.ticks
+
+    @property
+    def round_ticks(self) -> int:
+        """Largest number of ticks that a learning round takes."""
+        asking = ask_for_model.ASK_TICKS if self.restarts_ask else 0
+        return max(self.rule.round_ticks(self.rule_settings), asking)
+
+    def vector_size(self, model_size: int) -> int:
+        """Number of floats in a model message; `model_size` is that of the model."""
+        return self.rule.vector_size(self.rule_settings, model_size)

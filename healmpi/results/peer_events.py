@@ -1,0 +1,12 @@
+"""The kinds of events in the log of a Peer. Unlike peer_log.py, this module needs no h5py."""
+
+STARTED = b"started"
+FOUNDED = b"founded"
+JOINED = b"joined"
+CAME = b"came"
+WENT = b"went"
+DROPPED = b"dropped"
+LEFT = b"left"
+
+TEXT_BYTES = 128
+"""Largest size of the detail of an event, and of the name of a figure."""
