@@ -56,14 +56,14 @@ def alone() -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def together(which: str, arguments: Mapping[str, Any]) -> Iterator[Ranks]:
+def together(world_name: str, arguments: Mapping[str, Any]) -> Iterator[Ranks]:
     """Context manager around a call that all ranks make.
 
-    - which: the argument `world`
+    - world_name: the argument `world`
     - arguments: values that must be the same on all ranks
     """
     with alone():
-        ranks = world.ranks_of(which)
+        ranks = world.ranks_of(world_name)
         try:
             ranks.check_same(process.comparable(arguments))
             yield ranks

@@ -67,9 +67,20 @@ class Experiment:
         partition: type | str | None = None,
     ):
         # Copies, since a loop may go on to change the dictionaries.
-        self._options, self._overrides = inputs.plain(options), inputs.plain(overrides)
-        code = zip(inputs.OPTIONS, (model, rule, topology, average, task, partition), strict=True)
-        self._objects = inputs.Objects(dict(code), train, test)
+        self._options = inputs.plain(options)
+        self._overrides = inputs.plain(overrides)
+        self._objects = inputs.Objects(
+            code={
+                "model": model,
+                "rule": rule,
+                "topology": topology,
+                "average": average,
+                "task": task,
+                "partition": partition,
+            },
+            train=train,
+            test=test,
+        )
 
     def run(
         self,
@@ -121,9 +132,10 @@ class Experiment:
         ):
             with ranks.refuse_together():
                 table, folder = inputs.read(self._options, offering)
-                over = inputs.read(self._overrides, offering)[0]
-                table = offering.with_objects(inputs.merged(table, over))
-                trackers, limits = Config.from_table(table, folder).results.trackers, Limits()
+                overrides, _ = inputs.read(self._overrides, offering)
+                table = offering.with_objects(inputs.merged(table, overrides))
+                trackers = Config.from_table(table, folder).results.trackers
+                limits = Limits()
                 if path is None:
                     call.check_needs_out({**saving, "results.trackers": trackers})
                 else:
@@ -134,18 +146,20 @@ class Experiment:
             )
             keeps_models = ranks.of_first(lambda: not resume or _has_models(place))
             table = inputs.merged({"results": {"save_models": keeps_models}}, table)
-            how = Options(force, resume, limits=limits)
-            config = running.resolved(Config.from_table(table, folder), ranks, place, how)
+            run_options = Options(force, resume, limits=limits)
+            config = running.resolved(Config.from_table(table, folder), ranks, place, run_options)
             # Among several ranks, another may end the job before this one has shown its error.
             stack.callback(PRINTS_TRACEBACKS.reset, PRINTS_TRACEBACKS.set(ranks.size > 1))
-            return self._execute(config, ranks, place, how, progress, is_temporary=path is None)
+            return self._execute(
+                config, ranks, place, run_options, progress, is_temporary=path is None
+            )
 
     def _execute(
         self,
         config: Config,
         ranks: Ranks,
         out: OutputPath,
-        how: Options,
+        run_options: Options,
         progress: bool,
         is_temporary: bool,
     ) -> Result:
@@ -157,7 +171,7 @@ class Experiment:
             return RunBar(prepared, ranks, parts, Show.BAR if progress else Show.NOTHING)
 
         try:
-            written, is_new = run_one.run(config, ranks, out, how, display)
+            written, is_new = run_one.run(config, ranks, out, run_options, display)
         except Stopped as stop:
             stop.add_note("The state is saved; resume=True continues the run")
             raise
@@ -177,7 +191,9 @@ class Experiment:
         return result
 
     def __repr__(self) -> str:
-        given = [repr(one) for one in (self._options, self._overrides) if one is not None]
+        given = [
+            repr(argument) for argument in (self._options, self._overrides) if argument is not None
+        ]
         return f"Experiment({', '.join([*given, *self._objects.described()])})"
 
 

@@ -85,6 +85,7 @@ DELICATE = ("healmpi.results.writer", "weakref", "_weakrefset")
 """Modules in which an interrupt would leave half a cycle in a part, or in which Python drops it."""
 
 AGAIN_S = 0.01
+"""An interrupt that has come in such a module is repeated after this time."""
 
 
 @contextlib.contextmanager
@@ -94,26 +95,26 @@ def _careful_interrupts() -> Iterator[None]:
     if not is_main or signal.getsignal(signal.SIGINT) is not signal.default_int_handler:
         yield
         return
-    later: list[threading.Timer] = []
+    timers: list[threading.Timer] = []
 
     def interrupt(number: int, frame: FrameType | None) -> None:
-        places = (one for one, _ in traceback.walk_stack(frame))
-        is_delicate = any(
-            one.f_globals.get("__name__") in DELICATE or one.f_code.co_name == "__del__"
-            for one in places
-        )
-        while later:
-            later.pop().cancel()
+        is_delicate = any(_is_delicate(caller) for caller, _ in traceback.walk_stack(frame))
+        while timers:
+            timers.pop().cancel()
         if not is_delicate:
             raise KeyboardInterrupt
-        later.append(threading.Timer(AGAIN_S, _thread.interrupt_main))
-        later[0].start()
+        timers.append(threading.Timer(AGAIN_S, _thread.interrupt_main))
+        timers[0].start()
 
     signal.signal(signal.SIGINT, interrupt)
     try:
         yield
     finally:
         signal.signal(signal.SIGINT, signal.default_int_handler)
-        if later:
-            later.pop().cancel()
+        if timers:
+            timers.pop().cancel()
             raise KeyboardInterrupt
+
+
+def _is_delicate(frame: FrameType) -> bool:
+    return frame.f_globals.get("__name__") in DELICATE or frame.f_code.co_name == "__del__"

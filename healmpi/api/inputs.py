@@ -45,7 +45,7 @@ IMPLIED = ("run.nodes", "data.partition", "partition.factory", "data.scaling")
 
 
 def plain(
-    value: Any, leaf: Callable[[str, Any], Any] = lambda name, one: one, name: str = ""
+    value: Any, leaf: Callable[[str, Any], Any] = lambda name, value: value, name: str = ""
 ) -> Any:
     """A copy of a value with the types of TOML.
 
@@ -53,7 +53,8 @@ def plain(
     """
     if isinstance(value, Mapping):
         return {
-            str(key): plain(one, leaf, f"{name}.{key}".lstrip(".")) for key, one in value.items()
+            str(key): plain(entry, leaf, f"{name}.{key}".lstrip("."))
+            for key, entry in value.items()
         }
     if isinstance(value, np.floating):
         return float(str(value))  # np.float32(0.1) means 0.1, not 0.10000000149
@@ -62,7 +63,7 @@ def plain(
     if isinstance(value, np.ndarray) and not value.ndim:
         return plain(value[()], leaf, name)
     if isinstance(value, list | tuple | range | np.ndarray):
-        return [plain(one, leaf, name) for one in value]
+        return [plain(element, leaf, name) for element in value]
     if isinstance(value, os.PathLike):
         return os.fspath(value)
     return value if isinstance(value, bool | int | float | str) else leaf(name, value)
@@ -70,10 +71,10 @@ def plain(
 
 def nested(options: Mapping[str, Any]) -> Table:
     """Options with dots in their names as tables. Raises UsageError if one is set twice."""
-    found: Table = {}
+    tables: Table = {}
     for key, value in flat(options).items():
         *path, last = key.split(".")
-        inner = found
+        inner = tables
         for part in path:
             inner = inner.setdefault(part, {})
             if not isinstance(inner, dict):
@@ -81,29 +82,31 @@ def nested(options: Mapping[str, Any]) -> Table:
         if last in inner:
             raise UsageError(key, value, "expected a table, since it has options")
         inner[last] = value
-    return found
+    return tables
 
 
 def flat(options: Mapping[str, Any], above: str = "", depth: int = 2) -> Table:
     """Options by their full names, such as 'run.nodes'. An option that is a table stays one."""
-    found: Table = {}
+    by_name: Table = {}
     for key, value in options.items():
-        left = depth - key.count(".") - 1
-        is_section = isinstance(value, Mapping) and left > 0
-        more = flat(value, f"{above}{key}.", left) if is_section else {f"{above}{key}": value}
-        for name in more.keys() & found.keys():
-            raise UsageError(name, more[name], f"it is set twice, also to {found[name]!r}")
-        found |= more
-    return found
+        depth_left = depth - key.count(".") - 1
+        if isinstance(value, Mapping) and depth_left > 0:
+            added = flat(value, f"{above}{key}.", depth_left)
+        else:
+            added = {f"{above}{key}": value}
+        for name in added.keys() & by_name.keys():
+            raise UsageError(name, added[name], f"it is set twice, also to {by_name[name]!r}")
+        by_name |= added
+    return by_name
 
 
 def merged(table: Mapping[str, Any], over: Mapping[str, Any]) -> Table:
     """Nested tables, in which those of `over` take precedence."""
-    found = dict(table)
+    combined = dict(table)
     for key, value in over.items():
-        are_tables = isinstance(value, Mapping) and isinstance(found.get(key), Mapping)
-        found[key] = merged(found[key], value) if are_tables else value
-    return found
+        are_tables = isinstance(value, Mapping) and isinstance(combined.get(key), Mapping)
+        combined[key] = merged(combined[key], value) if are_tables else value
+    return combined
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,13 +123,7 @@ class Objects:
     def described(self) -> list[str]:
         """The arguments that were given, in short."""
         given = {**self.code, "train": self.train, "test": self.test}
-        return [
-            f"{name}={one!r}"
-            if isinstance(one, str)
-            else f"{name}={getattr(one, '__name__', '...')}"
-            for name, one in given.items()
-            if one is not None
-        ]
+        return [f"{name}={_in_short(value)}" for name, value in given.items() if value is not None]
 
     @contextlib.contextmanager
     def offering(self) -> Iterator[Offering]:
@@ -135,11 +132,16 @@ class Objects:
             yield Offering(self, stack)
 
 
+def _in_short(argument: Any) -> str:
+    return repr(argument) if isinstance(argument, str) else getattr(argument, "__name__", "...")
+
+
 class Offering:
     """Makes tables in which texts stand for live objects. All methods raise UsageError."""
 
     def __init__(self, objects: Objects, stack: contextlib.ExitStack):
-        self._objects, self._stack = objects, stack
+        self._objects = objects
+        self._stack = stack
         self._data: dict[str, Given] = {}
 
     def values(self, given: Any) -> Any:
@@ -157,9 +159,22 @@ class Offering:
 
     def with_objects(self, table: Table) -> Table:
         """The tables, with the options that name the objects and those that the data imply."""
-        options: Table = {}
         partitioner = self._objects.code.get("partition")
-        partitioner = partitioner if is_from_flower(partitioner, "Partitioner") else None
+        if not is_from_flower(partitioner, "Partitioner"):
+            partitioner = None
+        table = merged(table, self.table(self._options_of_code(partitioner)))
+        if self._objects.train is not None:
+            return self._with_data(table, partitioner)
+        if self._objects.test is not None:
+            raise UsageError("train", None, "expected training samples, since test is given")
+        if partitioner is not None:
+            advice = "for files, name the partitioner in data.partitioner"
+            raise UsageError("train", None, f"expected the table to divide; {advice}")
+        return table
+
+    def _options_of_code(self, partitioner: Any) -> Table:
+        """The options that name classes and functions. Flower's partitioner goes with the data."""
+        options: Table = {}
         for argument, value in self._objects.code.items():
             if argument not in OPTIONS:
                 raise UsageError(
@@ -167,21 +182,17 @@ class Offering:
                 )
             is_name = isinstance(value, str) and ":" not in value and argument in NAMED
             if value is not None and value is not partitioner:
-                options[(NAMED if is_name else OPTIONS)[argument]] = value
-        table = merged(table, self.table(options))
-        train, test = self._objects.train, self._objects.test
-        if train is None:
-            if test is not None:
-                raise UsageError("train", None, "expected training samples, since test is given")
-            if partitioner is not None:
-                how = "for files, name the partitioner in data.partitioner"
-                raise UsageError("train", None, f"expected the table to divide; {how}")
-            return table
+                option = NAMED[argument] if is_name else OPTIONS[argument]
+                options[option] = value
+        return options
+
+    def _with_data(self, table: Table, partitioner: Any) -> Table:
         # The data are read once for all experiments of a suite that distribute them alike.
-        options = {name: one for name, one in flat(table).items() if name in IMPLIED}
-        if repr(options) not in self._data:
-            self._data[repr(options)] = data_of(train, test, options, partitioner)
-        given = self._data[repr(options)]
+        options = {name: value for name, value in flat(table).items() if name in IMPLIED}
+        key = repr(options)
+        if key not in self._data:
+            self._data[key] = data_of(self._objects.train, self._objects.test, options, partitioner)
+        given = self._data[key]
         text = self._stack.enter_context(offered("data.factory", given.data, given.digest))
         implied = {**given.options, "data.factory": text}
         if issubclass(given.data, InPython) and _regresses_by_default(flat(table), given):

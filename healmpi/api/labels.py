@@ -22,21 +22,28 @@ def title(run: Overview) -> str:
 
 def of(runs: Sequence[Overview]) -> list[str]:
     """A label for each run: its title, and as few options as make it unique, but never the seed."""
-    labels = [title(one) for one in runs]
-    options = [_options(one) for one in runs]
-    names = dict.fromkeys(name for one in options for name in one)
+    labels = [title(run) for run in runs]
+    options_of_runs = [_options(run) for run in runs]
+    names = dict.fromkeys(name for options in options_of_runs for name in options)
     # Other options follow from the number of nodes, so that comes first.
     for name in sorted(names, key=lambda name: not name.startswith("run.")):
-        texts = [one.get(name, "none") for one in options]
+        texts = [options.get(name, "none") for options in options_of_runs]
         kinds = Counter(label for label, _ in set(zip(labels, texts, strict=True)))
         for place, (label, text) in enumerate(zip(labels, texts, strict=True)):
             if kinds[label] > 1:
                 labels[place] = f"{label}, {_called(name)} = {text}"
-    all_of, seen = Counter(labels), Counter[str]()
-    for place, label in enumerate(labels):
+    return _numbered(labels)
+
+
+def _numbered(labels: Sequence[str]) -> list[str]:
+    """Add (1), (2) and so on to the labels that occur more than once."""
+    totals = Counter(labels)
+    seen = Counter[str]()
+    numbered = []
+    for label in labels:
         seen[label] += 1
-        labels[place] += f" ({seen[label]})" if all_of[label] > 1 else ""
-    return labels
+        numbered.append(f"{label} ({seen[label]})" if totals[label] > 1 else label)
+    return numbered
 
 
 def is_setting(option: str) -> bool:
@@ -47,18 +54,18 @@ def is_setting(option: str) -> bool:
 
 def _options(run: Overview) -> dict[str, str]:
     """The options that affect the results, as texts. What a section selects is one option."""
-    found: dict[str, Any] = {}
+    options: dict[str, Any] = {}
     for name, value in flat(run.config).items():
         section, _, field = name.partition(".")
         if isinstance(value, dict):
-            found |= {f"{name}.{key}": one for key, one in value.items()}
+            options |= {f"{name}.{key}": entry for key, entry in value.items()}
         elif field in ("name", "dataset", "factory"):
-            found[section] = run.config[section].get("factory") or found.get(section) or value
+            options[section] = run.config[section].get("factory") or options.get(section) or value
         elif is_setting(name):
-            found[name] = value
+            options[name] = value
     return {
         name: _short(value) if isinstance(value, str) and value else toml_value(value)
-        for name, value in found.items()
+        for name, value in options.items()
     }
 
 

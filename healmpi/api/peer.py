@@ -208,9 +208,13 @@ class Peer:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        self.close() if kind is None else self._part.leave()
+        if kind is None:
+            self.close()
+        else:
+            self._part.leave()
 
 
 def _plan_of(options: Mapping[str, Any] | File | None) -> Plan:
     with inputs.Objects({}).offering() as offering:
-        return plan_of(*inputs.read(options, offering))
+        table, folder = inputs.read(options, offering)
+        return plan_of(table, folder)

@@ -144,9 +144,9 @@ def _mark_crashes(ax: Axes, line: Line2D, runs: Sequence[Overview], x: str) -> N
     points = np.asarray(line.get_xydata())
     points = points[~np.isnan(points[:, 1])]
     if places and len(points):
-        at = sorted(places)
-        heights = np.interp(at, points[:, 0], points[:, 1])
-        ax.scatter(at, heights, s=55, marker="x", color=line.get_color(), zorder=3)
+        ordered = sorted(places)
+        heights = np.interp(ordered, points[:, 0], points[:, 1])
+        ax.scatter(ordered, heights, s=55, marker="x", color=line.get_color(), zorder=3)
 
 
 def _legend(ax: Axes, lines: Sequence[Line2D], names: Sequence[str], title: str | None) -> None:

@@ -43,14 +43,14 @@ def require(package: str, what: str) -> None:
 def _surprise(facts: Mapping[str, Any]) -> str:
     """A sentence if the outputs of a network are not what its targets suggest, else ''."""
     if np.any(facts.get("target_mean", 0)) or np.any(np.subtract(facts.get("target_std", 1), 1)):
-        how = "multiply them by target_std and add target_mean, both in its healmpi_facts"
-        return f"the outputs of this model are scaled (task.scale_targets): {how}"
+        advice = "multiply them by target_std and add target_mean, both in its healmpi_facts"
+        return f"the outputs of this model are scaled (task.scale_targets): {advice}"
     classes = facts.get("classes", [])
     if all(name.removeprefix("-").isdecimal() for name in classes):
         for place, name in enumerate(classes):
             if int(name) != place:
-                where = 'its healmpi_facts["classes"] has the label of each output'
-                return f"output {place} of this model stands for the label {name}: {where}"
+                advice = 'its healmpi_facts["classes"] has the label of each output'
+                return f"output {place} of this model stands for the label {name}: {advice}"
     return ""
 
 
@@ -74,12 +74,15 @@ class Result:
     def __init__(
         self, path: Path, objects: Objects, is_temporary: bool, is_new: bool, name: str = ""
     ):
-        found = overview.read(path, is_new)
-        self._overview = found._replace(title=name or found.title)
-        self._objects, self._image = objects, path.read_bytes() if is_temporary else b""
+        run = overview.read(path, is_new)
+        self._overview = run._replace(title=name or run.title)
+        self._objects = objects
+        self._image = path.read_bytes() if is_temporary else b""
         self._network: KeptNetwork | None = None
-        self.valid, self.reasons, self.figures = not found.reasons, found.reasons, found.figures
-        self.options = flat(found.config)
+        self.valid = not run.reasons
+        self.reasons = run.reasons
+        self.figures = run.figures
+        self.options = flat(run.config)
         self.path = None if is_temporary else path.absolute()
 
     @staticmethod
@@ -96,8 +99,8 @@ class Result:
         Raises:
             ResultsError: The file is missing or damaged.
         """
-        found = call.path_or_none("path", path) or Path()
-        return Result(found, Objects(code, train, test), is_temporary=False, is_new=False)
+        file = call.path_or_none("path", path) or Path()
+        return Result(file, Objects(code, train, test), is_temporary=False, is_new=False)
 
     @property
     def curve(self) -> pandas.DataFrame:
@@ -183,12 +186,12 @@ class Result:
             yield path
 
     def __repr__(self) -> str:
-        found = self._overview
-        facts = [plural(self.options["run.nodes"], "node"), plural(found.last_cycle, "cycle")]
-        if (name := f"{found.score.name}_mean") in self.figures:
+        run = self._overview
+        facts = [plural(self.options["run.nodes"], "node"), plural(run.last_cycle, "cycle")]
+        if (name := f"{run.score.name}_mean") in self.figures:
             facts.append(f"{name} {self.figures[name]:.4g}")
         verdict = "VALID" if self.valid else f"INVALID: {'; '.join(self.reasons)}"
-        return f"<Result of {labels.title(found)}: {', '.join(facts)}, {verdict}>"
+        return f"<Result of {labels.title(run)}: {', '.join(facts)}, {verdict}>"
 
 
 def plot(

@@ -41,9 +41,9 @@ def limits(time_limit: str | None, every: int, keep: bool = False, used_s: float
     return Limits(stop_conditions.deadline(time_limit, environment, used_s), every, keep=keep)
 
 
-def resolved(given: Config, ranks: Ranks, out: OutputPath | None, how: Options) -> Config:
+def resolved(given: Config, ranks: Ranks, out: OutputPath | None, run_options: Options) -> Config:
     """Resolve and check a configuration, compare it between the ranks, and print its notes."""
-    resumed = out if how.resume else None
+    resumed = out if run_options.resume else None
     ranks.check_same({"data.local": given.data.local})
     with ranks.refuse_together():
         given = given.with_local_files(ranks.rank, ranks.of_all)
@@ -55,7 +55,7 @@ def resolved(given: Config, ranks: Ranks, out: OutputPath | None, how: Options) 
         # A run that has begun with such options can be completed.
         if resumed is None or not resumed.folder.has_begun():
             unused_options.check_all(config)
-        if how.limits.keep and config.clock.kind == REALTIME:
+        if run_options.limits.keep and config.clock.kind == REALTIME:
             why = "because its ranks never pause together to save their state"
             allowed = f"not possible with clock.kind = {REALTIME!r}, {why}"
             raise UsageError("--keep-state", True, allowed)
@@ -75,5 +75,9 @@ def loaded_suite(load: Callable[[], Suite], ranks: Ranks) -> Suite:
     """Load a suite, and compare it between the ranks."""
     with ranks.refuse_together():
         suite = load()
-    ranks.check_same({f"experiment {one.name}": one.config.hash() for one in suite.experiments})
+    hashes = {
+        f"experiment {experiment.name}": experiment.config.hash()
+        for experiment in suite.experiments
+    }
+    ranks.check_same(hashes)
     return suite

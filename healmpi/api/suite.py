@@ -60,9 +60,20 @@ class Suite:
         task: type | str | None = None,
         partition: type | str | None = None,
     ):
-        self._suite, self._overrides = inputs.plain(suite), inputs.plain(overrides)
-        code = zip(inputs.OPTIONS, (model, rule, topology, average, task, partition), strict=True)
-        self._objects = inputs.Objects(dict(code), train, test)
+        self._suite = inputs.plain(suite)
+        self._overrides = inputs.plain(overrides)
+        self._objects = inputs.Objects(
+            code={
+                "model": model,
+                "rule": rule,
+                "topology": topology,
+                "average": average,
+                "task": task,
+                "partition": partition,
+            },
+            train=train,
+            test=test,
+        )
 
     def run(
         self,
@@ -95,7 +106,8 @@ class Suite:
             Stopped: The time limit is near, or the file STOP exists in `out`.
         """
         require("pandas", "Suite.run")
-        path, names = call.path_or_none("out", out), [only] if isinstance(only, str) else [*only]
+        path = call.path_or_none("out", out)
+        names = [only] if isinstance(only, str) else [*only]
         saving = {"checkpoint_every": checkpoint_every, "time_limit": time_limit}
         arguments = {"the call": "Suite.run", "out": path, "force": force, **saving}
         with (
@@ -108,43 +120,54 @@ class Suite:
             )
             with ranks.refuse_together():
                 if path is None:
-                    trackers = max(one.config.results.trackers for one in suite.experiments)
+                    trackers = max(
+                        experiment.config.results.trackers for experiment in suite.experiments
+                    )
                     call.check_needs_out({**saving, "results.trackers": trackers})
                 limits = Limits() if path is None else call.limits(time_limit, checkpoint_every)
             folder = path or stack.enter_context(call.temporary_folder(ranks))
             show = Show.BAR if progress else Show.NOTHING
             outcomes = run_suite.run(suite, ranks, folder, force, limits, show=show)
-            if all(one.refused for one in outcomes):
+            if all(outcome.refused for outcome in outcomes):
                 raise Refused(outcomes[0].failure)
             with ranks.fail_together():
                 refresh(folder)
-                rows = [self._row(one, folder, is_temporary=path is None) for one in outcomes]
-        if failed := [one for one in outcomes if one.failure]:
+                rows = [
+                    self._row(outcome, folder, is_temporary=path is None) for outcome in outcomes
+                ]
+        if failed := [outcome for outcome in outcomes if outcome.failure]:
             first = f"{failed[0].experiment.name}: {failed[0].failure}"
             note(f"{len(failed)} of {len(outcomes)} experiments have failed, first {first}")
-        return _frame(rows, [one.name for one in suite.experiments])
+        return _frame(rows, [experiment.name for experiment in suite.experiments])
 
     def _load(
         self, offering: Offering, ranks: int, only: Sequence[str], out: Path | None
     ) -> suite_file.Suite:
         """Raises UsageError."""
         if isinstance(self._suite, Mapping):
-            name, table, folder = "suite", _tables(self._suite, offering), None
+            name = "suite"
+            table = _tables(self._suite, offering)
+            folder = None
         elif isinstance(self._suite, str):
             name = self._suite
-            table, folder = suite_file.read(name, only), suite_file.folder_of(name)
+            table = suite_file.read(name, only)
+            folder = suite_file.folder_of(name)
         else:
             allowed = "expected the name of a suite, the path of a TOML file, or a dictionary"
             raise UsageError("suite", self._suite, allowed)
-        over = inputs.read(self._overrides, offering)[0]
+        overrides, _ = inputs.read(self._overrides, offering)
 
-        def last(options: Table) -> Table:
-            return offering.with_objects(inputs.merged(options, over))
+        def completed(options: Table) -> Table:
+            return offering.with_objects(inputs.merged(options, overrides))
 
-        return suite_file.from_table(name, table, folder, (), ranks, only, out, last)
+        return suite_file.from_table(
+            name, table, folder, overrides=(), ranks=ranks, only=only, out=out, last=completed
+        )
 
     def _row(self, outcome: run_suite.Outcome, folder: Path, is_temporary: bool) -> dict[str, Any]:
-        experiment, result, reasons = outcome.experiment, None, outcome.failure
+        experiment = outcome.experiment
+        result = None
+        reasons = outcome.failure
         path = run_suite.result_path(experiment, folder)
         axes, name = _axes(experiment, _given_names(self._suite))
         if outcome.elsewhere and not path.exists():
@@ -155,16 +178,20 @@ class Suite:
                 result = Result(path, self._objects, is_temporary, is_new, name)
                 reasons = "; ".join(result.reasons)
             except ResultsError as error:
-                reasons = outcome.failure = str(error)
+                reasons = str(error)
+                outcome.failure = reasons
+        measured = result.figures if result else {}
         # An axis keeps its column if a figure has the same name, such as `hubs`.
         figures = {
             f"{figure}_figure" if figure in axes else figure: value
-            for figure, value in (result.figures if result else {}).items()
+            for figure, value in measured.items()
         }
         return axes | {"valid": not reasons, "reasons": reasons} | figures | {"result": result}
 
     def __repr__(self) -> str:
-        given = [repr(one) for one in (self._suite, self._overrides) if one is not None]
+        given = [
+            repr(argument) for argument in (self._suite, self._overrides) if argument is not None
+        ]
         return f"Suite({', '.join([*given, *self._objects.described()])})"
 
 
@@ -176,14 +203,15 @@ def _tables(suite: Mapping[str, Any], offering: Offering) -> Table:
 
     def axis(name: str, values: Any) -> Any:
         if isinstance(values, Mapping):
-            return {_file_label(label): options(one) for label, one in values.items()}
+            return {_file_label(label): options(given) for label, given in values.items()}
         if isinstance(values, list) and values and all(map(callable, values)):
-            labels = [getattr(one, "__name__", "").strip("<>") for one in values]
+            labels = [getattr(factory, "__name__", "").strip("<>") for factory in values]
             if "" in labels or len(set(labels)) < len(labels):
                 labels = [f"{label}{number}" for number, label in enumerate(labels, 1)]
             option = inputs.OPTIONS.get(name, name)
             return {
-                label: options({option: one}) for label, one in zip(labels, values, strict=True)
+                label: options({option: factory})
+                for label, factory in zip(labels, values, strict=True)
             }
         return values
 
@@ -217,8 +245,9 @@ def _with_file_labels(exclusion: Any) -> Any:
 
 def _given_names(suite: Any) -> dict[str, str]:
     """The names that the user has given to values of axes, by their `_file_label`."""
-    axes = suite["axes"].values() if isinstance(suite, Mapping) else ()
-    tables = [values for values in axes if isinstance(values, Mapping)]
+    if not isinstance(suite, Mapping):
+        return {}
+    tables = [values for values in suite["axes"].values() if isinstance(values, Mapping)]
     return {_file_label(name): name for values in tables for name in values}
 
 
@@ -233,9 +262,9 @@ def _axes(
     values: dict[str, Any] = {}
     names = []
     for axis, label in experiment.labels.items():
-        option, before = suite_file.SHORT.get(axis, (axis, axis.rpartition(".")[2]))
+        option, prefix = suite_file.SHORT.get(axis, (axis, axis.rpartition(".")[2]))
         value = inputs.flat(experiment.config.to_table()).get(option)
-        given = label.removeprefix(before)
+        given = label.removeprefix(prefix)
         is_value = given == str(value) or (isinstance(value, float) and given == f"{value:g}")
         if axis in ("nodes", "seed") and given.isdecimal():
             values[axis] = int(given)

@@ -56,9 +56,9 @@ def ranks_of(world: str) -> Ranks:
 def _meet(ranks: Ranks, is_ending: bool) -> str:
     """Tell the others whether this rank begins a call or ends. Returns the trouble."""
     global _trouble
-    if ended := [
-        one for one in ranks.allgather(ranks.rank if is_ending else None) if one is not None
-    ]:
+    answers = ranks.allgather(ranks.rank if is_ending else None)
+    ended = [number for number in answers if number is not None]
+    if ended:
         _trouble = f"rank {ended[0]} has ended its script; all ranks must call `run` together"
     elif ranks.dead:
         _trouble = f"rank {ranks.dead[0]} has died; start the script again for further runs"
