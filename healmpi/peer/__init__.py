@@ -30,4 +30,10 @@ one for checkpoints  keeper.py       saves in a folder (checkpoints.py, lock.py)
                      snapshot.py     the format of one file; terms.py describes the model
 `healmpi hub`        serving.py      first lobby.py, then hub.py: a member without a loop
 `healmpi status`     status.py       asks for the roll, and shows it
+
+Three packages work in the user's thread, and need torch:
+
+model/               the user's model as one vector, which loop.py reads and loads; see borrowed.py
+sites/               the same for a model that several ranks train together, for site.py
+private_loop/        the optimizer and the loader of DP-SGD, for guard.py
 """

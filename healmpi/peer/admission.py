@@ -47,14 +47,16 @@ FOUNDING = 2 * TICKS_IN_S
 CLEARLY_OLDER = 5 * TICKS_IN_S
 """Between teams whose ages differ by less, the clocks of the founders decide."""
 
-LEVEL_S, LEVEL_SHARE, LEVEL_STEPS = 3, 0.1, 100
-"""Teams are level if they differ by the steps of so many seconds, which a member may not know of yet.
+LEVEL_S = 3
+"""Teams are level if they differ by the steps of so many seconds, which a member may not know of yet."""
 
-That is at most this share of their steps, or else so many.
-"""
+LEVEL_SHARE = 0.1
+LEVEL_STEPS = 100
+"""That difference is at most this share of their steps, or else so many."""
 
-ASKING, LONGEST_ASKING = 2 * TICKS_IN_S, 600 * TICKS_IN_S
-"""After this time without a piece of the model, a member asks again. The time then doubles.
+ASKING = 2 * TICKS_IN_S
+LONGEST_ASKING = 600 * TICKS_IN_S
+"""After ASKING without a piece of the model, a member asks again. The time then doubles.
 
 The first answer is lost if it takes the connection to a process that had this address before.
 """
@@ -79,7 +81,8 @@ class Belongings(NamedTuple):
 
     def download(self, team: int, wants_values: bool = True) -> Download:
         lengths = [stop - start for start, stop in self.layout.fragments]
-        lengths *= 2 if self.has_momentum else 1
+        if self.has_momentum:
+            lengths = [*lengths, *lengths]
         return Download(team, lengths, self.terms.most_carried, wants_values)
 
 
@@ -96,8 +99,15 @@ class Entry(NamedTuple):
     welcome: Envelope | None = None
 
 
+class _Asked(NamedTuple):
+    """Who was asked for the model, and the tick by which its next piece is due."""
+
+    contact: Contact
+    deadline: int
+
+
 def new_team(state: Snapshot) -> Entry:
-    return Entry(time.time_ns() // 1000, state, [])
+    return Entry(team=time.time_ns() // 1000, state=state, rows=[])
 
 
 def outranks(theirs: Envelope, ours: Envelope) -> bool:
@@ -125,10 +135,10 @@ def digests_in(welcome: Envelope) -> dict[str, str]:
 def frozen_differences(own: Mapping[str, str], other: Mapping[str, str]) -> str:
     """What differs between frozen values, or ''. Those that a loop changes have no digest."""
     names = [name for name in own if name in other]
-    here = {name: own[name] for name in names}
-    there = {name: other[name] for name in names}
+    ours = {name: own[name] for name in names}
+    theirs = {name: other[name] for name in names}
     cure = "frozen values that are meant to differ belong in model.local"
-    return "" if here == there else f"{options.differences(here, there)}; {cure}"
+    return "" if ours == theirs else f"{options.differences(ours, theirs)}; {cure}"
 
 
 class Admission:
@@ -158,7 +168,7 @@ class Admission:
         self.is_awaited = False
         self.stays = False
         self.served_at = 0
-        self._asked: tuple[Contact, int] | None = None  # who was asked for the model; a deadline
+        self._asked: _Asked | None = None
         self._asking = ASKING
         self._outranked_until = 0
         self._source: Contact | None = None  # of the last piece, while it is connected
@@ -167,13 +177,14 @@ class Admission:
         self._warned: set[int] = set()
 
     def review(self, now: int) -> None:
-        if self._asked and (self._asked[0].opened is None or now > self._asked[1]):
+        if self._asked and (self._asked.contact.opened is None or now > self._asked.deadline):
             self._asked = None
         if self._source and self._source.opened is None:
             self._source = None
         # Until then it is kept, since the lead can change hands faster than a large model travels.
         if self._asked is None and now > self._outranked_until + LONGEST_ASKING:
-            self._download = self._source = None
+            self._download = None
+            self._source = None
 
     def is_fetching(self, now: int) -> bool:
         """On a slow link, pieces come after their deadlines."""
@@ -202,7 +213,10 @@ class Admission:
             self._warn_of_loss(entry.welcome.sender, entry.state, progress, has_learnt)
             self.is_awaited = False
         self.origin = entry.state.origin
-        self.start = self._asked = self._download = self._source = None
+        self.start = None
+        self._asked = None
+        self._download = None
+        self._source = None
         self._outranked_until = 0
 
     def _warn_of_loss(self, sender: str, new: Snapshot, progress: int, has_learnt: bool) -> None:
@@ -210,14 +224,17 @@ class Admission:
             LOG.warning(
                 "your trained model was replaced, after %d steps, by that of the team of %s, which "
                 "has %d: of two teams the further one goes on, or the older if they are about level",
-                *(progress, sender, new.progress),
+                progress,
+                sender,
+                new.progress,
             )
         elif not (self._own.is_counted or are_alike(self.origin, new.origin)):
             LOG.warning(
                 "your model was replaced by that of the team of %s, which has %d steps. Yours may "
                 "have had more, since it is unlike the team's first one. If it is from your own "
                 "checkpoint, pass progress=STEPS, so that the furthest wins; if not, progress=0",
-                *(sender, new.progress),
+                sender,
+                new.progress,
             )
 
     # As a newcomer.
@@ -230,7 +247,7 @@ class Admission:
             self.is_awaited |= self.start is not None
             if self._source is sender:
                 self._source = None
-            if self._asked and self._asked[0] is sender:
+            if self._asked and self._asked.contact is sender:
                 self._asked = None
                 self._asking = ASKING
             return None
@@ -243,10 +260,11 @@ class Admission:
             return self._take_piece(begun, letter, sender, now)
         if self._asked is None and letter.says != BYE:
             if begun is None or begun.team != letter.team:
-                begun = self._download = self._own.download(letter.team)
+                begun = self._own.download(letter.team)
+                self._download = begun
             is_first = begun.sender is None
             self._asking = ASKING if is_first else min(2 * self._asking, LONGEST_ASKING)
-            self._asked = sender, now + self._asking
+            self._asked = _Asked(sender, deadline=now + self._asking)
             self._say(sender, JOIN, part=begun.ask(sender.id))
         return None
 
@@ -259,7 +277,7 @@ class Admission:
             if differences := frozen_differences(self._own.frozen_digests(), self._digests):
                 self._give_way(sender, _other_terms(differences), is_newcomer=True)
                 return None
-        self._asked = sender, now + self._asking
+        self._asked = _Asked(sender, deadline=now + self._asking)
         self._source = sender
         for number in begun.take(letter.part, letter.message):
             self._say(sender, JOIN, part=number)
@@ -308,7 +326,9 @@ class Admission:
             addresses=self._directory.addresses(runner.view),
             description={**digests, TEXT: rows, ORIGIN: self.origin},
             part=number,
-            message=Message(0, 0, 0, 0, 0, piece, len(carried)),
+            message=Message(
+                kind=0, source=0, target=0, cycle=0, tick=0, payload=piece, number=len(carried)
+            ),
         )
 
     # Strangers.

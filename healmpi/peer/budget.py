@@ -26,11 +26,15 @@ class Budget:
     """
 
     def __init__(self, settings: PrivacySettings, uses: int, path: Path | None):
-        self._settings, self._uses, self._path = settings, uses, path
+        self._settings = settings
+        self._uses = uses
+        self._path = path
         self._stored = self._read()
         self._earlier = {} if self._stored is None else self._parse(self._stored)
-        self._noise = self._rate = 0.0
-        self._made = self._written = 0
+        self._noise = 0.0
+        self._rate = 0.0
+        self._made = 0
+        self._written = 0
         self.left = math.inf
         self._write(0)
 
@@ -40,10 +44,13 @@ class Budget:
 
     def plan(self, rate: float) -> float:
         """The noise for uses in which a unit takes part with this probability."""
-        settings, planned = self._settings, self._settings.trainings * self._uses
-        self._noise, self._rate = noise_for(settings, rate, planned), rate
+        settings = self._settings
+        planned = self._settings.trainings * self._uses
+        self._noise = noise_for(settings, rate, planned)
+        self._rate = rate
         if settings.epsilon:
-            self.left = rest = max(0, planned - self._earlier.get((self._noise, rate), 0))
+            rest = max(0, planned - self._earlier.get((self._noise, rate), 0))
+            self.left = rest
             if self._epsilon(rest) > settings.epsilon:  # earlier lives had other options
                 counts = range(1, rest + 1)
                 self.left = bisect.bisect_right(counts, settings.epsilon, key=self._epsilon)
@@ -63,7 +70,8 @@ class Budget:
         self.require()
         if self._made >= self._written:
             self._write(self._made + int(min(self._uses, self.left)))
-        self._made, self.left = self._made + 1, self.left - 1
+        self._made += 1
+        self.left -= 1
 
     def close(self) -> None:
         """Take back what was written in advance."""
@@ -71,9 +79,10 @@ class Budget:
             self._write(self._made)
 
     def _history(self, more: int) -> list[Spending]:
-        counts, kind = dict(self._earlier), (self._noise, self._rate)
+        counts = dict(self._earlier)
+        kind = (self._noise, self._rate)
         counts[kind] = counts.get(kind, 0) + more
-        return [Spending(*kind, steps) for kind, steps in counts.items() if steps]
+        return [Spending(noise, rate, steps) for (noise, rate), steps in counts.items() if steps]
 
     def _epsilon(self, more: int) -> float:
         return epsilon_of(self._history(more), self._settings.delta)
@@ -93,13 +102,12 @@ class Budget:
 
     def _parse(self, data: bytes) -> dict[tuple[float, float], int]:
         try:
-            found = parse_json(data)
-            unit, uses = found["unit"], [Spending(**one) for one in found["uses"]]
-            counts = {(one.noise, one.rate): one.steps for one in uses}
-            is_sound = (found["format"], len(counts)) == (FORMAT, len(uses)) and all(
-                0 < noise < math.inf and 0 < rate <= 1 and type(steps) is int and steps > 0
-                for noise, rate, steps in uses
-            )
+            stored = parse_json(data)
+            unit = stored["unit"]
+            uses = [Spending(**fields) for fields in stored["uses"]]
+            counts = {(use.noise, use.rate): use.steps for use in uses}
+            are_distinct = len(counts) == len(uses)
+            is_sound = stored["format"] == FORMAT and are_distinct and all(map(_is_possible, uses))
         except (ValueError, KeyError, TypeError):
             is_sound = False
         if not is_sound:
@@ -112,10 +120,9 @@ class Budget:
         if self._path is not None:
             if self._read() != self._stored:
                 raise self._refusal("something else has changed it; expected one for each peer")
-            uses = [one._asdict() for one in self._history(count)]
-            data = json.dumps(
-                {"format": FORMAT, "unit": self._settings.unit, "uses": uses}
-            ).encode()
+            uses = [use._asdict() for use in self._history(count)]
+            fields = {"format": FORMAT, "unit": self._settings.unit, "uses": uses}
+            data = json.dumps(fields).encode()
             try:
                 write_whole(self._path, data)
                 self._stored = data
@@ -127,3 +134,8 @@ class Budget:
             except OSError as error:
                 raise self._refusal(f"it cannot be written ({error.strerror})") from None
         self._written = count
+
+
+def _is_possible(use: Spending) -> bool:
+    has_steps = type(use.steps) is int and use.steps > 0
+    return 0 < use.noise < math.inf and 0 < use.rate <= 1 and has_steps

@@ -30,12 +30,13 @@ def _is_slice(payload: Any, number: int) -> bool:
 
 
 def _is_note(payload: Any, number: int) -> bool:
-    if payload is None or len(payload) < 3 or not 0 <= payload[0] < payload[1]:
+    if payload is None or len(payload) < 3:
         return False
-    if not notes.LACKING <= payload[2] <= notes.LAST_VERSION:
+    start, stop, version = payload[:3]
+    if not (0 <= start < stop and notes.LACKING <= version <= notes.LAST_VERSION):
         return False
     if number in (notes.REQUEST, notes.FETCH, notes.UNPACK):
-        return len(payload) == 4 and payload[3] >= 0
+        return len(payload) == 4 and notes.State(*payload[2:]).behind >= 0
     is_whole = len(payload) >= notes.HEAD and (len(payload) - notes.HEAD) % notes.ROW == 0
     return number in COUNTS and is_whole and min(payload) >= 0 and _is_receipt(Receipt.of(payload))
 
@@ -47,10 +48,10 @@ def _is_receipt(receipt: Receipt) -> bool:
     rows = receipt.rows
     seen: set[int] = set()
     end = receipt.stop
-    for at in range(0, len(rows), notes.ROW):
-        client, start, stop = rows[at : at + 3]
+    for offset in range(0, len(rows), notes.ROW):
+        client, start, stop = rows[offset : offset + 3]
         begins = end == receipt.stop and start == receipt.start and client not in seen
-        continues = at > 0 and start == end and client == rows[at - notes.ROW]
+        continues = offset > 0 and start == end and client == rows[offset - notes.ROW]
         if not ((begins or continues) and start < stop <= receipt.stop):
             return False
         seen.add(client)
@@ -61,8 +62,9 @@ def _is_receipt(receipt: Receipt) -> bool:
 def _is_roster(payload: Any, number: int) -> bool:
     if payload is None or len(payload) < len(Roster().as_ids()) or min(payload) < 0:
         return False
-    *_, hubs, shares = Roster.of(payload)
-    return number in COUNTS and len({*hubs}) == len(hubs) == len(shares) and all(shares)
+    roster = Roster.of(payload)
+    has_share_for_each_hub = len({*roster.hubs}) == len(roster.hubs) == len(roster.shares)
+    return number in COUNTS and has_share_for_each_hub and all(roster.shares)
 
 
 CHECKS: dict[str, Callable[[Any, int], bool]] = {
@@ -81,8 +83,9 @@ CHECKS: dict[str, Callable[[Any, int], bool]] = {
 
 def is_sound(kind: Kind, payload: Any, number: int) -> bool:
     """Whether a message of this kind can have this payload and number."""
-    if payload is not None and (
-        payload is LOST or (type(payload) is np.ndarray) != kind.carries_model
-    ):
+    if payload is LOST:
+        return False
+    is_vector = type(payload) is np.ndarray
+    if payload is not None and is_vector != kind.carries_model:
         return False
     return kind.name not in CHECKS or CHECKS[kind.name](payload, number)

@@ -14,6 +14,7 @@ from healmpi.peer.post import LARGE, SMALL, Post, is_reachable
 from healmpi.transport.wire import WireError
 
 AT_A_TIME = 256
+"""After so many envelopes the member does what else is due, however many are waiting."""
 
 
 class Courier:

@@ -64,6 +64,13 @@ class Turn(NamedTuple):
     fragments: tuple[int, ...] = (0,)
 
 
+class OtherSteps(NamedTuple):
+    """The steps of a team, without those that the loop has counted in `Desk.steps`."""
+
+    team: int
+    steps: int
+
+
 class Desk:
     """From the loop:
 
@@ -79,7 +86,7 @@ class Desk:
     - pieces: how many of a team's model have arrived
     - awaits_step: whether each step must wake it, because the peer's share depends on that
     - carried: what came with the team's model, see BorrowedModel.carried
-    - progress: a team and its steps, without those that the loop has counted in `steps`
+    - progress: how far the team is
     - failure: why the thread has ended
     - missing: None until a peer that has finished may leave; then what its model lacks, or ''
     - has_joined, has_ended: set when the loop may begin, and after `missing`; both after a failure
@@ -97,7 +104,7 @@ class Desk:
         self.turn: Turn | None = None
         self.awaits_step = False
         self.carried = b""
-        self.progress = 0, 0
+        self.progress = OtherSteps(team=0, steps=0)
         self.failure: Exception | None = None
         self.missing: str | None = None
         self.has_joined = threading.Event()

@@ -11,7 +11,7 @@ from __future__ import annotations
 import random
 from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, TypeVar
 
 from healmpi.peer.envelope import MOST_ADDRESSES
 from healmpi.peer.post import LARGE, SMALL, Post, is_reachable
@@ -23,11 +23,14 @@ CONNECTING = 5 * TICKS_IN_S
 
 MOST_CONTACTS = 4096
 
-RECENT, CALLS = 16, 4
-"""A peer whose view has room calls this many of the peers that it has heard of last."""
+RECENT = 16
+CALLS = 4
+"""A peer whose view has room calls CALLS of the RECENT peers that it has heard of last."""
 
 EXPLORING = 0.1
 """The share of its calls in which a peer also tries one that it has no reason to miss."""
+
+Drawn = TypeVar("Drawn")
 
 
 @dataclass(slots=True)
@@ -78,7 +81,9 @@ class Directory:
     def __init__(self, post: Post):
         own = post.id_of(post.address)
         assert own is not None
-        self._post, self.id, self._rng = post, own, random.Random()
+        self._post = post
+        self.id = own
+        self._rng = random.Random()
         self._contacts: dict[int, Contact] = {}
         self.seeds: list[Contact] = []
         self._renew_seeds(0)
@@ -110,8 +115,8 @@ class Directory:
         node = self._post.id_of(address)
         if node is None or node == self.id:
             return None
-        found = self._contacts.setdefault(node, Contact(node, address, now))
-        return found if found.address == address else None
+        contact = self._contacts.setdefault(node, Contact(node, address, now))
+        return contact if contact.address == address else None
 
     def addresses(self, ids: Iterable[int]) -> list[str]:
         """The addresses of those numbers that are ids of contacts that can be called."""
@@ -119,7 +124,7 @@ class Directory:
         return [contact.address for contact in contacts if contact.is_reachable][:MOST_ADDRESSES]
 
     def live(self) -> list[Contact]:
-        return [one for one in self._contacts.values() if one.is_live]
+        return [contact for contact in self._contacts.values() if contact.is_live]
 
     def acquainted(self) -> list[Contact]:
         """The live peers, and newcomers that have not spoken yet."""
@@ -166,26 +171,34 @@ class Directory:
             if contact is not None and contact.opened is not None:
                 contact.state = state
                 if state is not State.UP:
-                    lost += [contact] if contact.is_live else []
+                    if contact.is_live:
+                        lost.append(contact)
                     self.drop(contact)
         self._renew_seeds(now)
-        for one in [*self._contacts.values()]:
-            if one.opened is None:
-                one.is_live &= now < one.seen + CONNECTING
-                if not one.is_reachable and now >= one.seen + CONNECTING:
-                    del self._contacts[one.id]
-            elif now > one.needed or (one.state is not State.UP and now > one.opened + CONNECTING):
-                lost += [one] if one.is_live and one.state is not State.UP else []
-                self.drop(one)
-        for one in self._absent()[MOST_CONTACTS:]:
-            if one.opened is None and one not in self.seeds:
-                del self._contacts[one.id]
+        for contact in [*self._contacts.values()]:
+            if contact.opened is None:
+                contact.is_live &= now < contact.seen + CONNECTING
+                if not contact.is_reachable and now >= contact.seen + CONNECTING:
+                    del self._contacts[contact.id]
+                continue
+            is_up = contact.state is State.UP
+            if now > contact.needed or (not is_up and now > contact.opened + CONNECTING):
+                if contact.is_live and not is_up:
+                    lost.append(contact)
+                self.drop(contact)
+        for contact in self._absent()[MOST_CONTACTS:]:
+            if contact.opened is None and contact not in self.seeds:
+                del self._contacts[contact.id]
         return lost
 
     def _absent(self) -> list[Contact]:
         """The contacts that can be called and are not live, the most recent first."""
-        found = [one for one in self._contacts.values() if one.is_reachable and not one.is_live]
-        return sorted(found, key=lambda one: -one.seen)
+        absent = [
+            contact
+            for contact in self._contacts.values()
+            if contact.is_reachable and not contact.is_live
+        ]
+        return sorted(absent, key=lambda contact: -contact.seen)
 
     # Whom to call.
 
@@ -199,40 +212,44 @@ class Directory:
         reachable = [contact for contact in live if contact.is_reachable]
         candidates = reachable or live
         kept = [
-            one.id
-            for one in filter(None, map(self.get, view))
-            if one.is_live or (one.state is None and now < one.seen + CONNECTING)
-            if one.is_reachable or not reachable
+            contact.id
+            for contact in filter(None, map(self.get, view))
+            if contact.is_live or (contact.state is None and now < contact.seen + CONNECTING)
+            if contact.is_reachable or not reachable
         ]
-        for one in candidates:
-            if one.is_sought and one.id not in kept:
+        for contact in candidates:
+            if contact.is_sought and contact.id not in kept:
                 if len(kept) >= size:
                     del kept[self._rng.randrange(len(kept))]
-                kept.append(one.id)
-            one.is_sought = False
-        spare = [one.id for one in candidates if one.id not in kept]
-        return kept + self._rng.sample(spare, max(0, min(len(spare), size - len(kept)))) or [*view]
+                kept.append(contact.id)
+            contact.is_sought = False
+        spare = [contact.id for contact in candidates if contact.id not in kept]
+        free_places = max(0, size - len(kept))
+        kept += self._draw(spare, free_places)
+        return kept or [*view]
 
     def some_live(self, count: int, preferred: Container[int]) -> list[Contact]:
         """Others than the preferred ones are drawn only if those are too few."""
         live = self.live()
         among = [contact for contact in live if contact.id in preferred]
         pool = among if len(among) >= count else live
-        return self._rng.sample(pool, min(count, len(pool)))
+        return self._draw(pool, count)
 
     def to_call(self, has_room: bool) -> list[Contact]:
         """Some peers that are not known to live. has_room: whether the view has."""
         absent = self._absent()
-        sought = [one for one in absent if one.is_sought]
-        pools = (
-            (absent[:RECENT], CALLS) if has_room else (sought[:RECENT], 1),
-            (sought, 1),
-            ([one for one in self.seeds if one.is_sought and not one.is_live], 1),
-            (absent, int(self._rng.random() < EXPLORING)),
-        )
-        found = [
-            one for pool, most in pools for one in self._rng.sample(pool, min(most, len(pool)))
-        ]
-        for one in found:
-            one.is_sought = True
-        return found
+        sought = [contact for contact in absent if contact.is_sought]
+        seeds = [seed for seed in self.seeds if seed.is_sought and not seed.is_live]
+        explores = self._rng.random() < EXPLORING
+        called = self._draw(absent[:RECENT], CALLS) if has_room else self._draw(sought[:RECENT], 1)
+        called += self._draw(sought, 1)
+        called += self._draw(seeds, 1)
+        if explores:
+            called += self._draw(absent, 1)
+        for contact in called:
+            contact.is_sought = True
+        return called
+
+    def _draw(self, pool: list[Drawn], count: int) -> list[Drawn]:
+        """So many at random, or all if the pool has fewer."""
+        return self._rng.sample(pool, min(count, len(pool)))

@@ -16,8 +16,11 @@ import numpy as np
 from healmpi.messages import Message
 from healmpi.peer.envelope import LONGEST_HEAD
 
-PIECE, AHEAD = 2**16, 16
-"""Values in a piece, and pieces that may be under way."""
+PIECE = 2**16
+"""Values in a piece."""
+
+AHEAD = 16
+"""Pieces that may be under way."""
 
 UNDER_WAY = PIECE * AHEAD
 
@@ -72,7 +75,8 @@ class Download:
         self.team = team
         self._fragments = [np.empty(length, np.float32) for length in lengths]
         self.sender: int | None = None
-        self.arrived = self.arrived_bytes = 0
+        self.arrived = 0
+        self.arrived_bytes = 0
         self._most_carried = most_carried
         self._count = _count(self._fragments)
         self._unasked = [*range(self._count if wants_values else 1)]

@@ -53,8 +53,15 @@ class Durations(NamedTuple):
 
     @property
     def pace(self) -> Pace:
-        hop = self.hop
-        return Pace(hop, hop, hop, hop, self.work, 2 * self.work + 2 * hop, asynchronous=True)
+        return Pace(
+            hop=self.hop,
+            model_hop=self.hop,
+            gather=self.hop,
+            scatter=self.hop,
+            work=self.work,
+            lag=2 * self.work + 2 * self.hop,
+            asynchronous=True,
+        )
 
     def waits(self, roster: tuple[int, ...], is_streamed: bool) -> Waits:
         """is_streamed: the model has several fragments, whose lags soon say more than a probe."""

@@ -36,7 +36,10 @@ class Election:
         while sent or arrived or node.wake <= now:
             for message in sent:
                 assert type(message) is Message
-                (arrived.append if message.target == node.id else self._send)(message)
+                if message.target == node.id:
+                    arrived.append(message)
+                else:
+                    self._send(message)
             arrived.sort(key=lambda message: message.source)
             sent = node.handle(Step(now, arrived))
             arrived = []

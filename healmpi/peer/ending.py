@@ -23,11 +23,16 @@ LAST_TRANSFERS = 30 * TICKS_IN_S
 """After `linger`, the wait for each next average, with twice the patience of the runner."""
 
 MOST_TRANSFERS = 10
+"""A peer leaves after so many of these waits, even if averages still arrive."""
 
-RETURNING, RECENTLY = 5 * TICKS_IN_S, 30 * TICKS_IN_S
-"""How long a peer that is alone waits for a lost one, and how old a loss may be that it reports."""
+RETURNING = 5 * TICKS_IN_S
+"""How long a peer that is alone waits for a lost one."""
+
+RECENTLY = 30 * TICKS_IN_S
+"""How old a loss may be that it reports."""
 
 MOST_NAMED = 5
+"""Largest number of names in a remark."""
 
 
 class Ending:
@@ -62,7 +67,8 @@ class Ending:
         - unseen: such peers that this one cannot connect to
         """
         training = [contact.address for contact in live if not contact.has_finished]
-        training += unseen if live else ()
+        if live:
+            training += unseen
         have_finished = may_be_all and not training
         digest = vouched(runner.conclude(now), live) if have_finished and live else ""
         self.shown = {**self._carried, MODEL: digest} if digest else {}
@@ -74,9 +80,9 @@ class Ending:
         if self.is_agreed or (have_finished and not live and not awaits_lost):
             return "; ".join(self._remarks(live, lost))
         is_under_way = have_finished or not runner.has_delivered
-        more = LAST_TRANSFERS + 2 * runner.patience if self._linger and is_under_way else 0
+        extension = LAST_TRANSFERS + 2 * runner.patience if self._linger and is_under_way else 0
         end = self._begun + self._linger
-        if now < min(max(end, runner.heard_at) + more, end + MOST_TRANSFERS * more):
+        if now < min(max(end, runner.heard_at) + extension, end + MOST_TRANSFERS * extension):
             return None
         return "; ".join([*self._causes(runner, training, may_be_all), *self._remarks((), lost)])
 
@@ -122,5 +128,7 @@ def vouched(digest: str, live: Sequence[Contact]) -> str:
 
 
 def _listed(names: list[str]) -> str:
-    more = [f"{len(names) - MOST_NAMED} more"] if len(names) > MOST_NAMED else []
-    return ", ".join([*sorted(names)[:MOST_NAMED], *more])
+    shown = sorted(names)[:MOST_NAMED]
+    if len(names) > MOST_NAMED:
+        shown.append(f"{len(names) - MOST_NAMED} more")
+    return ", ".join(shown)

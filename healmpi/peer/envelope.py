@@ -36,8 +36,17 @@ HELLO, ANSWER, JOIN, WELCOME, REFUSAL, BYE, NODE, WHO, HERE, ROLL, ASK, TERMS, I
 
 BLANK = ""
 
-TEXT, ORIGIN = "text", "origin"
-"""Keys of a description: the JSON of a roll or of terms, or why a hub refuses; see origin.py."""
+TEXT = "text"
+"""In a description, the key of the JSON of a roll or of terms, or of why a hub refuses."""
+
+ORIGIN = "origin"
+"""In a description, the key of the team's origin (origin.py)."""
+
+LENGTH_BYTES = 4
+"""Those before the head, which say how long it is."""
+
+ALIGNMENT = 4
+"""A head is padded to a multiple of this, so that the float32 after it can be used in place."""
 
 LONGEST_HEAD = 2**22
 MOST_ADDRESSES = 1024
@@ -104,10 +113,13 @@ def buffers_of(envelope: Envelope) -> tuple[Any, ...]:
     while len(fields) > ALWAYS and not fields[-1]:
         fields.pop()
     head = json.dumps(fields, separators=(",", ":")).encode()
-    head += b" " * (-len(head) % 4)
+    head += b" " * (-len(head) % ALIGNMENT)
+    length = len(head).to_bytes(LENGTH_BYTES, "little")
     message = envelope.message
-    header, *payload = (b"",) if message is None else wire.pieces(message, message.tick)
-    return len(head).to_bytes(4, "little") + head + header, *payload
+    if message is None:
+        return (length + head,)
+    header, *payload = wire.pieces(message, message.tick)
+    return length + head + header, *payload
 
 
 def encode(envelope: Envelope) -> bytes:
@@ -117,11 +129,23 @@ def encode(envelope: Envelope) -> bytes:
 def decode(buffer: Any) -> Envelope:
     """Decode any bytes. A vector in the result is a view of them. Raises WireError."""
     whole = memoryview(buffer)
-    end = 4 + int.from_bytes(whole[:4], "little")
-    if end > min(len(whole), LONGEST_HEAD) or end % 4:
+    end = LENGTH_BYTES + int.from_bytes(whole[:LENGTH_BYTES], "little")
+    if end > min(len(whole), LONGEST_HEAD) or end % ALIGNMENT:
         raise WireError(f"an envelope of {len(whole)} bytes cannot have a head that ends at {end}")
+    envelope = _decode_head(whole[LENGTH_BYTES:end])
+    has_message = end < len(whole)
+    if has_message != (envelope.says in (WELCOME, NODE)):
+        raise WireError("an envelope lacks its message, or has one that it should not have")
+    if not has_message:
+        return envelope
+    _, message = wire.decode(whole[end:])
+    return envelope._replace(message=message)
+
+
+def _decode_head(data: memoryview) -> Envelope:
+    """An envelope without its message. Raises WireError."""
     try:
-        head = parse_json(str(whole[4:end], "ascii"))
+        head = parse_json(str(data, "ascii"))
     except ValueError:
         raise WireError("the head of an envelope is not JSON") from None
     if (
@@ -130,16 +154,14 @@ def decode(buffer: Any) -> Envelope:
         or head[0] != VERSION
     ):
         raise WireError(f"the head of an envelope is not one of version {VERSION}")
-    found = Envelope(*head[1:])
-    texts = *found.addresses, *found.description.values()
+    envelope = Envelope(*head[1:])
+    texts = [*envelope.addresses, *envelope.description.values()]
     if (
-        found.says not in SAYINGS
-        or found.cycle > LAST_CYCLE
-        or len(found.addresses) > MOST_ADDRESSES
-        or any(type(one) is int and not 0 <= one <= LARGEST for one in head)
-        or any(type(one) is not str for one in texts)
+        envelope.says not in SAYINGS
+        or envelope.cycle > LAST_CYCLE
+        or len(envelope.addresses) > MOST_ADDRESSES
+        or any(type(field) is int and not 0 <= field <= LARGEST for field in head)
+        or any(type(text) is not str for text in texts)
     ):
         raise WireError("the head of an envelope has a value that is not allowed")
-    if (end < len(whole)) != (found.says in (WELCOME, NODE)):
-        raise WireError("an envelope lacks its message, or has one that it should not have")
-    return found._replace(message=wire.decode(whole[end:])[1]) if end < len(whole) else found
+    return envelope

@@ -106,7 +106,10 @@ class ExactRunner(Runner):
 
     @property
     def leads(self) -> bool:
-        return self.has_company and self._claim is not None and self._claim[1] == self._around.node
+        if not self.has_company or self._claim is None:
+            return False
+        _, leader = self._claim
+        return leader == self._around.node
 
     @property
     def view(self) -> Sequence[int]:
@@ -161,7 +164,7 @@ class ExactRunner(Runner):
     def wake(self) -> int:
         moments = [self._next_cycle, *(fragment.wake for fragment in self._fragments)]
         turn = self._around.desk.turn
-        is_given = turn is not None and turn[1:3] == (self._serial, self._next_step)
+        is_given = turn is not None and turn.serial == self._serial and turn.step == self._next_step
         if not is_given and self._upcoming():
             moments.append(self._opens_at())
         if self._election is not None:
@@ -175,7 +178,8 @@ class ExactRunner(Runner):
         pace = self._durations.pace
         duty = self._around.duty
         kind = Follower if duty == UNREACHABLE else RosterNode
-        overlay = self._overlay = kind(self._start(known), exact.rosters.settings)
+        overlay = kind(self._start(known), exact.rosters.settings)
+        self._overlay = overlay
         overlay.duty = duty
         overlay.pace = pace
         overlay.weight = 0
@@ -220,7 +224,8 @@ class ExactRunner(Runner):
             self._offer(self.common[fragment.index], fragment.index)
         self._has_trained_alone = any(fragment.has_undelivered for fragment in self._fragments)
         self._fragments = []
-        self._overlay = self._election = None
+        self._overlay = None
+        self._election = None
         self._around.desk.awaits_step = False
         self._joins = False
         self._forget_rounds()
@@ -368,7 +373,8 @@ class ExactRunner(Runner):
 
     def _post(self) -> None:
         for fragment in self._fragments:
-            outgoing, fragment.exchange.outgoing = fragment.exchange.outgoing, []
+            outgoing = fragment.exchange.outgoing
+            fragment.exchange.outgoing = []
             for message in outgoing:
                 self._around.send(message, fragment.position)
 
@@ -494,7 +500,8 @@ class ExactRunner(Runner):
         room = self._window - sum(fragment.is_busy for fragment in self._fragments)
         for fragment in sorted(silent, key=lambda fragment: fragment.asked_at):
             if fragment.is_busy or room > 0:
-                room -= not fragment.is_busy
+                if not fragment.is_busy:
+                    room -= 1
                 fragment.follow(now)
 
     # The end.

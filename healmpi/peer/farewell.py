@@ -15,11 +15,11 @@ from collections.abc import Iterator
 from types import FrameType
 from typing import Any, Protocol
 
-NEXT_STEP_S, NEEDED_STEP_S = 1.0, 10.0
-"""How long a farewell waits for the loop's next step, in which the model is known to be at rest.
+NEXT_STEP_S = 1.0
+"""How long a farewell waits for the loop's next step, in which the model is known to be at rest."""
 
-The longer time is for peers that can hand over only in a step.
-"""
+NEEDED_STEP_S = 10.0
+"""The same for peers that can hand over only in a step."""
 
 SAVING_S = 20.0
 """Longest wait for the team and the disk."""

@@ -20,8 +20,9 @@ from healmpi.peer.options import PING, PONG
 from healmpi.peer.repair import EMPTY, Repair
 from healmpi.transport.clock import TICKS_IN_S
 
-FIRST_PAUSE, LONGEST_PAUSE = 2 * TICKS_IN_S, 8 * TICKS_IN_S
-"""After this time a request counts as lost, unless its PONG has come."""
+FIRST_PAUSE = 2 * TICKS_IN_S
+LONGEST_PAUSE = 8 * TICKS_IN_S
+"""After its pause a request counts as lost, unless its PONG has come. The pause then doubles."""
 
 AFTER_REQUEST = -1
 """The number of the PING that follows a request."""
@@ -54,12 +55,14 @@ class Fragment:
         self.handed_step = 0
         self.position = index
         self._served = 0  # the latest position of which it may have had a slice as a hub
-        self.heard_at = self.asked_at = now
+        self.heard_at = now
+        self.asked_at = now
         self.is_offered = True
         self.has_average = False
         self.insists = False
         self.wake = now
-        self.owes = self.is_busy = False
+        self.owes = False
+        self.is_busy = False
         self._requests: dict[int, Request] = {}  # by hub, until the PONG
         self._assemble_at = NEVER
         self._version = 0  # of its oldest slice
@@ -153,7 +156,8 @@ class Fragment:
         self.wake = now
         if self.exchange.spans != before:
             self._requests = {}
-            self._note_requests([*self.exchange.spans] if self.is_outdated else [], now)
+            if self.is_outdated:
+                self._note_requests([*self.exchange.spans], now)
 
     def follow(self, now: int) -> None:
         """Ask for new versions, unless they come anyway."""
@@ -163,7 +167,8 @@ class Fragment:
         exchange.request(now, hubs, self.insists)
         self._note_requests(hubs, now)
         self.insists = False
-        self.asked_at = self.wake = now
+        self.asked_at = now
+        self.wake = now
 
     def _note_requests(self, hubs: list[int], now: int) -> None:
         """Each request may bring a slice. So the next waits for a PONG, which follows that slice."""
@@ -172,5 +177,7 @@ class Fragment:
                 last = self._requests.get(hub)
                 pause = min(2 * last.pause, LONGEST_PAUSE) if last else FIRST_PAUSE
                 self._requests[hub] = Request(now + pause, pause)
-                ping = Message(PING, self._node, hub, 0, now, EMPTY, AFTER_REQUEST)
+                ping = Message(
+                    PING, self._node, hub, cycle=0, tick=now, payload=EMPTY, number=AFTER_REQUEST
+                )
                 self.exchange.outgoing.append(ping)

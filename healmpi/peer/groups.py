@@ -17,8 +17,13 @@ from healmpi.transport.realtime_groups import RealTimeGroups
 BYTES_IN_TICK = 50
 """The speed of a link that is assumed at first: 400 Mbit/s."""
 
-SLOWEST, RECOVERY = 64.0, 0.95
-"""Each abandoned group doubles the time for models, up to SLOWEST times. Each other one shortens it."""
+SLOWEST = 64.0
+"""Each abandoned group doubles the time for models, up to so many times the first one."""
+
+RECOVERY = 0.95
+"""Each other group shortens that time by this factor."""
+
+FLOAT32_BYTES = 4
 
 
 class Groups:
@@ -28,17 +33,28 @@ class Groups:
     """
 
     def __init__(self, node: int, size: int, average: Average, send: Callable[[Message], None]):
-        self._node, self._size, self._average = node, size, GuardedAverage(average)
+        self._node = node
+        self._size = size
+        self._average = GuardedAverage(average)
         self._slowness = 1.0
 
         def tell(_rank: int, _due: int, message: Message) -> None:
             send(message._replace(kind=GROUP_REDUCTION))
 
-        self._open = RealTimeGroups(node, lambda one: one, self._average, lambda _: 0, 0, tell)
+        self._open = RealTimeGroups(
+            rank=node,
+            rank_of=lambda peer: peer,
+            average=self._average,
+            cost=lambda _: 0,
+            patience=0,
+            send=tell,
+        )
 
     def paced(self, pace: Pace, peers: int) -> Pace:
         """Add the time for models to a pace. peers: how many may share this peer's link."""
-        transfer = round(self._slowness * 4 * self._size * max(1, peers) / BYTES_IN_TICK)
+        transfer = round(
+            self._slowness * FLOAT32_BYTES * self._size * max(1, peers) / BYTES_IN_TICK
+        )
         pace = pace.longer(0, transfer)
         self._open.patience = timeouts.group_patience(pace)
         return pace
@@ -52,10 +68,10 @@ class Groups:
 
     def take(self, messages: Sequence[Message]) -> list[Message]:
         """Keep the vectors of other hubs, and return the other messages."""
-        for one in messages:
-            if one.kind == GROUP_REDUCTION and np.shape(one.payload) == (self._size,):
-                self._open.receive(one)
-        return [one for one in messages if one.kind != GROUP_REDUCTION]
+        for message in messages:
+            if message.kind == GROUP_REDUCTION and np.shape(message.payload) == (self._size,):
+                self._open.receive(message)
+        return [message for message in messages if message.kind != GROUP_REDUCTION]
 
     def outcomes(self, now: int) -> list[Event]:
         """The events that are due. Raises what the average has raised."""

@@ -15,7 +15,11 @@ from healmpi.transport.clock import TICKS_IN_S
 
 LOG = logging.getLogger("healmpi.peer")
 
-USUAL_INTERVAL_S, SHORTEST_INTERVAL_S = 60, 0.5
+USUAL_INTERVAL_S = 60
+SHORTEST_INTERVAL_S = 0.5
+
+LONGEST_INTERVAL_S = 1e9
+"""As good as never. The ticks of a far longer one could overflow a float."""
 
 CLOSING_S = 600.0
 """Longest wait for each of the last two writes."""
@@ -29,7 +33,7 @@ def interval_of(argument: str, seconds: Any, folder: Any) -> int:
         raise UsageError(argument, seconds, f"expected seconds, at least {SHORTEST_INTERVAL_S}")
     if folder is None:
         raise UsageError(argument, seconds, "expected it only with a folder for the checkpoint")
-    return round(min(seconds, 1e9) * TICKS_IN_S)
+    return round(min(seconds, LONGEST_INTERVAL_S) * TICKS_IN_S)
 
 
 class Keeper:
@@ -73,7 +77,9 @@ class Keeper:
             if not self._has_failed:
                 LOG.warning(
                     "the state after %d steps cannot be saved in %s (%s); earlier checkpoints stay",
-                    *(state.progress, self._folder.path, error.strerror),
+                    state.progress,
+                    self._folder.path,
+                    error.strerror,
                 )
             self._has_failed = True
         else:

@@ -17,7 +17,8 @@ from healmpi.algorithms.heal_fast.piecewise import Span
 
 Places = Mapping[str, tuple[int, int, tuple[int, ...]]]
 
-SMALLEST, LARGEST = 2**19, 2**22
+SMALLEST = 2**19
+LARGEST = 2**22
 """Values in a fragment, unless the whole model has fewer."""
 
 LARGEST_FRAGMENT = 2**31 - 1
@@ -25,8 +26,11 @@ LARGEST_FRAGMENT = 2**31 - 1
 
 USUAL_COUNT = 32
 
-UNDER_WAY, FEW_VALUES = 3 / 16, 2**22
-"""The share of the fragments that may be under way, and the number of values that always may."""
+UNDER_WAY = 3 / 16
+"""The share of the fragments that may be under way."""
+
+FEW_VALUES = 2**22
+"""The number of values that always may."""
 
 
 class Layout(NamedTuple):

@@ -14,7 +14,7 @@ from collections.abc import Callable
 import numpy as np
 
 from healmpi.algorithms.averaging import is_finite
-from healmpi.peer.desk import Desk, Handover, Offer
+from healmpi.peer.desk import Desk, Handover, Offer, Turn
 from healmpi.peer.guard import Guard
 from healmpi.peer.layout import Layout
 from healmpi.peer.model.borrowed import BorrowedModel
@@ -64,9 +64,9 @@ class Loop:
     @property
     def progress(self) -> int:
         """The steps of the team whose model the loop has. The thread may be in another one already."""
-        team, steps = self._desk.progress
-        if team == self._team:
-            self._other_steps = steps
+        others = self._desk.progress
+        if others.team == self._team:
+            self._other_steps = others.steps
         return self._other_steps + self._desk.steps
 
     def join(self, timeout_s: float) -> bool:
@@ -92,13 +92,14 @@ class Loop:
             self._wake()
         offers = self._offers()
         turn = desk.turn
-        if turn and (turn[:2] != (self._team, self._serial) or desk.steps < turn.step):
+        if turn and (not self._is_current(turn) or desk.steps < turn.step):
             turn = None
         if not (offers or turn):
             return
         begun_ns = time.thread_time_ns()
         due = turn.fragments if turn else ()
-        for index in [index for index in offers if index not in due][: desk.portion]:
+        not_due = [index for index in offers if index not in due]
+        for index in not_due[: desk.portion]:
             self._take(index, offers[index])
             self._last_taken = index
         for index in due:
@@ -129,9 +130,13 @@ class Loop:
             if not self._guard:
                 del self._bases[index]  # or the last round would need a further model
 
+    def _is_current(self, turn: Turn | None) -> bool:
+        """Whether the thread had seen the last hand-over when it gave this turn."""
+        return turn is not None and turn.team == self._team and turn.serial == self._serial
+
     def _await_turn(self, patience_s: float) -> bool:
         deadline = time.monotonic() + patience_s
-        while (self._desk.turn or ())[:2] != (self._team, self._serial):
+        while not self._is_current(self._desk.turn):
             if time.monotonic() >= deadline or self._desk.failure is not None:
                 return False
             time.sleep(NAP_S)
@@ -162,8 +167,9 @@ class Loop:
         return self._guard.changing() if self._guard else contextlib.nullcontext()
 
     def _load(self, index: int, values: np.ndarray, exactly: bool = False) -> np.ndarray:
+        start, _ = self._layout.fragments[index]
         with self._changing():
-            return self._model.load(values, exactly, self._layout.fragments[index][0])
+            return self._model.load(values, exactly, start)
 
     # From the team.
 
@@ -180,7 +186,7 @@ class Loop:
         if not offers or offers[0].team != self._team:
             return {}
         first = self._last_taken + 1
-        order = *range(first, len(offers)), *range(min(first, len(offers)))
+        order = [*range(first, len(offers)), *range(min(first, len(offers)))]
         return {index: offers[index] for index in order if offers[index] is not self._seen[index]}
 
     def _enter(self, offers: list[Offer]) -> None:

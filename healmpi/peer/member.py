@@ -107,14 +107,22 @@ class Member:
         self.desk = Desk()
         self.runner: Runner | None = None
         self.members: tuple[str, ...] = (post.address,)
-        self.progress = Progress(post.address, self.desk, 0, start.progress if start else 0, [], 0)
+        self.progress = Progress(
+            post.address, self.desk, team=0, total=start.progress if start else 0, rows=[], now=0
+        )
         self._admission = Admission(own, start, self.directory, self.desk, self._say)
         self._ending: Ending | None = None
         self._attendance = Attendance()
         self._must_stop = False
         self._origin = time.monotonic_ns()
-        self._now = self._team = self._founded = self._entered = self._next_review = 0
-        self._entries = self._reviews = self._lonely = 0
+        self._now = 0
+        self._team = 0  # see Envelope
+        self._founded = 0  # when that team was founded
+        self._entered = 0  # when this member entered it
+        self._entries = 0  # the teams that it has entered
+        self._next_review = 0
+        self._reviews = 0
+        self._lonely = 0  # reviews in a row without a live peer
         self._flush: Flush | None = None
         self._flushed_step: int | None = None
         self._lock = threading.Lock()  # nobody wakes a post that is closed
@@ -143,7 +151,8 @@ class Member:
         try:
             with np.errstate(over="ignore", invalid="ignore"):  # averages reject such models
                 while not self._must_stop:
-                    self._post.wait((self._turn() - self._tick()) / TICKS_IN_S)
+                    next_turn = self._turn()
+                    self._post.wait((next_turn - self._tick()) / TICKS_IN_S)
             self._say_goodbye()
             is_saved = self._ending is None and self.desk.steps == self._flushed_step
             self._saving.finish(self._now, saves=not is_saved)
@@ -164,7 +173,8 @@ class Member:
 
     def _turn(self) -> int:
         """Do all that is due. Returns when to do so again."""
-        self._now = now = self._tick()
+        now = self._tick()
+        self._now = now
         if self.desk.missing is not None:  # the model must stay the one that it has shown
             while self._post.receive() is not None:
                 pass
@@ -398,7 +408,8 @@ class Member:
         )
         cycle = welcome.cycle if welcome else 0
         standing = Standing(self._entries, state.fragments, state.momentum, cycle, state.round)
-        runner = (ExactRunner if self._plan.exact else RuleRunner)(around, standing, self._now)
+        kind = ExactRunner if self._plan.exact else RuleRunner
+        runner = kind(around, standing, self._now)
         runner.has_finished = self._ending is not None
         self.runner = runner
         self._write_row()
@@ -417,7 +428,10 @@ class Member:
         else:
             LOG.info(
                 "the peer at %s has joined a team through %s, and taken its model of round %d%s",
-                *(address, through, state.round, steps),
+                address,
+                through,
+                state.round,
+                steps,
             )
         if self._diary:
             self._diary.entered(entry.team, age / TICKS_IN_S, state.round, through)
@@ -474,15 +488,18 @@ class Member:
 
     def _locate(self, letter: Envelope, sender: Contact) -> None:
         """The address at which a seed is called need not be the one that it advertises."""
-        for called in letter.addresses[:1]:
-            if letter.says == WHO:
-                self._say(sender, HERE, addresses=[called])
-            elif self.directory.rename(called, sender, self._now):
-                self._greet([sender])
+        if not letter.addresses:
+            return
+        called = letter.addresses[0]
+        if letter.says == WHO:
+            self._say(sender, HERE, addresses=[called])
+        elif self.directory.rename(called, sender, self._now):
+            self._greet([sender])
 
     def _note(self, letter: Envelope, sender: Contact) -> None:
         """Note what a peer of the team tells of itself and of others."""
-        was_live, now = sender.is_live, self._now
+        was_live = sender.is_live
+        now = self._now
         sender.is_live = True
         sender.has_left = letter.says == BYE
         sender.seen = now
@@ -497,7 +514,8 @@ class Member:
             sender.round_trip = max(0, min(CONNECTING, now - letter.stamp))
         elif letter.says == ROLL:
             self.progress.hear(letter.description.get(TEXT, ""), now)
-            self._gossip([sender] if letter.part else [])
+            if letter.part:  # it wants an answer
+                self._gossip([sender])
         elif letter.says == BYE:
             self.directory.drop(sender)
             self._attendance.note_departure(now, sender, has_left=True)

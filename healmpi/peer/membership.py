@@ -43,8 +43,13 @@ LOOK_S = 0.05
 
 LONGEST_WAIT_S = 10**6
 
-WAITS_S, WAITS_OF_RANKS_S = (60, 10), (600, LONGEST_WAIT_S)
-"""The defaults of `timeout` and `linger`. A launcher ends all ranks if one dies, so they can wait."""
+TIMEOUT_S = 60
+LINGER_S = 10
+"""The defaults of `timeout` and `linger`."""
+
+TIMEOUT_OF_RANKS_S = 600
+LINGER_OF_RANKS_S = LONGEST_WAIT_S
+"""The same among ranks. A launcher ends all of them if one dies, so they can wait."""
 
 FOUNDER_S = 60.0
 """Longest wait of a peer that founds a team unless another one answers."""
@@ -98,9 +103,10 @@ class Membership:
     def __init__(
         self, model: BorrowedModel, plan: Plan, given: Arguments, is_sharded: bool = False
     ):
-        usual = WAITS_OF_RANKS_S if given.are_ranks else WAITS_S
-        timeout = _seconds("timeout", given.timeout, usual[0])
-        self._linger = _seconds("linger", given.linger, usual[1])
+        usual_timeout = TIMEOUT_OF_RANKS_S if given.are_ranks else TIMEOUT_S
+        usual_linger = LINGER_OF_RANKS_S if given.are_ranks else LINGER_S
+        timeout = _seconds("timeout", given.timeout, usual_timeout)
+        self._linger = _seconds("linger", given.linger, usual_linger)
         self.needs_samples = needs_samples(plan.config)
         self._model = model
         self.unit = plan.config.privacy.unit
@@ -138,7 +144,8 @@ class Membership:
         own = belongings_of(self._model, plan)
         largest = largest_envelope(config.chosen.vector_size(own.layout.longest))
         self._ranks = _ranks(given, timeout) if given.are_ranks else None
-        post = self._post = self._ranks or _post(given, plan, largest)
+        post = self._ranks or _post(given, plan, largest)
+        self._post = post
         undo.callback(post.close)
         log, spent, checkpoint = _paths(given, post.address)
         self._folder = None if checkpoint is None else Folder(checkpoint)
@@ -154,16 +161,19 @@ class Membership:
         if self.unit != NONE:
             self._guard = Guard(config.privacy, self._model, config.learner.local_steps, spent)
         self._diary = None if log is None else Diary(log, post.address)
-        member = self._member = Member(plan, own, start, post, self._diary, keeper)
+        member = Member(plan, own, start, post, self._diary, keeper)
+        self._member = member
         self._loop = Loop(self._model, own.layout, member.desk, member.wake, self._guard)
 
     def _why_alone(self, timeout: float) -> str:
+        if is_reachable(self._post.address):
+            obstacle = "cannot reach the address in `listen`"
+        else:
+            obstacle = "has an older healmpi; install the same version"
         reasons = {
             None: "no answer",
             State.LOST: "the connection has ended",
-            State.UP: "it has not sent the model, or cannot reach the address in `listen`"
-            if is_reachable(self._post.address)
-            else "it has not sent the model, or has an older healmpi; install the same version",
+            State.UP: f"it has not sent the model, or {obstacle}",
             State.REFUSED: State.REFUSED.value,
         }
         causes = [f"{seed.address}: {reasons[seed.state]}" for seed in self._member.directory.seeds]
@@ -190,7 +200,8 @@ class Membership:
 
     def see_off(self, ends: bool, next_step_s: float = NEXT_STEP_S) -> None:
         """See farewell.py. The loop's next step does the work, if it comes soon."""
-        farewell = self._farewell = threading.Event()
+        farewell = threading.Event()
+        self._farewell = farewell
         deadline = time.monotonic() + (NEEDED_STEP_S if self._needs_step else next_step_s)
         while not self._has_loop_ended and time.monotonic() < deadline:
             if farewell.wait(LOOK_S):

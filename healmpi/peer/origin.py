@@ -13,7 +13,9 @@ import numpy as np
 
 from healmpi.peer.layout import Layout
 
-MOST_TENSORS, MOST_VALUES = 64, 2**16
+MOST_TENSORS = 64
+MOST_VALUES = 2**16
+"""An origin describes at most so many tensors, each by at most so many of its first values."""
 
 FEWEST_VALUES = 32
 """A smaller tensor tells nothing."""
@@ -28,8 +30,9 @@ ROUNDING = 0.01
 def origin_of(layout: Layout, fragments: Sequence[np.ndarray]) -> str:
     """For some tensors, the root mean square and by how much that of another draw may differ."""
     places = [*layout.parameters.values()]
+    stride = math.ceil(len(places) / MOST_TENSORS) or 1
     figures = []
-    for start, stop, _ in places[:: math.ceil(len(places) / MOST_TENSORS) or 1]:
+    for start, stop, _ in places[::stride]:
         values = _first_values(layout, fragments, start, stop).astype(np.float64)
         if len(values) >= FEWEST_VALUES:
             size = math.sqrt(np.square(values).mean())

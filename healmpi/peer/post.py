@@ -22,7 +22,8 @@ from healmpi.transport.tcp.key import read_key
 from healmpi.transport.tcp.links import Links, State, Target
 from healmpi.transport.tcp.names import Names
 
-SMALL, LARGE = 0, 1
+SMALL = 0
+LARGE = 1
 """The lanes of the post. Small messages must not wait behind models."""
 
 SILENT_S = 3.0
@@ -30,6 +31,8 @@ SILENT_S = 3.0
 
 PORT_S = 8.0
 """Longest wait for the port. A process that was just killed keeps it until its memory is freed."""
+
+PORT_POLL_S = 0.2
 
 FAREWELL_S = 1.0
 
@@ -165,7 +168,10 @@ class TcpPost:
 
     def changes(self) -> Iterator[tuple[str, State]]:
         for target, state in self._links.changes():
-            (self._up.add if state is State.UP else self._up.discard)(target)
+            if state is State.UP:
+                self._up.add(target)
+            else:
+                self._up.discard(target)
             yield self._addresses[target], state
         for written in self._joined:
             if not (self._is_own(written) or self._names.place_of(written) in self._up):
@@ -201,7 +207,7 @@ def _links(listen: Any, own: Target, secret: bytes, largest: int) -> Links:
             if error.errno != errno.EADDRINUSE or time.monotonic() > deadline:
                 why = f"expected a free port at an address of {socket.gethostname()}"
                 raise UsageError("listen", listen, f"{why} ({error.strerror})") from None
-        time.sleep(0.2)
+        time.sleep(PORT_POLL_S)
 
 
 def _new_name() -> str:
@@ -244,14 +250,14 @@ def _check_reach(listen: str, bound: Address, seeds: list[Address]) -> None:
 
 
 def address_in(name: str, text: Any, port: int = PORT) -> Address:
-    found = Address.parse(text, port) if isinstance(text, str) else None
-    if found is None or found.port not in PORTS:
+    address = Address.parse(text, port) if isinstance(text, str) else None
+    if address is None or address.port not in PORTS:
         raise UsageError(name, text, "expected HOST or HOST:PORT, with a port from 1024 to 65535")
-    return found
+    return address
 
 
 def _resolved(name: str, text: str) -> Address:
-    found = address_in(name, text).resolved()
-    if found is None:
+    address = address_in(name, text).resolved()
+    if address is None:
         raise UsageError(name, text, f"this host is not known on {socket.gethostname()}")
-    return found
+    return address

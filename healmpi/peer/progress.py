@@ -9,18 +9,30 @@ from __future__ import annotations
 import collections
 import contextlib
 import secrets
+from typing import NamedTuple
 
 import numpy as np
 
 from healmpi.peer import roll
-from healmpi.peer.desk import Desk, Handover
+from healmpi.peer.desk import Desk, Handover, OtherSteps
 from healmpi.peer.post import is_reachable
-from healmpi.peer.roll import HAS_FINISHED, Heard, Roll
+from healmpi.peer.roll import HAS_FINISHED, SPEED_PERIOD_S, Heard, Roll
+from healmpi.transport.clock import TICKS_IN_S
 
 TICKS_IN_MS = 1000
 
 MEASURED = 10
 """A member's speed is taken over so many reviews in which it has made steps."""
+
+LIFE_BITS = 40
+"""Of the random number that tells a member's row from all others, also from its earlier ones."""
+
+
+class _Reading(NamedTuple):
+    """The loop's count of steps at one tick."""
+
+    tick: int
+    steps: int
 
 
 class Progress:
@@ -37,10 +49,10 @@ class Progress:
         self._name = name
         self._desk = desk
         self._team = team
-        self._roll = Roll(name, secrets.randbits(40), total, now // TICKS_IN_MS)
+        self._roll = Roll(name, secrets.randbits(LIFE_BITS), total, now // TICKS_IN_MS)
         self._roll.adopt(rows, now // TICKS_IN_MS)
         self._counted_step = desk.steps
-        self._samples = collections.deque([(now, desk.steps)], maxlen=MEASURED)
+        self._readings = collections.deque([_Reading(now, desk.steps)], maxlen=MEASURED)
         self._told_at = 0
         self.present: list[Heard] = []
         self.speed = 0
@@ -52,7 +64,7 @@ class Progress:
         return self._roll.total
 
     def _publish(self) -> None:
-        self._desk.progress = self._team, self._roll.total - self._counted_step
+        self._desk.progress = OtherSteps(self._team, self._roll.total - self._counted_step)
 
     def handed_over(self, handover: Handover) -> None:
         self.has_learnt = self.has_learnt or not np.array_equal(handover.values, handover.base)
@@ -63,7 +75,8 @@ class Progress:
 
     def hear(self, text: str, now: int) -> None:
         with contextlib.suppress(ValueError):  # the sender is faulty
-            self._roll.merge(*roll.parse(text), now // TICKS_IN_MS)
+            total, rows = roll.parse(text)
+            self._roll.merge(total, rows, now // TICKS_IN_MS)
             self._publish()
 
     def write(self, now: int, averaged_at: int | None, **figures: int) -> None:
@@ -72,21 +85,24 @@ class Progress:
         self._roll.write(now // TICKS_IN_MS, averaged_ms, speed=self._own_speed(now), **figures)
 
     def _own_speed(self, now: int) -> int:
-        begun, first_step = self._samples[0]
-        latest, _ = self._samples[-1]
-        has_paused = len(self._samples) > 1 and now - latest > 2 * (latest - begun)
-        return 0 if has_paused else 10**9 * (self._desk.steps - first_step) // max(1, now - begun)
+        first = self._readings[0]
+        latest = self._readings[-1]
+        has_paused = len(self._readings) > 1 and now - latest.tick > 2 * (latest.tick - first.tick)
+        if has_paused:
+            return 0
+        steps = self._desk.steps - first.steps
+        return SPEED_PERIOD_S * TICKS_IN_S * steps // max(1, now - first.tick)
 
     def as_json(self, now: int) -> str:
         return self._roll.as_json(now // TICKS_IN_MS)
 
     def review(self, now: int) -> bool:
         """Returns whether it is time to gossip."""
-        if self._desk.steps != self._samples[-1][1]:
-            self._samples.append((now, self._desk.steps))
+        if self._desk.steps != self._readings[-1].steps:
+            self._readings.append(_Reading(now, self._desk.steps))
         fresh = self._roll.fresh(now // TICKS_IN_MS)
         self.present = roll.present(fresh)
-        self.speed = sum(heard.row.speed for heard in self.present) // 1000
+        self.speed = sum(heard.row.speed for heard in self.present) // SPEED_PERIOD_S
         is_due = now >= self._told_at + TICKS_IN_MS * roll.pause_ms(fresh)
         if is_due:
             self._told_at = now

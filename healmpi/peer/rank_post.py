@@ -50,11 +50,13 @@ class RankPost:
                 f"under mpirun or srun a Peer needs mpi4py and MPI ({str(error).splitlines()[0]}). "
                 "Install them, or give the Peer `listen` and `key`"
             ) from None
-        self._box = box = Mailbox(launched, timeout_s)
+        box = Mailbox(launched, timeout_s)
+        self._box = box
         self.before_finalize = box.before_finalize
-        self.address, self._others = str(box.rank), {*range(box.size)} - {box.rank}
+        self.address = str(box.rank)
+        self._others = {*range(box.size)} - {box.rank}
         # The second one stands in if rank 0 leaves at once.
-        self._seeds = sorted({0, box.rank - 1} if box.rank else ())
+        self._seeds = sorted({0, box.rank - 1}) if box.rank else []
         self.seeds = [*map(str, self._seeds)]
         self.has_join = bool(self.seeds)
         self._states: dict[int, State | None] = {}  # of the ranks in use, as last reported
@@ -90,7 +92,8 @@ class RankPost:
 
     def changes(self) -> Iterator[tuple[str, State]]:
         for rank, reported in [*self._states.items()]:
-            state = self._states[rank] = State.LOST if rank in self._box.ended else State.UP
+            state = State.LOST if rank in self._box.ended else State.UP
+            self._states[rank] = state
             if state is not reported:
                 yield str(rank), state
 

@@ -34,7 +34,9 @@ class Repair:
         """Handle a PING or a PONG."""
         sender = message.source
         if message.kind == PING:
-            pong = Message(PONG, self._node, sender, 0, now, EMPTY, message.number)
+            pong = Message(
+                PONG, self._node, sender, cycle=0, tick=now, payload=EMPTY, number=message.number
+            )
             self._exchange.outgoing.append(pong)
         elif sender in self._since and message.number >= self._since[sender]:
             # The hub may still wait for other clients.
@@ -43,9 +45,9 @@ class Repair:
     def run(self, now: int) -> None:
         exchange = self._exchange
         timeout = 2 * exchange.waits.patience
-        awaited = {hub: what for hub in exchange.spans if (what := exchange.awaited_of(hub))}
-        for hub, what in self._awaited.items():
-            if awaited.get(hub) != what:
+        awaited = {hub: answer for hub in exchange.spans if (answer := exchange.awaited_of(hub))}
+        for hub, answer in self._awaited.items():
+            if awaited.get(hub) != answer:
                 self._forget(hub)
         self._awaited = awaited
         for hub in awaited:
@@ -60,10 +62,11 @@ class Repair:
 
     def _ping(self, now: int, hub: int) -> None:
         """A peer's own hub loses its changes too, if it takes over the other side of a partition."""
+        ping = Message(PING, self._node, hub, cycle=0, tick=now, payload=EMPTY, number=now)
         if hub == self._node:
-            self.receive(now, Message(PONG, hub, hub, 0, now, EMPTY, now))
+            self.receive(now, ping._replace(kind=PONG))
         else:
-            self._exchange.outgoing.append(Message(PING, self._node, hub, 0, now, EMPTY, now))
+            self._exchange.outgoing.append(ping)
 
     def _forget(self, hub: int) -> None:
         for moments in (self._since, self._overdue_at, self._lost_at):

@@ -17,15 +17,21 @@ from healmpi.peer.envelope import LARGEST
 PASSED_ON_MS = 30_000
 """Older rows are only remembered, in case their members return."""
 
-PRESENT_MS, PRESENT_ROUNDS = 3_000, 6
+PRESENT_MS = 3_000
+PRESENT_ROUNDS = 6
 """A member counts as present for this time after its row was written, and so many rounds of gossip."""
 
-MOST_ROWS, MOST_REMEMBERED = 1024, 4096
+MOST_ROWS = 1024
+MOST_REMEMBERED = 4096
 LONGEST_NAME = 300
 LONGEST_TEXT = 2**20
 
-PAUSE_MS, PAUSE_FOR_ROW_MS = 500, 40
+PAUSE_MS = 500
+PAUSE_FOR_ROW_MS = 40
 """Between two rounds of gossip. A long roll travels less often: about 8 kB/s for each member."""
+
+SPEED_PERIOD_S = 1000
+"""A speed counts the steps in this time, so that a whole number does for a slow member too."""
 
 IS_HUB, LEADS, HAS_NO_DATA, HAS_FINISHED, HAS_LEFT = (1 << bit for bit in range(5))
 
@@ -37,7 +43,7 @@ class Row(NamedTuple):
     - lived_ms: when the row was written, counted from that entry
     - flags: IS_HUB and the like
     - steps: that it has handed over
-    - speed: its steps in 1,000 seconds
+    - speed: its steps in SPEED_PERIOD_S
     - progress: the team's steps, as it knows them
     - averaged_ms: when it has last had an average, counted like `lived_ms`; 0: never
     """
@@ -91,7 +97,7 @@ class Roll:
     def fresh(self, now_ms: int) -> list[Heard]:
         """The rows that are passed on, the latest first."""
         ages = ((now_ms - written, life) for life, written in self._written_ms.items())
-        latest = sorted(entry for entry in ages if entry[0] < PASSED_ON_MS)
+        latest = sorted((age, life) for age, life in ages if age < PASSED_ON_MS)
         return [Heard(self._rows[life], age) for age, life in latest[:MOST_ROWS]]
 
     def as_json(self, now_ms: int) -> str:
@@ -143,7 +149,7 @@ def parse(text: str) -> tuple[int, list[Heard]]:
     total, *rows = fields
     if not (_is_count(total) and all(map(_is_row, rows))):
         raise ValueError("a roll has a value that is not allowed")
-    return total, [Heard(Row(*row[:-1]), row[-1]) for row in rows]
+    return total, [Heard(Row(*row), age_ms) for *row, age_ms in rows]
 
 
 def _is_row(fields: Any) -> bool:

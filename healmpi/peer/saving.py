@@ -15,8 +15,11 @@ LOG = logging.getLogger("healmpi.peer")
 BEFORE_SAVING = TICKS_IN_S
 """How long a farewell waits for the last average before it saves without it."""
 
-NEXT_ANSWER, DELIVERING = 3 * TICKS_IN_S, 10 * TICKS_IN_S
-"""How long it waits for each next answer of the hubs, and in all."""
+NEXT_ANSWER = 3 * TICKS_IN_S
+"""How long it waits for each next answer of the hubs."""
+
+DELIVERING = 10 * TICKS_IN_S
+"""How long it waits for all of them."""
 
 
 class Saving:

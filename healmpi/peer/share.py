@@ -13,7 +13,8 @@ from typing import NamedTuple
 from healmpi.peer.desk import Desk
 from healmpi.transport.clock import TICKS_IN_S
 
-PAUSE, PAUSE_STEPS = 10 * TICKS_IN_S, 10
+PAUSE = 10 * TICKS_IN_S
+PAUSE_STEPS = 10
 """A peer whose model has not changed for this time, and that of so many steps, only watches."""
 
 CONFIRMING_HOPS = 3
@@ -36,6 +37,13 @@ class Unconfirmed(NamedTuple):
     total: int
     steps: int
     deadline: int
+
+
+class _Seal(NamedTuple):
+    """Up to a fragment's last change: the time in which the share was known, and its sum over that."""
+
+    time: int
+    sum: float
 
 
 class Share:
@@ -63,7 +71,7 @@ class Share:
         self._current = 0.0
         self._time = 0  # in which the share was known
         self._sum = 0.0  # of the share over this time
-        self._sealed = [(0, 0.0)] * fragments  # these two, when its last change was sealed
+        self._sealed = [_Seal(time=0, sum=0.0)] * fragments
 
     @property
     def step_time(self) -> int:
@@ -140,9 +148,10 @@ class Share:
 
         It is at most the present one, so that the shares of one round add up to at most 1.
         """
-        time, total = self._sealed[fragment]
-        mean = (self._sum - total) / (self._time - time) if self._time > time else self._current
+        seal = self._sealed[fragment]
+        elapsed = self._time - seal.time
+        mean = (self._sum - seal.sum) / elapsed if elapsed > 0 else self._current
         return min(mean, self._current or mean)
 
     def sealed(self, fragment: int) -> None:
-        self._sealed[fragment] = self._time, self._sum
+        self._sealed[fragment] = _Seal(self._time, self._sum)

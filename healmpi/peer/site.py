@@ -49,7 +49,8 @@ class Site:
         terms = self._orders.together("Peer(...)", lambda: self._terms(read_plan, given))
         self.unit: str = terms["unit"]
         self.needs_samples: bool = terms["needs_samples"]
-        self._spread = self._orders.spread = spread_of(module, terms["local"], self._ranks)
+        self._spread = spread_of(module, terms["local"], self._ranks)
+        self._orders.spread = self._spread
         self._model = SiteModel(self._spread, self._orders)
         try:
             self._together("Peer(...)", lambda: self._join(given), may_wait=True)

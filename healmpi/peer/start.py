@@ -84,15 +84,24 @@ def start_of(model: BorrowedModel, own: Belongings, steps: int, folder: Folder |
             return _adapted(saved, own)
     fragments = [model.read(span) for span in own.layout.fragments]
     origin = origin_of(own.layout, fragments)
-    return Snapshot(own.terms, steps, 0, fragments, _no_momentum(own), b"", {}, origin)
+    return Snapshot(
+        terms=own.terms,
+        progress=steps,
+        round=0,
+        fragments=fragments,
+        momentum=_no_momentum(own),
+        carried=b"",
+        digests={},
+        origin=origin,
+    )
 
 
 def _check_fit(saved: Snapshot, own: Belongings, folder: Folder) -> None:
-    here = own.terms.of_model
-    there = saved.terms.of_model
+    own_shapes = own.terms.of_model
+    saved_shapes = saved.terms.of_model
     why = frozen_differences(own.frozen_digests(), saved.digests)
-    if [*here.items()] != [*there.items()]:
-        why = differences(here, there)
+    if [*own_shapes.items()] != [*saved_shapes.items()]:
+        why = differences(own_shapes, saved_shapes)
     if why:
         expected = "expected a new folder, or one of this model"
         raise UsageError("checkpoint", str(folder.path), f"{expected}, but {why}")
@@ -109,5 +118,6 @@ def _adapted(saved: Snapshot, own: Belongings) -> Snapshot:
 
 
 def _no_momentum(own: Belongings) -> list[np.ndarray]:
-    spans = own.layout.fragments if own.has_momentum else ()
-    return [np.zeros(stop - start, np.float32) for start, stop in spans]
+    if not own.has_momentum:
+        return []
+    return [np.zeros(stop - start, np.float32) for start, stop in own.layout.fragments]

@@ -13,7 +13,10 @@ from healmpi.settings import UsageError
 from healmpi.transport.tcp.links import State
 from healmpi.transport.wire import WireError
 
-LOOK_S, AGAIN_S = 0.1, 1.0
+LOOK_S = 0.1
+
+AGAIN_S = 1.0
+"""A question without an answer is repeated after this time."""
 
 TITLES = "member", "role", "steps", "steps/s", "averaged", "MB out", "MB in"
 TEXT_COLUMNS = 2
@@ -41,7 +44,7 @@ def status_of(address: str, progress: int, rounds: int, present: list[Heard]) ->
         address=address,
         progress=progress,
         round=rounds,
-        steps_per_s=sum(heard.row.speed for heard in present) / 1000,
+        steps_per_s=sum(heard.row.speed for heard in present) / roll.SPEED_PERIOD_S,
         members=[_member_of(heard) for heard in present],
     )
 
@@ -57,7 +60,7 @@ def _member_of(heard: Heard) -> dict[str, Any]:
         "has_data": not row.flags & HAS_NO_DATA,
         "has_finished": row.flags & (HAS_FINISHED | HAS_NO_DATA) == HAS_FINISHED,
         "steps": row.steps,
-        "steps_per_s": row.speed / 1000,
+        "steps_per_s": row.speed / roll.SPEED_PERIOD_S,
         "progress": row.progress,
         "since_average_s": since_average_ms / 1000 if row.averaged_ms else None,
         "bytes_sent": row.bytes_sent,
@@ -104,7 +107,7 @@ class Inquiry:
 
     def __init__(self, address: str, key: Any):
         self._address = str(address_in("ADDRESS", address))
-        self._post = TcpPost(None, [address], key, LONGEST_HEAD)
+        self._post = TcpPost(listen=None, join=[address], key=key, largest=LONGEST_HEAD)
         self._state: State | None = None
 
     def ask(self, timeout_s: float) -> TeamStatus:

@@ -27,7 +27,9 @@ AFFORDABLE = 0.08
 BESIDE = 0.4
 """The share of a core that averaging may take beside a loop that mostly waits, as for a GPU."""
 
-KEPT, PROMPT_STEPS, HALVING_STEPS = 0.65, 2, 3
+KEPT = 0.65
+PROMPT_STEPS = 2
+HALVING_STEPS = 3
 """A loop keeps all of its change if answers come within PROMPT_STEPS, and else down to KEPT of it.
 
 With 14 steps in a round and as many until its answer, a small transformer ends at a loss of 2.34
@@ -45,8 +47,11 @@ UNCALLED_STEPS = 2
 
 LAST_POSITION = 2**50
 
-USUAL_PORTION, UNNOTICED = 1 / 8, 0.02
-"""A step handles at most this share of the fragments, or what takes only this share of its time."""
+USUAL_PORTION = 1 / 8
+"""The share of the fragments that a step may handle."""
+
+UNNOTICED = 0.02
+"""It may handle more, if they take only this share of its time."""
 
 
 class Turns:

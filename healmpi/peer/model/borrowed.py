@@ -76,7 +76,8 @@ class BorrowedModel:
         if not isinstance(module, nn.Module):
             raise UsageError("model", type(module).__name__, "expected a torch.nn.Module")
         self.module = module
-        self._names = names = PlainNames(module)
+        names = PlainNames(module)
+        self._names = names
         self._check_parameters()
         self._local = names.check_patterns(local)
         at_home = names.matching_ids(self._local)
@@ -133,7 +134,8 @@ class BorrowedModel:
     def _placed(self, names: PlainNames, name: str) -> torch.Tensor:
         """A tensor of the vector."""
         tensor = names.tensors.get(name)
-        if tensor is None or tensor.shape != self.places[name][2]:
+        _, _, shape = self.places[name]
+        if tensor is None or tensor.shape != shape:
             raise self._refusal(f"{name} has been removed or resized since the Peer was made")
         return tensor
 
@@ -275,15 +277,15 @@ class BorrowedModel:
         with _DetachedCopies():
             for wrapper in filter(_is_bound_to_its_group, self.module.modules()):
                 copies[id(wrapper)] = copy.deepcopy(wrapper.module, copies)
-            made = copy.deepcopy(self.module, copies)
-        for handle in vars(made).pop("autograd_grad_sample_hooks", ()):  # those of Opacus
+            twin = copy.deepcopy(self.module, copies)
+        for handle in vars(twin).pop("autograd_grad_sample_hooks", ()):  # those of Opacus
             handle.remove()
-        for layer in made.modules():
+        for layer in twin.modules():
             vars(layer).pop("ft_compute_sample_grad", None)
-        for part in self._parts(PlainNames(made), 0, self.size):
+        for part in self._parts(PlainNames(twin), 0, self.size):
             for block, values in part.blocks_in(vector):
                 self._staging.store(values, block.of(part.tensor))
-        return made
+        return twin
 
 
 def _can_be_averaged(buffer: torch.Tensor) -> bool:
@@ -316,7 +318,8 @@ class Watch:
     """
 
     def __init__(self, model: BorrowedModel, everything: bool):
-        self._model, self._everything = model, everything
+        self._model = model
+        self._everything = everything
         self._failure: UsageError | None = None
         names = model.names()
         shared_ids = {id(names.tensors[name]) for name in model.places}
@@ -335,18 +338,22 @@ class Watch:
     def _tensors(self) -> dict[str, torch.Tensor]:
         names = self._model.names()
         if not self._everything:
-            return {name: one for name, one in names.buffers.items() if name in self._model.places}
-        trained = {name: one for name, one in names.parameters.items() if one.requires_grad}
+            return {
+                name: buffer for name, buffer in names.buffers.items() if name in self._model.places
+            }
+        trained = {
+            name: tensor for name, tensor in names.parameters.items() if tensor.requires_grad
+        }
         return distinct(trained | names.buffers, but=set())
 
     def note(self) -> None:
         """Accept the present values."""
-        self._seen = {name: one.detach().clone() for name, one in self._tensors().items()}
+        self._seen = {name: tensor.detach().clone() for name, tensor in self._tensors().items()}
 
     def check(self) -> None:
         """Raise if a value has changed since `note`, and ever after."""
-        for name, one in self._tensors().items():
-            if name not in self._seen or not _is_same(one.detach(), self._seen[name].to(one)):
+        for name, tensor in self._tensors().items():
+            if name not in self._seen or not _is_same(tensor.detach(), self._seen[name].to(tensor)):
                 allowed = (
                     "only the optimizer that make_private returns may change the model"
                     if self._everything
@@ -357,10 +364,12 @@ class Watch:
             raise self._failure
 
 
-def _is_same(one: torch.Tensor, other: torch.Tensor) -> bool:
-    if torch.equal(one, other):
+def _is_same(tensor: torch.Tensor, other: torch.Tensor) -> bool:
+    if torch.equal(tensor, other):
         return True
-    return one.shape == other.shape and torch.allclose(one, other, 0, 0, equal_nan=True)
+    return tensor.shape == other.shape and torch.allclose(
+        tensor, other, rtol=0, atol=0, equal_nan=True
+    )
 
 
 class _DetachedCopies(TorchFunctionMode):

@@ -5,6 +5,7 @@ What a step does to the parameter is judged by a sample of its values, so no cop
 
 from __future__ import annotations
 
+import math
 import mmap
 
 import torch
@@ -25,7 +26,7 @@ class Missed:
 
     def __init__(self, parameter: torch.Tensor):
         size = parameter.numel()
-        self._stride = -(-size // SAMPLE) | 1  # an even one would meet few columns of a matrix
+        self._stride = math.ceil(size / SAMPLE) | 1  # an even one meets few columns of a matrix
         with torch.inference_mode(False):  # or they could be written in that mode only
             self._positions = torch.arange(0, size, self._stride, device=parameter.device)
             self.change: torch.Tensor | None = _zeros(parameter)
@@ -76,6 +77,6 @@ class Missed:
 def _zeros(parameter: torch.Tensor) -> torch.Tensor:
     if parameter.is_cpu and parameter.numel() > SAMPLE:
         # Such pages cost nothing until they are written, and go back to the system. malloc kept 70 %.
-        pages = mmap.mmap(-1, 4 * parameter.numel(), flags=mmap.MAP_PRIVATE)
+        pages = mmap.mmap(-1, torch.float32.itemsize * parameter.numel(), flags=mmap.MAP_PRIVATE)
         return torch.frombuffer(pages, dtype=torch.float32).view(parameter.shape)
     return torch.zeros(parameter.shape, dtype=torch.float32, device=parameter.device)

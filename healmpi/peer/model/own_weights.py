@@ -52,6 +52,9 @@ MOST_SCANS = 8
 UNDONE = 0.05
 """A step has undone a load if it takes all of it back, give or take this share."""
 
+SHORT = 0.5
+"""What is left of such a step is shorter than this share of the load, and of the values' spread."""
+
 DOUBTS = 2
 """After so many doubtful steps the user is told. Nothing is changed on a doubt."""
 
@@ -209,7 +212,8 @@ class OwnWeights:
             return
         if weight.missed is None:
             weight.missed = Missed(weight.tensor)
-        weight.missed.add(weight.tensor, block, change.nan_to_num_(0.0, 0.0, 0.0))
+        change.nan_to_num_(nan=0.0, posinf=0.0, neginf=0.0)
+        weight.missed.add(weight.tensor, block, change)
         if self._is_in_first_load:
             self._has_jumped = True
 
@@ -342,7 +346,7 @@ class OwnWeights:
                 weight.take_as_master(places)
             else:
                 unexplained.append(weight)
-        self._scan([weight for weight in unexplained if weight.tensor.itemsize < 4])
+        self._scan([weight for weight in unexplained if _is_narrow(weight.tensor)])
         if self._has_jumped:
             for dtype in {weight.tensor.dtype for weight in unexplained}:
                 if _have_undone([weight for weight in unexplained if weight.tensor.dtype == dtype]):
@@ -360,13 +364,13 @@ class OwnWeights:
             return
         self._scans += 1
         search = _search_among(
-            [tensor for tensor in self._living_tensors() if tensor.itemsize >= 4]
+            [tensor for tensor in self._living_tensors() if not _is_narrow(tensor)]
         )
         # Scans are few, so each serves the parameters too whose spans have not been loaded now.
         waiting = [
             weight
             for weight in self._weights
-            if weight in weights or (weight.tensor.itemsize < 4 and weight.awaits_load())
+            if weight in weights or (_is_narrow(weight.tensor) and weight.awaits_load())
         ]
         doubted = []
         for weight in waiting:
@@ -443,6 +447,11 @@ def _parameters_of(optimizer: Optimizer) -> list[torch.Tensor]:
     return [part_of(parameter) for group in groups for parameter in group["params"]]
 
 
+def _is_narrow(tensor: torch.Tensor) -> bool:
+    """Whether its values have fewer bits than those of a master."""
+    return tensor.itemsize < torch.float32.itemsize
+
+
 def _acquit(weight: _Weight) -> None:
     weight.is_plain = True
     weight.is_overwritten = False
@@ -478,7 +487,7 @@ def _have_undone(weights: list[_Weight]) -> bool:
         squared_load += float(missed.sampled.square().sum())
         squared_step += float(step.square().sum())
         squared_spread += float((start - start.mean()).square().sum())
-    is_back = abs(along) < UNDONE * squared_load and 4 * squared_step < squared_load
+    is_back = abs(along) < UNDONE * squared_load and squared_step < SHORT**2 * squared_load
     if squared_spread == 0:  # values that are all equal have no pattern to recognize
         return is_back and any(weight.sightings for weight in weights)
-    return is_back and 4 * squared_step < squared_spread
+    return is_back and squared_step < SHORT**2 * squared_spread

@@ -37,7 +37,7 @@ class PlainNames:
         self.buffers: dict[str, torch.Tensor] = {}
         self.tensors: dict[str, torch.Tensor] = {}
         self._full_names: dict[str, str] = {}
-        walked = [*_walk(module, "", "", ())]
+        walked = [*_walk(module, plain="", full="", parents=())]
         self._all_layers = [layer for layer, _, _ in walked]
         self._members = self._present_members()
         for layer, plain, full in walked:
@@ -86,7 +86,9 @@ class PlainNames:
         applied = []
         for pattern in patterns:
             spellings = (pattern, _without_wrappers(pattern))
-            matching = (text for text in spellings if any(fnmatchcase(n, text) for n in names))
+            matching = (
+                text for text in spellings if any(fnmatchcase(name, text) for name in names)
+            )
             applied.append(next(matching, pattern))
         local_names(applied, names)
         return applied

@@ -26,7 +26,8 @@ def part_of(value: Any) -> Any:
         shard = value.to_local()
     part = _PARTS.get(value)
     if part is None or part.data_ptr() != shard.data_ptr():
-        part = _PARTS[value] = nn.Parameter(shard.detach(), requires_grad=False)
+        part = nn.Parameter(shard.detach(), requires_grad=False)
+        _PARTS[value] = part
         _WHOLES[part] = weakref.ref(value)
     return part.requires_grad_(value.requires_grad)
 

@@ -39,9 +39,10 @@ class Staging:
         if self._pinned is None:
             # As bytes, so that no search takes it for a master, and writable in any mode.
             with torch.inference_mode(False):
-                size = 4 * blocks.MOST_VALUES
+                size = torch.float32.itemsize * blocks.MOST_VALUES
                 self._pinned = torch.empty(size, dtype=torch.uint8, device="cpu", pin_memory=True)
-        return self._pinned[: 4 * block.numel()].view(torch.float32).view(block.shape)
+        octets = self._pinned[: torch.float32.itemsize * block.numel()]
+        return octets.view(torch.float32).view(block.shape)
 
 
 def _as_tensor(values: np.ndarray) -> torch.Tensor:

@@ -83,8 +83,10 @@ def _tensors_in(outputs: Any) -> list[torch.Tensor]:
     """The tensors with a gradient, also those that are attributes of an object."""
     tensors = []
     for leaf in tree_leaves(outputs):
-        is_tensor = isinstance(leaf, torch.Tensor)
-        tensors += [leaf] if is_tensor else tree_leaves(getattr(leaf, "__dict__", None))
+        if isinstance(leaf, torch.Tensor):
+            tensors.append(leaf)
+        else:
+            tensors += tree_leaves(getattr(leaf, "__dict__", None))
     return [leaf for leaf in as_plain(tensors) if getattr(leaf, "requires_grad", None) is True]
 
 

@@ -120,7 +120,8 @@ class PrivateOptimizer(DPOptimizer):
         return loss
 
     def _step(self) -> None:
-        if (self.noise_multiplier, self.max_grad_norm) != self._mechanism[:2]:
+        mechanism = self._mechanism
+        if self.noise_multiplier != mechanism.noise or self.max_grad_norm != mechanism.clip_norm:
             raise UsageError("the optimizer's noise or norm has changed; set them in `privacy`")
         stored = self._gradients.take()
         samples = self._size_of_batch(stored)
@@ -187,7 +188,7 @@ class PrivateOptimizer(DPOptimizer):
         for (name, weight), part in zip(trained.items(), parts, strict=True):
             gradient = part.view(weight.shape).to(weight.device)
             if name in penalties:  # a GradScaler's first scales can overflow
-                gradient += penalties[name].nan_to_num(0.0, 0.0, 0.0)
+                gradient += penalties[name].nan_to_num(nan=0.0, posinf=0.0, neginf=0.0)
             weight.grad = gradient.to(weight.dtype)
         if self.step_hook:
             self.step_hook(self)
@@ -231,6 +232,6 @@ def _check_precision(noise: float, trained: Mapping[str, nn.Parameter]) -> None:
     """Refuse noise that is smaller than the rounding of a single clipped gradient in 16 bits."""
     for name, weight in trained.items():
         least = torch.finfo(weight.dtype).eps
-        if weight.element_size() < 4 and noise < least:
+        if weight.element_size() < torch.float32.itemsize and noise < least:
             why = f"{name} has the type {weight.dtype}, whose rounding is larger than less noise"
             raise UsageError("privacy.noise", noise, f"expected at least {least:.2g}: {why}")

@@ -125,12 +125,13 @@ class Shards:
             if rank in senders:
                 self._ranks.send(own_part, receiver=0)
             return None
-        vector = np.empty(span[1] - span[0], np.float32)
+        start, stop = span
+        vector = np.empty(stop - start, np.float32)
         for sender in senders:
-            start, stop = self._holdings[sender].own_span(span)
-            part = self._ranks.receive(stop - start, sender)
-            self._holdings[sender].put(part, vector, span[0])
-        self._holdings[0].put(own_part, vector, span[0])  # last, since its buffers count
+            part_start, part_stop = self._holdings[sender].own_span(span)
+            part = self._ranks.receive(part_stop - part_start, sender)
+            self._holdings[sender].put(part, vector, start)
+        self._holdings[0].put(own_part, vector, start)  # last, since its buffers count
         vector.flags.writeable = False
         return vector
 
@@ -144,15 +145,16 @@ class Shards:
 
         It gets the vector back if `read` would give the same now, and otherwise None.
         """
-        start, stop = self._holdings[self._ranks.rank].own_span(span)
+        start, _ = span
+        part_start, part_stop = self._holdings[self._ranks.rank].own_span(span)
         if vector is None:
-            part = self._ranks.receive(stop - start, sender=0)
+            part = self._ranks.receive(part_stop - part_start, sender=0)
         else:
             for receiver in range(1, self._ranks.count):
-                self._ranks.send(self._holdings[receiver].take(vector, span[0]), receiver)
-            part = self._holdings[0].take(vector, span[0])
+                self._ranks.send(self._holdings[receiver].take(vector, start), receiver)
+            part = self._holdings[0].take(vector, start)
         self._mirror.refresh()
-        stored = self._own.load(part, exactly, start)
+        stored = self._own.load(part, exactly, part_start)
         return vector if stored is part and self._is_float32 else None
 
     # These send nothing.

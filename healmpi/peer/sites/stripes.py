@@ -82,17 +82,19 @@ class Holding:
 
     def own_span(self, span: Span) -> Span:
         """The span of the rank's own vector that belongs to one of the whole vector."""
-        return self._held_before(span[0]), self._held_before(span[1])
+        start, stop = span
+        return self._held_before(start), self._held_before(stop)
 
     def _views(
-        self, vector: np.ndarray, at: int
+        self, vector: np.ndarray, offset: int
     ) -> Iterator[tuple[np.ndarray, slice | np.ndarray]]:
-        """For each tensor in a vector that begins at `at`: its values there, and their selection."""
+        """For each tensor in a vector that begins at `offset`: its values, and their selection."""
         for stripe, start, stop in self._tensors():
-            first = max(start, at)
-            last = min(stop, at + len(vector))
+            first = max(start, offset)
+            last = min(stop, offset + len(vector))
             if first < last:
-                yield vector[first - at : last - at], stripe.selection(first - start, last - start)
+                values = vector[first - offset : last - offset]
+                yield values, stripe.selection(first - start, last - start)
 
     def take(self, vector: np.ndarray, start: int) -> np.ndarray:
         """The rank's part of the values that begin at `start` in the whole vector."""
