@@ -90,10 +90,9 @@ def flat(options: Mapping[str, Any], above: str = "", depth: int = 2) -> Table:
     by_name: Table = {}
     for key, value in options.items():
         depth_left = depth - key.count(".") - 1
-        if isinstance(value, Mapping) and depth_left > 0:
-            added = flat(value, f"{above}{key}.", depth_left)
-        else:
-            added = {f"{above}{key}": value}
+        is_section = isinstance(value, Mapping) and depth_left > 0
+        path = f"{above}{key}"
+        added = flat(value, f"{path}.", depth_left) if is_section else {path: value}
         for name in added.keys() & by_name.keys():
             raise UsageError(name, added[name], f"it is set twice, also to {by_name[name]!r}")
         by_name |= added
