@@ -32,8 +32,12 @@ from healmpi.peer.directory import Contact
 from healmpi.peer.groups import Groups
 from healmpi.peer.runner import Arrival, Runner, Standing, Surroundings
 
-LAST_ROUNDS, LAST_ROUNDS_WITHOUT_HUBS = 2, 12
+LAST_ROUNDS = 2
+LAST_ROUNDS_WITHOUT_HUBS = 12
 """Rounds after all known peers have finished. They bring all to the same model, or near it."""
+
+PATIENT_TRAININGS = 4
+"""Trainings that a message and its answer may take, since rules answer between them."""
 
 
 class RuleRunner(Runner):
@@ -79,7 +83,7 @@ class RuleRunner(Runner):
 
     @property
     def patience(self) -> int:
-        return 4 * self._pace.work
+        return PATIENT_TRAININGS * self._pace.work
 
     def work(self, now: int) -> int:
         if self.has_finished:
@@ -95,7 +99,10 @@ class RuleRunner(Runner):
         hop = self._hop(round_trips)
         work = statistics.median_high(works or [self._period])
         # Peers begin their trainings at any time, and then need as long again.
-        pace = Pace(hop, hop, hop, hop, work, 2 * work + 2 * hop, asynchronous=True)
+        lag = 2 * work + 2 * hop
+        pace = Pace(
+            hop, model_hop=hop, gather=hop, scatter=hop, work=work, lag=lag, asynchronous=True
+        )
         has_groups = self._chosen.rule.needs == HUBS
         return self._groups.paced(pace, len(round_trips)) if has_groups else pace
 
@@ -161,10 +168,7 @@ class RuleRunner(Runner):
         if self.node.training:
             self._end_training(self._moved(self._held, change), handover.steps, now)
         else:  # the node of a newcomer waits for the global model, or the loop has ended early
-            earlier = self._unsent
-            self._unsent = change
-            if earlier is not None:
-                self._unsent = self._moved(earlier, change)
+            self._unsent = change if self._unsent is None else self._moved(self._unsent, change)
             self._begun = None
 
     def _moved(self, vector: np.ndarray, change: np.ndarray) -> np.ndarray:
@@ -178,8 +182,10 @@ class RuleRunner(Runner):
         assert self.node is not None
         for action in actions:
             if type(action) is Message:
-                is_own = action.target == self._around.node
-                (self._own.append if is_own else self._send)(action)
+                if action.target == self._around.node:
+                    self._own.append(action)
+                else:
+                    self._send(action)
             elif type(action) is EnterGroup:
                 self._groups.enter(action, now)
             elif type(action) is Train:
@@ -191,9 +197,13 @@ class RuleRunner(Runner):
     def _train(self, model: np.ndarray, now: int) -> None:
         if self._begun is not None and model is self._held and not self.has_finished:
             return  # the loop is at it already
-        rule = self.node and self.node.rule
-        self.common[0] = rule.hand_over()[0] if rule else model
-        updated_in = rule.updated_in if rule else None
+        rule = self.node.rule if self.node else None
+        if rule is None:
+            self.common[0] = model
+            updated_in = None
+        else:
+            self.common[0], _ = rule.hand_over()
+            updated_in = rule.updated_in
         is_average = updated_in not in (None, self._updated_in)
         self._updated_in = updated_in
         if is_average:

@@ -31,7 +31,8 @@ from healmpi.settings import UsageError
 
 LOG = logging.getLogger("healmpi.peer")
 
-WRITING_S, RETRY_S = 1.0, 20.0
+WRITING_S = 1.0
+RETRY_S = 20.0
 """Time between two writes, and after one that has failed."""
 
 CLOSING_S = 60.0
@@ -41,6 +42,10 @@ MOST_WAITING = 100_000
 """Rows of a table that wait in memory. Further ones are dropped, and counted."""
 
 MOST_NAMES = 1000
+"""Names of figures in one log. They all stay in memory."""
+
+MOST_BITS = 1023
+"""A longer whole number may not fit into a float."""
 
 EXAMPLES = {
     "log": 'file, such as "logs/{peer}.h5"',
@@ -49,6 +54,7 @@ EXAMPLES = {
 }
 
 _BLOCK = 2**16
+"""Values that are subtracted at a time."""
 
 
 def path_for(log: Any, address: str, is_shared: bool, argument: str = "log") -> Path:
@@ -59,14 +65,16 @@ def path_for(log: Any, address: str, is_shared: bool, argument: str = "log") -> 
     if not (text and is_path and (is_folder or os.path.basename(text))):
         raise UsageError(argument, log, f"expected the name of a {EXAMPLES[argument]}")
     if is_shared and "{peer}" not in text:
-        text = os.path.join(text, "{peer}") if is_folder else "-{peer}".join(os.path.splitext(text))
-    name = re.sub(r"[^\w.]+", "-", address.partition("~")[0]).strip("-")
+        stem, ending = os.path.splitext(text)
+        text = os.path.join(text, "{peer}") if is_folder else stem + "-{peer}" + ending
+    place, _, _ = address.partition("~")
+    name = re.sub(r"[^\w.]+", "-", place).strip("-")
     return Path(os.path.realpath(path_of(text.replace("{peer}", name))))
 
 
 def figures_of(given: Mapping[str, Any]) -> dict[bytes, float]:
     """The arguments of `Peer.record` as plain numbers. Raises UsageError."""
-    found = {}
+    figures = {}
     for name, value in given.items():
         if not name.isprintable() or not 0 < len(name.encode()) <= TEXT_BYTES:
             raise UsageError(
@@ -74,12 +82,12 @@ def figures_of(given: Mapping[str, Any]) -> dict[bytes, float]:
             )
         shape = getattr(value, "shape", None)
         number = value.item() if shape == () else value
-        is_huge = isinstance(number, int) and number.bit_length() > 1023
+        is_huge = isinstance(number, int) and number.bit_length() > MOST_BITS
         if is_huge or not isinstance(number, numbers.Real):
             shown = f"{type(value).__name__} of shape {[*shape]}" if shape else value
             raise UsageError(name, shown, "expected a real number, or a tensor without dimensions")
-        found[name.encode()] = float(number)
-    return found
+        figures[name.encode()] = float(number)
+    return figures
 
 
 class Diary:
@@ -99,16 +107,23 @@ class Diary:
             raise UsageError("log", str(path), f"{error}; choose another name") from None
         except OSError as error:
             raise UsageError("log", str(path), f"it cannot be written ({error.strerror})") from None
-        self._path, self._life = path, self._writer.lives + 1
+        self._path = path
+        self._life = self._writer.lives + 1
         self._names = {name: number for number, name in enumerate(self._writer.names)}
         self._clock = time.time() - time.monotonic()  # setting the clock later has no effect
-        self._team, self._founded, self._round = 0, math.nan, 0
+        self._team = 0
+        self._founded = math.nan
+        self._round = 0
         self._members = {address}
         self._sent: dict[int, np.ndarray] = {}  # by fragment, until it is answered
         self._squares: list[float] = []  # of the distances by which answers have moved them
-        self.bytes_sent = self.bytes_received = self._steps = self._dropped = 0
+        self.bytes_sent = 0
+        self.bytes_received = 0
+        self._steps = 0
+        self._dropped = 0
         self._waiting: dict[str, list[tuple]] = {}
-        self._lock, self._closing = threading.RLock(), threading.Event()
+        self._lock = threading.RLock()
+        self._closing = threading.Event()
         self._event(STARTED, address)
         self._thread = threading.Thread(target=self._run, name="healmpi.Peer log", daemon=True)
         self._thread.start()
@@ -116,7 +131,9 @@ class Diary:
     def entered(self, team: int, age_s: float, round: int, through: str | None) -> None:
         """The peer has founded a team, or has joined one through an address."""
         with self._lock:
-            self._team, self._founded, self._round = team, time.monotonic() - age_s, round
+            self._team = team
+            self._founded = time.monotonic() - age_s
+            self._round = round
             self._sent = {}
             self._squares = []
             self._steps = 0
@@ -124,7 +141,8 @@ class Diary:
 
     def saw(self, members: Sequence[str]) -> None:
         """These peers are live now, with this one."""
-        before, self._members = self._members, set(members)
+        before = self._members
+        self._members = set(members)
         for address in sorted(before ^ self._members):
             self._event(WENT if address in before else CAME, address)
 
@@ -144,10 +162,20 @@ class Diary:
         if not self._squares:
             return
         moved = math.sqrt(sum(self._squares))
-        traffic = self.bytes_sent, self.bytes_received
-        self._add("rounds", self._steps, is_average, is_hub, len(self._members), *traffic, moved)
+        self._add(
+            "rounds",
+            self._steps,
+            is_average,
+            is_hub,
+            len(self._members),
+            self.bytes_sent,
+            self.bytes_received,
+            moved,
+        )
         self._squares = []
-        self.bytes_sent = self.bytes_received = self._steps = 0
+        self.bytes_sent = 0
+        self.bytes_received = 0
+        self._steps = 0
 
     def record(self, figures: Mapping[bytes, float], step: int) -> None:
         """Add the user's figures. Raises UsageError."""
@@ -186,21 +214,26 @@ class Diary:
         try:
             failure = ""
             while not self._closing.wait(RETRY_S if failure else WRITING_S):
-                before, failure = failure, self._write()
-                if failure and not before:
+                had_failed = bool(failure)
+                failure = self._write()
+                if failure and not had_failed:
                     LOG.warning("%s cannot be written (%s); training goes on", self._path, failure)
-            if failure := self._write(LEFT):
+            if failure := self._write(is_last=True):
                 LOG.warning("%s lacks its last rows (%s)", self._path, failure)
         finally:
             self._writer.close()
 
-    def _write(self, *last: bytes) -> str:
+    def _write(self, is_last: bool = False) -> str:
         """Write what waits, and maybe a last event. Returns why that has failed, or ''."""
         with self._lock:
-            rows = {table: [*found] for table, found in self._waiting.items()}
-            dropped, when = self._dropped, self._when()
-        notes = [(*when, DROPPED, b"%d" % dropped)] * bool(dropped)
-        events = [*rows["events"], *notes, *((*when, kind, b"") for kind in last)]
+            rows = {table: [*waiting] for table, waiting in self._waiting.items()}
+            dropped = self._dropped
+            when = self._when()
+        events = [*rows["events"]]
+        if dropped:
+            events.append((*when, DROPPED, b"%d" % dropped))
+        if is_last:
+            events.append((*when, LEFT, b""))
         try:
             if events or any(rows.values()):
                 self._writer.append(rows | {"events": events})
@@ -213,11 +246,12 @@ class Diary:
         return ""
 
 
-def _squared_distance(one: np.ndarray, other: np.ndarray) -> float:
+def _squared_distance(offered: np.ndarray, sent: np.ndarray) -> float:
     """It makes no further copy of a fragment."""
-    starts = () if one is other else range(0, len(one), _BLOCK)
-    parts = (one[at : at + _BLOCK] - other[at : at + _BLOCK] for at in starts)
-    return sum(map(_squared_length, parts))
+    if offered is sent:
+        return 0.0
+    blocks = (slice(start, start + _BLOCK) for start in range(0, len(offered), _BLOCK))
+    return sum(_squared_length(offered[block] - sent[block]) for block in blocks)
 
 
 def _squared_length(vector: np.ndarray) -> float:

@@ -36,7 +36,9 @@ class Guard:
     def __init__(
         self, settings: PrivacySettings, model: BorrowedModel, local_steps: int, spent: Path | None
     ):
-        self._settings, self._model, self._is_node = settings, model, settings.unit == NODE
+        self._settings = settings
+        self._model = model
+        self._is_node = settings.unit == NODE
         self._watch = Watch(model, everything=not self._is_node)
         self.budget = Budget(settings, 1 if self._is_node else local_steps, spent)
         self._noise = self.budget.plan(1.0) if self._is_node else 0.0
@@ -104,8 +106,9 @@ class Guard:
             )
         else:
             self._watch.check()
-            before, self._steps = self._steps, self._optimizer.steps
-            if before == self._steps:  # the last step that the budget allows is no error
+            steps_before = self._steps
+            self._steps = self._optimizer.steps
+            if steps_before == self._steps:  # the last step that the budget allows is no error
                 self.budget.require()
 
     def release(self, base: np.ndarray, steps: int) -> np.ndarray:

@@ -39,10 +39,12 @@ DESERTED = 5 * TICKS_IN_S
 GIVING_UP = 10 * TICKS_IN_S
 """A hub that has terms but no model forgets them after this time without a peer."""
 
-RENEWING, TICKS_FOR_BYTE = 2 * TICKS_IN_S, 10
+RENEWING = 2 * TICKS_IN_S
+TICKS_FOR_BYTE = 10
 """How often it fetches what is carried beside the model: at most with 100 kB/s."""
 
 STALLED = 60 * TICKS_IN_S
+"""After this time without a piece, it asks anew for what is carried."""
 
 
 class HubMember(Member):
@@ -104,7 +106,8 @@ class HubMember(Member):
         self._digests = entry.state.digests
         self._admission.stays = True
         self._peers = set()
-        self._attended_at = self._renewal = None
+        self._attended_at = None
+        self._renewal = None
         super()._enter(entry)
 
     def _open(self, letter: Envelope, sender: Contact) -> Message | None:
@@ -157,7 +160,8 @@ class HubMember(Member):
         if self._own.terms.most_carried and (is_orphan or self._now >= self._next_renewal):
             self._next_renewal = self._now + STALLED
             self._renewal = self._own.download(self._team, wants_values=False)
-            self._say(peers[0], JOIN, part=self._renewal.ask(peers[0].id))
+            source = peers[0]
+            self._say(source, JOIN, part=self._renewal.ask(source.id))
 
     def _take_carried(self, letter: Envelope, sender: Contact) -> None:
         renewal = self._renewal

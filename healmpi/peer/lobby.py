@@ -13,6 +13,7 @@ from healmpi.config.protocol.catalogue import ALGORITHMS, AVERAGES, RULES, TOPOL
 from healmpi.peer import algorithms, options
 from healmpi.peer.courier import Courier
 from healmpi.peer.directory import Contact, Directory
+from healmpi.peer.download import WORD_BYTES
 from healmpi.peer.envelope import ASK, BLANK, HELLO, HERE, REFUSAL, TERMS, TEXT, WHO, Envelope
 from healmpi.peer.layout import LARGEST_FRAGMENT
 from healmpi.peer.member import REVIEW
@@ -40,7 +41,7 @@ BUILT_IN: dict[str, Any] = {
 
 def plan_for(terms: Terms, most_values: int) -> Plan:
     """What a hub does under these terms. It imports nothing that they name. Raises UsageError."""
-    values = terms.size + terms.most_carried // 4
+    values = terms.size + terms.most_carried // WORD_BYTES
     if values > most_values:
         raise UsageError(
             f"the model has {values:,} values, frozen ones included, and the hub's --max-values is "
@@ -73,7 +74,8 @@ class Lobby:
         self._directory = Directory(post)
         self._courier = Courier(post, self._directory)
         self._head = Envelope(HELLO, post.address, BLANK)
-        self._now = self._next_review = 0
+        self._now = 0
+        self._next_review = 0
         self._usual = options.described(options.plan_of({}, None))  # 0.2.0 names what differs
         self._warning = ""
 
@@ -124,9 +126,9 @@ class Lobby:
             self._warning = warning
             LOG.warning("%s", warning)
 
-    def _refuse(self, to: Contact, description: options.Description) -> None:
+    def _refuse(self, receiver: Contact, description: options.Description) -> None:
         """Newcomers give way only to a team, so it poses as one."""
-        self._send(to, self._head._replace(says=REFUSAL, team=1, description=description))
+        self._send(receiver, self._head._replace(says=REFUSAL, team=1, description=description))
 
-    def _send(self, to: Contact, letter: Envelope) -> None:
-        self._courier.send(to, letter, self._now)
+    def _send(self, receiver: Contact, letter: Envelope) -> None:
+        self._courier.send(receiver, letter, self._now)

@@ -36,6 +36,9 @@ AWAY = 2 * TICKS_IN_S
 LONG = 60 * TICKS_IN_S
 """After this time without an average, a peer that trains warns. The time then doubles."""
 
+SEED_BITS = 31
+"""Peers share no seed, so each draws its own from the system."""
+
 
 class Surroundings(NamedTuple):
     """What a runner needs of its peer.
@@ -169,12 +172,14 @@ class Runner:
     def trained(self, handover: Handover, now: int) -> None:
         """Take the loop's steps. Subclasses call this first."""
         index = handover.fragment
-        self._serial = self._serials[index] = handover.serial
+        self._serial = handover.serial
+        self._serials[index] = handover.serial
         self.has_finished = handover.linger is not None
         if self._waiting_since is None:
             self._waiting_since = now
         if diary := self._around.diary:
-            diary.trained(handover.values, 0 if index else handover.steps, index)
+            steps = handover.steps if index == 0 else 0  # they count once for all fragments
+            diary.trained(handover.values, steps, index)
         if not self.has_company:
             self.common[index] = handover.values
             self._compare(handover.values, index)
@@ -228,7 +233,8 @@ class Runner:
 
     def _works(self, now: int, live: Sequence[Contact]) -> list[int]:
         """Those of the peers that train."""
-        return [*filter(None, (self.work(now), *(contact.work for contact in live)))]
+        works = [self.work(now), *(contact.work for contact in live)]
+        return [work for work in works if work]
 
     def _hop(self, round_trips: Sequence[int]) -> int:
         slack = waits.given_slack(self._around.plan.config.clock)
@@ -239,26 +245,30 @@ class Runner:
         late = now - self._next_cycle
         if late < 0:
             return False
-        self.cycle += 1 + (max(1, late // self._period) if late > AWAY else 0)
-        self._next_cycle = now + self._period - (late if late < self._period / 2 else 0)
+        missed = max(1, late // self._period) if late > AWAY else 0
+        self.cycle += 1 + missed
+        made_up = late if late < self._period / 2 else 0
+        self._next_cycle = now + self._period - made_up
         return True
 
     def _start(self, known: Sequence[int]) -> Start:
-        rng = streams.picker(secrets.randbits(31), "overlay")
+        rng = streams.picker(secrets.randbits(SEED_BITS), "overlay")
         return Start(self._around.node, sorted(known), self.cycle + 1, rng)
 
     def _setup(
         self, settings: Any, overlay: Overlay, model: np.ndarray, pace: Pace, index: int = 0
     ) -> Setup:
         """model: the values of the fragment with this index."""
-        plan, layout, node = self._around[:3]
+        plan = self._around.plan
+        layout = self._around.layout
+        node = self._around.node
         return Setup(
             node,
             plan.config.run.nodes,
             settings,
             overlay,
             model,
-            streams.picker(secrets.randbits(31), "learning"),
+            streams.picker(secrets.randbits(SEED_BITS), "learning"),
             plan.config.chosen.average.at(node, Counts()),
             pace=pace,
             joins=self._joins,

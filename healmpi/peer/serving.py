@@ -13,10 +13,14 @@ from healmpi.peer.keeper import Keeper
 from healmpi.peer.lobby import Lobby, plan_for
 from healmpi.peer.post import Post
 from healmpi.settings import UsageError
+from healmpi.transport.clock import TICKS_IN_S
 
 LOG = logging.getLogger("healmpi.peer")
 
 LOOK_S = 0.1
+"""Time after which a waiting hub looks whether it must stop."""
+
+NS_IN_TICK = 10**9 // TICKS_IN_S
 
 
 def serve(
@@ -63,7 +67,8 @@ def _taught(
     lobby = Lobby(post, most_values)
     begun_ns = time.monotonic_ns()
     while not must_stop():
-        if accepted := lobby.turn((time.monotonic_ns() - begun_ns) // 1000):
+        now = (time.monotonic_ns() - begun_ns) // NS_IN_TICK
+        if accepted := lobby.turn(now):
             terms, plan = accepted
             LOG.info("the team's model has %s values", f"{terms.size:,}")
             return HubMember(plan, terms, terms.layout(), None, post, keeper)
