@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from healmpi.api import inputs
-from healmpi.api.call import File
+from healmpi.api import option_tables
+from healmpi.api.option_tables import CodeOffering, File
 from healmpi.learning.privacy.options import SAMPLE
 from healmpi.peer.diary import figures_of
 from healmpi.peer.farewell import FAREWELL
@@ -215,6 +216,6 @@ class Peer:
 
 
 def _plan_of(options: Mapping[str, Any] | File | None) -> Plan:
-    with inputs.Objects({}).offering() as offering:
-        table, folder = inputs.read(options, offering)
+    with contextlib.ExitStack() as stack:
+        table, folder = option_tables.read(options, CodeOffering(stack))
         return plan_of(table, folder)

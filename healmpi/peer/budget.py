@@ -11,7 +11,7 @@ from pathlib import Path
 from healmpi.learning.privacy.accounting import Spending, epsilon_of, noise_for
 from healmpi.learning.privacy.options import PrivacySettings
 from healmpi.nesting import parse_json
-from healmpi.results.folder import write_whole
+from healmpi.results.whole_files import write_whole
 from healmpi.settings import UsageError
 
 FORMAT = "healmpi spent 1"

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from healmpi.algorithms.heal_fast.hub import Waits
-from healmpi.clocks import timeouts
+from healmpi.clocks.waits import way_of
 from healmpi.overlay.roster.leader import Roster
 from healmpi.pace import Pace
 from healmpi.transport.clock import TICKS_IN_S
@@ -47,7 +47,7 @@ class Durations(NamedTuple):
         return Durations(
             hop=hop,
             work=statistics.median_low(works or [0]),
-            latency=LEEWAY + timeouts.way_of(statistics.median_low(round_trips or [0])),
+            latency=LEEWAY + way_of(statistics.median_low(round_trips or [0])),
             lag=min(LONGEST_ROUND, statistics.median_high(lags)),
         )
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 import numpy as np
 
 from healmpi.algorithms.averaging import Average
-from healmpi.clocks import timeouts
+from healmpi.clocks.waits import group_patience
 from healmpi.messages import GROUP_REDUCTION, Message
 from healmpi.node import EnterGroup, Event, GroupAbandoned
 from healmpi.pace import Pace
@@ -56,7 +56,7 @@ class Groups:
             self._slowness * FLOAT32_BYTES * self._size * max(1, peers) / BYTES_IN_TICK
         )
         pace = pace.longer(0, transfer)
-        self._open.patience = timeouts.group_patience(pace)
+        self._open.patience = group_patience(pace)
         return pace
 
     @property

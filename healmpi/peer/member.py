@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, ClassVar
 
 import numpy as np
@@ -16,7 +16,6 @@ from healmpi.overlay.roster.leader import DEDICATED, ORDINARY, UNREACHABLE
 from healmpi.peer import download, options, roll
 from healmpi.peer.admission import Admission, Belongings, Entry
 from healmpi.peer.attendance import Attendance
-from healmpi.peer.by_rule import RuleRunner
 from healmpi.peer.contents import is_sound
 from healmpi.peer.courier import Courier
 from healmpi.peer.desk import Desk
@@ -97,6 +96,7 @@ class Member:
         keeper: Keeper | None = None,
     ):
         self._plan = plan
+        self._new_runner = _runner_class(plan)
         self._own = own
         self._post = post
         self._diary = diary
@@ -408,8 +408,7 @@ class Member:
         )
         cycle = welcome.cycle if welcome else 0
         standing = Standing(self._entries, state.fragments, state.momentum, cycle, state.round)
-        kind = ExactRunner if self._plan.exact else RuleRunner
-        runner = kind(around, standing, self._now)
+        runner = self._new_runner(around, standing, self._now)
         runner.has_finished = self._ending is not None
         self.runner = runner
         self._write_row()
@@ -570,3 +569,11 @@ class Member:
         if says == NODE and self.runner is not None:
             needed_for += self.runner.patience
         self._courier.send(to, letter, self._now, needed_for)
+
+
+def _runner_class(plan: options.Plan) -> Callable[[Surroundings, Standing, int], Runner]:
+    if plan.exact:
+        return ExactRunner
+    from healmpi.peer.by_rule import RuleRunner  # only it needs the hub groups of transport/
+
+    return RuleRunner

@@ -114,9 +114,9 @@ def _set_options(sections: Mapping[str, Any]) -> Iterator[str]:
     algorithm = ALGORITHMS.get(sections["run"].algorithm)
     for title, section in sections.items():
         implied = algorithm.options.get(title, {}) if algorithm else {}
-        defaults = _defaults(type(section))
-        for name in field_names(type(section)):
-            if getattr(section, name) != implied.get(name, getattr(defaults, name)):
+        kind: type = type(section)
+        for name in field_names(kind):
+            if getattr(section, name) != implied.get(name, getattr(_defaults(kind), name)):
                 yield f"{title}.{name}"
 
 

@@ -248,17 +248,16 @@ def _algorithm_sections() -> list[type[Section]]:
 
 ALGORITHM_SECTIONS = _algorithm_sections()
 
-PROTOCOL_SECTIONS: dict[str, type[Section]] = {
-    kind.title: kind
-    for kind in (
-        RunSection,
-        LoopModelSection,
-        LoopLearnerSection,
-        *ALGORITHM_SECTIONS,
-        PrivacySettings,
-        ClockSection,
-    )
-}
+_IN_ORDER: list[type[Section]] = [
+    RunSection,
+    LoopModelSection,
+    LoopLearnerSection,
+    *ALGORITHM_SECTIONS,
+    PrivacySettings,
+    ClockSection,
+]
+
+PROTOCOL_SECTIONS = {kind.title: kind for kind in _IN_ORDER}
 """The sections by title. Peers compare their options in this order, also with other releases."""
 
 
