@@ -37,14 +37,16 @@ class _Cube:
             while nodes % axis == 0:
                 self._axes.insert(0, axis)
                 nodes //= axis
-        self.size, self.steps = math.prod(self._axes), len(self._axes)
+        self.size = math.prod(self._axes)
+        self.steps = len(self._axes)
 
     def row(self, node: int, step: int) -> Row:
         """After the last step the sequence repeats."""
         if not self.steps:
             return {node: 1}
         step %= self.steps
-        stride, axis = math.prod(self._axes[:step]), self._axes[step]
+        stride = math.prod(self._axes[:step])
+        axis = self._axes[step]
         first = node - node // stride % axis * stride
         return {first + point * stride: 1 for point in range(axis)}
 
@@ -58,13 +60,16 @@ class _Blocks:
     """
 
     def __init__(self, nodes: int, base: int):
-        self._nodes, self._base = nodes, base
+        self._nodes = nodes
+        self._base = base
         self._blocks: list[tuple[int, _Cube, _Cube]] = []  # first node, the block, one part
-        first, power = 0, base ** nodes.bit_length()
+        first = 0
+        power = base ** nodes.bit_length()
         while first < nodes:
             if size := (nodes - first) // power * power:
                 self._blocks.append((first, _Cube(size, base), _Cube(power, base)))
-            first, power = first + size, power // base
+            first += size
+            power //= base
         _, whole, part = self._blocks[0]
         self._within = whole.steps
         self.steps = whole.steps + (1 + part.steps if len(self._blocks) > 1 else 0)
@@ -72,7 +77,8 @@ class _Blocks:
     def row(self, node: int, step: int) -> Row:
         own = sum(first <= node for first, _, _ in self._blocks) - 1
         first, whole, part = self._blocks[own]
-        turn, last = step - self._within, len(self._blocks) - 1
+        turn = step - self._within
+        last = len(self._blocks) - 1
         if 0 <= turn <= min(own, last - 1):
             return self._trade(node, turn)
         if turn < 0 or part.size == 1:
@@ -83,7 +89,8 @@ class _Blocks:
     def _trade(self, node: int, turn: int) -> Row:
         """Link the i-th node after block `turn` to the i-th node of each part of that block."""
         first, whole, part = self._blocks[turn]
-        end, total = first + whole.size, self._nodes - first
+        end = first + whole.size
+        total = self._nodes - first
         if node >= end:
             peers = range(first + node - end, end, part.size)
             return {**dict.fromkeys(peers, part.size), node: total - whole.size}
@@ -95,7 +102,7 @@ class _Blocks:
         idle = part.size - later
         start = (number * idle + place - later) // self._base * self._base
         group = range(start, min(start + self._base, whole.size // part.size * idle))
-        return {first + one // idle * part.size + later + one % idle: 1 for one in group}
+        return {first + index // idle * part.size + later + index % idle: 1 for index in group}
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,14 +131,13 @@ class BaseK(Periodic):
 
     def __init__(self, settings: BaseKSettings, nodes: int, seed: int):
         super().__init__(settings, nodes, seed)
-        self.view_size, base = settings.degree, settings.degree + 1
-        self._group, self._groups = min(
-            (
-                (_Blocks(nodes // groups.size, base), groups)
-                for groups in (_Cube(nodes, base), _Cube(1, base))
-            ),
-            key=lambda both: both[0].steps + both[1].steps,
+        self.view_size = settings.degree
+        base = settings.degree + 1
+        self._groups = min(
+            (_Cube(nodes, base), _Cube(1, base)),
+            key=lambda groups: _Blocks(nodes // groups.size, base).steps + groups.steps,
         )
+        self._group = _Blocks(nodes // self._groups.size, base)
         self.period = self._group.steps + self._groups.steps
 
     def links(self, node: int, step: int) -> tuple[int, ...]:

@@ -43,9 +43,11 @@ class DoubleTree(Graph):
 
     def _trees(self, node: int) -> tuple[list[int], list[int]]:
         last = self.nodes - 1
-        return self._near(node), [last - one for one in self._near(last - node)[::-1]]
+        mirrored = [last - peer for peer in reversed(self._near(last - node))]
+        return self._near(node), mirrored
 
     def _near(self, node: int) -> list[int]:
         """Return the parent and the children in the first tree."""
-        near = (node - 1) // 2, 2 * node + 1, 2 * node + 2
-        return [one for one in near if 0 <= one < self.nodes]
+        parent = (node - 1) // 2
+        children = (2 * node + 1, 2 * node + 2)
+        return [peer for peer in (parent, *children) if 0 <= peer < self.nodes]

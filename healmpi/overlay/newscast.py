@@ -120,12 +120,15 @@ class NewscastNode(Overlay):
             raise ValueError(
                 f"view of node {node} must not contain duplicates or the node itself: {view}"
             )
-        self.node, self.size, self._rng = node, size, rng
+        self.node = node
+        self.size = size
+        self._rng = rng
         self.view: tuple[int, ...] = tuple(view)
         self.entries = sorted(view)
         self.news: tuple[int, ...] = (node, *self.entries)
         self.received: list[Sequence[int]] = []
-        self.random_bits, self._answered = 0, False
+        self.random_bits = 0
+        self._answered = False
 
     @property
     def ages(self) -> dict[int, int]:
@@ -139,22 +142,25 @@ class NewscastNode(Overlay):
             return []
         self.grow_older()
         partner = self.choose_partner()
-        return (
-            []
-            if partner is None
-            else [Message(NEWS_REQUEST, self.node, partner, cycle, tick, self.news)]
-        )
+        if partner is None:
+            return []
+        return [Message(NEWS_REQUEST, self.node, partner, cycle, tick, self.news)]
 
     def grow_older(self) -> None:
         """Begin a cycle: increase the age of all entries, and prepare the news."""
         entries = [entry + YEAR if entry < OLDEST else entry for entry in self.entries]
-        self.entries, self.news, self._answered = entries, (self.node, *entries), not entries
+        self.entries = entries
+        self.news = (self.node, *entries)
+        self._answered = not entries
 
     def choose_partner(self) -> int | None:
         """Return the peer to exchange views with in this cycle, or None if the view is empty."""
-        entries = self.entries
-        bits = self.random_bits = self._rng.getrandbits(RANDOM_BITS)
-        return entries[(bits >> 96) * len(entries) >> 32] & IDS if entries else None
+        self.random_bits = self._rng.getrandbits(RANDOM_BITS)
+        if not self.entries:
+            return None
+        draw = self.random_bits >> (RANDOM_BITS - 32)
+        place = draw * len(self.entries) >> 32
+        return self.entries[place] & IDS
 
     def has_all(self) -> bool:
         """Whether the partner has answered."""
@@ -164,24 +170,27 @@ class NewscastNode(Overlay):
         """Answer all requests."""
         # Merge later, in one step: otherwise nodes with larger ids would receive what nodes with
         # smaller ids have merged, but never the reverse.
-        self.received += [one.payload for one in messages]
-        self._answered = self._answered or any(one.kind == NEWS_REPLY for one in messages)
+        self.received += [message.payload for message in messages]
+        self._answered = self._answered or any(message.kind == NEWS_REPLY for message in messages)
         return [
-            Message(NEWS_REPLY, self.node, one.source, one.cycle, tick, self.news)
-            for one in messages
-            if one.kind == NEWS_REQUEST
+            Message(NEWS_REPLY, self.node, message.source, message.cycle, tick, self.news)
+            for message in messages
+            if message.kind == NEWS_REQUEST
         ]
 
     def merge(self) -> None:
         """Keep the latest entry of each id, and of these the `size` latest."""
         if self.received:
-            received, self.received = self.received, []
-            self.entries = self._latest(sorted(chain(self.entries, *received)))
+            self.entries = self._latest(sorted(chain(self.entries, *self.received)))
+            self.received = []
             self.view = tuple([entry & IDS for entry in self.entries])
 
     def _latest(self, entries: Sequence[int]) -> list[int]:
         # A hot loop: in small runs it takes a fifth of a cycle.
-        size, known, kept, end = self.size, {self.node}, [], NEVER
+        size = self.size
+        known = {self.node}
+        kept = []
+        end = NEVER
         for entry in entries:
             if entry >= end:
                 break
@@ -193,17 +202,20 @@ class NewscastNode(Overlay):
                     end = (entry | IDS) + 1  # include entries as recent as this one
         if len(kept) > size:
             first = bisect_left(kept, kept[-1] & ~IDS)
-            kept[first:] = self._some_of(kept[first:], size - first)
+            kept[first:] = self._break_tie(kept[first:], size - first)
         return kept
 
-    def _some_of(self, entries: Sequence[int], count: int) -> list[int]:
+    def _break_tie(self, entries: Sequence[int], count: int) -> list[int]:
         """Return a random choice of `count` equally recent entries.
 
         It takes the ids with the smallest values of a random polynomial over a prime field. All
         orders of any three ids are equally likely (Wegman, Carter 1981).
         """
-        bits, prime = self.random_bits, PRIME
-        square, linear, constant = bits >> 64 & prime, bits >> 32 & prime, bits & prime
+        bits = self.random_bits
+        prime = PRIME
+        square = bits >> 64 & prime
+        linear = bits >> 32 & prime
+        constant = bits & prime
         values = [
             (((square * (peer := entry & IDS) + linear) * peer + constant) % prime, entry)
             for entry in entries
@@ -238,7 +250,8 @@ class OpenNewscastNode(NewscastNode):
 
     def __init__(self, node: int, size: int, view: Sequence[int], rng: random.Random):
         super().__init__(0, size, (), rng)
-        self._ids, self._numbers = [node], {node: 0}
+        self._ids = [node]
+        self._numbers = {node: 0}
         self.set_view(view)
 
     def _number(self, peer: int) -> int:
@@ -255,11 +268,11 @@ class OpenNewscastNode(NewscastNode):
     def advance(self, offset: int, tick: int, cycle: int) -> list[Message]:
         sent = super().advance(offset, tick, cycle)
         self.view = tuple(self._ids[entry & IDS] for entry in self.entries)
-        return [self._outgoing(one, self._ids[one.target]) for one in sent]
+        return [self._outgoing(request, self._ids[request.target]) for request in sent]
 
     def receive(self, tick: int, messages: Sequence[Message]) -> list[Message]:
         answers = super().receive(tick, [*map(self._incoming, messages)])
-        return [self._outgoing(one, one.target) for one in answers]
+        return [self._outgoing(answer, answer.target) for answer in answers]
 
     def _outgoing(self, message: Message, target: int) -> Message:
         ids = [self._ids[entry & IDS] for entry in message.payload]
@@ -315,18 +328,18 @@ class Newscast(Topology):
     ) -> int:
         if altered_answers:
             return 0
-        chosen = [(node, one.choose_partner()) for node, one in overlays.items()]
+        chosen = [(node, overlay.choose_partner()) for node, overlay in overlays.items()]
         pairs = [(node, partner) for node, partner in chosen if partner is not None]
-        met = [pair for pair in pairs if pair[1] in overlays]
+        met = [(node, partner) for node, partner in pairs if partner in overlays]
         source, target = np.array(pairs, np.int64).reshape(-1, 2).T
         sizes = np.full(self.nodes, -1)
-        sizes[list(overlays)] = [len(one.entries) + 1 for one in overlays.values()]
+        sizes[list(overlays)] = [len(overlay.entries) + 1 for overlay in overlays.values()]
         count_requests(tally, KINDS, source, target, sizes[source], sizes[target])
 
         _merge_all(overlays, met, self.view_size)
         for node in overlays.keys() - chain.from_iterable(met):
             overlays[node].grow_older()
-        return 1 + bool(pairs)
+        return 2 if pairs else 1
 
 
 def _merge_all(
@@ -338,36 +351,53 @@ def _merge_all(
     """
     ends = np.array(met, np.int64)
     own = np.unique(ends)
-    nodes = [overlays[node] for node in own.tolist()]
-    if not nodes:
+    merging = [overlays[node] for node in own.tolist()]
+    if not merging:
         return
-    padded = [one.entries + [NOTHING] * (size - len(one.entries)) for one in nodes]
+    padded = [overlay.entries + [NOTHING] * (size - len(overlay.entries)) for overlay in merging]
     views = np.fromiter(chain.from_iterable(padded), np.int64).reshape(-1, size)
     news = np.column_stack([own, np.where(views < OLDEST, views + YEAR, views)])
-    every, pairs = np.arange(len(own)), np.searchsorted(own, ends).T
-    node = np.concatenate([every, *pairs]).repeat(size + 1)
-    entry = news[np.concatenate([every, *pairs[::-1]])].ravel()
+    rows = np.arange(len(own))
+    pairs = np.searchsorted(own, ends).T
+    node = np.concatenate([rows, *pairs]).repeat(size + 1)
+    entry = news[np.concatenate([rows, *pairs[::-1]])].ravel()
 
     # Keep the latest entry of each id: sort by node, id and age.
     key = np.sort(node << 31 | (entry & IDS) << AGE_BITS | entry >> ID_BITS)
     same = key[1:] >> AGE_BITS == key[:-1] >> AGE_BITS
     key = key[np.concatenate([[True], ~same]) & (key & NOTHING != NOTHING)]
     key = key[key >> AGE_BITS & IDS != own[key >> 31]]
-    node, peer, age = key >> 31, key >> AGE_BITS & IDS, key & 2**AGE_BITS - 1
+    node = key >> 31
+    peer = key >> AGE_BITS & IDS
+    age = key & 2**AGE_BITS - 1
+    _keep_latest(merging, node, peer, age, size)
 
-    # Keep the `size` latest: sort each node's entries by age, the value of `_some_of` and id.
-    bits = b"".join([one.random_bits.to_bytes(RANDOM_BITS // 8, "little") for one in nodes])
-    words = np.frombuffer(bits, "<u4").astype(np.int64).reshape(len(own), -1) & PRIME
+
+def _keep_latest(
+    merging: Sequence[NewscastNode], node: np.ndarray, peer: np.ndarray, age: np.ndarray, size: int
+) -> None:
+    """Give each overlay its `size` latest entries.
+
+    node, peer, age: int64 [entries]. `node` is the place in `merging`, ascending.
+    """
+    # Sort each node's entries by age, the value of `_break_tie` and id.
+    bits = b"".join(
+        [overlay.random_bits.to_bytes(RANDOM_BITS // 8, "little") for overlay in merging]
+    )
+    words = np.frombuffer(bits, "<u4").astype(np.int64).reshape(len(merging), -1) & PRIME
     constant, linear, square = (words[:, place][node] for place in range(3))
     value = ((square * peer % PRIME + linear) * peer + constant) % PRIME
-    counts = np.bincount(node, minlength=len(own))
-    table = np.full((len(own), counts.max()), 2**62)
+    counts = np.bincount(node, minlength=len(merging))
+    table = np.full((len(merging), counts.max()), 2**62)
     column = np.arange(len(node)) - (np.cumsum(counts) - counts)[node]
     table[node, column] = (age << 31 | value) << ID_BITS | peer
     table = np.sort(table, axis=1)[:, :size]
     entries = np.sort(table >> 31 & ~IDS | table & IDS, axis=1)
     ids = (entries & IDS).tolist()
-    for one, row, view, count in zip(nodes, entries.tolist(), ids, counts.tolist(), strict=True):
+    for overlay, row, view, count in zip(
+        merging, entries.tolist(), ids, counts.tolist(), strict=True
+    ):
         if count < size:
             del row[count:], view[count:]
-        one.entries, one.view = row, tuple(view)
+        overlay.entries = row
+        overlay.view = tuple(view)

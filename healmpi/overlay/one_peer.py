@@ -18,7 +18,8 @@ class OnePeer(Periodic):
 
     def __init__(self, settings: Any, nodes: int, seed: int):
         super().__init__(settings, nodes, seed)
-        self.view_size, self.period = 1, (nodes - 1).bit_length()
+        self.view_size = 1
+        self.period = (nodes - 1).bit_length()
 
     def links(self, node: int, step: int) -> tuple[int, ...]:
         return ((node + 2**step) % self.nodes,)

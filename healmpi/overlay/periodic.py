@@ -47,7 +47,9 @@ class PeriodicNode(Overlay):
     __slots__ = ("_step", "_topology", "node", "view")
 
     def __init__(self, node: int, topology: Periodic):
-        self.node, self._topology, self._step = node, topology, 0
+        self.node = node
+        self._topology = topology
+        self._step = 0
         self.view: tuple[int, ...] = ()
 
     def advance(self, offset: int, tick: int, cycle: int) -> list[Message]:

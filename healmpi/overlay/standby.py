@@ -40,7 +40,10 @@ AHEAD = kind("ahead")
 
 KINDS = (HEARTBEAT, FOLLOWING, PROBE, AHEAD)
 
-BEAT, SUSPECT, CLAIM, CHOOSE = 0, 1, 3, 4
+BEAT = 0
+SUSPECT = 1
+CLAIM = 3
+CHOOSE = 4
 """The ticks of a cycle in which a node acts."""
 
 PROBES = 3
@@ -71,7 +74,8 @@ class StandbyNode(Overlay):
     head_start: ClassVar[int] = 1  # clients wait for the heartbeat
 
     def __init__(self, start: Start, nodes: int):
-        self.node, self._nodes = start.node, nodes
+        self.node = start.node
+        self._nodes = nodes
         self.since = max(start.cycle, FIRST_CYCLE)
         self._last_cycle = start.cycle - 1
         # Since the last choice: the clients and `since` of each server that was heard, and the
@@ -114,7 +118,8 @@ class StandbyNode(Overlay):
     def receive(self, tick: int, messages: Sequence[Message]) -> list[Message]:
         answers: list[Message] = []
         for message in messages:
-            source, cycle = message.source, message.cycle
+            source = message.source
+            cycle = message.cycle
             if message.kind == HEARTBEAT:
                 self._heard[source] = message.payload
             elif message.kind == AHEAD:
@@ -131,10 +136,13 @@ class StandbyNode(Overlay):
         """Send the heartbeats of a cycle."""
         if cycle > self._last_cycle + 1:
             # The node was away. Its model is old, and a successor may have taken its place.
-            self.since, self._heard, self._ahead = cycle, {}, {}
+            self.since = cycle
+            self._heard = {}
+            self._ahead = {}
             self._follow(None if self.is_hub() else self.server)
         self._last_cycle = cycle
-        clients, self._clients = len(self._clients), set()
+        clients = len(self._clients)
+        self._clients = set()
         if self.is_hub() and self._heard:
             # A rival was heard after the last step. Both compare the numbers that they have sent.
             self._heard[self.node] = self._announced, self.since
@@ -157,7 +165,7 @@ class StandbyNode(Overlay):
         self._ahead = {}
         near = {(self.node - distance) % self._nodes for distance in DISTANCES}
         targets = [*self.hubs() * PROBES, *sorted(near - {self.node, self.server})]
-        return to_each(targets, PROBE, self.node, cycle, tick, None, self.since)
+        return to_each(targets, PROBE, self.node, cycle, tick, number=self.since)
 
     def _choose(self) -> None:
         """Follow the best server that was heard. Without one, keep the old one, or ask others."""
@@ -166,11 +174,16 @@ class StandbyNode(Overlay):
         elif self.server is None:
             named = {server for servers in self._ahead.values() for server in servers}
             self._follow(min(named - {self.node}, default=None))
-        self._heard, self._ahead = {}, {}
+        self._heard = {}
+        self._ahead = {}
 
     def _best(self) -> int:
-        heard = self._heard
-        return min(heard, key=lambda node: (-heard[node][0], heard[node][1], node))
+        return min(self._heard, key=self._precedence)
+
+    def _precedence(self, server: int) -> tuple[int, int, int]:
+        """Sorts servers: the most clients first, then by the list of successors."""
+        clients, since = self._heard[server]
+        return -clients, since, server
 
     def _follow(self, server: int | None) -> None:
         self.server = server

@@ -140,14 +140,11 @@ class Chord(Graph):
         return settings
 
     def links(self, node: int) -> tuple[int, ...]:
-        fingers = [
-            2**index for index in range(self.settings.fingers or (self.nodes - 1).bit_length())
-        ]
-        return at_distances(
-            node,
-            self.nodes,
-            [*fingers, *(-finger for finger in fingers)] if self.settings.both_ways else fingers,
-        )
+        count = self.settings.fingers or (self.nodes - 1).bit_length()
+        fingers = [2**index for index in range(count)]
+        if self.settings.both_ways:
+            fingers += [-finger for finger in fingers]
+        return at_distances(node, self.nodes, fingers)
 
 
 @dataclass(frozen=True, slots=True)
@@ -172,13 +169,13 @@ class FedLay(Graph):
 
     @cached_property
     def _table(self) -> list[tuple[int, ...]]:
-        found: list[set[int]] = [set() for _ in range(self.nodes)]
+        neighbours: list[set[int]] = [set() for _ in range(self.nodes)]
         for ring in range(self.settings.rings):
             order = list(range(self.nodes))
             streams.picker(self.seed, "fedlay", ring).shuffle(order)
             for place, node in enumerate(order):
-                found[node] |= {order[place - 1], order[(place + 1) % self.nodes]}
-        return [tuple(sorted(peers - {node})) for node, peers in enumerate(found)]
+                neighbours[node] |= {order[place - 1], order[(place + 1) % self.nodes]}
+        return [tuple(sorted(peers - {node})) for node, peers in enumerate(neighbours)]
 
 
 # Other graphs of equal nodes.
@@ -269,10 +266,12 @@ class Dumbbell(Graph):
 
     def links(self, node: int) -> tuple[int, ...]:
         half = self.nodes // 2
+        # The last node of the first half is linked to the first node of the second half.
         if node < half:
-            # The last node of the first half is linked to the first node of the second half.
-            return (*range(node), *range(node + 1, half + (node == half - 1)))
-        return (*range(half - (node == half > 0), node), *range(node + 1, self.nodes))
+            stop = half + 1 if node == half - 1 else half
+            return (*range(node), *range(node + 1, stop))
+        start = half - 1 if node == half and half > 0 else half
+        return (*range(start, node), *range(node + 1, self.nodes))
 
 
 # Fixed servers.

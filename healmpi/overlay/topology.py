@@ -165,7 +165,9 @@ class Topology(Configured):
     hubs_wanted: int = 0
 
     def __init__(self, settings: Any, nodes: int, seed: int):
-        self.settings, self.nodes, self.seed = settings, nodes, seed
+        self.settings = settings
+        self.nodes = nodes
+        self.seed = seed
 
     @classmethod
     def resolve(cls, settings: Any, nodes: int) -> Any:
@@ -254,7 +256,9 @@ def count_requests(
     lost = answer_ids < 0
     if lost.any():
         tally(request, target[lost], lost=1)
-        source, target, answer_ids = source[~lost], target[~lost], answer_ids[~lost]
+        source = source[~lost]
+        target = target[~lost]
+        answer_ids = answer_ids[~lost]
         ids = ids[~lost] if isinstance(ids, np.ndarray) else ids
     tally(request, target, into=1, ids_in=ids)
     tally(answer, target, out=1, ids_out=answer_ids)
@@ -298,9 +302,10 @@ class _Others(Sequence[int]):
     def __init__(self, start: Start):
         self._known = start.known if isinstance(start.known, Sequence) else sorted(start.known)
         self._own = bisect_left(self._known, start.node)
-        self._size = len(self._known) - (
-            self._own < len(self._known) and self._known[self._own] == start.node
-        )
+        self._size = len(self._known)
+        self._skips_own = self._own < self._size and self._known[self._own] == start.node
+        if self._skips_own:
+            self._size -= 1
 
     def __len__(self) -> int:
         return self._size
@@ -308,4 +313,6 @@ class _Others(Sequence[int]):
     def __getitem__(self, place: Any) -> Any:
         if not 0 <= place < self._size:
             raise IndexError(place)
-        return self._known[place + (place >= self._own and self._size < len(self._known))]
+        if self._skips_own and place >= self._own:
+            return self._known[place + 1]
+        return self._known[place]

@@ -34,7 +34,9 @@ Warm-up cycles have numbers up to 0, and keys must not be negative.
 
 USUAL_PEERS = 10
 
-LOCAL, ORACLE, PAIRS = "local", "oracle", "pairs"
+LOCAL = "local"
+ORACLE = "oracle"
+PAIRS = "pairs"
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +62,9 @@ class UniformNode(Overlay):
     __slots__ = ("_rng", "_topology", "node", "view")
 
     def __init__(self, node: int, topology: Uniform, rng: random.Random):
-        self.node, self._topology, self._rng = node, topology, rng
+        self.node = node
+        self._topology = topology
+        self._rng = rng
         self.view: tuple[int, ...] = ()
 
     def advance(self, offset: int, tick: int, cycle: int) -> list[Message]:
@@ -105,7 +109,7 @@ class Uniform(Topology):
         """Return the peers of a node, distinct ids without its own. rng: its random stream."""
         if self.settings.sampling == LOCAL:
             others = rng.sample(range(self.nodes - 1), self.view_size)
-            return tuple(peer + (peer >= node) for peer in others)
+            return tuple(peer + 1 if peer >= node else peer for peer in others)
         if cycle != self._cycle:
             self._arrange(cycle)
         place = self._places[node]
@@ -116,7 +120,8 @@ class Uniform(Topology):
 
     def _opponent(self, place: int, number: int) -> int:
         """Return the place of a node's partner in round `number`, or `place` if it has none."""
-        places, last = self._rounds, self.nodes - 1
+        places = self._rounds
+        last = self.nodes - 1
         if place == places:
             # The last node meets the node at place i with 2 i = number, modulo `places`.
             return number * (places + 1) // 2 % places
@@ -131,7 +136,9 @@ class Uniform(Topology):
     def _arrange(self, cycle: int) -> None:
         """Sample for all nodes. Every rank gets the same result."""
         rng = streams.picker(self.seed, "oracle", cycle + ALL_CYCLES)
-        self._cycle, self._circle, self._places = cycle, list(range(self.nodes)), [0] * self.nodes
+        self._cycle = cycle
+        self._circle = list(range(self.nodes))
+        self._places = [0] * self.nodes
         rng.shuffle(self._circle)
         for place, node in enumerate(self._circle):
             self._places[node] = place

@@ -110,7 +110,7 @@ class Unanswered(NamedTuple):
         return self.keys & 0xFFFFFFFF
 
     def only(self, which: np.ndarray) -> Unanswered:
-        return Unanswered(*(one[which] for one in self))
+        return Unanswered(*(column[which] for column in self))
 
 
 class VectorizedElevator:
@@ -145,7 +145,8 @@ class VectorizedElevator:
         self.mine = mine
         self._allgather = allgather
         self._threads = threads
-        self._keys, self._numbers = RandomKeys.of(seed), sample_numbers(settings.view_size)
+        self._keys = RandomKeys.of(seed)
+        self._numbers = sample_numbers(settings.view_size)
         self.alive = np.append(np.ones(nodes, bool), False)
         self.born = np.full(nodes + 1, first_cycle)
         self.views = np.full((nodes + 1, settings.view_size), -1, np.int32)
@@ -158,7 +159,7 @@ class VectorizedElevator:
     def state(self) -> dict[str, Any]:
         return {
             **{name: getattr(self, name) for name in ARRAYS},
-            "asked": [tuple(one) for one in self.asked],
+            "asked": [tuple(asked) for asked in self.asked],
             "dropped": list(self.dropped),
             "unanswered": tuple(self.unanswered),
         }
@@ -166,7 +167,7 @@ class VectorizedElevator:
     def restore(self, state: dict[str, Any]) -> None:
         for name in ARRAYS:
             setattr(self, name, state[name])
-        self.asked.extend(Asked(*one) for one in state["asked"])
+        self.asked.extend(Asked(*fields) for fields in state["asked"])
         self.dropped.extend(state["dropped"])
         self.unanswered = Unanswered(*state["unanswered"])
 
@@ -174,28 +175,29 @@ class VectorizedElevator:
 
     def introduce(self, newcomers: np.ndarray, cycle: int) -> None:
         """Give new nodes a view of random live nodes. newcomers: ids, ascending."""
-        known, size = np.flatnonzero(self.alive), self.settings.view_size
+        known = np.flatnonzero(self.alive)
+        size = self.settings.view_size
         self.born[newcomers] = cycle
         self.unanswered = self.unanswered.only(~np.isin(self.unanswered.nodes, newcomers))
         for first in range(0, len(newcomers), NODES_PER_BLOCK):
-            some = newcomers[first : first + NODES_PER_BLOCK]
-            totals, wanted = np.full(len(some), len(known)), np.full(len(some), size)
-            keys = keys_of(self._keys.picks, cycle, some, LIVE)
-            self.views[some] = sample_rows(
+            block = newcomers[first : first + NODES_PER_BLOCK]
+            totals = np.full(len(block), len(known))
+            wanted = np.full(len(block), size)
+            keys = keys_of(self._keys.picks, cycle, block, LIVE)
+            self.views[block] = sample_rows(
                 keys,
                 self._numbers,
                 totals,
                 lambda _, places: known[places].astype(np.int32),
-                some[:, None],
+                block[:, None],
                 wanted,
             )
 
     def hubs(self) -> np.ndarray:
         """Return for each node whether it is alive and considers itself a hub: bool [nodes]."""
         preferred = self.views[:-1, : self.settings.hub_count]
-        return (preferred == np.arange(self.nodes, dtype=np.int32)[:, None]).any(
-            axis=1
-        ) & self.alive[:-1]
+        own_ids = np.arange(self.nodes, dtype=np.int32)[:, None]
+        return (preferred == own_ids).any(axis=1) & self.alive[:-1]
 
     def degrees(self) -> np.ndarray:
         """Return the number of live nodes whose views contain each node: int64 [nodes]."""
@@ -205,9 +207,8 @@ class VectorizedElevator:
     # A cycle.
 
     def advance(self, cycle: int) -> list[tuple[Kind, Kind, Exchange]]:
-        self.asked.append(
-            Asked(cycle, np.where(self.alive[:, None], self.views, np.int32(-1)), self.alive.copy())
-        )
+        live_views = np.where(self.alive[:, None], self.views, np.int32(-1))
+        self.asked.append(Asked(cycle, live_views, self.alive.copy()))
         silent = self._silent_peers(cycle)
         self.dropped.append(silent)
         mine = self.mine
@@ -218,7 +219,7 @@ class VectorizedElevator:
         ]
         labels = self._labels()
         chosen = self._each(
-            lambda block: self._select_hubs(block, _of(silent, block), labels), blocks
+            lambda block: self._select_hubs(block, _peers_of(silent, block), labels), blocks
         )
         wanted = np.zeros(self.nodes + 1, bool)
         for _, contacts in chosen:
@@ -226,17 +227,14 @@ class VectorizedElevator:
         order = shuffled_ids(key_of(self._keys.rings, cycle), np.arange(self.nodes))
         askers = self._asker_lists(np.flatnonzero(wanted & self.alive), order.astype(np.int32))
         new = self._each(
-            lambda block, one: self._renew(cycle, block, one, _of(silent, block), askers),
+            lambda block, hubs: self._renew(cycle, block, hubs, _peers_of(silent, block), askers),
             blocks,
             chosen,
         )
+        backward_targets = [contacts for _, contacts in chosen]
         traffic = [
             (CACHE_REQUEST, CACHE_REPLY, self._count_views()),
-            (
-                BACKWARD_REQUEST,
-                BACKWARD_REPLY,
-                self._count_askers([contacts for _, contacts in chosen], askers),
-            ),
+            (BACKWARD_REQUEST, BACKWARD_REPLY, self._count_askers(backward_targets, askers)),
         ]
         views = np.concatenate(self._allgather(np.concatenate(new)))
         np.copyto(self.views[:-1], views, where=self.alive[:-1, None])
@@ -261,22 +259,17 @@ class VectorizedElevator:
         missed = self.unanswered.only(self._still_unanswered(cycle))
         place = np.searchsorted(missed.keys, unanswered)
         again = np.append(missed.keys, -1)[place] == unanswered
-        times = (
-            np.where(
-                again,
-                np.append(missed.times, 0)[place],
-                np.where(self._answered_before(cycle, unanswered), 0, UNKNOWN_PEER),
-            )
-            + 1
-        )
+        times_so_far = np.append(missed.times, 0)[place]
+        times_at_first = np.where(self._answered_before(cycle, unanswered), 0, UNKNOWN_PEER)
+        times = np.where(again, times_so_far, times_at_first) + 1
         others = missed.only(~np.isin(missed.keys, unanswered))
         joined = zip(others, (unanswered, times, np.full(len(times), cycle)), strict=True)
         merged = Unanswered(*(np.concatenate(pair) for pair in joined))
-        self.unanswered = merged = merged.only(np.argsort(merged.keys))
+        merged = merged.only(np.argsort(merged.keys))
+        self.unanswered = merged
         misses = self.settings.misses
-        silent = (merged.times >= misses) & (
-            cycle - merged.last <= np.maximum(0, merged.times - misses - 1)
-        )
+        further_cycles = np.maximum(0, merged.times - misses - 1)
+        silent = (merged.times >= misses) & (cycle - merged.last <= further_cycles)
         return merged.keys[silent]
 
     def _still_unanswered(self, cycle: int) -> np.ndarray:
@@ -285,16 +278,19 @@ class VectorizedElevator:
         An entry expires when the peer answers or asks, or after `backward_age` cycles.
         """
         now = self.asked[-1]
-        (nodes, peers, last) = (self.unanswered.nodes, self.unanswered.peers, self.unanswered.last)
+        nodes = self.unanswered.nodes
+        peers = self.unanswered.peers
+        last = self.unanswered.last
         answers = now.alive[peers] & _is_in_view(now.views, nodes, peers)
         still = now.alive[nodes] & ~answers & (cycle - last <= self.settings.backward_age)
-        for one in self.asked:
-            still &= (one.cycle <= last) | ~_is_in_view(one.views, peers, nodes)
+        for asked in self.asked:
+            still &= (asked.cycle <= last) | ~_is_in_view(asked.views, peers, nodes)
         return still
 
     def _answered_before(self, cycle: int, keys: np.ndarray) -> np.ndarray:
         """Whether each node had an answer from its peer in the previous cycle."""
-        nodes, peers = keys >> 32, keys & 0xFFFFFFFF
+        nodes = keys >> 32
+        peers = keys & 0xFFFFFFFF
         if len(self.asked) < 2:
             return np.zeros(len(keys), bool)
         before = self.asked[-2]
@@ -308,18 +304,22 @@ class VectorizedElevator:
 
     def _labels(self) -> np.ndarray:
         """Return a hash of each node's hubs, in their order: uint64 [nodes + 1]."""
-        found = np.zeros(self.nodes + 1, np.uint64)
+        labels = np.zeros(self.nodes + 1, np.uint64)
         for column in self.views[:, : self.settings.hub_count].T:
-            found = streams.words(found, column)
-        return found
+            labels = streams.words(labels, column)
+        return labels
 
     def _select_hubs(self, block: np.ndarray, silent: np.ndarray, labels: np.ndarray) -> HubChoice:
         """Choose the hubs of some nodes. silent: peers that they ignore, int32 [block, any]."""
-        settings, answers = self.settings, self._answering(block, silent)
+        settings = self.settings
+        answers = self._answering(block, silent)
         most = settings.view_size if settings.backward_contacts == ASK_VIEW else settings.hub_count
         best = np.full((len(block), most), -1, np.int32)
         agreed, hubs = self._common_hubs(answers, labels)
-        agreed &= ~(silent >= 0).any(axis=1) if most == settings.hub_count else False
+        if most == settings.hub_count:
+            agreed &= ~(silent >= 0).any(axis=1)
+        else:  # more ids than the hubs are needed, so all nodes must count
+            agreed[:] = False
         best[agreed, : settings.hub_count] = hubs[agreed]
         rest = np.flatnonzero(~agreed)
         best[rest] = most_frequent_ids(self._received_ids(answers[rest]), most, silent[rest])
@@ -347,13 +347,10 @@ class VectorizedElevator:
 
         answers: whose views these are, int32 [nodes, any].
         """
-        met = (
-            self.asked[-1]
-            .views[answers]
-            .reshape(len(answers), answers.shape[1] * self.settings.view_size)
-        )
-        met.sort(axis=1)
-        return met
+        views = self.asked[-1].views[answers]
+        ids = views.reshape(len(answers), answers.shape[1] * self.settings.view_size)
+        ids.sort(axis=1)
+        return ids
 
     def _common_hubs(
         self, answers: np.ndarray, labels: np.ndarray
@@ -363,20 +360,24 @@ class VectorizedElevator:
         Two of the views must have no other id in common. This is the usual case once hubs exist,
         and saves counting. Returns bool [nodes] and int32 [nodes, hub_count].
         """
-        views, hub_count, come = self.asked[-1].views, self.settings.hub_count, answers >= 0
+        views = self.asked[-1].views
+        hub_count = self.settings.hub_count
+        answered = answers >= 0
         rows = np.arange(len(answers))
-        first = come.argmax(axis=1)
-        last = answers.shape[1] - 1 - come[:, ::-1].argmax(axis=1)
-        one, other = (views[answers[rows, place]] for place in (first, last))
+        first = answered.argmax(axis=1)
+        last = answers.shape[1] - 1 - answered[:, ::-1].argmax(axis=1)
+        first_view = views[answers[rows, first]]
+        last_view = views[answers[rows, last]]
         theirs = labels[answers]
         same = (
-            ((theirs == theirs[rows, first][:, None]) | ~come).all(axis=1)
+            ((theirs == theirs[rows, first][:, None]) | ~answered).all(axis=1)
             & (first < last)
-            & (one[:, hub_count - 1] >= 0)
+            & (first_view[:, hub_count - 1] >= 0)
         )
-        for column in one[:, hub_count:].T if same.any() else ():
-            same &= ~(other[:, hub_count:] == column[:, None]).any(axis=1)
-        return same, np.sort(one[:, :hub_count], axis=1)
+        if same.any():
+            for column in first_view[:, hub_count:].T:
+                same &= ~(last_view[:, hub_count:] == column[:, None]).any(axis=1)
+        return same, np.sort(first_view[:, :hub_count], axis=1)
 
     # New views.
 
@@ -386,25 +387,31 @@ class VectorizedElevator:
         order: all node ids, in the order in which the lists are sorted.
         """
         count = len(nodes)
-        place, rank = np.full(self.nodes + 1, count, np.int32), np.empty(self.nodes, np.int32)
-        place[nodes], rank[order] = np.arange(count), np.arange(self.nodes)
+        place = np.full(self.nodes + 1, count, np.int32)
+        rank = np.empty(self.nodes, np.int32)
+        place[nodes] = np.arange(count)
+        rank[order] = np.arange(self.nodes)
         ours = place < count
         small = count * self.nodes <= LARGEST_TABLE
         known: Any = np.zeros((count, self.nodes), bool) if small else np.empty(0, np.int64)
         for asked, dropped in zip(self.asked, self.dropped, strict=True):
-            where = np.flatnonzero(ours[asked.views])
-            asking, wanted = where // self.settings.view_size, asked.views.ravel()[where]
-            there = (wanted != asking) & (self.born[wanted] <= asked.cycle)
-            if not there.all():
-                asking, wanted = asking[there], wanted[there]
+            slots = np.flatnonzero(ours[asked.views])
+            asking = slots // self.settings.view_size
+            wanted = asked.views.ravel()[slots]
+            remembered = (wanted != asking) & (self.born[wanted] <= asked.cycle)
+            if not remembered.all():
+                asking = asking[remembered]
+                wanted = wanted[remembered]
             known = _join(known, place[wanted], rank[asking], small)
             if dropped.size:
                 gone = dropped[ours[dropped >> 32]]
                 known = _leave(known, place[gone >> 32], rank[gone & 0xFFFFFFFF], small)
         if small:
-            sizes, columns = known.sum(axis=1), np.nonzero(known)[1]
+            sizes = known.sum(axis=1)
+            columns = np.nonzero(known)[1]
         else:
-            sizes, columns = np.bincount(known >> 32, minlength=count), known & 0xFFFFFFFF
+            sizes = np.bincount(known >> 32, minlength=count)
+            columns = known & 0xFFFFFFFF
         sizes = np.append(sizes, 0)
         return AskerLists(place, np.cumsum(sizes) - sizes, sizes, order[columns])
 
@@ -417,39 +424,39 @@ class VectorizedElevator:
         askers: AskerLists,
     ) -> np.ndarray:
         """Compute the new views of some nodes: int32 [block, view_size]. See ElevatorNode.renew."""
-        size, (preferred, contacts) = self.settings.view_size, chosen
-        view = np.concatenate(
-            (preferred, np.full((len(block), size - preferred.shape[1]), -1, np.int32)), axis=1
-        )
-        for number in (POOL, RECEIVED, ASKERS_OF_NODE):
+        size = self.settings.view_size
+        preferred, contacts = chosen
+        vacant = np.full((len(block), size - preferred.shape[1]), -1, np.int32)
+        view = np.concatenate((preferred, vacant), axis=1)
+        for source in (POOL, RECEIVED, ASKERS_OF_NODE):
             short = np.flatnonzero(((view >= 0).sum(axis=1) < size) & self.alive[block])
             if not short.size:
                 break
             nodes = block[short]
-            if number == POOL:
-                totals, at = self._pool(cycle, nodes, contacts[short], askers)
-            elif number == RECEIVED:
-                totals, at = self._frequent(nodes, silent[short])
+            if source == POOL:
+                totals, ids_at = self._pool(cycle, nodes, contacts[short], askers)
+            elif source == RECEIVED:
+                totals, ids_at = self._frequent(nodes, silent[short])
             else:
-                totals, at = self._own_askers(nodes)
+                totals, ids_at = self._own_askers(nodes)
             excluded = np.concatenate((view[short], nodes[:, None], silent[short]), axis=1)
-            keys = keys_of(self._keys.picks, cycle, nodes, number)
-            sampled = sample_rows(
-                keys, self._numbers, totals, at, excluded, size - (view[short] >= 0).sum(axis=1)
-            )
+            keys = keys_of(self._keys.picks, cycle, nodes, source)
+            missing = size - (view[short] >= 0).sum(axis=1)
+            sampled = sample_rows(keys, self._numbers, totals, ids_at, excluded, missing)
             view[short] = pushed_left(np.concatenate((view[short], sampled), axis=1), size)
         return self._lifted(cycle, view)
 
     def _own_askers(self, nodes: np.ndarray) -> tuple[np.ndarray, At]:
-        """Return `totals` and `at` of `sample_rows` for the nodes that have asked `nodes`."""
+        """Return `totals` and `ids_at` of `sample_rows` for the nodes that have asked `nodes`."""
         own = self._asker_lists(nodes, np.arange(self.nodes, dtype=np.int32))
         return own.sizes[:-1], lambda rows, places: own.ids[own.begins[rows] + places]
 
     def _pool(
         self, cycle: int, nodes: np.ndarray, contacts: np.ndarray, askers: AskerLists
     ) -> tuple[np.ndarray, At]:
-        """Return `totals` and `at` of `sample_rows` for the ids that `nodes` get from hubs."""
-        ring, limit = askers.place[contacts], self.settings.backward_limit
+        """Return `totals` and `ids_at` of `sample_rows` for the ids that `nodes` get from hubs."""
+        ring = askers.place[contacts]
+        limit = self.settings.backward_limit
         sizes = askers.sizes[ring]
         keys = streams.words(np.uint64(key_of(self._keys.windows, cycle)), contacts)
         numbers = (streams.words(keys, nodes[:, None]) >> np.uint64(32)).astype(np.int64)
@@ -459,23 +466,23 @@ class VectorizedElevator:
 
         even = bool((lengths == limit).all())  # the usual case once hubs exist
 
-        def at(rows: np.ndarray, places: np.ndarray) -> np.ndarray:
-            which = places // limit if even else (places[:, None] >= ends[rows]).sum(axis=1)
-            one, size = ring[rows, which], sizes[rows, which]
-            place = starts[rows, which] + places - ends[rows, which] + lengths[rows, which]
+        def ids_at(rows: np.ndarray, places: np.ndarray) -> np.ndarray:
+            contact = places // limit if even else (places[:, None] >= ends[rows]).sum(axis=1)
+            asker_list = ring[rows, contact]
+            size = sizes[rows, contact]
+            place = starts[rows, contact] + places - ends[rows, contact] + lengths[rows, contact]
             place -= np.where(place >= size, size, 0)
-            return askers.ids[askers.begins[one] + place]
+            return askers.ids[askers.begins[asker_list] + place]
 
-        return ends[:, -1], at
+        return ends[:, -1], ids_at
 
-    def _frequent(self, nodes: np.ndarray, silent: np.ndarray) -> tuple[np.ndarray, Any]:
-        """Return `totals` and `at` of `sample_rows` for the ids in the views sent to `nodes`."""
+    def _frequent(self, nodes: np.ndarray, silent: np.ndarray) -> tuple[np.ndarray, At]:
+        """Return `totals` and `ids_at` of `sample_rows` for the ids in the views sent to `nodes`."""
         rows, ids, _ = distinct_ids(self._received_ids(self._answering(nodes, silent)))
         known = ~(silent[rows] == ids[:, None]).any(axis=1)
         lists = table(rows[known], ids[known], len(nodes), -1)
-        return np.bincount(rows[known], minlength=len(nodes)), lambda rows, places: lists[
-            rows, places
-        ]
+        totals = np.bincount(rows[known], minlength=len(nodes))
+        return totals, lambda rows, places: lists[rows, places]
 
     def _lifted(self, cycle: int, views: np.ndarray) -> np.ndarray:
         """Replace hubs in a cycle with Lift. Nodes with the same hubs share the computation."""
@@ -485,11 +492,13 @@ class VectorizedElevator:
         known: dict[bytes, list[int]] = {}
         for row in views:
             before = [peer for peer in row[: settings.hub_count].tolist() if peer >= 0]
-            hubs = known.get(key := row[: settings.hub_count].tobytes())
+            key = row[: settings.hub_count].tobytes()
+            hubs = known.get(key)
             if hubs is None:
                 hubs = known[key] = successors(before, self.nodes, settings.lift_generator)
             others = [peer for peer in row[len(hubs) :].tolist() if peer not in hubs and peer >= 0]
-            row[:] = [*hubs, *others, *[-1] * (len(row) - len(hubs) - len(others))]
+            vacant = [-1] * (len(row) - len(hubs) - len(others))
+            row[:] = hubs + others + vacant
         return views
 
     # The messages that nodes would have exchanged.
@@ -500,53 +509,57 @@ class VectorizedElevator:
         answer_size = (now.views >= 0).sum(axis=1)
         asked = (views >= 0) & (views != np.arange(self.nodes, dtype=np.int32)[:, None])
         came = np.bincount(views[asked], minlength=self.nodes)
-        answered, alive = asked & now.alive[views], now.alive[:-1]
+        answered = asked & now.alive[views]
+        alive = now.alive[:-1]
         ids = np.where(answered, answer_size[views], 0).sum(axis=1)
         return Exchange(
-            asked.sum(axis=1),
-            came * alive,
-            came * ~alive,
-            answer_size[:-1],
-            answered.sum(axis=1),
-            ids,
+            out=asked.sum(axis=1),
+            came=np.where(alive, came, 0),
+            lost=np.where(alive, 0, came),
+            answer_size=answer_size[:-1],
+            answers=answered.sum(axis=1),
+            ids=ids,
         )
 
     def _count_askers(self, contacts: Sequence[np.ndarray], askers: AskerLists) -> Exchange:
         asked = np.concatenate(contacts)
-        asked = np.where(
-            asked == np.arange(self.mine.start, self.mine.stop, dtype=np.int32)[:, None], -1, asked
-        )
+        own_ids = np.arange(self.mine.start, self.mine.stop, dtype=np.int32)[:, None]
+        asked = np.where(asked == own_ids, -1, asked)
         answer_size = np.minimum(askers.sizes[askers.place], self.settings.backward_limit)
         alive = self.alive[:-1]
         came = np.zeros(self.nodes, np.int64)
-        telling = np.zeros(self.nodes, np.int64)
+        all_answer_sizes = np.zeros(self.nodes, np.int64)
         # A rank knows the answers only of nodes that its own nodes have asked.
         nodes, counts = np.unique(asked[asked >= 0], return_counts=True)
-        for some, times, ids in self._allgather((nodes, counts, answer_size[nodes])):
-            came[some] += times
-            telling[some] = ids
-        answers = self.alive[asked]
-        table = np.zeros((3, self.nodes), np.int64)
-        table[:, self.mine.start : self.mine.stop] = (
-            (asked >= 0).sum(axis=1),
-            answers.sum(axis=1),
-            np.where(answers, answer_size[asked], 0).sum(axis=1),
+        for targets, times, ids in self._allgather((nodes, counts, answer_size[nodes])):
+            came[targets] += times
+            all_answer_sizes[targets] = ids
+        answered = self.alive[asked]
+        return Exchange(
+            out=self._sums_by_node(asked >= 0),
+            came=np.where(alive, came, 0),
+            lost=np.where(alive, 0, came),
+            answer_size=all_answer_sizes,
+            answers=self._sums_by_node(answered),
+            ids=self._sums_by_node(np.where(answered, answer_size[asked], 0)),
         )
-        return Exchange(table[0], came * alive, came * ~alive, telling, *table[1:])
+
+    def _sums_by_node(self, rows: np.ndarray) -> np.ndarray:
+        """Sum up a row for each node of this rank: int64 [nodes], 0 for the nodes of others."""
+        sums = np.zeros(self.nodes, np.int64)
+        sums[self.mine.start : self.mine.stop] = rows.sum(axis=1)
+        return sums
 
 
-def _of(keys: np.ndarray, block: np.ndarray) -> np.ndarray:
+def _peers_of(keys: np.ndarray, block: np.ndarray) -> np.ndarray:
     """Return the peers of consecutive nodes: int32 [block, any], padded with -1.
 
     keys: as in `Unanswered`.
     """
     begin, end = np.searchsorted(keys, (block[0] << 32, block[-1] + 1 << 32))
-    return table(
-        (keys[begin:end] >> 32) - block[0],
-        (keys[begin:end] & 0xFFFFFFFF).astype(np.int32),
-        len(block),
-        -1,
-    )
+    rows = (keys[begin:end] >> 32) - block[0]
+    peers = (keys[begin:end] & 0xFFFFFFFF).astype(np.int32)
+    return table(rows, peers, len(block), missing=-1)
 
 
 def _is_in_view(views: np.ndarray, nodes: np.ndarray, peers: np.ndarray) -> np.ndarray:
@@ -585,31 +598,31 @@ def sample_rows(
     keys: np.ndarray,
     tries: int,
     totals: np.ndarray,
-    at: At,
+    ids_at: At,
     excluded: np.ndarray,
     wanted: np.ndarray,
 ) -> np.ndarray:
-    """Run `elevator_node.sample` for each row. Returns int32 [rows, max(wanted)], padded with -1.
+    """Run `node.sample` for each row. Returns int32 [rows, max(wanted)], padded with -1.
 
     - keys: random keys, uint64 [rows]
     - tries: number of random places to try
     - totals: lengths of the lists
-    - at: returns ids of the lists
+    - ids_at: returns ids of the lists
     - excluded: ids to exclude, int32 [rows, any]
     - wanted: number of ids for each row
     """
-    found, rest = _in_one_step(keys, totals, at, excluded, wanted)
+    sampled, rest = _in_one_step(keys, totals, ids_at, excluded, wanted)
     if rest.size:
         slow = _one_by_one(
             keys[rest],
             tries,
             totals[rest],
-            lambda rows, places: at(rest[rows], places),
+            lambda rows, places: ids_at(rest[rows], places),
             excluded[rest],
             wanted[rest],
         )
-        found[rest, : slow.shape[1]] = slow
-    return found
+        sampled[rest, : slow.shape[1]] = slow
+    return sampled
 
 
 def _random_places(keys: np.ndarray, numbers: np.ndarray, totals: np.ndarray) -> np.ndarray:
@@ -619,51 +632,52 @@ def _random_places(keys: np.ndarray, numbers: np.ndarray, totals: np.ndarray) ->
 
 
 def _in_one_step(
-    keys: np.ndarray, totals: np.ndarray, at: At, excluded: np.ndarray, wanted: np.ndarray
+    keys: np.ndarray, totals: np.ndarray, ids_at: At, excluded: np.ndarray, wanted: np.ndarray
 ) -> tuple[np.ndarray, np.ndarray]:
     """For all rows at once, pick the ids at the first random places of each row's list.
 
     Returns these ids and the rows that failed. A row fails if a picked id is repeated or excluded,
     or if its list is too short. With many nodes this is rare.
     """
-    most, rows = int(wanted.max(initial=0)), np.arange(len(keys))
-    found = np.full((len(keys), most), -1, np.int32)
+    most = int(wanted.max(initial=0))
+    rows = np.arange(len(keys))
+    sampled = np.full((len(keys), most), -1, np.int32)
     good = wanted < totals
     able = rows[good]
     if able.size and most:
         places = _random_places(keys[able][:, None], np.arange(most), totals[able][:, None])
-        ids = at(np.repeat(able, most), places.ravel()).reshape(places.shape)
+        ids = ids_at(np.repeat(able, most), places.ravel()).reshape(places.shape)
         ids[np.arange(most) >= wanted[able][:, None]] = -1
         ordered = np.sort(ids, axis=1)
         fresh = ~((ordered[:, 1:] == ordered[:, :-1]) & (ordered[:, 1:] >= 0)).any(axis=1)
         for column in excluded[able].T:
             fresh &= ~((ids == column[:, None]) & (ids >= 0)).any(axis=1)
-        found[able[fresh]] = ids[fresh]
+        sampled[able[fresh]] = ids[fresh]
         good[able] = fresh
-    return found, np.flatnonzero(~good & (wanted > 0) & (totals > 0))
+    return sampled, np.flatnonzero(~good & (wanted > 0) & (totals > 0))
 
 
 def _one_by_one(
     keys: np.ndarray,
     tries: int,
     totals: np.ndarray,
-    at: At,
+    ids_at: At,
     excluded: np.ndarray,
     wanted: np.ndarray,
 ) -> np.ndarray:
     """Do what `sample_rows` does, place by place, for rows that want ids and have lists."""
-    found = np.full((len(keys), int(wanted.max())), -1, np.int32)
+    sampled = np.full((len(keys), int(wanted.max())), -1, np.int32)
     have = np.zeros(len(keys), np.int64)
     last = np.full(len(keys), -1)
 
     def take(rows: np.ndarray) -> np.ndarray:
         """Take the ids at the current places. Returns the rows that need more."""
-        ids = at(rows, last[rows])
-        fresh = ~(
-            (excluded[rows] == ids[:, None]).any(axis=1) | (found[rows] == ids[:, None]).any(axis=1)
-        )
+        ids = ids_at(rows, last[rows])
+        is_excluded = (excluded[rows] == ids[:, None]).any(axis=1)
+        is_repeated = (sampled[rows] == ids[:, None]).any(axis=1)
+        fresh = ~(is_excluded | is_repeated)
         successful = rows[fresh]
-        found[successful, have[successful]] = ids[fresh]
+        sampled[successful, have[successful]] = ids[fresh]
         have[successful] += 1
         return rows[have[rows] < wanted[rows]]
 
@@ -673,13 +687,14 @@ def _one_by_one(
             break
         last[drawing] = _random_places(keys[drawing], np.array([number]), totals[drawing])
         drawing = take(drawing)
-    waiting, step = np.flatnonzero(have < wanted), 0
+    waiting = np.flatnonzero(have < wanted)
+    step = 0
     while waiting.size:
         step += 1
         last[waiting] = (last[waiting] + 1) % totals[waiting]
         waiting = take(waiting)
         waiting = waiting[totals[waiting] > step]
-    return found
+    return sampled
 
 
 def distinct_ids(ids: np.ndarray) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
@@ -691,17 +706,18 @@ def distinct_ids(ids: np.ndarray) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
     starts = np.ones(ids.shape, bool)
     np.not_equal(ids[:, 1:], ids[:, :-1], out=starts[:, 1:])
     places = np.flatnonzero(starts)
-    counts, found = np.diff(places, append=ids.size), ids.ravel()[places]
-    known = found >= 0
-    return places[known] // width, found[known], counts[known]
+    counts = np.diff(places, append=ids.size)
+    distinct = ids.ravel()[places]
+    known = distinct >= 0
+    return places[known] // width, distinct[known], counts[known]
 
 
 def table(rows: np.ndarray, values: np.ndarray, count: int, missing: int) -> np.ndarray:
     """Return values as a table with `count` rows, padded with `missing`. rows: ascending."""
     counts = np.bincount(rows, minlength=count)
-    found = np.full((count, int(counts.max(initial=0))), missing, values.dtype)
-    found[rows, np.arange(len(rows)) - (np.cumsum(counts) - counts)[rows]] = values
-    return found
+    padded = np.full((count, int(counts.max(initial=0))), missing, values.dtype)
+    padded[rows, np.arange(len(rows)) - (np.cumsum(counts) - counts)[rows]] = values
+    return padded
 
 
 def most_frequent_ids(ids: np.ndarray, count: int, without: np.ndarray) -> np.ndarray:
@@ -720,9 +736,10 @@ def most_frequent_ids(ids: np.ndarray, count: int, without: np.ndarray) -> np.nd
     for column in without.T:
         scores[best == column[:, None]] = PADDING
     scores.sort(axis=1)
-    found, scores = np.full((len(ids), count), -1, np.int32), scores[:, :count]
-    found[:, : scores.shape[1]] = np.where(scores == PADDING, -1, scores & 0xFFFFFFFF)
-    return found
+    frequent = np.full((len(ids), count), -1, np.int32)
+    scores = scores[:, :count]
+    frequent[:, : scores.shape[1]] = np.where(scores == PADDING, -1, scores & 0xFFFFFFFF)
+    return frequent
 
 
 def _scores(ids: np.ndarray, most: int) -> np.ndarray:
@@ -738,8 +755,9 @@ def _scores(ids: np.ndarray, most: int) -> np.ndarray:
     same[:, 1:-1] &= ids[:, 1:] >= 0
     begins = np.flatnonzero(~same[:, :-1] & same[:, 1:])
     ends = np.flatnonzero(same[:, :-1] & ~same[:, 1:])
-    rows, found = begins // width, ids.ravel()[begins]
-    scores = table(rows, (width - (ends - begins + 1)) << 32 | found, len(ids), PADDING)
+    rows = begins // width
+    repeated = ids.ravel()[begins]
+    scores = table(rows, (width - (ends - begins + 1)) << 32 | repeated, len(ids), PADDING)
     short = np.flatnonzero(np.bincount(rows, minlength=len(ids)) < most)
     if not short.size:
         return scores

@@ -10,9 +10,12 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable, Iterator, Sequence
 
-JAVA, SHA256 = "java", "sha256"
+JAVA = "java"
+SHA256 = "sha256"
 
-MULTIPLIER, INCREMENT, MASK = 0x5DEECE66D, 0xB, 2**48 - 1
+MULTIPLIER = 0x5DEECE66D
+INCREMENT = 0xB
+MASK = 2**48 - 1
 """Constants of java.util.Random."""
 
 
@@ -21,11 +24,11 @@ def successors(hubs: Sequence[int], nodes: int, generator: str) -> list[int]:
 
     generator: a key of GENERATORS.
     """
-    found: dict[int, None] = {}
+    new_hubs: dict[int, None] = {}
     draws = GENERATORS[generator]("".join(map(str, sorted(hubs))), nodes)
-    while len(found) < len(hubs):
-        found[next(draws)] = None
-    return list(found)
+    while len(new_hubs) < len(hubs):
+        new_hubs[next(draws)] = None
+    return list(new_hubs)
 
 
 def _java(seed: str, bound: int) -> Iterator[int]:

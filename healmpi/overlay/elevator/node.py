@@ -54,7 +54,9 @@ BACKWARD_REPLY = kind("backward_reply", ids_mean=ASKERS)
 
 KINDS = (CACHE_REQUEST, CACHE_REPLY, BACKWARD_REQUEST, BACKWARD_REPLY)
 
-ASK_HUBS, ASK_VIEW, ASK_PEERS = "hubs", "view", "peers"
+ASK_HUBS = "hubs"
+ASK_VIEW = "view"
+ASK_PEERS = "peers"
 """Which peers are asked for the nodes that have contacted them (`elevator.backward_contacts`)."""
 
 
@@ -119,10 +121,11 @@ class ElevatorSettings(Section):
 
     def lifts(self, cycle: int) -> bool:
         """Whether all nodes replace their hubs in this cycle (Lift)."""
-        late = cycle - self.lift_cycle
-        return self.lift_cycle > 0 and (
-            late == 0 or (late > 0 and self.lift_every > 0 and late % self.lift_every == 0)
-        )
+        if not 0 < self.lift_cycle <= cycle:
+            return False
+        if self.lift_every > 0:
+            return (cycle - self.lift_cycle) % self.lift_every == 0
+        return cycle == self.lift_cycle
 
 
 class ElevatorNode(Overlay):
@@ -199,7 +202,10 @@ class ElevatorNode(Overlay):
             raise ValueError(
                 f"view of node {node} must not contain duplicates or the node itself: {view}"
             )
-        self.node, self.settings, self._keys, self.nodes = node, settings, keys, nodes
+        self.node = node
+        self.settings = settings
+        self._keys = keys
+        self.nodes = nodes
         self.lifts = True
         self.view: tuple[int, ...] = tuple(view)
         self.backward: dict[int, int] = {}
@@ -228,7 +234,8 @@ class ElevatorNode(Overlay):
     def set_view(self, view: Sequence[int]) -> None:
         """Keep the order of the ids that remain, and the node's own place among the hubs."""
         kept = [peer for peer in self.view if peer == self.node or peer in view]
-        self.view = (*dict.fromkeys((*kept, *view)),)[: self.settings.view_size]
+        distinct = tuple(dict.fromkeys((*kept, *view)))
+        self.view = distinct[: self.settings.view_size]
 
     def hubs(self) -> tuple[int, ...]:
         """Return the ids that the node considers hubs, the most frequent first.
@@ -271,10 +278,15 @@ class ElevatorNode(Overlay):
 
     def ask(self, cycle: int) -> tuple[int, ...]:
         """Begin a cycle. Returns the peers to ask for their views."""
-        self._cycle, self._counted = cycle, False
-        self.answers, self.pool, self._shuffled_askers, self.confirmed = {}, {}, (), set()
+        self._cycle = cycle
+        self._counted = False
+        self.answers = {}
+        self.pool = {}
+        self._shuffled_askers = ()
+        self.confirmed = set()
         self._asked = self.view
-        counts_itself, self._is_new = self.settings.counts_itself and self._is_new, False
+        counts_itself = self.settings.counts_itself and self._is_new
+        self._is_new = False
         if counts_itself or self.node in self.view:
             self._asked = self.peers()
             self.answers[self.node] = self.view
@@ -291,7 +303,8 @@ class ElevatorNode(Overlay):
             self.backward.pop(peer, None)
         if self._silent and self.settings.counts_itself:
             self.answers[self.node] = self.view
-        hub_count, asks = self.settings.hub_count, self.settings.backward_contacts
+        hub_count = self.settings.hub_count
+        asks = self.settings.backward_contacts
         if asks == ASK_VIEW:
             contacts = most_frequent(self._frequency(), self.settings.view_size)
         else:
@@ -302,7 +315,8 @@ class ElevatorNode(Overlay):
         if self.node in contacts:
             self.pool[self.node] = self.some_askers(self._random_start(self.node, self._cycle))
             contacts.remove(self.node)
-        self._counted, self._expected = True, len(contacts)
+        self._counted = True
+        self._expected = len(contacts)
         return contacts
 
     def _silent_peers(self) -> frozenset[int]:
@@ -316,7 +330,8 @@ class ElevatorNode(Overlay):
         silent = [peer for peer in self._asked if peer not in self.answers]
         if not silent and not self._unanswered:
             return frozenset()
-        cycle, settings = self._cycle, self.settings
+        cycle = self._cycle
+        settings = self.settings
         # Forget peers that have answered or asked since, and entries that are too old.
         unanswered = {
             peer: (times, last)
@@ -327,7 +342,8 @@ class ElevatorNode(Overlay):
         }
         for peer in silent:
             first = 0 if peer in self._answered_before else UNKNOWN_PEER
-            unanswered[peer] = unanswered.get(peer, (first, 0))[0] + 1, cycle
+            times, _ = unanswered.get(peer, (first, 0))
+            unanswered[peer] = times + 1, cycle
         self._unanswered = unanswered
         return frozenset(
             peer
@@ -347,7 +363,8 @@ class ElevatorNode(Overlay):
 
         Otherwise return an empty list. This is the usual case once hubs exist, and saves counting.
         """
-        views, hub_count = list(self.answers.values()), self.settings.hub_count
+        views = list(self.answers.values())
+        hub_count = self.settings.hub_count
         preferred = {view[:hub_count] for view in views}
         if len(preferred) != 1 or self._silent:
             return []
@@ -378,7 +395,8 @@ class ElevatorNode(Overlay):
             if numbers is None:
                 key = key_of(self._keys.picks, self._cycle, self.node, source)
                 numbers = random_numbers(key, sample_numbers(self.settings.view_size))
-            sampled, numbers = sample(numbers, lists(self), excluded, missing), None
+            sampled = sample(numbers, lists(self), excluded, missing)
+            numbers = None
             view += sampled
             excluded.update(sampled)
         if self.lifts and self.settings.lifts(self._cycle):
@@ -386,7 +404,8 @@ class ElevatorNode(Overlay):
                 view[: self.settings.hub_count], self.nodes, self.settings.lift_generator
             )
             view = [*hubs, *(peer for peer in view[len(hubs) :] if peer not in hubs)]
-        self.view, self._preferred = tuple(view), ()
+        self.view = tuple(view)
+        self._preferred = ()
 
     def _pooled_ids(self) -> list[Sequence[int]]:
         """Return the hubs' answers: lists of nodes that have contacted them."""
@@ -404,20 +423,23 @@ class ElevatorNode(Overlay):
     def receive(self, tick: int, messages: Iterable[Message]) -> list[Message]:
         """Answer requests, and store answers of this cycle. Answers of other cycles are ignored."""
         replies = []
-        node, view, cycle = self.node, self.view, self._cycle
-        for number, source, _, asked_in, _, payload, is_hub in messages:
-            if number == CACHE_REQUEST:
+        node = self.node
+        view = self.view
+        cycle = self._cycle
+        for message_kind, source, _, asked_in, _, payload, is_hub in messages:
+            if message_kind == CACHE_REQUEST:
                 self.backward[source] = asked_in
                 replies.append(message_of((CACHE_REPLY, node, source, asked_in, tick, view, 0)))
-            elif number == CACHE_REPLY:
+            elif message_kind == CACHE_REPLY:
                 if asked_in == cycle:
                     self.answers[source] = payload
-                    self._expected -= not self._counted  # an answer after the count is too late
-            elif number == BACKWARD_REQUEST:
-                some = self.some_askers(self._random_start(source, asked_in))
+                    if not self._counted:  # an answer after the count is too late
+                        self._expected -= 1
+            elif message_kind == BACKWARD_REQUEST:
+                askers = self.some_askers(self._random_start(source, asked_in))
                 confirms = int(self.settings.confirms_hubs and self.considers_itself_hub())
                 replies.append(
-                    message_of((BACKWARD_REPLY, node, source, asked_in, tick, some, confirms))
+                    message_of((BACKWARD_REPLY, node, source, asked_in, tick, askers, confirms))
                 )
             elif asked_in == cycle:
                 self.pool[source] = payload
@@ -452,12 +474,13 @@ class ElevatorNode(Overlay):
             self._shuffled_askers = shuffled(
                 key_of(self._keys.rings, self._cycle), self._recent_askers()
             )
-        askers, limit = self._shuffled_askers, self.settings.backward_limit
+        askers = self._shuffled_askers
+        limit = self.settings.backward_limit
         if len(askers) <= limit:
             return askers
         start = number * len(askers) >> 32
-        some = askers[start : start + limit]
-        return some + askers[: limit - len(some)]
+        window = askers[start : start + limit]
+        return window + askers[: limit - len(window)]
 
 
 UNKNOWN_PEER = 3
@@ -515,7 +538,7 @@ class RandomKeys(Configured):
 
     @classmethod
     def of(cls, seed: int) -> RandomKeys:
-        return cls(*(streams.whole(seed, f"elevator {one.name}") for one in fields(cls)))
+        return cls(*(streams.whole(seed, f"elevator {use.name}") for use in fields(cls)))
 
 
 def key_of(key: int, *numbers: int) -> int:
@@ -551,28 +574,31 @@ def sample(
     once from the last position, wrapping around. If `count` is at least the total length, it scans
     them from the start and uses no random numbers.
     """
-    total, found = sum(map(len, lists)), dict[int, None]()
+    total = sum(map(len, lists))
     if count <= 0 or not total:
         return []
+    chosen: dict[int, None] = {}  # a set that keeps its order
     last = -1
-    for number in numbers if count < total else ():
-        place = last = number * total >> 32
-        for one in lists:
-            if place < len(one):
-                peer = one[place]
-                break
-            place -= len(one)
-        if peer not in excluded and peer not in found:
-            found[peer] = None
-            if len(found) == count:
-                return [*found]
-    everything = [peer for one in lists for peer in one]
+    if count < total:
+        for number in numbers:
+            last = number * total >> 32
+            place = last
+            for ids in lists:
+                if place < len(ids):
+                    peer = ids[place]
+                    break
+                place -= len(ids)
+            if peer not in excluded and peer not in chosen:
+                chosen[peer] = None
+                if len(chosen) == count:
+                    return [*chosen]
+    everything = [peer for ids in lists for peer in ids]
     for peer in everything[last + 1 :] + everything[: last + 1]:
         if peer not in excluded:
-            found[peer] = None
-            if len(found) == count:
+            chosen[peer] = None
+            if len(chosen) == count:
                 break
-    return [*found]
+    return [*chosen]
 
 
 LOWER_HALF = np.uint64(2**32 - 1)

@@ -91,7 +91,8 @@ class Elevator(Topology):
 
     def __init__(self, settings: ElevatorSettings, nodes: int, seed: int):
         super().__init__(settings, nodes, seed)
-        self.view_size, self.hubs_wanted = settings.view_size, settings.hub_count
+        self.view_size = settings.view_size
+        self.hubs_wanted = settings.hub_count
         self._keys = RandomKeys.of(seed)
 
     def most_targets(self, needs: str) -> tuple[int, str] | None:
@@ -116,11 +117,9 @@ class Elevator(Topology):
         )
 
     def hubs_after_lift(self, hubs: Sequence[int]) -> Sequence[int]:
-        return (
-            successors(hubs, self.nodes, self.settings.lift_generator)
-            if self.settings.lift_cycle
-            else ()
-        )
+        if not self.settings.lift_cycle:
+            return ()
+        return successors(hubs, self.nodes, self.settings.lift_generator)
 
     def advance_all(
         self,
@@ -129,58 +128,94 @@ class Elevator(Topology):
         tally: Tally,
         altered_answers: Mapping[int, AlterIds],
     ) -> int:
-        nodes, views = list(overlays.values()), {node: one.view for node, one in overlays.items()}
-        every = np.fromiter(overlays, np.int64, len(overlays))
+        ticks = 2  # nodes ask, and later select hubs, even if nobody is there to answer
+        if self._exchange_views(overlays, cycle, tally, altered_answers):
+            ticks += 1
+        if self._contact_hubs(overlays, cycle, tally, altered_answers):
+            ticks += 1
+        self._renew_views(overlays, cycle)
+        return ticks
 
-        # Each peer answers with its view of the previous cycle and remembers who has asked.
-        backward, requests, sizes = {node: one.backward for node, one in overlays.items()}, [], []
-        for one in nodes:
-            asked, node = one.ask(cycle), one.node
+    def _exchange_views(
+        self,
+        overlays: Mapping[int, ElevatorNode],
+        cycle: int,
+        tally: Tally,
+        altered_answers: Mapping[int, AlterIds],
+    ) -> bool:
+        """Each peer answers with its view of the previous cycle and remembers who has asked.
+
+        Returns whether there was any request.
+        """
+        views = {node: overlay.view for node, overlay in overlays.items()}
+        backward = {node: overlay.backward for node, overlay in overlays.items()}
+        requests = []
+        sizes = []
+        for node, overlay in overlays.items():
+            asked = overlay.ask(cycle)
             requests.append(asked)
             alive = asked if len(views) == self.nodes else [peer for peer in asked if peer in views]
             for peer in alive:
                 backward[peer][node] = cycle
             answers = dict(zip(alive, map(views.__getitem__, alive), strict=True))
-            for peer in altered_answers.keys() & answers.keys() if altered_answers else ():
-                answers[peer] = altered_answers[peer](VIEW, views[peer])
-            one.answers.update(answers)
+            if altered_answers:
+                for peer in altered_answers.keys() & answers.keys():
+                    answers[peer] = altered_answers[peer](VIEW, views[peer])
+            overlay.answers.update(answers)
             sizes += [len(answers[peer]) if peer in answers else -1 for peer in asked]
-        source, target = _pairs(every, requests)
+        source, target = _pairs(_ids_of(overlays), requests)
         kinds = CACHE_REQUEST, CACHE_REPLY
-        count_requests(tally, kinds, source, target, 0, np.array(sizes, np.int64))
+        count_requests(tally, kinds, source, target, ids=0, answer_ids=np.array(sizes, np.int64))
+        return any(requests)
 
-        # The hubs answer with nodes that have contacted them.
-        contacts, sizes = [one.select_hubs() for one in nodes], []
-        source, target = _pairs(every, contacts)
+    def _contact_hubs(
+        self,
+        overlays: Mapping[int, ElevatorNode],
+        cycle: int,
+        tally: Tally,
+        altered_answers: Mapping[int, AlterIds],
+    ) -> bool:
+        """Nodes select their hubs, which answer with nodes that have contacted them.
+
+        Returns whether there was any request.
+        """
+        contacts = [overlay.select_hubs() for overlay in overlays.values()]
+        source, target = _pairs(_ids_of(overlays), contacts)
         keys = streams.words(np.uint64(key_of(self._keys.windows, cycle)), target)
         starts = (streams.words(keys, source) >> np.uint64(32)).tolist()
+        sizes = []
         for node, hub, start in zip(source.tolist(), target.tolist(), starts, strict=True):
-            if hub in views:
-                some = overlays[hub].some_askers(start)
-                overlays[node].pool[hub] = some = (
-                    altered_answers[hub](ASKERS, some) if hub in altered_answers else some
-                )
-                sizes.append(len(some))
+            if hub in overlays:
+                askers = overlays[hub].some_askers(start)
+                if hub in altered_answers:
+                    askers = altered_answers[hub](ASKERS, askers)
+                overlays[node].pool[hub] = askers
+                sizes.append(len(askers))
             else:
                 sizes.append(-1)
         kinds = BACKWARD_REQUEST, BACKWARD_REPLY
-        count_requests(tally, kinds, source, target, 0, np.array(sizes, np.int64))
+        count_requests(tally, kinds, source, target, ids=0, answer_ids=np.array(sizes, np.int64))
         if self.settings.confirms_hubs:
-            hubs = {node for node, one in overlays.items() if one.considers_itself_hub()}
-            for one, asked_hubs in zip(nodes, contacts, strict=True):
-                one.confirmed = hubs.intersection(asked_hubs)
+            hubs = {node for node, overlay in overlays.items() if overlay.considers_itself_hub()}
+            for overlay, asked_hubs in zip(overlays.values(), contacts, strict=True):
+                overlay.confirmed = hubs.intersection(asked_hubs)
+        return any(contacts)
 
-        keys = keys_of(self._keys.picks, cycle, every, POOL)
+    def _renew_views(self, overlays: Mapping[int, ElevatorNode], cycle: int) -> None:
+        """Compute the new views, with random numbers that are drawn for all nodes at once."""
+        keys = keys_of(self._keys.picks, cycle, _ids_of(overlays), POOL)
         places = np.arange(sample_numbers(self.view_size))
-        numbers = (streams.words(keys[:, None], places) >> np.uint64(32)).tolist()
-        for one, some_numbers in zip(nodes, numbers, strict=True):
-            one.renew(some_numbers)
-        return 2 + any(requests) + any(contacts)
+        numbers_by_node = (streams.words(keys[:, None], places) >> np.uint64(32)).tolist()
+        for overlay, numbers in zip(overlays.values(), numbers_by_node, strict=True):
+            overlay.renew(numbers)
+
+
+def _ids_of(overlays: Mapping[int, ElevatorNode]) -> np.ndarray:
+    return np.fromiter(overlays, np.int64, len(overlays))
 
 
 def _pairs(nodes: np.ndarray, asked: Sequence[Sequence[int]]) -> tuple[np.ndarray, np.ndarray]:
     """Return sender and receiver of each request: int64. asked: the targets of each node."""
-    return (
-        np.repeat(nodes, [len(some) for some in asked]),
-        np.fromiter(chain.from_iterable(asked), np.int64),
-    )
+    senders = np.repeat(nodes, [len(targets) for targets in asked])
+    receivers = np.fromiter(chain.from_iterable(asked), np.int64)
+    return senders, receivers

@@ -39,10 +39,12 @@ def chosen(
     fastest = sorted(costs, key=lambda node: (costs[node], node))
     candidates = fastest[:most]
     best = _best(candidates, costs, enough, math.inf)
-    if are_measured and len(few := _best(candidates, costs, enough, CLIFF)) < len(best):
-        best = few
-        if len(before) > 2 * len(few):
-            return few
+    if are_measured:
+        few = _best(candidates, costs, enough, CLIFF)
+        if len(few) < len(best):
+            if len(before) > 2 * len(few):
+                return few
+            best = few
     spare = [node for node in reversed(fastest) if node not in before]
     if not before or len(spare) < len(before.keys() - costs.keys()):
         return best
@@ -58,13 +60,16 @@ def shared(
     All dedicated nodes are hubs, and the fastest ones beside them.
     """
     fastest = sorted(costs, key=lambda node: (costs[node], node))
-    wanted = *sorted(dedicated), *fastest[:FEWEST_HUBS], *_best(fastest, costs, enough, math.inf)
-    hubs = [*dict.fromkeys(wanted)][:most]
+    fast_enough = _best(fastest, costs, enough, cliff=math.inf)
+    wanted = [*sorted(dedicated), *fastest[:FEWEST_HUBS], *fast_enough]
+    hubs = list(dict.fromkeys(wanted))[:most]
     capacities = {hub: 1 / max(costs[hub], enough) for hub in sorted(hubs)}
     total = sum(capacities.values())
     best = {hub: math.ceil(WHOLE * capacity / total) for hub, capacity in capacities.items()}
-    is_complete = len(before) >= min(FEWEST_HUBS, len(best)) and dedicated & {*best} <= {*before}
-    if not (is_complete and before.keys() <= costs.keys()):
+    are_enough = len(before) >= min(FEWEST_HUBS, len(best))
+    has_dedicated = dedicated.intersection(best).issubset(before)
+    are_available = before.keys() <= costs.keys()
+    if not (are_enough and has_dedicated and are_available):
         return best
     return before if _is_good(before, best, costs, enough) else best
 
@@ -75,7 +80,8 @@ def _is_good(shares: Shares, best: Shares, costs: Mapping[int, int], enough: flo
 
 def _best(fastest: list[int], costs: Mapping[int, int], enough: float, cliff: float) -> Shares:
     """The fastest nodes, until they are fast enough together."""
-    fewest, capacity = min(FEWEST_HUBS, math.ceil(len(costs) / 4)), 0.0
+    fewest = min(FEWEST_HUBS, math.ceil(len(costs) / 4))
+    capacity = 0.0
     hubs: list[int] = []
     for node in fastest:
         wanted = 1 / 3 if hubs and costs[node] > cliff * costs[hubs[-1]] else 1

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from healmpi.messages import Message, to_each
 from healmpi.overlay.roster.leader import UNREACHABLE
-from healmpi.overlay.roster.node import CLAIM, Claim, RosterNode
+from healmpi.overlay.roster.node import CLAIM, GOSSIP, Claim, RosterNode, claimant
 
 LEADERLESS: Claim = 2**31 - 1, 2**31 - 1
 
@@ -20,8 +20,8 @@ class Follower(RosterNode):
 
     def pulse(self, tick: int, copies: int = 1) -> list[Message]:
         if self.claim == LEADERLESS:
-            return to_each(self.view, CLAIM, self.node, self._cycle, tick, LEADERLESS, 1)
+            return to_each(self.view, CLAIM, self.node, self._cycle, tick, LEADERLESS, GOSSIP)
         return super().pulse(tick, copies)
 
     def _follow(self, tick: int, claim: Claim) -> list[Message]:
-        return super()._follow(tick, LEADERLESS if claim[1] == self.node else claim)
+        return super()._follow(tick, LEADERLESS if claimant(claim) == self.node else claim)

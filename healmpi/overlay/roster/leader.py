@@ -17,20 +17,27 @@ UNKNOWN = 2**31 - 1
 ELECTION_HOPS = 4
 """A new leader waits this long for pulses and for better leaders, before it names hubs."""
 
-CHECK_HOPS, LATEST_HOPS = 5, 3
-"""When in its cycle the leader looks for silent nodes, and how late a repeated pulse arrives."""
+CHECK_HOPS = 5
+"""When in its cycle the leader looks for silent nodes."""
+
+LATEST_HOPS = 3
+"""How late a repeated pulse arrives."""
 
 WEIGHTS_IN_HOP = 10
 """How often in a hop the leader publishes new weights, at most."""
 
-SHARE_OF_TRAINING, SHARE_OF_HOP = 0.015, 0.25
+SHARE_OF_TRAINING = 0.015
+SHARE_OF_HOP = 0.25
 """No more hubs are named once each receives its slices in these shares of a training or a hop.
 
 Nor are they once that is faster than a typical node can send its model.
 """
 
-CALM_ROUNDS, WORST_REPAIR = 2, 2.5
-"""For so long after the loss of a hub, few slices change, unless that is so many times as slow."""
+CALM_ROUNDS = 2
+"""For so long after the loss of a hub, few slices change."""
+
+WORST_REPAIR = 2.5
+"""All slices change nonetheless if changing few would be more than so many times as slow."""
 
 STANDINGS = 4
 
@@ -60,8 +67,13 @@ class Report(NamedTuple):
     weight: int
 
     @staticmethod
-    def of(cost: int, both: int, weight: int) -> Report:
-        return Report(cost, *divmod(both, STANDINGS), weight)
+    def of(cost: int, duty_and_standing: int, weight: int) -> Report:
+        duty, standing = divmod(duty_and_standing, STANDINGS)
+        return Report(cost, duty, standing, weight)
+
+
+HEAD = 4
+"""Number of ids before the hubs of a roster."""
 
 
 class Roster(NamedTuple):
@@ -86,8 +98,16 @@ class Roster(NamedTuple):
 
     @staticmethod
     def of(ids: tuple[int, ...]) -> Roster:
-        middle = (4 + len(ids)) // 2
-        return Roster(ids[0], ids[1], ids[2], ids[3], ids[4:middle], ids[middle:])
+        clients, transfer, has_model, weight = ids[:HEAD]
+        middle = (HEAD + len(ids)) // 2
+        hubs = ids[HEAD:middle]
+        shares = ids[middle:]
+        return Roster(clients, transfer, has_model, weight, hubs, shares)
+
+    @staticmethod
+    def clients_in(ids: tuple[int, ...]) -> int:
+        """`Roster.of(ids).clients`, without copying the hubs. A hub needs it for each slice."""
+        return ids[0]
 
 
 class Leader(Stateful):
@@ -125,19 +145,24 @@ class Leader(Stateful):
 
     def begin_cycle(self, tick: int, pace: Pace) -> None:
         if self._begun is not None and self._check_at == NEVER:
-            self._period, self._check_at = tick - self._begun, tick + CHECK_HOPS * pace.hop
+            self._period = tick - self._begun
+            self._check_at = tick + CHECK_HOPS * pace.hop
             self.wake = min(self.wake, self._check_at)
-        self._begun, self._delay = tick, 0
+        self._begun = tick
+        self._delay = 0
 
     def hear(self, tick: int, node: int, report: tuple[int, ...], pace: Pace) -> None:
         """Note a pulse. News wait for further ones, on a fast network longer each time."""
-        known = self.followers.get(node)
+        last_report = self.followers[node][1:] if node in self.followers else None
         self.followers[node] = tick, *report
+        if report == last_report:
+            return
+        has_new_weight = last_report and Report.of(*last_report).weight != Report.of(*report).weight
         # Nodes weigh their next steps by the roster, so a new weight hardly waits.
-        if known is not None and known[-1] != report[-1] and Roster.of(self.roster).hubs:
+        if has_new_weight and Roster.of(self.roster).hubs:
             self._publish_at = min(self._publish_at, tick + pace.hop // WEIGHTS_IN_HOP)
             self.wake = min(self.wake, self._publish_at)
-        elif (known is None or known[1:] != report) and self._publish_at == NEVER:
+        elif self._publish_at == NEVER:
             self._delay = max(2 * pace.hop, min(2 * self._delay, pace.work // 8))
             self._publish_at = tick + self._delay
             self.wake = min(self.wake, self._publish_at)
@@ -145,14 +170,19 @@ class Leader(Stateful):
     def review(self, tick: int, pace: Pace) -> bool:
         """Drop silent nodes, and choose the hubs. Returns whether all nodes must learn of it now."""
         if self._check_at <= tick:
-            oldest, self._check_at = tick - self._period - LATEST_HOPS * pace.hop, NEVER
-            self.followers = {node: one for node, one in self.followers.items() if one[0] >= oldest}
+            oldest = tick - self._period - LATEST_HOPS * pace.hop
+            self._check_at = NEVER
+            self.followers = {
+                node: (heard_at, *report)
+                for node, (heard_at, *report) in self.followers.items()
+                if heard_at >= oldest
+            }
         if self._publish_at <= tick:
             self._publish_at = NEVER
         self.wake = min(self._check_at, self._publish_at)
         if len(self.followers) < 2:
             return False  # it is more likely that this node is cut off than that it is the last
-        reports = {node: Report.of(*heard[1:]) for node, heard in self.followers.items()}
+        reports = {node: Report.of(*report) for node, (_, *report) in self.followers.items()}
         if all(report.duty == UNREACHABLE for report in reports.values()):
             return False  # this node was frozen, and has dropped itself until its next cycle
         old = Roster.of(self.roster)
@@ -179,7 +209,7 @@ class Leader(Stateful):
             if not costs.keys() >= {*old.hubs}:
                 self._calm_at = tick + CALM_ROUNDS * (pace.work + old.transfer + 2 * pace.hop)
             shares = self._shares(tick, reports, old, costs, enough)
-        weight = sum(weight for *_, weight in reports.values())
+        weight = sum(report.weight for report in reports.values())
         # Nodes whose cycles begin at other times notice the last leader's death up to a cycle later.
         if not self._period and pace.lag > pace.work + 2 * pace.hop:
             weight = max(weight, Roster.of(self._before).weight)
@@ -188,8 +218,8 @@ class Leader(Stateful):
             transfer=min(UNKNOWN, int(len(current) * choice.load(shares, costs))) if slowest else 0,
             has_model=int(best != OUTDATED),
             weight=min(UNKNOWN, weight),
-            hubs=(*shares,),
-            shares=(*shares.values(),),
+            hubs=tuple(shares),
+            shares=tuple(shares.values()),
         )
 
     def _shares(

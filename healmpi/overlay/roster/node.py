@@ -24,10 +24,12 @@ from healmpi.overlay.topology import Start, first_view
 from healmpi.pace import LOCKSTEP
 
 Claim = tuple[int, int]
-"""The cycle in which a node has claimed the lead, and its id."""
+"""The cycle in which a node has claimed the lead, and its id. Checkpoints need a plain tuple."""
 
 CLAIM = kind("claim")
-"""payload: the Claim of the sender's leader. number: 1 if it is no part of an election."""
+"""payload: the Claim of the sender's leader. number: GOSSIP if it is no part of an election."""
+
+GOSSIP = 1
 
 PULSE = kind("pulse")
 """payload: the cycle of the receiver's Claim, and the sender's report; see `Leader`.
@@ -56,6 +58,12 @@ REMEMBERED = 8
 """Number of dead claims that a node remembers, so that it does not follow them again."""
 
 
+def claimant(claim: Claim) -> int:
+    """The node that has claimed the lead."""
+    _, node = claim
+    return node
+
+
 def _checksum(roster: tuple[int, ...]) -> int:
     return 1 + zlib.crc32(struct.pack(f"<{len(roster)}i", *roster))
 
@@ -75,12 +83,15 @@ class RosterNode(Overlay):
     duty = ORDINARY
 
     def __init__(self, start: Start, settings: Any):
-        self.node, self._rng, self.pace = start.node, start.rng, LOCKSTEP
+        self.node = start.node
+        self._rng = start.rng
+        self.pace = LOCKSTEP
         self.view = tuple(first_view(start, settings.view_size))
         self.cost = UNKNOWN
         self.standing = SETTLED
         self.weight = 1
-        self._leader, self._cycle = Leader(settings), start.cycle
+        self._leader = Leader(settings)
+        self._cycle = start.cycle
         self._dead: list[Claim] = []
         self.restart()
 
@@ -89,13 +100,17 @@ class RosterNode(Overlay):
         self.claim: Claim | None = None
         self.roster = Roster().as_ids()
         self._leader.resign()
-        self._deadline, self._has_repeated, self._is_confirmed = NEVER, False, False
+        self._deadline = NEVER
+        self._has_repeated = False
+        self._is_confirmed = False
         self._doubted_in = 0  # the last cycle in which it asked a leader that it took for dead
 
     def hubs(self) -> tuple[int, ...]:
         """Return the hubs, and the leader that has named them."""
         hubs = Roster.of(self.roster).hubs
-        return tuple(dict.fromkeys((*hubs, self.claim[1]))) if hubs and self.claim else ()
+        if not hubs or self.claim is None:
+            return ()
+        return tuple(dict.fromkeys((*hubs, claimant(self.claim))))
 
     def is_hub(self) -> bool:
         return self.node in self.hubs()
@@ -106,7 +121,7 @@ class RosterNode(Overlay):
 
     @property
     def _leads(self) -> bool:
-        return self.claim is not None and self.claim[1] == self.node
+        return self.claim is not None and claimant(self.claim) == self.node
 
     @property
     def _report(self) -> tuple[int, int, int]:
@@ -122,10 +137,10 @@ class RosterNode(Overlay):
         if self._leads and self._leader.is_alone:
             peers = dict.fromkeys((*self.view, *Roster.of(self.roster).hubs))
             peers.pop(self.node, None)
-            sent += to_each([*peers], CLAIM, self.node, cycle, tick, self.claim, 1)
+            sent += to_each(peers, CLAIM, self.node, cycle, tick, self.claim, GOSSIP)
         elif (cycle + self.node) % GOSSIP_CYCLES == 0 and self._is_confirmed:
             peer = self._rng.choice(self.view)
-            sent.append(Message(CLAIM, self.node, peer, cycle, tick, self.claim, 1))
+            sent.append(Message(CLAIM, self.node, peer, cycle, tick, self.claim, GOSSIP))
         return sent
 
     def pulse(self, tick: int, copies: int = 1) -> list[Message]:
@@ -136,13 +151,15 @@ class RosterNode(Overlay):
             self._leader.hear(tick, self.node, self._report, self.pace)
             return []
         if self._deadline == NEVER:
-            self._deadline, self._has_repeated = tick + 2 * self.pace.hop, copies > 1
+            self._deadline = tick + 2 * self.pace.hop
+            self._has_repeated = copies > 1
         return self._pulses(tick, self.claim, copies)
 
     def _pulses(self, tick: int, claim: Claim, copies: int) -> list[Message]:
-        told = claim[0], *self._report
+        claimed_in, leader = claim
+        payload = (claimed_in, *self._report)
         known = _checksum(self.roster) if self._is_confirmed and claim == self.claim else 0
-        return to_each([claim[1]] * copies, PULSE, self.node, self._cycle, tick, told, known)
+        return to_each([leader] * copies, PULSE, self.node, self._cycle, tick, payload, known)
 
     def alarm(self, tick: int) -> list[Message]:
         sent = []
@@ -154,10 +171,12 @@ class RosterNode(Overlay):
             else:
                 sent = self.pulse(tick, COPIES)
         if self._leader.wake <= tick and self._leader.review(tick, self.pace):
-            self.roster, self._is_confirmed = self._leader.roster, True
+            self.roster = self._leader.roster
+            self._is_confirmed = True
             # A hub that misses its roster would cost all nodes a slice.
             targets = [*self._leader.followers, *Roster.of(self.roster).hubs]
-            sent += self._rosters(tick, [one for one in targets if one != self.node], self.roster)
+            others = [target for target in targets if target != self.node]
+            sent += self._rosters(tick, others, self.roster)
         return sent
 
     def handle(self, tick: int, message: Message) -> list[Message]:
@@ -170,11 +189,16 @@ class RosterNode(Overlay):
         if message.kind == CLAIM:
             return self._take_claim(tick, message)
         if message.kind == INTRODUCTION:
-            self._meet(message.payload[0])
+            self._meet(peer=message.payload[0])
             return []
-        if self.claim != (message.payload[0], self.node):
+        return self._take_pulse(tick, message)
+
+    def _take_pulse(self, tick: int, message: Message) -> list[Message]:
+        claimed_in = message.payload[0]
+        report = message.payload[1:]
+        if self.claim != (claimed_in, self.node):
             return [Message(CLAIM, self.node, message.source, self._cycle, tick, self.claim)]
-        self._leader.hear(tick, message.source, message.payload[1:], self.pace)
+        self._leader.hear(tick, message.source, report, self.pace)
         roster = self._leader.roster
         confirmation = self._rosters(tick, [message.source], CONFIRMATION)
         if roster == CONFIRMATION or message.number == _checksum(roster):
@@ -185,13 +209,14 @@ class RosterNode(Overlay):
 
     def _rosters(self, tick: int, targets: list[int], roster: tuple[int, ...]) -> list[Message]:
         assert self.claim is not None
-        return to_each(targets, ROSTER, self.node, self._cycle, tick, roster, self.claim[0])
+        claimed_in, _ = self.claim
+        return to_each(targets, ROSTER, self.node, self._cycle, tick, roster, claimed_in)
 
     def _take_roster(self, tick: int, claim: Claim, roster: tuple[int, ...]) -> list[Message]:
         assert self.claim is not None
         sent = []
         if claim < self.claim:  # it was taken for dead
-            self._dead = [one for one in self._dead if one != claim]
+            self._dead = [dead for dead in self._dead if dead != claim]
             sent = self._follow(tick, claim)
         if claim == self.claim:
             has_hubs = len(roster) > len(CONFIRMATION)
@@ -199,35 +224,43 @@ class RosterNode(Overlay):
             if self._has_repeated or not has_hubs:
                 self._deadline = NEVER
             if has_hubs:
-                self.roster, self._is_confirmed = roster, True
+                self.roster = roster
+                self._is_confirmed = True
         return sent
 
     def _take_claim(self, tick: int, message: Message) -> list[Message]:
         assert self.claim is not None
-        claim, source = message.payload, message.source
-        answer = self.node, source, self._cycle, tick
-        is_gossip = message.number > 0
+        claim = message.payload
+        source = message.source
+        is_gossip = message.number >= GOSSIP
         if claim == self.claim:
-            return [Message(INTRODUCTION, *answer, (self._rng.choice(self.view),))] * is_gossip
-        if source == self.claim[1]:  # the leader follows another node, or is a new one
+            peer = self._rng.choice(self.view)  # also if unused: stored runs depend on the draw
+            if not is_gossip:
+                return []
+            return [Message(INTRODUCTION, self.node, source, self._cycle, tick, (peer,))]
+        if source == claimant(self.claim):  # the leader follows another node, or is a new one
             self._bury()
-            is_usable = claim not in self._dead and claim[1] != self.node
+            is_usable = claim not in self._dead and claimant(claim) != self.node
             return self._follow(tick, claim if is_usable else (self._cycle, self.node))
         if claim > self.claim:
             # A node that has noticed a death later than this leader has ignored its claim.
             has_missed = self._leads and bool(Roster.of(self.roster).hubs)
-            tells = self._is_confirmed or is_gossip or has_missed
-            return [Message(CLAIM, *answer, self.claim)] if tells else []
-        if claim[1] == self.node:  # of this node before its restart
+            if self._is_confirmed or is_gossip or has_missed:
+                return [Message(CLAIM, self.node, source, self._cycle, tick, self.claim)]
+            return []
+        if claimant(claim) == self.node:  # of this node before its restart
             return []
         if claim not in self._dead:
             return self._follow(tick, claim)
-        has_asked, self._doubted_in = self._doubted_in == self._cycle, self._cycle
-        return [] if has_asked else self._pulses(tick, claim, 1)
+        has_asked = self._doubted_in == self._cycle
+        self._doubted_in = self._cycle
+        return [] if has_asked else self._pulses(tick, claim, copies=1)
 
     def _follow(self, tick: int, claim: Claim) -> list[Message]:
         """Follow a leader, and tell the view."""
-        self.claim, self._deadline, self._is_confirmed = claim, NEVER, False
+        self.claim = claim
+        self._deadline = NEVER
+        self._is_confirmed = False
         self._leader.resign()
         if self._leads:
             self._leader.take_office(tick, self.pace, self.roster)
