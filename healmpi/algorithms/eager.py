@@ -1,7 +1,8 @@
 """Training while an average is under way (`rule.trains_on`).
 
 A node continues from the average plus its progress since it sent its model: eager updates (Kale,
-Douillard and Donchev 2025, arXiv 2502.12996). heal_fast/outbox.py does the same slice by slice.
+Douillard and Donchev 2025, arXiv 2502.12996). One whole model is under way at a time.
+heal_fast/outbox.py applies the idea to several changes at once, which arrive slice by slice.
 """
 
 from __future__ import annotations
@@ -40,8 +41,12 @@ class Eager(Stateful):
 
     def __init__(self, buffers: int):
         self._buffers = buffers
-        self.trained_in = self.sent_at = 0
-        self.is_training = self.counts_training = self.has_progress = self.in_round = False
+        self.trained_in = 0
+        self.sent_at = 0
+        self.is_training = False
+        self.counts_training = False
+        self.has_progress = False
+        self.in_round = False
         self._base: np.ndarray | None = None  # the node's model when it last sent
         self._guess: np.ndarray | None = None  # what `ahead` has added to the node's model
         self._average: np.ndarray | None = None  # it has arrived, but is not merged yet
@@ -55,7 +60,8 @@ class Eager(Stateful):
 
     def to_send(self, model: np.ndarray) -> np.ndarray:
         """Return the model without the guess. Progress counts from here."""
-        self._base, self.has_progress = model, False
+        self._base = model
+        self.has_progress = False
         return model if self._guess is None else _read_only(model - self._guess)
 
     def arrived(self, average: np.ndarray) -> None:
@@ -64,7 +70,8 @@ class Eager(Stateful):
 
     def merged(self, model: np.ndarray) -> np.ndarray:
         """Return a new average plus the progress since the node sent; without one, the model."""
-        average, self._average = self._average, None
+        average = self._average
+        self._average = None
         if average is None:
             return model
         self._guess = None
@@ -76,7 +83,8 @@ class Eager(Stateful):
     def dropped(self, model: np.ndarray) -> np.ndarray:
         """End the round, and ignore the training that is under way. Returns the model, unguessed."""
         model = self.to_send(self.merged(model))
-        self._guess, self.counts_training = None, False
+        self._guess = None
+        self.counts_training = False
         return model
 
 

@@ -47,6 +47,7 @@ from typing import Any
 import numpy as np
 
 from healmpi.algorithms.heal.hub_averaging import HubAveraging, Used
+from healmpi.algorithms.heal.settings import HEAVIEST
 from healmpi.messages import Commitment, Message, kind, to_each
 from healmpi.node import (
     NEVER,
@@ -61,6 +62,9 @@ from healmpi.pace import LOCKSTEP, Pace
 
 ATTEMPT_TICKS = 5
 
+NO_LAST_GROUP = (NEVER, 0, ())
+"""Cycle, epoch and members if a hub has no group that it could reuse."""
+
 
 def attempt_time(pace: Pace) -> int:
     """Return the time of an attempt: three messages without a model and two with one.
@@ -70,7 +74,8 @@ def attempt_time(pace: Pace) -> int:
     return 3 * pace.hop + 2 * pace.model_hop + pace.lag
 
 
-DIGEST_BITS, EPOCH_BITS = 26, 36
+DIGEST_BITS = 26
+EPOCH_BITS = 36
 """Sizes of the parts of a checked group's id: a hash of the members, and above it the epoch."""
 
 
@@ -86,18 +91,18 @@ def read_commit(message: Message) -> Commitment:
     - payload: the members, then their weights
     - number: 2 * epoch, plus 1 if the group is reused; bitwise inverted for a checked group
     """
-    payload, number = message.payload, message.number
+    payload = message.payload
     assert isinstance(payload, tuple)
-    checked = number < 0
-    epoch, reused = divmod(~number if checked else number, 2)
+    checked = message.number < 0
+    epoch, reused = divmod(~message.number if checked else message.number, 2)
     half = len(payload) // 2
     members = payload[:half]
     return Commitment(
-        name_of(epoch, members) if checked else epoch,
-        members,
-        payload[half:],
-        bool(reused),
-        checked,
+        epoch=name_of(epoch, members) if checked else epoch,
+        members=members,
+        weights=payload[half:],
+        reused=bool(reused),
+        checked=checked,
     )
 
 
@@ -114,7 +119,9 @@ question or declines a proposal.
 With ids as its payload, it reports the member list of an abandoned group. number: WITNESS - epoch.
 """
 
-REFUSED, ASKED, WITNESS = -1, -2, -3
+REFUSED = -1
+ASKED = -2
+WITNESS = -3
 
 GROUP_COMMIT = kind("group_commit", commitment=read_commit)
 """The group is agreed on, see `read_commit`."""
@@ -148,11 +155,12 @@ class Agreement(HubAveraging):
         attempts: int,
         overlay: Overlay,
         pace: Pace = LOCKSTEP,
-        most: int = 2**31 - 1,
+        most: int = HEAVIEST,
         checked: bool = False,
     ):
         super().__init__(node, nodes, overlay, pace, most)
-        self._attempts, self._checked = attempts, checked
+        self._attempts = attempts
+        self._checked = checked
         # For each epoch of this cycle: the members that the coordinator has reported.
         self._member_lists: dict[int, tuple[int, ...]] = {}
         # Coordinators that have sent different member lists.
@@ -160,8 +168,10 @@ class Agreement(HubAveraging):
         self.phase = AttemptPhase.ENDED
         self._group: EnterGroup | None = None  # the last group that the hub entered in this cycle
         # Cycle, epoch and members of the last successful group that this hub has coordinated.
-        self._last_group: tuple[int, int, tuple[int, ...]] = (NEVER, 0, ())
-        self._attempt = self._weight = self._size = 0
+        self._last_group: tuple[int, int, tuple[int, ...]] = NO_LAST_GROUP
+        self._attempt = 0
+        self._weight = 0
+        self._size = 0
         self._end_of_attempt = 0
         self._average: np.ndarray | None = None
         self._suspects: set[int] = set()
@@ -173,7 +183,7 @@ class Agreement(HubAveraging):
         self._offers: dict[int, Message] = {}
 
     @property
-    def _more(self) -> int:
+    def _confirmation_time(self) -> int:
         """The additional time of an attempt if members confirm the member list."""
         return self._pace.hop if self._checked else 0
 
@@ -181,10 +191,11 @@ class Agreement(HubAveraging):
         """Return the state between cycles. In lockstep this is only the last successful group."""
         if not self._pace.asynchronous:
             return {"last_group": self._last_group}
-        group, self._group = self._group, None
-        found = super().state() | {"group": None if group is None else tuple(group)}
+        group = self._group
+        self._group = None  # a named tuple is not plain data
+        state = super().state()
         self._group = group
-        return found
+        return state | {"group": None if group is None else tuple(group)}
 
     def restore(self, state: dict[str, Any]) -> None:
         if not self._pace.asynchronous:
@@ -208,16 +219,21 @@ class Agreement(HubAveraging):
         self, tick: int, cycle: int, average: np.ndarray | None, weight: int, size: int
     ) -> list[Action]:
         """Start the first attempt of a cycle."""
-        self._cycle, self._average, self._weight, self._size = cycle, average, weight, size
+        self._cycle = cycle
+        self._average = average
+        self._weight = weight
+        self._size = size
         self._suspects = set()
         self._attempt = 0
         self._coordinator = -1
         self._promises = {}
         self._group = None
         self.result = None
-        self._member_lists, self._contradictory = {}, set()
+        self._member_lists = {}
+        self._contradictory = set()
         actions = self._next_attempt(tick)
-        offers, self._offers = self._offers, {}
+        offers = self._offers
+        self._offers = {}
         return [*actions, *self.receive(tick, list(offers.values()))]
 
     # Messages.
@@ -229,23 +245,26 @@ class Agreement(HubAveraging):
         """
         if not is_hub:
             return self._refuse(tick, messages)
-        self._offers.update({one.source: one for one in messages if one.kind == GROUP_PROPOSE})
-        return (
-            []
-            if min(self._overlay.hubs()) == self._node
-            else self._refuse(tick, [one for one in messages if one.kind == GROUP_PROMISE])
-        )
+        for message in messages:
+            if message.kind == GROUP_PROPOSE:
+                self._offers[message.source] = message
+        will_coordinate = min(self._overlay.hubs()) == self._node
+        if will_coordinate:
+            return []
+        questions = [message for message in messages if message.kind == GROUP_PROMISE]
+        return self._refuse(tick, questions)
 
     def _refuse(self, tick: int, messages: Sequence[Message]) -> list[Action]:
         """Decline proposals, and answer no to hubs that ask for one."""
         asking = [
-            one
-            for one in messages
-            if one.kind == GROUP_PROPOSE or (one.kind == GROUP_PROMISE and one.number == ASKED)
+            message
+            for message in messages
+            if message.kind == GROUP_PROPOSE
+            or (message.kind == GROUP_PROMISE and message.number == ASKED)
         ]
         return [
-            Message(GROUP_PROMISE, self._node, one.source, one.cycle, tick, None, REFUSED)
-            for one in asking
+            Message(GROUP_PROMISE, self._node, message.source, message.cycle, tick, None, REFUSED)
+            for message in asking
         ]
 
     def receive(self, tick: int, messages: Sequence[Message]) -> list[Action]:
@@ -278,21 +297,20 @@ class Agreement(HubAveraging):
             elif kind != GROUP_COMMIT:
                 rest.append(message)
         if offers:
-            actions.append(self._promise(tick, min(offers, key=lambda one: one.source)))
+            actions.append(self._promise(tick, min(offers, key=lambda offer: offer.source)))
         return actions if self._pace.in_step else actions + self._answer(tick, rest)
 
     def _answer(self, tick: int, messages: Sequence[Message]) -> list[Action]:
         """Handle ASKED and REFUSED, which occur only if hubs can be ready at different times."""
         refused = [
-            one.source
-            for one in messages
-            if one.kind == GROUP_PROMISE and one.number == REFUSED and one.cycle == self._cycle
+            message.source
+            for message in messages
+            if message.kind == GROUP_PROMISE
+            and message.number == REFUSED
+            and message.cycle == self._cycle
         ]
-        actions = (
-            []
-            if self._coordinator == self._node and self.phase is AttemptPhase.PROPOSED
-            else self._refuse(tick, messages)
-        )
+        has_proposed = self._coordinator == self._node and self.phase is AttemptPhase.PROPOSED
+        actions = [] if has_proposed else self._refuse(tick, messages)
         if self.phase is AttemptPhase.PROPOSED:
             self._asked -= len(refused)
             if len(self._promises) >= self._asked:
@@ -326,12 +344,13 @@ class Agreement(HubAveraging):
         if self._attempt >= self._attempts:
             return self._without_others("alone")
         pace = self._pace._replace(lag=self._behind(tick))
-        self._end_of_attempt = tick + attempt_time(pace) + self._more
+        self._end_of_attempt = tick + attempt_time(pace) + self._confirmation_time
         hubs = [hub for hub in sorted(self._overlay.hubs()) if hub not in self._suspects]
         # If all hubs are suspected, there is nobody to wait for.
         self._coordinator = hubs[0] if hubs else self._node
         if self._coordinator != self._node:
-            self.phase, self.wake = AttemptPhase.ELECTING, self._end_of_attempt
+            self.phase = AttemptPhase.ELECTING
+            self.wake = self._end_of_attempt
             asked = Message(
                 GROUP_PROMISE, self._node, self._coordinator, self._cycle, tick, None, ASKED
             )
@@ -339,12 +358,11 @@ class Agreement(HubAveraging):
         others = [hub for hub in sorted(self._overlay.hubs()) if hub != self._node]
         if not others:
             return self._without_others("solo")
-        self._promises, self._asked = {}, len(others)
-        self.phase, self.wake = AttemptPhase.PROPOSED, tick + 2 * pace.hop + pace.lag
-        return [
-            Message(GROUP_PROPOSE, self._node, hub, self._cycle, tick, None, self._attempt)
-            for hub in others
-        ]
+        self._promises = {}
+        self._asked = len(others)
+        self.phase = AttemptPhase.PROPOSED
+        self.wake = tick + 2 * pace.hop + pace.lag
+        return to_each(others, GROUP_PROPOSE, self._node, self._cycle, tick, number=self._attempt)
 
     def _promise(self, tick: int, offer: Message) -> Message:
         """Promise to join a proposed group. The promise holds for the rest of the attempt.
@@ -352,10 +370,10 @@ class Agreement(HubAveraging):
         The message carries the cycle of the proposal.
         """
         self._coordinator = offer.source
-        self._end_of_attempt = (
-            tick + 2 * (self._pace.hop + self._pace.model_hop) + self._behind(tick) + self._more
-        )
-        self.phase, self.wake = AttemptPhase.PROMISED, self._end_of_attempt
+        remaining_hops = 2 * (self._pace.hop + self._pace.model_hop)
+        self._end_of_attempt = tick + remaining_hops + self._behind(tick) + self._confirmation_time
+        self.phase = AttemptPhase.PROMISED
+        self.wake = self._end_of_attempt
         return Message(
             GROUP_PROMISE, self._node, offer.source, offer.cycle, tick, None, self._weight
         )
@@ -377,21 +395,23 @@ class Agreement(HubAveraging):
             # previous attempt is not mistaken for a member of this one.
             epoch = self._new_epoch()
         self._group = EnterGroup(
-            self._named(epoch, members),
-            members,
-            weights,
-            self._contribution(),
-            reused,
-            self._checked,
+            epoch=self._group_id(epoch, members),
+            members=members,
+            weights=weights,
+            vector=self._contribution(),
+            reused=reused,
+            checked=self._checked,
         )
-        self.phase, self.wake = AttemptPhase.COMMITTED, tick + self._pace.hop
-        self._epoch, self._member_lists[epoch] = epoch, members
-        number = ~(epoch * 2 + reused) if self._checked else epoch * 2 + reused
+        self.phase = AttemptPhase.COMMITTED
+        self.wake = tick + self._pace.hop
+        self._epoch = epoch
+        self._member_lists[epoch] = members
+        number = 2 * epoch + int(reused)  # see `read_commit`
+        if self._checked:
+            number = ~number
         others = [member for member in members if member != self._node]
-        return [
-            Message(GROUP_COMMIT, self._node, member, self._cycle, tick, members + weights, number)
-            for member in others
-        ]
+        payload = members + weights
+        return to_each(others, GROUP_COMMIT, self._node, self._cycle, tick, payload, number)
 
     def _new_epoch(self) -> int:
         # Unique, because a coordinator commits at most one group in each attempt of a cycle.
@@ -409,7 +429,8 @@ class Agreement(HubAveraging):
         self._group = EnterGroup(epoch, members, weights, self._contribution(), reused, checked)
         self._epoch = (~message.number if checked else message.number) // 2
         self._member_lists[self._epoch] = members
-        self.phase, self.wake = AttemptPhase.COMMITTED, message.tick + self._pace.hop
+        self.phase = AttemptPhase.COMMITTED
+        self.wake = message.tick + self._pace.hop
         return self._enter(tick) if self.wake <= tick else []
 
     def _enter(self, tick: int) -> list[Action]:
@@ -426,11 +447,10 @@ class Agreement(HubAveraging):
         group = self._group
         if self.phase is not AttemptPhase.ENTERED or group is None or event.epoch != group.epoch:
             return []
-        self._last_group = (
-            (self._cycle, self._epoch, group.members)
-            if self._coordinator == self._node
-            else (NEVER, 0, ())
-        )
+        if self._coordinator == self._node:
+            self._last_group = (self._cycle, self._epoch, group.members)
+        else:
+            self._last_group = NO_LAST_GROUP
         report = self._report("averaged" if event.vector is not None else "empty", group)
         self._end(event.vector)
         return [report]
@@ -443,18 +463,19 @@ class Agreement(HubAveraging):
             or event.epoch != self._group.epoch
         ):
             return []
-        self._last_group = (NEVER, 0, ())
-        self.phase, self.wake = AttemptPhase.BROKEN, self._end_of_attempt
+        self._last_group = NO_LAST_GROUP
+        self.phase = AttemptPhase.BROKEN
+        self.wake = self._end_of_attempt
         actions: list[Action] = [self._report("abandoned", self._group)]
         if event.tick >= self.wake:
             return actions + self.alarm(event.tick)
-        return (
-            actions + self._send_member_list(event.tick, self._group) if self._checked else actions
-        )
+        if self._checked:
+            actions += self._send_member_list(event.tick, self._group)
+        return actions
 
     # Contradictory member lists.
 
-    def _named(self, epoch: int, members: tuple[int, ...]) -> int:
+    def _group_id(self, epoch: int, members: tuple[int, ...]) -> int:
         return name_of(epoch, members) if self._checked else epoch
 
     def _send_member_list(self, tick: int, group: EnterGroup) -> list[Action]:
@@ -466,37 +487,43 @@ class Agreement(HubAveraging):
             self._node,
             self._cycle,
             tick,
-            group.members,
-            WITNESS - self._epoch,
+            payload=group.members,
+            number=WITNESS - self._epoch,
         )
 
     def _compare(self, message: Message) -> list[Action]:
         """Compare the member list that another hub has received with this hub's list."""
         epoch = WITNESS - message.number
-        coordinator, mine = epoch % self._nodes, self._member_lists.get(epoch)
+        coordinator = epoch % self._nodes
+        own_list = self._member_lists.get(epoch)
         if (
-            mine is None
-            or mine == message.payload
+            own_list is None
+            or own_list == message.payload
             or coordinator in (self._node, *self._contradictory)
         ):
             return []
         self._contradictory.add(coordinator)
         self._suspects.add(coordinator)
-        return [
-            GroupReport(
-                self._attempt, name_of(epoch, mine), coordinator, "split", False, self._weight, mine
-            )
-        ]
+        report = GroupReport(
+            attempt=self._attempt,
+            epoch=name_of(epoch, own_list),
+            coordinator=coordinator,
+            outcome="split",
+            reused=False,
+            weight=self._weight,
+            members=own_list,
+        )
+        return [report]
 
     def _report(self, outcome: str, group: EnterGroup) -> GroupReport:
         return GroupReport(
-            self._attempt,
-            group.epoch,
-            self._coordinator,
-            outcome,
-            group.reused,
-            self._weight,
-            group.members,
+            attempt=self._attempt,
+            epoch=group.epoch,
+            coordinator=self._coordinator,
+            outcome=outcome,
+            reused=group.reused,
+            weight=self._weight,
+            members=group.members,
         )
 
     def _without_others(self, outcome: str) -> list[Action]:
@@ -507,16 +534,18 @@ class Agreement(HubAveraging):
         self._group = None
         alone = (self._node,)
         report = GroupReport(
-            self._attempt,
-            self._named(self._new_epoch(), alone),
-            self._node,
-            outcome,
-            False,
-            self._weight,
-            alone,
+            attempt=self._attempt,
+            epoch=self._group_id(self._new_epoch(), alone),
+            coordinator=self._node,
+            outcome=outcome,
+            reused=False,
+            weight=self._weight,
+            members=alone,
         )
         self._end(self._average)
         return [report]
 
     def _end(self, result: np.ndarray | None) -> None:
-        self.phase, self.wake, self.result = AttemptPhase.ENDED, NEVER, result
+        self.phase = AttemptPhase.ENDED
+        self.wake = NEVER
+        self.result = result

@@ -38,8 +38,10 @@ class Client(Part):
 
     def __init__(self, rule: RuleWithHubs, setup: Setup, variant: Variant, recorder: Recorder):
         super().__init__(rule)
-        self._variant, self._recorder = variant, recorder
-        self._weight, self._trains_on = sent_weight(setup), trains_on(setup)
+        self._variant = variant
+        self._recorder = recorder
+        self._weight = sent_weight(setup)
+        self._trains_on = trains_on(setup)
         self._buffers = setup.buffers
         self._begun = 0  # the tick in which the round began
         self._start = setup.model  # the model with which the training began
@@ -58,7 +60,8 @@ class Client(Part):
         self._begun = tick
         if only_asks or not rule.takes_part(self._cycle):
             return self._send(tick, None)
-        rule.phase, rule.wake = Phase.TRAINING, NEVER
+        rule.phase = Phase.TRAINING
+        rule.wake = NEVER
         self._start = rule.model
         return [self._variant.train(rule.model)]
 
@@ -76,14 +79,18 @@ class Client(Part):
         rule = self._rule
         hubs = rule.overlay.confirmed_hubs()
         chosen = rule.rng.sample(hubs, min(rule.settings.fanout, len(hubs)))
-        self._asked, self._has_sent = frozenset(chosen), vector is not None
-        rule.phase, rule.wake = Phase.AWAITING, tick + rule.answer_time(tick)
-        kind, number = (MODEL, self._weight) if self._has_sent else (MODEL_REQUEST, 0)
-        return to_each(sorted(chosen), kind, rule.node, self._cycle, tick, vector, number)
+        self._asked = frozenset(chosen)
+        self._has_sent = vector is not None
+        rule.phase = Phase.AWAITING
+        rule.wake = tick + rule.answer_time(tick)
+        if vector is None:
+            return to_each(sorted(chosen), MODEL_REQUEST, rule.node, self._cycle, tick)
+        return to_each(sorted(chosen), MODEL, rule.node, self._cycle, tick, vector, self._weight)
 
     def answer_time(self, tick: int) -> int:
         """Return how many ticks the client waits for the global models of its hubs."""
-        rule, pace = self._rule, self._rule.pace
+        rule = self._rule
+        pace = self._rule.pace
         if pace.in_step:
             return rule.round_ticks(rule.settings)
         if self._trains_on:
@@ -98,7 +105,7 @@ class Client(Part):
             return self._send_again(tick) if awaited else []
         if awaited and answer.cycle == self._cycle:
             self._answers[answer.source] = answer
-        elif answer.cycle == self._owed[0] and answer.source in self._owed[1]:
+        elif self._is_owed(answer):
             self._receive_overdue(tick, answer)
         return []
 
@@ -108,7 +115,8 @@ class Client(Part):
 
     def finish(self, tick: int) -> None:
         """Average the global models that have arrived, or keep the local model."""
-        rule, answers = self._rule, self._answers
+        rule = self._rule
+        answers = self._answers
         hubs = [hub for hub in sorted(answers) if answers[hub].payload is not None]
         average, places = self._averaged([answers[hub].payload for hub in hubs])
         if average is not None:
@@ -120,14 +128,17 @@ class Client(Part):
         used = tuple(hub for place, hub in enumerate(hubs) if place in places)
         self._recorder.answered(used, average)
         self._answers = {}
-        rule.phase, rule.wake = Phase.IDLE, NEVER
+        rule.phase = Phase.IDLE
+        rule.wake = NEVER
 
     def _averaged(self, vectors: list[Any]) -> tuple[np.ndarray | None, Sequence[int]]:
         """Return the average of answers and the indices of those in it. One is not averaged."""
         average = self._rule.average.at_clients
         if len(vectors) > 1:
             return average.sift(vectors)
-        return (vectors[0], (0,)) if vectors and average.takes(vectors[0]) else (None, ())
+        if vectors and average.takes(vectors[0]):
+            return vectors[0], (0,)
+        return None, ()
 
     def _take_answer(self, vector: Any) -> None:
         self.take(vector)
@@ -135,11 +146,13 @@ class Client(Part):
 
     def take(self, vector: np.ndarray) -> None:
         """Continue from a global model. Answers to earlier rounds are then out of date."""
-        self._rule.model, self._owed = self._variant.take(vector), NOTHING
+        self._rule.model = self._variant.take(vector)
+        self._owed = NOTHING
 
     def end_round(self) -> None:
         """Forget the last round, because the node begins another in either role."""
-        self._asked, self._answers = frozenset(), {}
+        self._asked = frozenset()
+        self._answers = {}
         # It arrived during a training whose end the node missed, or which it continues as a hub.
         self._overdue = None
 
@@ -170,6 +183,10 @@ class Client(Part):
         if self._trains_on:
             self._owed = self._cycle, self._asked
 
+    def _is_owed(self, answer: Message) -> bool:
+        cycle, hubs = self._owed
+        return answer.cycle == cycle and answer.source in hubs
+
     def _receive_overdue(self, tick: int, answer: Message) -> None:
         """Adopt a global model that arrives after the client has stopped waiting for it.
 
@@ -188,7 +205,8 @@ class Client(Part):
         if rule.phase is Phase.IDLE:
             self._take_answer(vector)
         else:
-            self._overdue, self._owed = vector, NOTHING
+            self._overdue = vector
+            self._owed = NOTHING
 
     def _take_overdue(self) -> None:
         self._take_answer(self._overdue)
@@ -199,7 +217,8 @@ class Client(Part):
 
         vector: what would be sent otherwise. Returns what to send instead.
         """
-        trained, moved = self._rule.model, vector.copy()
+        trained = self._rule.model
+        moved = vector.copy()
         self._take_overdue()
         model = moved[: len(trained)]
         model += self._rule.model - self._start

@@ -16,6 +16,7 @@ import numpy as np
 
 from healmpi.algorithms.averaging import Average
 from healmpi.algorithms.heal.hub_averaging import HubAveraging, Used
+from healmpi.algorithms.heal.settings import HEAVIEST
 from healmpi.messages import HUBS, Commitment, Message, kind, to_each
 from healmpi.node import NEVER, Action, GroupReport, Overlay
 from healmpi.pace import Pace
@@ -58,7 +59,7 @@ class HubExchange(HubAveraging):
         overlay: Overlay,
         average: Average,
         pace: Pace,
-        most: int = 2**31 - 1,
+        most: int = HEAVIEST,
     ):
         super().__init__(node, nodes, overlay, pace, most)
         self._average = average
@@ -76,11 +77,9 @@ class HubExchange(HubAveraging):
 
     @property
     def group(self) -> Commitment | None:
-        return (
-            Commitment(self._epoch, self._members, self._weights, False)
-            if len(self._members) > 1
-            else None
-        )
+        if len(self._members) < 2:
+            return None
+        return Commitment(self._epoch, self._members, self._weights, reused=False)
 
     def used(self) -> Sequence[Used]:
         return self._used
@@ -111,42 +110,61 @@ class HubExchange(HubAveraging):
         A late average of the previous round also counts, unless there is a newer one, but does not
         end the wait.
         """
-        now = {hub for hub, (_, _, cycle) in self._received.items() if cycle >= self._cycle}
-        return self.alarm(tick) if not self.ended and self._others <= now else []
+        heard = {hub for hub, (_, _, cycle) in self._received.items() if cycle >= self._cycle}
+        return self.alarm(tick) if not self.ended and self._others <= heard else []
 
     def keep(self, tick: int, messages: Sequence[Message], is_hub: bool) -> list[Action]:
         """Store averages that arrive before this hub has finished collecting models."""
         if is_hub:
             self._received |= {
-                one.source: (one.payload, min(one.number, self._most), one.cycle)
-                for one in messages
-                if one.kind == HUB_AVERAGE
+                message.source: (message.payload, min(message.number, self._most), message.cycle)
+                for message in messages
+                if message.kind == HUB_AVERAGE
             }
         return []
 
     def receive(self, tick: int, messages: Sequence[Message]) -> list[Action]:
         """Store averages, and finish when all have arrived."""
-        self.keep(tick, messages, True)
+        self.keep(tick, messages, is_hub=True)
         return self._end_if_complete(tick)
 
     def alarm(self, tick: int) -> list[Action]:
         """Average what has arrived with this hub's average, in ascending order of ids."""
-        found = self._received | {self._node: (*self._own, self._cycle)}
-        self._received, self.wake = {}, NEVER
-        self._members = tuple(sorted(found))
-        self._weights = tuple(found[hub][1] for hub in self._members)
+        own_average, own_weight = self._own
+        by_hub = self._received | {self._node: (own_average, own_weight, self._cycle)}
+        averages = dict(sorted(by_hub.items()))
+        self._received = {}
+        self.wake = NEVER
+        self._members = tuple(averages)
+        self._weights = tuple(weight for _, weight, _ in averages.values())
         alone = len(self._members) == 1
         self._used = [
             (hub, cycle, vector, 1 if alone else weight)
-            for hub, (vector, weight, cycle) in sorted(found.items())
+            for hub, (vector, weight, cycle) in averages.items()
             if vector is not None
         ]
-        self.result = self._own[0] if alone else None
-        if self._used and not alone:
-            _, _, vectors, weights = zip(*self._used, strict=True)
-            self.result, places = self._average.sift(vectors, weights)
-            self._used = [self._used[place] for place in places]
-        outcome = "solo" if alone else "empty" if self.result is None else "averaged"
-        return [
-            GroupReport(0, self._epoch, self._node, outcome, False, self._own[1], self._members)
-        ]
+        if alone:
+            self.result = own_average
+            outcome = "solo"
+        else:
+            self.result = self._sift_used()
+            outcome = "empty" if self.result is None else "averaged"
+        report = GroupReport(
+            attempt=0,
+            epoch=self._epoch,
+            coordinator=self._node,
+            outcome=outcome,
+            reused=False,
+            weight=own_weight,
+            members=self._members,
+        )
+        return [report]
+
+    def _sift_used(self) -> np.ndarray | None:
+        """Return the average of the inputs, and keep only those that it has accepted."""
+        if not self._used:
+            return None
+        _, _, vectors, weights = zip(*self._used, strict=True)
+        average, accepted = self._average.sift(vectors, weights)
+        self._used = [self._used[place] for place in accepted]
+        return average

@@ -46,9 +46,12 @@ class Hub(Part):
         take: Callable[[np.ndarray], None],
     ):
         super().__init__(rule)
-        self._variant, self._recorder, self._take = variant, recorder, take
+        self._variant = variant
+        self._recorder = recorder
+        self._take = take
         self.agreement = agreement
-        self._weight, self._trains_on = sent_weight(setup), trains_on(setup)
+        self._weight = sent_weight(setup)
+        self._trains_on = trains_on(setup)
         self._vector_size = rule.vector_size(setup.settings, len(setup.model))
         self._clients_change = setup.draw is not None  # only some take part in a round
         self._begun = 0  # the tick in which the round began
@@ -69,7 +72,8 @@ class Hub(Part):
 
     def collecting_time(self) -> int:
         """Return how many ticks this hub waits at most, given that clients may begin later."""
-        rule, pace = self._rule, self._rule.pace
+        rule = self._rule
+        pace = self._rule.pace
         # An overlay takes its steps early only if messages take longer than a tick.
         ahead = rule.overlay.head_start * pace.hop if pace.hop > 1 else 0
         behind = pace.start_lag if self._trains_on else 0
@@ -78,30 +82,40 @@ class Hub(Part):
     def has_quorum(self) -> bool:
         """Whether the usual number of models has arrived. In lockstep always False."""
         rule = self._rule
-        own = rule.node in self._models  # the hub does not wait for its own model
-        quorum, heard = 0.0 if rule.pace.in_step else rule.settings.quorum, len(self._models) - own
+        if rule.pace.in_step:
+            return False
+        quorum = rule.settings.quorum
+        own = 1 if rule.node in self._models else 0  # the hub does not wait for its own model
+        heard = len(self._models) - own
         if not 0.0 < quorum * self._usual <= heard:
             return False
         # Clients that sent a request will send no model.
-        models = sum(one.payload is not None for one in self._models.values()) - own
-        return quorum * (self._usual - heard + models) <= models
+        models = sum(message.payload is not None for message in self._models.values()) - own
+        requests = heard - models
+        return quorum * (self._usual - requests) <= models
 
     # The round.
 
     def begin(self, tick: int, trains: bool, is_back: bool) -> list[Action]:
         """Start to collect models. is_back: the node has restarted since its last round."""
         rule = self._rule
-        self._usual = len((self._models.keys() | self._late.keys()) - {rule.node}) or self._usual
+        last_clients = (self._models.keys() | self._late.keys()) - {rule.node}
+        self._usual = len(last_clients) or self._usual
         if self._clients_change and not rule.overlay.followers():
             self._usual = 0
-        self._begun, self._models, self._late = tick, self._late, {}
-        rule.phase, rule.wake = Phase.COLLECTING, tick + rule.collecting_time()
+        self._begun = tick
+        self._models = self._late
+        self._late = {}
+        rule.phase = Phase.COLLECTING
+        rule.wake = tick + rule.collecting_time()
         calls = self._call_clients(tick) if is_back else []
         return [*calls, self._variant.train(rule.model)] if trains else calls
 
     def resign(self) -> None:
         """Forget all clients, because the node begins a round as a client itself."""
-        self._models, self._late, self._usual = {}, {}, 0
+        self._models = {}
+        self._late = {}
+        self._usual = 0
 
     def collect(self, tick: int, message: Message) -> list[Action]:
         """Store a client's model or request.
@@ -119,10 +133,12 @@ class Hub(Part):
 
     def trained(self, event: Trained) -> list[Action]:
         """Count the hub's own model as if a client had sent it."""
-        rule, vector = self._rule, self._variant.to_send(event)
+        rule = self._rule
+        vector = self._variant.to_send(event)
         own = Message(MODEL, rule.node, rule.node, self._cycle, event.tick, vector, self._weight)
         if rule.phase is Phase.COLLECTING:
-            rule.model, self._models[rule.node] = event.model, own
+            rule.model = event.model
+            self._models[rule.node] = own
             self._recorder.sent(vector)
         elif self._keeps_late_models():
             self._late[rule.node] = own
@@ -130,12 +146,14 @@ class Hub(Part):
 
     def close(self, tick: int) -> list[Action]:
         """Average the models that have arrived, and begin to average with the other hubs."""
-        rule, hubs = self._rule, self.agreement
-        models = [one for _, one in sorted(self._models.items()) if one.payload is not None]
-        weights = [min(one.number, HEAVIEST) or 1 for one in models]
-        average, accepted = rule.average.sift([one.payload for one in models], weights)
+        rule = self._rule
+        hubs = self.agreement
+        models = [model for _, model in sorted(self._models.items()) if model.payload is not None]
+        weights = [min(model.number, HEAVIEST) or 1 for model in models]
+        average, accepted = rule.average.sift([model.payload for model in models], weights)
         if len(accepted) < len(models):
-            models, weights = [models[at] for at in accepted], [weights[at] for at in accepted]
+            models = [models[place] for place in accepted]
+            weights = [weights[place] for place in accepted]
         if average is not None:
             average = self._variant.step(average)
         # 0 without models; otherwise 1, or the number of models or samples in the average.
@@ -154,23 +172,28 @@ class Hub(Part):
         If there is no global model, only clients that would otherwise face a long wait get an
         (empty) answer.
         """
-        rule, result = self._rule, self.agreement.result
-        rule.phase, rule.wake = Phase.IDLE, NEVER
+        rule = self._rule
+        result = self.agreement.result
+        rule.phase = Phase.IDLE
+        rule.wake = NEVER
         self._recorder.agreed(self._cycle, self.agreement)
         if result is None:
-            requests = [one for one in self._models.values() if one.payload is None]
-            return [] if rule.pace.in_step else [self._empty_answer(tick, one) for one in requests]
+            if rule.pace.in_step:
+                return []
+            requests = [message for message in self._models.values() if message.payload is None]
+            return [self._empty_answer(tick, request) for request in requests]
         self._keep(tick, result, self._models.pop(rule.node, None))
         # An answer has the cycle of the message that it answers.
         return [
-            message_of((GLOBAL_MODEL, rule.node, client, one.cycle, tick, result, 0))
-            for client, one in sorted(self._models.items())
+            message_of((GLOBAL_MODEL, rule.node, client, message.cycle, tick, result, 0))
+            for client, message in sorted(self._models.items())
         ]
 
     def _keep(self, tick: int, result: np.ndarray, own: Message | None) -> None:
         """Continue from the global model. own: the hub's model of this round, if it has trained."""
-        rule, group = self._rule, self.agreement.group
-        models = [one for one in self._models.values() if one.payload is not None]
+        rule = self._rule
+        group = self.agreement.group
+        models = [message for message in self._models.values() if message.payload is not None]
         only_own = own is not None and not models and (group is None or len(group.members) < 2)
         if own is not None and only_own and not self._models and self._variant.takes_steps:
             rule.model = own.payload  # a step towards its own model does not make a global model
@@ -190,11 +213,12 @@ class Hub(Part):
 
     def _call_clients(self, tick: int) -> list[Action]:
         """Server after a restart: tell clients that they wait for an answer to a lost model."""
-        rule, overlay = self._rule, self._rule.overlay
+        rule = self._rule
+        overlay = self._rule.overlay
         if rule.pace.in_step or not overlay.followers():
             return []
         clients = sorted(set(overlay.view).difference(self._models, overlay.hubs()))
-        return to_each(clients, GLOBAL_MODEL, rule.node, self._cycle, tick, None, BACK)
+        return to_each(clients, GLOBAL_MODEL, rule.node, self._cycle, tick, number=BACK)
 
     # Events of the averaging among hubs, which `agreement` handles.
 

@@ -46,8 +46,13 @@ class HubAveraging(Stateful):
     not_owned: ClassVar[frozenset[str]] = frozenset(("_overlay", "_pace"))
 
     def __init__(self, node: int, nodes: int, overlay: Overlay, pace: Pace, most: int):
-        self._node, self._nodes, self._overlay, self._pace = node, nodes, overlay, pace
-        self._most, self._cycle, self.wake = most, 0, NEVER
+        self._node = node
+        self._nodes = nodes
+        self._overlay = overlay
+        self._pace = pace
+        self._most = most
+        self._cycle = 0
+        self.wake = NEVER
         self.result: np.ndarray | None = None
 
     def set_pace(self, pace: Pace) -> None:

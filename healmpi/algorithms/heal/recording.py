@@ -44,7 +44,8 @@ class Recorder(Configured):
 
     def __init__(self, notes: Notes, counts: int, most: int):
         self._notes: Notes = weakref.proxy(notes)
-        self._counts, self._empty = counts, CentralRecord(most=most)
+        self._counts = counts
+        self._empty = CentralRecord(most=most)
         self.new_round()
 
     def new_round(self) -> None:
@@ -70,18 +71,20 @@ class Recorder(Configured):
         weight: int,
     ) -> None:
         """A hub has averaged these models, and brings `vector` with `weight` to the other hubs."""
-        notes, clients = self._notes, tuple(one.source for one in models)
+        notes = self._notes
+        clients = tuple(model.source for model in models)
         notes.record = notes.record._replace(contributors=clients, average=vector, weight=weight)
         if notes.averagings is not None:
             used = [
-                (one.source, one.cycle, one.payload, counts)
-                for one, counts in zip(models, weights, strict=True)
+                (model.source, model.cycle, model.payload, counts)
+                for model, counts in zip(models, weights, strict=True)
             ]
             notes.averagings.append(Averaging(CLIENTS, cycle, used, weight))
 
     def agreed(self, cycle: int, hubs: HubAveraging) -> None:
         """A hub has finished averaging with the other hubs."""
-        notes, group = self._notes, hubs.group
+        notes = self._notes
+        group = hubs.group
         notes.record = notes.record._replace(result=hubs.result)
         if group is not None:
             notes.record = notes.record._replace(members=group.members, weights=group.weights)

@@ -92,15 +92,19 @@ class Heal(RuleWithHubs):
 
     def __init__(self, setup: Setup):
         super().__init__(setup)
-        self.phase, self.trains_as_hub = Phase.IDLE, setup.settings.hubs_train
+        self.phase = Phase.IDLE
+        self.trains_as_hub = setup.settings.hubs_train
         if setup.joins and setup.settings.newcomers_ask:
             self._requests = MOST_REQUESTS
         most = self.largest_weight(setup.settings, setup.nodes)
         counts = setup.samples if setup.settings.weighting == BY_SAMPLES else 1
-        self._variant, self._recorder = self._variant_for(setup), Recorder(self, counts, most)
-        given = self, setup, self._variant, self._recorder
-        self._as_client = self.client_class(*given)
-        self._as_hub = self.hub_class(*given, self._among_hubs(setup, most), self._as_client.take)
+        self._variant = self._variant_for(setup)
+        self._recorder = Recorder(self, counts, most)
+        self._as_client = self.client_class(self, setup, self._variant, self._recorder)
+        among_hubs = self._among_hubs(setup, most)
+        self._as_hub = self.hub_class(
+            self, setup, self._variant, self._recorder, among_hubs, self._as_client.take
+        )
 
     def _variant_for(self, setup: Setup) -> Variant:
         if setup.settings.control_variates:
@@ -112,11 +116,19 @@ class Heal(RuleWithHubs):
 
     @staticmethod
     def _among_hubs(setup: Setup, most: int) -> HubAveraging:
-        node, nodes, settings, overlay = setup.node, setup.nodes, setup.settings, setup.overlay
+        settings = setup.settings
         if settings.hub_exchange == P2P:
-            return HubExchange(node, nodes, overlay, setup.average.among_hubs, setup.pace, most)
-        attempts, checked = settings.group_attempts, settings.confirm_commits
-        return Agreement(node, nodes, attempts, overlay, setup.pace, most, checked)
+            average = setup.average.among_hubs
+            return HubExchange(setup.node, setup.nodes, setup.overlay, average, setup.pace, most)
+        return Agreement(
+            setup.node,
+            setup.nodes,
+            attempts=settings.group_attempts,
+            overlay=setup.overlay,
+            pace=setup.pace,
+            most=most,
+            checked=settings.confirm_commits,
+        )
 
     # Events.
 
@@ -126,20 +138,25 @@ class Heal(RuleWithHubs):
         self._recorder.new_round()
         asks = self._requests > 0 and self.updated_in is None
         self._requests = self._requests - 1 if asks else 0
-        is_back, self._is_back = self._is_back, False
+        is_back = self._is_back
+        self._is_back = False
         if self.overlay.is_hub():
             self._as_client.end_round()
-            return self._as_hub.begin(tick, self.trains_as_hub and not (self.busy or asks), is_back)
+            trains = self.trains_as_hub and not (self.busy or asks)
+            return self._as_hub.begin(tick, trains, is_back)
         self._as_hub.resign()
         return self._as_client.begin(tick, asks)
 
     def trained(self, event: Trained) -> list[Action]:
-        return (self._as_client if self.phase is Phase.TRAINING else self._as_hub).trained(event)
+        role = self._as_client if self.phase is Phase.TRAINING else self._as_hub
+        return role.trained(event)
 
     def receive(self, tick: int, messages: Sequence[Message]) -> list[Action]:
         """Handle messages. Those of other cycles and unexpected ones have no effect."""
-        client, hub = self._as_client, self._as_hub
-        of_hubs, actions = [], []
+        client = self._as_client
+        hub = self._as_hub
+        of_hubs = []
+        actions = []
         for message in messages:
             if not self.is_current(message):
                 continue
@@ -153,7 +170,9 @@ class Heal(RuleWithHubs):
             actions += hub.close(tick)
         elif client.has_all_answers():
             client.finish(tick)
-        return actions + hub.receive(tick, of_hubs) if of_hubs else actions
+        if of_hubs:
+            actions += hub.receive(tick, of_hubs)
+        return actions
 
     def alarm(self, tick: int) -> list[Action]:
         if self.phase is Phase.AWAITING:
@@ -170,7 +189,9 @@ class Heal(RuleWithHubs):
         self._is_back = True
 
     def adopt(self, model: np.ndarray, number: int) -> None:
-        self.model, self._requests, self._is_back = model, 0, True
+        self.model = model
+        self._requests = 0
+        self._is_back = True
         self._variant.adopt(model)
 
     # Durations, in ticks.
@@ -194,17 +215,23 @@ class Heal(RuleWithHubs):
 
     @classmethod
     def round_ticks(cls, settings: HealSettings) -> int:
-        attempt = ATTEMPT_TICKS + settings.confirm_commits
-        among_hubs = (
-            EXCHANGE_TICKS if settings.hub_exchange == P2P else attempt * settings.group_attempts
-        )
+        if settings.hub_exchange == P2P:
+            among_hubs = EXCHANGE_TICKS
+        else:
+            confirmation = 1 if settings.confirm_commits else 0
+            among_hubs = (ATTEMPT_TICKS + confirmation) * settings.group_attempts
         return cls.collecting(settings, LOCKSTEP) + among_hubs + 1
 
     @classmethod
     def round_time(cls, settings: HealSettings, pace: Pace, hubs: int) -> int:
         """Return the time of a round, with one attempt to average if there are several hubs."""
-        attempt = attempt_time(pace) + settings.confirm_commits * pace.hop
-        among_hubs = 0 if hubs == 1 else pace.scatter if settings.hub_exchange == P2P else attempt
+        if hubs == 1:
+            among_hubs = 0
+        elif settings.hub_exchange == P2P:
+            among_hubs = pace.scatter
+        else:
+            confirmation = pace.hop if settings.confirm_commits else 0
+            among_hubs = attempt_time(pace) + confirmation
         return cls.collecting(settings, pace) + among_hubs + pace.scatter
 
     # Options.
@@ -220,7 +247,7 @@ class Heal(RuleWithHubs):
     @classmethod
     def most_averaged(cls, settings: HealSettings, topology: Any, senders: int) -> dict[str, int]:
         return {
-            "average": senders + settings.hubs_train,
+            "average": senders + 1 if settings.hubs_train else senders,
             "hub_average": topology.hubs_wanted,
             "client_average": settings.fanout,
         }

@@ -24,7 +24,8 @@ class Scaffold(Variant):
     def __init__(self, rule: RuleWithHubs, setup: Setup):
         super().__init__(rule)
         self.variates = ControlVariates(len(setup.model))
-        self._rate, self._draw = setup.rate, setup.draw
+        self._rate = setup.rate
+        self._draw = setup.draw
         self._start = setup.model  # the model with which the last training began
 
     def train(self, model: np.ndarray) -> Train:
@@ -85,24 +86,27 @@ class ControlVariates(Stateful):
         Returns the vector to send, float32 [2 * size]: the model, then the node's contribution to
         the new c.
         """
-        mean, correction = (start - model) / np.float32(steps * rate), self.correction()
+        mean = (start - model) / np.float32(steps * rate)
+        correction = self.correction()
         before = self.own
-        self.own = sent = mean if correction is None else mean - correction
+        self.own = mean if correction is None else mean - correction
+        sent = self.own
         if share < 1.0:
-            sent = (self.common if self.last is None else self.last) + np.float32(share) * (
-                self.own - before
-            )
+            common = self.common if self.last is None else self.last
+            sent = common + np.float32(share) * (self.own - before)
         vector = np.concatenate([model, sent])
         vector.flags.writeable = False
         return vector
 
     def miss(self) -> None:
         """Handle a round without an answer."""
-        self.last = self.common if self.last is None else self.last
+        if self.last is None:
+            self.last = self.common
         self.common = self.own
 
     def take(self, vector: np.ndarray) -> np.ndarray:
         """Store c from an average of the vectors of `close`; return its model, float32 [size]."""
         size = len(vector) // 2
-        self.common, self.last = vector[size:], None
+        self.common = vector[size:]
+        self.last = None
         return vector[:size]

@@ -21,17 +21,22 @@ from healmpi.algorithms.participation import check_fanout, fanout_option, partic
 from healmpi.node import HUBS, Setup
 from healmpi.settings import Section, option
 
-DEFAULT_ATTEMPTS, MOST_ATTEMPTS = 3, 100
+DEFAULT_ATTEMPTS = 3
+MOST_ATTEMPTS = 100
 
-BY_HUBS, BY_MODELS, BY_SAMPLES = "hubs", "models", "samples"
+BY_HUBS = "hubs"
+BY_MODELS = "models"
+BY_SAMPLES = "samples"
 
-GROUP, P2P = "group", "p2p"
+GROUP = "group"
+P2P = "p2p"
 """How hubs average among themselves, see hub_averaging.py."""
 
 BY_NODES = "nodes"
 """Who remembers the outer momentum: all nodes. With `BY_HUBS` only hubs do."""
 
-NEXT, DROP = "next", "drop"
+NEXT = "next"
+DROP = "drop"
 """What happens to a model that arrives too late."""
 
 HEAVIEST = 2**31 - 1

@@ -23,6 +23,7 @@ from healmpi.algorithms.heal_fast.notes import (
     Receipt,
     State,
     rows_of,
+    span_in,
 )
 from healmpi.algorithms.heal_fast.piecewise import Piecewise, Span
 from healmpi.algorithms.outer_optimizers import NONE
@@ -86,7 +87,9 @@ class GlobalCopy(Stateful):
     @property
     def standing(self) -> int:
         """What the leader must know to choose hubs."""
-        return OUTDATED if self.is_outdated else CURRENT if self._unsettled else SETTLED
+        if self.is_outdated:
+            return OUTDATED
+        return CURRENT if self._unsettled else SETTLED
 
     def version(self, span: Span) -> int:
         """The oldest version in a span."""
@@ -99,14 +102,16 @@ class GlobalCopy(Stateful):
         if min(versions) < FIRST_VERSION:
             return State(min(versions))
         newest = max(versions)
-        missed = sum((stop - start) * (newest - version) for start, stop, version in pieces)
-        return State(newest, min(LAST_VERSION, math.ceil(FINE * missed / (span[1] - span[0]))))
+        missed = sum((high - low) * (newest - version) for low, high, version in pieces)
+        start, stop = span
+        behind = math.ceil(FINE * missed / (stop - start))
+        return State(newest, min(LAST_VERSION, behind))
 
     def receipt(self, span: Span) -> Receipt:
         """What the values in a span contain, put together from the receipts of their slices."""
         start, stop = span
         pieces = [
-            (low, high, Receipt.of(ids) if ids else Receipt(low, high, PRIVATE, 0, 0, 1, ()))
+            (low, high, Receipt.of(ids) if ids else _empty_receipt(low, high))
             for low, high, ids in self._receipts.pieces(span)
         ]
         is_complete = all(receipt.is_complete for *_, receipt in pieces)
@@ -120,25 +125,31 @@ class GlobalCopy(Stateful):
                         known.put(max(low, first), min(high, last), number)
             if all(number is not None for *_, number in known.pieces(span)):
                 marks[client] = known.pieces(span)
-        version = max(FIRST_VERSION, self.state_of(span).version)
-        senders = max(receipt.clients for *_, receipt in pieces)
-        return Receipt(start, stop, version, 0, senders, int(is_complete), rows_of(marks))
+        return Receipt(
+            start,
+            stop,
+            version=max(FIRST_VERSION, self.state_of(span).version),
+            parts=0,
+            clients=max(receipt.clients for *_, receipt in pieces),
+            is_complete=int(is_complete),
+            rows=rows_of(marks),
+        )
 
     def take(self, slices: list[tuple[tuple[int, ...], np.ndarray]]) -> None:
         """Continue with these slices, each with the ids of its receipt. Some must be given."""
         # If each value is replaced once, the old ones need not be copied first.
-        is_replaced = _cover_once([(ids[0], ids[1]) for ids, _ in slices], len(self.dealt))
+        is_replaced = _cover_once([span_in(ids) for ids, _ in slices], len(self.dealt))
         dealt = np.empty_like(self.dealt) if is_replaced else self.dealt.copy()
         old = self.dealt if is_replaced else dealt
         for ids, vector in slices:
             receipt = Receipt.of(ids)
-            start, stop = span = ids[0], ids[1]
+            start, stop = receipt.span
             if not is_finite(vector):
                 vector = np.where(np.isfinite(vector), vector, old[start:stop])
             self._follow_momentum(receipt, vector, old[start:stop])
             dealt[start:stop] = vector
-            self._versions.put(*span, receipt.version)
-            self._receipts.put(*span, ids)
+            self._versions.put(start, stop, receipt.version)
+            self._receipts.put(start, stop, ids)
         dealt.flags.writeable = False
         self.dealt = dealt
         if not self.is_outdated:
@@ -149,11 +160,10 @@ class GlobalCopy(Stateful):
     def _follow_momentum(self, receipt: Receipt, new: np.ndarray, old: np.ndarray) -> None:
         if self.coast is None or not receipt.parts:
             return
-        span = receipt.start, receipt.stop
-        before = self.version(span)
+        before = self.version(receipt.span)
         if PRIVATE < before < receipt.version:
             passes = (receipt.version - before) * receipt.parts / receipt.clients
-            coast = self.coast[slice(*span)]
+            coast = self.coast[receipt.start : receipt.stop]
             coast[:] = coast_after(self._settings, new - old, coast, passes)
             self.coast[self.trained :] = 0
 
@@ -177,6 +187,11 @@ class GlobalCopy(Stateful):
             self._unsettled = SETTLING
 
 
+def _empty_receipt(start: int, stop: int) -> Receipt:
+    """The receipt of values to which nothing has been added."""
+    return Receipt(start, stop, version=PRIVATE, parts=0, clients=0, is_complete=1, rows=())
+
+
 def _cover_once(spans: list[Span], size: int) -> bool:
     starts, stops = zip(*sorted(spans), strict=True)
     return (0, *stops) == (*starts, size)
@@ -186,14 +201,14 @@ def _transposed(vector: np.ndarray, rows: int, columns: int) -> np.ndarray:
     """A read-only vector in which the first values, taken as a matrix, are transposed."""
     if not (rows * columns or vector.flags.writeable):
         return vector
-    result = np.empty_like(vector)
+    transposed = np.empty_like(vector)
     count = rows * columns
-    result[count:] = vector[count:]
+    transposed[count:] = vector[count:]
     source = vector[:count].reshape(rows, columns)
-    target = result[:count].reshape(columns, rows)
+    target = transposed[:count].reshape(columns, rows)
     for row, column in itertools.product(range(0, rows, BLOCK), range(0, columns, BLOCK)):
         down = slice(row, row + BLOCK)
         across = slice(column, column + BLOCK)
         target[across, down] = source[down, across].T
-    result.flags.writeable = False
-    return result
+    transposed.flags.writeable = False
+    return transposed

@@ -93,7 +93,7 @@ class Exchange(Stateful):
         self._hub = Hub(setup.node, setup.settings, setup.average, self._codec)
         if self._overlay.duty == DEDICATED:
             self._hub.trains = False
-        self._waits = tuple(Waits(1, 1, 1))
+        self._waits = tuple(Waits(hop=1, grace=1, patience=1))
         self._cycle = 0
         self.lag = 0
         self.outgoing: list[Message] = []
@@ -187,7 +187,8 @@ class Exchange(Stateful):
         for hub in hubs[first:] + hubs[:first]:
             if part := self.outbox.part_for(hub, self.spans[hub], self.copy, hub != self._node):
                 asked.add(hub)
-                self._post(tick, SLICE, hub, *part)
+                vector, number = part
+                self._post(tick, SLICE, hub, vector, number)
         if asked:
             self.awaited |= asked
             self._asked = len(self.awaited)
@@ -261,8 +262,8 @@ class Exchange(Stateful):
         elif kind == NOTE and message.number == FETCH:
             self._hand_over(tick, message)
         elif kind == NOTE and message.number == UNPACK:
-            if message.payload[:2] == self._hub.span:
-                version = message.payload[2]
+            if notes.span_in(message.payload) == self._hub.span:
+                version = notes.version_in(message.payload)
                 self._answer_with(tick, self._hub.unpack_for(tick, message.source, version))
         elif kind in (NOTE, GLOBAL_SLICE):
             self._pair(tick, message)
@@ -295,7 +296,8 @@ class Exchange(Stateful):
 
     def assemble(self) -> None:
         """Take the slices that have arrived into `copy`."""
-        arrived, self._arrived = self._arrived, []
+        arrived = self._arrived
+        self._arrived = []
         if not arrived:
             return
         self.copy.take(arrived)
@@ -319,7 +321,8 @@ class Exchange(Stateful):
     def take_roster(self, tick: int) -> None:
         self.roster = self._overlay.roster
         roster = Roster.of(self.roster)
-        before, self.spans = self.spans, _spans_of(roster, len(self.copy.dealt))
+        before = self.spans
+        self.spans = _spans_of(roster, len(self.copy.dealt))
         same = {hub for hub, span in self.spans.items() if before.get(hub) == span}
         if self.spans != before:
             self.assemble()
@@ -346,7 +349,8 @@ class Exchange(Stateful):
             self.awaited -= gone
             self._count_answers(tick)
         new = [hub for hub in self.spans if hub not in same]
-        self.must_repeat |= self._is_strict and bool(new)
+        if self._is_strict and new:
+            self.must_repeat = True
         # All nodes have the first version, and so nothing to tell a hub.
         first = (notes.PRIVATE, notes.FIRST_VERSION)
         self.request(tick, [hub for hub in new if self.copy.version(self.spans[hub]) not in first])
@@ -360,7 +364,8 @@ class Exchange(Stateful):
         if self.copy.is_outdated:  # and so are all other nodes
             self.copy.begin_again()
         self._hub.serve(tick, span, self.copy, self.waits)
-        early, self._early = self._early, {}
+        early = self._early
+        self._early = {}
         for message in early.values():
             self._serve(tick, message)
 
@@ -373,14 +378,16 @@ class Exchange(Stateful):
 
     def _serve(self, tick: int, message: Message) -> bool:
         """Handle a SLICE or a REQUEST. Returns false if it is not meant for this node's slice."""
-        hub, client, waits = self._hub, message.source, self.waits
+        hub = self._hub
+        client = message.source
+        waits = self.waits
         if message.kind == SLICE:
             is_mine = hub.collect(client, message.number, message.payload)
             if is_mine:
                 hub.owe(client, ANSWERS[self._is_strict])
-            hub.expect(tick, self.roster[0], waits)
+            hub.expect(tick, Roster.clients_in(self.roster), waits)
             return is_mine
-        if message.payload[:2] != hub.span:
+        if notes.span_in(message.payload) != hub.span:
             return False
         state = State(*message.payload[2:])
         hub.owe(client, ANSWERS[self._is_strict])
@@ -392,7 +399,8 @@ class Exchange(Stateful):
     def _answer_with(self, tick: int, answers: Iterable[Answer]) -> None:
         for client, receipt, vector, refused, is_average, is_move in answers:
             self._post(tick, NOTE, client, receipt, refused)
-            number = notes.numbered(receipt[0], receipt[2], is_average, is_move)
+            start, _ = notes.span_in(receipt)
+            number = notes.numbered(start, notes.version_in(receipt), is_average, is_move)
             self._post(tick, GLOBAL_SLICE, client, vector, number)
 
     # As a client.
@@ -405,25 +413,41 @@ class Exchange(Stateful):
         if self.copy.state_of((start, stop)).rank > State(*state).rank:
             receipt = self.copy.receipt((start, stop)).as_ids()
             vector = self.copy.dealt[start:stop]
-            self._answer_with(tick, [Answer(fetch.source, receipt, vector, 0, False)])
+            answer = Answer(fetch.source, receipt, vector, refused=0, is_average=False)
+            self._answer_with(tick, [answer])
 
     def _pair(self, tick: int, message: Message) -> None:
         """Bring a slice and its receipt together. Either can come first."""
-        source = message.source
-        start = message.payload[0] if message.kind == NOTE else notes.start_of(message.number)
-        # What a hub hands over can have the same version as its own slice, so it is kept apart.
-        is_handed_over = self._hub.span is not None and self._hub.span[0] == start
-        sender = ~source if is_handed_over and source != self._node else source
+        sender = self._pairing_key(message)
         receipts = self._receipts.setdefault(sender, {})
         if message.kind == NOTE:
-            receipts[message.payload[2]] = message
+            receipts[notes.version_in(message.payload)] = message
             if len(receipts) > MOST_UNPAIRED:
                 del receipts[next(iter(receipts))]
         else:
             self._slices[sender] = message
         answer = self._slices.get(sender)
-        if answer is None or (note := receipts.get(notes.version_of(answer.number))) is None:
-            return
+        if answer is not None and (note := receipts.get(notes.version_of(answer.number))):
+            self._use_pair(tick, sender, note, answer)
+
+    def _pairing_key(self, message: Message) -> int:
+        """The sender of a slice or receipt; its complement if it hands over this hub's slice.
+
+        What a hub hands over can have the same version as its own slice, so it is kept apart.
+        """
+        if self._hub.span is None or message.source == self._node:
+            return message.source
+        if message.kind == NOTE:
+            start, _ = notes.span_in(message.payload)
+        else:
+            start = notes.start_of(message.number)
+        own_start, _ = self._hub.span
+        return ~message.source if start == own_start else message.source
+
+    def _use_pair(self, tick: int, sender: int, note: Message, answer: Message) -> None:
+        """Take a slice, if it fits the receipt of its version. sender: see `_pairing_key`."""
+        source = answer.source
+        receipts = self._receipts[sender]
         start, stop, version = note.payload[:3]
         is_move = notes.is_move(answer.number)
         fits = is_move or len(answer.payload) == stop - start
@@ -453,19 +477,21 @@ class Exchange(Stateful):
             return None
         if not self._settings.exact_copies:
             return self._codec.unpacked(move, span)
-        arrived = [values for ids, values in self._arrived if ids[:2] == span]
+        arrived = [values for ids, values in self._arrived if notes.span_in(ids) == span]
         latest = arrived[-1] if arrived else self.copy.dealt[slice(*span)]
         return moved(self._codec, span, latest, move)
 
     def _take(self, tick: int, note: Message, answer: Message) -> None:
-        hub, receipt = answer.source, Receipt.of(note.payload)
-        span = receipt.start, receipt.stop
+        hub = answer.source
+        receipt = Receipt.of(note.payload)
+        span = receipt.span
         if receipt.version < max(self._latest.get(hub, 0), self.copy.version(span)):
             self.request(tick, [hub])  # unless this answer was overtaken, the hub must catch up
             return
         self._latest[hub] = receipt.version
         is_refused = self.outbox.hear(hub, receipt.marks_of(self._node), note.number)
-        self.must_repeat |= is_refused and self._is_strict
+        if is_refused and self._is_strict:
+            self.must_repeat = True
         # A node that is apart keeps its values until the hub has merged them.
         own = self.copy.dealt[slice(*span)]
         if not self._is_apart(span) or np.array_equal(answer.payload, own):
@@ -479,11 +505,16 @@ class Exchange(Stateful):
 
     def _count_answers(self, tick: int) -> None:
         if 2 * len(self.awaited) <= self._asked:
-            self._deadline = min(self._deadline, tick + self.waits.grace if self.awaited else tick)
+            grace = self.waits.grace if self.awaited else 0
+            self._deadline = min(self._deadline, tick + grace)
 
 
 def _spans_of(roster: Roster, size: int) -> dict[int, Span]:
     whole = sum(roster.shares)
     ends = itertools.accumulate(roster.shares, initial=0)
     spans = itertools.pairwise(size * end // whole for end in ends)
-    return {hub: span for hub, span in zip(roster.hubs, spans, strict=True) if span[0] < span[1]}
+    return {
+        hub: (start, stop)
+        for hub, (start, stop) in zip(roster.hubs, spans, strict=True)
+        if start < stop
+    }

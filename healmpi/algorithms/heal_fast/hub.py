@@ -32,6 +32,7 @@ A change that is under way when its slice moves can then count twice, or not at 
 """
 
 SETTLING_HOPS = 2
+"""A new hub waits for its roster to reach the clients, and for their versions to come back."""
 
 
 class Waits(NamedTuple):
@@ -87,7 +88,8 @@ class Hub(Stateful):
         self._values = np.zeros(0, np.float32)
         self._trained = 0  # number of its values before the buffers
         self._coast: np.ndarray | None = None
-        self._version = self._newest = notes.FIRST_VERSION  # its own, and the latest it knows of
+        self._version = notes.FIRST_VERSION
+        self._newest = notes.FIRST_VERSION  # the latest version that it knows of
         self._behind = 0  # see State
         self._wanted: dict[int, tuple[int, ...]] = {}  # client -> the State that it is asked for
         self._pass = 0, 0  # parts and clients of the receipt
@@ -114,14 +116,13 @@ class Hub(Stateful):
         """Take over a slice, with the node's copy of the global model."""
         self.resign()
         self.span = span
-        self._trained = max(0, min(span[1], known.trained) - span[0])
+        start, stop = span
+        self._trained = max(0, min(stop, known.trained) - start)
         if self._moves is not None:
             self._moves.begin(span)
         if known.coast is not None:
-            self._coast = known.coast[span[0] : span[0] + self._trained].copy()
-        self._begin_with(
-            known.receipt(span), known.dealt[slice(*span)], known.state_of(span).behind
-        )
+            self._coast = known.coast[start : start + self._trained].copy()
+        self._begin_with(known.receipt(span), known.dealt[start:stop], known.state_of(span).behind)
         self._settles_at = tick + SETTLING_HOPS * waits.hop
         self._requests = {self._node: State(notes.LACKING).rank}
 
@@ -181,9 +182,8 @@ class Hub(Stateful):
     def requested(self, tick: int, client: int, state: State, waits: Waits) -> list[Answer]:
         """Send a client this version unless it has it."""
         if self._moves is not None:
-            self._moves.told(
-                client, notes.LACKING if state.behind else state.version, self._version
-            )
+            held = notes.LACKING if state.behind else state.version
+            self._moves.told(client, held, self._version)
         if self._settles_at != NEVER:
             self._requests.setdefault(client, state.rank)
             return []
@@ -217,11 +217,16 @@ class Hub(Stateful):
 
     def expect(self, tick: int, clients: int, waits: Waits) -> None:
         """Answer `grace` after half of the clients, or `patience` after the first one."""
-        if count := len(self._parts):
-            wait = (
-                0 if count >= clients else waits.grace if 2 * count >= clients else waits.patience
-            )
-            self._answers_at = min(self._answers_at, tick + wait)
+        senders = len(self._parts)
+        if not senders:
+            return
+        if senders >= clients:
+            wait = 0
+        elif 2 * senders >= clients:
+            wait = waits.grace
+        else:
+            wait = waits.patience
+        self._answers_at = min(self._answers_at, tick + wait)
 
     def answers(self, tick: int, clients: int, first: int) -> list[Answer]:
         """What is due at `wake`. first: selects the client that is served first."""
@@ -248,16 +253,15 @@ class Hub(Stateful):
 
     def _supply(self, tick: int, targets: list[int], is_average: bool) -> list[Answer]:
         assert self.span is not None
-        head = *self.span, self._version, *self._pass
         names_all = len(self._marks) <= MOST_NAMED
         if names_all:
-            receipt = *head, int(self._is_complete), *notes.rows_of(self._marks)
+            receipt = self._receipt_ids(self._marks, self._is_complete)
         rounded = self._rounded_values(self.span) if targets else None
         answers = []
         for client in targets:
             if not names_all:
                 marks = self._marks_of(client)
-                receipt = *head, 0, *notes.rows_of({client: marks} if marks else {})
+                receipt = self._receipt_ids({client: marks} if marks else {}, is_complete=False)
             refused = self._refused.get(client, 0)
             move = None if client == self._node else rounded
             if self._moves is not None and client != self._node:
@@ -266,6 +270,13 @@ class Hub(Stateful):
             answers.append(Answer(client, receipt, vector, refused, is_average, move is not None))
             self._supplied[client] = tick
         return answers
+
+    def _receipt_ids(self, marks: dict[int, Marks], is_complete: bool) -> tuple[int, ...]:
+        """`Receipt.as_ids` for this version, without the cost of a Receipt for each client."""
+        assert self.span is not None
+        start, stop = self.span
+        parts, clients = self._pass
+        return start, stop, self._version, parts, clients, int(is_complete), *notes.rows_of(marks)
 
     def _marks_of(self, client: int) -> Marks | None:
         """None: they are unknown, so the hub accepts any change."""
@@ -290,9 +301,14 @@ class Hub(Stateful):
         merging: set[int] = set()
         for client, parts in sorted(self._parts.items()):
             is_whole, vector = self._accepted(client, parts)
-            if vector is not None:
-                (models if is_whole else changes).append(vector)
-                (merging if is_whole else represented).add(client)
+            if vector is None:
+                continue
+            if is_whole:
+                models.append(vector)
+                merging.add(client)
+            else:
+                changes.append(vector)
+                represented.add(client)
         self._parts = {}
         if not changes and not models:
             return False
@@ -304,10 +320,12 @@ class Hub(Stateful):
         if is_finite(values):
             values.flags.writeable = False
             self._values = values
-        self._pass = 0 if models else counted, clients
+        parts_in_pass = 0 if models else counted
+        self._pass = parts_in_pass, clients
         self._count_version()
         if self._moves is not None:
-            self._moves.conclude(self._version, values, values is self._values and not models)
+            is_moved = values is self._values and not models
+            self._moves.conclude(self._version, values, is_moved)
         self._forget_former_clients(clients)
         return True
 
@@ -368,7 +386,8 @@ class Hub(Stateful):
         return values, len(places)
 
     def _forget_former_clients(self, clients: int) -> None:
-        for client in [*self._marks][: -max(MOST_NAMED, 2 * clients)]:
+        remembered = max(MOST_NAMED, 2 * clients)
+        for client in list(self._marks)[:-remembered]:
             del self._marks[client]
             self._refused.pop(client, None)
             self._is_complete = False

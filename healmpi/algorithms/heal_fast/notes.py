@@ -41,10 +41,18 @@ NOTE = kind("slice_request")
 
 KINDS = (SLICE, GLOBAL_SLICE, NOTE)
 
-REQUEST, FETCH, UNPACK = -1, -2, -3
+REQUEST = -1
+FETCH = -2
+UNPACK = -3
 
-LACKING, PRIVATE, FIRST_VERSION = -1, 0, 1
-"""Versions: the node has no such values; they are its own; those with which the nodes begin."""
+LACKING = -1
+"""The version of values that the node does not have."""
+
+PRIVATE = 0
+"""The version of values that are the node's own."""
+
+FIRST_VERSION = 1
+"""The version with which the nodes begin."""
 
 LAST_VERSION = 2**30 - 1
 
@@ -69,6 +77,10 @@ class State(NamedTuple):
 
 FINE = 256
 
+PLACE_MASK = 2**11 - 1
+FOLLOWS_MASK = 2**20 - 1
+"""The two checksums of a `Label` share the lowest 31 bits of its number."""
+
 
 class Label(NamedTuple):
     """The `number` of a SLICE.
@@ -88,15 +100,20 @@ class Label(NamedTuple):
 
     @staticmethod
     def of(number: int) -> Label:
-        return Label(number >> 32, bool(number >> 31 & 1), number >> 20 & 0x7FF, number & 0xFFFFF)
+        change = number >> 32
+        is_whole = bool(number >> 31 & 1)
+        place = number >> 20 & PLACE_MASK
+        follows = number & FOLLOWS_MASK
+        return Label(change, is_whole, place, follows)
 
 
 def place_of(span: Span) -> int:
-    return zlib.crc32(struct.pack("<2i", *span)) & 0x7FF
+    return zlib.crc32(struct.pack("<2i", *span)) & PLACE_MASK
 
 
 def checksum(marks: Marks) -> int:
-    return zlib.crc32(struct.pack(f"<{3 * len(marks)}i", *itertools.chain(*marks))) & 0xFFFFF
+    packed = struct.pack(f"<{3 * len(marks)}i", *itertools.chain(*marks))
+    return zlib.crc32(packed) & FOLLOWS_MASK
 
 
 def numbered(start: int, version: int, is_average: bool, is_move: bool = False) -> int:
@@ -137,6 +154,10 @@ class Receipt(NamedTuple):
     is_complete: int
     rows: tuple[int, ...]
 
+    @property
+    def span(self) -> Span:
+        return self.start, self.stop
+
     def as_ids(self) -> tuple[int, ...]:
         head = self.start, self.stop, self.version, self.parts, self.clients, self.is_complete
         return head + self.rows
@@ -152,19 +173,36 @@ class Receipt(NamedTuple):
         if client not in clients:
             return ((self.start, self.stop, 0),) if self.is_complete else None
         first = ROW * clients.index(client)
-        places = range(first, first + ROW * clients.count(client), ROW)
-        return tuple((rows[at + 1], rows[at + 2], rows[at + 3]) for at in places)
+        marks: Marks = ()
+        for place in range(first, first + ROW * clients.count(client), ROW):
+            _, start, stop, number = rows[place : place + ROW]
+            marks += ((start, stop, number),)
+        return marks
 
     def all_marks(self) -> dict[int, Marks]:
         rows = self.rows
         marks: dict[int, Marks] = {}
-        for at in range(0, len(rows), ROW):
-            marks[rows[at]] = (*marks.get(rows[at], ()), (rows[at + 1], rows[at + 2], rows[at + 3]))
+        for place in range(0, len(rows), ROW):
+            client, start, stop, number = rows[place : place + ROW]
+            marks[client] = (*marks.get(client, ()), (start, stop, number))
         return marks
 
 
-HEAD, ROW = 6, 4
-"""Number of ids before the rows of a receipt, and in each row."""
+HEAD = 6
+"""Number of ids before the rows of a receipt."""
+
+ROW = 4
+"""Number of ids in each row."""
+
+
+def span_in(ids: tuple[int, ...]) -> Span:
+    """The span in the payload of any NOTE."""
+    return ids[0], ids[1]
+
+
+def version_in(ids: tuple[int, ...]) -> int:
+    """The version in the payload of any NOTE."""
+    return ids[2]
 
 
 def rows_of(marks: Mapping[int, Marks]) -> tuple[int, ...]:

@@ -95,10 +95,11 @@ class Outbox(Stateful):
         return model
 
     def _with_uncounted(self, copy: GlobalCopy, span: Span) -> np.ndarray:
-        model = copy.dealt[slice(*span)].copy()
+        offset, end = span
+        model = copy.dealt[offset:end].copy()
         for start, stop, mark in self._counted.pieces(span):
             for change, _ in self._kept_after(mark):
-                self._add_into(model, span[0], (start, stop), change)
+                self._add_into(model, offset, (start, stop), change)
         return model
 
     def _kept_after(self, mark: int) -> Iterator[tuple[np.ndarray, float]]:
@@ -148,8 +149,8 @@ class Outbox(Stateful):
 
     def _after(self, marks: Marks, copy: GlobalCopy) -> np.ndarray:
         """The weighted sum of the changes after these marks."""
-        offset = marks[0][0]
-        total = np.empty(marks[-1][1] - offset, np.float32)
+        offset, end = _span_of(marks)
+        total = np.empty(end - offset, np.float32)
         for start, stop, mark in marks:
             piece = total[start - offset : stop - offset]
             count = max(0, min(stop, self._trained) - start)
@@ -174,8 +175,9 @@ class Outbox(Stateful):
 
     def hear(self, hub: int, marks: Marks | None, refused: int) -> bool:
         """Note what a receipt says. Returns whether changes must be sent to its hub again."""
-        for piece in marks or ():
-            self._told.put(*piece)
+        if marks is not None:
+            for start, stop, mark in marks:
+                self._told.put(start, stop, mark)
         # Slices that were sent before the node went back are refused as well.
         is_refused = hub in self._sent and self._repeated[hub] <= refused <= self.last
         if is_refused:
@@ -191,9 +193,11 @@ class Outbox(Stateful):
 
     def _is_apart(self, marks: Marks, copy: GlobalCopy) -> bool:
         least = self._least(marks)
-        if least > self._origin or least < self._forgotten:
-            return least < self._forgotten
-        return copy.version((marks[0][0], marks[-1][1])) == PRIVATE
+        if least < self._forgotten:
+            return True
+        if least > self._origin:
+            return False
+        return copy.version(_span_of(marks)) == PRIVATE
 
     def count(self, marks: list[Marks], keeps_version: bool = False) -> int | None:
         """Note the marks of slices that the copy has taken.
@@ -204,10 +208,13 @@ class Outbox(Stateful):
         """
         before = self.last - self.uncounted
         latest = self._origin
-        for start, stop, mark in (piece for pieces in marks for piece in pieces):
-            self._counted.put(start, stop, self._own(mark))
-            latest = max(latest, self._own(mark))
-        sealed_at = self._kept[latest][2] if latest in self._kept else None
+        for pieces in marks:
+            for start, stop, mark in pieces:
+                self._counted.put(start, stop, self._own(mark))
+                latest = max(latest, self._own(mark))
+        sealed_at = None
+        if latest in self._kept:
+            _, _, sealed_at = self._kept[latest]
         # The last counted one stays, for a new hub that has missed the version with it.
         counted = self.last - self.uncounted
         if not keeps_version:
@@ -240,3 +247,9 @@ class Outbox(Stateful):
 
     def _least(self, marks: Marks) -> int:
         return min(self._own(mark) for _, _, mark in marks)
+
+
+def _span_of(marks: Marks) -> Span:
+    start, _, _ = marks[0]
+    _, stop, _ = marks[-1]
+    return start, stop

@@ -29,8 +29,8 @@ class Piecewise(Stateful):
         while start < stop:
             end = min(stop, self._stops[index])
             value = self._values[index]
-            if pieces and pieces[-1][2] == value:
-                start = pieces.pop()[0]
+            if pieces and self._values[index - 1] == value:  # the last piece goes on
+                start, _, _ = pieces.pop()
             pieces.append((start, end, value))
             start = end
             index += 1

@@ -29,7 +29,11 @@ ECHO = kind("probe_echo")
 
 KINDS = (NOTICE, PIECE, ECHO)
 
-PEERS, SHARE = 8, 1 / 64
+PEERS = 8
+"""Number of peers that get a piece."""
+
+SHARE = 1 / 64
+"""The usual size of a piece, as a share of a model."""
 
 COUNTED = 3
 """The last pieces that count. The best of them does, since a peer's link may have been busy."""
@@ -51,7 +55,9 @@ class Probes(Stateful):
     """
 
     def __init__(self, node: int, size: int, share: float = SHARE):
-        self._node, self._size, self._piece = node, size, math.ceil(size * share)
+        self._node = node
+        self._size = size
+        self._piece = math.ceil(size * share)
         self.up = UNKNOWN
         self.patience = PATIENCE
         self._begun: int | None = None  # the cycle in which the pieces were sent
@@ -59,7 +65,9 @@ class Probes(Stateful):
         self._echoes: dict[int, int] = {}
         self._notices: dict[int, int] = {}  # sender -> when it arrived
         self._cycles: dict[int, int] = {}  # sender -> that of its notice
-        self._arrivals, self._last, self._per_float = 0, 0, math.inf
+        self._arrivals = 0
+        self._last = 0  # the tick of the last arrival
+        self._per_float = math.inf  # the fewest ticks that a float has taken on the downlink
 
     def restore(self, state: dict[str, Any]) -> None:
         super().restore(state | {KEEPS_OTHERS: True})  # earlier checkpoints lack `_cycles`
@@ -76,13 +84,17 @@ class Probes(Stateful):
             self._conclude()
         if self.up != UNKNOWN or (self._begun is not None and cycle < self._begun + self.patience):
             return []
-        peers, piece = view[:PEERS], np.zeros(self._piece, np.float32)
+        peers = view[:PEERS]
+        piece = np.zeros(self._piece, np.float32)
         piece.flags.writeable = False
-        self._begun, self._sent = cycle, len(peers)
-        return to_each(peers, NOTICE, self._node, cycle, tick) + [
+        self._begun = cycle
+        self._sent = len(peers)
+        notices = to_each(peers, NOTICE, self._node, cycle, tick)
+        pieces = [
             Message(PIECE, self._node, peer, cycle, tick, piece, number)
             for number, peer in enumerate(peers, 1)
         ]
+        return notices + pieces
 
     def handle(self, tick: int, message: Message) -> list[Message]:
         """Handle a message of one of KINDS."""
@@ -91,8 +103,9 @@ class Probes(Stateful):
             self._notices[source] = tick
             self._cycles[source] = message.cycle
         elif message.kind == ECHO:
-            self._echoes[message.payload[0]] = message.payload[1]
-            if message.payload[0] == self._sent:
+            number, delay = message.payload
+            self._echoes[number] = delay
+            if number == self._sent:
                 self._conclude()
         else:
             self.arrived(tick, len(message.payload))
@@ -100,8 +113,9 @@ class Probes(Stateful):
             if is_stale or source not in self._notices:
                 self._without_notice(tick, source)
             if source in self._notices:
-                told = message.number, min(UNKNOWN, tick - self._notices.pop(source))
-                return [Message(ECHO, self._node, source, message.cycle, tick, told)]
+                delay = min(UNKNOWN, tick - self._notices.pop(source))
+                payload = (message.number, delay)
+                return [Message(ECHO, self._node, source, message.cycle, tick, payload)]
         return []
 
     def _without_notice(self, tick: int, source: int) -> None:
@@ -110,8 +124,8 @@ class Probes(Stateful):
 
     def _conclude(self) -> None:
         last = sorted(self._telling_echoes().items())[-COUNTED:]
-        each = min(delay / number for number, delay in last)
-        self.up = min(UNKNOWN - 1, int(each * self._size / self._piece))
+        per_piece = min(delay / number for number, delay in last)
+        self.up = min(UNKNOWN - 1, int(per_piece * self._size / self._piece))
 
     def _telling_echoes(self) -> dict[int, int]:
         """The later half of those with a delay.
@@ -128,7 +142,8 @@ class Probes(Stateful):
         if floats * 2 >= self._piece:
             if self._arrivals and tick - self._last < self._per_float * floats:
                 self._per_float = (tick - self._last) / floats
-            self._arrivals, self._last = self._arrivals + 1, tick
+            self._arrivals += 1
+            self._last = tick
 
 
 class PeerProbes(Probes):

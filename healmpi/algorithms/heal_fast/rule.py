@@ -153,7 +153,8 @@ class HealFast(Rule):
         patience = 2 * self.pace.lag + 4 * (transfer + hop)
         if not self.settings.exact_copies and self.settings.codec != NONE:  # all answers are packed
             patience = self.pace.lag + 2 * (self._packed(transfer) + hop)
-        self._exchange.waits = Waits(hop, int(GRACE * self._packed(transfer)) + hop, patience)
+        grace = int(GRACE * self._packed(transfer)) + hop
+        self._exchange.waits = Waits(hop, grace, patience)
         self._round_time = self.pace.work + 2 * (self._packed(transfer) + hop)
 
     def _packed(self, ticks: int) -> int:
@@ -259,7 +260,8 @@ class HealFast(Rule):
             uplink = exchange.probes.up
             self._free_at = tick + (0 if uplink == UNKNOWN else self._packed(uplink))
             self._waits_until = min(deadline, tick + self._waiting_time())
-            self._is_behind |= exchange.copy.coast is not None
+            if exchange.copy.coast is not None:
+                self._is_behind = True
 
     def _share(self) -> float:
         """The node's part of all weights; 0: it is not known yet, so the change must wait."""
@@ -272,10 +274,11 @@ class HealFast(Rule):
 
     def _waiting_time(self) -> int:
         """How long the node waits for answers before it trains on; 0: not at all."""
-        takes = 2 * (self._packed(Roster.of(self._exchange.roster).transfer) + self.pace.hop)
+        transfer = Roster.of(self._exchange.roster).transfer
+        round_trip = 2 * (self._packed(transfer) + self.pace.hop)
         work = self.pace.work
-        waits = not work or takes <= self.settings.longest_wait * work
-        return 3 * takes + self.pace.lag - work if waits else 0
+        waits = not work or round_trip <= self.settings.longest_wait * work
+        return 3 * round_trip + self.pace.lag - work if waits else 0
 
     def _end_round(self, tick: int) -> None:
         """Take what the hubs have answered, if it is time."""

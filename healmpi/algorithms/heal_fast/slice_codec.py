@@ -30,12 +30,15 @@ class SliceCodec(Configured):
 
     def differences_in(self, span: Span) -> int:
         """How many values of a span are no buffers."""
-        return max(0, min(span[1], self._trained) - span[0])
+        start, stop = span
+        return max(0, min(stop, self._trained) - start)
 
     def words(self, span: Span) -> int:
         """The length of a packed slice."""
-        count = self.differences_in(span)
-        return self._words_of(count) + span[1] - span[0] - count
+        start, stop = span
+        differences = self.differences_in(span)
+        buffers = stop - start - differences
+        return self._words_of(differences) + buffers
 
     def _words_of(self, differences: int) -> int:
         if not differences:
