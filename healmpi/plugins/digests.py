@@ -27,6 +27,8 @@ from typing import Any
 
 import numpy as np
 
+from healmpi.plugins import released_homes
+
 LIBRARIES = {"torch", "numpy", "healmpi"} | set(sys.stdlib_module_names)
 INSTALLED = {"site-packages", "dist-packages"}
 """Folders of installed packages."""
@@ -135,7 +137,7 @@ def _parts(value: Any) -> Iterable[Any]:
     if isinstance(value, type):
         return _parts_of_class(value)
     if isinstance(value, ModuleType):
-        return [value.__name__]
+        return [released_homes.name_of(value)]
     if isinstance(value, MethodType):
         return [value.__self__, value.__func__]
     if isinstance(value, property):
@@ -172,7 +174,8 @@ def _parts_of_function(function: FunctionType) -> Iterator[Any]:
     captured = [cell.cell_contents for cell in function.__closure__ or () if _is_filled(cell)]
     given = captured, function.__defaults__, function.__kwdefaults__
     if _runs_library_code(function):
-        yield space["__name__"], code.co_qualname, function.__qualname__
+        home = released_homes.home_of(space["__name__"], code.co_qualname)
+        yield home, code.co_qualname, function.__qualname__
         # A library's decorator, or a function that it has made, may hold objects of the user.
         if "<locals>" in function.__qualname__ or not is_installed(function.__module__):
             yield given
@@ -226,7 +229,7 @@ def _parts_of_class(kind: type) -> Iterator[Any]:
     # In a namespace without a name, Python gives classes the module "builtins".
     is_nameless = kind.__module__ == "builtins" and FunctionType in map(type, vars(kind).values())
     if is_installed(kind.__module__) and "<locals>" not in kind.__qualname__ and not is_nameless:
-        yield kind.__module__, kind.__qualname__
+        yield released_homes.home_of(kind.__module__, kind.__qualname__), kind.__qualname__
         return
     yield kind.__name__, kind.__bases__
     for name, member in sorted(vars(kind).items()):

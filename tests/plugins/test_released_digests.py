@@ -1,0 +1,67 @@
+"""Objects that build on healmpi's data sets have the digests that checkpoints of version 0.2 store."""
+
+import sys
+
+import pytest
+from cells import run_cell
+
+from healmpi.plugins.digests import digest_of
+
+IMPORTS = """
+import dataclasses
+from healmpi.learning import data, lazy_rows
+from healmpi.learning.data import Data, Dataset, dataset, existing_file, split, test_fraction_option
+from healmpi.learning.datasets import mnist
+from healmpi.learning.datasets.arrow.custom import CustomTable
+from healmpi.learning.datasets.csv.dialect import TableError
+from healmpi.learning.datasets.csv.file import Csv
+from healmpi.learning.datasets.custom_files import FileReader
+from healmpi.learning.datasets.images.decoding import pixels
+from healmpi.learning.datasets.npz_file import Npz
+from healmpi.learning.partition import Partition, label_counts
+from healmpi.settings import Section
+"""
+
+RELEASED = {
+    "class Own(Data): pass": "49f59d7a36b5656a",
+    "class Own(Partition): pass": "2060a8458d14db45",
+    "class Own(CustomTable): pass": "6fbad398b2b2c714",
+    "class Own(FileReader): pass": "6296b0898da3be53",
+    "class Own(mnist.Mnist10k): pass": "018916374cc3ac24",
+    "class Own(Csv): pass": "fc6a37d935ec63e1",
+    "class Own(Npz): Settings = Npz.Settings": "13179a1dfee90b6f",
+    "Own = Dataset, dataset, existing_file, split": "5f6dbd876e7f8ea3",
+    "Own = label_counts, pixels, TableError": "08503a009dd62601",
+    "Own = data, lazy_rows, mnist": "4127aeb6c63e3c1e",
+}
+"""Cells without compiled code, each with the start of the digest that commit c02d49d7 gives."""
+
+WITH_CODE = """
+class Own(Data):
+    @dataclasses.dataclass(frozen=True)
+    class Settings(Section):
+        test_fraction: float = test_fraction_option()
+    def load(self, seed):
+        return split("own", *self.arrays, 2, self.settings.test_fraction, seed)
+"""
+
+
+def digest_after(cell):
+    space = {"__name__": "__main__"}
+    run_cell(space, IMPORTS + cell)
+    return digest_of(space["Own"])[:16]
+
+
+@pytest.mark.parametrize("cell", RELEASED)
+def test_a_digest_is_the_released_one(cell):
+    assert digest_after(cell) == RELEASED[cell]
+
+
+@pytest.mark.skipif(sys.version_info[:2] != (3, 11), reason="each Python compiles differently")
+def test_so_is_that_of_a_class_with_options_and_code():
+    assert digest_after(WITH_CODE) == "0e488840b6476c93"
+
+
+def test_a_class_keeps_its_digest_in_any_module_of_the_data_sets():
+    moved = "class Csv: __module__ = 'healmpi.datasets.elsewhere'\n"
+    assert digest_after(f"{moved}class Own(Csv): pass") == RELEASED["class Own(Csv): pass"]
