@@ -21,9 +21,6 @@ from healmpi.datasets.python_values import as_array
 from healmpi.datasets.splits.labels import plain
 from healmpi.plugins import global_generators
 
-MATCHED = "the classes were matched by their names"
-"""The end of the note on data whose labels were changed."""
-
 _MOST_WRAPPERS = 8
 """Number of custom Datasets around each other that are looked into; they may form a circle."""
 
@@ -94,19 +91,30 @@ def aligned(train: Sequence[Shard], test: Sequence[Shard]) -> Aligned:
             )
 
     classes = _common_numbering(groups, keys)
+    targets = _renumbered(groups, keys, classes)
+    return Aligned(
+        [shard._replace(y=targets[shard.name]) for shard in train],
+        [shard._replace(y=targets[shard.name]) for shard in test],
+        classes,
+        uncorrected_data.MatchedClasses(
+            f"by class_to_idx, {contradiction}, so the classes were matched by their names"
+        ),
+    )
+
+
+def _renumbered(
+    groups: Sequence[_Group], keys: Mapping[str, str], classes: Mapping[int, str]
+) -> dict[str, np.ndarray]:
+    """The labels of each shard, by its name, with the numbers of `classes`."""
     numbers = {keys[name]: number for number, name in classes.items()}
-    targets = {shard.name: shard.y.astype(np.int64) for shard in (*train, *test)}
+    shards = {group.shard.name: group.shard for group in groups}
+    targets = {name: shard.y.astype(np.int64) for name, shard in shards.items()}
     for group in groups:
         y = targets[group.shard.name]
         old, places = np.unique(y[group.rows], return_inverse=True)
         new = np.array([numbers[keys[group.names[number]]] for number in old.tolist()])
         y[group.rows] = new[places].reshape(-1, *y.shape[1:])
-    return Aligned(
-        [shard._replace(y=targets[shard.name]) for shard in train],
-        [shard._replace(y=targets[shard.name]) for shard in test],
-        classes,
-        f"by class_to_idx, {contradiction}, so {MATCHED}",
-    )
+    return targets
 
 
 def _keys(groups: Sequence[_Group]) -> dict[str, str]:
@@ -126,7 +134,9 @@ def _contradiction(groups: Sequence[_Group], keys: Mapping[str, str]) -> str:
     by_number: dict[int, tuple[str, str]] = {}
     by_class: dict[str, tuple[int, str]] = {}
     for group in groups:
-        for number, name in group.used().items() if group.names else ():
+        if not group.names:
+            continue
+        for number, name in group.used().items():
             other_name, title = by_number.setdefault(number, (name, group.title))
             if keys[other_name] != keys[name]:
                 return f"{number} is {other_name!r} in {title} but {name!r} in {group.title}"

@@ -19,7 +19,7 @@ from healmpi.algorithms.allreduce.rule import AllReduce
 from healmpi.algorithms.asynchronous_server import FedBuff
 from healmpi.algorithms.gasloc import GASLoC
 from healmpi.algorithms.heal_fast.rule import HealFast
-from healmpi.datasets import class_numbers
+from healmpi.datasets import uncorrected_data
 from healmpi.faults import restarts
 from healmpi.learning.learners.learner import Learner
 from healmpi.learning.models import modes
@@ -116,10 +116,6 @@ def _has_other_noise(run: Prepared, learner: Learner) -> bool:
     return needs_high_order or learner.noise_seed is None
 
 
-def _has_matched_classes(run: Prepared, learner: Learner) -> bool:
-    return any(note.endswith(class_numbers.MATCHED) for note in learner.dataset.notes)
-
-
 def _returns_probabilities(run: Prepared, learner: Learner) -> bool:
     logits = getattr(learner, "logits", None)
     return logits is not None and logits.are_converted
@@ -153,7 +149,6 @@ CORRECTIONS = (
     Correction(3, "attention on a GPU is not fused", _attends_on_gpu),
     Correction(4, "heal-fast counts each change once, with its node's share", _is_heal_fast),
     Correction(4, "the noise of privacy is drawn anew", _has_other_noise),
-    Correction(4, "classes are matched by their names", _has_matched_classes),
     Correction(4, "the loss takes the model's outputs as probabilities", _returns_probabilities),
     Correction(4, "a restarted node waits for a whole model", _waits_longer_after_restarts),
     Correction(4, "a custom rule pays for what it sends", _has_own_rule_on_links),
@@ -161,14 +156,27 @@ CORRECTIONS = (
     Correction(5, "a large all-reduce lists its members as a bitmap", _has_long_lists),
     Correction(6, "heal-fast recovers sooner from restarts and lost pulses", _is_heal_fast),
 )
-"""A change of how data are read needs no entry: conversion.py compares the samples."""
+"""Changes of how data are read are in `uncorrected_data.REMEDIES`."""
+
+
+def _remedies(run: Prepared, learner: Learner) -> list[uncorrected_data.Remedy]:
+    """The corrections that the data of this rank needed."""
+    faults = set(run.corrected)
+    if any(isinstance(note, uncorrected_data.MatchedClasses) for note in learner.dataset.notes):
+        faults.add(uncorrected_data.CLASS_NUMBERS)
+    return [remedy for fault, remedy in uncorrected_data.REMEDIES.items() if fault in faults]
 
 
 def differences(prepared: Prepared, before: int) -> list[str]:
     """What this version computes differently from version `before`, in this run."""
     if before > VERSION:
         return ["the checkpoint is of a later version of healmpi, whose corrections this one lacks"]
-    if prepared.learner is None:
+    learner = prepared.learner
+    if learner is None:
         return []
-    newer = [one for one in CORRECTIONS if one.since > before]
-    return [one.text for one in newer if one.concerns(prepared, prepared.learner)]
+    newer = [correction for correction in CORRECTIONS if correction.since > before]
+    of_training = [
+        correction.text for correction in newer if correction.concerns(prepared, learner)
+    ]
+    of_data = [remedy.text for remedy in _remedies(prepared, learner) if remedy.since > before]
+    return [*of_training, *of_data]

@@ -144,7 +144,9 @@ def write(
     The parts must be locked. Raises RunFailed.
     """
     new = folder.converted
-    differences = computation.differences(prepared, index.computation)
+    # With data.local, a correction may concern the files of only one rank.
+    of_ranks = ranks.of_all(computation.differences(prepared, index.computation))
+    differences = [*dict.fromkeys(text for texts in of_ranks for text in texts)]
     if ranks.anywhere(taken.data_differ):
         differences.append(DATA_DIFFER)
     history = _history(ranks.broadcast(taken.history), index, prepared, differences)

@@ -28,9 +28,6 @@ from healmpi.settings import UsageError
 PROBLEMS = {"regression": "regression", "multi-label": "multi_label_classification"}
 """Tasks for which transformers needs a `problem_type` to choose its loss and activation."""
 
-CLASSES_ALIGNED_SINCE = 4
-"""The first version of the computation in which Datasets agree on the numbers of their classes."""
-
 
 def export(results: Path, out: Path, node: int | None, force: bool) -> str:
     """Write the network of a run. Returns a sentence about it.
@@ -141,9 +138,7 @@ def _filled(network: Any, trained: Any) -> Any:
 
 def _loaded(results: Path, model: final_models.FinalModel) -> tuple[Config, Any]:
     """The configuration of the run, and a serial learner whose network holds the model."""
-    is_aligned = (model.computation or 0) >= CLASSES_ALIGNED_SINCE
-    faults = () if is_aligned else (uncorrected_data.CLASS_NUMBERS,)
-    with uncorrected_data.reading(model.computation is None, faults) as doubts:
+    with uncorrected_data.as_in(model.computation) as doubts:
         config = _config(results, model)
         if isinstance(config.chosen.model, HuggingFace):
             # Version 0.1 ran with folders that lack weights. The seed gives them the same values.

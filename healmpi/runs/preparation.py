@@ -26,7 +26,7 @@ from healmpi.config.configuration import Config
 from healmpi.config.identity import Identity
 from healmpi.config.resolution import privacy
 from healmpi.config.sections import REALTIME, split_seed_of
-from healmpi.datasets import from_factory, lazy_rows, local_loading
+from healmpi.datasets import from_factory, lazy_rows, local_loading, uncorrected_data
 from healmpi.datasets.census import rows_by_owner
 from healmpi.datasets.data import Data, Dataset
 from healmpi.datasets.partition import checked, label_counts
@@ -77,6 +77,7 @@ class Prepared:
     - sources: digests of the user's files as the first rank read them, see Identity
     - code: digest of healmpi's source code as the first rank read it, see provenance.code
     - data: properties of the data for the results file
+    - corrected: the faults that this rank's data had, see uncorrected_data.py
     """
 
     begun: float
@@ -90,6 +91,7 @@ class Prepared:
     sources: Mapping[str, str] = field(default_factory=dict)
     code: str = ""
     data: Mapping[str, Any] = field(default_factory=dict)
+    corrected: frozenset[str] = frozenset()
 
     @property
     def nodes(self) -> Sequence[int]:
@@ -285,7 +287,7 @@ def _load_all(
     - gpu: which GPU of the machine to use; None: do not select one
     """
     chosen, seed, nodes = config.chosen, config.run.seed, placement.hosted[ranks.rank]
-    with lack_of_memory.of_samples(chosen.data):
+    with lack_of_memory.of_samples(chosen.data), uncorrected_data.corrections() as corrected:
         data, parts = _distributed(config, load(chosen, split_seed_of(config.sections), ranks))
     _check_vocabulary(config, data, parts)
     remarks = privacy.check_data(config.sections, chosen, data, parts)
@@ -332,7 +334,7 @@ def _load_all(
     prepared = Prepared(
         begun, config, placement, ranks.rank, learner, parts, counts, Lockstep(), sources, "", read
     )
-    return prepared, zlib.crc32(data.digest.encode(), mark)
+    return replace(prepared, corrected=frozenset(corrected)), zlib.crc32(data.digest.encode(), mark)
 
 
 def _check_vocabulary(config: Config, data: Dataset, parts: Sequence[np.ndarray]) -> None:

@@ -49,7 +49,7 @@ def replay(out: Path) -> Report:
     if has_secret_noise(facts):
         allowed = "a run whose noise came from the operating system cannot be replayed"
         raise UsageError("OUT.h5", str(out), f"{allowed}; see privacy.randomness")
-    with uncorrected_data.reading("computation" not in facts):
+    with uncorrected_data.as_in(facts.get("computation")):
         prepared = _prepared(out, head)
     config = prepared.config
     names = {kind.name for kind in KIND_OF.values()}
