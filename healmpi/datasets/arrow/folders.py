@@ -4,6 +4,7 @@ Bonn.parquet, Ulm.parquet               owners
 data/train-00000-of-00002.parquet       shards of a part, as on Hugging Face's hub
 train/data-00000-of-00001.arrow         as `save_to_disk` writes them
 city=Bonn/part-0.parquet                partitions of Hive, whose keys become columns
+_delta_log/, part-0.parquet             a table of Delta Lake (lakes.py)
 """
 
 from __future__ import annotations
@@ -11,10 +12,12 @@ from __future__ import annotations
 import re
 import urllib.parse
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from healmpi.datasets import uncorrected_data
+from healmpi.datasets.arrow import lakes
 from healmpi.datasets.arrow.formats import ENDINGS
 from healmpi.datasets.arrow.piece import Piece
 from healmpi.datasets.user_files import in_order
@@ -26,51 +29,95 @@ _STATE, _SPLITS = "state.json", "dataset_dict.json"
 _SHARD = re.compile(r"(?:(?:^|/)data)?-\d+-of-\d+(?:-[0-9a-f]+)?$|(?:^|/)part[-.]\d[^/]*$")
 """What distinguishes the shards of one table, at the end of a name."""
 
+_COUNTED_SHARD = re.compile(r"(?P<table>.*)-\d+-of-(?P<count>\d+)(?:-[0-9a-f]+)?")
+
 _KEY = re.compile(r"([^=]+)=(.*)")
 
 _NO_VALUE = "__HIVE_DEFAULT_PARTITION__"
 
+Listing = tuple[list[tuple[str, Path]], list[str]]
+
 
 def is_layout(folder: Path) -> bool:
-    """Whether a folder has a saved data set of Hugging Face, or partitions of Hive."""
-    if (folder / _SPLITS).is_file() or (
-        (folder / _STATE).is_file() and any(folder.glob("*.arrow"))
-    ):
+    """Whether a folder has a saved data set of Hugging Face, partitions of Hive, or a table's log."""
+    is_saved_split = (folder / _STATE).is_file() and any(folder.glob("*.arrow"))
+    if is_saved_split or (folder / _SPLITS).is_file() or lakes.has_tables(folder):
         return True
     return any(path.suffix in ENDINGS for path in folder.glob("*=*/**/*"))
 
 
-def tables_in(folder: Path) -> tuple[list[tuple[str, Path]], list[str]]:
+def tables_in(folder: Path) -> Listing:
     """The files with tables, each with the name of its table; and the names of other files.
 
     Shards of one table have the same name. Raises TableError.
     """
-    found = [
-        path.relative_to(folder)
-        for path in {*folder.glob("*"), *folder.glob("*/*"), *folder.glob("*/*/*")}
-        | {*folder.glob("*=*/**/*")}
-    ]
-    found = [
+    files = _files_in(folder)
+    roots = lakes.roots_of(folder)
+    if not roots:
+        return _tables(folder, files, {})
+    try:
+        by_logs = _by_logs(folder, files, roots)
+    except TableError:
+        if uncorrected_data.tolerates(uncorrected_data.TABLE_LOG):
+            return _tables(folder, files, {})
+        raise
+    try:
+        by_names = _tables(folder, files, {})
+    except TableError:
+        return by_logs
+    is_ignored = by_names != by_logs and uncorrected_data.tolerates(uncorrected_data.TABLE_LOG)
+    return by_names if is_ignored else by_logs
+
+
+def _files_in(folder: Path) -> list[Path]:
+    """The files that may have samples, relative to the folder."""
+    paths = {path for pattern in ("*", "*/*", "*/*/*", "*=*/**/*") for path in folder.glob(pattern)}
+    return [
         name
-        for name in sorted(found, key=lambda name: in_order(name.as_posix()))
+        for name in _sorted(path.relative_to(folder) for path in paths)
         if not any(part.startswith((".", "_", "~$")) for part in name.parts)
         and (folder / name).is_file()
         and _is_listed(folder / name)
     ]
-    bare = {name: re.sub(r"(?i)\.gz$", "", name.as_posix()) for name in found}
+
+
+def _sorted(names: Iterable[Path]) -> list[Path]:
+    return sorted(names, key=lambda name: in_order(name.as_posix()))
+
+
+def _by_logs(folder: Path, files: Sequence[Path], roots: Sequence[Path]) -> Listing:
+    """`tables_in` for a folder that has tables with logs. Their replaced files are not named."""
+    top = folder.resolve()
+    logged = {}
+    for root in roots:
+        table = root.relative_to(top).as_posix() if top in root.parents else ""
+        for path in lakes.current_files(root):
+            if top in path.parents:
+                logged[path.relative_to(top)] = _without_keys(table).removesuffix(".parquet")
+    others = [
+        name
+        for name in files
+        if name.suffix != ".parquet" or {*roots}.isdisjoint((top / name).parents)
+    ]
+    return _tables(folder, _sorted({*others, *logged}), logged)
+
+
+def _tables(folder: Path, files: Sequence[Path], logged: Mapping[Path, str]) -> Listing:
+    """`tables_in` for these files. logged: the table of each file that a log lists."""
+    bare = {name: re.sub(r"(?i)\.gz$", "", name.as_posix()) for name in files}
     endings = {Path(name).suffix.lower() for name in bare.values()}
-    ending = next((one for one in (*ENDINGS, ".json") if one in endings), None)
+    ending = next((ending for ending in (*ENDINGS, ".json") if ending in endings), None)
     if ending is None:
         raise TableError("a folder with Parquet, Arrow or JSON Lines files, or workbooks")
-    used = {
+    stems = {
         name: text[: -len(ending)] for name, text in bare.items() if text.lower().endswith(ending)
     }
-    _check_shards(used.values())
-    names = [_table_name(text) for text in used.values()]
-    if names != [*used.values()]:
-        names = _without_common_folder(names)
-    left = [str(name) for name in found if name not in used]
-    return [(text, folder / name) for text, name in zip(names, used, strict=True)], left
+    _check_shards(stem for name, stem in stems.items() if name not in logged)
+    tables = [logged.get(name, _table_name(stem)) for name, stem in stems.items()]
+    if tables != [*stems.values()]:
+        tables = _without_common_folder(tables)
+    left = [str(name) for name in files if name not in stems]
+    return [(table, folder / name) for table, name in zip(tables, stems, strict=True)], left
 
 
 def with_keys(piece: Piece, name: Path) -> Piece:
@@ -88,17 +135,22 @@ def with_keys(piece: Piece, name: Path) -> Piece:
 
 def _check_shards(names: Iterable[str]) -> None:
     """Raise TableError if names such as train-00001-of-00002 show that a shard is missing."""
-    found = filter(None, (re.fullmatch(r"(.*)-\d+-of-(\d+)(?:-[0-9a-f]+)?", one) for one in names))
-    for (name, wanted), there in Counter((one[1], int(one[2])) for one in found).items():
-        if there != wanted:
-            raise TableError(f"{wanted} shards of {Path(name).name}; the folder has {there}")
+    shards = filter(None, map(_COUNTED_SHARD.fullmatch, names))
+    counts = Counter((shard["table"], int(shard["count"])) for shard in shards)
+    for (name, wanted), present in counts.items():
+        if present != wanted:
+            raise TableError(f"{wanted} shards of {Path(name).name}; the folder has {present}")
+
+
+def _without_keys(folders: str) -> str:
+    return "/".join(folder for folder in folders.split("/") if not _KEY.fullmatch(folder))
 
 
 def _table_name(name: str) -> str:
     """The name of a file's table: without what distinguishes shards and partitions."""
-    *folders, _ = name.split("/")
-    if any(map(_KEY.fullmatch, folders)):
-        return "/".join(one for one in folders if not _KEY.fullmatch(one))
+    folders = name.rpartition("/")[0]
+    if _without_keys(folders) != folders:
+        return _without_keys(folders)
     return _SHARD.sub("", name).removesuffix(".parquet")
 
 

@@ -11,6 +11,8 @@ from healmpi.nesting import parse_json
 from healmpi.settings import installing
 from healmpi.text_tables.dialect import TableError
 
+INDEX = "the index of pandas"
+
 _UNNAMED_INDEX = re.compile(r"__index_level_\d+__")
 
 
@@ -69,7 +71,7 @@ def without_index(piece: Piece) -> Piece:
     index = stated.get("index_columns", ()) if isinstance(stated, dict) else ()
     kept = [at for at, name in enumerate(names) if not _UNNAMED_INDEX.fullmatch(name)]
     kept.sort(key=lambda at: names[at] not in index)
-    left = ("the index of pandas",) * (len(kept) < len(names))
+    left = (INDEX,) if len(kept) < len(names) else ()
     return piece._replace(table=table.select(kept), left=(*piece.left, *left))
 
 

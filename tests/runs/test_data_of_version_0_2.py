@@ -1,0 +1,52 @@
+"""Runs of version 0.2 whose columns now have another order: export, replay and resume."""
+
+import json
+from pathlib import Path
+
+import pytest
+import torch
+from simulate import until
+from typed_tables import patients
+
+from healmpi.datasets import uncorrected_data
+from healmpi.runs import computation
+from healmpi.runs.model_export import export
+from healmpi.runs.replay_run import replay
+
+pytest.importorskip("pyarrow")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("here")]
+
+OF_0_2 = 3
+
+RUN = ["run.algorithm=federated", "run.nodes=4", "run.cycles=2", "results.save_models=true"]
+RUN += ["data.file=t.jsonl", "data.label=label"]
+
+
+def run_of_0_2(*options, row_without_dose=0, last=None):
+    columns = patients()
+    records = [
+        {name: columns[name][row] for name in ("dose", "pulse", "label")} for row in range(60)
+    ]
+    del records[row_without_dose]["dose"]
+    Path("t.jsonl").write_text("\n".join(map(json.dumps, records)))
+    with pytest.MonkeyPatch.context() as patch, uncorrected_data.as_in(OF_0_2):
+        patch.setattr(computation, "VERSION", OF_0_2)
+        return until([*RUN, *options], Path("x.h5"), last)
+
+
+def test_an_exported_network_has_the_features_of_its_run(capfd):
+    export(run_of_0_2(), Path("x.pt"), None, False)
+    assert list(torch.load("x.pt")["metadata"]["features"]) == ["pulse", "dose"]
+    assert uncorrected_data.KEY_ORDER in " ".join(capfd.readouterr().err.split())
+
+
+def test_a_replay_has_the_features_of_its_run():
+    report = replay(run_of_0_2("clock.kind=realtime"))
+    assert report.good, report.text
+
+
+@pytest.mark.parametrize(("row", "is_concerned"), [(0, True), (1, False)])
+def test_a_resumed_run_is_told_if_its_features_have_changed(row, is_concerned, capfd):
+    until(RUN, run_of_0_2(row_without_dose=row, last=1), None)
+    said = " ".join(capfd.readouterr().err.split())
+    assert ("computed differently: the columns have the order" in said) == is_concerned
