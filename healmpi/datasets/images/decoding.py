@@ -7,6 +7,7 @@ cut to the right proportions around its centre, and then resized.
 from __future__ import annotations
 
 import contextlib
+import functools
 import io
 import warnings
 from collections.abc import Callable, Iterator, Sequence
@@ -15,8 +16,9 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from healmpi.datasets import lazy_rows
+from healmpi.datasets import lazy_rows, uncorrected_data
 from healmpi.datasets.data import Dataset
+from healmpi.datasets.images import deep_colour
 from healmpi.datasets.lazy_rows import FixedRows, LazyRows, Samples
 from healmpi.settings import installing, option, plural
 
@@ -30,18 +32,25 @@ _FORMATS = ("PNG", "JPEG", "BMP", "GIF", "TIFF", "WEBP", "AVIF", "PPM")
 """Pillow hands some other formats to external programs."""
 
 _USUAL_SIDE, _LONGEST_KEPT = 64, 256
-_ORIENTATION, _SIDEWAYS = 0x0112, (5, 6, 7, 8)  # of EXIF
+_ORIENTATION = 0x0112  # a tag of EXIF
+_SIDEWAYS = (5, 6, 7, 8)  # its values that swap rows and columns
+_DEEP_STEPS = 257  # 65535 / 255
 _SHOWN = 5  # number of broken images in a message
 
 Source = Path | bytes
 
 
 class _Header(NamedTuple):
-    """What is known of an image before it is decoded. is_deep: it has more than 8 bits."""
+    """What is known of an image before it is decoded.
+
+    - is_deep: it has more than 8 bits
+    - has_deep_colour: it has them in several channels, see deep_colour.py
+    """
 
     size: tuple[int, int]
     has_colour: bool
     is_deep: bool
+    has_deep_colour: bool
     has_frames: bool
 
 
@@ -79,46 +88,27 @@ def pixels(
         raise refused(f"reading images needs the package pillow; {installing('images')}") from error
     if len(size) > 2:
         raise refused(f"expected [side] or [rows, columns] in data.image_size, not {[*size]}")
+    each = functools.partial(_each, name_of=name_of, refused=refused)
+    headers = list(each(range(len(sources)), lambda index: _header(sources[index])))
+    rows, columns = _common_size(headers, size)
+    channels = 3 if any(header.has_colour for header in headers) else 1
+    shape = channels, rows, columns
+    dtype = np.dtype(np.float32 if any(header.is_deep for header in headers) else np.uint8)
+    with_deep_colour = {index for index, header in enumerate(headers) if header.has_deep_colour}
 
-    def each(indices: Sequence[int], read: Callable[[Any], Any]) -> Iterator[Any]:
-        broken = []
-        for index in indices:
-            try:
-                with _opened(sources[index]) as image:
-                    found = read(image)
-            except MemoryError:
-                raise
-            except Exception as error:  # pillow's decoders raise many kinds
-                broken.append(f"{name_of(index)} ({_reason(error)})")
-            else:
-                yield found
-        if broken:
-            more = f" and {len(broken) - _SHOWN} more" if len(broken) > _SHOWN else ""
-            listed = ", ".join(broken[:_SHOWN])
-            raise refused(f"expected readable images; replace or remove {listed}{more}")
-
-    headers = list(each(range(len(sources)), _header))
-    sizes = {one.size for one in headers}
-    rows, columns = (size[0], size[-1]) if size else _usual_size(sizes)
-    shape = 3 if any(one.has_colour for one in headers) else 1, rows, columns
-    dtype = np.dtype(np.float32 if any(one.is_deep for one in headers) else np.uint8)
+    def decoded(index: int) -> np.ndarray:
+        decode = _decoded_deep_colour if index in with_deep_colour else _decoded
+        return decode(sources[index], shape)
 
     def source(indices: np.ndarray) -> np.ndarray:
-        found = np.empty((len(indices), *shape), dtype)
-        for at, one in enumerate(each(indices.tolist(), lambda image: _decoded(image, shape))):
-            found[at] = one
-        return found
+        images = np.empty((len(indices), *shape), dtype)
+        for at, image in enumerate(each(indices.tolist(), decoded)):
+            images[at] = image
+        return images
 
     lazy = FixedRows(source, np.arange(len(sources)), shape, dtype)
-    resized = sum(one.size != (rows, columns) for one in headers)
-    frames = sum(one.has_frames for one in headers)
-    said = [
-        f"{plural(resized, 'image')} resized to {rows} x {columns} (data.image_size)"
-        * (resized > 0),
-        f"only the first frame of {plural(frames, 'image')}" * (frames > 0),
-    ]
     is_held = lazy.size <= lazy_rows.MOST_HELD_VALUES
-    return lazy[:] if is_held else lazy, "; ".join(filter(None, said))
+    return lazy[:] if is_held else lazy, _changes(headers, rows, columns)
 
 
 def read_once(data: Dataset) -> Dataset:
@@ -129,9 +119,46 @@ def read_once(data: Dataset) -> Dataset:
     return data.with_scaling() if isinstance(data.train_x, LazyRows) else data
 
 
-def _usual_size(sizes: set[tuple[int, int]]) -> tuple[int, int]:
-    one = min(sizes)
-    return one if len(sizes) == 1 and max(one) <= _LONGEST_KEPT else (_USUAL_SIDE, _USUAL_SIDE)
+def _each(
+    indices: Sequence[int],
+    read: Callable[[int], Any],
+    name_of: Callable[[int], str],
+    refused: Callable[[str], Exception],
+) -> Iterator[Any]:
+    """What `read` returns for each image. The broken ones are refused together, at the end."""
+    broken = []
+    for index in indices:
+        try:
+            contents = read(index)
+        except MemoryError:
+            raise
+        except Exception as error:  # pillow's decoders raise many kinds
+            broken.append(f"{name_of(index)} ({_reason(error)})")
+        else:
+            yield contents
+    if broken:
+        more = f" and {len(broken) - _SHOWN} more" if len(broken) > _SHOWN else ""
+        listed = ", ".join(broken[:_SHOWN])
+        raise refused(f"expected readable images; replace or remove {listed}{more}")
+
+
+def _common_size(headers: Sequence[_Header], wanted: Sequence[int]) -> tuple[int, int]:
+    """The rows and columns that all images get. wanted: the value of `data.image_size`."""
+    if wanted:
+        return wanted[0], wanted[-1]
+    size, *others = {header.size for header in headers}
+    return size if not others and max(size) <= _LONGEST_KEPT else (_USUAL_SIDE, _USUAL_SIDE)
+
+
+def _changes(headers: Sequence[_Header], rows: int, columns: int) -> str:
+    changes = []
+    if resized := sum(header.size != (rows, columns) for header in headers):
+        changes.append(
+            f"{plural(resized, 'image')} resized to {rows} x {columns} (data.image_size)"
+        )
+    if animated := sum(header.has_frames for header in headers):
+        changes.append(f"only the first frame of {plural(animated, 'image')}")
+    return "; ".join(changes)
 
 
 @contextlib.contextmanager
@@ -161,36 +188,62 @@ def _is_deep(image: Any) -> bool:
     return bool(image.mode == "F" or image.mode.startswith("I"))
 
 
-def _header(image: Any) -> _Header:
+def _header(source: Source) -> _Header:
     from PIL import Image
 
-    has_colour = not _is_deep(image) and image.mode not in ("1", "L", "LA")
-    # PNG's own getexif decodes the image, and TIFF's size is already that after turning.
-    orientation = Image.Image.getexif(image).get(_ORIENTATION) if image.format != "TIFF" else 1
-    size = image.size if orientation in _SIDEWAYS else image.size[::-1]
-    has_frames = image.format != "MPO" and getattr(image, "is_animated", False)
-    return _Header(size, has_colour, _is_deep(image), has_frames)
+    with _opened(source) as image:
+        packing = deep_colour.packing_of(image)
+        if packing and uncorrected_data.tolerates(uncorrected_data.DEEP_COLOUR):
+            packing = ""
+        is_grey = _is_deep(image) or image.mode in ("1", "L", "LA")
+        # PNG's own getexif decodes the image, and TIFF's size is already that after turning.
+        orientation = Image.Image.getexif(image).get(_ORIENTATION) if image.format != "TIFF" else 1
+        return _Header(
+            size=image.size if orientation in _SIDEWAYS else image.size[::-1],
+            has_colour=not is_grey and packing != deep_colour.GREY_WITH_ALPHA,
+            is_deep=_is_deep(image) or bool(packing),
+            has_deep_colour=bool(packing),
+            has_frames=image.format != "MPO" and getattr(image, "is_animated", False),
+        )
 
 
-def _decoded(image: Any, shape: tuple[int, int, int]) -> np.ndarray:
+def _decoded(source: Source, shape: tuple[int, int, int]) -> np.ndarray:
     """The pixels, [channels, rows, columns] or [rows, columns] if they are grey."""
     from PIL import Image, ImageOps
 
     channels, rows, columns = shape
-    # A large JPEG file is decoded at a fraction of its size, which is several times as fast.
-    image.draft(None, (2 * max(rows, columns),) * 2)
-    ImageOps.exif_transpose(image, in_place=True)
-    if _is_deep(image):
-        values = np.asarray(image, np.float32) / np.float32(1 if image.mode == "F" else 257)
-        if not np.isfinite(values).all():
-            raise ValueError("a pixel is not a finite number")
-        image = Image.fromarray(values)
-    else:
+    with _opened(source) as image:
+        # A large JPEG file is decoded at a fraction of its size, which is several times as fast.
+        least_side = 2 * max(rows, columns)
+        image.draft(None, (least_side, least_side))
+        ImageOps.exif_transpose(image, in_place=True)
+        if _is_deep(image):
+            steps = np.float32(1 if image.mode == "F" else _DEEP_STEPS)
+            values = np.asarray(image, np.float32) / steps
+            if not np.isfinite(values).all():
+                raise ValueError("a pixel is not a finite number")
+            return _fitted(Image.fromarray(values), rows, columns)
+        opaque = image
         if image.has_transparency_data:
             white = Image.new("RGBA", image.size, "white")
-            image = Image.alpha_composite(white, image.convert("RGBA"))
-        image = image.convert("RGB" if channels == 3 else "L")
+            opaque = Image.alpha_composite(white, image.convert("RGBA"))
+        if channels == 1:
+            return _fitted(opaque.convert("L"), rows, columns)
+        return _fitted(opaque.convert("RGB"), rows, columns).transpose(2, 0, 1)
+
+
+def _decoded_deep_colour(source: Source, shape: tuple[int, int, int]) -> np.ndarray:
+    """The pixels, [1 or 3, rows, columns]."""
+    from PIL import Image
+
+    _, rows, columns = shape
+    planes = deep_colour.planes(lambda: _opened(source))
+    return np.stack([_fitted(Image.fromarray(plane), rows, columns) for plane in planes])
+
+
+def _fitted(image: Any, rows: int, columns: int) -> np.ndarray:
+    from PIL import Image, ImageOps
+
     if image.size != (columns, rows):
         image = ImageOps.fit(image, (columns, rows), Image.Resampling.BILINEAR)
-    found = np.asarray(image)
-    return found.transpose(2, 0, 1) if found.ndim == 3 else found
+    return np.asarray(image)

@@ -11,7 +11,7 @@ import pytest
 from image_files import configured, loaded, plain_images, save, striped_folder
 from simulate import bits
 
-from healmpi.datasets import lazy_rows
+from healmpi.datasets import lazy_rows, uncorrected_data
 from healmpi.datasets.images.decoding import pixels
 from healmpi.runs.preparation import data_summary
 from healmpi.settings import UsageError
@@ -32,6 +32,7 @@ LAYOUTS = {
     "val": ("Training/cat Training/dog val/cat val/dog", {(2, "cat"), (3, "dog")}),
     "both": ("train/cat train/dog test/dog val/cat", {(2, "dog")}),
     "test without classes": ("train/cat train/dog test val/cat val/dog", {(3, "cat"), (4, "dog")}),
+    "unlike": ("train_v2/cat train_v2/dog final_test/dog extra/cat", {(2, "dog")}),
     "parts last": ("cat/train dog/train cat/test dog/test", {(2, "cat"), (3, "dog")}),
     "enclosed": ("a/b/train/cat a/b/train/dog a/b/test/cat", {(2, "cat")}),
     "repeated": ("x_train/x_train/cat x_train/x_train/dog x_test/x_test/dog", {(2, "dog")}),
@@ -51,6 +52,57 @@ def test_train_can_be_a_class_and_numbers_are_in_ascending_order(tmp_path):
     data = loaded(f"data.folder={tmp_path}")
     assert data.labels == ("9", "10", "train") and len(data.test_y) == 1
     assert seen(data, "train") == {(0, "train"), (1, "10"), (2, "9")}
+
+
+@pytest.mark.parametrize(
+    "places", ["{0}", "{0}/images", "train/{0} test/{0}", "{0}/train {0}/test"]
+)
+@pytest.mark.parametrize("classes", ["bullet_train cat test_tube", "bullet_train steam_train"])
+def test_classes_can_be_named_like_parts(tmp_path, classes, places):
+    plain_images(tmp_path, *" ".join(map(places.format, classes.split())).split())
+    data = loaded(f"data.folder={tmp_path}")
+    assert data.labels == tuple(classes.split()) and "left out" not in data.summary()
+
+
+def test_owners_can_be_named_like_parts(tmp_path):
+    owners = ("Bonn", "Training_Hospital", "Val_Gardena")
+    plain_images(tmp_path, *(f"{owner}/{label}" for owner in owners for label in ("cat", "dog")))
+    assert loaded(f"data.folder={tmp_path}", "data.layout=owner/class").owner_names == owners
+
+
+def test_a_run_of_version_0_2_keeps_the_parts_that_it_saw(tmp_path):
+    classes = ("bullet_train", "cat", "test_tube")
+    plain_images(tmp_path, *(f"{owner}/{label}" for owner in ("Bonn", "Ulm") for label in classes))
+    with pytest.raises(UsageError, match=r"set data\.layout = 'owner/class'"):
+        loaded(f"data.folder={tmp_path}")
+    with uncorrected_data.as_in(3) as doubts:
+        assert loaded(f"data.folder={tmp_path}").labels == ("Bonn", "Ulm")
+    assert doubts == [uncorrected_data.IMAGE_FOLDERS]
+
+
+@pytest.mark.parametrize(
+    ("places", "lost", "layout"),
+    [
+        ("cat dog", "fox", "class"),
+        ("", "fox", "class"),
+        ("train/cat train/dog", "test/cat", "class"),
+        ("Bonn/cat Bonn/dog", "Ulm/cat", "owner/class"),
+    ],
+)
+def test_a_folder_without_a_readable_image_is_refused(tmp_path, places, lost, layout):
+    plain_images(tmp_path, *places.split())
+    (tmp_path / lost).mkdir(parents=True)
+    (tmp_path / lost / "0.HEIC").touch()
+    with pytest.raises(UsageError, match=rf"{lost} has only .* 0\.HEIC; convert them"):
+        loaded(f"data.folder={tmp_path}", f"data.layout={layout}")
+
+
+def test_a_folder_that_is_left_out_is_named_before_single_files(tmp_path):
+    plain_images(tmp_path, "cat", "dog")
+    (tmp_path / "fox").mkdir()
+    for name in ("cat/0.heic", "cat/1.heic", "cat/2.heic", "fox/0.pdf"):
+        (tmp_path / name).touch()
+    assert "left out: fox/0.pdf, cat/0.heic" in loaded(f"data.folder={tmp_path}").summary()
 
 
 def test_owners_need_the_option_and_become_the_nodes(tmp_path):
@@ -111,6 +163,7 @@ def test_one_folder_of_figures_is_not_a_data_set(tmp_path, file):
     [
         (".", (), r"a folder for each class, such as cat/1\.png or .*; it has 0\.png"),
         ("train test", (), r"a folder for each class, .*; it has test/0\.png"),
+        ("train test_final", (), r"a folder for each class, .*; it has test_final/0\.png"),
         ("cat", (), "2 to 10000 classes; it has only cat"),
         ("cat dog", ("data.layout=owner/class",), r"owner and class, such as Bonn/cat/1\.png"),
         ("cat dog", ("task.name=regression",), r"task\.name = 'classification'"),
