@@ -87,7 +87,14 @@ class TableError(ValueError):
 
 
 class DoubtfulNumbers(TableError):
-    """The numbers can be read with a decimal point or with a decimal comma."""
+    """The numbers can be read with a decimal point or with a decimal comma.
+
+    - cell: one that has two meanings
+    """
+
+    def __init__(self, message: str, cell: str = ""):
+        super().__init__(message)
+        self.cell = cell
 
 
 class Line(NamedTuple):
@@ -456,7 +463,7 @@ def _decimal(head: Sequence[Line], separator: str, dropped: set[int]) -> str:
     if not marks and ("," in doubtful or ("." in doubtful and separator == ";")):
         cell = doubtful.get(",") or doubtful["."]
         raise DoubtfulNumbers(
-            f"{cell!r} can mean {re.sub('[.,]', '', cell)} or {cell.replace(',', '.')}"
+            f"{cell!r} can mean {re.sub('[.,]', '', cell)} or {cell.replace(',', '.')}", cell
         )
     return "." if marks or doubtful else ""
 
