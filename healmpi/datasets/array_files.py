@@ -49,8 +49,8 @@ def header_of(file: IO[bytes]) -> Header | None:
         shape, is_fortran, dtype = readers[formats.read_magic(file)](file)
     except (KeyError, ValueError):
         return None  # reading the whole array reports the fault
-    found = Header(shape, "F" if is_fortran else "C", dtype, file.tell())
-    return found if dtype.kind in "buif" and found.nbytes else None
+    header = Header(shape, "F" if is_fortran else "C", dtype, file.tell())
+    return header if dtype.kind in "buif" and header.nbytes else None
 
 
 class Arrays:
@@ -84,7 +84,8 @@ class Archive(Arrays):
     """The arrays of an npz file."""
 
     def __init__(self, path: Path):
-        self._path, self._file = path, np.load(path, allow_pickle=False)
+        self._path = path
+        self._file = np.load(path, allow_pickle=False)
         self.names = self._file.files
 
     def __exit__(self, *error: object) -> None:
@@ -119,7 +120,8 @@ class Singles(Arrays):
     """Arrays that are in an npy file each."""
 
     def __init__(self, paths: Mapping[str, Path]):
-        self._paths, self.names = paths, [*paths]
+        self._paths = paths
+        self.names = [*paths]
 
     def header(self, name: str) -> Header | None:
         with self._paths[name].open("rb") as file:

@@ -25,13 +25,13 @@ NAME = re.compile(
 )
 
 
-def by_part(found: Sequence[str], words: Sequence[str]) -> dict[str, list[str]]:
+def by_part(names: Sequence[str], words: Sequence[str]) -> dict[str, list[str]]:
     """The arrays whose name contains one of `words`, by part.
 
     The rest of the name determines the part.
     """
     parts: dict[str, list[str]] = {}
-    for name in found:
+    for name in names:
         match = NAME.fullmatch(name.lower())
         if match and match["what"] in words and not (match["before"] and match["behind"]):
             parts.setdefault(PARTS[match["before"] or match["behind"] or ""], []).append(name)

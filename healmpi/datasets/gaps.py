@@ -35,5 +35,6 @@ def filled(
         own = {owner: sums(rows) for owner, rows in census.rows_by_owner(owners)}
         counts, totals = np.sum([*sites.peers.merged("sums of features", own).values()], axis=0)
     means = (totals / np.maximum(counts, 1)).astype(np.float32)
-    train_x, test_x = (np.where(np.isnan(x), means, x) for x in (train_x, test_x))
+    train_x = np.where(gaps, means, train_x)
+    test_x = np.where(np.isnan(test_x), means, test_x)
     return {"train_x": train_x, "test_x": test_x, "train_gaps": gaps}

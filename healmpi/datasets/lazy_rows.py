@@ -83,7 +83,8 @@ class LazyRows:
             return np.arange(every[rows].start, every[rows].stop, every[rows].step)
         rows = np.asarray(rows)
         rows = np.flatnonzero(rows) if rows.dtype == bool else rows.astype(np.int64, copy=False)
-        least, most = rows.min(initial=0), rows.max(initial=-1)
+        least = rows.min(initial=0)
+        most = rows.max(initial=-1)
         if least < -len(every) or most >= len(every):
             raise IndexError(f"the rows {least} to {most} are not all among {len(every)} samples")
         rows = rows % len(every) if least < 0 else rows
@@ -100,12 +101,13 @@ class LazyRows:
     @functools.cached_property
     def maxima(self) -> np.ndarray:
         """The largest value of each feature, as one sample. It takes a pass over all samples."""
-        found = (block.max(axis=0, keepdims=True) for block in blocks(self, len(self)))
-        return functools.reduce(np.maximum, found)
+        of_blocks = (block.max(axis=0, keepdims=True) for block in blocks(self, len(self)))
+        return functools.reduce(np.maximum, of_blocks)
 
     def mapped(self, change: Callable[[np.ndarray], np.ndarray]) -> LazyRows:
         """The samples after a change, which takes and returns an array of any number of them."""
-        source, like = self.source, change(np.zeros((1, *self.sample_shape), self.dtype))
+        source = self.source
+        like = change(np.zeros((1, *self.sample_shape), self.dtype))
         shape = like.shape[1:]
         return type(self)(lambda rows: change(source(rows)), self.indices, shape, like.dtype)
 
@@ -138,7 +140,7 @@ class FixedRows(LazyRows, NDArrayOperatorsMixin):
             return self.read(np.array([rows]), 0)[(0, *rest)]
         if not rest and (isinstance(rows, slice) or np.ndim(rows) == 1):
             return self.read(rows, 0)
-        if isinstance(rows, slice) and all(isinstance(one, int | slice) for one in rest):
+        if isinstance(rows, slice) and all(isinstance(index, int | slice) for index in rest):
             return gathered(lambda block: block[(slice(None), *rest)], self.part(rows))
         return self[:][key]
 
@@ -146,9 +148,9 @@ class FixedRows(LazyRows, NDArrayOperatorsMixin):
         return np.asarray(self[:], dtype)
 
     def __array_ufunc__(self, ufunc: Any, method: str, *inputs: Any, **named: Any) -> Any:
-        if any(isinstance(one, LazyRows) for one in named.get("out", ())):
+        if any(isinstance(operand, LazyRows) for operand in named.get("out", ())):
             raise TypeError("these samples are read-only; change a copy, such as x[:]")
-        arrays = (one[:] if isinstance(one, FixedRows) else one for one in inputs)
+        arrays = (operand[:] if isinstance(operand, FixedRows) else operand for operand in inputs)
         return getattr(ufunc, method)(*arrays, **named)
 
     def __getattr__(self, name: str) -> Any:
@@ -210,10 +212,11 @@ def selected(x: Any, rows: slice | np.ndarray) -> Any:
 
 def extremes(x: Samples) -> np.ndarray:
     """The least and the largest value of each feature, as two samples."""
-    found = x[:1].repeat(2, axis=0)
-    for least, most in by_blocks(lambda block: (block.min(axis=0), block.max(axis=0)), x):
-        found[0], found[1] = np.minimum(found[0], least), np.maximum(found[1], most)
-    return found
+    bounds = x[:1].repeat(2, axis=0)
+    for block in by_blocks(np.asarray, x):
+        bounds[0] = np.minimum(bounds[0], block.min(axis=0))
+        bounds[1] = np.maximum(bounds[1], block.max(axis=0))
+    return bounds
 
 
 def changed(x: Samples, change: Callable[[np.ndarray], np.ndarray]) -> Samples:
@@ -267,17 +270,19 @@ def joined(parts: Sequence[Samples]) -> Samples:
     if len(arrays) == len(parts):
         return np.concatenate(arrays)
     firsts = np.cumsum([0, *map(len, parts)])
-    shape, dtype = parts[0].shape[1:], np.result_type(*(x.dtype for x in parts))
+    shape = parts[0].shape[1:]
+    dtype = np.result_type(*(x.dtype for x in parts))
 
     def source(indices: np.ndarray) -> np.ndarray:
-        found = np.empty((len(indices), *shape), dtype)
+        samples = np.empty((len(indices), *shape), dtype)
         places = np.searchsorted(firsts, indices, side="right") - 1
         for place in np.unique(places):
-            x, rows = parts[place], indices[places == place] - firsts[place]
-            found[places == place] = (
+            x = parts[place]
+            rows = indices[places == place] - firsts[place]
+            samples[places == place] = (
                 x.source(x.in_source(rows)) if isinstance(x, LazyRows) else x[rows]
             )
-        return found
+        return samples
 
     kind = LazyRows if any(map(may_vary, parts)) else FixedRows
     return kind(source, range(firsts[-1]), shape, dtype)

@@ -37,8 +37,9 @@ def loaded(peers: Peers, load: Callable[[], Dataset], has_files: bool) -> Datase
 def _without_samples(data: Dataset) -> Dataset:
     """What is the same on all ranks."""
     assert data.sites is not None
-    x, y = (np.zeros((0, *one.shape[1:]), one.dtype) for one in (data.train_x, data.train_y))
-    extras = {name: one[:0].copy() for name, one in data.train_extras.items()}
+    x = np.zeros((0, *data.train_x.shape[1:]), data.train_x.dtype)
+    y = np.zeros((0, *data.train_y.shape[1:]), data.train_y.dtype)
+    extras = {name: extra[:0].copy() for name, extra in data.train_extras.items()}
     return replace(
         data,
         train_x=x,

@@ -25,8 +25,9 @@ def is_npy(path: Path) -> bool:
 def _named(path: Path, others: Collection[str] = ()) -> tuple[str, str]:
     """What comes before the name of the array, and that name; both '' if there is none."""
     stem = path.stem
-    for start in (0, *(found.end() for found in re.finditer(f"[{re.escape(_BETWEEN)}]", stem))):
-        before, name = stem[:start].rstrip(_BETWEEN), stem[start:].replace("-", "_")
+    for start in (0, *(mark.end() for mark in re.finditer(f"[{re.escape(_BETWEEN)}]", stem))):
+        before = stem[:start].rstrip(_BETWEEN)
+        name = stem[start:].replace("-", "_")
         if NAME.fullmatch(name.lower()) or name in others:
             return before, name
         if PARTS.get(name.lower()):
@@ -39,48 +40,53 @@ def beside(path: Path, owner: str = "") -> dict[str, Path]:
 
     A file whose name says nothing holds samples. owner: the name of the array of owners, if any.
     """
-    others = {owner, *(one for part in PARTS for one in (f"{owner}_{part}", f"{part}_{owner}"))}
+    others = {owner}
+    for part in PARTS:
+        others |= {f"{owner}_{part}", f"{part}_{owner}"}
     before, own = _named(path)
-    found = {own or "x": path}
-    taken = by_part([*found], (*SAMPLES, *TOKEN_IDS))
-    for one in sorted(filter(is_npy, path.parent.iterdir())):
-        prefix, name = _named(one, others if owner else ())
+    paths = {own or "x": path}
+    taken = by_part([*paths], (*SAMPLES, *TOKEN_IDS))
+    for other in sorted(filter(is_npy, path.parent.iterdir())):
+        prefix, name = _named(other, others if owner else ())
         # The samples that the user has named have no rivals.
         parts = by_part([name], (*SAMPLES, *TOKEN_IDS))
         is_rival = bool(parts and taken) and ("" in {*parts, *taken} or {*parts} == {*taken})
-        if name and prefix == before and not is_rival and not one.name.startswith("."):
-            found.setdefault(name, one)
-    return found
+        if name and prefix == before and not is_rival and not other.name.startswith("."):
+            paths.setdefault(name, other)
+    return paths
 
 
-def in_folder(folder: Path, found: UserFiles) -> UserFiles:
+def in_folder(folder: Path, listing: UserFiles) -> UserFiles:
     """One file of each group among the npy files of a folder, with the owner and part of the group."""
-    every = with_owners(folder, found)
+    every = with_owners(folder, listing)
     if len(groups := one_of_each(every).files) < 2:
-        return UserFiles((UserFile((groups or found.files)[0].path),), every.left)
+        return UserFiles((UserFile((groups or listing.files)[0].path),), every.left)
     return every._replace(files=groups)
 
 
-def with_owners(folder: Path, found: UserFiles) -> UserFiles:
+def with_owners(folder: Path, listing: UserFiles) -> UserFiles:
     """The npy files of a folder, each with the owner and part of its group."""
-    named, left = [], [*found.left]
-    for path in (one.path for one in found.files):
+    groups = {}
+    left = [*listing.left]
+    for path in (file.path for file in listing.files):
         before, name = _named(path)
         if name:
-            named.append((path.relative_to(folder).parent.joinpath(before).as_posix(), path))
+            groups[path] = path.relative_to(folder).parent.joinpath(before).as_posix()
         else:
             left.append(str(path.relative_to(folder)))
-    return in_parts(sorted(named, key=lambda one: in_order(one[0])), folder, left)
+    paths = sorted(groups, key=lambda path: in_order(groups[path]))
+    return in_parts([(groups[path], path) for path in paths], folder, left)
 
 
-def one_of_each(found: UserFiles) -> UserFiles:
+def one_of_each(listing: UserFiles) -> UserFiles:
     """One file of each group among those that `with_owners` returns."""
     groups: dict[tuple[Path, str], UserFile] = {}
-    for one in found.files:
-        before, name = _named(one.path)
-        if (one.path.parent, before) not in groups or by_part([name], LABELS):
-            groups[one.path.parent, before] = one  # with labels, no samples are preferred to others
-    return found._replace(files=tuple(groups.values()))
+    for file in listing.files:
+        before, name = _named(file.path)
+        if (file.path.parent, before) not in groups or by_part([name], LABELS):
+            # With labels, no samples are preferred to others.
+            groups[file.path.parent, before] = file
+    return listing._replace(files=tuple(groups.values()))
 
 
 def is_text(path: Path) -> bool:

@@ -15,9 +15,11 @@ from healmpi.datasets.targets import IGNORED
 
 Rows = Any
 
-LEFT, RIGHT = "left", "right"
+LEFT = "left"
+RIGHT = "right"
 
-_FEWEST_TEXTS, _SMALLEST_SHARE = 3, 0.05
+_FEWEST_TEXTS = 3
+_SMALLEST_SHARE = 0.05
 """How many texts must end with one token twice, or begin so, to look padded."""
 
 _EXCESS = 4
@@ -56,9 +58,10 @@ def _lengths(tokens: Rows, token: int, side: str) -> np.ndarray:
     """How often each text has the token at this edge: [samples]."""
 
     def of_block(block: np.ndarray) -> np.ndarray:
-        found, begun = np.zeros(len(block), np.int32), block[:, 0 if side == LEFT else -1] == token
-        found[begun] = run_of(block[begun] == token, side).sum(axis=1)
-        return found
+        lengths = np.zeros(len(block), np.int32)
+        begun = block[:, 0 if side == LEFT else -1] == token
+        lengths[begun] = run_of(block[begun] == token, side).sum(axis=1)
+        return lengths
 
     return gathered(of_block, tokens)
 
@@ -73,11 +76,12 @@ def side_of(tokens: Rows, token: int, is_text_too: bool) -> str:
     - is_text_too: whether the token may also begin or end a text, so that only a repetition shows
       padding
     """
-    left, right = (_lengths(tokens, token, side) for side in (LEFT, RIGHT))
-    side, lengths = (LEFT, left) if left.sum() > right.sum() else (RIGHT, right)
-    if side == LEFT and is_text_too and left.max() == 1:
-        side, lengths = RIGHT, right
-    return side if lengths.max() > is_text_too else ""
+    left = _lengths(tokens, token, LEFT)
+    right = _lengths(tokens, token, RIGHT)
+    of_text = 1 if is_text_too else 0
+    if left.sum() > right.sum() and left.max() > of_text:
+        return LEFT
+    return RIGHT if right.max() > of_text else ""
 
 
 def suspect(tokens: Rows) -> int | None:
@@ -86,15 +90,17 @@ def suspect(tokens: Rows) -> int | None:
     def doubled(block: np.ndarray) -> list[np.ndarray]:
         return [edge[edge[:, 0] == edge[:, -1], 0] for edge in (block[:, -2:], block[:, :2])]
 
-    for side, *found in zip((RIGHT, LEFT), *by_blocks(doubled, tokens), strict=True):
-        values, counts = np.unique(np.concatenate(found), return_counts=True)
+    for side, *of_blocks in zip((RIGHT, LEFT), *by_blocks(doubled, tokens), strict=True):
+        values, counts = np.unique(np.concatenate(of_blocks), return_counts=True)
         if counts.max(initial=0) < max(_FEWEST_TEXTS, _SMALLEST_SHARE * len(tokens)):
             continue
         token = int(values[counts.argmax()])
-        lengths, share = _lengths(tokens, token, side), counts.max() / len(tokens)
+        lengths = _lengths(tokens, token, side)
+        share = counts.max() / len(tokens)
         if lengths.max() > max(2, lengths.min()):
             filled = int(lengths.sum())
-            if share > _EXCESS * ((_count(tokens, token) - filled) / (tokens.size - filled)):
+            share_elsewhere = (_count(tokens, token) - filled) / (tokens.size - filled)
+            if share > _EXCESS * share_elsewhere:
                 return token
     return None
 
@@ -109,12 +115,13 @@ def filler(tokens: Rows, real: Rows) -> int | None:
     """The token at the padding; None if there is no padding, or if its tokens differ."""
     if is_all(real):
         return None
-    found: set[int] = set()
-    for some in by_blocks(lambda block, kept: block[~kept], tokens, real):
-        found |= {int(some.min()), int(some.max())} if len(some) else set()
-        if len(found) > 1:
+    fillers: set[int] = set()
+    for padded in by_blocks(lambda block, kept: block[~kept], tokens, real):
+        if len(padded):
+            fillers |= {int(padded.min()), int(padded.max())}
+        if len(fillers) > 1:
             return None
-    return found.pop()
+    return fillers.pop()
 
 
 def last_tokens(tokens: np.ndarray, real: np.ndarray) -> np.ndarray:
@@ -135,11 +142,11 @@ def are_next_tokens(tokens: Rows, targets: Rows) -> bool:
     """Whether each target that counts is the token of the next position."""
     if targets.dtype != np.int64 or targets.shape != tokens.shape or tokens.shape[1] < 2:
         return False
-    return all(
-        by_blocks(
-            lambda x, y: ((y[:, :-1] == x[:, 1:]) | (y[:, :-1] == IGNORED)).all(), tokens, targets
-        )
-    )
+
+    def in_block(x: np.ndarray, y: np.ndarray) -> np.bool_:
+        return ((y[:, :-1] == x[:, 1:]) | (y[:, :-1] == IGNORED)).all()
+
+    return all(by_blocks(in_block, tokens, targets))
 
 
 def without_padding(tokens: Rows, targets: Rows, real: Rows) -> Rows:

@@ -122,7 +122,7 @@ class Natural(Partition):
         if nodes == count:
             return tuple(owned)
         groups = np.array_split(rng.permutation(count), nodes)
-        return tuple(np.concatenate([owned[one] for one in np.sort(group)]) for group in groups)
+        return tuple(np.concatenate([owned[owner] for owner in np.sort(group)]) for group in groups)
 
 
 LEAST_ALPHA = 1e-300
@@ -186,11 +186,12 @@ class Shards(Partition):
     settings: Settings
 
     def assign(self, data: Dataset, nodes: int, rng: np.random.Generator) -> Parts:
-        labels, each = data.train_y, self.settings.shards_per_node
+        labels = data.train_y
+        each = self.settings.shards_per_node
         shards = nodes * each
         if len(labels) < shards:
-            there = f"there are {len(labels)} training samples for {nodes} nodes"
-            allowed = f"at most {len(labels) // nodes}: {there}"
+            reason = f"there are {len(labels)} training samples for {nodes} nodes"
+            allowed = f"at most {len(labels) // nodes}: {reason}"
             raise self.settings.refusal("shards_per_node", allowed)
         runs = np.array_split(np.argsort(labels, kind="stable"), shards)
         order = rng.permutation(shards).reshape(nodes, each)
@@ -217,7 +218,8 @@ class LabelGroups(Partition):
     settings: Settings
 
     def assign(self, data: Dataset, nodes: int, rng: np.random.Generator) -> Parts:
-        labels, groups = data.train_y, self.settings.label_groups
+        labels = data.train_y
+        groups = self.settings.label_groups
         if groups > nodes:
             raise self.settings.refusal("label_groups", f"at most run.nodes ({nodes})")
         borders = np.arange(groups + 1)
@@ -243,17 +245,17 @@ def checked(parts: Any, samples: int, nodes: int) -> Parts:
     """
     if not isinstance(parts, (tuple, list)):
         raise ValueError(f"return a list of arrays, not {type(parts).__name__}")
-    found = tuple(np.asarray(part) for part in parts)
-    if len(found) != nodes:
-        raise ValueError(f"return an array for each of {nodes} nodes, not {len(found)}")
-    for node, part in enumerate(found):
+    arrays = tuple(np.asarray(part) for part in parts)
+    if len(arrays) != nodes:
+        raise ValueError(f"return an array for each of {nodes} nodes, not {len(arrays)}")
+    for node, part in enumerate(arrays):
         if part.ndim != 1 or part.dtype.kind not in "iu" or not len(part):
             allowed = "return at least one index for each node, as an array of whole numbers"
             raise ValueError(f"{allowed}; node {node} has {part.dtype} {part.shape}")
         if part.min() < 0 or part.max() >= samples:
             has = f"node {node} has {part.min()} to {part.max()}"
             raise ValueError(f"return indices from 0 to {samples - 1}; {has}")
-    return tuple(part.astype(np.int64) for part in found)
+    return tuple(part.astype(np.int64) for part in arrays)
 
 
 def label_counts(labels: np.ndarray, parts: Sequence[np.ndarray], classes: int) -> np.ndarray:
@@ -275,6 +277,7 @@ def _fill_empty(parts: list[np.ndarray]) -> list[np.ndarray]:
     for node in [node for node, part in enumerate(parts) if len(part) == 0]:
         size, largest_node = largest[0]
         assert size < -1, "there are at least as many samples as parts"
-        parts[node], parts[largest_node] = parts[largest_node][-1:].copy(), parts[largest_node][:-1]
+        parts[node] = parts[largest_node][-1:].copy()
+        parts[largest_node] = parts[largest_node][:-1]
         heapq.heapreplace(largest, (size + 1, largest_node))
     return parts

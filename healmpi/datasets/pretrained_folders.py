@@ -13,7 +13,8 @@ from healmpi.settings import UsageError
 if TYPE_CHECKING:
     import torch
 
-CONFIG, ADAPTER_CONFIG = "config.json", "adapter_config.json"
+CONFIG = "config.json"
+ADAPTER_CONFIG = "adapter_config.json"
 
 WEIGHTS = ("model.safetensors", "pytorch_model.bin")
 """Names of the files with the weights. Large models have an index of several files instead."""
@@ -51,8 +52,8 @@ class Folder:
             return None
         from huggingface_hub import try_to_load_from_cache
 
-        found = try_to_load_from_cache(self.place, file)
-        return Path(found) if isinstance(found, str) else None
+        cached = try_to_load_from_cache(self.place, file)
+        return Path(cached) if isinstance(cached, str) else None
 
     def fetch(self, *files: str) -> Path | None:
         """The path of the first of these files that exists. Downloads it if need be."""
@@ -73,12 +74,12 @@ class Folder:
         """
         path = self.find(file)
         try:
-            found = parse_json(path.read_bytes()) if path else {}
+            content = parse_json(path.read_bytes()) if path else {}
         except TooDeep as error:
             raise UsageError(file, str(path), str(error)) from None
         except (OSError, ValueError):
             return {}
-        return found if isinstance(found, dict) else {}
+        return content if isinstance(content, dict) else {}
 
     def weights(self, names: tuple[str, ...] = WEIGHTS) -> list[Path]:
         """The files with the weights; empty unless all of them are on this machine."""
@@ -95,7 +96,7 @@ class Folder:
         from transformers.modeling_utils import load_state_dict
 
         parts = [load_state_dict(str(path), weights_only=True) for path in self.weights(names)]
-        return {name: one for part in parts for name, one in part.items()}
+        return {name: tensor for part in parts for name, tensor in part.items()}
 
     def is_missing(self) -> bool:
         """Whether the weights must be downloaded."""
@@ -110,22 +111,23 @@ class Folder:
         if self.is_local and self.find(CONFIG) and self.weights():
             return self
         name = str(self.table(ADAPTER_CONFIG).get("base_model_name_or_path") or "")
-        named, beside = Folder.named(name), Path(self.place).absolute().parent / name
+        named = Folder.named(name)
+        beside = Path(self.place).absolute().parent / name
         if name and self.is_local and not named.is_local and beside.is_dir():
             return Folder(str(beside), True)
         return named
 
     def files(self) -> tuple[Path, ...]:
         """The configuration and the files with tensors; empty for a model on the hub."""
-        found = sorted(Path(self.place).glob("*")) if self.is_local else []
-        endings = {Path(one).suffix for one in WEIGHTS}
-        return tuple(one for one in found if one.name == CONFIG or one.suffix in endings)
+        paths = sorted(Path(self.place).glob("*")) if self.is_local else []
+        endings = {Path(name).suffix for name in WEIGHTS}
+        return tuple(path for path in paths if path.name == CONFIG or path.suffix in endings)
 
     def tokenizer_files(self) -> list[Path]:
         """The files of the tokenizer that are on this machine, else those of an adapter's base."""
         for folder in (self, self.base() or self):
-            if found := [path for name in TOKENIZER if (path := folder.find(name))]:
-                return found
+            if paths := [path for name in TOKENIZER if (path := folder.find(name))]:
+                return paths
         return []
 
     def _can_be_downloaded(self) -> bool:

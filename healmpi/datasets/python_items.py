@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 import sys
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 
@@ -20,6 +20,14 @@ from healmpi.settings import UsageError, error_text
 
 _TRIED = 32
 """Number of items that are read several times before the run, to see what is random in them."""
+
+
+class _Tensors(NamedTuple):
+    """What a TensorDataset, or a Subset of one, reads from. rows: that of each item."""
+
+    inputs: np.ndarray
+    targets: np.ndarray
+    rows: np.ndarray
 
 
 class Items:
@@ -33,7 +41,8 @@ class Items:
 
     def __init__(self, dataset: Any, name: str):
         """Read the targets. name: of the data set, for messages. Raises UsageError."""
-        self._dataset, self._name = dataset, name
+        self._dataset = dataset
+        self._name = name
         try:
             count = len(dataset)
         except Exception as error:
@@ -44,27 +53,31 @@ class Items:
         with global_generators.isolated():
             global_generators.seed_all(0)
             x, y = self._item(0)
-            self._shape, self._dtype, self._target = x.shape, x.dtype, y
+            self._shape = x.shape
+            self._dtype = x.dtype
+            self._target = y
             self._tensors = _tensors_of(dataset)
             self.x = LazyRows(self._inputs, np.arange(count), x.shape, x.dtype)
             stated = _stated_targets(dataset)
             if stated is not None and len(stated) == count and self._has(tried, stated[tried]):
-                self.y, inputs = stated, digest_of(self._scan(tried, []))
+                self.y = stated
+                inputs = digest_of(self._scan(tried, []))
             else:
                 targets: list[np.ndarray] = []
                 inputs = digest_of(self._scan(np.arange(count), targets))
                 self.y = np.concatenate(targets)
         self.digest = digest_of([np.array(inputs), self.y])
-        one, again, other = (
-            digest_of(self.x.read(tried[at : at + 1], seed + at) for at in range(len(tried)))
-            for seed in (0, 0, _TRIED)
-        )
-        if one != again:
+        first_read = self._digest_with(tried, seed=0)
+        if self._digest_with(tried, seed=0) != first_read:
             raise self._refusal(
                 "its items differ each time they are read, whatever the seed; take random numbers "
                 "from the global generators of torch, numpy or Python"
             )
-        self.is_random = one != other
+        self.is_random = self._digest_with(tried, seed=_TRIED) != first_read
+
+    def _digest_with(self, indices: np.ndarray, seed: int) -> str:
+        """The digest of these inputs, each read with a seed of its own from `seed` on."""
+        return digest_of(self.x.read(indices[at : at + 1], seed + at) for at in range(len(indices)))
 
     def _refusal(self, allowed: str) -> UsageError:
         return UsageError(self._name, type(self._dataset).__name__, allowed)
@@ -86,7 +99,8 @@ class Items:
 
     def _inputs(self, indices: np.ndarray) -> np.ndarray:
         """The inputs of these items. Raises UsageError unless they still have their targets."""
-        (x, y), known = self._read(indices), self.y[indices]
+        x, y = self._read(indices)
+        known = self.y[indices]
         if np.array_equal(y, known):
             return x
         # The last bits of a computed target can depend on the number of threads.
@@ -103,16 +117,18 @@ class Items:
         """The inputs and targets of these items, as new arrays. Raises UsageError."""
         if self._tensors is not None:
             inputs, targets, rows = self._tensors
-            x, y = inputs[rows[indices]].reshape(-1, *self._shape), targets[rows[indices]]
+            x = inputs[rows[indices]].reshape(-1, *self._shape)
+            y = targets[rows[indices]]
         else:
-            x, found = np.empty((len(indices), *self._shape), self._dtype), []
+            x = np.empty((len(indices), *self._shape), self._dtype)
+            of_items = []
             for row, index in enumerate(indices.tolist()):
-                one, target = self._item(index)
-                self._check_like_first(index, one, target)
+                sample, target = self._item(index)
+                self._check_like_first(index, sample, target)
                 # Both are copied at once, since a data set may use their memory again.
-                x[row] = one
-                found.append(target.copy())
-            y = np.array(found)
+                x[row] = sample
+                of_items.append(target.copy())
+            y = np.array(of_items)
         for name, array in (("x", x), ("y", y)):
             if (place := first_unusable(array)) is not None:
                 has = f"{name} of item {indices[place[0]]} contains {array[place]}"
@@ -144,18 +160,15 @@ class Items:
             if shape != wanted:
                 has = f"{name} of item {index} has {shape}, but that of item 0 has {wanted}"
                 raise self._refusal(f"expected items of equal shape; {has}; resize or pad them")
-        for name, found, first_has, fits in (
-            (
-                "x",
-                x.dtype,
-                self._dtype,
-                x.dtype.kind == self._dtype.kind == "f" or np.can_cast(x.dtype, self._dtype),
-            ),
-            ("y", y.dtype, first.dtype, (y.dtype.kind in "US") == (first.dtype.kind in "US")),
-        ):
-            if not fits:
-                has = f"{name} of item {index} is {found}, but that of item 0 is {first_has}"
-                raise self._refusal(f"expected items of one type; {has}")
+        are_floats = x.dtype.kind == self._dtype.kind == "f"
+        if not (are_floats or np.can_cast(x.dtype, self._dtype)):
+            raise self._other_type(f"x of item {index}", x.dtype, self._dtype)
+        if (y.dtype.kind in "US") != (first.dtype.kind in "US"):
+            raise self._other_type(f"y of item {index}", y.dtype, first.dtype)
+
+    def _other_type(self, name: str, own: np.dtype[Any], first: np.dtype[Any]) -> UsageError:
+        has = f"{name} is {own}, but that of item 0 is {first}"
+        return self._refusal(f"expected items of one type; {has}")
 
 
 def reads_like(dataset: Any, name: str) -> bool:
@@ -171,21 +184,21 @@ def rows_of(subset: Any, count: int) -> np.ndarray | None:
     return rows if is_valid and -count <= rows.min() and rows.max() < count else None
 
 
-def _tensors_of(dataset: Any) -> tuple[np.ndarray, np.ndarray, np.ndarray] | None:
-    """For a TensorDataset or a Subset of one: its inputs, its targets, and the row of each item.
+def _tensors_of(dataset: Any) -> _Tensors | None:
+    """The tensors of a TensorDataset or of a Subset of one; else None.
 
     With them a batch takes one call instead of one for each item.
     """
     if reads_like(dataset, "Subset") and (inner := _tensors_of(dataset.dataset)):
-        rows = rows_of(dataset, len(inner[2]))
-        return None if rows is None else (inner[0], inner[1], inner[2][rows])
+        rows = rows_of(dataset, len(inner.rows))
+        return None if rows is None else inner._replace(rows=inner.rows[rows])
     if not reads_like(dataset, "TensorDataset"):
         return None
     try:
-        x, y = (one.detach().numpy() for one in dataset.tensors)
+        x, y = (tensor.detach().numpy() for tensor in dataset.tensors)
     except (AttributeError, TypeError):  # numpy cannot share their memory, as on a GPU
         return None
-    return (x, y, np.arange(len(x))) if len(x) == len(y) == len(dataset) else None
+    return _Tensors(x, y, np.arange(len(x))) if len(x) == len(y) == len(dataset) else None
 
 
 def _stated_targets(dataset: Any) -> np.ndarray | None:
@@ -197,7 +210,7 @@ def _stated_targets(dataset: Any) -> np.ndarray | None:
         rows = rows_of(dataset, len(inner))
         return None if rows is None else inner[rows]
     if reads_like(dataset, "ConcatDataset"):
-        parts = [one for one in map(_stated_targets, dataset.datasets) if one is not None]
+        parts = [part for part in map(_stated_targets, dataset.datasets) if part is not None]
         return np.concatenate(parts) if len(parts) == len(dataset.datasets) else None
     home = getattr(type(dataset).__getitem__, "__module__", None) or ""
     if (

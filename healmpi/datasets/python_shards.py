@@ -71,7 +71,7 @@ def is_per_node(value: Any) -> bool:
 def shards_of(value: Any, name: str) -> list[Shard]:
     """The shards of a list, or the value as the only one. Raises UsageError."""
     if is_per_node(value):
-        return [_shard(one, f"{name}[{node}]") for node, one in enumerate(value)]
+        return [_shard(shard, f"{name}[{node}]") for node, shard in enumerate(value)]
     return [_shard(value, name)]
 
 
@@ -88,32 +88,34 @@ def check_alike(first: Shard, other: Shard) -> None:
     def target(y: np.ndarray) -> tuple[int, ...]:
         return () if y.shape[1:] == (1,) else y.shape[1:]
 
-    for what, there, here in (
+    for what, expected, actual in (
         ("samples of equal shape", first.x.shape[1:], other.x.shape[1:]),
         ("samples of one type", values(first.x), values(other.x)),
         ("targets of equal shape", target(first.y), target(other.y)),
         ("targets of one type", labels(first.y), labels(other.y)),
     ):
-        if there != here:
-            raise other.refusal(f"expected {what}; it has {here}, but {first.name} has {there}")
-    if first.columns and other.columns and first.columns != other.columns:
-        here, there = next(
-            two for two in zip(other.columns, first.columns, strict=True) if two[0] != two[1]
-        )
-        has = f"it has {here!r} where {first.name} has {there!r}"
-        raise other.refusal(f"expected the same columns in the same order; {has}")
+        if expected != actual:
+            raise other.refusal(
+                f"expected {what}; it has {actual}, but {first.name} has {expected}"
+            )
+    if first.columns and other.columns:
+        for column, first_column in zip(other.columns, first.columns, strict=True):
+            if column != first_column:
+                has = f"it has {column!r} where {first.name} has {first_column!r}"
+                raise other.refusal(f"expected the same columns in the same order; {has}")
 
 
 def _derives_from(value: Any, *names: str) -> bool:
     """Whether a value is an instance of one of these classes of torch."""
     kinds = type(value).__mro__
-    return any(one.__name__ in names and one.__module__.startswith("torch.") for one in kinds)
+    return any(kind.__name__ in names and kind.__module__.startswith("torch.") for kind in kinds)
 
 
 def _has_pairs(values: Any) -> bool:
     """Whether all entries are pairs that begin with more than a number."""
     return bool(values) and all(
-        isinstance(one, list | tuple) and len(one) == 2 and not _is_single(one[0]) for one in values
+        isinstance(entry, list | tuple) and len(entry) == 2 and not _is_single(entry[0])
+        for entry in values
     )
 
 
@@ -133,11 +135,12 @@ def _shard(value: Any, name: str) -> Shard:
     if is_dataset(value) or _has_labelled_items(value):
         items = Items(value, name)
         return Shard(name, kind, items.x, items.y, items.digest, items.is_random, dataset=value)
+    inputs, targets = value
     try:
-        x, y = _arrays(*value)
+        x, y = _arrays(inputs, targets)
     except ValueError as error:
         raise UsageError(name, "(x, y)", str(error)) from error
-    columns = tuple(one for one in getattr(value[0], "columns", ()) if isinstance(one, str))
+    columns = tuple(column for column in getattr(inputs, "columns", ()) if isinstance(column, str))
     columns = columns if x.shape[1:] == (len(columns),) else ()
     return Shard(name, "(x, y)", x, y, digest_of([x, y]), columns=columns)
 
@@ -158,19 +161,22 @@ def _why_not(value: Any) -> str:
         return f"{_FORMS}; pass an instance of {value.__name__}, not the class"
     if hasattr(value, "__array__"):
         return f"{_FORMS}; the targets are missing"
-    return f"{_FORMS}{'; a Dataset has __len__ and __getitem__' * isinstance(value, Iterable)}"
+    if isinstance(value, Iterable):
+        return f"{_FORMS}; a Dataset has __len__ and __getitem__"
+    return _FORMS
 
 
 def _arrays(inputs: Any, targets: Any) -> tuple[np.ndarray, np.ndarray]:
     """A pair as arrays with a row for each sample. Raises ValueError."""
     if hasattr(inputs, "toarray"):
         raise ValueError("expected a dense array; x is sparse, so pass x.toarray()")
-    x, y = as_array(inputs, "x"), as_array(targets, "y", has_texts=True)
+    x = as_array(inputs, "x")
+    y = as_array(targets, "y", has_texts=True)
     if not x.size:
         raise ValueError(f"expected at least one sample; x is empty, with the shape {x.shape}")
     if x.ndim < 2:
-        how = "for a single feature, pass x.reshape(-1, 1)"
-        raise ValueError(f"expected a row for each sample; x has the shape {x.shape}; {how}")
+        advice = "for a single feature, pass x.reshape(-1, 1)"
+        raise ValueError(f"expected a row for each sample; x has the shape {x.shape}; {advice}")
     if y.shape[:1] != x.shape[:1]:
         shapes = f"x has the shape {x.shape}, but y has {y.shape}"
         raise ValueError(f"expected a target for each sample; {shapes}")

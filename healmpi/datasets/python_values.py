@@ -25,18 +25,13 @@ def as_array(value: Any, name: str, has_texts: bool = False) -> np.ndarray:
     - has_texts: whether texts are allowed too
     """
     kind = type(value)
-    if any(one.__module__.startswith("PIL.") for one in kind.__mro__):
-        how = "add a transform that makes a tensor of it, such as torchvision's ToTensor()"
-        raise ValueError(f"{name} is a PIL image; {how}")
+    if any(base.__module__.startswith("PIL.") for base in kind.__mro__):
+        advice = "add a transform that makes a tensor of it, such as torchvision's ToTensor()"
+        raise ValueError(f"{name} is a PIL image; {advice}")
     if isinstance(value, Mapping):
         raise ValueError(f"expected a tensor, an array or a number; {name} is a dictionary")
     if isinstance(value, list | tuple) and value and not np.isscalar(value[0]):
-        rows = [as_array(one, f"{name}[{at}]", has_texts) for at, one in enumerate(value)]
-        for at, row in enumerate(rows):
-            if row.shape != rows[0].shape:
-                shapes = f"{name}[{at}] has {row.shape}, but {name}[0] has {rows[0].shape}"
-                raise ValueError(f"expected entries of equal shape; {shapes}")
-        value = rows
+        value = _rows(value, name, has_texts)
     if isinstance(value, np.ma.MaskedArray) and np.ma.is_masked(value):
         raise ValueError(f"expected no missing values; {name} has masked ones")
     try:
@@ -46,11 +41,23 @@ def as_array(value: Any, name: str, has_texts: bool = False) -> np.ndarray:
     if array.dtype.kind in "OT" and array.ndim:
         array = _from_objects(array, name, has_texts)
     if array.dtype.kind not in ("buifUS" if has_texts else "buif"):
-        what = "text" if array.dtype.kind in "US" else array.dtype if array.ndim else kind.__name__
-        raise ValueError(f"expected numbers{' or texts' * has_texts}; {name} is {what}")
+        expected = "numbers or texts" if has_texts else "numbers"
+        own_type = array.dtype if array.ndim else kind.__name__
+        actual = "text" if array.dtype.kind in "US" else own_type
+        raise ValueError(f"expected {expected}; {name} is {actual}")
     if array.dtype.kind in "US" and isinstance(value, list | tuple):
         _from_objects(np.array(value, object), name, has_texts)  # numpy has made texts of numbers
     return array
+
+
+def _rows(entries: Iterable[Any], name: str, has_texts: bool) -> list[np.ndarray]:
+    """The entries of a list, as arrays of one shape."""
+    rows = [as_array(entry, f"{name}[{at}]", has_texts) for at, entry in enumerate(entries)]
+    for at, row in enumerate(rows):
+        if row.shape != rows[0].shape:
+            shapes = f"{name}[{at}] has {row.shape}, but {name}[0] has {rows[0].shape}"
+            raise ValueError(f"expected entries of equal shape; {shapes}")
+    return rows
 
 
 def _without_torch(value: Any) -> Any:
@@ -65,12 +72,12 @@ def _from_objects(array: np.ndarray, name: str, has_texts: bool) -> np.ndarray:
     entries = array.reshape(-1).tolist()
     if entries and hasattr(entries[0], "__len__") and not isinstance(entries[0], str | bytes):
         return as_array(array.tolist(), name, has_texts)
-    are_texts = has_texts and any(isinstance(one, str | bytes) for one in entries)
-    for at, one in enumerate(entries):
-        if not isinstance(one, str | bytes if are_texts else int | float | np.number | np.bool_):
+    are_texts = has_texts and any(isinstance(entry, str | bytes) for entry in entries)
+    for at, entry in enumerate(entries):
+        if not isinstance(entry, str | bytes if are_texts else int | float | np.number | np.bool_):
             place = [*map(int, np.unravel_index(at, array.shape))]
             what = "texts" if are_texts else "numbers"
-            raise ValueError(f"expected only {what}; {name}{place} is {one!r:.40}")
+            raise ValueError(f"expected only {what}; {name}{place} is {entry!r:.40}")
     return np.array(entries).reshape(array.shape)
 
 
@@ -85,8 +92,8 @@ def first_unusable(array: np.ndarray) -> tuple[int, ...] | None:
 
 def digest_of(arrays: Iterable[np.ndarray]) -> str:
     """The SHA-256 of the types, shapes and values of arrays, in hexadecimal."""
-    found = hashlib.sha256()
+    digest = hashlib.sha256()
     for array in arrays:
-        found.update(f"{array.dtype.str} {array.shape}".encode())
-        found.update(np.ascontiguousarray(array).reshape(-1).view(np.uint8).data)
-    return found.hexdigest()
+        digest.update(f"{array.dtype.str} {array.shape}".encode())
+        digest.update(np.ascontiguousarray(array).reshape(-1).view(np.uint8).data)
+    return digest.hexdigest()

@@ -50,7 +50,8 @@ class Peers:
     """
 
     def __init__(self, exchange: Callable[[Any], Iterable[Any]] | None = None):
-        self._exchange, self._depth = exchange, 0
+        self._exchange = exchange
+        self._depth = 0
 
     @property
     def is_local(self) -> bool:
@@ -63,12 +64,12 @@ class Peers:
             return [value]
         if not self._depth:
             raise Misuse(f"the ranks can agree on {topic} only while they load the data")
-        words = [one for one in self._exchange(_Word(_VALUE, topic, value)) if one.kind != _IDLE]
-        if any(one.kind == _DONE for one in words):
+        words = [word for word in self._exchange(_Word(_VALUE, topic, value)) if word.kind != _IDLE]
+        if any(word.kind == _DONE for word in words):
             raise _Interrupted
-        if len(topics := sorted({one.topic for one in words})) > 1:
+        if len(topics := sorted({word.topic for word in words})) > 1:
             raise UsageError(f"the ranks read their files differently: {' and '.join(topics)}")
-        return [one.value for one in words]
+        return [word.value for word in words]
 
     def total(self, topic: str, counts: Any) -> Any:
         """The sum of whole numbers, or of arrays of them. Floats need an order, see `merged`."""
@@ -88,8 +89,10 @@ class Peers:
 
     def merged(self, topic: str, own: Mapping[Key, Value]) -> dict[Key, Value]:
         """The values of all files or owners, in the order of their keys."""
-        found = {key: value for one in self.gather(topic, own) for key, value in one.items()}
-        return {key: found[key] for key in sorted(found)}
+        values = {
+            key: value for of_rank in self.gather(topic, own) for key, value in of_rank.items()
+        }
+        return {key: values[key] for key in sorted(values)}
 
     @contextlib.contextmanager
     def together(self, is_idle: bool = False) -> Iterator[None]:
@@ -112,23 +115,28 @@ class Peers:
         except Exception as error:
             own = error
         finally:
-            depth, self._depth = self._depth, self._depth - 1
+            depth = self._depth
+            self._depth -= 1
         sent = own if own is None or isinstance(own, UsageError) else UsageError(error_text(own))
-        word = (
-            _Word(_IDLE) if is_idle and own is None else _Word(_DONE, depth, sent or is_cut_short)
-        )
-        # This ends, since a rank that sees _DONE leaves its blocks.
-        while True:
-            words = [one for one in self._exchange(word) if one.kind != _IDLE]
-            if any(one.kind == _DONE and one.topic < depth for one in words):
-                raise _Interrupted
-            if all(one[:2] == (_DONE, depth) for one in words):
-                break
-        errors = [one.value for one in words if isinstance(one.value, UsageError)]
+        is_silent = is_idle and own is None
+        last_word = _Word(_IDLE) if is_silent else _Word(_DONE, depth, sent or is_cut_short)
+        outcomes = self._outcomes(last_word, depth)
+        errors = [outcome for outcome in outcomes if isinstance(outcome, UsageError)]
         if errors:
             raise own if own is not None and str(sent) == str(errors[0]) else errors[0]
-        if any(one.value for one in words):
+        if any(outcomes):
             raise UsageError("the ranks read their files differently")
+
+    def _outcomes(self, last_word: _Word, depth: int) -> list[Any]:
+        """Wait until all ranks have left the block at this depth. Returns their last values."""
+        assert self._exchange is not None
+        # This ends, since a rank that sees _DONE leaves its blocks.
+        while True:
+            words = [word for word in self._exchange(last_word) if word.kind != _IDLE]
+            if any(word.kind == _DONE and word.topic < depth for word in words):
+                raise _Interrupted
+            if all(word.kind == _DONE and word.topic == depth for word in words):
+                return [word.value for word in words]
 
 
 ALONE = Peers()

@@ -37,7 +37,8 @@ class Translated(io.RawIOBase):
     """The bytes behind `as_csv`."""
 
     def __init__(self, lines: Iterable[str]):
-        self._lines, self._rest = _csv_lines(lines), bytearray()
+        self._lines = _csv_lines(lines)
+        self._rest = bytearray()
 
     def readable(self) -> bool:
         return True
@@ -52,17 +53,20 @@ class Translated(io.RawIOBase):
 
 
 def _csv_lines(lines: Iterable[str]) -> Iterator[str]:
-    numbered, names, zeros = enumerate(map(str.strip, lines), 1), list[str](), list[str]()
+    numbered = enumerate(map(str.strip, lines), 1)
+    names = list[str]()
+    zeros = list[str]()
     for number, line in numbered:
         if line.lower().startswith("@data"):
             yield ",".join(names)
             break
-        if found := _ATTRIBUTE.match(line):
-            if found[2].lower().startswith("relational"):
+        if attribute := _ATTRIBUTE.match(line):
+            name, kind = attribute.groups()
+            if kind.lower().startswith("relational"):
                 raise ArffError(f"a table; line {number} declares a table within each sample")
-            names.append(_quoted(found[1]))
+            names.append(_quoted(name))
             # In a sparse line, a missing category is the first one.
-            zeros.append(_cells(found[2].strip("{}"), number)[0] if found[2][:1] == "{" else "0")
+            zeros.append(_cells(kind.strip("{}"), number)[0] if kind.startswith("{") else "0")
         yield "sep=," if number == 1 else ""
     else:
         raise ArffError("an ARFF file with a line '@data'")
@@ -75,20 +79,28 @@ def _csv_lines(lines: Iterable[str]) -> Iterator[str]:
 
 def _cells(line: str, number: int) -> list[str]:
     """The cells of a line, in csv's quotes."""
-    cells, at = [], 0
-    while found := _CELL.match(line, at):
-        cells.append(_quoted(found[1].strip()))
-        if found[2][:1] in ("", "%"):
+    cells = []
+    at = 0
+    while cell := _CELL.match(line, at):
+        value, behind = cell.groups()
+        cells.append(_quoted(value.strip()))
+        if not behind or behind.startswith("%"):
             return cells
-        at = found.end()
+        at = cell.end()
     raise ArffError(f"values separated by commas in line {number}")
 
 
 def _sparse(line: str, zeros: list[str], number: int) -> list[str]:
     """The cells of a line that lists only those that are not 0, as in {1 2.5, 4 yes}."""
-    cells, inner, at = zeros.copy(), line[1 : line.rfind("}")].strip(), 0
-    while at < len(inner) and (found := _ENTRY.match(inner, at)) and int(found[1]) < len(cells):
-        cells[int(found[1])], at = _quoted(found[2]), found.end()
+    cells = zeros.copy()
+    inner = line[1 : line.rfind("}")].strip()
+    at = 0
+    while at < len(inner) and (entry := _ENTRY.match(inner, at)):
+        column, value = entry.groups()
+        if int(column) >= len(cells):
+            break
+        cells[int(column)] = _quoted(value)
+        at = entry.end()
     if at < len(inner) or not line.endswith("}") or "}" in re.sub(_VALUE, "", inner):
         raise ArffError(
             f"pairs of a column from 0 to {len(cells) - 1} and a value in line {number}"
@@ -99,5 +111,7 @@ def _sparse(line: str, zeros: list[str], number: int) -> list[str]:
 def _quoted(value: str) -> str:
     """A value of ARFF as a cell of csv."""
     if re.fullmatch(_VALUE, value):
-        value = re.sub(r"\\(.)", lambda found: " " if found[1] in "nrt" else found[1], value[1:-1])
+        value = re.sub(
+            r"\\(.)", lambda escape: " " if escape[1] in "nrt" else escape[1], value[1:-1]
+        )
     return '"' + value.replace('"', '""') + '"'

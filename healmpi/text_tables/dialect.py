@@ -30,12 +30,17 @@ SEPARATORS = {",": "commas", ";": "semicolons", "\t": "tabs", "|": "bars", " ": 
 LONGEST_LINE = 2**26
 """Limit on the length of a line, in characters. A line with 20,000 columns has about 200,000."""
 
-_HEAD_LINES, _HEAD_CHARACTERS = 200, 2**20  # used to detect separator and decimal mark
+# So much of a file is used to detect separator and decimal mark.
+_HEAD_LINES = 200
+_HEAD_CHARACTERS = 2**20
 
 _FIRST_BYTES = 2**17  # used to detect the format
 
-_FITTING, _RAGGED = 0.9, 0.8
-"""A separator fits if this share of the lines has the same width, and does not fit below that."""
+_RAGGED = 0.8
+"""The best separator is in doubt if a smaller share of the lines has the same width."""
+
+_FITTING = 0.9
+"""Another separator replaces it if it gives this share of the lines the same width."""
 
 _COMMENT = re.compile(r"[#%]+(\s|$)|%")
 
@@ -137,8 +142,8 @@ class Table(NamedTuple):
 def number_in(cell: str, unit: str, decimal: str) -> float:
     """Like `number`, for a cell that must have this unit, if one is given."""
     if unit and cell.strip().casefold() not in MISSING:
-        cell, there = quantity(cell)
-        if there != unit:
+        cell, own_unit = quantity(cell)
+        if own_unit != unit:
             raise ValueError(f"{cell!r} is not a number in {unit}")
     return number(cell, decimal)
 
@@ -155,9 +160,11 @@ def quantity(cell: str) -> tuple[str, str]:
     text = cell.strip()
     if _FRACTION.fullmatch(text):
         return text, "/"
-    found = _QUANTITY.fullmatch(text)
-    unit = f"{found['before'] or ''}{found['unit'] or ''}" if found else ""
-    return (f"{found['sign']}{found['number'].strip()}", unit) if found and unit else (cell, "")
+    match = _QUANTITY.fullmatch(text)
+    if not match:
+        return cell, ""
+    unit = f"{match['before'] or ''}{match['unit'] or ''}"
+    return (f"{match['sign']}{match['number'].strip()}", unit) if unit else (cell, "")
 
 
 def number(cell: str, decimal: str) -> float:
@@ -290,7 +297,9 @@ def _start(text: io.TextIOWrapper, is_arff: bool) -> Iterator[str]:
     count = characters = 0
     for line in lines_of(text):
         yield line
-        count, characters = count + (not is_arff or line != "\n"), characters + len(line)
+        if not is_arff or line != "\n":
+            count += 1
+        characters += len(line)
         if count == _HEAD_LINES or characters > _HEAD_CHARACTERS:
             return
 
@@ -356,40 +365,42 @@ def _separator(start: Sequence[str]) -> str:
     declared = re.fullmatch(r'"?sep=([^"\r])"?\s*', start[0].lstrip("\ufeff")) if start else None
     if declared:
         return declared[1]
-    text = "".join(start)
-    tables = {
-        one: list(split(start, one, strict=False))
-        for one in SEPARATORS
-        if one in text or (one == " " and "\t" in text)
-    }
-    tables = {
-        one: lines for one, lines in tables.items() if _usual(line.cells for line in lines) > 1
-    }
+    tables = _tables_by_separator(start)
     if len(tables) == 1 and " " not in tables:
         return next(iter(tables))
-    shares = {one: _share(tables[one], one) if one in tables else -1.0 for one in SEPARATORS}
-    best, *others = sorted(shares, key=lambda one: -shares[one])
+    shares = dict.fromkeys(SEPARATORS, -1.0)
+    shares |= {separator: _share(lines, separator) for separator, lines in tables.items()}
+    best, *others = sorted(shares, key=lambda separator: -shares[separator])
     if best in tables and _fit(start, tables[best], best) >= _RAGGED:
         return best
     top = next((line.number for line in _without_titles(tables.get(best, []))), len(start))
-    fitting = (
-        one
-        for one in others
-        if one in tables
-        and one != " "
-        and all(line.number <= top for line in _without_titles(tables[one])[:1])
-        and _fit(start, tables[one], one) >= _FITTING
-    )
-    return next(fitting, best)
+    for separator in others:
+        if separator == " " or separator not in tables:
+            continue
+        lines = tables[separator]
+        begins_as_early = all(line.number <= top for line in _without_titles(lines)[:1])
+        if begins_as_early and _fit(start, lines, separator) >= _FITTING:
+            return separator
+    return best
+
+
+def _tables_by_separator(start: Sequence[str]) -> dict[str, list[Line]]:
+    """The first lines as each separator splits them, if it gives several columns."""
+    text = "".join(start)
+    tables = {}
+    for separator in SEPARATORS:
+        if separator in text or (separator == " " and "\t" in text):
+            lines = list(split(start, separator, strict=False))
+            if _usual(line.cells for line in lines) > 1:
+                tables[separator] = lines
+    return tables
 
 
 def _share(lines: Sequence[Line], separator: str) -> float:
     """The share of cells that are numbers, less the share of those with another separator."""
-    width, others, points = (
-        _usual(line.cells for line in lines),
-        SEPARATORS.keys() - {separator, " "},
-        0,
-    )
+    width = _usual(line.cells for line in lines)
+    others = SEPARATORS.keys() - {separator, " "}
+    points = 0
     cells = Counter(cell for line in lines if len(line.cells) == width for cell in line.cells)
     for cell, count in cells.items():
         plain = quantity(cell)[0]
@@ -424,11 +435,7 @@ def _usual(lines: Iterable[Sequence[str]]) -> int:
 def _without_titles(head: list[Line]) -> list[Line]:
     """Remove titles and comments above the table."""
     width = _usual([line.cells for line in head])
-    while (
-        head
-        and head[0].cells[0].startswith(("#", "%"))
-        and len(head[0].cells) != width + (head[0].cells[0] == "#")
-    ):
+    while head and _is_comment_above(head[0].cells, width):
         head = head[1:]
     filled = [sum(map(bool, map(str.strip, line.cells))) > 1 for line in head]  # several cells
     is_table = width > 1 and any(
@@ -437,15 +444,21 @@ def _without_titles(head: list[Line]) -> list[Line]:
     return head[filled.index(True) :] if is_table else head
 
 
+def _is_comment_above(cells: Sequence[str], width: int) -> bool:
+    """A comment with a cell for each column has their names, as `numpy.savetxt` writes them."""
+    names = cells[1:] if cells[0] == "#" else cells
+    return cells[0].startswith(("#", "%")) and len(names) != width
+
+
 def _places(head: Sequence[Line], columns: Sequence[str | int]) -> set[int]:
     """The indices of columns that are given by name or number from 1, as far as they exist."""
     names = [cell.strip() for line in head[:1] for cell in line.cells]
     if len(names) + 1 == _usual(line.cells for line in head[1:]) and head[1].cells[-1].strip():
         names.insert(0, "")  # R writes no name for the column of row names
     return {
-        names.index(one) if one in names else int(one) - 1
-        for one in columns
-        if one in names or str(one).isdecimal()
+        names.index(column) if column in names else int(column) - 1
+        for column in columns
+        if column in names or str(column).isdecimal()
     }
 
 
@@ -475,7 +488,8 @@ def mark_in(cells: Iterable[str]) -> str:
 
 def sure_marks(cells: Iterable[str]) -> set[str]:
     """The decimal marks that cells surely have."""
-    return _marks(cells)[0]
+    marks, _ = _marks(cells)
+    return marks
 
 
 def _marks(cells: Iterable[str]) -> tuple[set[str], dict[str, str]]:
@@ -487,11 +501,11 @@ def _marks(cells: Iterable[str]) -> tuple[set[str], dict[str, str]]:
     for cell in (quantity(cell)[0].strip() for cell in others):
         if not _MARKED.fullmatch(cell):
             continue
-        found = re.findall("[.,]", cell)
+        signs = re.findall("[.,]", cell)
         if _DOUBTFUL.fullmatch(cell):
-            doubtful.setdefault(found[0], cell)
-        elif len(found) == 1 or len(set(found)) > 1:
-            marks.add(found[-1])
-        elif _GROUPED[other := "," if found[0] == "." else "."].fullmatch(cell):
+            doubtful.setdefault(signs[0], cell)
+        elif len(signs) == 1 or len(set(signs)) > 1:
+            marks.add(signs[-1])
+        elif _GROUPED[other := "," if signs[0] == "." else "."].fullmatch(cell):
             marks.add(other)  # such as 1.234.567, but not a date
     return marks, doubtful

@@ -29,7 +29,9 @@ _ENDINGS = (".csv", ".tsv", ".arff", ".data"), (".txt", ".dat", ".tab")
 _OTHER_FORMAT = re.compile(r"\[Content_Types\]\.xml|mimetype|.*\.(pkl|npy)")
 """Members of zip archives that are workbooks, or files of torch or numpy."""
 
-_SHOWN = 5
+_SHOWN = 5  # number of members in a message
+
+_ENCRYPTED = 1  # a bit in the flags of a member
 
 
 class ArchiveError(ValueError):
@@ -49,9 +51,10 @@ def unpacked(raw: io.BufferedReader) -> Iterator[io.BufferedIOBase]:
     begin = raw.read(10)
     is_zip = begin.startswith(b"PK\x03\x04") and zipfile.is_zipfile(raw)
     raw.seek(0)
-    opener = next((one for mark, one in _OPENERS.items() if re.match(mark, begin)), None)
+    openers = (opener for mark, opener in _OPENERS.items() if re.match(mark, begin))
+    opened: Any = _member if is_zip else next(openers, contextlib.nullcontext)
     try:
-        with (_member if is_zip else opener or contextlib.nullcontext)(raw) as stream:
+        with opened(raw) as stream:
             yield stream
     except (EOFError, zlib.error, lzma.LZMAError, zipfile.BadZipFile) as error:
         raise OSError(str(error)) from error
@@ -62,27 +65,32 @@ def _member(raw: io.BufferedReader) -> Any:
     try:
         archive = zipfile.ZipFile(raw)
         files = [
-            one for one in archive.infolist() if not _is_hidden(one.filename) and not one.is_dir()
+            file
+            for file in archive.infolist()
+            if not _is_hidden(file.filename) and not file.is_dir()
         ]
-        if any(_OTHER_FORMAT.fullmatch(one.filename) for one in files):
+        if any(_OTHER_FORMAT.fullmatch(file.filename) for file in files):
             raw.seek(0)
             return raw
-        groups = (
-            [one for one in files if one.filename.lower().endswith(ends)] for ends in _ENDINGS
-        )
-        tables = next(filter(None, groups), files)
-        if len(tables) != 1:
-            names = ", ".join(one.filename for one in tables[:_SHOWN]) + " ..." * (
-                len(tables) > _SHOWN
-            )
-            raise ManyFiles(f"one table, not {len(tables)} files ({names})")
+        table = _only_table(files)
         # With other methods, zipfile does not limit how much it unpacks at once.
-        is_usual = tables[0].compress_type in (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED)
-        if is_usual and not tables[0].flag_bits & 1:
-            return archive.open(tables[0])
+        is_usual = table.compress_type in (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED)
+        if is_usual and not table.flag_bits & _ENCRYPTED:
+            return archive.open(table)
     except (NotImplementedError, UnicodeDecodeError) as error:
         raise OSError(str(error)) from error
     raise ArchiveError("a zip archive with the usual compression and no password; unpack it")
+
+
+def _only_table(files: list[zipfile.ZipInfo]) -> zipfile.ZipInfo:
+    """Raises ManyFiles."""
+    groups = ([file for file in files if file.filename.lower().endswith(ends)] for ends in _ENDINGS)
+    tables = next(filter(None, groups), files)
+    if len(tables) == 1:
+        return tables[0]
+    names = ", ".join(table.filename for table in tables[:_SHOWN])
+    more = " ..." if len(tables) > _SHOWN else ""
+    raise ManyFiles(f"one table, not {len(tables)} files ({names}{more})")
 
 
 def _is_hidden(name: str) -> bool:

@@ -91,7 +91,8 @@ def format_of(path: Path) -> Found:
     try:
         with path.open("rb") as file:
             head = file.read(_HEAD_BYTES)
-        packer, opened = next((v for k, v in _PACKERS.items() if head.startswith(k)), ("", None))
+        packers = (packer for mark, packer in _PACKERS.items() if head.startswith(mark))
+        packer, opened = next(packers, ("", None))
         if opened:
             with opened(path, "rb") as file:
                 head = file.read(_HEAD_BYTES)
@@ -103,7 +104,8 @@ def format_of(path: Path) -> Found:
 
 def kind_of(head: bytes, name: str) -> str:
     """The format of a file with this name whose unpacked contents begin with `head`; '' if unknown."""
-    head, name = head[:_HEAD_BYTES], re.sub(r"\.(gz|bz2|xz)$", "", name.lower())
+    head = head[:_HEAD_BYTES]
+    name = re.sub(r"\.(gz|bz2|xz)$", "", name.lower())
     if kind := _first_match(_ANY, head):
         return kind
     if head.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
@@ -116,7 +118,8 @@ def kind_of(head: bytes, name: str) -> str:
     kind = _first_match(_BINARY, head)
     if kind == "hdf5" and name.endswith((".nc", ".nc4")):
         return "netcdf"
-    return kind or next((one for one, end in _ENDINGS.items() if re.search(f"{end}$", name)), "")
+    by_ending = (kind for kind, ending in _ENDINGS.items() if re.search(f"{ending}$", name))
+    return kind or next(by_ending, "")
 
 
 def _first_match(marks: dict[str, bytes], head: bytes) -> str:

@@ -19,7 +19,9 @@ _END = "Partitioner"
 def is_from_flower(value: Any, name: str) -> bool:
     """Whether a value is an instance of this class of Flower Datasets, which is not imported."""
     kinds = type(value).__mro__
-    return any(one.__name__ == name and one.__module__.startswith("flwr_datasets") for one in kinds)
+    return any(
+        kind.__name__ == name and kind.__module__.startswith("flwr_datasets") for kind in kinds
+    )
 
 
 def partitioner_named(name: str, options: Mapping[str, Any]) -> Any:
@@ -29,12 +31,12 @@ def partitioner_named(name: str, options: Mapping[str, Any]) -> Any:
     except TableError as error:
         raise UsageError("data.partitioner", name, f"expected {error}") from error
     kinds = {
-        one.removesuffix(_END): getattr(module, one)
-        for one in module.__all__
-        if one != _END and not one.startswith(("Vertical", "IdToSize"))
+        title.removesuffix(_END): getattr(module, title)
+        for title in module.__all__
+        if title != _END and not title.startswith(("Vertical", "IdToSize"))
     }
     wanted = name.replace("_", "").replace("-", "").casefold().removesuffix(_END.casefold())
-    kind = next((kind for one, kind in kinds.items() if one.casefold() == wanted), None)
+    kind = next((kind for title, kind in kinds.items() if title.casefold() == wanted), None)
     if kind is None:
         raise UsageError("data.partitioner", name, f"expected one of {', '.join(kinds)}")
     try:
@@ -55,7 +57,9 @@ def divided(partitioner: Any, pieces: Sequence[Piece], seed: int) -> list[Piece]
 
     with libraries.datasets() as datasets:
         try:
-            table = pa.concat_tables([one.table for one in pieces], promote_options="permissive")
+            table = pa.concat_tables(
+                [piece.table for piece in pieces], promote_options="permissive"
+            )
             rows = datasets.Dataset(table, fingerprint="healmpi")
             partitioner = copy.deepcopy(partitioner)
             partitioner.dataset = rows if seed < 0 else rows.shuffle(seed=seed)
@@ -70,20 +74,22 @@ def partitions(partitioner: Any) -> list[Piece]:
     try:
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")  # about draws that it repeats
-            found = [partitioner.load_partition(at) for at in range(partitioner.num_partitions)]
+            parts = [partitioner.load_partition(at) for at in range(partitioner.num_partitions)]
     except Exception as error:  # it may be the user's
         raise TableError(f"samples that {name} can divide ({error_text(error)})") from error
-    for at, one in enumerate(found):
-        if not len(one):
+    for at, part in enumerate(parts):
+        if not len(part):
             raise TableError(f"samples in each partition; {name} leaves partition {at} empty")
-        if one.column_names != partitioner.dataset.column_names:
+        if part.column_names != partitioner.dataset.column_names:
             raise TableError(f"partitions with all columns; {name} divides the columns")
-    return [piece_of(one) for one in found]
+    return [piece_of(part) for part in parts]
 
 
 def owner_column(partitioner: Any) -> str:
     """The column whose values a partitioner takes for owners; '' if there is none."""
-    by_owner = any(is_from_flower(partitioner, f"{one}NaturalId{_END}") for one in ("", "Grouped"))
+    by_owner = any(
+        is_from_flower(partitioner, f"{prefix}NaturalId{_END}") for prefix in ("", "Grouped")
+    )
     return str(partitioner._partition_by) if by_owner else ""
 
 

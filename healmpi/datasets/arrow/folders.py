@@ -24,7 +24,8 @@ from healmpi.datasets.user_files import in_order
 from healmpi.nesting import parse_json
 from healmpi.text_tables.dialect import TableError
 
-_STATE, _SPLITS = "state.json", "dataset_dict.json"
+_STATE = "state.json"
+_SPLITS = "dataset_dict.json"
 
 _SHARD = re.compile(r"(?:(?:^|/)data)?-\d+-of-\d+(?:-[0-9a-f]+)?$|(?:^|/)part[-.]\d[^/]*$")
 """What distinguishes the shards of one table, at the end of a name."""
@@ -125,8 +126,8 @@ def with_keys(piece: Piece, name: Path) -> Piece:
     import pyarrow as pa
 
     table = piece.table
-    for found in filter(None, map(_KEY.fullmatch, reversed(name.parts[:-1]))):
-        key, value = map(urllib.parse.unquote, found.groups())
+    for partition in filter(None, map(_KEY.fullmatch, reversed(name.parts[:-1]))):
+        key, value = map(urllib.parse.unquote, partition.groups())
         if key not in table.column_names:
             cell = pa.scalar(None if value == _NO_VALUE else value, pa.string())
             table = table.add_column(0, key, pa.repeat(cell, len(table)))
@@ -161,13 +162,14 @@ def _without_common_folder(names: Sequence[str]) -> list[str]:
 
 def _is_listed(path: Path) -> bool:
     """False for the files of a saved data set that have no samples of it, such as its caches."""
-    state, splits = _json(path.with_name(_STATE)), _json(path.parent.with_name(_SPLITS))
+    state = _json(path.with_name(_STATE))
+    splits = _json(path.parent.with_name(_SPLITS))
     if path.name == _SPLITS or path.parent.name not in splits.get("splits", [path.parent.name]):
         return False
     if "_data_files" not in state:
         return True
     try:
-        listed = [one["filename"] for one in state["_data_files"]]
+        listed = [entry["filename"] for entry in state["_data_files"]]
         missing = [name for name in listed if not path.with_name(name).is_file()]
     except (KeyError, TypeError, ValueError) as error:
         raise TableError(f"a list of files in {path.with_name(_STATE)}") from error
@@ -178,7 +180,7 @@ def _is_listed(path: Path) -> bool:
 
 def _json(path: Path) -> dict[str, Any]:
     try:
-        found = parse_json(path.read_bytes()) if path.is_file() else {}
+        content = parse_json(path.read_bytes()) if path.is_file() else {}
     except (OSError, ValueError) as error:
         raise TableError(f"a readable, complete file {path} ({error})") from error
-    return found if isinstance(found, dict) else {}
+    return content if isinstance(content, dict) else {}

@@ -137,7 +137,7 @@ def _records(content: bytes) -> list[dict[str, Any]]:
     records: list[dict[str, Any]] = []
     for number, line in enumerate([content] if is_list else content.split(b"\n")):
         try:
-            found = parse_json(line.decode()) if line.strip() else {}
+            parsed = parse_json(line.decode()) if line.strip() else {}
         except json.JSONDecodeError as error:
             raise _mistake(error, lines_before=number) from error
         except TooDeep as error:
@@ -147,7 +147,7 @@ def _records(content: bytes) -> list[dict[str, Any]]:
             what = "Parquet, Arrow, a workbook, or records in JSON as UTF-8"
             raise TableError(f"{what}; the file is none of these") from error
         if line.strip():
-            records += found if is_list else [found]
+            records += parsed if is_list else [parsed]
     for number, record in enumerate(records, 1):
         if not isinstance(record, dict):
             like = '{"age": 52, "label": 1}'

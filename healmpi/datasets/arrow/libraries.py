@@ -26,20 +26,22 @@ _FLOWER = "python -m pip install seaborn && python -m pip install --no-deps flwr
 def datasets(is_offline: bool = False) -> Iterator[Any]:
     """Context manager: yield the package datasets. Raises TableError."""
     with from_extra("datasets"):
-        import datasets as found
+        import datasets as package
         from huggingface_hub import constants as hub
-    if int(found.__version__.partition(".")[0]) < _WITHOUT_SCRIPTS:
+    if int(package.__version__.partition(".")[0]) < _WITHOUT_SCRIPTS:
         raise TableError(f"a version of datasets that runs no scripts; {installing('datasets')}")
-    switches = [(hub, "HF_HUB_DISABLE_TELEMETRY", True)]
-    switches += [
-        (found.config, one, False) for one in ("HF_UPDATE_DOWNLOAD_COUNTS", "USE_PARQUET_EXPORT")
+    switches = [
+        (hub, "HF_HUB_DISABLE_TELEMETRY", True),
+        (package.config, "HF_UPDATE_DOWNLOAD_COUNTS", False),
+        (package.config, "USE_PARQUET_EXPORT", False),
     ]
-    switches += [(one, "HF_HUB_OFFLINE", True) for one in (hub, found.config) if is_offline]
+    if is_offline:
+        switches += [(hub, "HF_HUB_OFFLINE", True), (package.config, "HF_HUB_OFFLINE", True)]
     with contextlib.ExitStack() as undo:
         for module, name, value in switches:
             undo.callback(setattr, module, name, getattr(module, name))
             setattr(module, name, value)
-        yield found
+        yield package
 
 
 def partitioners() -> Any:
@@ -49,8 +51,8 @@ def partitioners() -> Any:
         from flwr_datasets import partitioner
         from flwr_datasets.common import telemetry
     except ImportError as error:
-        how = f"{installing('datasets')}; then run {_FLOWER}"
-        raise TableError(f"the package {error.name} for Flower's partitions; {how}") from error
+        advice = f"{installing('datasets')}; then run {_FLOWER}"
+        raise TableError(f"the package {error.name} for Flower's partitions; {advice}") from error
     # The user's program may have imported it before. It sends from a thread, so this stays.
     telemetry.FLWR_TELEMETRY_ENABLED = "0"
     return partitioner

@@ -32,12 +32,12 @@ class Piece(NamedTuple):
 
     def feature(self, name: str) -> dict[str, Any]:
         """How Hugging Face describes a column, or the entries of its lists; empty if it does not."""
-        found = _metadata(self.table, b"huggingface")
+        entry = _metadata(self.table, b"huggingface")
         for key in ("info", "features", name):
-            found = found.get(key) if isinstance(found, dict) else None
-        found = found[0] if isinstance(found, list) and found else found
-        found = found.get("feature", found) if isinstance(found, dict) else None
-        return found if isinstance(found, dict) else {}
+            entry = entry.get(key) if isinstance(entry, dict) else None
+        entry = entry[0] if isinstance(entry, list) and entry else entry
+        entry = entry.get("feature", entry) if isinstance(entry, dict) else None
+        return entry if isinstance(entry, dict) else {}
 
     def classes(self, name: str) -> list[str]:
         """The names that the numbers of a ClassLabel column stand for; else empty."""
@@ -66,7 +66,8 @@ def without_index(piece: Piece) -> Piece:
 
     pandas stores its index behind the columns, where it would be taken for the labels.
     """
-    table, names = piece.table, piece.table.column_names
+    table = piece.table
+    names = piece.table.column_names
     stated = _metadata(table, b"pandas")
     index = stated.get("index_columns", ()) if isinstance(stated, dict) else ()
     kept = [at for at, name in enumerate(names) if not _UNNAMED_INDEX.fullmatch(name)]
@@ -82,14 +83,17 @@ def without_records(piece: Piece, whole: Collection[str | int]) -> Piece:
     """
     import pyarrow as pa
 
-    table, at = piece.table, 0
+    table = piece.table
+    at = 0
     while at < table.num_columns:
-        name, kind = table.field(at).name, table.field(at).type
-        fields = [one.name for one in kind] if pa.types.is_struct(kind) else []
+        name = table.field(at).name
+        kind = table.field(at).type
+        fields = [field.name for field in kind] if pa.types.is_struct(kind) else []
         if not fields or "bytes" in fields or name in whole:
             at += 1
             continue
-        columns, table = table.column(at).flatten(), table.remove_column(at)
+        columns = table.column(at).flatten()
+        table = table.remove_column(at)
         for place, (field, column) in enumerate(zip(fields, columns, strict=True), at):
             table = table.add_column(place, f"{name}.{field}", column)
     return piece._replace(table=table)

@@ -54,7 +54,7 @@ def is_number(kind: Any) -> bool:
     import pyarrow as pa
 
     kinds = pa.types.is_integer, pa.types.is_floating, pa.types.is_decimal, pa.types.is_boolean
-    return any(is_one(stored(kind)) for is_one in kinds)
+    return any(is_of_kind(stored(kind)) for is_of_kind in kinds)
 
 
 def is_single(kind: Any) -> bool:
@@ -92,7 +92,7 @@ def cells(column: Any) -> np.ndarray | Coded:
     names = coded.dictionary
     if pa.types.is_timestamp(kind):
         times = names.to_numpy(zero_copy_only=False).astype("datetime64[us]")  # in UTC
-        texts = [_short(one, bool(kind.tz)) for one in np.datetime_as_string(times).tolist()]
+        texts = [_short(time, bool(kind.tz)) for time in np.datetime_as_string(times).tolist()]
     elif pa.types.is_time(kind):
         texts = [*map(text_of, names.cast(pa.time64("us"), safe=False).to_pylist())]
     else:
@@ -103,7 +103,10 @@ def cells(column: Any) -> np.ndarray | Coded:
 def texts(column: np.ndarray | Coded) -> list[str]:
     """The result of `cells` with a text for each cell; '' for an empty one."""
     if not isinstance(column, Coded):
-        return ["" if one != one else repr(one).removesuffix(".0") for one in column.tolist()]
+        return [
+            "" if number != number else repr(number).removesuffix(".0")
+            for number in column.tolist()
+        ]
     return [column.names[code] for code in column.codes.tolist()]
 
 
@@ -135,10 +138,10 @@ def column_of(values: Sequence[Any], decimal: str = ".") -> Any:
         except (pa.ArrowException, OverflowError):
             pass
     if kinds & {list, dict}:
-        return pa.array([json.dumps(one, default=str).encode() for one in values])
-    marks = (decimal if isinstance(one, float) else "." for one in values)
+        return pa.array([json.dumps(value, default=str).encode() for value in values])
+    marks = (decimal if isinstance(value, float) else "." for value in values)
     return pa.array(
-        [text_of(one).replace(".", mark) for one, mark in zip(values, marks, strict=True)]
+        [text_of(value).replace(".", mark) for value, mark in zip(values, marks, strict=True)]
     )
 
 
@@ -149,11 +152,11 @@ def lengths(column: Any) -> np.ndarray:
 
 def digest_of(table: Any) -> str:
     """The SHA-256 of the names and values of a table, however it lies in memory."""
-    found = hashlib.sha256(repr(table.column_names).encode())
+    digest = hashlib.sha256(repr(table.column_names).encode())
     for column in table.columns:
         for part in _contents(column):
-            found.update(part)
-    return found.hexdigest()
+            digest.update(part)
+    return digest.hexdigest()
 
 
 def _contents(column: Any) -> Iterator[bytes]:
@@ -161,8 +164,10 @@ def _contents(column: Any) -> Iterator[bytes]:
 
     kind = stored(column.type)
     if is_single(kind):
-        found = cells(column)
-        yield repr(texts(found)).encode() if isinstance(found, Coded) else found.tobytes()
+        own_cells = cells(column)
+        yield (
+            repr(texts(own_cells)).encode() if isinstance(own_cells, Coded) else own_cells.tobytes()
+        )
     elif is_list(kind):
         yield lengths(column).tobytes()
         yield from _contents(plain(column).flatten())
@@ -170,10 +175,10 @@ def _contents(column: Any) -> Iterator[bytes]:
         for inner in column.flatten():
             yield from _contents(inner)
     else:
-        for value in (one.as_py() for one in column):
-            yield hashlib.sha256(
-                value if isinstance(value, bytes) else repr(value).encode()
-            ).digest()
+        for cell in column:
+            value = cell.as_py()
+            content = value if isinstance(value, bytes) else repr(value).encode()
+            yield hashlib.sha256(content).digest()
 
 
 def floats(array: Any) -> np.ndarray:

@@ -6,11 +6,11 @@ A formula gives the value that was saved with it. A cell with an error, such as 
 from __future__ import annotations
 
 import re
+import statistics
 import zipfile
-from collections import Counter
 from collections.abc import Collection, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 from xml.etree import ElementTree
 
 from healmpi.datasets.arrow.piece import Piece, from_extra
@@ -21,12 +21,19 @@ from healmpi.datasets.tables.table import Table
 from healmpi.settings import UsageError, plural
 from healmpi.text_tables.dialect import Line, TableError, sure_marks
 
-_HEAD = 200
+_HEAD = 200  # number of rows that show titles, names and the decimal mark, as in a csv file
 
 _NO_VALUE = re.compile(
-    rb'<c r="(\w+)"(?![^>]*t="str")[^>]*><f[^>]*>[^<]*</f>(?:<v ?/>|<v></v>)?</c>'
+    rb'<c r="(?P<cell>\w+)"(?![^>]*t="str")[^>]*><f[^>]*>[^<]*</f>(?:<v ?/>|<v></v>)?</c>'
 )
 """A cell with a formula and no value. The value of the type str can be the empty text."""
+
+
+class _Row(NamedTuple):
+    """A row of a sheet that is not empty. number: from 1."""
+
+    number: int
+    cells: Sequence[Any]
 
 
 def read(path: Path, sheet: str | int, named: Collection[str | int], decimal: str) -> Piece:
@@ -40,6 +47,27 @@ def read(path: Path, sheet: str | int, named: Collection[str | int], decimal: st
     """
     with from_extra():
         import pyarrow as pa
+    rows, left = _without_margins(_rows_of(path, sheet))
+    width = max(at for row in rows for at, cell in enumerate(row.cells, 1) if cell != "")
+    head = [Line(row.number, [*map(text_of, row.cells[:width])]) for row in rows[:_HEAD]]
+    names = [name.strip() for name in head[0].cells]
+    is_named = not {*named}.isdisjoint({*names} - {""})
+    has_names = is_named or is_header(Table(tuple(head), lambda request: iter(())), names)
+    if has_names:
+        rows = rows[1:]
+    if not decimal:
+        texts = (cell for row in rows[:_HEAD] for cell in row.cells if isinstance(cell, str))
+        decimal = "," if sure_marks(texts) == {","} else "."
+    columns = [
+        column_of([None if row.cells[at] == "" else row.cells[at] for row in rows], decimal)
+        for at in range(width)
+    ]
+    table = pa.table(columns, names if has_names else [""] * width)
+    return Piece(table, [row.number for row in rows], has_names, left)
+
+
+def _rows_of(path: Path, sheet: str | int) -> list[_Row]:
+    with from_extra():
         import python_calamine as calamine
     try:
         with path.open("rb") as file, calamine.load_workbook(file) as book:
@@ -48,32 +76,26 @@ def read(path: Path, sheet: str | int, named: Collection[str | int], decimal: st
     except calamine.CalamineError as error:
         raise TableError(f"a complete workbook without a password ({error})") from error
     if cell := _formula_without_value(path, chosen.name):
-        how = "open the workbook in Excel or LibreOffice, and save it"
-        raise TableError(f"formulas with their values; the formula in {cell} has none, so {how}")
-    rows = [(number, row) for number, row in enumerate(cells, 1) if _filled(row)]
+        advice = "open the workbook in Excel or LibreOffice, and save it"
+        raise TableError(f"formulas with their values; the formula in {cell} has none, so {advice}")
+    rows = [_Row(number, row) for number, row in enumerate(cells, 1) if _filled(row)]
     if not rows:
         raise TableError("a table; the sheet is empty")
-    usual = Counter(_filled(row) for _, row in rows[:_HEAD]).most_common(1)[0][0]
-    titles = _titles([row for _, row in rows[:_HEAD]], usual)
+    return rows
+
+
+def _without_margins(rows: list[_Row]) -> tuple[list[_Row], tuple[str, ...]]:
+    """The rows without titles above the table and notes below it, and what was left out."""
+    head = [row.cells for row in rows[:_HEAD]]
+    usual = statistics.mode(map(_filled, head))
+    titles = _titles(head, usual)
     notes = _notes(rows[titles:], usual)
-    rows = rows[titles : len(rows) - notes]
-    width = max(at for _, row in rows for at, cell in enumerate(row, 1) if cell != "")
-    head = [Line(number, [*map(text_of, row[:width])]) for number, row in rows[:_HEAD]]
-    names = [name.strip() for name in head[0].cells]
-    is_named = not {*named}.isdisjoint({*names} - {""})
-    has_names = is_named or is_header(Table(tuple(head), lambda request: iter(())), names)
-    rows = rows[has_names:]
-    if not decimal:
-        texts = (cell for _, row in rows[:_HEAD] for cell in row if isinstance(cell, str))
-        decimal = "," if sure_marks(texts) == {","} else "."
-    columns = [
-        column_of([None if row[at] == "" else row[at] for _, row in rows], decimal)
-        for at in range(width)
-    ]
-    table = pa.table(columns, names if has_names else [""] * width)
-    outside = (titles, "above"), (notes, "below")
-    left = tuple(f"{plural(count, 'row')} {where} the table" for count, where in outside if count)
-    return Piece(table, [number for number, _ in rows], has_names, left)
+    left = []
+    if titles:
+        left.append(f"{plural(titles, 'row')} above the table")
+    if notes:
+        left.append(f"{plural(notes, 'row')} below the table")
+    return rows[titles : len(rows) - notes], tuple(left)
 
 
 def _titles(rows: Sequence[Sequence[Any]], usual: int) -> int:
@@ -87,19 +109,20 @@ def _titles(rows: Sequence[Sequence[Any]], usual: int) -> int:
     return first
 
 
-def _notes(rows: Sequence[tuple[int, Sequence[Any]]], usual: int) -> int:
-    """The number of rows with notes below the table. rows: the filled ones, with their numbers.
+def _notes(rows: Sequence[_Row], usual: int) -> int:
+    """The number of rows with notes below the table.
 
     Notes are sparse rows of texts, set apart by an empty row or standing in a column without texts.
     """
     end = len(rows)
-    while end and _is_sparse(rows[end - 1][1], usual) and _has_only_texts(rows[end - 1][1]):
+    while end and _is_sparse(rows[end - 1].cells, usual) and _has_only_texts(rows[end - 1].cells):
         end -= 1
     if not 1 < end < len(rows):
         return 0
-    places = {at for _, row in rows[end:] for at, cell in enumerate(row) if cell != ""}
-    columns = ({type(row[at]) for _, row in rows[1:end]} for at in places)
-    is_apart = rows[end][0] > rows[end - 1][0] + 1 or any(str not in kinds for kinds in columns)
+    places = {at for row in rows[end:] for at, cell in enumerate(row.cells) if cell != ""}
+    columns = ({type(row.cells[at]) for row in rows[1:end]} for at in places)
+    follows_empty_row = rows[end].number > rows[end - 1].number + 1
+    is_apart = follows_empty_row or any(str not in kinds for kinds in columns)
     return len(rows) - end if is_apart else 0
 
 
@@ -116,14 +139,15 @@ def _formula_without_value(path: Path, sheet: str) -> str:
     try:
         with zipfile.ZipFile(path) as book:
             sheets = ElementTree.fromstring(book.read("xl/workbook.xml")).iterfind(".//{*}sheet")
-            keys = next(one.attrib for one in sheets if one.get("name") == sheet)
+            keys = next(entry.attrib for entry in sheets if entry.get("name") == sheet)
             key = next(value for name, value in keys.items() if name.endswith("}id"))
             links = ElementTree.fromstring(book.read("xl/_rels/workbook.xml.rels"))
-            target = next(one.attrib["Target"] for one in links if one.get("Id") == key)
-            found = _NO_VALUE.search(book.read(target[1:] if target[0] == "/" else f"xl/{target}"))
+            target = next(link.attrib["Target"] for link in links if link.get("Id") == key)
+            member = target[1:] if target.startswith("/") else f"xl/{target}"
+            formula = _NO_VALUE.search(book.read(member))
     except (zipfile.BadZipFile, KeyError, StopIteration, ElementTree.ParseError):
         return ""  # another kind of workbook
-    return found[1].decode() if found else ""
+    return formula["cell"].decode() if formula else ""
 
 
 def _filled(row: Sequence[Any]) -> int:
@@ -141,8 +165,8 @@ def _chosen(book: Any, sheet: str | int, path: Path) -> Any:
         return book.get_sheet_by_index(sheet - 1)
     if sheet == "":
         usual = calamine.SheetTypeEnum.WorkSheet, calamine.SheetVisibleEnum.Visible
-        shown = (one.name for one in book.sheets_metadata if (one.typ, one.visible) == usual)
-        filled = [one for one in map(book.get_sheet_by_name, shown) if one.height]
+        shown = (tab.name for tab in book.sheets_metadata if (tab.typ, tab.visible) == usual)
+        filled = [page for page in map(book.get_sheet_by_name, shown) if page.height]
         if len(filled) < 2:
             return filled[0] if filled else book.get_sheet_by_index(0)
     listed = ", ".join(map(repr, names))

@@ -21,10 +21,12 @@ Parsed = tuple[np.ndarray, dict[int, Coded]]
 GAPS = ("", "?", "NA", "N/A", "n/a", "#N/A", "nan", "NaN", "null", "NULL", "\\N")
 """The usual spellings of `dialect.MISSING`."""
 
-_ARROW_CHARACTERS, _ARROW_ROWS = 2**19, 100
+_ARROW_CHARACTERS = 2**19
+_ARROW_ROWS = 100
 """The least text for pyarrow, which is slow to import and takes some time for each column."""
 
-_CACHED_BYTES, _BYTES_PER_COLUMN = 2**18, 2**12
+_CACHED_BYTES = 2**18
+_BYTES_PER_COLUMN = 2**12
 """How much pyarrow parses at once. It is half again as fast if that fits into the cache."""
 
 _LINE_FEED, _RETURN, _QUOTE = b'\n\r"'
@@ -49,10 +51,9 @@ def parsed(part: str, separator: str, decimal: str, request: Request) -> Parsed 
     # There are fewer rows if a line is empty.
     if len(numbers) != rows or _may_have_empty_line(numbers, texts):
         return None
-    if (
-        max(np.fmax.reduce(numbers, None, initial=0), -np.fmin.reduce(numbers, None, initial=0))
-        > LARGEST
-    ):
+    largest = np.fmax.reduce(numbers, None, initial=0)
+    least = np.fmin.reduce(numbers, None, initial=0)
+    if largest > LARGEST or least < -LARGEST:
         return None
     for place, (names, codes) in texts.items():
         # Python skips the spaces before a cell, but not those inside quotes.
@@ -90,10 +91,12 @@ def _plain_lines(raw: bytes, separator: str) -> int:
     if _RETURN in raw and (letters[np.flatnonzero(letters == _RETURN) + 1] != _LINE_FEED).any():
         return 0
     if _QUOTE in raw:
-        quotes, is_edge = np.flatnonzero(letters == _QUOTE), np.full(256, False)
+        quotes = np.flatnonzero(letters == _QUOTE)
+        is_edge = np.full(256, False)
         is_edge[[ord(separator), _LINE_FEED, _RETURN, _QUOTE]] = True
         # Before the first letter comes the last one, which is a line feed.
-        before, behind = letters[quotes[::2] - 1], letters[quotes[1::2] + 1]
+        before = letters[quotes[::2] - 1]
+        behind = letters[quotes[1::2] + 1]
         if len(quotes) % 2 or not (is_edge[before].all() and is_edge[behind].all()):
             return 0
         if (np.searchsorted(quotes, np.flatnonzero(is_end)) % 2).any():
@@ -105,7 +108,9 @@ def _may_have_empty_line(numbers: np.ndarray, texts: dict[int, Coded]) -> bool:
     """Whether a line may have nothing but separators. Such a line is no sample."""
     rows = np.flatnonzero(np.isnan(numbers[:, :1]).all(axis=1))
     rows = rows[np.isnan(numbers[rows]).all(axis=1)]
-    for names, codes in texts.values() if len(rows) else ():
+    if not len(rows):
+        return False
+    for names, codes in texts.values():
         rows = rows[np.array([not name.strip() for name in names])[codes[rows]]]
     return len(rows) > 0
 
@@ -139,7 +144,7 @@ def _by_arrow(raw: bytes, separator: str, decimal: str, request: Request) -> Par
     if count:
         own = batch.select(range(count))
         numbers = own.to_tensor(null_to_nan=True, row_major=False).to_numpy()
-        if np.count_nonzero(np.isnan(numbers)) != sum(one.null_count for one in own.columns):
+        if np.count_nonzero(np.isnan(numbers)) != sum(column.null_count for column in own.columns):
             raise ValueError("pyarrow reads 'nan(1)' as a number, but Python does not")
     texts = {}
     for at, place in enumerate(request.texts, count):
@@ -162,11 +167,11 @@ def _by_numpy(part: str, separator: str, decimal: str, request: Request) -> Pars
             kinds[place] = kind
     runs = [(kind, len([*run])) for kind, run in itertools.groupby(kinds)]
     record = np.dtype([(str(at), kind, (size,)) for at, (kind, size) in enumerate(runs)])
-    found = np.loadtxt(lines, record, comments=None, delimiter=separator, quotechar='"', ndmin=1)
+    records = np.loadtxt(lines, record, comments=None, delimiter=separator, quotechar='"', ndmin=1)
 
     def columns(kind: str, places: Sequence[int]) -> np.ndarray:
-        own = [found[str(at)] for at, run in enumerate(runs) if run[0] == kind]
-        joined = np.hstack([np.empty((len(found), 0), kind), *own])
+        own = [records[str(at)] for at, (own_kind, _) in enumerate(runs) if own_kind == kind]
+        joined = np.hstack([np.empty((len(records), 0), kind), *own])
         return joined if sorted(places) == [*places] else joined[:, np.argsort(np.argsort(places))]
 
     texts = map(Coded.of, columns("O", request.texts).T.tolist())

@@ -31,7 +31,8 @@ MOST_PIXELS = 2**26
 _FORMATS = ("PNG", "JPEG", "BMP", "GIF", "TIFF", "WEBP", "AVIF", "PPM")
 """Pillow hands some other formats to external programs."""
 
-_USUAL_SIDE, _LONGEST_KEPT = 64, 256
+_USUAL_SIDE = 64  # for images that differ in size, or are large
+_LONGEST_KEPT = 256
 _ORIENTATION = 0x0112  # a tag of EXIF
 _SIDEWAYS = (5, 6, 7, 8)  # its values that swap rows and columns
 _DEEP_STEPS = 257  # 65535 / 255
@@ -166,7 +167,7 @@ def _opened(source: Source) -> Iterator[Any]:
     from PIL import Image
 
     Image.init()
-    formats = [one for one in _FORMATS if one in Image.OPEN]
+    formats = [name for name in _FORMATS if name in Image.OPEN]
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")  # of odd metadata, and of sizes that are refused below
         file = io.BytesIO(source) if isinstance(source, bytes) else source

@@ -155,7 +155,7 @@ def what_is(path: Path) -> str:
     path = path.absolute()
     if kind in ("tar", "zip") and (kind == "tar" or not packer):
         folder = _new(path, "")
-        safely = ["--filter", "data"] * (kind == "tar")
+        safely = ["--filter", "data"] if kind == "tar" else []
         command = shlex.join(
             [sys.executable, "-m", f"{kind}file", *safely, "-e", str(path), folder]
         )
@@ -186,7 +186,11 @@ def what_is(path: Path) -> str:
 
 
 def _converting(
-    how: _Conversion, path: Path, third: str = "", options: Sequence[str] = (), first: str = ""
+    conversion: _Conversion,
+    path: Path,
+    third: str = "",
+    options: Sequence[str] = (),
+    first: str = "",
 ) -> str:
     """The advice to run a conversion.
 
@@ -194,29 +198,30 @@ def _converting(
     - options: further options of the section data that the new file needs
     - first: the beginning of the command
     """
-    new = _new(path, how.ending)
-    code = f"import sys, {how.modules}; a, b{', c' * bool(third)} = sys.argv[1:]; {how.code}"
-    command = first + shlex.join(
-        [sys.executable, "-c", code, str(path), new, *filter(None, [third])]
-    )
+    new = _new(path, conversion.ending)
+    variables = "a, b, c" if third else "a, b"
+    arguments = [str(path), new, third] if third else [str(path), new]
+    code = f"import sys, {conversion.modules}; {variables} = sys.argv[1:]; {conversion.code}"
+    command = first + shlex.join([sys.executable, "-c", code, *arguments])
     missing = [
         f". The command needs {package}; {installing(extra)}"
         for package, extra in _EXTRAS.items()
-        if package in how.modules and not importlib.util.find_spec(package)
+        if package in conversion.modules and not importlib.util.find_spec(package)
     ]
     then = _then(f"file={new}", *options)
-    return f"{how.what}; {how.condition}convert it with `{command}`, and {then}{''.join(missing)}"
+    return f"{conversion.what}; {conversion.condition}convert it with `{command}`, and {then}{''.join(missing)}"
 
 
 def _then(*options: str) -> str:
-    words = itertools.chain.from_iterable(("--set", f"data.{one}") for one in options)
+    words = itertools.chain.from_iterable(("--set", f"data.{option}") for option in options)
     return f"use `{shlex.join(words)}` instead"
 
 
 def _new(path: Path, ending: str) -> str:
     """A name like that of the file, which is free in the current folder and needs no quotes."""
     stem = re.sub(r"[^\w-]+", "_", path.name.split(".")[0], flags=re.ASCII).strip("_-") or "data"
-    names = (f"./{stem}{f'-{n}' * (n > 1)}{ending}" for n in itertools.count(1))
+    numbered = (f"./{stem}-{number}{ending}" for number in itertools.count(2))
+    names = itertools.chain([f"./{stem}{ending}"], numbered)
     return next(name for name in names if not os.path.lexists(name))
 
 
@@ -224,18 +229,18 @@ def _folder_of_classes(image: Path) -> str:
     """The folder above that of an image, if several of its folders have such files; else ''."""
     above = image.parent.parent
     with contextlib.suppress(OSError):
-        others = (one for one in above.glob(f"*/*{image.suffix}") if one.parent != image.parent)
+        others = (path for path in above.glob(f"*/*{image.suffix}") if path.parent != image.parent)
         if next(others, None) and is_image_folder(above):
             return str(above.parent if above.name in ("train", "test", "val") else above)
     return ""
 
 
 def _idx(path: Path) -> str:
-    images, labels = (
-        path.with_name(re.sub(r"(images|labels)([.-]idx)\d", rf"{what}\g<2>{axes}", path.name))
-        for what, axes in (("images", 3), ("labels", 1))
-    )
-    if len({one.name[:12] for one in path.parent.glob("t[r1][a0][ik]*-*[.-]idx[13]-ubyte*")}) == 4:
+    kind_and_axes = re.compile(r"(?:images|labels)(?P<idx>[.-]idx)\d")
+    images = path.with_name(kind_and_axes.sub(r"images\g<idx>3", path.name))
+    labels = path.with_name(kind_and_axes.sub(r"labels\g<idx>1", path.name))
+    like_mnist = path.parent.glob("t[r1][a0][ik]*-*[.-]idx[13]-ubyte*")
+    if len({file.name[: len("train-images")] for file in like_mnist}) == 4:
         both = _then("dataset=mnist", f"folder={path.parent}")
         return f"one of MNIST's four idx files; {both}, or 'fashion-mnist' if it is that"
     if images == labels or not (images.is_file() and labels.is_file()):
@@ -252,9 +257,14 @@ def _sqlite(path: Path) -> str:
             first, *others = (name for (name,) in base.execute(query))
     except (sqlite3.Error, ValueError):
         return "an SQLite database without a readable table"
-    how, quoted = _CONVERSIONS["sqlite"], first.replace('"', '""')
-    what = f"{how.what} with the tables {', '.join([first, *others])}" if others else how.what
-    return _converting(how._replace(what=what), path, f'select * from "{quoted}"')
+    conversion = _CONVERSIONS["sqlite"]
+    quoted = first.replace('"', '""')
+    what = (
+        f"{conversion.what} with the tables {', '.join([first, *others])}"
+        if others
+        else conversion.what
+    )
+    return _converting(conversion._replace(what=what), path, f'select * from "{quoted}"')
 
 
 def _hdf5(path: Path) -> str:
@@ -269,9 +279,8 @@ def _hdf5(path: Path) -> str:
         return "an incomplete HDF5 file; download or copy it again"
     if not arrays:
         return _converting(_CONVERSIONS["hdf5"], path)
-    how, samples = _CONVERSIONS["federated"], sorted(arrays & {"pixels", "image", "x"})
+    conversion = _CONVERSIONS["federated"]
+    samples = sorted(arrays & {"pixels", "image", "x"})
     if "label" not in arrays or not samples:
-        return (
-            f"{how.what}; save the {', '.join(sorted(arrays))} of each client in a file of its own"
-        )
-    return _converting(how, path, samples[0], ("owner=owner", "partition=natural"))
+        return f"{conversion.what}; save the {', '.join(sorted(arrays))} of each client in a file of its own"
+    return _converting(conversion, path, samples[0], ("owner=owner", "partition=natural"))

@@ -9,7 +9,8 @@ from typing import Any, NamedTuple
 from healmpi.datasets.pretrained_folders import ADAPTER_CONFIG, CONFIG, TOKENIZER, Folder
 from healmpi.settings import UsageError, error_text, installing
 
-OWN, OF_MODEL = "data.tokenizer", "model.pretrained"
+OWN = "data.tokenizer"
+OF_MODEL = "model.pretrained"
 
 _FILE = "tokenizer.json"
 
@@ -38,24 +39,27 @@ class Tokenizer(NamedTuple):
         except ImportError as error:
             needed = f"a tokenizer needs the package transformers; {installing('language')}"
             raise self.refusal(needed) from error
-        folder, level = self._folder(), transformers.logging.get_verbosity()
+        folder = self._folder()
+        level = transformers.logging.get_verbosity()
         if not folder.is_local and not re.fullmatch(r"\w[\w.-]*(/[\w.-]+)?", self.place):
             raise self.refusal("expected an existing path, or a name on huggingface.co")
         transformers.logging.set_verbosity_error()
         try:
-            found = _loaded(folder, transformers)
+            tokenizer = _loaded(folder, transformers)
         except Exception as error:  # the libraries raise many kinds
-            how = "read" if folder.is_local else "downloaded"
-            allowed = f"expected a tokenizer that can be {how} ({error_text(error)})"
+            obtained = "read" if folder.is_local else "downloaded"
+            allowed = f"expected a tokenizer that can be {obtained} ({error_text(error)})"
             raise self.refusal(allowed) from error
         finally:
             transformers.logging.set_verbosity(level)
-        if found is None:
-            way = f"save one there with save_pretrained, or set {OWN} to one"
-            raise self.refusal(f"the texts need a tokenizer, but it has none; {way}")
-        if found.pad_token is None:
-            found.pad_token = found.eos_token or found.unk_token or found.convert_ids_to_tokens(0)
-        return found
+        if tokenizer is None:
+            advice = f"save one there with save_pretrained, or set {OWN} to one"
+            raise self.refusal(f"the texts need a tokenizer, but it has none; {advice}")
+        if tokenizer.pad_token is None:
+            tokenizer.pad_token = (
+                tokenizer.eos_token or tokenizer.unk_token or tokenizer.convert_ids_to_tokens(0)
+            )
+        return tokenizer
 
     def refusal(self, allowed: str) -> UsageError:
         """The error for a tokenizer that cannot be used."""
@@ -88,7 +92,7 @@ def _loaded(folder: Folder, transformers: Any) -> Any:
     if folder.is_local and names in ([], [CONFIG]):
         return None
     is_here = folder.is_local or _FILE in names
-    found = transformers.AutoTokenizer.from_pretrained(
+    tokenizer = transformers.AutoTokenizer.from_pretrained(
         folder.place, local_files_only=is_here, trust_remote_code=False
     )
-    return found if any(map(folder.find, TOKENIZER)) else None
+    return tokenizer if any(map(folder.find, TOKENIZER)) else None

@@ -34,23 +34,24 @@ def _number(word: str) -> int:
     return 1 + zlib.crc32(word.encode(errors="replace")) % (NUMBERS - 1)
 
 
+def _places(texts: Sequence[Sequence[int]]) -> np.ndarray:
+    """The features that are 1 for a sample with these texts. Each text has NUMBERS of its own."""
+    places = [np.array(text, np.int32) % NUMBERS + at * NUMBERS for at, text in enumerate(texts)]
+    return np.concatenate(places).astype(np.uint16)
+
+
 def bags(columns: Sequence[Iterable[Sequence[int]]]) -> FixedRows:
     """Which numbers occur in each text: 0 or 1, float32 [samples, NUMBERS * columns].
 
     - columns: for each column, the numbers of each text. They are taken modulo NUMBERS
     """
-    found = [
-        np.concatenate(
-            [np.array(one, np.int32) % NUMBERS + at * NUMBERS for at, one in enumerate(texts)]
-        ).astype(np.uint16)
-        for texts in zip(*columns, strict=True)
-    ]
+    places = [_places(texts) for texts in zip(*columns, strict=True)]
     width = NUMBERS * len(columns)
 
     def source(rows: np.ndarray) -> np.ndarray:
         x = np.zeros((len(rows), width), np.float32)
         for at, row in enumerate(rows.tolist()):
-            x[at, found[row]] = 1
+            x[at, places[row]] = 1
         return x
 
-    return FixedRows(source, np.arange(len(found)), (width,), np.dtype(np.float32))
+    return FixedRows(source, np.arange(len(places)), (width,), np.dtype(np.float32))

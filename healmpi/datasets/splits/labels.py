@@ -19,7 +19,9 @@ from healmpi.datasets.data import Dataset
 _FEW = 5
 """So many samples of a class are not missing from a part by chance."""
 
-_SHOWN = 5
+_SHOWN = 5  # number of labels in a message
+
+_TEST = 1  # the row of the test part among the counts of both parts
 
 _SYNONYMS = (
     {"1", "true", "t", "yes", "y", "ja", "j", "oui", "si", "positive", "positiv", "pos"},
@@ -33,21 +35,9 @@ def compare(data: Dataset) -> list[str]:
 
     - data: with one class for each sample, or with labels that are 0 or 1
     """
-    targets = data.train_y, data.test_y
-    parts = np.concatenate([_counts(data, y, np.zeros(len(y), np.int64), 1) for y in targets])
-    names = [*map(str, data.labels or range(parts.shape[1]))]
-    owners = parts[:0]
-    if data.owners is not None:
-        owners = _counts(data, data.train_y, data.owners, len(data.owner_names))
-        if data.test_owners is not None:
-            owners += _counts(data, data.test_y, data.test_owners, len(owners))
-    if data.census is not None:
-        assert data.test_owners is not None
-        # Each rank has the samples of a public test file.
-        public = _counts(data, data.test_y, np.where(data.test_owners < 0, 0, -1), 1)[0]
-        parts[1] -= public
-        parts, owners = (data.peers.total("numbers of samples", one) for one in (parts, owners))
-        parts[1] += public
+    parts, owners = _counts_of_all_ranks(data)
+    train, test = parts
+    names = [*map(str, data.labels or range(len(train)))]
     titles = [f"the samples of {name}" for name in data.owner_names]
     if not data.has_exact_labels:
         if not data.is_drawn:
@@ -55,22 +45,41 @@ def compare(data: Dataset) -> list[str]:
         _check_spelling(names, owners > 0, titles)
     if not data.has_classes:
         return []
-    return [_unseen(data, names, *parts), _apart(data, names, owners > 0, titles)]
+    return [_unseen(data, names, train, test), _apart(data, names, owners > 0, titles)]
+
+
+def _counts_of_all_ranks(data: Dataset) -> tuple[np.ndarray, np.ndarray]:
+    """`_counts` for the training and the test part, and for the owners."""
+    targets = data.train_y, data.test_y
+    parts = np.concatenate([_counts(data, y, np.zeros(len(y), np.int64), 1) for y in targets])
+    owners = parts[:0]
+    if data.owners is not None:
+        owners = _counts(data, data.train_y, data.owners, len(data.owner_names))
+        if data.test_owners is not None:
+            owners += _counts(data, data.test_y, data.test_owners, len(owners))
+    if data.census is not None:
+        assert data.test_owners is not None
+        # Each rank has the samples of a public test file, which count once.
+        public = _counts(data, data.test_y, np.where(data.test_owners < 0, _TEST, -1), len(parts))
+        parts = data.peers.total("numbers of samples", parts - public) + public
+        owners = data.peers.total("numbers of samples", owners)
+    return parts, owners
 
 
 def _counts(data: Dataset, y: np.ndarray, groups: np.ndarray, count: int) -> np.ndarray:
     """Number of samples with each label: int64 [count, labels]. groups: -1 for none."""
     width = data.classes or math.prod(y.shape[1:])
     rows, labels = (np.arange(len(y)), y) if data.has_classes else np.nonzero(y.reshape(-1, width))
-    found = np.bincount((groups[rows] + 1) * width + labels, minlength=(count + 1) * width)
-    return found.reshape(-1, width)[1:]
+    counts = np.bincount((groups[rows] + 1) * width + labels, minlength=(count + 1) * width)
+    return counts.reshape(-1, width)[1:]
 
 
 def plain(name: str) -> str:
     """A label without case, spaces, quotes and a full stop. Signs stay: A+ is not A-."""
     text = unicodedata.normalize("NFKC", name).casefold().strip().strip("'\"").rstrip(".,;:! ")
     if number := re.fullmatch(r"\+?(-?)0*(\d+)(?:[.,]0+)?", text):
-        return number[1] + number[2]
+        sign, digits = number.groups()
+        return sign + digits
     return re.sub(r"[\s_]|(?<=[^\W\d])[-.](?=\w)", "", text) or name
 
 
@@ -93,7 +102,7 @@ def _check_spelling(names: Sequence[str], has: np.ndarray, titles: Sequence[str]
     ]
     if pairs:
         shown = [
-            " and ".join(f"{names[one]!r} in {titles[int(has[:, one].argmax())]}" for one in pair)
+            " and ".join(f"{names[at]!r} in {titles[int(has[:, at].argmax())]}" for at in pair)
             for pair in pairs[:_SHOWN]
         ]
         raise ValueError(
@@ -106,7 +115,8 @@ def _unseen(data: Dataset, names: Sequence[str], train: np.ndarray, test: np.nda
 
     - train, test: number of samples of each class
     """
-    count, total = int(test[train == 0].sum()), int(test.sum())
+    count = int(test[train == 0].sum())
+    total = int(test.sum())
     if not count or (data.is_drawn and count < _FEW):
         return ""
     what = (
@@ -132,21 +142,22 @@ def _apart(data: Dataset, names: Sequence[str], has: np.ndarray, titles: Sequenc
     groups = np.arange(len(names))
     for row in np.unique(has[has.any(axis=1)], axis=0):
         groups[np.isin(groups, groups[row])] = groups[row].min()
-    several = [groups == one for one in np.flatnonzero(np.bincount(groups) > 1)]
+    several = [groups == group for group in np.flatnonzero(np.bincount(groups) > 1)]
 
     def both(pair: Iterable[np.ndarray]) -> str:
         return ", but ".join(
-            f"{titles[int(has[:, one].any(axis=1).argmax())]} have {_listed(names, one)}"
-            for one in pair
+            f"{titles[int(has[:, group].any(axis=1).argmax())]} have {_listed(names, group)}"
+            for group in pair
         )
 
     # In an alphabet, f and t are not false and true.
-    is_exact = data.has_exact_labels or (
-        len(names) > 4 and all(len(one) == 1 and one.isalpha() for one in names)
-    )
+    is_alphabet = len(names) > 4 and all(len(name) == 1 and name.isalpha() for name in names)
+    is_exact = data.has_exact_labels or is_alphabet
     for pair in itertools.combinations(several[: _SHOWN**2], 2):
-        words = ([plain(names[at]) for at in np.flatnonzero(one).tolist()] for one in pair)
-        if not is_exact and _mean_the_same(*words):
+        firsts, others = (
+            [plain(names[at]) for at in np.flatnonzero(group).tolist()] for group in pair
+        )
+        if not is_exact and _mean_the_same(firsts, others):
             raise ValueError(f"{both(pair)}; use the same labels for all owners")
     if len(several) < 2:
         return ""
@@ -156,18 +167,18 @@ def _apart(data: Dataset, names: Sequence[str], has: np.ndarray, titles: Sequenc
     )
 
 
-def _mean_the_same(ones: Sequence[str], others: Sequence[str]) -> bool:
+def _mean_the_same(firsts: Sequence[str], others: Sequence[str]) -> bool:
     """Whether two lists of labels are both yes and no, or one abbreviates the other."""
-    if len(ones) != len(others):
+    if len(firsts) != len(others):
         return False
     answers = (
-        len(words) == 2 and known & {*words} for words in (ones, others) for known in _SYNONYMS
+        len(words) == 2 and known & {*words} for words in (firsts, others) for known in _SYNONYMS
     )
     if all(answers):
         return True
-    short, long = sorted((ones, others), key=lambda words: len("".join(words)))
+    short, long = sorted((firsts, others), key=lambda words: len("".join(words)))
     pairs = zip(sorted(short), sorted(long), strict=True)
-    return all(_abbreviates(one, other) for one, other in pairs)
+    return all(_abbreviates(start, word) for start, word in pairs)
 
 
 def _abbreviates(short: str, long: str) -> bool:
@@ -178,7 +189,6 @@ def _abbreviates(short: str, long: str) -> bool:
 
 
 def _listed(names: Sequence[str], chosen: np.ndarray) -> str:
-    found = [repr(names[at]) for at in np.flatnonzero(chosen).tolist()]
-    return ", ".join(found[:_SHOWN]) + (
-        f" and {len(found) - _SHOWN} more" if found[_SHOWN:] else ""
-    )
+    quoted = [repr(names[at]) for at in np.flatnonzero(chosen).tolist()]
+    more = f" and {len(quoted) - _SHOWN} more" if len(quoted) > _SHOWN else ""
+    return ", ".join(quoted[:_SHOWN]) + more

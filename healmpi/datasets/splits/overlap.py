@@ -17,12 +17,15 @@ import numpy as np
 
 from healmpi.datasets.lazy_rows import BLOCK_VALUES, Samples, may_vary
 
-_BASE, _WORD = 0x9E3779B97F4A7C15, 2**64
+_BASE = 0x9E3779B97F4A7C15  # odd, so that it has an inverse
+_MIXER = 0xD6E8FEB86659FD93
+_WORD = 2**64
 
 _EVIDENCE = 12
 """Number of overlapping pairs, beyond a multiple of those by chance, that shows windows."""
 
-_TRIED, _MOST_VALUES = 32, 2**24
+_TRIED = 32
+_MOST_VALUES = 2**24
 """Of n rows, _TRIED * sqrt(n) are tested, with at most _MOST_VALUES values together.
 
 If each row has a successor, about _TRIED ** 2 of the tested rows have it among the tested rows.
@@ -37,7 +40,25 @@ _SHORTEST = 3
 _FEWEST_NEW = 0.02
 """Share of the overlapping neighbours that must be more than one figure at two places."""
 
-_VALUES_AT_ONCE, _COLUMNS_AT_ONCE = 2**16, 8
+_LEVELS = 3
+_ANY, _NAMES_ROW, _NAMES_PAIR = range(_LEVELS)
+"""The information that a piece has: any, enough to name a row, or enough to name a pair of rows."""
+
+_CHANCE_MARGIN = 4
+"""Chance joins about as many pieces as it makes alike. Only joins beyond this multiple count."""
+
+_CLEAR_MARGIN = 8
+"""A length of overlap is certain if it joins this many times as many rows as chance does."""
+
+_SUCCESSORS_PER_WEAK_JOIN = 3
+_SUCCESSORS_PER_STRONG_JOIN = 50
+"""One in so many possible successors must be seen: by pieces that name a row, or else a pair."""
+
+_FEWEST_JOINS = 3
+"""In data too small for _EVIDENCE, half of the rows must be joined, and at least so many."""
+
+_VALUES_AT_ONCE = 2**16
+_COLUMNS_AT_ONCE = 8
 
 
 class Overlap(NamedTuple):
@@ -65,32 +86,38 @@ def overlap_of(*parts: Samples) -> Overlap | None:
     - parts: one or several arrays of samples: [samples, positions], or with an axis of channels
       before or after the positions
     """
-    first, count = parts[0], sum(map(len, parts))
+    first = parts[0]
+    count = sum(map(len, parts))
     if first.ndim not in (2, 3) or len(first) < 2 or first[0].size < 2:
         return None
     if first.ndim == 3 and first.dtype == np.uint8 and first[0].max() > 1:
         return None  # images, not one-hot letters
     # The seed of the run must not decide whether data count as windows.
-    rng, most = np.random.default_rng(0), max(2, _MOST_VALUES // first[0].size)
+    rng = np.random.default_rng(0)
+    most = max(2, _MOST_VALUES // first[0].size)
     if may_vary(first):
         most = min(most, BLOCK_VALUES // first[0].size)
     share = min(count, most, _TRIED * math.sqrt(count)) / count
 
-    def some(rows: int, wanted: float) -> np.ndarray:
+    def drawn(rows: int, wanted: float) -> np.ndarray:
         return np.sort(rng.choice(rows, min(rows, math.ceil(wanted)), replace=False))
 
-    tried = np.concatenate([x[some(len(x), share * len(x))] for x in parts])
-    before = some(len(first) - 1, min(most, _NEIGHBOURS))
+    tried = np.concatenate([x[drawn(len(x), share * len(x))] for x in parts])
+    before = drawn(len(first) - 1, min(most, _NEIGHBOURS))
     shortest = 1 if first.dtype == np.int64 else _SHORTEST
-    for part in ((slice(None),), (slice(None), 0))[: first.ndim - 1]:
-        found = Overlap(part, _inner(tried[part].reshape(len(tried), -1)), 0, 0)
-        pairs = found.rows(first[before]), found.rows(first[before + 1])
-        found = found._replace(
-            in_order=_in_order(*pairs, shortest),
-            certain=_certain(found.rows(tried), count, shortest),
+    compared: list[tuple[slice | int, ...]] = [(slice(None),)]
+    if first.ndim == 3:
+        compared.append((slice(None), 0))  # the first channel alone
+    for part in compared:
+        overlap = Overlap(part, _inner(tried[part].reshape(len(tried), -1)), 0, 0)
+        rows = overlap.rows(first[before])
+        following = overlap.rows(first[before + 1])
+        overlap = overlap._replace(
+            in_order=_in_order(rows, following, shortest),
+            certain=_certain(overlap.rows(tried), count, shortest),
         )
-        if found.in_order or found.certain:
-            return found
+        if overlap.in_order or overlap.certain:
+            return overlap
     return None
 
 
@@ -108,20 +135,25 @@ def _in_order(rows: np.ndarray, following: np.ndarray, shortest: int) -> int:
 
     Chance is measured by the overlap in the other direction, and with distant rows.
     """
-    count, found, most = len(rows), 0, 0
+    count = len(rows)
+    length = 0
+    most_hits = 0
     both = np.concatenate([rows, following])
-    ends, starts = (Edges(both, at_end) for at_end in (True, False))
+    ends = Edges(both, at_end=True)
+    starts = Edges(both, at_end=False)
     is_new = np.not_equal(*np.split(_figures(both), 2))
     while ends.length > shortest:
-        end, start = ends.shorten(), starts.shorten()
+        end = ends.shorten()
+        start = starts.shorten()
         is_hit = end[:count] == start[count:]
         hits = np.count_nonzero(is_hit)
-        if hits > most and 3 * hits >= count and is_new[is_hit].mean() > _FEWEST_NEW:
+        if hits > most_hits and 3 * hits >= count and is_new[is_hit].mean() > _FEWEST_NEW:
             backward = np.count_nonzero(end[count:] == start[:count])
             distant = np.count_nonzero(end[:count] == np.roll(start[count:], count // 2))
             if hits >= 2 * max(backward, distant) + _EVIDENCE:
-                found, most = ends.length, int(hits)
-    return found
+                length = ends.length
+                most_hits = int(hits)
+    return length
 
 
 def _certain(rows: np.ndarray, count: int, shortest: int) -> int:
@@ -134,37 +166,55 @@ def _certain(rows: np.ndarray, count: int, shortest: int) -> int:
     resemble each other when shifted, so a piece must have enough information to name a row; and to
     name a pair of rows, unless most rows have a successor.
     """
-    share, naming = len(rows) / count, math.log2(len(rows)) + 2
-    rows = rows[np.unique(_figures(rows), return_index=True)[1]]
-    bits, successors = _information(rows), share * len(rows)
-    ends, starts = Edges(rows, at_end=True), Edges(rows, at_end=False)
-    end_bits, start_bits = bits.sum(axis=1, dtype=float), bits.sum(axis=1, dtype=float)
-    counts = np.zeros((rows.shape[1] + 1, 3, 3), np.int64)
+    share = len(rows) / count
+    naming_bits = math.log2(len(rows)) + 2
+    _, different = np.unique(_figures(rows), return_index=True)
+    successors = share * len(different)
+    joined, alike, crowded = _repeats_by_length(rows[different], naming_bits, shortest)
+    excess = joined - _CHANCE_MARGIN * _also_for_shorter(alike)
+
+    weak = excess[_NAMES_ROW].max()
+    needed_weak = max(_EVIDENCE, successors / _SUCCESSORS_PER_WEAK_JOIN)
+    # Windows with one stride stand out at one length, windows at random places in the sum.
+    strong = max(excess[_NAMES_PAIR].max(), np.cumsum(excess[_NAMES_PAIR, ::-1]).max())
+    needed_strong = max(_EVIDENCE, successors / _SUCCESSORS_PER_STRONG_JOIN)
+    needed_if_small = max(_FEWEST_JOINS, count / 2)
+    if weak < needed_weak and strong < min(needed_strong, needed_if_small):
+        return 0
+
+    chance = _also_for_shorter(alike + crowded)
+    clear = np.flatnonzero(joined[_ANY] > _CLEAR_MARGIN * chance[_ANY])
+    return int(clear[0] if len(clear) else excess[_NAMES_ROW].argmax())
+
+
+def _repeats_by_length(rows: np.ndarray, naming_bits: float, shortest: int) -> np.ndarray:
+    """The three counts of `_repeats`, each int64 [level of information, length of the pieces]."""
+    bits = _information(rows)
+    ends = Edges(rows, at_end=True)
+    starts = Edges(rows, at_end=False)
+    end_bits = bits.sum(axis=1, dtype=float)
+    start_bits = end_bits.copy()
+    counts = np.zeros((3, _LEVELS, rows.shape[1] + 1), np.int64)
     while ends.length > shortest:
         end_bits -= bits[:, -ends.length]
         start_bits -= bits[:, ends.length - 1]
-        end, start = ends.shorten(), starts.shorten()
-        others = end != start
-        for level in range(3):
-            least = level * naming if level else -1
-            found = _repeats(end[others & (end_bits > least)], start[others & (start_bits > least)])
-            counts[ends.length, level] = found
-            if not any(found):
+        end = ends.shorten()
+        start = starts.shorten()
+        differ = end != start
+        for level in range(_LEVELS):
+            least = -1 if level == _ANY else level * naming_bits
+            repeats = _repeats(
+                end[differ & (end_bits > least)], start[differ & (start_bits > least)]
+            )
+            counts[:, level, ends.length] = repeats
+            if not any(repeats):
                 break
-    # Each is [level of information, length]. What is chance for a piece is so for shorter ones.
-    joined, alike, crowded = counts.T
-    alike, chance = (
-        np.maximum.accumulate(one[:, ::-1], axis=1)[:, ::-1] for one in (alike, alike + crowded)
-    )
-    excess, needed = joined - 4 * alike, min(max(_EVIDENCE, successors / 50), max(3, count / 2))
-    # Windows with one stride stand out at one length, windows at random places in the sum.
-    if (
-        excess[1].max() < max(_EVIDENCE, successors / 3)
-        and max(excess[2].max(), np.cumsum(excess[2, ::-1]).max()) < needed
-    ):
-        return 0
-    clear = np.flatnonzero(joined[0] > 8 * chance[0])
-    return int(clear[0] if len(clear) else excess[1].argmax())
+    return counts
+
+
+def _also_for_shorter(counts: np.ndarray) -> np.ndarray:
+    """What is chance for a piece is so for shorter ones. counts: [level, length]."""
+    return np.maximum.accumulate(counts[:, ::-1], axis=1)[:, ::-1]
 
 
 def _figures(rows: np.ndarray) -> np.ndarray:
@@ -188,13 +238,12 @@ def _repeats(ends: np.ndarray, starts: np.ndarray) -> tuple[int, int, int]:
     keys = np.sort(np.concatenate([ends | 1, starts >> 1 << 1]))
     change = keys[1:] ^ keys[:-1]
     same = np.concatenate([[False], change < 2, [False]])
-    is_twice, is_joint = same[1:-1] & ~same[:-2] & ~same[2:], change == 1
+    is_twice = same[1:-1] & ~same[:-2] & ~same[2:]
+    is_joint = change == 1
     joined = int(np.count_nonzero(is_twice & is_joint))
-    return (
-        joined,
-        int(np.count_nonzero(is_twice)) - joined,
-        int(np.count_nonzero(is_joint)) - joined,
-    )
+    alike = int(np.count_nonzero(is_twice)) - joined
+    crowded = int(np.count_nonzero(is_joint)) - joined
+    return joined, alike, crowded
 
 
 def _information(rows: np.ndarray) -> np.ndarray:
@@ -219,14 +268,18 @@ class Edges:
 
     def __init__(self, rows: np.ndarray, at_end: bool, whole: np.ndarray | None = None):
         """Begin with whole rows. whole: `hashes(rows)`, if they are known."""
-        self._rows, self._at_end, self.length = rows, at_end, rows.shape[1]
-        self.index, self.hashes = np.arange(len(rows)), hashes(rows) if whole is None else whole
+        self._rows = rows
+        self._at_end = at_end
+        self.length = rows.shape[1]
+        self.index = np.arange(len(rows))
+        self.hashes = hashes(rows) if whole is None else whole
         self._ahead = np.zeros((0, len(rows)), rows.dtype)
 
     def keep(self, wanted: np.ndarray) -> None:
         """Look only at some rows from now on. wanted: bool, one for each entry of `index`."""
         if not wanted.all():
-            self.index, self.hashes = self.index[wanted], self.hashes[wanted]
+            self.index = self.index[wanted]
+            self.hashes = self.hashes[wanted]
             self._ahead = self._ahead[:, wanted]
 
     def shorten(self) -> np.ndarray:
@@ -236,7 +289,8 @@ class Edges:
             rows = self._rows if self._at_end else self._rows[:, ::-1]
             ahead = rows[:, -self.length :][self.index, :_COLUMNS_AT_ONCE]
             self._ahead = np.ascontiguousarray(ahead.T)
-        column, self._ahead = _mixed(self._ahead[0]), self._ahead[1:]
+        column = _mixed(self._ahead[0])
+        self._ahead = self._ahead[1:]
         self.length -= 1
         if self._at_end:
             self.hashes = self.hashes - column * np.uint64(pow(_BASE, self.length, _WORD))
@@ -251,15 +305,16 @@ def hashes(rows: np.ndarray) -> np.ndarray:
     return np.concatenate([_mixed(block) @ powers for block in _blocks(rows)])
 
 
-def are_among(found: np.ndarray, known: np.ndarray) -> np.ndarray:
+def are_among(sought: np.ndarray, known: np.ndarray) -> np.ndarray:
     """`numpy.isin` for hashes. A table of their first bits rules out most of them quickly."""
     width = (16 * len(known) + 1).bit_length()
     table = np.zeros(2**width, bool)
     table[(known >> (64 - width)).view(np.int64)] = True
-    result = table[(found >> (64 - width)).view(np.int64)]
-    known, left = np.sort(known), found[result]
-    result[result] = known[np.minimum(np.searchsorted(known, left), len(known) - 1)] == left
-    return result
+    is_known = table[(sought >> (64 - width)).view(np.int64)]
+    known = np.sort(known)
+    left = sought[is_known]
+    is_known[is_known] = known[np.minimum(np.searchsorted(known, left), len(known) - 1)] == left
+    return is_known
 
 
 def _blocks(rows: np.ndarray) -> list[np.ndarray]:
@@ -269,9 +324,9 @@ def _blocks(rows: np.ndarray) -> list[np.ndarray]:
 
 def _mixed(values: np.ndarray) -> np.ndarray:
     """A random-looking uint64 for each value."""
-    found = values.view(f"u{values.itemsize}").astype(np.uint64)
-    found += np.uint64(1)
-    found *= np.uint64(0xD6E8FEB86659FD93)
-    found ^= found >> 32
-    found *= np.uint64(0xD6E8FEB86659FD93)
-    return found
+    mixed = values.view(f"u{values.itemsize}").astype(np.uint64)
+    mixed += np.uint64(1)
+    mixed *= np.uint64(_MIXER)
+    mixed ^= mixed >> 32
+    mixed *= np.uint64(_MIXER)
+    return mixed

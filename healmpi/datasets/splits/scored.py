@@ -8,7 +8,8 @@ from healmpi import streams
 from healmpi.datasets.data import Dataset
 from healmpi.settings import UsageError
 
-_MANY_VALUES, _MANY_TOKENS = 2**24, 2**20
+_MANY_VALUES = 2**24
+_MANY_TOKENS = 2**20
 """From these sizes of a test part on, a note says how to score less."""
 
 

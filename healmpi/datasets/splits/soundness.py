@@ -42,8 +42,7 @@ def _checked(data: Dataset, task: Task) -> Dataset:
     if not data.is_drawn and data.census is not None:
         data = data.noting(*_compare_own_parts(data))
     elif not data.is_drawn:
-        rows = (_compared(data, x) for x in (data.train_x, data.test_x))
-        parts = windows.check_parts(*rows)
+        parts = windows.check_parts(_compared(data, data.train_x), _compared(data, data.test_x))
         if parts.train is not None and not uncorrected_data.tolerates(uncorrected_data.OVERLAPS):
             data = _trained_on(data, parts.train)
         data = data.noting(parts.note)
@@ -66,12 +65,16 @@ def _compare_own_parts(data: Dataset) -> list[str]:
     assert data.owners is not None and data.test_owners is not None
     notes = {}
     for owner, rows in rows_by_owner(data.owners):
-        name, tested = data.owner_names[owner], np.isin(data.test_owners, (owner, -1))
+        name = data.owner_names[owner]
+        tested = np.isin(data.test_owners, (owner, -1))
         if not tested.any():
             continue
-        both = selected(data.train_x, rows), selected(data.test_x, tested)
+        train = selected(data.train_x, rows)
+        test = selected(data.test_x, tested)
         try:
-            parts = windows.check_parts(*(as_written(x, data.letters) for x in both))
+            parts = windows.check_parts(
+                as_written(train, data.letters), as_written(test, data.letters)
+            )
         except ValueError as error:
             raise ValueError(f"{name}: {error}") from error
         if parts.train is not None:
@@ -85,8 +88,8 @@ def _compare_own_parts(data: Dataset) -> list[str]:
 
 def _trained_on(data: Dataset, rows: np.ndarray) -> Dataset:
     """A copy with only these training samples."""
-    extras = {name: selected(one, rows) for name, one in data.train_extras.items()}
-    found = replace(
+    extras = {name: selected(extra, rows) for name, extra in data.train_extras.items()}
+    reduced = replace(
         data,
         train_x=selected(data.train_x, rows),
         train_y=selected(data.train_y, rows),
@@ -94,5 +97,5 @@ def _trained_on(data: Dataset, rows: np.ndarray) -> Dataset:
         train_gaps=None if data.train_gaps is None else data.train_gaps[rows],
     )
     if data.owners is None:
-        return found
-    return found.owned_by(data.owner_names, data.owners[rows], data.test_owners)
+        return reduced
+    return reduced.owned_by(data.owner_names, data.owners[rows], data.test_owners)

@@ -80,20 +80,10 @@ def split_windows(
             f"the {len(x)} samples are overlapping windows, and too many to be split without "
             "overlap; split the series before you cut it into windows, and give a test part",
         )
-    texts, nobody = _Texts(overlap, x[:]), np.zeros(len(x), np.int64)
+    texts = _Texts(overlap, x[:])
     if texts.is_periodic:
         return Parts(note=_REPEATS)
-    is_test = texts.ends(nobody if owners is None else owners, tested, order)
-    is_left = texts.touching(is_test)
-    if owners is not None:
-        # An owner whose text is too short for both parts keeps it for training.
-        if (is_short := is_test & ~np.isin(owners, owners[~is_left])).any():
-            is_test &= ~is_short
-            is_left = texts.touching(is_test)
-        if not is_test.any():
-            # Then some owners give up their text: the same ones with any seed.
-            is_test = texts.ends(nobody, tested, np.arange(len(x)))
-            is_left = texts.touching(is_test)
+    is_test, is_left = _held_out(texts, owners, tested, order)
     if texts.has_copies and (~is_left).sum() <= _SCRAP * (~is_test).sum():
         return Parts(note=_REPEATS)
     if is_left.all():
@@ -111,6 +101,27 @@ def split_windows(
     return Parts(np.flatnonzero(~is_left), np.flatnonzero(is_test), note)
 
 
+def _held_out(
+    texts: _Texts, owners: np.ndarray | None, tested: Callable[[int], int], order: np.ndarray
+) -> tuple[np.ndarray, np.ndarray]:
+    """The test samples, and the samples that are lost to training with them. Both are bool."""
+    nobody = np.zeros(len(order), np.int64)
+    is_test = texts.ends(nobody if owners is None else owners, tested, order)
+    is_left = texts.touching(is_test)
+    if owners is None:
+        return is_test, is_left
+    # An owner whose text is too short for both parts keeps it for training.
+    is_short = is_test & ~np.isin(owners, owners[~is_left])
+    if is_short.any():
+        is_test &= ~is_short
+        is_left = texts.touching(is_test)
+    if not is_test.any():
+        # Then some owners give up their text: the same ones with any seed.
+        is_test = texts.ends(nobody, tested, np.arange(len(order)))
+        is_left = texts.touching(is_test)
+    return is_test, is_left
+
+
 def refuse_windows(peers: Peers, x: Samples, owners: np.ndarray, names: Sequence[str]) -> None:
     """Raise UsageError if an owner's samples are windows. To join them, a rank would need all."""
     own = (
@@ -118,11 +129,11 @@ def refuse_windows(peers: Peers, x: Samples, owners: np.ndarray, names: Sequence
         for owner, rows in rows_by_owner(owners)
         if not _are_too_long(x) and overlap_of(selected(x, rows)) is not None
     )
-    if found := peers.union("checks", own):
+    if with_windows := peers.union("checks", own):
         raise UsageError(
             "data.local",
             True,
-            f"the samples of {', '.join(found)} are overlapping windows, so they cannot be split "
+            f"the samples of {', '.join(with_windows)} are overlapping windows, so they cannot be split "
             "at random; give each owner a training file and a test file, or set data.test_file, "
             "and leave data.validation_fraction at 0",
         )
@@ -179,8 +190,7 @@ def _copies(train: Samples, test: Samples) -> str:
     """A note if many test texts are training texts as well; else ''."""
     if train.dtype != np.int64 or train.ndim != 2:
         return ""
-    found = (gathered(hashes, x) for x in (test, train))
-    count = int(are_among(*found).sum())
+    count = int(are_among(gathered(hashes, test), gathered(hashes, train)).sum())
     what = f"{count} of the {len(test)} test samples are training samples too"
     return f"{what}, so the scores are too good" if count >= _COPIED * len(test) else ""
 
@@ -194,10 +204,13 @@ class _Texts:
     """
 
     def __init__(self, overlap: Overlap, x: np.ndarray):
-        self._overlap, self._rows = overlap, overlap.rows(x)
-        self.width, self._whole = self._rows.shape[1], hashes(self._rows)
+        self._overlap = overlap
+        self._rows = overlap.rows(x)
+        self.width = self._rows.shape[1]
+        self._whole = hashes(self._rows)
         # For each window: the one before it (itself if there is none), and the distance to that.
-        self._before, self._step = np.arange(len(x)), np.zeros(len(x), np.int64)
+        self._before = np.arange(len(x))
+        self._step = np.zeros(len(x), np.int64)
         self._is_last = np.ones(len(x), bool)
         self._join()
         self.has_copies = 2 * np.count_nonzero(np.diff(np.sort(self._whole))) < len(x)
@@ -206,7 +219,9 @@ class _Texts:
 
     def _join(self) -> None:
         """Link neighbours in the file, then copies, then the other windows with most in common."""
-        rows, (*_, in_order, certain) = self._rows, self._overlap
+        rows = self._rows
+        in_order = self._overlap.in_order
+        certain = self._overlap.certain
         if in_order:
             before = np.flatnonzero(hashes(rows[:-1, -in_order:]) == hashes(rows[1:, :in_order]))
             self._link(before, before + 1, in_order)
@@ -217,7 +232,8 @@ class _Texts:
         single = single[np.argsort(self._whole[single], kind="stable")]
         same = np.flatnonzero(np.diff(self._whole[single]) == 0)
         self._link(single[same], single[same + 1], self.width)
-        ends, starts = (Edges(rows, at_end, self._whole) for at_end in (True, False))
+        ends = Edges(rows, at_end=True, whole=self._whole)
+        starts = Edges(rows, at_end=False, whole=self._whole)
         while ends.length > certain:
             ends.keep(self._is_last[ends.index])
             starts.keep(self._before[starts.index] == starts.index)
@@ -225,8 +241,11 @@ class _Texts:
             self._link(ends.index[left], starts.index[right], ends.length)
 
     def _link(self, before: np.ndarray, behind: np.ndarray, shared: int) -> None:
-        before, behind = before[before != behind], behind[before != behind]
-        self._before[behind], self._step[behind] = before, self.width - shared
+        differ = before != behind
+        before = before[differ]
+        behind = behind[differ]
+        self._before[behind] = before
+        self._step[behind] = self.width - shared
         self._is_last[before] = False
 
     def _places(self) -> tuple[np.ndarray, np.ndarray, int]:
@@ -235,16 +254,21 @@ class _Texts:
         A circle is opened at its window with the lowest index.
         """
         every = np.arange(len(self._before))
-        first, place, lowest = self._before, self._step, every
+        first = self._before
+        place = self._step
+        lowest = every
         for _ in range(len(every).bit_length()):  # each turn doubles the number of links followed
-            place, lowest = place + place[first], np.minimum(lowest, lowest[first])
+            place = place + place[first]
+            lowest = np.minimum(lowest, lowest[first])
             first = first[first]
         in_circle = self._before[first] != first
         if not in_circle.any():
             return first, place, 0
         opened = np.flatnonzero(in_circle & (lowest == every))
-        self._before[opened], self._step[opened] = opened, 0
-        return *self._places()[:2], int(in_circle.sum())
+        self._before[opened] = opened
+        self._step[opened] = 0
+        first, place, _ = self._places()
+        return first, place, int(in_circle.sum())
 
     def has_gaps(self, count: int, missing: int) -> bool:
         """Whether the first `count` windows are in about as many pieces as windows are missing."""
@@ -279,27 +303,30 @@ class _Texts:
 
         The contents are compared too, since a text that repeats a passage can be joined wrongly.
         """
-        found = self.near(chosen, self.width)
+        touches = self.near(chosen, self.width)
         if not self._overlap.certain:
-            return found
-        found |= are_among(self._whole, self._whole[chosen])
+            return touches
+        touches |= are_among(self._whole, self._whole[chosen])
         for at_end in (True, False):
-            mine, theirs = (Edges(self._rows, end, self._whole) for end in (at_end, not at_end))
-            mine.keep(~found)
+            mine = Edges(self._rows, at_end, self._whole)
+            theirs = Edges(self._rows, not at_end, self._whole)
+            mine.keep(~touches)
             theirs.keep(chosen)
             while mine.length > self._overlap.certain:
-                found[mine.index[are_among(mine.shorten(), theirs.shorten())]] = True
-        return found
+                touches[mine.index[are_among(mine.shorten(), theirs.shorten())]] = True
+        return touches
 
 
 def _pairs(left: np.ndarray, right: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     """Indices of equal hashes in both arrays. Each entry is in at most one pair."""
-    there = np.flatnonzero(are_among(left, right))
-    if not len(there):
-        return there, there
-    there, order = there[np.argsort(left[there], kind="stable")], np.argsort(right, kind="stable")
-    left, right = left[there], right[order]
+    shared = np.flatnonzero(are_among(left, right))
+    if not len(shared):
+        return shared, shared
+    shared = shared[np.argsort(left[shared], kind="stable")]
+    order = np.argsort(right, kind="stable")
+    left = left[shared]
+    right = right[order]
     # The n-th of equal hashes on the left gets the n-th on the right.
     places = np.searchsorted(right, left) + np.arange(len(left)) - np.searchsorted(left, left)
     fits = places < np.searchsorted(right, left, "right")
-    return there[fits], order[places[fits]]
+    return shared[fits], order[places[fits]]

@@ -23,6 +23,8 @@ CYCLES = {"month": 12, "weekday": 7, "hour": 24}
 _DAY = 86_400
 _EPOCH = date(1970, 1, 1).toordinal()
 _FIRST_SHORT_YEAR = 69  # as in POSIX: 69 is 1969, and 68 is 2068
+_EPOCH_WEEKDAY = 3  # 1 January 1970 was a Thursday
+_LEAST_MILLISECONDS = 1e11  # in 1973; so many seconds would be in the year 5138
 
 _MONTHS = {
     name: number
@@ -104,10 +106,10 @@ def seconds(text: str, order: str, digits: bool = False) -> float:
     except ValueError:
         pass  # it may have a zone's name, or PM
     try:
-        if digits and (found := _COMPACT.fullmatch(text)):
-            return _iso("{}-{}-{}T{}:{}:{}".format(*found.groups("00")))
+        if digits and (compact := _COMPACT.fullmatch(text)):
+            return _iso("{}-{}-{}T{}:{}:{}".format(*compact.groups("00")))
         if digits and re.fullmatch(r"\d{9,10}(\.\d+)?|\d{12,13}", text):
-            return float(text) / (1000 if float(text) >= 1e11 else 1)
+            return float(text) / (1000 if float(text) >= _LEAST_MILLISECONDS else 1)
         return _national(text.casefold(), order)
     except ValueError:
         return math.nan
@@ -121,17 +123,17 @@ def is_date(text: str, digits: bool = False) -> bool:
 def readings(texts: Sequence[str], digits: bool = False) -> dict[str, np.ndarray]:
     """For each of ORDERS, the times in the texts: float64 [texts], NaN where there is none."""
     first = np.array([seconds(text, "dmy", digits) for text in texts])
-    found = {order: first.copy() for order in ORDERS}
+    times = {order: first.copy() for order in ORDERS}
     for at, text in enumerate(texts):
         if not text[:4].isdecimal():
             for order in ("mdy", "ymd"):
-                found[order][at] = seconds(text, order, digits)
-    return found
+                times[order][at] = seconds(text, order, digits)
+    return times
 
 
 def _iso(text: str) -> float:
-    found = datetime.fromisoformat(text)
-    return found.replace(tzinfo=found.tzinfo or UTC).timestamp()
+    moment = datetime.fromisoformat(text)
+    return moment.replace(tzinfo=moment.tzinfo or UTC).timestamp()
 
 
 def _national(text: str, order: str) -> float:
@@ -139,7 +141,8 @@ def _national(text: str, order: str) -> float:
     time = micro = 0
     if clock := _CLOCK.search(text):
         text = f"{text[: clock.start()]} {text[clock.end() :]}"
-        time, micro = _time_of_day(clock), int(f"{clock['fraction'] or ''}000000"[:6])
+        time = _time_of_day(clock)
+        micro = int(f"{clock['fraction'] or ''}000000"[:6])
     text = _FILLERS.sub("", text).strip(" ,.")
     days = date(*_day(text, order)).toordinal() - _EPOCH if text or not clock else 0
     return ((days * _DAY + time) * 10**6 + micro) / 10**6
@@ -147,11 +150,12 @@ def _national(text: str, order: str) -> float:
 
 def _time_of_day(clock: re.Match[str]) -> int:
     """Seconds after midnight in UTC. Raises ValueError."""
-    hour, rest = int(clock["hour"]), 60 * int(clock["minute"]) + int(clock["second"] or 0)
+    hour = int(clock["hour"])
+    rest = 60 * int(clock["minute"]) + int(clock["second"] or 0)
     if 3600 * hour + rest > _DAY or (clock["half"] and hour > 12):
         raise ValueError("no time of day")
     if clock["half"]:
-        hour = hour % 12 + 12 * (clock["half"] == "p")
+        hour = hour % 12 + (12 if clock["half"] == "p" else 0)
     ahead = 3600 * int(clock["hours"] or 0) + 60 * int(clock["minutes"] or 0)
     zone = 3600 * _ZONES.get(clock["zone"], 0) + (-ahead if clock["sign"] == "-" else ahead)
     return 3600 * hour + rest - zone
@@ -159,19 +163,22 @@ def _time_of_day(clock: re.Match[str]) -> int:
 
 def _day(text: str, order: str) -> tuple[int, int, int]:
     """Year, month and day. Raises ValueError."""
-    if found := _THREE.fullmatch(text):
-        cells = found[1], found[3], found[4]
-        if len(found[1]) == 4:
+    if match := _THREE.fullmatch(text):
+        first, mark, second, third = match.groups()
+        if len(first) == 4:
             order = "ymd"
-        elif found[2] == "." and len(found[4]) < 4 and len(text) < 8:
+        elif mark == "." and len(third) < 4 and len(text) < len("01.02.10"):
             raise ValueError("a version, such as 1.2.10")
-        year, month, day = (cells[order.index(one)] for one in "ymd")
-        return _year(year), int(month), int(day)
-    if found := _YEAR_FIRST.fullmatch(text):
-        return int(found[1]), int(found[2]), int(found[3] or 1)
-    if found := _MONTH_FIRST.fullmatch(text):
-        return int(found[2]), int(found[1]), 1
-    (word,), numbers = re.findall(r"[^\d\s,./-]+", text), re.findall(r"\d+", text)
+        cells = dict(zip(order, (first, second, third), strict=True))
+        return _year(cells["y"]), int(cells["m"]), int(cells["d"])
+    if match := _YEAR_FIRST.fullmatch(text):
+        year, month, day = match.groups("1")
+        return int(year), int(month), int(day)
+    if match := _MONTH_FIRST.fullmatch(text):
+        month, year = match.groups()
+        return int(year), int(month), 1
+    (word,) = re.findall(r"[^\d\s,./-]+", text)
+    numbers = re.findall(r"\d+", text)
     if word not in _MONTHS or not numbers or (len(numbers) == 1 and len(numbers[0]) != 4):
         raise ValueError("no month with a year")
     day, year = ["1", *numbers] if len(numbers) == 1 else numbers
@@ -183,7 +190,10 @@ def _day(text: str, order: str) -> tuple[int, int, int]:
 def _year(text: str) -> int:
     if len(text) not in (2, 4):
         raise ValueError("no year")
-    return int(text) + (0 if len(text) == 4 else 1900 if int(text) >= _FIRST_SHORT_YEAR else 2000)
+    year = int(text)
+    if len(text) == 4:
+        return year
+    return year + (1900 if year >= _FIRST_SHORT_YEAR else 2000)
 
 
 # Features.
@@ -194,7 +204,7 @@ def positions(times: np.ndarray, cycle: str) -> np.ndarray:
     whole = np.floor(times).astype(np.int64)
     if cycle == "month":
         return whole.astype("datetime64[s]").astype("datetime64[M]").astype(np.int64) % 12
-    return (whole // _DAY + 3) % 7 if cycle == "weekday" else whole // 3600 % 24
+    return (whole // _DAY + _EPOCH_WEEKDAY) % 7 if cycle == "weekday" else whole // 3600 % 24
 
 
 def names(name: str, cycles: Sequence[str]) -> list[str]:
@@ -209,11 +219,12 @@ def features(times: np.ndarray, cycles: Sequence[str]) -> np.ndarray:
 
     Returns float64 [samples, 1 + 2 * len(cycles)].
     """
-    found, known = np.full((len(times), 1 + 2 * len(cycles)), np.nan), ~np.isnan(times)
-    found[:, 0] = times / _DAY
+    columns = np.full((len(times), 1 + 2 * len(cycles)), np.nan)
+    known = ~np.isnan(times)
+    columns[:, 0] = times / _DAY
     for at, cycle in enumerate(cycles):
         angles = 2 * np.pi * np.arange(CYCLES[cycle]) / CYCLES[cycle]
         # Rounding hides the last bits, in which the sines of two machines can differ.
         circle = np.column_stack([np.sin(angles), np.cos(angles)]).round(6) + 0.0
-        found[known, 1 + 2 * at : 3 + 2 * at] = circle[positions(times[known], cycle)]
-    return found
+        columns[known, 1 + 2 * at : 3 + 2 * at] = circle[positions(times[known], cycle)]
+    return columns

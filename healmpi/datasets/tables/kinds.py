@@ -46,24 +46,19 @@ def kind_of(cells: Sequence[str], decimal: str, is_kept: bool) -> Kind:
     - cells: its first cells that are no gaps
     - is_kept: whether the user accepts any texts as categories
     """
-    if found := _with_units(cells, decimal, is_kept):
-        return found
+    if with_units := _with_units(cells, decimal, is_kept):
+        return with_units
     counts = Counter(cells)
     others = [cell for cell in counts if not dialect.is_number(cell, decimal)]
     texts = sum(counts[cell] for cell in others)
     # A text among numbers is a mistake, unless there are few different ones that occur repeatedly.
-    if not others or (
-        2 * texts <= len(cells)
-        and (len(counts) > FEW_TEXTS or min(counts[cell] for cell in others) < 2)
-    ):
+    are_like_categories = len(counts) <= FEW_TEXTS and all(counts[cell] > 1 for cell in others)
+    if not others or (2 * texts <= len(cells) and not are_like_categories):
         return Kind(False)
     if is_kept:
         return Kind(True)
-    if (
-        decimal
-        and len(others) < len(counts)
-        and any(has_other_mark(one, decimal) for one in others)
-    ):
+    has_numbers = len(others) < len(counts)
+    if decimal and has_numbers and any(has_other_mark(cell, decimal) for cell in others):
         return Kind(False)  # a mistake, which is reported with its line
     measured = [*filter(_MEASURED.match, others)]
     if len(others) <= FEW_TEXTS or 2 * len(measured) <= len(others):
@@ -78,12 +73,12 @@ def _with_units(cells: Sequence[str], decimal: str, is_kept: bool) -> Kind | Non
         bare, unit = dialect.quantity(cell)
         unit = unit if unit == "/" or dialect.is_number(bare, decimal) else "text"
         by_unit.setdefault(unit, []).append(cell)
-    first = {unit: there[0] for unit, there in by_unit.items()}
+    first = {unit: group[0] for unit, group in by_unit.items()}
     others = by_unit.pop("text", [])
-    texts, counts = len(others), {unit: len(there) for unit, there in by_unit.items()}
-    if 0 < _MOST_SLIPS * texts <= len(cells) and all(
-        cell.casefold() in dialect.NO_NUMBER for cell in others
-    ):
+    texts = len(others)
+    counts = {unit: len(group) for unit, group in by_unit.items()}
+    has_few_texts = 0 < _MOST_SLIPS * texts <= len(cells)
+    if has_few_texts and all(cell.casefold() in dialect.NO_NUMBER for cell in others):
         texts = 0
         del first["text"]
     if (

@@ -5,7 +5,6 @@ Columns that assign samples to a part or client are neither features nor labels.
 
 from __future__ import annotations
 
-import itertools
 import re
 from collections.abc import Collection, Mapping
 
@@ -54,7 +53,8 @@ _IDS = frozenset({"id", "ids", "uid", "uuid", "guid", "nr", "no", "nbr"})
 _GROUPS = frozenset({"id", "uid", "uuid", "guid"})
 """Names of columns that identify a group of samples, or single samples if all values differ."""
 
-PART, FOLD = "the part of a sample, training or test", "the cross-validation fold of a sample"
+PART = "the part of a sample, training or test"
+FOLD = "the cross-validation fold of a sample"
 
 _YES = frozenset({"1", "t", "true", "y", "yes"})
 _TRUTHS = _YES | {"0", "f", "false", "n", "no"}
@@ -104,7 +104,7 @@ def is_id(name: str) -> bool:
 def like_label(name: str) -> bool:
     """Whether a name contains one word for labels and otherwise only qualifiers."""
     words = _words(_ADDED.sub("", name))
-    return len([one for one in words if one in _LABELS]) == 1 and {*words} <= _LABELS | _QUALIFIERS
+    return sum(word in _LABELS for word in words) == 1 and {*words} <= _LABELS | _QUALIFIERS
 
 
 def like_result(name: str) -> bool:
@@ -136,18 +136,28 @@ def parts(name: str, values: Collection[str]) -> dict[str, str]:
 
     The result is empty unless the column clearly assigns samples to parts.
     """
-    named = ((value, part_of(re.sub(r"[\W\d_]", "", value))) for value in values)
-    found = dict(itertools.takewhile(lambda pair: pair[1], named))
-    if "train" in found.values() and len(found) == len({*values}) and len({*found.values()}) > 1:
-        return found
+    named = _named_parts(values)
+    if {*named.values()} > {"train"}:
+        return named
     called = "".join(_words(name))
     # A column called `train` can also be about trains.
     return flags(name, values) if called in FLAGS - {"train"} else {}
 
 
+def _named_parts(values: Collection[str]) -> dict[str, str]:
+    """The part that each value names; empty if any value names none."""
+    named = {}
+    for value in values:
+        named[value] = part_of(re.sub(r"[\W\d_]", "", value))
+        if not named[value]:
+            return {}
+    return named
+
+
 def flags(name: str, values: Collection[str]) -> dict[str, str]:
     """Like `parts`, for a column of yes and no whose name says which part yes stands for."""
-    called, truths = "".join(_words(name)), {value: plain(value) for value in values}
+    called = "".join(_words(name))
+    truths = {value: plain(value) for value in values}
     named = {part_of(word) for word in _words(name)} - {""}
     if called in FLAGS:
         named = {"train" if "train" in called else "test"}
@@ -165,7 +175,8 @@ def role(name: str, counts: Mapping[str, int]) -> str:
     """
     if not counts:
         return ""
-    words, values = _words(name), {value.casefold() for value in counts}
+    words = _words(name)
+    values = {value.casefold() for value in counts}
     called = "".join(words)
     is_flag = called in FLAGS and len(counts) == 2 and values <= _TRUTHS
     if is_flag or parts(name, counts):
@@ -206,9 +217,8 @@ def _are_numbered(counts: Mapping[str, int]) -> bool:
             and sum(counts.values()) >= 2 * len(counts)
             and min(counts.values()) >= _LEAST_SHARE * max(counts.values())
         )
-    if sorted(value.upper() for value in counts) == [
-        chr(ord("A") + at) for at in range(len(counts))
-    ]:
+    letters = [chr(ord("A") + at) for at in range(len(counts))]
+    if sorted(value.upper() for value in counts) == letters:
         return True
     return (
         all(value[-1:].isdecimal() for value in counts)
