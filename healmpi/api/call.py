@@ -15,14 +15,13 @@ from pathlib import Path
 from typing import Any
 
 from healmpi.api import hygiene, running, world
+from healmpi.api.option_tables import File
 from healmpi.engine.guard import RunFailed
 from healmpi.engine.stop_conditions import Limits, Stopped
 from healmpi.plugins.finding import path_of
 from healmpi.runs import process
 from healmpi.runs.ranks import Ranks, Refused
 from healmpi.settings import UsageError
-
-File = str | os.PathLike[str]
 
 ARGUMENTS = {
     "-o": "out=",
@@ -56,14 +55,14 @@ def alone() -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def together(which: str, arguments: Mapping[str, Any]) -> Iterator[Ranks]:
+def together(world_name: str, arguments: Mapping[str, Any]) -> Iterator[Ranks]:
     """Context manager around a call that all ranks make.
 
-    - which: the argument `world`
+    - world_name: the argument `world`
     - arguments: values that must be the same on all ranks
     """
     with alone():
-        ranks = world.ranks_of(which)
+        ranks = world.ranks_of(world_name)
         try:
             ranks.check_same(process.comparable(arguments))
             yield ranks

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from healmpi.algorithms.heal_fast.hub import Waits
-from healmpi.clocks import timeouts
+from healmpi.clocks.waits import way_of
 from healmpi.overlay.roster.leader import Roster
 from healmpi.pace import Pace
 from healmpi.transport.clock import TICKS_IN_S
@@ -47,14 +47,21 @@ class Durations(NamedTuple):
         return Durations(
             hop=hop,
             work=statistics.median_low(works or [0]),
-            latency=LEEWAY + timeouts.way_of(statistics.median_low(round_trips or [0])),
+            latency=LEEWAY + way_of(statistics.median_low(round_trips or [0])),
             lag=min(LONGEST_ROUND, statistics.median_high(lags)),
         )
 
     @property
     def pace(self) -> Pace:
-        hop = self.hop
-        return Pace(hop, hop, hop, hop, self.work, 2 * self.work + 2 * hop, asynchronous=True)
+        return Pace(
+            hop=self.hop,
+            model_hop=self.hop,
+            gather=self.hop,
+            scatter=self.hop,
+            work=self.work,
+            lag=2 * self.work + 2 * self.hop,
+            asynchronous=True,
+        )
 
     def waits(self, roster: tuple[int, ...], is_streamed: bool) -> Waits:
         """is_streamed: the model has several fragments, whose lags soon say more than a probe."""
